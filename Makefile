@@ -91,11 +91,11 @@ bench-announce:
 
 # Breaks one rule of the ownership protocol after the other. The tests must notice each one. RULE: only rules whose name matches.
 mutants:
-	tests/mutants/run.sh $(RULE)
+	tests/mutants/run.sh '$(RULE)'
 
-# Tests the parser of keepalived.conf with random mistakes, and compares it with keepalived -t. MUTATIONS (4000), MUTATION_SEED.
+# Compares messages and values with those of keepalived, for all fixtures and for random mistakes. MUTATIONS (4000), MUTATION_SEED.
 mutations:
-	MUTATIONS=$${MUTATIONS:-4000} tests/run.sh -v "^integration keepalived::mutation"
+	MUTATIONS=$${MUTATIONS:-4000} tests/run.sh -v "^integration keepalived::(mutation|values)"
 
 # Tests each parser of untrusted data for FUZZ_SECONDS (600), one after the other. PARSER: only this one.
 fuzz:

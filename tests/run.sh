@@ -55,12 +55,17 @@ mkdir -p "$logs"
 
 if [ $# = 0 ]; then
     cargo fmt --all --check
-    cargo clippy --workspace --all-targets --locked -- -D warnings
     tests/deny.sh
 fi
 
+# Clippy checks the code while it is compiled: a run of its own would compile all dependencies once more.
 # Cargo builds the tests, but prints the path of each test program instead of running it.
-cargo test --workspace --tests --locked --config 'target."cfg(all())".runner = "echo"' >"$logs/programs"
+RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo test --workspace --tests --benches --examples --locked \
+    --config 'target."cfg(all())".runner = "echo"' 2>&1 >"$logs/programs" | tee "$logs/build"
+if [ $# = 0 ] && grep -q '^warning' "$logs/build"; then
+    echo "the compiler or clippy has warnings, which are errors here"
+    exit 1
+fi
 
 # Each line of the queue has three fields: PROGRAM SUITE TEST.
 for suite in "${suites[@]}"; do

@@ -28,15 +28,7 @@ fn node(at: usize) -> NodeId {
 fn config(at: usize, vips: u64) -> Config {
     let addr = ([10, 0, 0, 1], 7946).into();
     let priority = if at == 0 { 150 } else { 100 };
-    let vip = |id| VipConfig {
-        id: VipId(id),
-        name: format!("vip{id}"),
-        addresses: vec![AddrId(id)],
-        preempt: true,
-        preempt_delay: Duration::ZERO,
-        announce_refresh: Duration::from_secs(30),
-        finish: Duration::ZERO,
-    };
+    let vip = |id| VipConfig::new(VipId(id), &format!("vip{id}"), vec![AddrId(id)]);
     let record = MemberRecord {
         base_priority: priority,
         ..MemberRecord::new(node(at), format!("n{at}"), addr, Incarnation(at as u128 + 1))

@@ -5,8 +5,9 @@ use super::init::{create_cluster, replace_config, write_config};
 use super::{FAILED, fail, print};
 use crate::config::keepalived::{Finding, Findings, Kind, Mode, Node, Read, read, to_toml};
 use crate::config::{self, Source};
-use crate::io::command::trust;
+use crate::io::command::{Account, trust};
 use crate::io::identity::{self, Identity};
+use crate::io::local::interface_with;
 use crate::io::state::load_cluster;
 use haclusterd_proto::Role;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,8 +16,6 @@ use std::path::{Path, PathBuf};
 /// Listen address of a node that only has virtual routers. No other node needs to reach it.
 pub(super) const LOCAL_ONLY: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), config::DEFAULT_PORT);
-/// The user that keepalived runs scripts as, if the file names none and this user exists.
-const SCRIPT_USER: &str = "keepalived_script";
 /// Directory below the state directory for the identity of a node that runs a keepalived.conf. So the identity of a
 /// cluster node on the same host stays unchanged.
 const STATE_SUBDIRECTORY: &str = "keepalived";
@@ -75,10 +74,10 @@ pub(super) fn run(args: &Args) -> u8 {
     let Some(name) = args.name.clone().or_else(node_name) else {
         return fail(&"this host's name cannot be used as the name of a node: choose one with --name");
     };
-    let node = Node { name, listen: args.listen.unwrap_or(LOCAL_ONLY), script_user: script_user() };
+    let node = node(name, args.listen.unwrap_or(LOCAL_ONLY));
     let mut read = read(&args.file, &id);
     let text = to_toml(&mut read, args.mode, &node);
-    check_programs(&mut read, &node);
+    check_programs(&mut read);
     let warnings = report(&read.findings, args.quiet);
     if read.findings.is_fatal() || args.strict && warnings > 0 {
         print::error("nothing was written");
@@ -97,7 +96,7 @@ pub(super) fn run(args: &Args) -> u8 {
 }
 
 /// Adds a finding for each script that is missing on this host, or that the daemon would refuse to run.
-fn check_programs(read: &mut Read, node: &Node) {
+fn check_programs(read: &mut Read) {
     for command in read.model.commands() {
         let Some(program) = command.words.first().map(Path::new).filter(|path| path.is_absolute()) else {
             continue; // found in the system's directories
@@ -110,7 +109,7 @@ fn check_programs(read: &mut Read, node: &Node) {
                 problem,
                 "copy it to the host that runs this configuration",
             );
-        } else if let Err(reason) = trust(&command.words, node.user_of(command)) {
+        } else if let Err(reason) = trust(&command.words, command.user.as_deref().unwrap_or_default()) {
             let (problem, remedy) =
                 reason.split_once(": ").unwrap_or((&reason, "fix this, or haclusterd will not run it"));
             read.findings.add(Kind::Missing, &command.at, problem, remedy);
@@ -121,7 +120,7 @@ fn check_programs(read: &mut Read, node: &Node) {
 /// Prints the findings, and returns the number of warnings.
 fn report(findings: &Findings, quiet: bool) -> usize {
     let level = |finding: &Finding| match finding.kind {
-        Kind::Fatal => Some("error"),
+        Kind::Refused | Kind::Fatal => Some("error"),
         Kind::Invalid | Kind::Missing | Kind::Differs => Some("warning"),
         Kind::Note => (!quiet).then_some("note"),
     };
@@ -159,7 +158,7 @@ pub(super) fn without_cluster(
             cluster.newest.document.name_of(node)
         }
     };
-    let node = Node { name, listen: LOCAL_ONLY, script_user: script_user() };
+    let node = node(name, LOCAL_ONLY);
     Ok((Source::Keepalived { path, id: id.unwrap_or_else(host_name), node }, state))
 }
 
@@ -174,9 +173,6 @@ pub(super) fn node_name() -> Option<String> {
     config::name(&host_name().to_ascii_lowercase()).ok()
 }
 
-fn script_user() -> String {
-    match nix::unistd::User::from_name(SCRIPT_USER) {
-        Ok(Some(_)) => SCRIPT_USER.into(),
-        _ => "root".into(),
-    }
+fn node(name: String, listen: SocketAddr) -> Node {
+    Node { name, listen, has_account: |user| Account::find(user).is_ok(), interface_with }
 }

@@ -6,15 +6,23 @@ use std::time::Duration;
 /// A program and its arguments.
 pub type Words = Vec<String>;
 
+/// A notify program.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Program {
+    pub words: Words,
+    /// User who runs it. `None`: [`Notify::user`].
+    pub user: Option<String>,
+}
+
 /// keepalived's `notify…` programs of one VIP, virtual router or `[[group]]`. Each runs when this node enters its state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Notify {
-    pub master: Option<Words>,
-    pub backup: Option<Words>,
-    pub fault: Option<Words>,
-    pub stop: Option<Words>,
+    pub master: Option<Program>,
+    pub backup: Option<Program>,
+    pub fault: Option<Program>,
+    pub stop: Option<Program>,
     /// Runs at every change, with the type, name, state and priority as additional arguments.
-    pub any: Option<Words>,
+    pub any: Option<Program>,
     /// User who runs the programs, as `USER` or `USER:GROUP`. `None`: the daemon's user.
     pub user: Option<String>,
     /// Also send a mail.

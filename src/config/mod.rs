@@ -24,7 +24,7 @@ pub use parse::values::{address, interface, name, node_address, priority, url, v
 pub use place::Address;
 pub use routing::{Action, Hop, Preference, Route, RouteKind, Rule};
 pub use source::Source;
-pub use vrrp::{VirtualMac, Vrrp};
+pub use vrrp::{Hmac, VirtualMac, Vrrp};
 pub use write::{NewNode, vip_section};
 
 use crate::engine::time::Timers;
@@ -248,13 +248,10 @@ impl Vip {
         self.addresses.iter().map(Address::ip)
     }
 
-    /// The address family of a virtual router, whose addresses all have the same one, except the excluded ones.
+    /// Whether there is an IPv6 address, apart from the excluded ones.
     #[must_use]
     pub fn is_ipv6(&self) -> bool {
-        match self.addresses.as_slice() {
-            [] => self.excluded.first().is_some_and(|first| first.ip().is_ipv6()),
-            all => all.iter().any(|address| address.ip().is_ipv6()),
-        }
+        self.ips().any(|ip| ip.is_ipv6())
     }
 
     #[must_use]

@@ -1,7 +1,7 @@
 //! An address with its interface and label, as iproute2 writes them: `IP[/LENGTH] [dev INTERFACE] [label LABEL]`.
 
 use super::error::Fault;
-use super::parse::values::{interface, vip_address};
+use super::parse::values::{interface, router_address};
 use ipnet::IpNet;
 use std::fmt;
 use std::net::IpAddr;
@@ -38,7 +38,7 @@ impl fmt::Display for Address {
 /// Parses an entry of `addresses`.
 pub(in crate::config) fn address(text: &str) -> Result<Address, Fault> {
     let mut words = text.split_whitespace();
-    let net = vip_address(words.next().unwrap_or_default())?;
+    let net = router_address(words.next().unwrap_or_default())?;
     let mut address = Address { net, interface: None, label: None };
     while let Some(word) = words.next() {
         let field = match word {
@@ -59,30 +59,20 @@ pub(in crate::config) fn address(text: &str) -> Result<Address, Fault> {
     Ok(address)
 }
 
-/// The label, if it is valid for an address on this interface. `interface` is `None` on a witness without one.
-pub(super) fn checked_label(label: &str, interface: Option<&str>) -> Result<String, Fault> {
-    let has_prefix = interface.is_none_or(|interface| label.starts_with(interface));
-    let ok = (1..=MAX_LABEL).contains(&label.len())
-        && has_prefix
-        && label.bytes().all(|byte| byte.is_ascii_graphic());
-    ok.then(|| label.to_owned()).ok_or_else(|| {
-        let expected = "a label of up to 15 characters that starts with the interface name, such as eth0:vip";
-        Fault::expected(expected, label)
-    })
+/// The label, if it is valid. Unlike iproute2, the kernel and keepalived do not require that it begins with the interface name.
+pub(super) fn checked_label(label: &str) -> Result<String, Fault> {
+    let ok = (1..=MAX_LABEL).contains(&label.len()) && label.bytes().all(|byte| byte.is_ascii_graphic());
+    ok.then(|| label.to_owned())
+        .ok_or_else(|| Fault::expected("a label of up to 15 characters, such as eth0:vip", label))
 }
 
-/// Gives the VIP's label to its IPv4 addresses without `dev` and `label`, and checks all labels. `interface` is the VIP's.
-pub(super) fn set_labels(
-    addresses: &mut [Address],
-    interface: Option<&str>,
-    label: Option<&String>,
-) -> Result<(), Fault> {
+/// Gives the VIP's label to its IPv4 addresses without `dev` and `label`, and checks all labels.
+pub(super) fn set_labels(addresses: &mut [Address], label: Option<&String>) -> Result<(), Fault> {
     for address in addresses {
         if address.interface.is_none() && address.label.is_none() && address.ip().is_ipv4() {
             address.label = label.cloned();
         }
-        let own = address.interface.as_deref().or(interface);
-        address.label.as_deref().map(|label| checked_label(label, own)).transpose()?;
+        address.label.as_deref().map(checked_label).transpose()?;
     }
     Ok(())
 }
@@ -115,10 +105,10 @@ mod tests {
             let error = address(text).unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");
         }
-        let mut other_interface = [address("10.0.0.9/24 dev eth1 label eth0:x").unwrap()];
-        assert!(set_labels(&mut other_interface, Some("eth0"), None).is_err());
+        let mut too_long = [address("10.0.0.9/24 label eth0:1234567890a").unwrap()];
+        assert!(set_labels(&mut too_long, None).is_err());
         let mut plain = [address("10.0.0.9/24").unwrap(), address("fd00::9").unwrap()];
-        set_labels(&mut plain, Some("eth0"), Some(&"eth0:x".to_owned())).unwrap();
+        set_labels(&mut plain, Some(&"eth0:x".to_owned())).unwrap();
         assert_eq!((plain[0].label.as_deref(), &plain[1].label), (Some("eth0:x"), &None));
     }
 
@@ -146,7 +136,7 @@ mod tests {
         assert_eq!(shown(&vip.excluded), ["fd00::9/64", "10.0.0.8/24 label eth0:v"]);
         assert!(!vip.is_ipv6() && vip.ips().count() == 2 && vip.all().count() == 4);
         let alone = router("excluded = ['fd00::9/64', '10.0.0.8/24']").unwrap();
-        assert!(alone.len() == 1 && alone[0].is_ipv6() && alone[0].name == "fd00::9");
+        assert!(alone.len() == 1 && !alone[0].is_ipv6() && alone[0].name == "fd00::9");
         let split =
             router("addresses = ['10.0.0.9', 'fd00::9']\nexcluded = ['fd00::8', '10.0.0.8']").unwrap();
         let excluded: Vec<_> = split.iter().flat_map(|vip| shown(&vip.excluded)).collect();
@@ -158,14 +148,14 @@ mod tests {
         let many = (0..65).map(|n| format!("'10.2.0.{}'", n + 1)).collect::<Vec<_>>().join(",");
         for (keys, part) in [
             ("", "vrrp.addresses: missing"),
-            ("addresses = []", "vrrp.addresses: no valid address"),
+            ("addresses = []", "vrrp.name: missing"),
             ("excluded = []", "vrrp.addresses: missing"),
             (
                 "addresses = ['10.0.0.9']\nexcluded = ['10.0.0.9']",
                 "vrrp.excluded: 10.0.0.9 is already in the VIP 10.0.0.9",
             ),
             ("excluded = ['10.0.0.1']", "vrrp.excluded: 10.0.0.1 is also node.listen"),
-            ("excluded = ['10.0.0.9 label eth1:x']", "vrrp.excluded: expected a label"),
+            ("excluded = ['10.0.0.9 label eth1:1234567890a']", "vrrp.excluded: expected a label"),
             (&format!("excluded = [{many}]"), "vrrp.excluded: 65 addresses"),
             (
                 "addresses = ['10.0.0.9']\n[[vip]]\naddresses = ['10.0.0.9']\nexcluded = ['10.0.0.8']",

@@ -5,6 +5,7 @@ use crate::engine::health::Track;
 use crate::engine::routers::UnicastPeer;
 use crate::engine::vrrp::Version;
 use haclusterd_proto::MacAddr;
+use haclusterd_proto::vrrp::hmac::HmacKey;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub struct Vrrp {
     pub password: Option<String>,
     /// The password is the key of an authentication header. Otherwise it is sent unencrypted.
     pub ah: bool,
+    /// Authentication as in keepalived 2.4, for both versions and both address families.
+    pub hmac: Option<Hmac>,
     /// Hosts to which adverts are sent. Empty: multicast.
     pub peers: Vec<UnicastPeer>,
     /// Source address of this node's adverts. `None`: the first address of the interface.
@@ -39,6 +42,19 @@ pub struct Vrrp {
     pub track: Option<Vec<Track>>,
 }
 
+/// The authentication of adverts by an HMAC.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hmac {
+    /// Adverts are signed with the first key. Those of other routers may have any of them.
+    pub keys: Vec<HmacKey>,
+    /// How much the clocks of the routers may differ. Zero: any difference is allowed.
+    pub window: Duration,
+    /// This router signs its adverts.
+    pub sends: bool,
+    /// Adverts without an HMAC are refused.
+    pub required: bool,
+}
+
 /// A macvlan interface with the group's MAC address. It exists only while this node is master.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VirtualMac {
@@ -47,21 +63,32 @@ pub struct VirtualMac {
 }
 
 impl Vrrp {
+    /// Whether its adverts are sent by IPv6. If they name no address, the source or the peers decide that.
     #[must_use]
     pub fn is_ipv6(&self) -> bool {
-        self.vip.is_ipv6()
+        match self.vip.addresses.as_slice() {
+            [] => self.source.or(self.peers.first().map(|peer| peer.addr)).is_some_and(|ip| ip.is_ipv6()),
+            _ => self.vip.is_ipv6(),
+        }
     }
 
-    /// Whether this virtual router can continue as `next` after a reload: at most, addresses are added or removed.
+    /// Whether `next` sends its adverts on the same interface and by the same protocol, so that this virtual router can
+    /// continue as `next` after a reload.
     #[must_use]
-    pub fn continues_as(&self, next: &Vrrp) -> bool {
+    pub fn can_continue_as(&self, next: &Vrrp) -> bool {
+        self.vip.interface == next.vip.interface && self.is_ipv6() == next.is_ipv6()
+    }
+
+    /// Whether the addresses that `next` also has can stay as they are: with the same MAC address, interface and label.
+    #[must_use]
+    pub fn keeps_addresses(&self, next: &Vrrp) -> bool {
+        let (old, new) = (&self.vip, &next.vip);
         let is_same =
-            |address: &Address| next.vip.all().all(|other| other.ip() != address.ip() || other == address);
-        // The sender of a virtual MAC's adverts has a fixed list of addresses.
-        let has_virtual_mac = self.vip.virtual_mac.is_some() || next.vip.virtual_mac.is_some();
-        (&self.vip.name, self.vrid, &self.vip.interface) == (&next.vip.name, next.vrid, &next.vip.interface)
-            && self.is_ipv6() == next.is_ipv6()
-            && !has_virtual_mac
-            && self.vip.all().all(is_same)
+            |address: &Address| new.all().all(|other| other.ip() != address.ip() || other == address);
+        // All addresses on the interface with the virtual MAC are known when it is created.
+        let is_same_interface = old.virtual_mac == new.virtual_mac
+            && (old.virtual_mac.is_none()
+                || (&old.addresses, &old.excluded) == (&new.addresses, &new.excluded));
+        is_same_interface && old.all().all(is_same)
     }
 }

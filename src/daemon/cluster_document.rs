@@ -495,18 +495,27 @@ impl Keeper {
     }
 
     fn describe(&self, failure: Failure) -> String {
-        let silent = match failure {
+        let (silent, abstained) = match failure {
             Failure::Refused(why) => return why,
-            Failure::Undecided(silent) => silent,
+            Failure::Undecided { silent, abstained } => (silent, abstained),
         };
         let document = &self.newest.document;
-        let names: Vec<String> = silent.iter().map(|node| document.name_of(*node)).collect();
+        let names = |nodes: &[NodeId]| {
+            nodes.iter().map(|node| document.name_of(*node)).collect::<Vec<String>>().join(", ")
+        };
         let (count, quorum) = (document.voters.deciders().len(), document.voters.deciders().len() / 2 + 1);
-        format!(
-            "{quorum} of {count} voters must agree, but no answer has come from: {}; start one of them, or if too many are lost \
-             for good, see `haclusterd voter recover --help`",
-            names.join(", ")
-        )
+        let mut text = format!("{quorum} of {count} voters must agree");
+        if !silent.is_empty() {
+            text += &format!(", but no answer has come from: {}", names(&silent));
+        }
+        if !abstained.is_empty() {
+            text += &format!(
+                ", but these must not vote until the others have agreed, because their state was restored from a backup or \
+                 copied: {}",
+                names(&abstained)
+            );
+        }
+        text + "; start the voters that are down, or if too many are lost for good, see `haclusterd voter recover --help`"
     }
 }
 

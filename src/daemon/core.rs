@@ -4,7 +4,7 @@
 use super::engine_config::engine_config;
 use super::lateness::Lateness;
 use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, ToBackground, ToCore, resume};
-use crate::config::{Config, Vrrp};
+use crate::config::Config;
 use crate::engine::restart::SavedState;
 use crate::engine::{self, Action, Engine, Input, SELF_LEASE};
 use crate::io::clock::{self, Alarm};
@@ -71,6 +71,8 @@ struct Core {
     lateness: Lateness,
     /// The kernel has not renewed the fence for half a lease.
     fence_late: bool,
+    /// A new configuration that applies once removed VIPs are gone.
+    next_config: Option<Config>,
     /// The engine has ended.
     done: bool,
 }
@@ -88,7 +90,7 @@ pub(super) fn run(
     let wants_realtime = args.config.node.realtime;
     let (realtime, resident) =
         (wants_realtime && realtime::raise(), wants_realtime && realtime::stay_resident());
-    runtime.block_on(async {
+    let packet_sockets = runtime.block_on(async {
         match open(args, realtime, resident).await {
             Ok((core, transport, end_sender)) => {
                 let _ = ready.send(Ok(transport.clone()));
@@ -101,12 +103,23 @@ pub(super) fn run(
                 }
                 // Only now: it takes the kernel tens of milliseconds, and the next incarnation waits for this one's
                 // last advert.
-                core.executor.close();
+                let packet_sockets = core.executor.close();
                 if !restarts {
                     transport.close(TRANSPORT_CLOSE_TIMEOUT).await;
                 }
+                packet_sockets
             }
-            Err(error) => drop(ready.send(Err(error))),
+            Err(error) => {
+                let _ = ready.send(Err(error));
+                Vec::new()
+            }
+        }
+    });
+    drop(runtime);
+    // The kernel takes about 10 ms for each, but can close them at the same time. The next incarnation has to wait for that.
+    std::thread::scope(|scope| {
+        for socket in packet_sockets {
+            scope.spawn(move || drop(socket));
         }
     });
 }
@@ -190,6 +203,7 @@ async fn open(
             resident,
             lateness: Lateness::new(clock::now()),
             fence_late: false,
+            next_config: None,
             done: false,
         },
         transport,
@@ -251,6 +265,11 @@ impl Core {
             }
             last_step_at = now;
             self.process(message).await;
+            if !self.executor.is_resetting()
+                && let Some(config) = self.next_config.take()
+            {
+                self.reload(config).await;
+            }
             // Because of the adverts, this is checked several times per lease.
             let late = self.executor.fence().busy_for(clock::now()) >= self.config.cluster.timers.lease / 2;
             if std::mem::replace(&mut self.fence_late, late) != late {
@@ -318,7 +337,10 @@ impl Core {
                 self.answer_and_apply(result, answer, Input::NodeCommand(command)).await;
             }
             ToCore::Forecast(down, answer) => drop(answer.send(self.engine.forecast(&down, clock::now()))),
-            ToCore::Reload(config) => self.reload(*config).await,
+            ToCore::Reload(config) => {
+                self.next_config = None;
+                self.reload(*config).await;
+            }
         }
     }
 
@@ -346,6 +368,9 @@ impl Core {
             self.journal.actions(&actions);
             self.done |= actions.contains(&Action::Exit);
             todo.extend(self.executor.perform(actions).await);
+            if todo.is_empty() {
+                todo.extend(self.executor.complete().await);
+            }
         }
         self.executor.verify();
     }
@@ -355,7 +380,16 @@ impl Core {
         if self.engine.is_stopping() {
             return;
         }
-        // The addresses of a VIP whose interface or addresses have changed are removed before the new configuration
+        let record = self.engine.record();
+        let mut engine = engine_config(
+            &config,
+            (self.engine.cluster(), record.node),
+            record.incarnation,
+            record.generation,
+        );
+        engine.fenced = self.executor.fence().missing().is_none();
+        let (continued, moved) = self.continued_routers(&config, &engine);
+        // The addresses of all others whose interface or addresses have changed are removed before the new configuration
         // applies.
         let places = |config: &Config| -> Vec<_> {
             config
@@ -371,40 +405,51 @@ impl Core {
                 })
                 .collect()
         };
-        // A virtual router stays master while its addresses change.
-        let continued = |old: &Vrrp| {
-            let next = config.routers.iter().find(|next| old.continues_as(next))?;
-            Some((old.vip.id, next.vip.id))
-        };
-        let continued: BTreeMap<VipId, VipId> = self.config.routers.iter().filter_map(continued).collect();
         let kept: BTreeMap<VipId, _> = places(&config).into_iter().map(|place| (place.0, place)).collect();
         let gone = places(&self.config)
             .into_iter()
             .filter(|old| !continued.contains_key(&old.0) && kept.get(&old.0) != Some(old));
-        let moved: Vec<_> = gone
+        let displaced: Vec<_> = gone
             .map(|place| match kept.contains_key(&place.0) {
                 true => (place.0, "its interface or addresses changed in the configuration".to_owned()),
                 false => (place.0, "it is no longer in the configuration".to_owned()),
             })
             .collect();
-        if !moved.is_empty() {
-            self.decide(Input::Displaced(moved)).await;
+        if !displaced.is_empty() {
+            self.decide(Input::Displaced(displaced)).await;
         }
-        let record = self.engine.record();
-        let mut engine = engine_config(
-            &config,
-            (self.engine.cluster(), record.node),
-            record.incarnation,
-            record.generation,
-        );
-        engine.fenced = self.executor.fence().missing().is_none();
+        // With the new configuration, the engine no longer knows the VIPs that still wait for that.
+        if self.executor.is_resetting() {
+            self.next_config = Some(config);
+            return;
+        }
         // First, because the engine may add addresses at once.
-        self.executor.reconfigure(&config, continued);
+        self.executor.reconfigure(&config, continued, &moved).await;
         self.decide(Input::Reconfigure(Box::new(engine))).await;
         self.config = config;
         for input in self.executor.all_interface_states() {
             self.decide(input).await;
         }
+    }
+
+    /// The old and new IDs of the virtual routers that stay master with this configuration, and the old IDs of those whose addresses the
+    /// executor must move.
+    fn continued_routers(
+        &self,
+        config: &Config,
+        engine: &engine::Config,
+    ) -> (BTreeMap<VipId, VipId>, Vec<VipId>) {
+        let router = |config: &Config, id| config.routers.iter().find(|router| router.vip.id == id).cloned();
+        let (mut continued, mut moved) = (BTreeMap::new(), Vec::new());
+        for (old_id, new_id) in self.engine.continued_routers(engine) {
+            let both = router(&self.config, old_id).zip(router(config, new_id));
+            let Some((old, new)) = both.filter(|(old, new)| old.can_continue_as(new)) else { continue };
+            continued.insert(old_id, new_id);
+            if !old.keeps_addresses(&new) {
+                moved.push(old_id);
+            }
+        }
+        (continued, moved)
     }
 
     /// The engine's snapshot, completed with what only this thread knows.

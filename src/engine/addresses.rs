@@ -304,6 +304,11 @@ impl VipAddresses {
         }
     }
 
+    /// Starts the announcements again, once the kernel has had time to apply a new configuration.
+    pub fn announce_soon(&mut self, now: Instant) {
+        self.announce_again(now + ANNOUNCEMENT_TIMES[0]);
+    }
+
     /// Since when the addresses are on this host. `None`: they are not.
     #[must_use]
     pub fn held_since(&self) -> Option<Instant> {

@@ -164,6 +164,11 @@ pub enum Message<D> {
         /// What the decider has promised.
         promised: Ballot,
     },
+    /// The decider may not vote (D3).
+    Abstained {
+        /// The decider's version.
+        after: Stamp,
+    },
 }
 
 /// What the caller must do, in this order.
@@ -203,8 +208,13 @@ pub enum Output<D> {
 pub enum Failure {
     /// The change does not fit the present document. The text says why, and what to do.
     Refused(String),
-    /// These deciders have not answered, and a majority of all is needed. The change may still be made later.
-    Undecided(Vec<NodeId>),
+    /// A majority of the deciders has not accepted the change in time. It may still be made later.
+    Undecided {
+        /// The deciders that have not answered.
+        silent: Vec<NodeId>,
+        /// The deciders that may not vote (D3).
+        abstained: Vec<NodeId>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -352,7 +362,8 @@ impl<D: Document> Consensus<D> {
         | Message::Promise { after, .. }
         | Message::Accept { after, .. }
         | Message::Accepted { after, .. }
-        | Message::Refused { after, .. }) = &message;
+        | Message::Refused { after, .. }
+        | Message::Abstained { after }) = &message;
         if after > self.document.stamp() {
             return vec![Output::RequestDocument(from)];
         }
@@ -373,6 +384,8 @@ impl<D: Document> Consensus<D> {
                 }
                 Vec::new()
             }
+            // `ChangeQueue` notes it for the operator.
+            Message::Abstained { .. } => Vec::new(),
         }
     }
 
@@ -383,8 +396,11 @@ impl<D: Document> Consensus<D> {
         let is_next = next
             .as_ref()
             .is_none_or(|next| *next.stamp() == self.document.next_stamp() && self.document.may_propose(to));
-        if !self.may_vote() || is_absurd || !is_next {
+        if is_absurd || !is_next {
             return Vec::new();
+        }
+        if !self.may_vote() {
+            return vec![Output::Send { to, message: Message::Abstained { after } }];
         }
         if ballot < promised {
             return vec![Output::Send { to, message: Message::Refused { after, ballot, promised } }];

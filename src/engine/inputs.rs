@@ -386,6 +386,7 @@ impl Engine {
             return;
         }
         self.health.checks.reconfigure(&config.checks);
+        let continued = self.routers.continued(&config.routers);
         // Installed addresses are kept apart meanwhile: a VIP may become a virtual router with the same addresses, or the other way round.
         let mut installed: BTreeMap<VipId, VipAddresses> = BTreeMap::new();
         let mut take = |id: VipId, addresses: &mut VipAddresses| {
@@ -395,12 +396,9 @@ impl Engine {
         };
         self.vips.iter_mut().for_each(|vip| take(vip.id(), &mut vip.addresses));
         self.routers.iter_mut().for_each(|router| take(router.id(), &mut router.addresses));
-        for (old, new) in self.routers.renamed(&config.routers) {
-            if let Some(addresses) = installed.remove(&old) {
-                let id = if addresses.is_held() { new } else { old };
-                installed.insert(id, addresses);
-            }
-        }
+        let new_id = |id: VipId| continued.get(&id).copied().unwrap_or(id);
+        let mut installed: BTreeMap<VipId, VipAddresses> =
+            installed.into_iter().map(|(id, addresses)| (new_id(id), addresses)).collect();
         self.forget_connections(|id| config.vips.iter().all(|vip| vip.id != id));
         for (vip, priority) in self.routers.reconfigure(&config.routers, now) {
             self.outbox.push(Action::Vrrp { vip, priority });
@@ -416,6 +414,8 @@ impl Engine {
             }
             addresses.set_refresh(refresh);
         }
+        // Their MAC address or interface may have changed.
+        self.routers.iter_mut().for_each(|router| router.addresses.announce_soon(now));
         installed.into_keys().for_each(|vip| self.outbox.push(Action::Remove(vip)));
         self.election.timers = config.timers;
         self.config = config;

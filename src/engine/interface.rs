@@ -35,6 +35,22 @@ pub struct VipConfig {
     pub finish: Duration,
 }
 
+impl VipConfig {
+    /// A VIP with the default settings of the configuration file, except that connections are reset in a switchover.
+    #[must_use]
+    pub fn new(id: VipId, name: &str, addresses: Vec<AddrId>) -> VipConfig {
+        VipConfig {
+            id,
+            name: name.into(),
+            addresses,
+            preempt: true,
+            preempt_delay: Duration::ZERO,
+            announce_refresh: Duration::from_secs(30),
+            finish: Duration::ZERO,
+        }
+    }
+}
+
 /// All that the engine knows about its node from files.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Config {

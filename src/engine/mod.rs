@@ -85,6 +85,7 @@ use owner::Owner;
 use routers::VirtualRouters;
 use serde::Serialize;
 use shutdown::ShutdownPhase;
+use std::collections::BTreeMap;
 use time::Instant;
 use vips::Vips;
 
@@ -251,6 +252,12 @@ impl Engine {
     #[must_use]
     pub fn owner(&self, vip: VipId, now: Instant) -> Owner {
         self.vips.get(vip).map_or(Owner::Nobody, |vip| self.election.owner_of(vip, now))
+    }
+
+    /// The old and new IDs of the virtual routers that stay master with this configuration.
+    #[must_use]
+    pub fn continued_routers(&self, config: &Config) -> BTreeMap<VipId, VipId> {
+        self.routers.continued(&config.routers)
     }
 
     /// When [`Engine::handle`] must be called with [`Input::Deadline`] if no other input comes before. Each call of `handle` can change

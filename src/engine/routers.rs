@@ -160,11 +160,15 @@ impl VirtualRouters {
         find(|router, next| router.vip == next.vip).or_else(|| find(|router, next| router.name == next.name))
     }
 
-    /// The old and new IDs of routers whose addresses change.
-    pub fn renamed(&self, configs: &[RouterConfig]) -> Vec<(VipId, VipId)> {
-        let ids =
-            |next: &RouterConfig| Some((self.list[Self::predecessor(&self.list, next)?].id(), next.vip));
-        configs.iter().filter_map(ids).filter(|(old, new)| old != new).collect()
+    /// The old and new IDs of the routers that continue with this configuration. Those whose addresses are just being added or
+    /// removed are left out: that must end first.
+    pub fn continued(&self, configs: &[RouterConfig]) -> BTreeMap<VipId, VipId> {
+        let ids = |next: &RouterConfig| {
+            let router = &self.list[Self::predecessor(&self.list, next)?];
+            let is_settled = router.addresses.is_held() || router.addresses.is_absent();
+            is_settled.then_some((router.id(), next.vip))
+        };
+        configs.iter().filter_map(ids).collect()
     }
 
     /// Changes the configuration. A router that keeps its VRID, and its addresses or its name, keeps its state. Returns the last adverts of the others: the VIP
@@ -318,8 +322,19 @@ impl Engine {
         router.master = (advert.priority != LEAVING).then_some((advert, now));
         let before = router.router.state();
         let sent = router.router.heard(&advert, router.primary, now);
+        let stays_master = before == State::Master && router.leads();
         self.send_vrrp(at, sent);
         self.log_state_change(at, before, now);
+        if stays_master {
+            // Clients may still send to the other master.
+            self.announce_router(heard.vip, now);
+        }
+    }
+
+    fn announce_router(&mut self, id: VipId, now: Instant) {
+        if let Some(local_vip) = self.local_vip(id) {
+            local_vip.addresses.announce_again(now);
+        }
     }
 
     /// Lets each virtual router do what is due, and updates its addresses.
@@ -432,9 +447,7 @@ impl Engine {
         match after {
             State::Master => {
                 let (id, priority) = (router.id(), router.router.priority());
-                if let Some(local_vip) = self.local_vip(id) {
-                    local_vip.addresses.announce_again(now);
-                }
+                self.announce_router(id, now);
                 self.outbox.info(format!("{name}: master, priority {priority}"), now);
             }
             State::Backup => {

@@ -10,9 +10,9 @@ use std::time::Duration;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A stopping node exits after this time, even if it still finishes connections.
 const MAX_FINISH_TIME: Duration = Duration::from_secs(8);
-/// Minimum lease for a graceful restart. On an idle host, the next incarnation sends its first advert about 50 ms after the end of the
-/// previous one.
-const MIN_RESTART_LEASE: Duration = Duration::from_millis(100);
+/// Minimum lease for a graceful restart. The end of one incarnation and the start of the next one take about 70 ms, and more on a busy
+/// host. If the lease ends meanwhile, all connections are lost. If the VIP is handed over, they are finished.
+const MIN_RESTART_LEASE: Duration = Duration::from_millis(200);
 /// A voter that leaves the cluster waits this long, plus six leases, for the voter set without it.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that leaves the cluster gives gossip this long to spread its last record.

@@ -713,6 +713,8 @@ mod tests {
 
         let mut other = Voters::new(node(2), Some(prepare), at(0));
         assert_eq!(advance(&mut other, &[], 60_000), None, "only the proposer ends it");
+        other.request_change(VoterChange::Remove(node(3)), String::new(), at(60_000));
+        assert_eq!(advance(&mut other, &[], 61_000), None, "also if an operator requests a change elsewhere");
     }
 
     #[test]

@@ -27,7 +27,7 @@ const MAX_MISSED_ADVERTS: u32 = 3;
 /// The version of VRRP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Version {
-    /// VRRPv2 (RFC 3768), only for IPv4.
+    /// VRRPv2 (RFC 3768).
     V2,
     /// VRRPv3 (RFC 9568).
     V3,
@@ -291,7 +291,9 @@ impl Router {
         let tie = advert.priority == self.priority && me.is_some_and(|me| advert.source > me);
         if advert.priority != LEAVING && (advert.priority > self.priority || tie) {
             self.become_backup(advert.interval, now);
-            return None;
+            // The better master must learn that clients may still send to this host, so that it announces its addresses. This is
+            // keepalived's `higher_prio_send_advert`.
+            return Some(Send(self.priority));
         }
         // Another master is stopping, or has a lower priority. Its backups and the switches must learn at once which
         // master counts.

@@ -28,7 +28,7 @@ pub struct ReceivedAdvert {
     pub interval: Duration,
     /// The addresses that the sender lists.
     pub addresses: Vec<IpAddr>,
-    /// The password is right, or none is required.
+    /// Its password or HMAC is right, or none is required.
     pub authentic: bool,
 }
 
@@ -43,20 +43,23 @@ pub enum RejectReason {
     Sender,
     /// This router owns the addresses itself, so it accepts no adverts (priority 255).
     AddressOwner,
-    /// The password is wrong or missing.
+    /// The password or HMAC is wrong or missing, or the advert is a copy of an old one.
     Password,
     /// Version 2: its interval differs from this router's.
     Interval,
+    /// It lists only addresses that this router does not have, so another group of hosts uses the same VRID.
+    Addresses,
 }
 
 impl RejectReason {
-    pub(super) const ALL: [RejectReason; 6] = [
+    pub(super) const ALL: [RejectReason; 7] = [
         RejectReason::Ttl,
         RejectReason::Version,
         RejectReason::Sender,
         RejectReason::AddressOwner,
         RejectReason::Password,
         RejectReason::Interval,
+        RejectReason::Addresses,
     ];
 
     /// Name of the counter for this reason.
@@ -68,6 +71,7 @@ impl RejectReason {
             RejectReason::AddressOwner => "vrrp_own_addresses",
             RejectReason::Password => "vrrp_bad_password",
             RejectReason::Interval => "vrrp_bad_interval",
+            RejectReason::Addresses => "vrrp_other_addresses",
         }
     }
 }
@@ -94,6 +98,7 @@ impl RouterConfig {
             (self.priority == ADDRESS_OWNER, RejectReason::AddressOwner),
             (!heard.authentic, RejectReason::Password),
             (wrong_interval, RejectReason::Interval),
+            (self.is_for_others(heard), RejectReason::Addresses),
         ]
         .into_iter()
         .find_map(|(wrong, why)| wrong.then_some(why))
@@ -140,25 +145,29 @@ impl RouterConfig {
             }
             RejectReason::AddressOwner => return None,
             RejectReason::Password => {
-                "has a different password: set the same one on all hosts, or use another VRID for one group"
+                "has a different password or key: set the same one on all hosts, or use another VRID for one group"
                     .into()
             }
             RejectReason::Interval => self.interval_text(heard),
+            RejectReason::Addresses => format!(
+                "is for other addresses ({}), so it is ignored: use another VRID for one of the two groups of hosts; \
+                 `haclusterd doctor --vrid` proposes one",
+                list(&heard.addresses.iter().copied().collect()),
+            ),
         })
+    }
+
+    /// Whether the advert and this router have no address in common. A list that differs only in part must count, and so must an empty one:
+    /// otherwise, hosts with a small mistake in their configuration would both be master.
+    fn is_for_others(&self, heard: &ReceivedAdvert) -> bool {
+        let is_ours = |address: &IpAddr| self.addresses.contains(address);
+        !self.addresses.is_empty() && !heard.addresses.is_empty() && !heard.addresses.iter().any(is_ours)
     }
 
     /// Differences that do not cause an advert to be rejected: if it were ignored, there would be two masters.
     fn difference_text(&self, heard: &ReceivedAdvert) -> Option<String> {
         let theirs: BTreeSet<IpAddr> = heard.addresses.iter().copied().collect();
         let ours: BTreeSet<IpAddr> = self.addresses.iter().copied().collect();
-        if theirs != ours && theirs.is_disjoint(&ours) {
-            return Some(format!(
-                "is for other addresses ({}), so another group of hosts uses this VRID and prevents a takeover of {}: \
-                 use another VRID for one group; `haclusterd doctor --vrid` proposes one",
-                list(&theirs),
-                list(&ours)
-            ));
-        }
         if theirs != ours {
             return Some(format!(
                 "lists {}, but this host has {}: set `addresses` to the same value on all hosts",
@@ -265,7 +274,7 @@ mod tests {
             (
                 &ours(),
                 |heard| heard.addresses = vec!["10.0.0.7".parse().unwrap()],
-                "another group of hosts uses this VRID",
+                "is for other addresses (10.0.0.7), so it is ignored",
             ),
             (
                 &ours(),

@@ -1,6 +1,9 @@
 //! Receives and sends the adverts of virtual routers: turns received packets into inputs for the engine, and sends what
 //! the engine decides.
 
+mod sequence;
+
+use self::sequence::Sequences;
 use super::clock;
 use super::executor::Inputs;
 use super::vrrp::{Interface, Listener, PacketHandler, Sender, To, VrrpError, VrrpPacket, Wire};
@@ -10,14 +13,14 @@ use crate::engine::time::Instant;
 use crate::engine::vrrp::Version;
 use crate::engine::vrrp_receive::ReceivedAdvert;
 use haclusterd_proto::vrrp::{
-    Auth, Coverage, Flaw, Password, Repr, Version as Wired, Vrid, VrrpPriority, ah,
+    Auth, Coverage, Flaw, Password, Repr, Version as Wired, Vrid, VrrpPriority, ah, hmac,
 };
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::num::NonZeroU16;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Length of an IPv4 header without options, in bytes.
 const IP_HEADER_LENGTH: usize = 20;
@@ -36,6 +39,8 @@ pub struct Adverts {
     counts: DropCounts,
     /// Sequence number of the last advert with an authentication header.
     sequence: AtomicU32,
+    /// The sequence numbers of adverts with an HMAC.
+    sequences: Arc<Mutex<Sequences>>,
     inputs: Inputs,
 }
 
@@ -58,6 +63,7 @@ impl Adverts {
             sockets: BTreeMap::new(),
             counts: DropCounts::default(),
             sequence: AtomicU32::new(0),
+            sequences: Arc::default(),
             inputs,
         }
     }
@@ -94,9 +100,19 @@ impl Adverts {
 
     /// The function that handles packets for these virtual routers.
     fn packet_handler(&self, routers: Vec<Vrrp>) -> PacketHandler {
-        let (counts, inputs) = (self.counts.clone(), self.inputs.clone());
+        let (counts, inputs, sequences) = (self.counts.clone(), self.inputs.clone(), self.sequences.clone());
         Arc::new(move |packet| match heard(&routers, &packet) {
-            Ok(Some(heard)) => inputs(Input::Vrrp(Box::new(heard))),
+            Ok(Some(mut heard)) => {
+                let router = routers.iter().find(|router| router.vip.id == heard.vip);
+                if let Some((router, hmac)) = router.and_then(|router| Some((router, router.hmac.as_ref()?)))
+                {
+                    let verdict = hmac::verify(&packet.message, packet.source, &hmac.keys);
+                    let sender = (router.vrid, packet.source);
+                    let mut sequences = sequences.lock().unwrap_or_else(PoisonError::into_inner);
+                    heard.authentic &= sequences.accept(hmac, sender, verdict, SystemTime::now());
+                }
+                inputs(Input::Vrrp(Box::new(heard)));
+            }
             Ok(None) => drop(count(&counts, "vrrp_other_vrid")),
             Err(flaw) => {
                 if count(&counts, flaw.name()) {
@@ -124,9 +140,16 @@ impl Adverts {
     pub fn send(&self, router: &Vrrp, priority: u8, sender: &Sender, source: IpAddr) -> bool {
         let Some(advert) = advert(router, priority) else { return false };
         let sequence = router.ah.then(|| self.next_sequence());
+        let signing = router.hmac.as_ref().filter(|hmac| hmac.sends).and_then(|hmac| {
+            let mut sequences = self.sequences.lock().unwrap_or_else(PoisonError::into_inner);
+            Some((hmac.keys.first()?, sequences.next(hmac, SystemTime::now())))
+        });
         let send = |to: To| {
             let destination = to.address(source);
-            let message = advert.emit(source, destination);
+            let mut message = advert.emit(source, destination);
+            if let Some((key, sequence)) = signing {
+                message = key.sign(&message, sequence, source, destination);
+            }
             let message = match (sequence, source, destination) {
                 (Some(number), IpAddr::V4(source), IpAddr::V4(to)) => {
                     authenticate(router, &message, source, to, number)

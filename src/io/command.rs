@@ -63,28 +63,17 @@ pub(super) struct RunningProgram(Child);
 impl Account {
     pub const ROOT: Account = Account { uid: 0, gid: 0 };
 
-    /// Finds a user by name or number.
+    /// Finds an account written as `USER` or `USER:GROUP`, by names or numbers. Without a group, it is the user's own.
     pub fn find(text: &str) -> Result<Account, String> {
-        let user = match text.parse() {
+        let (name, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
+        let user = match name.parse() {
             Ok(uid) => nix::unistd::User::from_uid(nix::unistd::Uid::from_raw(uid)),
-            Err(_) => nix::unistd::User::from_name(text),
+            Err(_) => nix::unistd::User::from_name(name),
         };
-        let user = user.map_err(|error| format!("cannot look up user {text}: {error}"))?;
-        let user = user.ok_or_else(|| format!("user {text} does not exist: create it, or set `user`"))?;
-        Ok(Account { uid: user.uid.as_raw(), gid: user.gid.as_raw() })
-    }
-
-    /// Finds an account written as `USER` or `USER:GROUP`. Without a group, it is the user's own.
-    pub fn find_with_group(text: &str) -> Result<Account, String> {
-        let Some((user, group)) = text.split_once(':') else { return Account::find(text) };
-        let found = match group.parse() {
-            Ok(gid) => nix::unistd::Group::from_gid(nix::unistd::Gid::from_raw(gid)),
-            Err(_) => nix::unistd::Group::from_name(group),
-        };
-        let found = found.map_err(|error| format!("cannot look up group {group}: {error}"))?;
-        let found =
-            found.ok_or_else(|| format!("group {group} does not exist: create it, or use another one"))?;
-        Ok(Account { gid: found.gid.as_raw(), ..Account::find(user)? })
+        let user = user.map_err(|error| format!("cannot look up user {name}: {error}"))?;
+        let user = user.ok_or_else(|| format!("user {name} does not exist: create it, or set `user`"))?;
+        let gid = group.map_or(Ok(user.gid.as_raw()), find_group)?;
+        Ok(Account { uid: user.uid.as_raw(), gid })
     }
 
     /// The daemon's own account.
@@ -98,12 +87,23 @@ impl Account {
     }
 }
 
+fn find_group(group: &str) -> Result<u32, String> {
+    let found = match group.parse() {
+        Ok(gid) => nix::unistd::Group::from_gid(nix::unistd::Gid::from_raw(gid)),
+        Err(_) => nix::unistd::Group::from_name(group),
+    };
+    let found = found.map_err(|error| format!("cannot look up group {group}: {error}"))?;
+    let found =
+        found.ok_or_else(|| format!("group {group} does not exist: create it, or use another one"))?;
+    Ok(found.gid.as_raw())
+}
+
 /// Checks that the daemon will agree to run a command as `user`, as far as this host can tell.
 ///
 /// # Errors
 /// If the user or the program does not exist, or other users can change the program.
 pub fn trust(words: &[String], user: &str) -> Result<(), String> {
-    program::find(words, Account::find_with_group(user)?).map(drop)
+    program::find(words, Account::find(user)?).map(drop)
 }
 
 /// Checks a program and returns a command for it, which the caller must start at once. All programs that the daemon starts pass

@@ -1,10 +1,11 @@
 //! A thread for connections that outlast their owner. See `src/engine/finishing.rs`.
 //!
-//! - It lists and resets the connections of this host.
+//! - It lists the connections of this host.
 //! - It forwards the packets of those that other nodes finish.
 //! - It stores those of other owners. If such an owner fails, it makes the clients notice.
 //!
-//! A host can have very many connections, so the core thread never waits for a list of them.
+//! A host can have very many connections, so the core thread never waits for a list of them. A second thread resets them: the fence only
+//! lets the resets pass until the lease ends.
 
 use super::fence::FenceError;
 use super::fence::forwarding::ForwardingTable;
@@ -38,6 +39,8 @@ const PART_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_FORWARDED: usize = 256 * 1024;
 /// Maximum number of connections that the core thread resets itself, which takes it about 15 ms.
 const MAX_RESET_AT_ONCE: usize = 500;
+/// The thread's niceness. It still gets a tenth of a busy processor.
+const NICENESS: i32 = 10;
 /// When clients are challenged after a takeover: once they know the new owner's hardware address, and again in case a
 /// packet was lost.
 const CHALLENGE_TIMES: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(1500)];
@@ -52,27 +55,43 @@ enum Command {
     ResetClients(VipId),
     Finish { vip: VipId, addrs: BTreeSet<IpAddr>, next_hops: Vec<IpAddr> },
     List(VipId),
-    Reset(BTreeSet<IpAddr>),
     End(VipId),
     Forward { to: NodeId, ifindex: u32, connections: Connections },
     StopForwarding(VipId, NodeId),
 }
 
-/// Sends commands to the thread. It ends when this is dropped, but the kernel continues to forward packets: the daemon may
+/// Sends commands to the threads. They end when this is dropped, but the kernel continues to forward packets: the daemon may
 /// only be restarting.
 #[derive(Debug)]
-pub struct ConnectionThread(SyncSender<Command>);
+pub struct ConnectionThread {
+    commands: SyncSender<Command>,
+    /// The addresses whose connections are reset.
+    resets: SyncSender<BTreeSet<IpAddr>>,
+}
 
 impl ConnectionThread {
     /// `report` gets each [`Input::Connections`]. It must not block.
     #[must_use]
     pub fn start(report: Arc<dyn Fn(Input) + Send + Sync>) -> ConnectionThread {
-        let (sender, commands) = sync_channel(MAX_QUEUED_COMMANDS);
-        let thread = std::thread::Builder::new().name("connections".into());
-        if let Err(error) = thread.spawn(move || State::new(report).run(&commands)) {
+        let (commands, received) = sync_channel(MAX_QUEUED_COMMANDS);
+        let (resets, to_reset) = sync_channel::<BTreeSet<IpAddr>>(1);
+        let list = move || {
+            // A list takes the kernel some milliseconds, and nginx must not wait for that.
+            let _ = rustix::process::setpriority_process(None, NICENESS);
+            State::new(report).run(&received);
+        };
+        let reset = move || {
+            for addrs in to_reset {
+                if let Err(error) = sockets::reset(&addrs, usize::MAX) {
+                    tracing::warn!("connections cannot be reset, so clients may wait in vain: {error}");
+                }
+            }
+        };
+        let thread = |name: &str| std::thread::Builder::new().name(name.into());
+        if let Err(error) = thread("connections").spawn(list).and_then(|_| thread("resets").spawn(reset)) {
             tracing::warn!("switchovers reset all connections: {error}");
         }
-        ConnectionThread(sender)
+        ConnectionThread { commands, resets }
     }
 
     /// Reports the long-lived connections with these addresses from now on.
@@ -100,12 +119,16 @@ impl ConnectionThread {
         self.send(Command::List(vip));
     }
 
-    /// Resets all connections with these addresses. If there are few, that is done when this returns: an address that has been removed can
-    /// send no resets. So the calling thread does it, because another one could get no processor time until then.
-    pub fn reset(&self, addrs: BTreeSet<IpAddr>) {
-        if !matches!(sockets::reset(&addrs, MAX_RESET_AT_ONCE), Ok(true)) {
-            self.send(Command::Reset(addrs));
+    /// Resets all connections with these addresses. Returns false if there are so many that a thread still works on it. The addresses must
+    /// stay until then, because an address that has been removed can send no resets.
+    pub fn reset(&self, addrs: BTreeSet<IpAddr>) -> bool {
+        // The calling thread resets the first ones itself, because another one could have to wait for a processor.
+        let are_reset = matches!(sockets::reset(&addrs, MAX_RESET_AT_ONCE), Ok(true));
+        if !are_reset {
+            // If the thread already has two requests, the next call tries again.
+            let _ = self.resets.try_send(addrs);
         }
+        are_reset
     }
 
     /// Reports the connections of the VIP no longer.
@@ -125,7 +148,7 @@ impl ConnectionThread {
 
     fn send(&self, command: Command) {
         // If the queue is full, the clients that the command concerns are reset.
-        let _ = self.0.try_send(command);
+        let _ = self.commands.try_send(command);
     }
 }
 
@@ -236,11 +259,6 @@ impl State {
             Command::List(vip) => {
                 if let Some(vip) = self.reported.get_mut(&vip) {
                     (vip.last_report, vip.list_at) = (None, Instant::now());
-                }
-            }
-            Command::Reset(addrs) => {
-                if let Err(error) = sockets::reset(&addrs, usize::MAX) {
-                    tracing::warn!("connections cannot be reset, so clients may wait in vain: {error}");
                 }
             }
             Command::End(vip) => drop(self.reported.remove(&vip)),

@@ -10,6 +10,7 @@
 mod announcer;
 mod installer;
 mod interfaces;
+mod loopback_arp;
 mod reach;
 mod routing;
 mod subnets;
@@ -41,6 +42,7 @@ use haclusterd_proto::cluster::{Message, VoterSet};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{NodeId, VipId};
 use ipnet::IpNet;
+use socket2::Socket;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -115,20 +117,31 @@ impl Executor {
     /// last, each with one request for all VIPs.
     pub async fn perform(&mut self, actions: Vec<Action>) -> Vec<Input> {
         let (mut installs, mut removals, mut inputs) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut finishes, mut finish_end, mut resets) = (Vec::new(), None, Vec::new());
+        let (mut finishes, mut finish_end) = (Vec::new(), None);
+        let (mut ended, mut resets) = (Vec::new(), Vec::new());
         for action in actions {
             match action {
                 Action::Install { vip, until, slack } => installs.push(InstallRequest { vip, until, slack }),
-                Action::Remove(vip) | Action::EndFinish(vip) => removals.push(vip),
+                Action::Remove(vip) => removals.push(vip),
+                Action::EndFinish(vip) => ended.push(vip),
                 Action::Finish { vip, until } => finishes.push((vip, until)),
                 Action::ExtendFinish(until) => finish_end = Some(until),
-                Action::ResetConnections(vip) => resets.extend(self.installer.addresses_of(vip)),
+                Action::ResetConnections(vip) => resets.push(vip),
                 other => self.perform_now(other),
             }
         }
         if !resets.is_empty() {
-            self.installer.connections.reset(resets.into_iter().collect());
+            let waiting = self.installer.reset_connections(&resets);
+            let must_wait = |vip: &VipId| waiting.contains(vip);
+            // The kernel soon removes the addresses with which this host finishes connections.
+            ended.extract_if(.., |vip| must_wait(vip)).for_each(|vip| self.installer.forget(vip));
+            let staying: Vec<VipId> = removals.extract_if(.., |vip| must_wait(vip)).collect();
+            let reason = || Err("its connections are being reset before it is removed".to_owned());
+            if !staying.is_empty() {
+                inputs.push(Input::Removed(staying.into_iter().map(|vip| (vip, reason())).collect()));
+            }
         }
+        removals.extend(ended);
         if !removals.is_empty() {
             removals.iter().for_each(|vip| self.announcer.verifier.forget(*vip));
             let (removed, silenced) = self.installer.remove(&removals, &mut self.interfaces).await;
@@ -147,6 +160,14 @@ impl Executor {
         if !installs.is_empty() {
             inputs.push(self.install(&installs).await);
         }
+        self.installer.restore_arp();
+        self.route_subnets().await;
+        inputs
+    }
+
+    /// Completes what [`Executor::perform`] has begun and other nodes need not wait for. Returns the engine's inputs that result.
+    pub async fn complete(&mut self) -> Vec<Input> {
+        let inputs = self.installer.move_finished(&mut self.interfaces).await;
         self.route_subnets().await;
         inputs
     }
@@ -221,13 +242,21 @@ impl Executor {
         self.announcer.verify(&self.interfaces);
     }
 
-    /// Applies a new configuration. `continued`: the old and the new IDs of virtual routers that stay master. Before, the addresses of all
-    /// other changed VIPs must be removed. Afterwards, the engine needs [`Executor::all_interface_states`].
-    pub fn reconfigure(&mut self, config: &Config, continued: BTreeMap<VipId, VipId>) {
+    /// Applies a new configuration. `continued`: the old and the new IDs of virtual routers that stay master. `moved`: those whose
+    /// addresses get another interface, label or MAC address. Before, the addresses of all other changed VIPs must be removed.
+    /// Afterwards, the engine needs [`Executor::all_interface_states`].
+    pub async fn reconfigure(&mut self, config: &Config, continued: BTreeMap<VipId, VipId>, moved: &[VipId]) {
+        self.installer.withdraw(moved, &mut self.interfaces).await;
         self.interfaces.reconfigure(config);
         self.installer.rename(continued);
         self.announcer.verifier.forget_other_addresses(&self.interfaces.vips);
         self.installer.subnets.changed = true;
+    }
+
+    /// Whether a VIP stays on this host until its connections are reset. That takes a second at most.
+    #[must_use]
+    pub fn is_resetting(&self) -> bool {
+        self.installer.is_resetting()
     }
 
     /// Reports the states of all interfaces, for a new configuration.
@@ -242,8 +271,9 @@ impl Executor {
     }
 
     /// Ends the executor. If addresses are still installed, the fence stays: for the next incarnation, or until the
-    /// kernel removes them.
-    pub fn close(self) {
+    /// kernel removes them. Returns the packet sockets, for the caller to close.
+    pub fn close(self) -> Vec<Socket> {
+        let packet_sockets = self.interfaces.packet_sockets();
         if self.installer.is_empty() {
             if self.interfaces.routers.iter().any(|router| !router.accept) {
                 let _ = no_accept::turn(&[]);
@@ -253,6 +283,7 @@ impl Executor {
             connections::remove_table();
             self.interfaces.virtual_macs.close();
         }
+        packet_sockets
     }
 
     #[must_use]

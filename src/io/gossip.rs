@@ -28,7 +28,7 @@ use super::quic::Transport;
 use chat::ChitchatTask;
 use chitchat::Heartbeat;
 use counters::{Fault, Tally};
-use filter::{GossipFilter, MAX_MEMBERS};
+use filter::{Filtered, GossipFilter, MAX_MEMBERS};
 use haclusterd_proto::member::{MemberRecord, SignedRecord};
 use haclusterd_proto::{ClusterId, NodeId, Role};
 use std::net::SocketAddr;
@@ -271,7 +271,10 @@ impl GossipTask {
 
     /// Filters a received message and passes the rest to chitchat.
     async fn receive(&mut self, node: NodeId, addr: SocketAddr, bytes: &[u8]) {
-        let passed = self.filter.pass(node, bytes, Instant::now());
+        let Filtered { passed, answer } = self.filter.pass(node, bytes, Instant::now());
+        if answer.is_some_and(|answer| !self.outbox.send(addr, answer)) {
+            self.tally.add(Fault::Unsent);
+        }
         if let Some(other) = self.filter.other_start
             && other > (self.me.generation, self.seq)
             && self.raised_at.is_none_or(|at| at.elapsed() >= MIN_RAISE_INTERVAL)

@@ -13,16 +13,31 @@ const LISTENING_STATE: &str = "0A";
 const TCP4_PATH: &str = "/proc/net/tcp";
 const TCP6_PATH: &str = "/proc/net/tcp6";
 
-/// Whether an interface of this host has the address. Binding a socket to it would not prove that, because the host may
-/// have `ip_nonlocal_bind` set.
+/// All addresses of this host, each with its interface.
+///
+/// # Errors
+/// If the kernel does not list them.
+pub fn addresses() -> nix::Result<Vec<(String, IpAddr)>> {
+    let address = |entry: nix::ifaddrs::InterfaceAddress| {
+        let address = entry.address?;
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+        let ip = v4.or_else(|| Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())))?;
+        Some((entry.interface_name, ip))
+    };
+    Ok(getifaddrs()?.filter_map(address).collect())
+}
+
+/// The interface of this host that has the address. Binding a socket to the address would not prove that there is one, because the host
+/// may have `ip_nonlocal_bind` set.
+#[must_use]
+pub fn interface_with(addr: IpAddr) -> Option<String> {
+    addresses().ok()?.into_iter().find_map(|(name, ip)| (ip == addr).then_some(name))
+}
+
+/// Whether an interface of this host has the address.
 #[must_use]
 pub fn has_address(addr: IpAddr) -> bool {
-    let ip = |interface: nix::ifaddrs::InterfaceAddress| {
-        let address = interface.address?;
-        let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-        v4.or_else(|| Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())))
-    };
-    getifaddrs().is_ok_and(|mut interfaces| interfaces.any(|interface| ip(interface) == Some(addr)))
+    interface_with(addr).is_some()
 }
 
 /// The warning if `node.listen` is not assigned to this host.

@@ -134,6 +134,12 @@ impl Neighbor {
         self.watched.store(Arc::new(addresses));
     }
 
+    /// Copies of the sockets.
+    #[must_use]
+    pub fn sockets(&self) -> Vec<Socket> {
+        [&self.arp, &self.ndp].into_iter().filter_map(|socket| socket.get_ref().try_clone().ok()).collect()
+    }
+
     /// Number of malformed frames that were dropped.
     #[must_use]
     pub fn malformed(&self) -> u64 {

@@ -166,7 +166,9 @@ async fn run(resumed: Vec<InterfaceRequest>, mut inbox: Receiver<Command>, handl
             update_source_macs(interfaces.values());
         }
         results.into_iter().for_each(|result| handle_result(result));
-        for gone in before.values().filter(|gone| !interfaces.contains_key(&gone.vip)) {
+        // After a reload, another VIP can have an interface with the same name.
+        let is_gone = |old: &&InterfaceRequest| interfaces.values().all(|own| own.name != old.name);
+        for gone in before.values().filter(is_gone) {
             if let Err(error) = macvlan::remove(&gone.name).await {
                 tracing::warn!("{error}");
             }

@@ -15,6 +15,8 @@
 //!
 //! `recorder` writes a journal while the daemon runs, `replay` runs an engine with its inputs.
 
+#![warn(missing_docs)]
+
 mod recorder;
 mod replay;
 #[doc(hidden)] // for tests, also of other crates
@@ -49,19 +51,28 @@ const MAX_LINES: usize = 1_000_000;
 /// The initial state of an engine. The daemon creates its own engine from it too, so nothing can be missing here.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Header {
+    /// [`SCHEMA`] of the program that has written the journal.
     pub schema: u32,
+    /// [`VERSION`] of this program.
     pub version: String,
+    /// When the engine was created.
     pub started: Instant,
+    /// The engine's configuration.
     pub config: Config,
+    /// The voter set that the node had stored. `None`: it had never received one.
     pub voters: Option<VoterSet>,
+    /// What the previous process has left.
     pub resume_state: ResumeState,
 }
 
 /// One input, and a digest of the actions that the engine returned.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Step {
+    /// When the engine got the input.
     pub at: Instant,
+    /// The input.
     pub input: Input,
+    /// A hash of the actions that the engine returned. `None`: it panicked.
     pub actions: Option<String>,
 }
 
@@ -76,13 +87,28 @@ enum Line {
 /// Why a journal cannot be replayed, or not to its end.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
+    /// The file cannot be opened or read.
     #[error("{}: cannot be read: {error}; check the path and its permissions", path.display())]
-    Unreadable { path: PathBuf, error: io::Error },
+    Unreadable {
+        /// The journal.
+        path: PathBuf,
+        /// The error of the system.
+        error: io::Error,
+    },
+    /// A line is damaged, missing, or from another version of the program.
     #[error("{}:{line}: {what}", path.display())]
-    Bad { path: PathBuf, line: usize, what: String },
+    Bad {
+        /// The journal.
+        path: PathBuf,
+        /// Number of the line, from 1.
+        line: usize,
+        /// What is wrong, and what to do.
+        what: String,
+    },
 }
 
 impl Header {
+    /// The header of a journal that this program writes.
     #[must_use]
     pub fn new(
         config: Config,
@@ -93,6 +119,7 @@ impl Header {
         Header { schema: SCHEMA, version: VERSION.into(), started, config, voters, resume_state }
     }
 
+    /// An engine in this initial state.
     #[must_use]
     pub fn engine(&self) -> Engine {
         Engine::new(self.config.clone(), self.voters.clone(), self.started)
@@ -101,7 +128,7 @@ impl Header {
 }
 
 impl Step {
-    /// `actions`: `None` if the engine panicked.
+    /// A line for an input and the actions that followed. `actions`: `None` if the engine panicked.
     #[must_use]
     pub fn new(at: Instant, input: Input, actions: Option<&[Action]>) -> Step {
         Step { at, input, actions: actions.map(digest) }
@@ -129,15 +156,21 @@ pub struct Writer<W: Write> {
 }
 
 impl<W: Write> Writer<W> {
+    /// Begins an empty journal.
     pub fn new(out: W) -> Writer<W> {
         Writer { out, left: MAX_BYTES }
     }
 
     /// Writes the first line. Call this once, before the other functions.
+    ///
+    /// # Errors
+    /// If the journal cannot be written.
     pub fn header(&mut self, header: &Header) -> io::Result<()> {
         self.put(json(header))
     }
 
+    /// Records an input.
+    ///
     /// # Errors
     /// If the journal has reached its maximum size, or cannot be written.
     pub fn step(&mut self, step: Step) -> io::Result<()> {
@@ -152,6 +185,10 @@ impl<W: Write> Writer<W> {
         self.line(&Line::Gap { lost })
     }
 
+    /// Passes everything on to the file.
+    ///
+    /// # Errors
+    /// If the journal cannot be written.
     pub fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }

@@ -22,14 +22,19 @@ pub struct Replay {
 pub struct Decided {
     /// Number of the input's line in the journal.
     pub line: usize,
+    /// When the engine got the input.
     pub at: Instant,
+    /// The input.
     pub input: Input,
+    /// What this engine has decided.
     pub actions: Vec<Action>,
     /// Whether the daemon's engine returned the same actions.
     pub same: bool,
 }
 
 impl Replay {
+    /// Opens a journal.
+    ///
     /// # Errors
     /// If the file cannot be read or is not a journal, or if the engine panics on the initial state.
     pub fn open(path: &Path) -> Result<Replay, JournalError> {
@@ -46,6 +51,7 @@ impl Replay {
         self
     }
 
+    /// The engine's initial state.
     #[must_use]
     pub fn header(&self) -> &super::Header {
         &self.journal.header

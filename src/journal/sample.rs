@@ -27,15 +27,7 @@ fn config() -> Config {
         generation: 1,
         ..MemberRecord::new(NODE, "lb1".into(), ([10, 0, 0, 11], 7946).into(), Incarnation(u128::MAX))
     };
-    let vip = VipConfig {
-        id: WEB,
-        name: "web".into(),
-        addresses: vec![AddrId(1)],
-        preempt: true,
-        preempt_delay: Duration::ZERO,
-        announce_refresh: Duration::from_secs(30),
-        finish: Duration::ZERO,
-    };
+    let vip = VipConfig::new(WEB, "web", vec![AddrId(1)]);
     let timers = Timers { advert: Duration::from_millis(50), lease: Duration::from_millis(500) };
     Config {
         vips: vec![vip],

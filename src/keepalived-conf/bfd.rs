@@ -11,6 +11,7 @@ use crate::value::invalid;
 const MAX_TIME: f64 = 4_294_967.0;
 const TABLE: &[(&str, Form)] = &[
     ("neighbor_ip", Address),
+    ("neighbour_ip", Address),
     ("source_ip", Address),
     ("min_rx", Time(1.0, MAX_TIME)),
     ("min_tx", Time(1.0, MAX_TIME)),
@@ -20,6 +21,7 @@ const TABLE: &[(&str, Form)] = &[
     ("ttl", Number(1, 255)),
     ("hoplimit", Number(1, 255)),
     ("max_hops", Number(-1, 255)),
+    ("multihop", OptionalWords),
     ("weight", Number(-253, 253)),
     ("vrrp", OptionalWords),
     ("checker", OptionalWords),
@@ -30,16 +32,8 @@ pub fn check(statement: &Statement, findings: &mut Findings) {
     for inner in statement.inner() {
         setting(&mut settings, "bfd_instance", &[TABLE], inner, findings);
     }
-    if !settings.contains_key("neighbor_ip") {
+    if !["neighbor_ip", "neighbour_ip"].iter().any(|key| settings.contains_key(*key)) {
         let remedy = "write one; keepalived ignores the instance too";
         invalid(findings, statement, "the bfd_instance has no neighbor_ip", remedy);
-    }
-}
-
-/// Reports each line of a `track_bfd` block that names no `bfd_instance` in `known`.
-pub fn check_tracked(known: &[String], statement: &Statement, findings: &mut Findings) {
-    for line in statement.inner().iter().filter(|line| !known.contains(&line.key)) {
-        let what = format!("no bfd_instance {} is defined above", line.key);
-        invalid(findings, line, what, "keepalived ignores the line too");
     }
 }

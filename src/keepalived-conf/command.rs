@@ -7,10 +7,15 @@ pub fn split(text: &str) -> Option<Vec<String>> {
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
-            '\\' => word.get_or_insert_default().push(escape(&mut chars)?),
+            '\\' => {
+                word.get_or_insert_default().push(escape(&mut chars)?);
+                // At the very end, this also ends the quotes.
+                quote = quote.filter(|_| chars.peek().is_some());
+            }
             _ if quote == Some(c) => quote = None,
             '"' | '\'' if quote.is_none() => {
-                quote = Some(c);
+                // At the very end, a single one is enough for an empty text.
+                quote = chars.peek().map(|_| c);
                 word.get_or_insert_default();
             }
             _ if c.is_whitespace() && quote.is_none() => words.extend(word.take()),
@@ -65,6 +70,9 @@ mod tests {
             ("/bin/x 'a b' \"c d\"e", vec!["/bin/x", "a b", "c de"]),
             (r#"x \"a\" \x41\102\cA \'"#, vec!["x", "\"a\"", "AB\x01", "'"]),
             ("x ''", vec!["x", ""]),
+            ("x 'a 'b c'", vec!["x", "a b", "c"]),
+            ("x '", vec!["x", ""]),
+            (r"x 'a b\x41", vec!["x", "a bA"]),
         ] {
             assert_eq!(split(text).unwrap(), words, "{text}");
         }

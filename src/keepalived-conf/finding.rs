@@ -18,6 +18,8 @@ pub enum Kind {
     Missing,
     /// A mistake that keepalived reports too. keepalived then ignores the line or uses the default.
     Invalid,
+    /// keepalived starts with this file, but haclusterd does not: without the line, there would be two masters, or nothing to run.
+    Refused,
     /// keepalived does not start with this file, or the file cannot be translated. Nothing is written.
     Fatal,
 }
@@ -74,9 +76,9 @@ pub struct Findings {
 impl Findings {
     /// Adds a finding, unless there is an equal one.
     pub fn add(&mut self, kind: Kind, at: &At, what: impl Into<String>, remedy: impl Into<String>) {
-        self.fatal |= kind == Kind::Fatal;
+        self.fatal |= kind >= Kind::Refused;
         // A fatal finding is kept even beyond the limit, because it is the reason for the failure.
-        if self.all.len() >= MAX_FINDINGS && kind != Kind::Fatal {
+        if self.all.len() >= MAX_FINDINGS && kind < Kind::Refused {
             self.more += 1;
             return;
         }
@@ -86,7 +88,7 @@ impl Findings {
         }
     }
 
-    /// Whether there is a finding of the kind [`Kind::Fatal`], so that the file cannot be used.
+    /// Whether there is a finding of the kind [`Kind::Refused`] or [`Kind::Fatal`], so that the file cannot be used.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         self.fatal

@@ -39,6 +39,7 @@ const SNMP: Reason = NoEquivalent("use `haclusterd status -o json` instead");
 const DBUS: Reason = NoEquivalent("use the command line, for example `haclusterd status -o json`");
 const FIREWALL: Reason = NotNeeded("haclusterd has its own nftables table");
 const BFD: Reason = NoEquivalent("watch the uplink with a [[check]] of kind \"gateway\"");
+const STATUS: Reason = NotNeeded("`haclusterd status -o json` needs no file");
 const SCRIPTS: Reason = NoEquivalent("start it from a systemd unit, with ExecStartPre= or ExecStopPost=");
 
 pub const ROOT: Level = Level {
@@ -112,6 +113,7 @@ pub const GLOBAL: Level = Level {
         "vrrp_garp_master_refresh_repeat",
         "enable_script_security",
         "include_check",
+        "v3_checksum_as_v2",
     ],
     untranslated: &[
         ("tmp_config_directory", PROCESS),
@@ -145,7 +147,7 @@ pub const GLOBAL: Level = Level {
             "vrrp_lower_prio_no_advert",
             NotNeeded("a master answers an advert with lower priority with its own (RFC 9568 6.4.3)"),
         ),
-        ("vrrp_higher_prio_send_advert", NotNeeded("a node that stays master announces its addresses again")),
+        ("vrrp_higher_prio_send_advert", NotNeeded("it is always so")),
         ("vrrp_iptables", Obsolete),
         ("vrrp_ipsets", Obsolete),
         ("nftables", FIREWALL),
@@ -157,7 +159,10 @@ pub const GLOBAL: Level = Level {
             "vrrp_check_unicast_src",
             NotNeeded("with unicast_peers, adverts from other hosts are always rejected"),
         ),
-        ("vrrp_skip_check_adv_addr", NotNeeded("an advert with other addresses is accepted, with a warning")),
+        (
+            "vrrp_skip_check_adv_addr",
+            NotNeeded("an advert with a slightly different list is accepted, with a warning"),
+        ),
         (
             "vrrp_notify_priority_changes",
             NoEquivalent("`haclusterd explain` shows how the priority is made up"),
@@ -225,6 +230,20 @@ pub const GLOBAL: Level = Level {
         ("reload_file", PROCESS),
         ("data_use_instance", PROCESS),
         ("use_symlink_paths", PROCESS),
+        // Since keepalived 2.3 or 2.4.
+        (
+            "set_supplementary_groups",
+            NoEquivalent("give the user's own group the rights that the programs need"),
+        ),
+        ("snmp_vs_stats_update_interval", SNMP),
+        ("snmp_rs_stats_update_interval", SNMP),
+        ("dbus_no_interface_name", DBUS),
+        ("state_file_location", STATUS),
+        ("stats_file_location", STATUS),
+        ("json_file_location", STATUS),
+        ("json_version", STATUS),
+        ("iproute_usr_dir", NotNeeded("haclusterd looks in both directories of iproute2")),
+        ("iproute_etc_dir", NotNeeded("haclusterd looks in both directories of iproute2")),
         ("linkbeat_use_polling", LINK),
     ],
 };
@@ -247,6 +266,10 @@ pub const INSTANCE: Level = Level {
         "unicast_src_ip",
         "vrrp_unicast_bind",
         "mcast_src_ip",
+        "mcast_dst_ip",
+        "auth_hmac",
+        "native_ipv6",
+        "no_virtual_ipaddress",
         "nopreempt",
         "preempt",
         "preempt_delay",
@@ -283,14 +306,12 @@ pub const INSTANCE: Level = Level {
             "use_vmac_addr",
             NoEquivalent("write a separate virtual router for the addresses of other interfaces"),
         ),
-        ("native_ipv6", NotNeeded(NO_EFFECT)),
         (
             "dont_track_primary",
             NoEquivalent("a virtual router is always in fault while its interface is down"),
         ),
         ("track_bfd", BFD),
         ("track_src_ip", NotNeeded("a virtual router is always in fault while it has no source address")),
-        ("mcast_dst_ip", NoEquivalent("use 224.0.0.18 and ff02::12 on all hosts, or unicast_peers")),
         ("check_unicast_src", NotNeeded("with unicast_peers, adverts from other hosts are always rejected")),
         ("old_unicast_checksum", NotNeeded("haclusterd accepts both checksums")),
         ("garp_extra_if", NotNeeded("announce_refresh uses the interface of each address")),
@@ -299,9 +320,12 @@ pub const INSTANCE: Level = Level {
             "lower_prio_no_advert",
             NotNeeded("a master answers an advert with lower priority with its own (RFC 9568 6.4.3)"),
         ),
-        ("higher_prio_send_advert", NotNeeded("a node that stays master announces its addresses again")),
+        ("higher_prio_send_advert", NotNeeded("it is always so")),
         ("promote_secondaries", NotNeeded("a removed address is added again at once")),
-        ("skip_check_adv_addr", NotNeeded("an advert with other addresses is accepted, with a warning")),
+        (
+            "skip_check_adv_addr",
+            NotNeeded("an advert with a slightly different list is accepted, with a warning"),
+        ),
         ("owner_ignore_adverts", NotNeeded("an address owner (priority 255) always stays master")),
         ("debug", NotNeeded(NO_EFFECT)),
         ("notify_deleted", NoEquivalent("use notify_stop, which also runs when a virtual router is removed")),
@@ -313,7 +337,10 @@ pub const INSTANCE: Level = Level {
         ("kernel_rx_buf_size", BUFFER),
         ("linkbeat_use_polling", LINK),
         ("lvs_sync_daemon_interface", LVS),
-        ("auth_hmac", NoEquivalent("remove it on all hosts, or use [[vip]], which is encrypted")),
+        (
+            "timer_expired_backup",
+            NotNeeded("a master that hangs loses its addresses before a backup takes over"),
+        ),
     ],
 };
 
@@ -381,7 +408,7 @@ const BOOLEANS: [&str; 7] = [
 ];
 
 /// Untranslated keywords without whose value keepalived does not start.
-const WITH_VALUE: [&str; 24] = [
+const WITH_VALUE: [&str; 23] = [
     "bfd_process_name",
     "bfd_rlimit_rtime",
     "bfd_rlimit_rttime",
@@ -391,7 +418,6 @@ const WITH_VALUE: [&str; 24] = [
     "config_save_dir",
     "debug",
     "lvs_sync_daemon_interface",
-    "mcast_dst_ip",
     "nftables_ipvs_priority",
     "nftables_ipvs_start_fwmark",
     "nftables_priority",
@@ -476,14 +502,22 @@ pub fn is_list(key: &str) -> bool {
 
 /// Reports a missing or superfluous block. Returns false if the statement cannot be used because its block is missing.
 pub fn check_block(statement: &Statement, needs_block: bool, findings: &mut Findings) -> bool {
-    if let (true, Some(word)) = (needs_block && is_list(&statement.key), statement.arg(0)) {
+    let is_list = needs_block && is_list(&statement.key);
+    if let (true, Some(word)) = (is_list, statement.arg(0)) {
         let what = format!("{word} is ignored: {} has no name", statement.key);
         findings.add(Kind::Invalid, &statement.at, what, "remove the word before the {");
+    }
+    if is_list {
+        for line in statement.inner() {
+            check_block(line, false, findings);
+        }
     }
     match (needs_block, statement.body.is_some()) {
         (true, false) => {
             let what = format!("{} has no block", statement.key);
-            findings.add(Kind::Invalid, &statement.at, what, "write it as { … }");
+            // keepalived would read the lines up to the next } as this list.
+            let kind = if is_list { Kind::Fatal } else { Kind::Invalid };
+            findings.add(kind, &statement.at, what, "write it as { … }");
             false
         }
         (false, true) => {

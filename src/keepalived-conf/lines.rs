@@ -4,7 +4,7 @@
 //! expanded are on a stack, so deep nesting needs no recursion.
 
 use crate::finding::{At, Findings, Kind};
-use crate::source::{RawLine, Reader};
+use crate::source::{RawLine, Reader, split_comment};
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -53,12 +53,12 @@ pub fn expand((mut reader, raw): (Reader, Vec<RawLine>), id: &str, findings: &mu
     expansion.lines
 }
 
-/// The name in `$NAME= \`, whose value is on the next lines. `None`: the line is something else.
-fn block_definition(code: &str) -> Option<String> {
-    let code = code.strip_suffix('\\').unwrap_or(code).trim_end();
+/// The name and the first line of the value in `$NAME=VALUE \`, whose value continues on the next lines. `None`: the line is
+/// something else.
+fn block_definition(line: &RawLine) -> Option<(&str, &str)> {
+    let code = continued(line)?;
     let code = if code.starts_with('@') { code.split_once(is_space)?.1 } else { code };
-    let (name, value) = definition(code.trim_start())?;
-    value.is_empty().then(|| name.to_owned())
+    definition(code.trim_start())
 }
 
 /// Removes white space before a backslash at the end of a line. Outside a definition, such a backslash does not join lines
@@ -74,15 +74,20 @@ fn trim_before_backslash(code: String) -> String {
 fn block(raw: &mut impl Iterator<Item = RawLine>) -> String {
     let mut text = String::new();
     for line in raw {
-        let continued = line.code.strip_suffix('\\');
-        text.push_str(continued.unwrap_or(&line.code));
-        // keepalived looks for the backslash before it removes the comment.
-        if continued.is_none() && !line.comment.is_some_and(|comment| comment.ends_with('\\')) {
+        let code = continued(&line);
+        text.push_str(code.unwrap_or(&line.code));
+        if code.is_none() {
             break;
         }
         text.push('\n');
     }
     text
+}
+
+/// The line without the backslash at its end. `None`: there is none. keepalived looks for it before it removes the comment.
+fn continued(line: &RawLine) -> Option<&str> {
+    let in_comment = line.comment.as_ref().is_some_and(|comment| comment.ends_with('\\'));
+    line.code.strip_suffix('\\').or(in_comment.then_some(&line.code))
 }
 
 /// Name and value of `$NAME=VALUE`.
@@ -116,11 +121,12 @@ impl Expansion<'_> {
             if self.findings.is_fatal() {
                 break;
             }
-            match block_definition(&line.code) {
-                Some(name) if line.code.ends_with('\\') => {
-                    let text = block(&mut raw);
+            match block_definition(&line) {
+                Some((name, first)) => {
+                    let rest = block(&mut raw);
+                    let text = if first.is_empty() { rest } else { format!("{first}\n{rest}") };
                     if self.applies(&line.code).is_some() {
-                        self.definitions.insert(name, text);
+                        self.definitions.insert(name.to_owned(), text);
                     }
                 }
                 _ => self.line(trim_before_backslash(line.code), &line.at, &line.dir, depth),
@@ -152,7 +158,9 @@ impl Expansion<'_> {
 
     /// Stores a fully expanded line, or reads the files that it includes.
     fn code(&mut self, text: &str, at: &At, dir: &Rc<PathBuf>, depth: usize) {
-        match self.reader.included(text, at, dir, self.findings) {
+        // keepalived removes comments a second time. So an unquoted `#` from a definition or after one backslash begins one.
+        let (text, _) = split_comment(text);
+        match self.reader.included(&text, at, dir, self.findings) {
             Some(_) if depth == MAX_DEPTH => {
                 let what = format!("includes are nested more than {MAX_DEPTH} deep");
                 self.findings.add(Kind::Fatal, at, what, "check whether a file includes itself");
@@ -161,7 +169,7 @@ impl Expansion<'_> {
                 self.file(lines, depth + 1);
                 self.definitions.insert("_PWD".into(), dir.display().to_string());
             }
-            None => self.lines.push(Line::Code { at: at.clone(), text: text.to_owned() }),
+            None => self.lines.push(Line::Code { at: at.clone(), text }),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Each kind of block has a table of its keywords with the form of their values.
 
-use crate::finding::{Findings, Kind};
+use crate::finding::{At, Findings, Kind};
 use crate::grammar::{self, Level, check_block};
 use crate::model::{Checker, RealServer, ServerGroup, Settings, Target, Value, VirtualServer};
 use crate::tree::Statement;
@@ -25,6 +25,8 @@ pub enum Form {
     OneOf(&'static [&'static str]),
     Command,
     Address,
+    /// An address, and a port that can be missing.
+    AddressAndPort,
     /// Hexadecimal digits.
     Hex,
     /// An MD5 digest.
@@ -66,24 +68,24 @@ const SERVER: Table = &[
     ("sh-fallback", Boolean),
     ("mh-port", Boolean),
     ("mh-fallback", Boolean),
-    ("ops", Boolean),
+    ("ops", OptionalWords),
     ("persistence_engine", Words),
     ("persistence_timeout", OptionalWords),
     ("persistence_granularity", Words),
-    ("ha_suspend", Boolean),
+    ("ha_suspend", OptionalWords),
     ("smtp_alert", Boolean),
     ("virtualhost", Words),
     ("snmp_name", Words),
-    ("omega", Boolean),
+    ("omega", OptionalWords),
     ("quorum", Number(1, i32::MAX as i64)),
     ("hysteresis", INT),
     ("quorum_up", Form::Command),
     ("quorum_down", Form::Command),
     ("ip_family", OneOf(&["inet", "inet6"])),
-    ("sorry_server", Address),
-    ("sorry_server_inhibit", Boolean),
+    ("sorry_server", Form::AddressAndPort),
+    ("sorry_server_inhibit", OptionalWords),
     ("sorry_server_lvs_method", OneOf(METHODS)),
-    ("inhibit_on_failure", Boolean),
+    ("inhibit_on_failure", OptionalWords),
     ("nat_mask", Words),
     ("weight", Number(0, 65535)),
 ];
@@ -123,7 +125,7 @@ const HTTP: Table = &[
 const URL: Table = &[
     ("path", Words),
     ("digest", Form::Digest),
-    ("status_code", Words),
+    ("status_code", OptionalWords),
     ("virtualhost", Words),
     ("regex", Words),
     ("regex_no_match", Boolean),
@@ -204,30 +206,62 @@ fn report_missing(server: &VirtualServer, s: &Statement, findings: &mut Findings
     if !has(&["sorry_server"]) && has(&["sorry_server_inhibit", "sorry_server_lvs_method"]) {
         report("sorry_server", "add it, or remove the other sorry_server keywords");
     }
-    if let Target::Address(_, port) = server.target {
-        check_ports(server, port, findings);
+    match server.target {
+        Target::Address(_, port) => check_ports(server, port, findings),
+        Target::Mark(_) => report_unused(server, s, findings),
+        Target::Group(_) => {}
     }
 }
 
-/// Reports real servers with another port than `port`, the one of the virtual server. Only NAT can change ports.
+/// Reports values that a virtual server with a fwmark does not use.
+fn report_unused(server: &VirtualServer, s: &Statement, findings: &mut Findings) {
+    let mut report = |what: &str| {
+        invalid(findings, s, format!("a virtual server with a fwmark has no {what}"), "remove it");
+    };
+    if server.settings.contains_key("protocol") {
+        report("protocol");
+    }
+    if let Some(Value::Address(_, 1..)) = server.settings.get("sorry_server") {
+        report("port of its sorry_server");
+    }
+}
+
+/// Reports servers with another port than `port`, the one of the virtual server. Only NAT can change ports.
 pub fn check_ports(server: &VirtualServer, port: u16, findings: &mut Findings) {
-    let is_nat = |settings: &Settings| {
-        let method = settings.get("lvs_method").or_else(|| settings.get("lb_kind"))?;
+    if port == 0 && !server.settings.contains_key("persistence_timeout") {
+        let remedy = "write a port, or persistence_timeout, which keepalived sets";
+        findings.add(Kind::Invalid, &server.at, "the virtual server has no port", remedy);
+        return;
+    }
+    let mut report = |at: &At, kind: &str, other: u16| {
+        let what = format!("the {kind} server has port {other}, the virtual server {port}");
+        let remedy = "use equal ports, or lvs_method NAT; keepalived uses the port of the virtual server";
+        findings.add(Kind::Invalid, at, what, remedy);
+    };
+    let is_nat = |settings: &Settings, keys: &[&str]| {
+        let method = keys.iter().find_map(|key| settings.get(key))?;
         Some(*method == Value::Words(vec!["NAT".into()]))
     };
-    let server_is_nat = is_nat(&server.settings).unwrap_or(true);
-    for real in server.real_servers.iter().filter(|real| real.port != port) {
-        if !is_nat(&real.settings).unwrap_or(server_is_nat) {
-            let what = format!("the real server has port {}, the virtual server {port}", real.port);
-            let remedy = "use equal ports, or lvs_method NAT; keepalived uses the port of the virtual server";
-            findings.add(Kind::Invalid, &real.at, what, remedy);
+    const METHOD: [&str; 2] = ["lvs_method", "lb_kind"];
+    let server_is_nat = is_nat(&server.settings, &METHOD).unwrap_or(true);
+    // A server without a port gets that of the virtual server.
+    for real in server.real_servers.iter().filter(|real| real.port != port && real.port != 0) {
+        if !is_nat(&real.settings, &METHOD).unwrap_or(server_is_nat) {
+            report(&real.at, "real", real.port);
         }
+    }
+    if let Some(Value::Address(_, other)) = server.settings.get("sorry_server")
+        && *other != port
+        && *other != 0
+        && !is_nat(&server.settings, &["sorry_server_lvs_method"]).unwrap_or(server_is_nat)
+    {
+        report(&server.at, "sorry", *other);
     }
 }
 
-/// The ports of the members of a group.
+/// The ports of the members of a group. Port 0: none is given.
 pub fn ports(group: &ServerGroup) -> impl Iterator<Item = u16> {
-    let port = |member: &String| member.split(' ').nth(1).and_then(|port| port.parse().ok());
+    let port = |member: &String| member.split(' ').nth(1).map_or(Some(0), |port| port.parse().ok());
     group.members.iter().filter(|member| !member.starts_with("fwmark")).filter_map(port)
 }
 
@@ -377,6 +411,10 @@ fn value(form: Form, s: &Statement, findings: &mut Findings) -> Option<Value> {
         }
         Form::Command => command(findings, s).map(Value::Command),
         Address => {
+            let address = text(findings, s).and_then(|word| address(findings, s, word))?;
+            Some(Value::Address(address, 0))
+        }
+        Form::AddressAndPort => {
             let address = text(findings, s).and_then(|word| address(findings, s, word))?;
             Some(Value::Address(address, port(s, s.arg(1), findings)?))
         }

@@ -41,18 +41,20 @@ pub struct Global {
     pub router_id: Option<String>,
     /// `vrrp_version`: the default for instances, 2 or 3.
     pub version: Option<u8>,
+    /// `v3_checksum_as_v2`: the default for instances.
+    pub checksum_as_v2: bool,
     /// `vrrp_strict`: the default for instances.
     pub strict: bool,
-    /// `script_user`: the user who runs programs without a user of their own.
+    /// `script_user`: who runs programs without a user of their own, as `USER` or `USER:GROUP`.
     pub script_user: Option<String>,
-    /// `default_interface`: the interface of instances that name none.
-    pub default_interface: Option<String>,
+    /// `vrrp_mcast_group4`: the default for IPv4 instances.
+    pub multicast_group4: Option<(At, IpAddr)>,
+    /// `vrrp_mcast_group6`: the default for IPv6 instances.
+    pub multicast_group6: Option<(At, IpAddr)>,
     /// `vrrp_garp_master_refresh`: the default for instances.
     pub garp_refresh: Option<Duration>,
     /// `smtp_alert`: the default for instances and groups.
     pub smtp_alert: Option<bool>,
-    /// `no_email_faults`: no mail about the state FAULT.
-    pub no_email_faults: bool,
     /// Where and how to send mails.
     pub mail: Mail,
     /// `notify_fifo`: the path of a FIFO that gets every change of state.
@@ -83,7 +85,7 @@ pub struct Command {
     pub at: At,
     /// The program and its arguments. Never empty.
     pub words: Vec<String>,
-    /// The user who runs it.
+    /// Who runs it, as `USER` or `USER:GROUP`. `None`: the default user.
     pub user: Option<String>,
 }
 
@@ -173,16 +175,8 @@ pub struct Track {
 /// The `notify…` programs of an instance or a sync group.
 #[derive(Debug, Default, Clone)]
 pub struct Notify {
-    /// `notify_master`.
-    pub master: Option<Command>,
-    /// `notify_backup`.
-    pub backup: Option<Command>,
-    /// `notify_fault`.
-    pub fault: Option<Command>,
-    /// `notify_stop`.
-    pub stop: Option<Command>,
-    /// `notify`, which runs at each change of state.
-    pub any: Option<Command>,
+    /// Each with its keyword, from `notify_master` to `notify`. keepalived runs the first one of each keyword whose user exists.
+    pub programs: Vec<(&'static str, Command)>,
     /// `smtp_alert`: also send a mail.
     pub smtp_alert: Option<bool>,
 }
@@ -286,6 +280,14 @@ pub struct Instance {
     pub peers: Vec<Peer>,
     /// `unicast_src_ip` or `mcast_src_ip`: the source address of adverts.
     pub source: Option<(At, IpAddr)>,
+    /// `mcast_dst_ip`: the group to which adverts are sent.
+    pub multicast_group: Option<(At, IpAddr)>,
+    /// `auth_hmac`.
+    pub auth_hmac: Option<AuthHmac>,
+    /// `native_ipv6`: adverts are sent by IPv6, even if the instance has no address.
+    pub native_ipv6: Option<At>,
+    /// `no_virtual_ipaddress`: the instance has no address on purpose.
+    pub has_no_address: bool,
     /// `nopreempt`.
     pub nopreempt: Option<At>,
     /// `preempt_delay`.
@@ -304,6 +306,23 @@ pub struct Instance {
     pub tracks: Vec<Track>,
     /// Programs to run when the instance changes its state.
     pub notify: Notify,
+}
+
+/// `auth_hmac`.
+#[derive(Debug, Clone)]
+pub struct AuthHmac {
+    /// The first line of the block.
+    pub at: At,
+    /// The number of each `key`, and its text.
+    pub keys: Vec<(u8, String)>,
+    /// `active_key`: the number of the key for own adverts.
+    pub active_key: Option<u8>,
+    /// `anti_replay monotonic`: the clocks of the hosts may differ.
+    pub monotonic: bool,
+    /// `time_window` in seconds.
+    pub time_window: Option<u16>,
+    /// `mode`.
+    pub mode: Option<String>,
 }
 
 /// A `virtual_server`.
@@ -398,7 +417,7 @@ impl Model {
         });
         let notify = self.instances.iter().map(|instance| &instance.notify);
         let notify = notify.chain(self.groups.iter().map(|group| &group.notify));
-        let programs = notify.flat_map(|notify| notify.programs().map(|(_, command)| command));
+        let programs = notify.flat_map(|notify| notify.programs.iter().map(|(_, command)| command));
         scripts.chain(programs).chain(&self.global.fifo_script)
     }
 }
@@ -415,29 +434,22 @@ impl Watch {
 }
 
 impl Notify {
-    /// The programs that are set, each with its keyword.
-    pub fn programs(&self) -> impl Iterator<Item = (&'static str, &Command)> {
-        let all = [
-            ("notify_master", &self.master),
-            ("notify_backup", &self.backup),
-            ("notify_fault", &self.fault),
-            ("notify_stop", &self.stop),
-            ("notify", &self.any),
-        ];
-        all.into_iter().filter_map(|(key, command)| Some((key, command.as_ref()?)))
+    /// Whether there is a program for this keyword.
+    #[must_use]
+    pub fn has(&self, key: &str) -> bool {
+        self.programs.iter().any(|(other, _)| *other == key)
     }
 
     /// Takes the values that are not set from `other`.
     #[must_use]
-    pub fn or(self, other: Notify) -> Notify {
-        Notify {
-            master: self.master.or(other.master),
-            backup: self.backup.or(other.backup),
-            fault: self.fault.or(other.fault),
-            stop: self.stop.or(other.stop),
-            any: self.any.or(other.any),
-            smtp_alert: self.smtp_alert.or(other.smtp_alert),
+    pub fn or(mut self, other: Notify) -> Notify {
+        for (key, command) in other.programs {
+            if !self.has(key) {
+                self.programs.push((key, command));
+            }
         }
+        self.smtp_alert = self.smtp_alert.or(other.smtp_alert);
+        self
     }
 }
 
@@ -462,10 +474,13 @@ impl Instance {
         self.starts_as_master == Some(true)
     }
 
-    /// Whether its addresses are IPv6 addresses.
+    /// Whether its adverts are sent by IPv6. Excluded addresses do not decide that.
     #[must_use]
     pub fn is_ipv6(&self) -> bool {
-        self.addresses.first().or(self.excluded.first()).is_some_and(|address| address.net.addr().is_ipv6())
+        let address = self.addresses.first().map(|address| address.net.addr());
+        let source = self.source.as_ref().map(|(_, source)| *source);
+        let peer = self.peers.first().map(|peer| peer.address);
+        address.or(source).or(peer).map_or(self.native_ipv6.is_some(), |ip| ip.is_ipv6())
     }
 
     /// The priority, or keepalived's default for the state.

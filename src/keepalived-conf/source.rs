@@ -2,6 +2,7 @@
 
 use crate::finding::{At, Findings, Kind};
 use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -29,10 +30,12 @@ pub struct RawLine {
 struct Strict {
     /// A file cannot be read.
     readable: bool,
-    /// A path without wildcards does not exist.
-    matching: bool,
+    /// A path without wildcards and braces does not exist.
+    plain: bool,
     /// A path with wildcards matches no file.
     wildcard: bool,
+    /// A path with braces matches no file.
+    braces: bool,
 }
 
 /// Reads files, and counts them to keep the limits.
@@ -71,6 +74,11 @@ impl Reader {
         for pattern in expand_braces(pattern) {
             for path in files(&dir.join(&pattern)) {
                 found = true;
+                if path.metadata().is_ok_and(|meta| meta.permissions().mode() & 0o111 != 0) {
+                    let what = format!("{} is executable, so it is left out", path.display());
+                    findings.add(Kind::Missing, at, what, "run chmod a-x; keepalived ignores it too");
+                    continue;
+                }
                 lines.extend(self.file(&path, at, strict, Kind::Invalid, findings));
             }
         }
@@ -78,9 +86,13 @@ impl Reader {
             let what = "quotation mark inside the name of an included file";
             findings.add(Kind::Invalid, at, what, "put the whole name in quotation marks, or none of it");
         }
-        let has_wildcard = pattern.contains(['*', '?', '[', '{']);
+        let is_mistake = match pattern {
+            _ if pattern.contains('{') => strict.braces,
+            _ if pattern.contains(['*', '?', '[']) => strict.wildcard,
+            _ => strict.plain,
+        };
         let what = format!("there is no file {pattern}");
-        if !found && (strict.wildcard || (strict.matching && !has_wildcard)) {
+        if !found && is_mistake {
             let remedy = "correct the path, which is relative to the directory of this file";
             findings.add(Kind::Invalid, at, what, remedy);
         } else if !found {
@@ -119,9 +131,17 @@ impl Reader {
     }
 }
 
-/// All files that match a path with wildcards.
+/// All files that match a path with wildcards. A backslash makes the next character an ordinary one.
 fn files(pattern: &Path) -> Vec<PathBuf> {
-    let Ok(paths) = glob::glob(&pattern.to_string_lossy()) else { return Vec::new() };
+    let (mut escaped, pattern) = (String::new(), pattern.to_string_lossy());
+    let mut chars = pattern.chars();
+    while let Some(c) = chars.next() {
+        match c {
+            '\\' => escaped += &glob::Pattern::escape(chars.next().unwrap_or(c).encode_utf8(&mut [0; 4])),
+            _ => escaped.push(c),
+        }
+    }
+    let Ok(paths) = glob::glob(&escaped) else { return Vec::new() };
     paths.filter_map(Result::ok).filter(|path| !path.is_dir()).take(MAX_FILES).collect()
 }
 
@@ -162,8 +182,9 @@ fn load(path: &Path, left: u64) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns code and comment. `!` and `#` begin a comment even inside a word, but not in double quotes or after a backslash.
-fn split_comment(line: &str) -> (String, Option<String>) {
+/// Returns code and comment. `!` and `#` begin a comment even inside a word, but not in double quotes or after a backslash, which is
+/// removed.
+pub fn split_comment(line: &str) -> (String, Option<String>) {
     let (mut code, mut quoted, mut escaped) = (String::new(), false, false);
     for (at, c) in line.char_indices() {
         match c {
@@ -189,14 +210,17 @@ fn split_comment(line: &str) -> (String, Option<String>) {
 fn parse_include(code: &str) -> Option<(&str, Strict)> {
     let (word, rest) = code.trim_start().split_once(char::is_whitespace)?;
     let pattern = rest.trim().trim_matches('"');
-    let (readable, matching, wildcard) = match word {
-        "include" => (false, false, false),
-        "includer" => (true, false, false),
-        "includem" | "includeb" => (true, true, false),
-        "includew" | "includea" => (true, true, true),
+    let readable = Strict { readable: true, ..Strict::default() };
+    let strict = match word {
+        "include" => Strict::default(),
+        "includer" => readable,
+        "includem" => Strict { plain: true, ..readable },
+        "includew" => Strict { plain: true, wildcard: true, ..readable },
+        "includeb" => Strict { braces: true, ..readable },
+        "includea" => Strict { readable: true, plain: true, wildcard: true, braces: true },
         _ => return None,
     };
-    (!pattern.is_empty()).then_some((pattern, Strict { readable, matching, wildcard }))
+    (!pattern.is_empty()).then_some((pattern, strict))
 }
 
 /// Expands `a{b,c}` to `ab` and `ac`, also when nested.

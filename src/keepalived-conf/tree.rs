@@ -149,14 +149,11 @@ impl Builder<'_> {
                 }
                 _ if quote.is_some() => lexer.push(c),
                 '$' if chars.peek() == Some(&'{') => {
-                    // An undefined `${NAME}` is an ordinary word.
+                    let name: String = chars.by_ref().skip(1).take_while(|next| *next != '}').collect();
+                    let remedy = "define it above this line; keepalived reads these braces as a block";
+                    self.findings.add(Kind::Invalid, at, format!("${{{name}}} is not defined"), remedy);
                     lexer.push(c);
-                    for next in chars.by_ref() {
-                        lexer.push(next);
-                        if next == '}' {
-                            break;
-                        }
-                    }
+                    format!("{{{name}}}").chars().for_each(|next| lexer.push(next));
                 }
                 '{' => lexer.token(Token::Open),
                 '}' => lexer.token(Token::Close),
@@ -247,11 +244,19 @@ mod tests {
             ("a{ b }\nc", "a[b];c"),
             ("a {\n b\n} c d { e }", "a[b];c d[e]"),
             ("a {\n b }", "a[b]"),
-            ("a ${X} { b }", "a ${X}[b]"),
             ("a \"b { c\"", "a b { c"),
         ] {
             let (statements, findings) = built(text);
             assert_eq!((show(&statements).as_str(), findings.all.len()), (shown, 0), "{text}");
+        }
+    }
+
+    #[test]
+    fn undefined_name_is_reported_and_stays_a_word() {
+        for (text, shown) in [("a ${X} { b }", "a ${X}[b]"), ("a b${X", "a b${X}")] {
+            let (statements, findings) = built(text);
+            assert_eq!(show(&statements), shown);
+            assert!(findings.all[0].what.contains("${X} is not defined"), "{:?}", findings.all);
         }
     }
 

@@ -70,10 +70,9 @@ pub fn text<'s>(findings: &mut Findings, statement: &'s Statement) -> Option<&'s
     value
 }
 
-/// Whether the word is `$NAME` or `${NAME}`. If `NAME` were defined, its value would be here.
+/// Whether the word is `$NAME`. If `NAME` were defined, its value would be here.
 fn is_undefined(word: &str) -> bool {
     let name = word.strip_prefix('$').unwrap_or_default();
-    let name = name.strip_prefix('{').and_then(|name| name.strip_suffix('}')).unwrap_or(name);
     !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
@@ -171,7 +170,7 @@ pub fn net(findings: &mut Findings, statement: &Statement, ip: IpAddr, length: O
 /// A command with the user who runs it: `KEY "PROGRAM ARGS" [USER [GROUP]]`.
 pub fn command(findings: &mut Findings, statement: &Statement) -> Option<Command> {
     let words = words(findings, statement)?;
-    Some(Command { at: statement.at.clone(), words, user: user(findings, statement, &statement.args[1..]) })
+    Some(Command { at: statement.at.clone(), words, user: user(&statement.args[1..]) })
 }
 
 /// The program and the arguments of a command.
@@ -189,14 +188,12 @@ pub fn words(findings: &mut Findings, statement: &Statement) -> Option<Vec<Strin
     None
 }
 
-/// The user in `words`. A group after it is reported, because it has no equivalent.
-pub fn user(findings: &mut Findings, statement: &Statement, words: &[Word]) -> Option<String> {
+/// The user in `words`, and the group after it. keepalived ignores any other words.
+pub fn user(words: &[Word]) -> Option<String> {
     let name = words.first()?.text.clone();
-    if let Some(group) = words.get(1) {
-        let what = format!("the group {} is ignored", group.text);
-        findings.add(Kind::Differs, &statement.at, what, "the program runs with the groups of its user");
-    }
-    Some(name)
+    // Since keepalived 2.4, a colon before the group also sets the other groups of the user.
+    let group = words.get(1).map(|word| word.text.trim_start_matches(':')).filter(|group| !group.is_empty());
+    Some(group.map_or(name.clone(), |group| format!("{name}:{group}")))
 }
 
 #[cfg(test)]

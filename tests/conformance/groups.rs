@@ -26,6 +26,7 @@ struct Node {
     installed: Vec<VipId>,
     /// How often an address was added or renewed.
     installs: usize,
+    announced: Vec<VipId>,
     /// The state changes for which hooks would run.
     changes: Vec<StateChange>,
 }
@@ -71,6 +72,7 @@ impl Node {
             sent: Vec::new(),
             installed: Vec::new(),
             installs: 0,
+            announced: Vec::new(),
             changes: Vec::new(),
         };
         for (vip, primary) in [(V4, "10.0.0.11"), (V6, "fe80::11")] {
@@ -91,6 +93,7 @@ impl Node {
                         self.installs += 1;
                         inputs.push(Input::Installed(vec![(vip, Ok(()))]));
                     }
+                    Action::Announce(vip) => self.announced.push(vip),
                     Action::Notify(changed) => self.changes.push(*changed),
                     Action::Remove(vip) => {
                         self.installed.retain(|other| *other != vip);
@@ -198,6 +201,26 @@ fn warning_is_shown_until_its_cause_is_fixed() {
     assert!(shown(&node).contains("r4: the advert from 10.0.0.12 for VRID 51 is for other addresses"));
     node.wait(SECOND * 16);
     assert_eq!(shown(&node), "");
+}
+
+#[test]
+fn another_group_of_hosts_with_the_same_vrid_is_ignored() {
+    let mut node = Node::new([100, 100]);
+    for _ in 0..8 {
+        node.receive_with_address(V4, "10.0.0.12", 200, "10.0.0.7");
+        node.wait(SECOND);
+    }
+    assert_eq!(node.installed, [V4, V6]);
+}
+
+/// After a partition, clients may still send to the other master.
+#[test]
+fn master_announces_its_addresses_after_the_advert_of_a_worse_one() {
+    let mut node = Node::new([100, 100]);
+    node.wait(SECOND * 30);
+    node.announced.clear();
+    node.receive(V4, "10.0.0.12", 50);
+    assert_eq!(node.announced, [V4]);
 }
 
 #[test]

@@ -228,7 +228,7 @@ fn rfc9568_6_4_3_master_becomes_backup_after_a_higher_priority() {
     let mut case = Case::master(100);
     case.receive_from(12, 101, MS * 100);
     case.assert_state(State::Backup);
-    assert!(case.sent.is_empty());
+    assert_eq!(case.sent, [100], "the new master must learn that there was another one");
     assert_eq!(case.takes_over_after(), MS * 361, "with the new master's interval");
 }
 

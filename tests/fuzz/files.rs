@@ -39,7 +39,12 @@ pub fn keepalived_conf(bytes: &[u8]) {
 fn converted(bytes: &[u8], mode: Mode) -> Option<String> {
     let text = String::from_utf8_lossy(bytes);
     let path = Path::new("keepalived.conf");
-    let node = Node { name: "lb1".into(), listen: ([192, 0, 2, 1], 7946).into(), script_user: "root".into() };
+    let node = Node {
+        name: "lb1".into(),
+        listen: ([192, 0, 2, 1], 7946).into(),
+        has_account: |user| user != "keepalived_script",
+        interface_with: |_| None,
+    };
     let mut read = read_text(&text, path, "lb1");
     let written = to_toml(&mut read, mode, &node);
     (!read.findings.is_fatal()).then(|| {

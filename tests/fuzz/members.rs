@@ -108,11 +108,11 @@ pub fn gossip(bytes: &[u8]) {
     let me = wire::Id { node: RECEIVER, generation: 1, addr: ([192, 0, 2, 2], 7946).into() };
     let mut filter = GossipFilter::new(me, CLUSTER, Arc::new(TrustAll), Arc::new(drop), Arc::default());
     let now = tokio::time::Instant::now();
-    if let Some(passed) = filter.pass(SENDER, bytes, now) {
+    if let Some(passed) = filter.pass(SENDER, bytes, now).passed {
         let mut rest = &passed[..];
         ChitchatMessage::deserialize(&mut rest).unwrap();
         assert!(rest.is_empty());
-        assert!(filter.pass(SENDER, &passed, now).is_some());
+        assert!(filter.pass(SENDER, &passed, now).passed.is_some());
     }
 }
 

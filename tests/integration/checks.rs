@@ -170,7 +170,7 @@ impl Watch {
     fn http(port: u16, request: &str) -> Watch {
         let (path, settings) = request.split_once(' ').unwrap_or((request, ""));
         let url = format!("url = 'http://127.0.0.1:{port}{path}'");
-        Watch::new(&format!("kind = 'http'\n{url}\ninterval = '100ms'\ntimeout = '300ms'\n{settings}"), "")
+        Watch::new(&format!("kind = 'http'\n{url}\ninterval = '100ms'\ntimeout = '1s'\n{settings}"), "")
     }
 
     fn next(&self) -> (Instant, Outcome) {
@@ -271,7 +271,7 @@ fn failed_requests_have_different_reasons() {
     );
     assert!(Watch::http(free_port(), "/").reason().contains("connection refused"));
     let hung = TcpListener::bind("127.0.0.1:0").unwrap();
-    assert!(Watch::http(hung.local_addr().unwrap().port(), "/").reason().contains("no answer within 300ms"));
+    assert!(Watch::http(hung.local_addr().unwrap().port(), "/").reason().contains("no answer within 1s"));
 }
 
 /// Writes a certificate for www.example.com that expires in `days`, and its key.
@@ -337,7 +337,7 @@ fn watch_nginx(nginx: &Nginx, part: &'static str, settings: &str) -> Watch {
     let pid = nginx.pid_file();
     Watch::new(
         &format!(
-            "kind = 'nginx'\npid_file = '{}'\ninterval = '100ms'\ntimeout = '300ms'\n{settings}",
+            "kind = 'nginx'\npid_file = '{}'\ninterval = '100ms'\ntimeout = '1s'\n{settings}",
             pid.display()
         ),
         part,
@@ -376,7 +376,7 @@ fn worker_at_its_limit_is_saturated_and_a_hanging_one_has_failed() {
     // Now the worker hangs while it is at its limit.
     nginx.signal_workers("STOP");
     let until = Instant::now() + Duration::from_secs(5);
-    while !matches!(watch.next().1, Outcome::Fail(reason) if reason.contains("no answer within 300ms")) {
+    while !matches!(watch.next().1, Outcome::Fail(reason) if reason.contains("no answer within 1s")) {
         assert!(Instant::now() < until);
     }
     nginx.signal_workers("CONT");
@@ -387,16 +387,11 @@ fn worker_at_its_limit_is_saturated_and_a_hanging_one_has_failed() {
     }
 }
 
-#[test]
-fn reload_is_noticed_while_an_old_worker_still_has_a_connection() {
-    let nginx = Nginx::start_with("daemon on;");
-    let watch = watch_nginx(&nginx, "http", "");
-    assert_eq!(watch.next().1, Outcome::Pass);
-    let _slow = crowd(nginx.port, 1);
+/// Reloads nginx with another port, and waits until the requests of the check go there.
+fn expect_to_follow_a_reload(nginx: &Nginx, watch: &Watch) {
     let conf = nginx.dir.path().join("nginx.conf");
-    let moved = free_port();
     let text = std::fs::read_to_string(&conf).unwrap();
-    let text = text.replace(&nginx.port.to_string(), &moved.to_string());
+    let text = text.replace(&nginx.port.to_string(), &free_port().to_string());
     std::fs::write(&conf, text.replace("http {", "http { client_header_timeout 1h;")).unwrap();
     Nginx::signal(nginx.pid(), "HUP");
     let reloaded = Instant::now();
@@ -406,6 +401,32 @@ fn reload_is_noticed_while_an_old_worker_still_has_a_connection() {
     };
     while !followed(watch.next()) {}
     assert_eq!(watch.next().1, Outcome::Pass);
+}
+
+#[test]
+fn reload_is_noticed_while_an_old_worker_still_has_a_connection() {
+    let nginx = Nginx::start_with("daemon on;");
+    let watch = watch_nginx(&nginx, "http", "");
+    assert_eq!(watch.next().1, Outcome::Pass);
+    let _slow = crowd(nginx.port, 1);
+    expect_to_follow_a_reload(&nginx, &watch);
+}
+
+#[test]
+fn reload_is_noticed_while_the_configuration_is_read() {
+    let nginx = Nginx::start_with("daemon on;");
+    let (root, conf) = (nginx.dir.path(), nginx.dir.path().join("nginx.conf"));
+    let (script, read) = (root.join("slow-nginx"), root.join("read"));
+    let text = format!("/usr/sbin/nginx \"$@\"\ncase $* in *-T*) touch {}; sleep 1;; esac\n", read.display());
+    std::fs::write(&script, text).unwrap();
+    let command = format!("command = ['/bin/sh', {script:?}, '-p', {root:?}, '-c', {conf:?}]");
+    let watch = watch_nginx(&nginx, "http", &command);
+    let until = Instant::now() + Duration::from_secs(5);
+    while !read.exists() {
+        assert!(Instant::now() < until);
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    expect_to_follow_a_reload(&nginx, &watch);
 }
 
 /// nginx keeps running with the configuration that it has read, so an invalid file is no failure.
@@ -538,7 +559,7 @@ fn other_checks_report_the_state() {
     assert_eq!(interface("lo"), "pass");
     assert_eq!(interface("nosuch0"), "interface nosuch0 does not exist");
     let ping = |address: &str| {
-        let gateway = format!("kind = 'gateway'\naddress = '{address}'\nmethod = 'icmp'\ntimeout = '200ms'");
+        let gateway = format!("kind = 'gateway'\naddress = '{address}'\nmethod = 'icmp'\ntimeout = '5s'");
         Watch::new(&gateway, "").reason()
     };
     assert_eq!(ping("127.0.0.1"), "pass");

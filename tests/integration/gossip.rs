@@ -211,7 +211,9 @@ async fn change_reaches_all_nodes_within_100_ms() {
     }
     println!("slowest of 20 changes: {slowest:?}");
     for node in &nodes {
-        assert_eq!(node.gossip.counters(), Counters::default(), "honest members cause no faults");
+        // If a round of chitchat begins just before a change, an older record arrives after the newer one.
+        let faults = Counters { stale: 0, ..node.gossip.counters() };
+        assert_eq!(faults, Counters::default(), "honest members cause no faults");
     }
 }
 

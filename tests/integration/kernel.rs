@@ -50,6 +50,10 @@ fn neighbor(watch: &[&str]) -> (Neighbor, Seen<Claim>) {
 #[test]
 fn address_is_added_renewed_and_deleted() {
     wired(|| async {
+        // The interface gets its own address first, so that this causes no event later.
+        while !run("ip -6 addr show dev v0 scope link -tentative").contains("fe80") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         let (kernel, mut events) = kernel().await;
         let v0 = index("v0");
         let mut both = [vip("10.9.0.100/32", 5), vip("fd00::100/128", 5)];

@@ -3,6 +3,7 @@
 //! - A file only imports from its own layer and the layers below it.
 //! - The engine uses no clock, socket, file or randomness.
 //! - Some crates, and the start of programs, are limited to one place.
+//! - The rules that `make mutants` breaks are in the engine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -146,5 +147,20 @@ fn some_crates_are_used_in_one_place_only() {
         for (word, place) in places {
             assert!(name.starts_with(place) || !code(&text).contains(word), "{name} uses {word}");
         }
+    }
+}
+
+/// Otherwise, `make mutants` could not break this rule of the protocol, and would only notice after an hour.
+#[test]
+fn each_mutant_fits_the_engine() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let rules = fs::read_to_string(root.join("tests/mutants/rules.txt")).unwrap();
+    for rule in rules.trim().split("\n\n") {
+        let (name, rest) = rule.split_once('\n').unwrap();
+        let (file, changes) = rest.split_once('\n').unwrap();
+        let old: Vec<&str> = changes.lines().filter_map(|line| line.strip_prefix("- ")).collect();
+        let engine = fs::read_to_string(root.join("src/engine").join(file)).unwrap();
+        let count = engine.matches(&old.join("\n")).count();
+        assert_eq!(count, 1, "{name}: {file} must contain the old lines once");
     }
 }

@@ -402,7 +402,7 @@ fn member_without_a_vote_can_leave_and_join_again() {
 /// must make the same decisions as both incarnations.
 #[test]
 fn journal_replays_to_the_same_decisions() {
-    in_parallel(|| {
+    alone(|| {
         let mut lab = Lab::form(THREE, VIP);
         lab.node(2).signal(Signal::TERM);
         lab.node(2).reap();

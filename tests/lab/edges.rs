@@ -95,11 +95,13 @@ fn copied_machine_causes_no_second_owner_while_voters_restart() {
 fn node_takes_part_again_once_its_copy_has_ended() {
     in_parallel(|| {
         let lab = Lab::form(THREE, VIP);
-        let copy = lab.copy_of(1);
-        std::thread::sleep(SECOND * 3);
-        drop(copy);
-        lab.until_in_contact(1, 3);
-        ends(&lab, 2, "vip add 10.0.0.101/24 --name more", 0, "in force");
+        for (seconds, address) in [(1, "10.0.0.101/24"), (3, "10.0.0.102/24")] {
+            let copy = lab.copy_of(1);
+            std::thread::sleep(SECOND * seconds);
+            drop(copy);
+            lab.until_in_contact(1, 3);
+            ends(&lab, 2, &format!("vip add {address} --name vip{seconds}"), 0, "in force");
+        }
         let log = lab.nodes.iter().map(|node| node.log()).collect::<String>();
         assert!(!log.contains("outside the cluster"), "{log}");
     });

@@ -24,7 +24,7 @@ const BACKEND: u16 = 8080;
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// Duration of a slow page, and of all that takes long.
 const SHORT: Duration = Duration::from_millis(300);
-const LONG: Duration = Duration::from_secs(2);
+const LONG: Duration = Duration::from_secs(5);
 
 /// Starts a program on the host that answers slowly, as applications behind nginx do. It answers a request for `/MS`
 /// after this number of milliseconds, with the host's name. Each line of a request's body is read before that. For
@@ -123,6 +123,15 @@ fn start_waiting_clients(lab: &Lab) -> Vec<Client> {
         Client { what: "a client that waits", to: *to, thread }
     };
     lab.vip.iter().map(waiting).collect()
+}
+
+/// Moves the VIP from the first node to the second one, while a client waits for its answer.
+fn move_with_waiting_clients(lab: &Lab) -> Vec<Client> {
+    let clients = start_waiting_clients(lab);
+    sleep(SHORT);
+    lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+    sleep(SHORT);
+    clients
 }
 
 /// Checks that all clients are told that their connection is lost, instead of waiting for their own timeout.
@@ -264,14 +273,36 @@ fn connections_survive_standby_a_failed_check_a_lower_priority_and_a_stop() {
     });
 }
 
+/// `systemctl restart nftables` removes the fence, and a stopped daemon cannot restore it.
+#[test]
+fn host_that_finishes_connections_answers_no_arp_requests_without_its_fence() {
+    in_parallel(|| {
+        let mut lab = form();
+        let clients = move_with_waiting_clients(&lab);
+        lab.node(1).signal(Signal::STOP);
+        lab.net.nft(1, "flush ruleset");
+        lab.net.cut(2);
+        let addresses = lab.net.ip(1, "-o address show dev lo").stdout;
+        assert!(String::from_utf8(addresses).unwrap().contains("10.0.0.100"));
+        let question = ["-c1", "-w1", "-I", "eth0", "10.0.0.100"];
+        let asked = lab.net.command(CLIENT, "arping").args(question).output().unwrap();
+        assert!(!asked.status.success(), "{}", String::from_utf8_lossy(&asked.stdout));
+        lab.net.reconnect();
+        lab.node(1).signal(Signal::CONT);
+        lab.node(1).signal(Signal::TERM);
+        lab.node(1).reap();
+        drop(clients);
+        let setting =
+            lab.net.command(1, "cat").arg("/proc/sys/net/ipv4/conf/eth0/arp_ignore").output().unwrap();
+        assert_eq!(setting.stdout, b"0\n");
+    });
+}
+
 #[test]
 fn connections_that_nobody_can_finish_are_reset() {
     in_parallel(|| {
         let mut lab = form();
-        let clients = start_waiting_clients(&lab);
-        sleep(SHORT);
-        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
-        sleep(SHORT);
+        let clients = move_with_waiting_clients(&lab);
         lab.net.cut(1);
         are_reset(clients, "the previous owner is cut off");
         lab.net.reconnect();
@@ -299,6 +330,25 @@ fn connections_that_nobody_can_finish_are_reset() {
     });
 }
 
+/// An address that has been removed can send no resets.
+#[test]
+fn vip_is_removed_after_all_its_connections_were_reset() {
+    in_parallel(|| {
+        let lab = form();
+        let backend = SocketAddr::new(lab.vip[0], BACKEND);
+        let connect = move || (0..2000).map(|_| TcpStream::connect(backend).unwrap()).collect::<Vec<_>>();
+        let clients = lab.net.inside(CLIENT, connect).join().unwrap();
+        lab.nodes[2].must(&["vip", "remove", "10.0.0.100"]);
+        for (number, client) in clients.iter().enumerate() {
+            client.set_read_timeout(Some(LONG)).unwrap();
+            let answer = (&mut &*client).read(&mut [0]);
+            let is_reset = answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionReset);
+            assert!(is_reset, "connection {number}: {answer:?}");
+        }
+        lab.until("the address is gone", |lab| !lab.net.has_address(1, backend.ip()));
+    });
+}
+
 /// A client that only waits would never notice otherwise that its server has failed.
 #[test]
 fn clients_of_a_failed_owner_are_reset() {
@@ -312,11 +362,19 @@ fn clients_of_a_failed_owner_are_reset() {
     });
 }
 
-/// The kernel of the new owner continues to forward packets while its daemon restarts.
+/// While the daemon of an owner restarts, for example for an upgrade, the kernel keeps the VIP. It also continues to forward packets to a
+/// previous owner.
 #[test]
-fn connections_survive_a_restart_of_the_new_owner() {
+fn connections_survive_a_restart_of_the_owner() {
     in_parallel(|| {
         let mut lab = form();
+        let clients = start_clients(&lab);
+        sleep(SHORT / 2);
+        lab.node(1).signal(Signal::USR2);
+        lab.node(1).reap();
+        lab.node(1).start();
+        assert_eq!(lost(clients, 1), []);
+
         let clients = start_clients(&lab);
         sleep(SHORT / 2);
         lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);

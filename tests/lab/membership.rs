@@ -194,7 +194,9 @@ fn vote_of_a_restored_node_counts_again_once_a_majority_is_back() {
         lab.until("lb2 knows that it was restored", |lab| {
             lab.nodes[1].log().contains("this node's state was restored from a backup")
         });
-        thread::sleep(SECOND * 6);
+        // This takes longer than lb2 tries at first to get its vote back.
+        ends(&lab, 1, "vip add 10.0.0.109/24", 1, "restored from a backup or copied: lb2");
+        thread::sleep(SECOND);
         lab.node(3).start();
         lab.until_in_contact(2, 3);
         ends(&lab, 3, "vip add 10.0.0.101/24", 0, "in force");
@@ -251,7 +253,8 @@ fn only_some_nodes_may_change_the_cluster_if_configured() {
         ends(&lab, 1, "vip add 10.0.0.101/24", 0, "in force");
         // Voters are still replaced automatically when lb1 is down.
         lab.join(4, 50);
-        lab.until("lb4 is alive", |lab| alive(lab, 2) == 4);
+        // Otherwise, lb3 does not propose lb4 as a voter when it leaves.
+        lab.until("lb3 knows lb4", |lab| lab.nodes[2].log().contains("lb4 is a member of the cluster"));
         lab.node(1).kill();
         lab.nodes[2].must(&["leave"]);
         lab.node(3).reap();

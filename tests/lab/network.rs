@@ -105,8 +105,10 @@ fn vip_works_in_a_subnet_where_the_host_has_no_other_address() {
         lab.node(1).kill_nginx();
         serves(&lab, 2);
         assert!(own(&lab));
-        let left = String::from_utf8(lab.net.ip(1, "route show proto 112").stdout).unwrap();
-        assert_eq!(left, "", "routes of VIPs that have moved must be removed");
+        // The host may still finish a connection.
+        lab.until("the routes of the VIPs that have moved are removed", |lab| {
+            lab.net.ip(1, "route show proto 112").stdout.is_empty()
+        });
     });
 }
 

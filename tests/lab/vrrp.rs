@@ -18,10 +18,11 @@ use way::{AdvertFormat, SECOND, V2, V3, V3_IPV6};
 
 const ARP_IGNORE: &str = "/proc/sys/net/ipv4/conf/eth0/arp_ignore";
 
-const FORMATS: [AdvertFormat; 8] = [
+const FORMATS: [AdvertFormat; 9] = [
     V2,
     AdvertFormat { name: "v2 PASS", password: Some("secret"), ..V2 },
     AdvertFormat { name: "v2 AH", password: Some("secret"), ah: true, ..V2 },
+    AdvertFormat { name: "v2 IPv6", vip: "fd00::100/64", extra_delay: SECOND, ..V2 },
     V3,
     AdvertFormat { extra_delay: SECOND, ..V3_IPV6 },
     AdvertFormat { name: "v3 unicast", unicast: true, ..V3 },
@@ -129,29 +130,36 @@ fn restart_keeps_the_master_without_a_failed_request() {
 /// The other router is stopped, because it would ignore adverts with other addresses.
 #[test]
 fn reload_that_changes_addresses_or_checks_keeps_the_master() {
-    in_parallel(|| {
+    alone(|| {
         let mut pair = Pair::form(keepalived, V3, 150, 100);
         pair.until_on(HACLUSTERD);
         pair.other.stop();
-        let addresses = format!("addresses = ['{}']\n", V3.vip);
-        let extended = format!("addresses = ['{}', '10.0.0.101/24']\nexcluded = ['fd00::100/64']\n", V3.vip);
         let config = pair.haclusterd.config();
+        let addresses = format!("addresses = ['{}']\n", V3.vip);
+        let with = |text: &str| config.replace(&addresses, text);
+        let more = format!("addresses = ['{}', '10.0.0.101/24']\nexcluded = ['fd00::100/64']\n", V3.vip);
+        let label = format!("addresses = ['{} label eth0:web']\n", V3.vip);
         let check = "\n[[check]]\nname = 'new'\nkind = 'script'\ncommand = ['/bin/true']\ninterval = '1s'\n";
-        let has = |pair: &Pair, address: &str| {
-            !pair.net.ip(HACLUSTERD, &format!("address show to {address}")).stdout.is_empty()
-        };
-        for (case, config, is_extended) in [
-            ("addresses are added", config.replace(&addresses, &extended), true),
-            ("addresses are removed", config.clone(), false),
-            ("a check is added", config.clone() + check, false),
+        let (all, one) = (["10.0.0.100", "10.0.0.101", "fd00::100"].as_slice(), ["10.0.0.100"].as_slice());
+        for (case, config, installed, place) in [
+            ("addresses are added", with(&more), all, "eth0"),
+            ("addresses are removed", config.clone(), one, "eth0"),
+            ("a check is added", config.clone() + check, one, "eth0"),
+            ("a label is added", with(&label), one, "eth0:web"),
+            ("a label is removed", config.clone(), one, "eth0"),
+            ("a virtual MAC is added", with(&format!("{addresses}virtual_mac = true\n")), one, "vrrp.51"),
+            ("a virtual MAC gets addresses", with(&format!("{more}virtual_mac = true\n")), all, "vrrp.51"),
+            ("a virtual MAC is removed", config.clone(), one, "eth0"),
         ] {
             let seen = pair.observe(case, SECOND, |pair| pair.reload(&config));
-            assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[HACLUSTERD][..], 0), "{seen:?}");
-            assert!(
-                ["10.0.0.101", "fd00::100"].iter().all(|address| has(&pair, address) == is_extended),
-                "{case}"
-            );
+            assert_eq!((seen.holding.holders.as_slice(), seen.failed()), (&[HACLUSTERD][..], 0), "{seen:?}");
+            assert!(seen.holding.unowned < SECOND / 10, "{seen:?}");
+            let shown = String::from_utf8(pair.net.ip(HACLUSTERD, "-o address show").stdout).unwrap();
+            let has = |address: &&str| shown.contains(&format!(" {address}/"));
+            assert_eq!(all.iter().copied().filter(has).collect::<Vec<_>>(), installed, "{case}: {shown}");
+            assert!(shown.contains(&format!(" {place}\\")), "{case}: {shown}");
         }
+        assert!(!pair.haclusterd.log().contains("another program"), "{}", pair.haclusterd.log());
     });
 }
 
@@ -220,7 +228,8 @@ fn wrong_password_and_different_addresses_are_reported() {
         let counted = pair.haclusterd.ask("status").unwrap()["counters"]["vrrp_bad_password"].as_u64();
         assert!(counted > Some(0));
         pair.reload(&wrong.replace("'wrong'", "'other'"));
-        let other = "the advert from 10.0.0.12 for VRID 51 is for other addresses (10.0.0.100), so another group of hosts uses this VRID";
+        let other =
+            "the advert from 10.0.0.12 for VRID 51 is for other addresses (10.0.0.100), so it is ignored";
         pair.until_logged(other);
         let status = pair.haclusterd.run(&["status"]);
         assert!(status.status.code() == Some(1) && stdout(&status).contains(other), "{}", stdout(&status));

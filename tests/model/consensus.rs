@@ -126,6 +126,8 @@ impl World {
         for output in outputs {
             match output {
                 Output::Store => self.store(node),
+                // It only tells the proposer why there is no vote.
+                Output::Send { message: Message::Abstained { .. }, .. } => {}
                 Output::Send { to, message } if to == id(node) => {
                     let outputs = self.nodes[node].receive(to, message);
                     self.perform(node, outputs);

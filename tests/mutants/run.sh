@@ -11,7 +11,8 @@ cd "$(dirname "$0")/../.."
 target=$(cargo metadata --format-version 1 --no-deps --locked | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')/mutants
 export CARGO_TARGET_DIR=$target/target CARGO_INCREMENTAL=1 SIM_SEEDS=${SEEDS:-300} RUST_BACKTRACE=0
 mkdir -p "$target/tree"
-git ls-files --cached --others --exclude-standard | tar -c --files-from=- | tar -x -C "$target/tree"
+# With new times, because an interrupted run can have compiled a broken rule.
+git ls-files --cached --others --exclude-standard | tar -c --files-from=- | tar -x --touch -C "$target/tree"
 engine=$target/tree/src/engine
 cp -r "$engine" "$target/whole"
 trap 'rm -rf "$target/whole" "$target/tree"' EXIT

@@ -108,7 +108,12 @@ pub fn test_command_on(machine: Machine, name: &str, wrapper: &[&str]) -> Comman
 
 /// Runs a test body with the cable between `v0` and `v1` in place, and returns its output.
 pub fn wired<F: Future<Output = ()>, Body: FnOnce() -> F>(body: Body) -> String {
-    isolated_test(test_name::<Body>(), Machine::Host, &[], || {
+    wired_on(Machine::Host, body)
+}
+
+/// Like `wired`, on the given machine.
+pub fn wired_on<F: Future<Output = ()>, Body: FnOnce() -> F>(machine: Machine, body: Body) -> String {
+    isolated_test(test_name::<Body>(), machine, &[], || {
         run("mount -t tmpfs tmpfs /run");
         run("ip netns add peer");
         run("ip link set lo up");

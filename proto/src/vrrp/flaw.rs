@@ -11,8 +11,8 @@ pub enum Flaw {
     /// header.
     #[error("the message is shorter than its header")]
     Short,
-    /// RFC 9568, 7.1: the version must be 3. RFC 3768, 7.1: the version must be 2, which does not exist for IPv6.
-    #[error("the version is unknown")]
+    /// RFC 9568, 7.1: the version must be 3. RFC 3768, 7.1: the version must be 2.
+    #[error("the version is neither 2 nor 3")]
     Version,
     /// RFC 9568, 5.2.2 and 7.1; RFC 3768, 5.3.2: the only type is 1, ADVERTISEMENT.
     #[error("the type is unknown")]

@@ -16,6 +16,7 @@
 pub mod ah;
 mod auth;
 mod flaw;
+pub mod hmac;
 #[cfg(test)]
 mod tests;
 mod units;
@@ -43,6 +44,8 @@ pub const MAX_ADDRESSES: usize = 255;
 
 /// Length of the header in bytes.
 const HEADER: usize = 8;
+/// Position of the checksum.
+const CHECKSUM: std::ops::Range<usize> = 6..8;
 /// The only type of message.
 const ADVERTISEMENT: u8 = 1;
 
@@ -72,7 +75,8 @@ pub struct Repr {
 /// The version, and the fields that only this version has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Version {
-    /// Version 2 (RFC 3768), which only exists for IPv4.
+    /// Version 2 (RFC 3768). The RFC only has IPv4. With IPv6, messages are those of keepalived: without authentication data, and with
+    /// the checksum of version 3.
     V2 {
         /// Interval between two adverts.
         interval: Seconds,
@@ -108,16 +112,18 @@ impl<'a> Packet<'a> {
     pub fn check(payload: &'a [u8], source: IpAddr, destination: IpAddr) -> Result<Packet<'a>, Flaw> {
         require(payload.len() >= HEADER, Flaw::Short)?;
         let ipv4 = source.is_ipv4();
-        let v2 = payload[0] >> 4 == 2 && ipv4;
+        let v2 = payload[0] >> 4 == 2;
         require(v2 || payload[0] >> 4 == 3, Flaw::Version)?;
         require(payload[0] & 0xf == ADVERTISEMENT, Flaw::Type)?;
-        let end = HEADER + usize::from(payload[3]) * if ipv4 { 4 } else { 16 };
-        let len = if v2 { end + Password::LEN } else { end };
-        let message = payload.get(..len).ok_or(Flaw::Length)?;
+        let end = addresses_end(payload, ipv4);
+        let message = payload.get(..message_len(payload, ipv4)).ok_or(Flaw::Length)?;
 
-        let coverage = Coverage::of(message, v2, source, destination).ok_or(Flaw::Checksum)?;
+        // With IPv6, the checksum covers the whole payload, also what a newer version adds to the message.
+        let with_rest = || Coverage::of(payload, v2, source, destination).filter(|_| !ipv4);
+        let coverage =
+            Coverage::of(message, v2, source, destination).or_else(with_rest).ok_or(Flaw::Checksum)?;
         let vrid = Vrid::new(message[1]).ok_or(Flaw::Vrid)?;
-        let version = if v2 { Version::v2(message)? } else { Version::v3(message, coverage)? };
+        let version = if v2 { Version::v2(message, ipv4)? } else { Version::v3(message, coverage)? };
         Ok(Packet {
             version,
             vrid,
@@ -153,6 +159,17 @@ impl<'a> Packet<'a> {
     }
 }
 
+/// Position after the last address of a message, which must have a complete header.
+fn addresses_end(payload: &[u8], ipv4: bool) -> usize {
+    HEADER + usize::from(payload[3]) * if ipv4 { 4 } else { 16 }
+}
+
+/// Length of the message at the beginning of this payload, which must have a complete header.
+fn message_len(payload: &[u8], ipv4: bool) -> usize {
+    let has_password = ipv4 && payload[0] >> 4 == 2;
+    addresses_end(payload, ipv4) + if has_password { Password::LEN } else { 0 }
+}
+
 impl Repr {
     /// Reads the payload of an IP packet. It fails like [`Packet::check`].
     pub fn parse(payload: &[u8], source: IpAddr, destination: IpAddr) -> Result<Repr, Flaw> {
@@ -178,21 +195,24 @@ impl Repr {
                 IpAddr::V6(v6) => message.extend(v6.octets()),
             }
         }
-        if let Version::V2 { auth, .. } = self.version {
+        if let Version::V2 { auth, .. } = self.version
+            && source.is_ipv4()
+        {
             message.extend(auth.data());
         }
         let coverage = if source.is_ipv6() { Coverage::PseudoHeader } else { self.version.coverage() };
         let checksum = coverage.checksum(&message, source, destination);
-        message[6..8].copy_from_slice(&checksum.to_be_bytes());
+        message[CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
         message
     }
 }
 
 impl Version {
-    fn v2(message: &[u8]) -> Result<Version, Flaw> {
+    fn v2(message: &[u8], ipv4: bool) -> Result<Version, Flaw> {
         let interval = Seconds::new(message[5]).ok_or(Flaw::Interval)?;
         let auth = match message[4] {
             0 => Auth::None,
+            _ if !ipv4 => return Err(Flaw::AuthType),
             1 => Auth::Pass(Password::new(&message[message.len() - Password::LEN..])),
             2 => Auth::Ah,
             _ => return Err(Flaw::AuthType),
@@ -238,11 +258,11 @@ impl Coverage {
     /// Finds out what the checksum covers. `None`: it is wrong in any case.
     fn of(message: &[u8], v2: bool, source: IpAddr, destination: IpAddr) -> Option<Coverage> {
         let allowed: &[Coverage] = match (v2, source) {
-            (true, _) => &[Coverage::Message],
+            (_, IpAddr::V6(_)) => &[Coverage::PseudoHeader],
+            (true, IpAddr::V4(_)) => &[Coverage::Message],
             (false, IpAddr::V4(_)) => &[Coverage::PseudoHeader, Coverage::Message],
-            (false, IpAddr::V6(_)) => &[Coverage::PseudoHeader],
         };
-        let found = u16::from_be_bytes(octets(message, 6));
+        let found = u16::from_be_bytes(octets(message, CHECKSUM.start));
         allowed.iter().copied().find(|coverage| coverage.checksum(message, source, destination) == found)
     }
 
@@ -254,6 +274,6 @@ impl Coverage {
             }
             Coverage::Message => Sum::default(),
         };
-        sum.bytes(&message[..6]).bytes(&message[HEADER..]).checksum()
+        sum.bytes(&message[..CHECKSUM.start]).bytes(&message[CHECKSUM.end..]).checksum()
     }
 }

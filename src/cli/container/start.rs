@@ -135,13 +135,8 @@ pub(super) fn listen_address(environment: &Environment) -> Result<SocketAddr, St
 
 /// Returns the addresses of this host, each with its interface. Leaves out IPv6 link-local addresses.
 pub(super) fn addresses() -> Result<Vec<(String, IpAddr)>, String> {
-    let all =
-        nix::ifaddrs::getifaddrs().map_err(|error| format!("cannot list this host's addresses: {error}"))?;
-    let address = |entry: nix::ifaddrs::InterfaceAddress| {
-        let address = entry.address?;
-        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-        let v6 = || address.as_sockaddr_in6().map(|v6| v6.ip()).filter(|ip| !ip.is_unicast_link_local());
-        Some((entry.interface_name, v4.or_else(|| v6().map(IpAddr::V6))?))
-    };
-    Ok(all.filter_map(address).collect())
+    let all = crate::io::local::addresses();
+    let all = all.map_err(|error| format!("cannot list this host's addresses: {error}"))?;
+    let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+    Ok(all.into_iter().filter(|(_, ip)| !is_link_local(ip)).collect())
 }

@@ -4,7 +4,7 @@ use super::check::{command_line, short_text};
 use super::section::{Section, boolean, text, texts};
 use super::{SECOND, absolute, optional_table, time, vip_name};
 use crate::config::error::{Fault, Problems};
-use crate::config::hooks::{Deed, Fifo, Group, Hook, Mail, Notify, Security, Webhook, Words};
+use crate::config::hooks::{Deed, Fifo, Group, Hook, Mail, Notify, Program, Security, Webhook, Words};
 use std::time::Duration;
 use toml::de::DeValue;
 
@@ -17,11 +17,11 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The `notify…` keys of a VIP, virtual router or group.
 pub(super) fn notify(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Notify {
     Notify {
-        master: s.read(problems, "notify_master", program),
-        backup: s.read(problems, "notify_backup", program),
-        fault: s.read(problems, "notify_fault", program),
-        stop: s.read(problems, "notify_stop", program),
-        any: s.read(problems, "notify", program),
+        master: s.read(problems, "notify_master", notify_program),
+        backup: s.read(problems, "notify_backup", notify_program),
+        fault: s.read(problems, "notify_fault", notify_program),
+        stop: s.read(problems, "notify_stop", notify_program),
+        any: s.read(problems, "notify", notify_program),
         user: s.read(problems, "notify_user", text(short_text)),
         alert: s.read(problems, "smtp_alert", boolean).unwrap_or(false),
     }
@@ -115,6 +115,21 @@ pub(super) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Optio
     s.report_unknown_keys(problems);
     let (host, port) = server?;
     Some(Mail { host, port, security, from: from?, to: to?, hello, router_id, timeout })
+}
+
+/// A program with its arguments, or a table that also names its user.
+fn notify_program(value: &DeValue<'_>) -> Result<Program, Fault> {
+    let DeValue::Table(table) = value else { return Ok(Program { words: program(value)?, user: None }) };
+    let fault = |what: String| Fault::new(what, "write { command = [\"/bin/x\", \"-a\"], user = \"USER\" }");
+    let (mut words, mut user) = (None, None);
+    for (key, value) in table {
+        match key.get_ref().as_ref() {
+            "command" => words = Some(program(value.get_ref())?),
+            "user" => user = Some(text(short_text)(value.get_ref())?),
+            other => return Err(fault(format!("unknown key {other}"))),
+        }
+    }
+    Ok(Program { words: words.ok_or_else(|| fault("command is missing".into()))?, user })
 }
 
 /// A program with its arguments. Its path must be absolute, because no shell searches for it.
@@ -235,6 +250,7 @@ mod tests {
     fn all_keys_for_notifications_are_read() {
         let config = parse(
             "notify = ['/x', 'a b']\nnotify_user = 'nobody:adm'\nsmtp_alert = true\n\
+             notify_fault = { command = '/f', user = 'daemon' }\n\
              [[vrrp]]\nname = 'VI_1'\nvrid = 1\naddresses = ['10.0.0.8']\ngroup = 'G'\nnotify_master = '/m'\n\
              [[group]]\nname = 'G'\nnotify_stop = ['/s']\n[notify]\nfifo = '/run/f'\nfifo_script = ['/r']\n\
              [mail]\nserver = '[fd00::1]:25'\nfrom = 'a@b'\nto = 'c@d'",
@@ -242,12 +258,14 @@ mod tests {
         .unwrap();
         let vip = &config.vips[0].notify;
         assert_eq!(
-            (vip.any.as_deref(), vip.alert),
-            (Some(["/x".to_owned(), "a b".to_owned()].as_slice()), true)
+            (vip.any.as_ref().map(|program| program.words.join("|")), vip.alert),
+            (Some("/x|a b".into()), true)
         );
+        let fault = Program { words: vec!["/f".into()], user: Some("daemon".into()) };
+        assert_eq!(vip.fault, Some(fault));
         assert_eq!(vip.user.as_deref(), Some("nobody:adm"));
-        assert_eq!(config.routers[0].vip.notify.master, Some(vec!["/m".into()]));
-        assert_eq!(config.groups[0].notify.stop, Some(vec!["/s".into()]));
+        assert_eq!(config.routers[0].vip.notify.master.as_ref().unwrap().words, ["/m"]);
+        assert_eq!(config.groups[0].notify.stop.as_ref().unwrap().words, ["/s"]);
         assert_eq!(config.fifo.unwrap().path, Path::new("/run/f"));
         let mail = config.mail.unwrap();
         assert_eq!((mail.host.as_str(), mail.port, mail.security), ("fd00::1", 25, Security::Starttls));
@@ -273,6 +291,7 @@ mod tests {
     fn mistakes_are_reported() {
         for (more, message) in [
             ("notify = ['x']", "t.toml:8: vip.notify: expected an absolute path for the program, got \"x\""),
+            ("notify = { user = 'nobody' }", "vip.notify: command is missing; write { command ="),
             ("notify_mster = ['/x']", "did you mean notify_master?"),
             ("[[group]]\nname = 'G'\n[[group]]\nname = 'G'", "group.name: G is used twice"),
             ("[notify]\nfifo_script = ['/x']", "notify.fifo: missing"),

@@ -1,6 +1,7 @@
 //! Parses the configuration file table by table. Reports all mistakes at once.
 
 mod check;
+pub(in crate::config) mod hmac;
 pub mod hooks;
 mod routing;
 mod section;
@@ -221,7 +222,7 @@ fn vips(
     let mut vips = Vec::new();
     for mut section in file.tables(problems, "vip") {
         let finish = section.read(problems, "finish", time(Duration::ZERO..=SECOND * 86_400));
-        let vip = vip(&mut section, problems, node, seen, SECOND * 30, Vec::new());
+        let vip = vip(&mut section, problems, node, seen, false, Vec::new());
         vips.extend(vip.map(|vip| Vip { finish: finish.unwrap_or(DEFAULT_FINISH), ..vip }));
         section.report_unknown_keys(problems);
     }
@@ -262,21 +263,27 @@ impl Seen {
     }
 }
 
-/// Reads the keys that `[[vip]]` and `[[vrrp]]` have in common. `refresh` is the default of `announce_refresh`. `addresses`
-/// is required only if `excluded` is empty.
+/// Reads the keys that `[[vip]]` and `[[vrrp]]` have in common. `addresses` is required only if
+/// `excluded` is empty. `is_router`: this is a `[[vrrp]]`.
 fn vip(
     section: &mut Section<'_>,
     problems: &mut Problems<'_>,
     node: Option<&Node>,
     seen: &mut Seen,
-    refresh: Duration,
+    is_router: bool,
     mut excluded: Vec<Address>,
 ) -> Option<Vip> {
     let mut addresses = match section.has("addresses") || excluded.is_empty() {
         true => section.require(problems, "addresses", "[\"10.0.0.100/24\"]", texts(place::address)),
         false => Some(Vec::new()),
     };
-    addresses = addresses.filter(|all: &Vec<Address>| !all.is_empty() || !excluded.is_empty());
+    // A virtual router may have none, if its notify programs move an address.
+    addresses = addresses.filter(|all: &Vec<Address>| !all.is_empty() || !excluded.is_empty() || is_router);
+    if !is_router {
+        let faults =
+            addresses.iter().flatten().filter_map(|address| values::not_a_network(address.net).err());
+        faults.for_each(|fault| section.report(problems, "addresses", fault));
+    }
     let nets = |all: &[Address]| all.iter().map(|address| address.net).collect::<Vec<_>>();
     let own_nets = addresses.as_deref().map(nets);
     // True for a virtual router with the addresses of a `[[vip]]`.
@@ -286,16 +293,16 @@ fn vip(
     let name = section.read(problems, "name", text(vip_name)).or(first).unwrap_or_default();
     let own = section.read(problems, "interface", text(values::interface));
     let interface = own.or_else(|| node.and_then(|node| node.interface.clone()));
-    let label = section.read(problems, "label", text(|label| checked_label(label, interface.as_deref())));
+    let label = section.read(problems, "label", text(checked_label));
     for (key, all) in [("addresses", addresses.as_mut()), ("excluded", Some(&mut excluded))] {
-        let result = all.map_or(Ok(()), |all| place::set_labels(all, interface.as_deref(), label.as_ref()));
+        let result = all.map_or(Ok(()), |all| place::set_labels(all, label.as_ref()));
         result.unwrap_or_else(|fault| section.report(problems, key, fault));
     }
     let preempt = section.read(problems, "preempt", boolean).unwrap_or(true);
     let preempt_delay =
         section.read(problems, "preempt_delay", time(Duration::ZERO..=SECOND * 1000)).unwrap_or_default();
     let own_refresh = section.read(problems, "announce_refresh", time(Duration::ZERO..=SECOND * 3600));
-    let announce_refresh = own_refresh.unwrap_or(refresh);
+    let announce_refresh = own_refresh.unwrap_or(if is_router { Duration::ZERO } else { SECOND * 30 });
     let notify = hooks::notify(section, problems);
     let member = node.is_none_or(|node| node.role == Role::Member);
     if interface.is_none() && member {
@@ -311,6 +318,13 @@ fn vip(
     }
     for address in &excluded {
         report_repeated_address(section, problems, seen, ("excluded", address.ip()), &name);
+    }
+    if name.is_empty() && addresses.is_some() {
+        section.report(
+            problems,
+            "name",
+            Fault::new("missing", "write name = \"VI_1\", as there is no address"),
+        );
     }
     if seen.names.contains(&name) {
         let fault = Fault::new(format!("{name} is used twice"), "give each VIP its own name");

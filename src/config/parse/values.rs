@@ -10,6 +10,7 @@ use std::time::Duration;
 
 /// Maximum length of an interface name in the kernel: `IFNAMSIZ` without the final zero byte.
 const MAX_INTERFACE: usize = 15;
+const HOST_ADDRESS: &str = "a unicast address that a host can have";
 
 pub fn name(text: &str) -> Result<String, Fault> {
     let remedy = "use 1 to 63 letters a-z and digits, with hyphens only in between, for example lb1";
@@ -54,13 +55,24 @@ pub fn node_address(text: &str) -> Result<SocketAddr, Fault> {
 
 /// Unicast address of a VIP with its prefix length. Without a length, /32 or /128, as in keepalived.
 pub fn vip_address(text: &str) -> Result<IpNet, Fault> {
+    router_address(text).and_then(not_a_network)
+}
+
+/// Fails if this is the address of an IPv4 network, such as 10.0.0.0/24. Most often, that is a mistake.
+pub fn not_a_network(net: IpNet) -> Result<IpNet, Fault> {
+    let is_network = matches!(net, IpNet::V4(v4) if v4.prefix_len() < 31 && v4.addr() == v4.network());
+    if is_network { Err(Fault::expected(HOST_ADDRESS, &net.to_string())) } else { Ok(net) }
+}
+
+/// Like [`vip_address`], for a virtual router, which may have the lowest address of a network, as in keepalived.
+pub fn router_address(text: &str) -> Result<IpNet, Fault> {
     let parsed = text.parse().ok().or_else(|| text.parse().ok().map(|ip: IpAddr| IpNet::from(ip)));
     let net: IpNet =
         parsed.ok_or_else(|| Fault::expected("an address such as 10.0.0.100/24 or fd00::100/64", text))?;
     let ip = net.addr();
-    let broadcast = matches!(net, IpNet::V4(v4) if v4.prefix_len() < 31 && (v4.addr() == v4.broadcast() || v4.addr() == v4.network()));
+    let broadcast = matches!(net, IpNet::V4(v4) if v4.prefix_len() < 31 && v4.addr() == v4.broadcast());
     if ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() || broadcast {
-        return Err(Fault::expected("a unicast address that a host can have", text));
+        return Err(Fault::expected(HOST_ADDRESS, text));
     }
     Ok(net)
 }

@@ -6,6 +6,7 @@ use crate::config::error::{Fault, Problems};
 use crate::config::{Address, Node, Vip, VirtualMac, Vrrp, place};
 use crate::engine::routers::UnicastPeer;
 use crate::engine::vrrp::{ADDRESS_OWNER, Version};
+use haclusterd_proto::VipId;
 use haclusterd_proto::vrrp::{Centis, Seconds, Vrid};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -139,16 +140,16 @@ fn router(
             Fault::new(format!("{} addresses", excluded.len()), format!("the maximum is {MAX_EXCLUDED}"));
         s.report(problems, "excluded", fault);
     }
-    let vip = super::vip(s, problems, node, seen, Duration::ZERO, excluded);
+    let vip = super::vip(s, problems, node, seen, true, excluded);
     let vrid = s.require(problems, "vrid", "51", number(|n| within(n, 1..=255)));
     let default_priority = node.map_or(100, |node| i32::from(node.priority.0));
     let priority = s.read(problems, "priority", number(|n| within(n, 1..=255))).unwrap_or(default_priority);
-    let ipv6 = vip.as_ref().is_some_and(Vip::is_ipv6);
     let version = s.read(problems, "version", number(version)).unwrap_or(Version::V3);
     let interval = s.read(problems, "advert_interval", time(Duration::from_millis(10)..=SECOND * 255));
     let eager = s.read(problems, "state", text(state)).unwrap_or(false);
     let password = s.read(problems, "password", text(password));
     let ah = s.read(problems, "authentication", text(authentication)).unwrap_or(false);
+    let hmac = super::hmac::hmac(s, problems, interval.unwrap_or(SECOND));
     let peers = s.read(problems, "unicast_peers", texts(unicast_peer)).unwrap_or_default();
     let source = s.read(problems, "source", text(ip));
     let pseudo_header = s.read(problems, "checksum_pseudo_header", boolean).unwrap_or(true);
@@ -164,7 +165,7 @@ fn router(
     }
     let vrid = u8::try_from(vrid?).ok()?;
     let mut vip = vip?;
-    let both_families = ipv6 && vip.ips().any(|ip| ip.is_ipv4());
+    let both_families = vip.is_ipv6() && vip.ips().any(|ip| ip.is_ipv4());
     if both_families && (source.is_some() || mac_interface.is_some()) {
         let key = if source.is_some() { "source" } else { "virtual_mac_interface" };
         let remedy = "remove it, or write one [[vrrp]] for each family, with the same group";
@@ -179,8 +180,10 @@ fn router(
             Fault::new("no peer for one of the two address families", remedy),
         );
     }
-    vip.virtual_mac = has_virtual_mac.then(|| virtual_mac(vrid, ipv6, mac_interface)).flatten();
-    let router = Vrrp {
+    if vip.all().next().is_none() {
+        vip.id = id_without_address(vrid, vip.interface.as_deref().unwrap_or_default());
+    }
+    let mut router = Vrrp {
         vip,
         vrid,
         version,
@@ -189,6 +192,7 @@ fn router(
         eager: eager || priority == i32::from(ADDRESS_OWNER),
         password,
         ah,
+        hmac,
         peers,
         source,
         pseudo_header,
@@ -196,7 +200,20 @@ fn router(
         group,
         track,
     };
+    let ipv6 = router.is_ipv6();
+    router.vip.virtual_mac = has_virtual_mac.then(|| virtual_mac(vrid, ipv6, mac_interface)).flatten();
     Some(router)
+}
+
+/// The ID of a virtual router without any address, made from its VRID and its interface, whose name has at most 15 bytes.
+fn id_without_address(vrid: u8, interface: &str) -> VipId {
+    let mut bytes = [vrid; 16];
+    bytes
+        .iter_mut()
+        .skip(1)
+        .zip(interface.bytes().chain(std::iter::repeat(0)))
+        .for_each(|(to, byte)| *to = byte);
+    VipId::of(&[bytes.into()])
 }
 
 fn unicast_peer(text: &str) -> Result<UnicastPeer, Fault> {
@@ -217,8 +234,8 @@ fn check_combinations(s: &Section<'_>, problems: &mut Problems<'_>, router: &Vrr
         s.report(problems, key, Fault::new(what, remedy));
     };
     let Vip { preempt, preempt_delay, .. } = &router.vip;
-    if ipv6 && router.version == Version::V2 {
-        report("version", "2 does not support IPv6", "write version = 3");
+    if ipv6 && router.password.is_some() && router.version == Version::V2 {
+        report("password", "IPv6 has no authentication", "remove it on all hosts");
     }
     let is_valid_interval = match router.version {
         Version::V2 => Seconds::try_from(router.interval).is_ok(),
@@ -230,6 +247,9 @@ fn check_combinations(s: &Section<'_>, problems: &mut Problems<'_>, router: &Vrr
     }
     if router.password.is_some() && router.version == Version::V3 {
         report("password", "VRRP version 3 has no authentication", "remove it");
+    }
+    if router.hmac.is_some() && router.password.is_some() {
+        report("password", "has no effect with hmac_keys", "remove one of the two");
     }
     if router.ah && router.password.is_none() {
         report("authentication", "needs a password", "write password = \"…\", with up to 8 characters");
@@ -342,6 +362,21 @@ mod tests {
     }
 
     #[test]
+    fn adverts_without_addresses_are_sent_by_the_protocol_of_the_source_or_the_peers() {
+        for (keys, ipv6) in [
+            ("addresses = []\n", false),
+            ("addresses = []\nunicast_peers = ['fd00::2']", true),
+            ("addresses = []\nsource = 'fd00::1'\nvirtual_mac = true", true),
+            ("excluded = ['fd00::100']", false),
+        ] {
+            let router = parse(&format!("[[vrrp]]\nname = 'n'\nvrid = 51\n{keys}")).unwrap().remove(0);
+            assert_eq!(router.is_ipv6(), ipv6, "{keys}");
+            let interface = if ipv6 { "vrrp6.51" } else { "vrrp.51" };
+            assert!(router.vip.virtual_mac.is_none_or(|own| own.interface == interface), "{keys}");
+        }
+    }
+
+    #[test]
     fn virtual_router_may_have_the_addresses_of_a_vip() {
         let routers = parse(&format!("{WEB}[[vip]]\naddresses = ['10.0.0.100/24']\n")).unwrap();
         assert_eq!(routers[0].vip.name, "10.0.0.100-vrrp");
@@ -378,8 +413,8 @@ mod tests {
                 "vrrp.vrid: 51 is already used by 10.0.0.100 on this interface",
             ),
             (
-                "[[vrrp]]\nvrid = 52\naddresses = ['10.0.0.101', 'fd00::1']\nversion = 2",
-                "2 does not support IPv6",
+                "[[vrrp]]\nvrid = 52\naddresses = ['10.0.0.101', 'fd00::1']\nversion = 2\npassword = 'x'",
+                "vrrp.password: IPv6 has no authentication",
             ),
             (
                 "[[vrrp]]\nvrid = 52\naddresses = ['10.0.0.101', 'fd00::1']\nsource = '10.0.0.1'",

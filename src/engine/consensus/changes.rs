@@ -3,7 +3,7 @@
 use super::{Consensus, Document, Failure, Message, Output};
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// Interval at which messages without an answer are repeated.
@@ -32,6 +32,8 @@ pub struct ChangeQueue<D> {
     /// When [`ChangeQueue::advance`] must be called next.
     due: Option<Instant>,
     attempts: u64,
+    /// The deciders that may not vote about the next version.
+    abstained: BTreeSet<NodeId>,
 }
 
 impl<D> std::fmt::Debug for ChangeQueue<D> {
@@ -44,7 +46,13 @@ impl<D: Document> ChangeQueue<D> {
     /// An empty queue.
     #[must_use]
     pub fn new(consensus: Consensus<D>) -> ChangeQueue<D> {
-        ChangeQueue { consensus, requests: VecDeque::new(), due: None, attempts: 0 }
+        ChangeQueue {
+            consensus,
+            requests: VecDeque::new(),
+            due: None,
+            attempts: 0,
+            abstained: BTreeSet::new(),
+        }
     }
 
     /// The state of the consensus.
@@ -62,6 +70,11 @@ impl<D: Document> ChangeQueue<D> {
 
     /// Handles a message of another node, or of this one.
     pub fn receive(&mut self, from: NodeId, message: Message<D>, now: Instant) -> Vec<Output<D>> {
+        if let Message::Abstained { after } = &message
+            && after == self.consensus.document().stamp()
+        {
+            self.abstained.insert(from);
+        }
         let was_proposing = self.consensus.is_proposing();
         let outputs = self.consensus.receive(from, message);
         if was_proposing && !self.consensus.is_proposing() {
@@ -74,6 +87,7 @@ impl<D: Document> ChangeQueue<D> {
     /// Takes over a newer version that was decided and stored. Returns `None` if it is not newer.
     pub fn adopt(&mut self, document: D, now: Instant) -> Option<Vec<Output<D>>> {
         self.consensus.adopt(document).then(|| {
+            self.abstained.clear();
             self.restart_time_limit(now);
             self.advance(now)
         })
@@ -103,9 +117,7 @@ impl<D: Document> ChangeQueue<D> {
             let document = self.consensus.document();
             let next = match (request.change)(document) {
                 _ if document.contains_change(request.id) => Ok(None),
-                Ok(Some(_)) if now >= request.since + TIMEOUT => {
-                    Err(Failure::Undecided(self.silent_deciders()))
-                }
+                Ok(Some(_)) if now >= request.since + TIMEOUT => Err(self.undecided()),
                 result => result.map_err(Failure::Refused),
             };
             let (id, since) = (request.id, request.since);
@@ -154,11 +166,12 @@ impl<D: Document> ChangeQueue<D> {
         Duration::from_micros(mixed % MAX_BACKOFF.as_micros() as u64)
     }
 
-    fn silent_deciders(&self) -> Vec<NodeId> {
-        let silent = self.consensus.repeat().into_iter().filter_map(|output| match output {
+    fn undecided(&self) -> Failure {
+        let unanswered = self.consensus.repeat().into_iter().filter_map(|output| match output {
             Output::Send { to, .. } => Some(to),
             _ => None,
         });
-        silent.collect()
+        let (abstained, silent) = unanswered.partition(|node| self.abstained.contains(node));
+        Failure::Undecided { silent, abstained }
     }
 }

@@ -49,9 +49,9 @@ fn program_runs_as_the_given_user_without_the_daemons_environment() {
     };
     assert_eq!(output, format!("{} {} none", account.uid, account.gid));
     assert!(Account::find("no-such-user").unwrap_err().contains("does not exist"));
-    let other = Account::find_with_group("nobody:adm").unwrap();
+    let other = Account::find("nobody:adm").unwrap();
     assert_eq!((other.uid, other.gid == account.gid), (account.uid, false));
-    assert!(Account::find_with_group("nobody:no-such").unwrap_err().contains("group no-such does not exist"));
+    assert!(Account::find("nobody:no-such").unwrap_err().contains("group no-such does not exist"));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::announcer::Announcer;
 use super::interfaces::{INTERFACE_GONE, Interfaces};
+use super::loopback_arp::LoopbackArp;
 use super::routing::RoutingEntries;
 use super::subnets::Subnets;
 use crate::engine::Input;
@@ -32,6 +33,8 @@ pub(super) struct InstallRequest {
     pub slack: Duration,
 }
 
+/// Maximum time for which a VIP stays on this host until all its connections are reset.
+const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Index of the loopback interface.
 const LOOPBACK: u32 = 1;
 /// Lifetime in seconds of addresses whose connections this host only finishes.
@@ -57,6 +60,14 @@ pub(super) struct Installer {
     pub routing: RoutingEntries,
     pub subnets: Subnets,
     installed_vips: BTreeMap<VipId, InstalledVip>,
+    /// Addresses that were removed to be added again. The kernel reports their removal only afterwards.
+    withdrawn: Vec<(u32, IpNet)>,
+    loopback_arp: LoopbackArp,
+    /// VIPs whose connections this host finishes, and whose addresses are not on the loopback interface yet. With their fence entries, and
+    /// this host's own addresses.
+    to_move: Vec<(VipId, Vec<FenceEntry>, Vec<IpAddr>)>,
+    /// VIPs whose many connections are being reset, and since when.
+    resetting: BTreeMap<VipId, Instant>,
     pub connections: ConnectionThread,
 }
 
@@ -69,6 +80,10 @@ impl Installer {
             routing: RoutingEntries::default(),
             subnets: Subnets::default(),
             installed_vips: BTreeMap::new(),
+            withdrawn: Vec::new(),
+            loopback_arp: LoopbackArp::default(),
+            to_move: Vec::new(),
+            resetting: BTreeMap::new(),
         }
     }
 
@@ -81,6 +96,24 @@ impl Installer {
         self.routing.rename(&ids);
     }
 
+    /// Removes the addresses of these VIPs until their next renewal, which adds them in their new places.
+    pub async fn withdraw(&mut self, ids: &[VipId], interfaces: &mut Interfaces) {
+        for id in ids {
+            let addrs = self.addresses_of(*id);
+            self.fence.close(&addrs);
+            if let Some(vip) = self.installed_vips.get_mut(id) {
+                let places = std::mem::take(&mut vip.places);
+                // The next renewal tries again to remove those that are left.
+                let left = self.kernel.delete(&places).await.unwrap_or_default();
+                vip.places = left.into_iter().map(|(place, _)| place).collect();
+                vip.complete = false;
+                self.withdrawn.extend(places.iter().filter(|place| !vip.places.contains(place)));
+            }
+            self.fence.release(&addrs);
+            interfaces.virtual_macs.remove(*id);
+        }
+    }
+
     /// Adds or renews the addresses of these VIPs and their fence entries. Returns the results. A VIP that first needs
     /// an interface with a virtual MAC has no result yet.
     pub async fn install(
@@ -89,6 +122,7 @@ impl Installer {
         interfaces: &mut Interfaces,
         announcer: &mut Announcer,
     ) -> Vec<(VipId, Result<(), String>)> {
+        self.to_move.retain(|(id, ..)| installs.iter().all(|install| install.vip != *id));
         let (mut results, mut fence_entries) = (Vec::new(), Vec::new());
         let (mut ids, mut requests) = (Vec::new(), Vec::new());
         for install in installs {
@@ -144,7 +178,9 @@ impl Installer {
                 let is_gone = |addr: &IpAddr| places.iter().all(|(_, net)| net.addr() != *addr);
                 let gone: Vec<IpAddr> = stale.iter().map(|(_, net)| net.addr()).filter(is_gone).collect();
                 self.fence.close(&gone);
-                let _ = self.kernel.delete(&stale).await;
+                if self.kernel.delete(&stale).await.is_ok_and(|left| left.is_empty()) {
+                    self.fence.release(&gone);
+                }
             }
             let is_new = !request.present;
             self.finish_install(id, is_new, replaced, interfaces, announcer).await;
@@ -169,83 +205,112 @@ impl Installer {
         self.fence.extend(fence_entries);
     }
 
-    /// Moves the addresses of these VIPs to the loopback interface, where this host does not answer for them, but finishes
-    /// their connections until the given time. If it cannot finish those of a VIP, resets them and removes the addresses.
-    /// Returns the engine's inputs that result.
+    /// Resets all connections of these VIPs. Returns the VIPs that must stay, because that takes longer.
+    pub fn reset_connections(&mut self, ids: &[VipId]) -> Vec<VipId> {
+        let now = clock::now();
+        if self.connections.reset(ids.iter().flat_map(|id| self.addresses_of(*id)).collect()) {
+            self.resetting.clear();
+            return Vec::new();
+        }
+        let mut must_stay = |id: &VipId| {
+            let may_stay = now.since(*self.resetting.entry(*id).or_insert(now)) < RESET_TIMEOUT;
+            if !may_stay {
+                self.resetting.remove(id);
+            }
+            may_stay
+        };
+        ids.iter().copied().filter(|id| must_stay(id)).collect()
+    }
+
+    /// Leaves the addresses of this VIP to the kernel, which removes them when their lifetime ends.
+    pub fn forget(&mut self, id: VipId) {
+        self.connections.end(id);
+        self.installed_vips.remove(&id);
+    }
+
+    /// Whether a VIP stays on this host until its connections are reset.
+    pub fn is_resetting(&self) -> bool {
+        let now = clock::now();
+        self.resetting.values().any(|since| now.since(*since) < RESET_TIMEOUT)
+    }
+
+    /// Has the fence let only the connections of these VIPs continue, until the given times. If this host cannot finish those of a VIP,
+    /// resets them and removes the addresses. Returns the engine's inputs that result. [`Installer::move_finished`] does the rest.
     pub async fn finish(&mut self, finishes: &[(VipId, Instant)], interfaces: &mut Interfaces) -> Vec<Input> {
-        let (mut moved, mut others) = (Vec::new(), Vec::new());
+        let (mut finished, mut others) = (Vec::new(), Vec::new());
         for (id, until) in finishes {
             let is_served = self.installed_vips.get(id).is_some_and(|vip| vip.finishing.is_none());
             let vip = interfaces.vips.iter().find(|vip| vip.id == *id && is_served);
             match vip.and_then(|vip| Some((vip, interfaces.next_hops(vip)?))) {
                 Some((vip, next_hops)) => {
-                    moved.push((*id, interfaces.fence_entries_of(vip, *until), next_hops));
+                    finished.push((*id, interfaces.fence_entries_of(vip, *until), next_hops));
                 }
                 None => others.push(*id),
             }
         }
         let fence_entries: Vec<FenceEntry> =
-            moved.iter().flat_map(|(_, entries, _)| entries).copied().collect();
-        // Only the fence keeps this host from answering ARP requests for addresses on the loopback interface.
-        if !moved.is_empty() && !self.fence.finish(fence_entries).await {
-            others.extend(moved.drain(..).map(|(id, ..)| id));
+            finished.iter().flat_map(|(_, entries, _)| entries).copied().collect();
+        // Without it, this host could accept new connections.
+        if !finished.is_empty() && !self.fence.finish(fence_entries).await {
+            others.extend(finished.drain(..).map(|(id, ..)| id));
         }
-        let requests: Vec<AddressRequest> = moved
+        let mut inputs = Vec::new();
+        if !finished.is_empty() {
+            inputs.push(Input::Removed(finished.iter().map(|(id, ..)| (*id, Ok(()))).collect()));
+            self.to_move.extend(finished);
+        }
+        if !others.is_empty() {
+            inputs.extend(self.reset_and_remove(&others, interfaces).await);
+        }
+        inputs
+    }
+
+    /// Moves the addresses of VIPs whose connections this host finishes to the loopback interface, where it does not answer for them.
+    /// Their next owner need not wait for that, because the fence already drops everything else. Returns the engine's inputs that result.
+    pub async fn move_finished(&mut self, interfaces: &mut Interfaces) -> Vec<Input> {
+        let to_move = std::mem::take(&mut self.to_move);
+        if to_move.is_empty() {
+            return Vec::new();
+        }
+        self.loopback_arp.silence(interfaces.fenced_links());
+        let requests: Vec<AddressRequest> = to_move
             .iter()
             .map(|(_, entries, _)| AddressRequest { addresses: finished_addresses(entries), present: false })
             .collect();
-        let added = if moved.is_empty() { Ok(Vec::new()) } else { self.kernel.install(&requests).await };
-        let mut added = added.unwrap_or_default().into_iter();
-        let mut results = Vec::new();
-        for ((id, entries, next_hops), request) in moved.into_iter().zip(&requests) {
-            if added.next().is_none_or(|result| result.is_err()) {
-                others.push(id);
-                continue;
-            }
+        let mut added = self.kernel.install(&requests).await.unwrap_or_default().into_iter();
+        let mut others = Vec::new();
+        for ((id, entries, next_hops), request) in to_move.into_iter().zip(&requests) {
+            let is_added = added.next().is_some_and(|result| result.is_ok());
             let finished = InstalledVip {
                 places: places(&request.addresses),
                 complete: false,
                 finishing: Some(clock::now()),
             };
             let old = self.installed_vips.insert(id, finished).map(|old| old.places).unwrap_or_default();
-            // After a failed attempt, the new addresses are among the old ones.
-            let old: Vec<_> = old.into_iter().filter(|(index, _)| *index != LOOPBACK).collect();
             self.routing.remove_sources(&self.kernel, id).await;
             self.subnets.changed = true;
-            let result = match self.kernel.delete(&old).await {
-                Ok(left) => left.into_iter().next().map_or(Ok(()), |(_, error)| Err(error.to_string())),
-                Err(error) => Err(error.to_string()),
-            };
-            match &result {
-                Ok(()) => {
-                    let addrs = entries.iter().map(|entry| entry.addr).collect();
-                    self.connections.finish(id, addrs, next_hops);
+            if is_added && self.kernel.delete(&old).await.is_ok_and(|left| left.is_empty()) {
+                let addrs = entries.iter().map(|entry| entry.addr).collect();
+                self.connections.finish(id, addrs, next_hops);
+            } else {
+                if let Some(installed) = self.installed_vips.get_mut(&id) {
+                    installed.places.extend(old);
                 }
-                // The next attempt must remove both the old and the new addresses.
-                Err(_) => {
-                    if let Some(installed) = self.installed_vips.get_mut(&id) {
-                        installed.places.extend(old);
-                        installed.finishing = None;
-                    }
-                }
+                others.push(id);
             }
-            results.push((id, result));
         }
-        let failed: Vec<VipId> =
-            results.iter().filter(|(_, result)| result.is_err()).map(|(id, _)| *id).collect();
-        let mut inputs = vec![Input::Silenced(failed), Input::Removed(results)];
-        if !others.is_empty() {
-            self.connections.reset(others.iter().flat_map(|id| self.addresses_of(*id)).collect());
-            let (removed, silenced) = self.remove(&others, interfaces).await;
-            inputs.extend([Input::Removed(removed), Input::Silenced(silenced)]);
-            inputs.extend(others.into_iter().map(|id| Input::Connections(none_left(id))));
+        if others.is_empty() { Vec::new() } else { self.reset_and_remove(&others, interfaces).await }
+    }
+
+    /// Resets the connections of these VIPs and removes their addresses. Returns the engine's inputs that result.
+    async fn reset_and_remove(&mut self, ids: &[VipId], interfaces: &mut Interfaces) -> Vec<Input> {
+        let _ = self.connections.reset(ids.iter().flat_map(|id| self.addresses_of(*id)).collect());
+        let (removed, silenced) = self.remove(ids, interfaces).await;
+        let mut inputs = vec![Input::Removed(removed)];
+        if !silenced.is_empty() {
+            inputs.push(Input::Silenced(silenced));
         }
-        let is_empty = |input: &Input| match input {
-            Input::Removed(all) => all.is_empty(),
-            Input::Silenced(all) => all.is_empty(),
-            _ => false,
-        };
-        inputs.retain(|input| !is_empty(input));
+        inputs.extend(ids.iter().map(|id| Input::Connections(none_left(*id))));
         inputs
     }
 
@@ -266,6 +331,13 @@ impl Installer {
         }
     }
 
+    /// Lets the kernel answer ARP requests as before, unless this host still finishes connections.
+    pub fn restore_arp(&mut self) {
+        if self.to_move.is_empty() && self.installed_vips.values().all(|vip| vip.finishing.is_none()) {
+            self.loopback_arp.restore();
+        }
+    }
+
     /// Removes the addresses of these VIPs. Returns the results, and the VIPs whose addresses the kernel did not
     /// remove, but whose packets the fence drops.
     pub async fn remove(
@@ -273,6 +345,7 @@ impl Installer {
         ids: &[VipId],
         interfaces: &mut Interfaces,
     ) -> (Vec<(VipId, Result<(), String>)>, Vec<VipId>) {
+        self.to_move.retain(|(id, ..)| !ids.contains(id));
         let addrs: Vec<IpAddr> = ids.iter().flat_map(|id| self.addresses_of(*id)).collect();
         self.fence.close(&addrs);
         for id in ids {
@@ -330,8 +403,12 @@ impl Installer {
         self.installed_vips.is_empty()
     }
 
-    /// Records that an address is gone. Returns the VIPs that had it.
+    /// Records that an address is gone. Returns the VIPs that have lost it.
     pub fn address_lost(&mut self, address: (u32, IpNet)) -> Vec<VipId> {
+        if let Some(at) = self.withdrawn.iter().position(|place| *place == address) {
+            self.withdrawn.swap_remove(at);
+            return Vec::new();
+        }
         let concerned = self.installed_vips.iter_mut().filter(|(_, vip)| vip.places.contains(&address));
         let lost = concerned.map(|(id, vip)| {
             vip.complete = false;

@@ -14,6 +14,7 @@ use crate::io::neighbor::Neighbor;
 use crate::io::virtual_macs::VirtualMacs;
 use haclusterd_proto::{MacAddr, VipId};
 use ipnet::IpNet;
+use socket2::Socket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -113,11 +114,23 @@ impl Interfaces {
         index.or_else(|| self.link_of(vip, address).map(|link| link.index))
     }
 
-    /// The packet sockets for the address, on the interface to which it is added.
+    /// The packet sockets for the address, on the interface to which it is added. `None`: they are not open.
     pub fn neighbor_for(&self, vip: &Vip, address: &Address) -> Option<&Neighbor> {
-        let with_virtual_mac = self.virtual_macs.get(vip.id).filter(|_| address.interface.is_none());
-        let neighbor = with_virtual_mac.map(|interface| &interface.neighbor);
-        neighbor.or_else(|| self.link_of(vip, address)?.neighbor.as_ref())
+        match vip.virtual_mac.is_some() && address.interface.is_none() {
+            true => self.virtual_macs.get(vip.id).map(|interface| &interface.neighbor),
+            false => self.link_of(vip, address)?.neighbor.as_ref(),
+        }
+    }
+
+    /// The names of the interfaces that the fence covers.
+    pub fn fenced_links(&self) -> impl Iterator<Item = &String> {
+        let is_fenced = |link: &Link| self.fenced_interfaces.contains(&link.index);
+        self.links.iter().filter(move |(_, link)| is_fenced(link)).map(|(name, _)| name)
+    }
+
+    /// Copies of the packet sockets of all interfaces. Without them, the sockets would be closed one after the other.
+    pub fn packet_sockets(&self) -> Vec<Socket> {
+        self.links.values().filter_map(|link| link.neighbor.as_ref()).flat_map(Neighbor::sockets).collect()
     }
 
     /// The fence entries for the VIP's addresses. If the VIP has a virtual MAC, they are for the interface below, which

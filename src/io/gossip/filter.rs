@@ -13,7 +13,8 @@
 //!
 //! If this node's key has signed a newer record than those of this node, another start of this node has written it: the
 //! state directory was copied to another host or restored, or the clock was set back. [`GossipFilter::other_start`] tells
-//! which one, because the peers ignore this node's records until it uses a higher generation.
+//! which one, because the peers ignore this node's records until it uses a higher generation. chitchat may never have
+//! spread this record, so each node sends it to a peer whose digest shows that it does not know it.
 //!
 //! So chitchat never has more IDs than the members have signed, and the number of IDs of each member is limited.
 
@@ -23,7 +24,6 @@ use super::{Keys, Report};
 use crate::engine::peers::MAX_PEERS;
 use haclusterd_proto::member::{MemberRecord, SignedRecord};
 use haclusterd_proto::{ClusterId, NodeId};
-use ring::digest::{SHA256, digest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub const MAX_MEMBERS: usize = MAX_PEERS + 1;
 /// Maximum number of incarnations of one node. A node that restarts more often is ignored until old ones are
 /// forgotten.
 const MAX_INCARNATIONS: usize = 32;
-/// Maximum number of incarnations of all nodes, 85 bytes each. chitchat's digest must stay well below its limit of
+/// Maximum number of incarnations of all nodes, 85 bytes each in a digest. chitchat's digest must stay well below its limit of
 /// 65,507 bytes, where a subtraction in chitchat would underflow.
 const MAX_ALL_INCARNATIONS: usize = 512;
 /// Time after which a silent incarnation may be forgotten. chitchat must have forgotten it before: it does so after
@@ -63,9 +63,18 @@ pub struct GossipFilter {
 /// The last verified record of one incarnation of a node.
 struct KnownRecord {
     seq: u64,
-    /// SHA-256 of the record's text. The same text passes again without being verified.
-    digest: [u8; 32],
+    /// The signed record. The same text passes again without being verified.
+    text: String,
     heard: Instant,
+}
+
+/// What [`GossipFilter::pass`] makes of a message.
+#[derive(Default)]
+pub struct Filtered {
+    /// The message for chitchat. `None`: nothing may pass.
+    pub passed: Option<Vec<u8>>,
+    /// The message for the sender. `None`: there is nothing to tell it.
+    pub answer: Option<Vec<u8>>,
 }
 
 impl GossipFilter {
@@ -92,16 +101,36 @@ impl GossipFilter {
         self.me.generation = generation;
     }
 
-    /// Returns the parts of a message that chitchat may have, encoded again. Returns `None` if nothing may pass.
-    pub fn pass(&mut self, sender: NodeId, bytes: &[u8], now: Instant) -> Option<Vec<u8>> {
-        let message = wire::decode(bytes).and_then(|message| self.filter(sender, message, now));
+    /// Encodes those parts of a message again that chitchat may have.
+    pub fn pass(&mut self, sender: NodeId, bytes: &[u8], now: Instant) -> Filtered {
+        let message = wire::decode(bytes).and_then(|message| {
+            let newer = match &message {
+                Message::Syn { digest, .. } | Message::SynAck { digest, .. } => {
+                    self.newer_start(sender, digest)
+                }
+                Message::Ack { .. } | Message::BadCluster => None,
+            };
+            Ok((self.filter(sender, message, now)?, newer))
+        });
         match message {
-            Ok(message) => Some(wire::encode(&message)),
+            Ok((message, newer)) => Filtered {
+                passed: Some(wire::encode(&message)),
+                answer: newer.map(|update| wire::encode(&Message::Ack { delta: vec![update] })),
+            },
             Err(fault) => {
                 self.tally.add(fault);
-                None
+                Filtered::default()
             }
         }
+    }
+
+    /// The record of a later start with the sender's key, if the sender's digest shows that it does not know this start.
+    fn newer_start(&self, sender: NodeId, digest: &[DigestEntry]) -> Option<Update> {
+        let (id, known) = self.incarnations_of(sender).last()?;
+        let mut generations =
+            digest.iter().filter(|entry| entry.id.node == sender).map(|entry| entry.id.generation);
+        let knows_it = generations.any(|generation| generation >= id.generation);
+        (!knows_it).then(|| Update { id: *id, text: known.text.clone(), version: known.seq })
     }
 
     fn filter(&mut self, sender: NodeId, message: Message, now: Instant) -> Result<Message, Fault> {
@@ -174,17 +203,16 @@ impl GossipFilter {
 
     /// Returns `Ok` if a record may pass. Reports it if it is new.
     fn check_record(&mut self, update: &Update, now: Instant) -> Result<(), Fault> {
-        let mut text = [0; 32];
-        text.copy_from_slice(digest(&SHA256, update.text.as_bytes()).as_ref());
         match self.incarnations.get(&update.id) {
-            Some(known) if known.seq == update.version && known.digest == text => return Ok(()),
+            Some(known) if known.seq == update.version && known.text == update.text => return Ok(()),
             Some(known) if known.seq >= update.version => return Err(Fault::Stale),
             Some(_) => {}
             None => self.make_room(update.id.node, now)?,
         }
         let record = self.verify(update)?;
         let is_news = self.newest_record(record.node) < Some((record.generation, record.seq));
-        self.incarnations.insert(update.id, KnownRecord { seq: record.seq, digest: text, heard: now });
+        let known = KnownRecord { seq: record.seq, text: update.text.clone(), heard: now };
+        self.incarnations.insert(update.id, known);
         if is_news {
             (self.report)(record);
         } else {

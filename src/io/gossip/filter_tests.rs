@@ -31,7 +31,7 @@ impl TestFilter {
     }
 
     fn pass(&mut self, message: &Message) -> Option<Message> {
-        let passed = self.filter.pass(HOSTILE, &wire::encode(message), self.now)?;
+        let passed = self.filter.pass(HOSTILE, &wire::encode(message), self.now).passed?;
         Some(wire::decode(&passed).unwrap())
     }
 
@@ -44,7 +44,7 @@ impl TestFilter {
     fn digest(&mut self, sender: NodeId, id: Id, heartbeat: u64) -> Vec<DigestEntry> {
         let digest = vec![DigestEntry { id, heartbeat, version: 1 }];
         let syn = Message::Syn { cluster: CLUSTER.to_string(), digest };
-        let passed = self.filter.pass(sender, &wire::encode(&syn), self.now).unwrap();
+        let passed = self.filter.pass(sender, &wire::encode(&syn), self.now).passed.unwrap();
         let Message::Syn { digest, .. } = wire::decode(&passed).unwrap() else { panic!("no SYN") };
         digest
     }
@@ -172,6 +172,29 @@ fn heartbeat_only_passes_from_the_node_itself() {
     assert_eq!(test.digest(keys.node(), id, 7)[0].heartbeat, 7);
     test.pass_records(vec![update(&keys, 2, 1)]);
     assert_eq!(test.digest(keys.node(), id, 8)[0].heartbeat, RELAYED_HEARTBEAT, "an earlier incarnation");
+}
+
+/// chitchat only spreads the records of nodes that it has heard of more than once. A copied host can be gone before that.
+#[test]
+fn node_learns_of_a_later_start_with_its_key() {
+    let (mut test, keys) = (TestFilter::new(), PlainKeys::new());
+    let (own, copied) = (update(&keys, 1, 1), update(&keys, 2, 1));
+    let answer = |generations: &[u64], test: &mut TestFilter| {
+        let entry = |generation: &u64| DigestEntry {
+            id: Id { generation: *generation, ..own.id },
+            heartbeat: 1,
+            version: 1,
+        };
+        let digest = generations.iter().map(entry).collect();
+        let syn = Message::Syn { cluster: CLUSTER.to_string(), digest };
+        let filtered = test.filter.pass(keys.node(), &wire::encode(&syn), test.now);
+        filtered.answer.map(|answer| wire::decode(&answer).unwrap())
+    };
+    test.pass_records(vec![own.clone()]);
+    assert_eq!(answer(&[1], &mut test), None);
+    test.pass_records(vec![copied.clone()]);
+    assert_eq!(answer(&[1], &mut test), Some(Message::Ack { delta: vec![copied] }));
+    assert_eq!(answer(&[1, 3], &mut test), None, "a new start, which knows an old one");
 }
 
 #[test]

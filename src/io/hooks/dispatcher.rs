@@ -147,10 +147,7 @@ impl Dispatcher {
     fn start_due(&mut self, now: Instant) {
         for (key, changed) in self.notifies.start(MAX_RUNS - self.running, now) {
             let notify = message::notify_of(&self.config, &changed);
-            let run = notify.map(|notify| Run::Programs {
-                all: message::programs(notify, &changed),
-                user: notify.user.clone(),
-            });
+            let run = notify.map(|notify| Run::Programs(message::programs(notify, &changed)));
             self.spawn(key, run, Event::NotifyDone);
         }
         for (key, changed) in self.hooks.start(MAX_RUNS - self.running, now) {

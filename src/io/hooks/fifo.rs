@@ -75,7 +75,7 @@ impl FifoWriter {
 pub(super) fn open(fifo: &Fifo) -> Result<OwnedFd, String> {
     let path = &fifo.path;
     let failed = |error: rustix::io::Errno| format!("{}: {}", path.display(), std::io::Error::from(error));
-    let account = fifo.user.as_deref().map(Account::find_with_group).transpose()?;
+    let account = fifo.user.as_deref().map(Account::find).transpose()?;
     match rustix::fs::mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0) {
         Ok(()) => change_owner(path, account)?,
         Err(rustix::io::Errno::EXIST) => {}
@@ -122,7 +122,7 @@ async fn start(words: &[String], user: Option<String>) -> Result<tokio::process:
     let (sender, prepared) = tokio::sync::oneshot::channel();
     // In a separate thread, because looking up the user can block.
     let prepare = move || {
-        let account = user.as_deref().map(Account::find_with_group).transpose();
+        let account = user.as_deref().map(Account::find).transpose();
         let _ = sender.send(account.and_then(|account| Invocation { account, ..invocation }.command()));
     };
     std::thread::Builder::new().name("fifo".into()).spawn(prepare).map_err(|error| error.to_string())?;

@@ -1,7 +1,7 @@
 //! The contents of messages about state changes: for hooks, and for keepalived's notify programs, FIFO and mails.
 
 use crate::config::Config;
-use crate::config::hooks::{Notify, Words};
+use crate::config::hooks::{Notify, Program};
 use crate::engine::hooks::{HookState, Kind, StateChange};
 use serde::Serialize;
 
@@ -83,18 +83,22 @@ pub(super) fn fifo_line(changed: &StateChange) -> String {
     line
 }
 
-/// Returns the programs that keepalived would run, in its order.
-pub(super) fn programs(notify: &Notify, changed: &StateChange) -> Vec<Words> {
+/// Returns the programs that keepalived would run, in its order, each with its user.
+pub(super) fn programs(notify: &Notify, changed: &StateChange) -> Vec<Program> {
     let own = match changed.part {
         HookState::Owner => &notify.master,
         HookState::Backup => &notify.backup,
         HookState::Fault => &notify.fault,
         HookState::Stop => &notify.stop,
     };
-    let more = [kind_word(changed.kind), &changed.name, changed.part.vrrp(), &changed.priority.to_string()]
-        .map(str::to_owned);
-    let any = notify.any.as_ref().map(|words| words.iter().cloned().chain(more).collect());
-    own.iter().cloned().chain(any).collect()
+    let mut any = notify.any.clone();
+    if let Some(any) = &mut any {
+        let more =
+            [kind_word(changed.kind), &changed.name, changed.part.vrrp(), &changed.priority.to_string()];
+        any.words.extend(more.map(str::to_owned));
+    }
+    let with_user = |program: Program| Program { user: program.user.or(notify.user.clone()), ..program };
+    own.iter().cloned().chain(any).map(with_user).collect()
 }
 
 /// Returns the notify settings of the VIP, virtual router or group that has changed. `None`: it is no longer configured.
@@ -155,7 +159,7 @@ mod tests {
         let words = |kind, part| {
             let changed = changed(kind, "web", part);
             let all = programs(&config.vips[0].notify, &changed);
-            (all.iter().map(|words| words.join("|")).collect::<Vec<_>>(), fifo_line(&changed))
+            (all.iter().map(|program| program.words.join("|")).collect::<Vec<_>>(), fifo_line(&changed))
         };
         let (all, line) = words(Kind::Vip, HookState::Owner);
         assert_eq!(all, ["/m|a", "/n|b c|INSTANCE|web|MASTER|100"]);

@@ -3,7 +3,7 @@
 use super::ledger::Ledger;
 use super::message::Message;
 use super::webhook;
-use crate::config::hooks::{Deed, Hook, Webhook, Words};
+use crate::config::hooks::{Deed, Hook, Program, Webhook};
 use crate::io::command::{self, Account, Invocation, RunResult};
 use std::time::Duration;
 
@@ -15,10 +15,7 @@ const LEDGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// What to run.
 pub(super) enum Run {
     /// keepalived's notify programs, one after the other.
-    Programs {
-        all: Vec<Words>,
-        user: Option<String>,
-    },
+    Programs(Vec<Program>),
     Hook {
         invocation: Invocation,
         user: Option<String>,
@@ -63,7 +60,7 @@ impl Run {
     /// exit before its timeout.
     pub fn run(self, timed_out: &dyn Fn(&str)) -> Result<(), String> {
         match self {
-            Run::Programs { all, user } => run_programs(&all, user.as_deref(), timed_out),
+            Run::Programs(all) => run_programs(&all, timed_out),
             Run::Hook { invocation, user, pending } => {
                 pending.wait();
                 run_program(invocation, user.as_deref(), timed_out)
@@ -77,17 +74,18 @@ impl Run {
 }
 
 /// Runs all programs, even if some of them fail.
-fn run_programs(all: &[Words], user: Option<&str>, timed_out: &dyn Fn(&str)) -> Result<(), String> {
-    let run = |words: &Words| {
+fn run_programs(all: &[Program], timed_out: &dyn Fn(&str)) -> Result<(), String> {
+    let run = |Program { words, user }: &Program| {
         let invocation = Invocation { read_output: false, ..Invocation::new(words, None, NOTIFY_TIMEOUT) };
-        run_program(invocation, user, timed_out).map_err(|reason| format!("{}: {reason}", words.join(" ")))
+        run_program(invocation, user.as_deref(), timed_out)
+            .map_err(|reason| format!("{}: {reason}", words.join(" ")))
     };
     let failures: Vec<String> = all.iter().filter_map(|words| run(words).err()).collect();
     if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
 }
 
 fn run_program(invocation: Invocation, user: Option<&str>, timed_out: &dyn Fn(&str)) -> Result<(), String> {
-    let account = user.map(Account::find_with_group).transpose()?;
+    let account = user.map(Account::find).transpose()?;
     let invocation = Invocation { account, ..invocation };
     match command::run(&invocation) {
         RunResult::Exited { status, .. } if status.success() => Ok(()),

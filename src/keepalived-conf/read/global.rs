@@ -1,11 +1,12 @@
 //! Reads `global_defs`.
 
 use super::all_comments;
-use crate::finding::{Findings, Kind};
+use crate::finding::{At, Findings, Kind};
 use crate::grammar::{GLOBAL, check_block, report_untranslated};
 use crate::model::Global;
 use crate::tree::Statement;
-use crate::value::{address, boolean, command, invalid, number, seconds, text};
+use crate::value::{address, boolean, command, invalid, number, seconds, text, user};
+use std::net::IpAddr;
 use std::time::Duration;
 
 pub fn read(global: &mut Global, statement: &Statement, findings: &mut Findings) {
@@ -20,17 +21,29 @@ fn keyword(global: &mut Global, s: &Statement, findings: &mut Findings) {
         match s.key.as_str() {
             "router_id" => global.router_id = text(findings, s).map(str::to_owned),
             "vrrp_version" => global.version = version(s, findings).or(global.version),
+            "v3_checksum_as_v2" => global.checksum_as_v2 = boolean(findings, s).unwrap_or(false),
             "vrrp_strict" => global.strict = true,
-            "script_user" => global.script_user = text(findings, s).map(str::to_owned),
+            "script_user" => global.script_user = text(findings, s).and_then(|_| user(&s.args)),
             "enable_script_security" => {
                 let explanation = "haclusterd never runs a program that other users can change";
                 findings.add(Kind::Note, &s.at, "enable_script_security is not needed", explanation);
             }
             "include_check" => include_check(s, findings),
-            "default_interface" => global.default_interface = text(findings, s).map(str::to_owned),
+            "default_interface" => {} // Of static_ipaddress, which is reported.
             "notify_fifo" | "vrrp_notify_fifo" => fifo(global, s, findings),
-            "notify_fifo_script" | "vrrp_notify_fifo_script" => global.fifo_script = command(findings, s),
-            "vrrp_mcast_group4" | "vrrp_mcast_group6" => multicast(s, findings),
+            "notify_fifo_script" | "vrrp_notify_fifo_script" => {
+                if global.fifo_script.is_some() {
+                    findings.add(
+                        Kind::Missing,
+                        &s.at,
+                        "a second FIFO script has no equivalent",
+                        "remove one",
+                    );
+                }
+                global.fifo_script = global.fifo_script.take().or(command(findings, s));
+            }
+            "vrrp_mcast_group4" => global.multicast_group4 = multicast(s, findings),
+            "vrrp_mcast_group6" => global.multicast_group6 = multicast(s, findings),
             _ if s.key.starts_with("vrrp_garp")
                 || s.key.starts_with("vrrp_gna")
                 || s.key.starts_with("vrrp_down") =>
@@ -47,7 +60,10 @@ fn keyword(global: &mut Global, s: &Statement, findings: &mut Findings) {
 fn mail(global: &mut Global, s: &Statement, findings: &mut Findings) {
     match s.key.as_str() {
         "smtp_alert" | "smtp_alert_vrrp" => global.smtp_alert = boolean(findings, s).or(global.smtp_alert),
-        "no_email_faults" => global.no_email_faults = true,
+        "no_email_faults" => {
+            let remedy = "remove smtp_alert, and send mails in notify_master and notify_backup";
+            findings.add(Kind::Missing, &s.at, "mails are also sent about faults", remedy);
+        }
         "notification_email" => {
             if s.inner().is_empty() {
                 let what = "notification_email has no addresses";
@@ -96,13 +112,10 @@ fn fifo(global: &mut Global, s: &Statement, findings: &mut Findings) {
     global.fifo.get_or_insert_with(|| path.to_owned());
 }
 
-fn multicast(s: &Statement, findings: &mut Findings) {
-    let Some(word) = text(findings, s) else { return };
-    let Some(group) = address(findings, s, word) else { return };
-    if !matches!(group.to_string().as_str(), "224.0.0.18" | "ff02::12") {
-        let what = format!("adverts are sent to 224.0.0.18 and ff02::12, not to {group}");
-        findings.add(Kind::Missing, &s.at, what, "use these on all hosts, or unicast_peers");
-    }
+/// The group to which adverts are sent.
+pub fn multicast(s: &Statement, findings: &mut Findings) -> Option<(At, IpAddr)> {
+    let group = text(findings, s).and_then(|word| address(findings, s, word))?;
+    Some((s.at.clone(), group))
 }
 
 pub fn version(s: &Statement, findings: &mut Findings) -> Option<u8> {

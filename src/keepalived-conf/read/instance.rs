@@ -1,20 +1,14 @@
 //! Reads `vrrp_instance`.
 
-use super::{address, all_comments, global, name, notify, routing, tracking};
-use crate::bfd;
+use super::{address, all_comments, global, notify, routing, single_name, tracking};
 use crate::finding::{Findings, Kind};
 use crate::grammar::{AUTHENTICATION, INSTANCE, check_block, is_list, report_untranslated};
-use crate::model::{Instance, Model, Notify, Peer};
+use crate::model::{AuthHmac, Instance, Model, Notify, Peer};
 use crate::tree::Statement;
 use crate::value::{address, boolean, invalid, number, seconds, text};
 
 pub fn read(model: &mut Model, statement: &Statement, findings: &mut Findings) {
-    if let Some(second) = statement.arg(1) {
-        let what = format!("the name of a vrrp_instance must be one word, but {second} follows");
-        let remedy = "join the words, or put them in quotes; keepalived ignores the instance";
-        return invalid(findings, statement, what, remedy);
-    }
-    let Some(name) = name(statement, findings) else { return };
+    let Some(name) = single_name(statement, findings) else { return };
     if model.instances.iter().any(|instance| instance.name == name) {
         let what = format!("there is already an instance {name}");
         return invalid(findings, statement, what, "choose another name; keepalived ignores this instance");
@@ -30,8 +24,7 @@ pub fn read(model: &mut Model, statement: &Statement, findings: &mut Findings) {
                 tracking::read_tracks(&mut instance.tracks, &model.trackers, inner, findings);
             }
             "track_bfd" => {
-                bfd::check_tracked(&model.bfd_instances, inner, findings);
-                report_untranslated(&INSTANCE, inner, findings);
+                tracking::track_bfd(&model.bfd_instances, &INSTANCE, inner, findings);
             }
             _ => keyword(&mut instance, inner, findings),
         }
@@ -73,6 +66,10 @@ fn empty(statement: &Statement, name: &str) -> Instance {
         rules: Vec::new(),
         peers: Vec::new(),
         source: None,
+        multicast_group: None,
+        auth_hmac: None,
+        native_ipv6: None,
+        has_no_address: false,
         nopreempt: None,
         preempt_delay: None,
         accept: None,
@@ -108,11 +105,6 @@ fn keyword(instance: &mut Instance, s: &Statement, findings: &mut Findings) {
                     _ => report_untranslated(&AUTHENTICATION, inner, findings),
                 }
             }
-            let has_type = s.inner().iter().any(|inner| inner.key == "auth_type");
-            if has_type && instance.password.is_none() {
-                let remedy = "write auth_pass, or remove it; keepalived uses no authentication";
-                invalid(findings, s, "authentication has no password", remedy);
-            }
         }
         "virtual_ipaddress" => addresses(instance, s, findings),
         "virtual_ipaddress_excluded" => {
@@ -135,6 +127,10 @@ fn keyword(instance: &mut Instance, s: &Statement, findings: &mut Findings) {
             let source = text(findings, s).and_then(|word| host(findings, s, word));
             instance.source = source.map(|source| (s.at.clone(), source)).or(instance.source.take());
         }
+        "mcast_dst_ip" => instance.multicast_group = global::multicast(s, findings),
+        "auth_hmac" => instance.auth_hmac = Some(auth_hmac(s, findings)),
+        "native_ipv6" => instance.native_ipv6 = Some(s.at.clone()),
+        "no_virtual_ipaddress" => instance.has_no_address = true,
         "nopreempt" => instance.nopreempt = Some(s.at.clone()),
         "preempt" => instance.nopreempt = None,
         "preempt_delay" => {
@@ -197,9 +193,10 @@ fn state(instance: &mut Instance, s: &Statement, findings: &mut Findings) {
         }
     };
     if instance.starts_as_master.is_some() && is_master.is_some() && is_master != instance.starts_as_master {
-        return invalid(findings, s, "state is given twice", "remove one; keepalived uses the first one");
+        invalid(findings, s, "state is given twice", "remove one; keepalived uses MASTER");
     }
-    instance.starts_as_master = instance.starts_as_master.or(is_master);
+    // `None` is less than the others, and BACKUP less than MASTER.
+    instance.starts_as_master = instance.starts_as_master.max(is_master);
 }
 
 fn authentication(instance: &mut Instance, s: &Statement, findings: &mut Findings) {
@@ -212,6 +209,39 @@ fn authentication(instance: &mut Instance, s: &Statement, findings: &mut Finding
             invalid(findings, s, what, "keepalived uses no authentication");
         }
     }
+}
+
+fn auth_hmac(s: &Statement, findings: &mut Findings) -> AuthHmac {
+    let mut hmac = AuthHmac {
+        at: s.at.clone(),
+        keys: Vec::new(),
+        active_key: None,
+        monotonic: false,
+        time_window: None,
+        mode: None,
+    };
+    for line in s.inner() {
+        let words: Vec<&str> = line.args.iter().map(|word| word.text.as_str()).collect();
+        match (line.key.as_str(), words.as_slice()) {
+            ("key", [id, key]) if id.parse::<u8>().is_ok_and(|id| id > 0) => {
+                hmac.keys.extend(id.parse().ok().map(|id| (id, (*key).to_owned())));
+            }
+            ("active_key", [id]) if id.parse::<u8>().is_ok() => hmac.active_key = id.parse().ok(),
+            ("anti_replay", ["time"]) => hmac.monotonic = false,
+            ("anti_replay", ["monotonic"]) => hmac.monotonic = true,
+            ("time_window", [_]) => {
+                hmac.time_window = number(findings, line, 1..=300).and_then(|n| u16::try_from(n).ok());
+            }
+            ("mode", [mode @ ("enforce" | "permissive" | "receive-only")]) => {
+                hmac.mode = Some((*mode).into())
+            }
+            (key, _) => {
+                let what = format!("auth_hmac: {key} is unknown, or its value is invalid");
+                invalid(findings, line, what, "write key, active_key, anti_replay, time_window or mode");
+            }
+        }
+    }
+    hmac
 }
 
 fn password(instance: &mut Instance, s: &Statement, findings: &mut Findings) {
@@ -336,21 +366,31 @@ fn check_combinations(instance: &Instance, s: &Statement, findings: &mut Finding
         }
         _ => {}
     }
+    let has_type = |line: &&Statement| line.inner().iter().any(|inner| inner.key == "auth_type");
+    let mut authentications = s.inner().iter().filter(|line| line.key == "authentication");
+    if let (None, Some(line)) = (&instance.password, authentications.find(has_type)) {
+        let remedy = "write auth_pass, or remove it; keepalived uses no authentication";
+        invalid(findings, line, "authentication has no password", remedy);
+    }
+    let is_set = |line: &&Statement| !matches!(line.arg(0), Some("off" | "false" | "no"));
+    let mut lines = s.inner().iter().filter(is_set);
+    if instance.strict == Some(true)
+        && let Some(line) = lines.find(|s| matches!(&*s.key, "higher_prio_send_advert" | "vmac_xmit_base"))
+    {
+        invalid(findings, line, format!("{name}: strict mode has no {}", line.key), "remove one of them");
+    }
     let ipv4 = instance.addresses.first().is_some_and(|address| address.net.addr().is_ipv4());
     if let Some(at) = instance.ipvlan.as_ref().filter(|_| ipv4) {
         let what = format!("{name}: use_ipvlan needs an address for IPv4");
         let remedy = "write an address after use_ipvlan; keepalived ignores the instance too";
         findings.add(Kind::Invalid, at, what, remedy);
     }
-    if instance.addresses.is_empty() {
-        let (end, remedy) = match instance.excluded.is_empty() {
-            false => ("", "its adverts name no address, because excluded addresses are not in adverts"),
-            true => (
-                " and is left out, with its checks and notifications",
-                "add an address; in keepalived, the instance has no effect",
-            ),
+    if instance.addresses.is_empty() && !instance.has_no_address {
+        let remedy = match instance.excluded.is_empty() {
+            false => "its adverts name no address, because excluded addresses are not in adverts",
+            true => "add one, unless its notify programs move an address",
         };
-        invalid(findings, s, format!("{name} has no address in virtual_ipaddress{end}"), remedy);
+        invalid(findings, s, format!("{name} has no address in virtual_ipaddress"), remedy);
     }
 }
 

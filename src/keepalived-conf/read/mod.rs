@@ -8,7 +8,7 @@ mod tracking;
 
 use crate::bfd;
 use crate::finding::{Findings, Kind};
-use crate::grammar::{self, GROUP, Level, ROOT, check_block, report_untranslated};
+use crate::grammar::{GROUP, Level, ROOT, check_block, report_untranslated};
 use crate::lvs;
 use crate::model::{Group, Model, Notify, Target};
 use crate::tree::Statement;
@@ -26,6 +26,11 @@ pub fn model(mut statements: Vec<Statement>, findings: &mut Findings) -> Model {
             _ if !ROOT.keywords.contains(&statement.key.as_str()) => {
                 model.comments.extend(statement.comments.iter().cloned());
                 report_untranslated(&ROOT, statement, findings);
+                // Any other block in these belongs to the file. It is here because a } is missing above it.
+                let inner = statement.inner().iter();
+                for inner in inner.filter(|inner| !matches!(inner.key.as_str(), "group" | "interfaces")) {
+                    check_block(inner, false, findings);
+                }
             }
             _ if !check_block(statement, needs_block, findings) => {}
             "global_defs" => global::read(&mut model.global, statement, findings),
@@ -70,12 +75,23 @@ fn name<'s>(statement: &'s Statement, findings: &mut Findings) -> Option<&'s str
     statement.arg(0)
 }
 
+/// The name of an instance or a sync group. `None`: it is missing or has several words, which is reported.
+fn single_name<'s>(statement: &'s Statement, findings: &mut Findings) -> Option<&'s str> {
+    if let Some(second) = statement.arg(1) {
+        let what = format!("the name of a {} must be one word, but {second} follows", statement.key);
+        let remedy = "join the words, or put them in quotes; keepalived ignores the block";
+        invalid(findings, statement, what, remedy);
+        return None;
+    }
+    name(statement, findings)
+}
+
 /// Checks names that refer to other blocks, and removes invalid members from sync groups.
 fn check_references(model: &mut Model, findings: &mut Findings) {
     for server in &model.virtual_servers {
         let Target::Group(name) = &server.target else { continue };
         let group = model.server_groups.iter().find(|group| group.name == *name);
-        let differs = |port: &u16| server.real_servers.iter().any(|real| real.port != *port);
+        let differs = |port: &u16| *port == 0 || server.real_servers.iter().any(|real| real.port != *port);
         if let Some(port) = group.and_then(|group| lvs::ports(group).find(differs)) {
             lvs::check_ports(server, port, findings);
         }
@@ -115,7 +131,7 @@ fn check_references(model: &mut Model, findings: &mut Findings) {
 }
 
 fn group(model: &mut Model, statement: &Statement, findings: &mut Findings) {
-    let Some(name) = name(statement, findings) else { return };
+    let Some(name) = single_name(statement, findings) else { return };
     if model.groups.iter().any(|group| group.name == name) {
         let what = format!("there is already a sync group {name}");
         return invalid(findings, statement, what, "choose another name; keepalived ignores this group");
@@ -140,8 +156,7 @@ fn group(model: &mut Model, statement: &Statement, findings: &mut Findings) {
             }
             "group" => {}
             "track_bfd" => {
-                bfd::check_tracked(&model.bfd_instances, inner, findings);
-                report_untranslated(&GROUP, inner, findings);
+                tracking::track_bfd(&model.bfd_instances, &GROUP, inner, findings);
             }
             "sync_group_tracking_weight" => group.keeps_weights = true,
             "track_interface" | "track_script" | "track_file" | "track_process" => {
@@ -155,21 +170,12 @@ fn group(model: &mut Model, statement: &Statement, findings: &mut Findings) {
 
 /// Reads a `notify…` keyword of an instance or a group. Reports keywords that are not translated.
 fn notify(notify: &mut Notify, level: &Level, statement: &Statement, findings: &mut Findings) {
-    let program = match statement.key.as_str() {
-        "notify_master" => &mut notify.master,
-        "notify_backup" => &mut notify.backup,
-        "notify_fault" => &mut notify.fault,
-        "notify_stop" => &mut notify.stop,
-        "notify" => &mut notify.any,
-        "smtp_alert" => {
+    let programs = ["notify_master", "notify_backup", "notify_fault", "notify_stop", "notify"];
+    match programs.into_iter().find(|key| *key == statement.key) {
+        Some(key) => notify.programs.extend(command(findings, statement).map(|command| (key, command))),
+        None if statement.key == "smtp_alert" => {
             notify.smtp_alert = boolean(findings, statement).or(notify.smtp_alert);
-            return;
         }
-        _ => return grammar::report_untranslated(level, statement, findings),
-    };
-    if program.is_some() {
-        let what = format!("{} is given twice", statement.key);
-        return invalid(findings, statement, what, "remove one; keepalived runs the first one");
+        None => report_untranslated(level, statement, findings),
     }
-    *program = command(findings, statement);
 }

@@ -46,7 +46,15 @@ const ROUTE: [(&str, &str, bool); 33] = [
 ];
 /// Words of a route without a value.
 const ROUTE_FLAGS: [&str; 3] = ["onlink", "nexthop", "lock"];
-const TYPES: [&str; 6] = ["unicast", "local", "blackhole", "unreachable", "prohibit", "throw"];
+/// Types of routes with their numbers (`RTN_…`), which can also be written.
+const TYPES: [(&str, &str); 6] = [
+    ("unicast", "1"),
+    ("local", "2"),
+    ("blackhole", "6"),
+    ("unreachable", "7"),
+    ("prohibit", "8"),
+    ("throw", "9"),
+];
 
 /// The same as [`ROUTE`], for rules.
 const RULE: [(&str, &str, bool); 23] = [
@@ -123,7 +131,7 @@ impl<'s> Line<'s> {
     /// The address with its prefix length. Rejects the line if an earlier address has the other family.
     fn net(&mut self, text: &str) -> Option<String> {
         let (ip, length) = text.split_once('/').map_or((text, None), |(ip, n)| (ip, Some(n)));
-        let ip = parse_address(ip)?;
+        let ip: IpAddr = ip.parse().ok()?;
         let net = net(self.findings, self.statement, ip, length);
         if self.ipv6.replace(ip.is_ipv6()).is_some_and(|ipv6| ipv6 != ip.is_ipv6()) {
             self.reject(format!("IPv4 and IPv6 are mixed in {}", self.statement.words()));
@@ -137,11 +145,10 @@ impl<'s> Line<'s> {
     }
 }
 
-/// An IP address. Missing numbers at the end of an IPv4 address are 0, so `10.1` is 10.1.0.0.
-fn parse_address(text: &str) -> Option<IpAddr> {
-    let is_short = !text.is_empty() && !text.contains(':') && text.split('.').count() < 4;
-    let zeros = if is_short { ".0".repeat(4 - text.split('.').count()) } else { String::new() };
-    (text.to_owned() + &zeros).parse().ok()
+/// The name of a type of route, which is given by name or number. Another number stays as it is.
+fn route_type(word: &str) -> Option<&str> {
+    let known = TYPES.iter().find(|(name, number)| word == *name || word == *number).map(|(name, _)| *name);
+    known.or_else(|| word.parse::<u8>().is_ok().then_some(word))
 }
 
 /// Translates a route. `None`: it is invalid, which is reported.
@@ -154,7 +161,10 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
         match word {
             "no_track" => is_tracked = false,
             "inet" | "inet6" | "append" => {}
-            "to" => to = Some(line.value(word)),
+            "to" => match line.value(word) {
+                value if is_destination(value) => to = Some(value),
+                value => line.reject(format!("expected a destination after to, got {value}")),
+            },
             "gw" | "or" => {
                 let what = format!("the word {word} is obsolete in routes");
                 line.report(what, "write via, or a nexthop for each gateway");
@@ -166,7 +176,12 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
                     line.report(what, "write a nexthop for each gateway");
                 }
             }
-            _ if TYPES.contains(&word) && kind.is_none() => kind = Some(word),
+            _ if kind.is_none() && route_type(word).is_some() => {
+                kind = route_type(word);
+                if line.words.as_slice().is_empty() {
+                    line.value(word);
+                }
+            }
             _ if ROUTE_FLAGS.contains(&word) => rest.push(word.to_owned()),
             "via" => {
                 let mut value = line.value(word);
@@ -227,7 +242,7 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
 
 fn is_destination(word: &str) -> bool {
     matches!(word, "default" | "default6" | "all" | "any")
-        || parse_address(word.split('/').next().unwrap_or_default()).is_some()
+        || word.split('/').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok())
 }
 
 /// Translates a rule. `None`: it is invalid, which is reported.

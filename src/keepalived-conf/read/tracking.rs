@@ -2,10 +2,11 @@
 
 use super::{all_comments, name};
 use crate::finding::{At, Findings, Kind};
-use crate::grammar::{FILE, PROCESS_LEVEL, SCRIPT, check_block, report_untranslated};
+use crate::grammar::{FILE, Level, PROCESS_LEVEL, SCRIPT, check_block, report_untranslated};
 use crate::model::{Command, Model, Track, TrackKind, Tracker, Watch};
 use crate::tree::Statement;
 use crate::value::{self, invalid, number, parse_number, seconds, text, words};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -13,11 +14,6 @@ use std::time::Duration;
 pub fn tracker(model: &mut Model, statement: &Statement, findings: &mut Findings) {
     let Some(name) = name(statement, findings) else { return };
     let kind = statement.key.as_str();
-    let same = |other: &Tracker| other.name == name && kind_of(&other.watch) == track_kind(kind);
-    if model.trackers.iter().any(same) {
-        let what = format!("there is already a {kind} {name}");
-        return invalid(findings, statement, what, "choose another name; keepalived ignores this one");
-    }
     let mut tracker = Tracker {
         at: statement.at.clone(),
         comments: all_comments(statement),
@@ -39,7 +35,17 @@ pub fn tracker(model: &mut Model, statement: &Statement, findings: &mut Findings
         let remedy = "write one, or remove the block; keepalived ignores it too";
         return invalid(findings, statement, format!("{kind} {name} has no {key}"), remedy);
     }
+    let same = |other: &Tracker| other.name == name && kind_of(&other.watch) == track_kind(kind);
+    if model.trackers.iter().any(same) {
+        let what = format!("there is already a {kind} {name}");
+        let remedy = "choose another name; keepalived ignores this one, without a message";
+        return findings.add(Kind::Missing, &statement.at, what, remedy);
+    }
     model.trackers.push(tracker);
+}
+
+fn given_twice(s: &Statement, findings: &mut Findings) {
+    invalid(findings, s, format!("{} is given twice", s.key), "remove one; keepalived uses the first one");
 }
 
 fn empty(kind: &str) -> Watch {
@@ -105,11 +111,12 @@ fn keyword(tracker: &mut Tracker, s: &Statement, findings: &mut Findings) {
             "timeout" => *timeout = time(s, findings),
             "rise" => *rise = count(s, 1..=i64::from(i32::MAX), findings).unwrap_or(*rise),
             "fall" => *fall = count(s, 1..=i64::from(i32::MAX), findings).unwrap_or(*fall),
-            "user" => command.user = text(findings, s).and_then(|_| value::user(findings, s, &s.args)),
+            "user" => command.user = text(findings, s).and_then(|_| value::user(&s.args)),
             "init_fail" => *init_fail = true,
             _ => report_untranslated(&SCRIPT, s, findings),
         },
         Watch::Process { words, full_command, quorum, quorum_max } => match s.key.as_str() {
+            "process" if !words.is_empty() => given_twice(s, findings),
             "process" => {
                 *words = s.args.iter().map(|word| word.text.clone()).collect();
                 *full_command |= words.len() > 1;
@@ -131,6 +138,7 @@ fn keyword(tracker: &mut Tracker, s: &Statement, findings: &mut Findings) {
             _ => report_untranslated(&PROCESS_LEVEL, s, findings),
         },
         Watch::File { path } => match s.key.as_str() {
+            "file" if !path.is_empty() => given_twice(s, findings),
             "file" => *path = text(findings, s).unwrap_or_default().to_owned(),
             "init_file" => {
                 let what = "init_file has no equivalent: a missing file counts as 0";
@@ -209,6 +217,22 @@ pub fn read_tracks(
         let (weight, reverse) = weight(line, kind, findings);
         tracks.push(Track { at: line.at.clone(), kind, name: line.key.clone(), weight, reverse });
     }
+}
+
+/// Checks a `track_bfd` block, which is not translated. `known`: the names of all `bfd_instance` above it.
+pub fn track_bfd(known: &[String], level: &Level, statement: &Statement, findings: &mut Findings) {
+    let mut seen = BTreeSet::new();
+    for line in statement.inner() {
+        if !known.contains(&line.key) {
+            let what = format!("no bfd_instance {} is defined above", line.key);
+            invalid(findings, line, what, "keepalived ignores the line too");
+        }
+        if !seen.insert(&line.key) {
+            invalid(findings, line, format!("{} is tracked twice", line.key), "remove one");
+        }
+        weight(line, TrackKind::Interface, findings);
+    }
+    report_untranslated(level, statement, findings);
 }
 
 /// Reads `weight N [reverse|noreverse]`.

@@ -6,6 +6,7 @@ use super::{
     EARLY, LEASE, PACE, after, clients, fence_entries, finish, first_unanswered, host, index, last_answered,
     wired,
 };
+use crate::netns::{Machine, wired_on};
 use haclusterd::engine::time::Instant;
 use haclusterd::io::clock;
 use haclusterd::io::fence::{Fence, FenceEntry};
@@ -124,7 +125,7 @@ fn trial(number: u64) -> Option<Vec<Trial>> {
 
 #[test]
 fn stopped_process_serves_until_its_lease_ends() {
-    wired(|| async {
+    wired_on(Machine::for_timing(), || async {
         host();
         let trials = (0..5).find_map(trial).expect("all five were stopped during a renewal");
         for Trial { method, last, stopped_for } in trials {

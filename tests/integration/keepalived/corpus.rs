@@ -32,9 +32,10 @@ pub fn cases() -> Vec<Case> {
 }
 
 /// Files about which haclusterd and keepalived disagree, with the reason.
-const EXPECTED_DIFFERENCES: [(&str, &str); 3] = [
+const EXPECTED_DIFFERENCES: [(&str, &str); 4] = [
     ("143-script-user-does-not-exist", "the user was missing on the host that ran keepalived"),
     ("174-include-under-condition-reads-twice", "haclusterd reads this file only once"),
+    ("226-no-vips-wanted-newer-keyword", "keepalived 2.2.7 does not know this keyword yet"),
     (
         "232-namespace-missing-hides-the-rest",
         "haclusterd reads on, because the namespace may exist elsewhere",

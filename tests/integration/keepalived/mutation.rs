@@ -3,21 +3,28 @@
 //! `MUTATIONS=n` sets the number of files. `MUTATION_SEED=k` checks only the file with this seed, and prints it.
 
 use super::corpus::{Case, cases, crashed};
-use super::oracle;
-use super::verdict::{complaints, is_rejected, node, read_file};
-use haclusterd::config::keepalived::{Mode, to_toml};
+use super::verdict::{complaints, is_rejected, node, read_file, rejections};
+use super::{oracle, values};
+use haclusterd::config::keepalived::{Mode, Read, to_toml};
 use std::fs;
 use std::path::Path;
+use std::sync::Mutex;
 
 /// Default number of files.
 const MUTATIONS: u64 = 200;
+const THREADS: usize = 6;
 /// Fixtures about which the two disagree even without a mutation (see corpus.rs).
-const EXCLUDED: [&str; 2] =
-    ["232-namespace-missing-hides-the-rest.conf", "174-include-under-condition-reads-twice.conf"];
-/// Messages of keepalived after which the two cannot be compared: keepalived then skips the rest of an instance or script, or
-/// the mistake is in an `SSL` block, which haclusterd does not read.
-const INCOMPARABLE: [&str; 5] = [
-    "SSL password already specified",
+const EXCLUDED: [&str; 3] = [
+    "232-namespace-missing-hides-the-rest.conf",
+    "174-include-under-condition-reads-twice.conf",
+    "226-no-vips-wanted-newer-keyword.conf",
+];
+/// Messages of keepalived after which the two cannot be compared: keepalived then skips the rest of an instance or script, prints memory
+/// that it has already freed, or does not replace a definition after one with several lines.
+const INCOMPARABLE: [&str; 7] = [
+    "Unknown keyword '$",
+    "not found/accessible",
+    "\u{fffd}",
     "doesn't exist",
     "Error setting global script uid/gid",
     "Unable to set uid/gid",
@@ -95,6 +102,21 @@ fn copy_includes(dir: &Path) {
     assert!(copy.unwrap().success());
 }
 
+/// Whether keepalived only complains about lines of which haclusterd reports that it does not use them, or about lines in such
+/// blocks.
+fn only_about_unused_lines(read: &Read, text: &str, messages: &str) -> bool {
+    let line = |message: &str| message.split_once("Line ")?.1.split(')').next()?.parse::<usize>().ok();
+    let is_reported = |line: usize| read.findings.all.iter().any(|finding| finding.at.line == line);
+    // A top-level block begins where a line is not indented.
+    let block = |line: usize| {
+        let before = text.lines().take(line).enumerate();
+        let heads = before.filter(|(_, text)| text.starts_with(|c: char| c.is_ascii_alphabetic()));
+        heads.last().map_or(0, |(at, _)| at + 1)
+    };
+    let is_unused = |line: usize| is_reported(line) || is_reported(block(line));
+    rejections(messages).all(|message| line(message).is_some_and(is_unused))
+}
+
 /// Describes the difference between haclusterd and keepalived. `None`: there is none, or they cannot be compared.
 fn difference(case: &Case, text: &str, dir: &Path) -> Option<String> {
     let file = dir.join("keepalived.conf");
@@ -106,18 +128,28 @@ fn difference(case: &Case, text: &str, dir: &Path) -> Option<String> {
     if INCOMPARABLE.iter().any(|part| messages.contains(part)) {
         return None;
     }
-    (complaints.is_empty() == is_rejected(exit, &messages)).then(|| {
+    let is_rejected = is_rejected(exit, &messages);
+    if complaints.is_empty() && is_rejected && only_about_unused_lines(&read, text, &messages) {
+        return None;
+    }
+    // docs/keepalived.md names these: a list without {, and a condition after a }.
+    let is_documented = |complaint: &String| {
+        (read.findings.is_fatal() && complaint.contains(" has no block"))
+            || complaint.contains("unknown keyword @")
+    };
+    if complaints.is_empty() == is_rejected && !complaints.iter().any(is_documented) {
         let messages = messages.replace(&*dir.to_string_lossy(), "");
-        format!("keepalived exits with {exit}: {messages}\n    haclusterd: {complaints:?}")
-    })
+        return Some(format!("keepalived exits with {exit}: {messages}\n    haclusterd: {complaints:?}"));
+    }
+    // This starts keepalived, which takes ten times as long as the check. `make mutations` does it.
+    let compares_values = !is_rejected && std::env::var_os("MUTATIONS").is_some() && case.options.is_empty();
+    compares_values.then(|| values::difference(&file)).flatten()
 }
 
 #[test]
 fn haclusterd_and_keepalived_reject_the_same_mutations() {
     crate::netns::isolated(&[], || {
         oracle::create_interfaces();
-        let dir = tempfile::tempdir().unwrap();
-        copy_includes(dir.path());
         let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         let only_seed = number("MUTATION_SEED");
         let seeds = only_seed.map_or(0..number("MUTATIONS").unwrap_or(MUTATIONS), |seed| seed..seed + 1);
@@ -130,8 +162,7 @@ fn haclusterd_and_keepalived_reject_the_same_mutations() {
             .collect();
         let words: Vec<String> =
             texts.iter().flat_map(|text| text.split_whitespace()).map(str::to_owned).collect();
-        let mut wrong = Vec::new();
-        for seed in seeds {
+        let check = |seed: u64, dir: &Path| {
             let mut dice = Dice::new(seed);
             let chosen = dice.roll(cases.len());
             let mut text = texts[chosen].clone();
@@ -141,11 +172,22 @@ fn haclusterd_and_keepalived_reject_the_same_mutations() {
             if only_seed.is_some() {
                 println!("{text}");
             }
-            if let Some(difference) = difference(&cases[chosen], &text, dir.path()) {
-                let name = cases[chosen].file.file_stem().unwrap().display();
-                wrong.push(format!("seed {seed}, {name}: {difference}"));
-            }
-        }
+            let difference = difference(&cases[chosen], &text, dir)?;
+            let name = cases[chosen].file.file_stem().unwrap().display();
+            Some(format!("seed {seed}, {name}: {difference}"))
+        };
+        let seeds = Mutex::new(seeds);
+        // keepalived mostly waits.
+        let wrong: Vec<String> = std::thread::scope(|scope| {
+            let run = || {
+                let dir = tempfile::tempdir().unwrap();
+                copy_includes(dir.path());
+                let next = || seeds.lock().unwrap().next();
+                std::iter::from_fn(next).filter_map(|seed| check(seed, dir.path())).collect::<Vec<_>>()
+            };
+            let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(run)).collect();
+            threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+        });
         assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
     });
 }

@@ -61,24 +61,27 @@ pub fn check(file: &Path, options: &str) -> Option<(i32, String)> {
     Some((status.code()?, messages))
 }
 
-/// Starts keepalived, and returns the values that it prints at its start.
-pub fn dump(file: &Path) -> String {
-    let path = |extension| file.with_extension(extension);
+/// Starts keepalived, and returns the values that it prints at its start. `dir` is for its own files.
+pub fn dump(file: &Path, dir: &Path) -> String {
+    let path = |name| dir.join(name);
     let output = File::create(path("dump")).unwrap();
     let mut command = Command::new("keepalived");
     command
-        .args(["--dont-fork", "--log-console", "--dump-conf", "--vrrp", "--use-file"])
+        .args(["--dont-fork", "--log-console", "--no-syslog", "--dump-conf", "--vrrp", "--use-file"])
         .arg(file)
         .arg("--pid")
         .arg(path("pid"))
         .arg("--vrrp_pid")
-        .arg(path("vrrp"));
+        .arg(path("vrrp"))
+        .arg("--bfd_pid")
+        .arg(path("bfd"));
     let mut child = start(&mut command, output);
     let deadline = Instant::now() + DUMP_TIMEOUT;
     let mut text = String::new();
-    // After the values, it reports the first change of a state.
-    while !text.contains("Entering BACKUP STATE") && Instant::now() < deadline {
-        sleep(Duration::from_millis(20));
+    // The interfaces come last.
+    while !text.contains("< Interfaces >") && child.try_wait().unwrap().is_none() && Instant::now() < deadline
+    {
+        sleep(Duration::from_millis(5));
         text = String::from_utf8_lossy(&std::fs::read(path("dump")).unwrap()).into_owned();
     }
     let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);

@@ -91,9 +91,65 @@ fn use_vmac_can_have_a_name_or_a_mac_address() {
 }
 
 #[test]
-fn instance_without_address_is_left_out() {
+fn virtual_router_may_have_no_address() {
     let text = "vrrp_instance A {\n interface eth0\n virtual_router_id 51\n notify_master /bin/a\n}";
-    check(text, Mode::Vrrp, &["is left out, with its checks and notifications"], &[]);
+    let written = ["addresses = []", "notify_master = [\"/bin/a\"]"];
+    check(text, Mode::Vrrp, &["A has no address in virtual_ipaddress"], &written);
+}
+
+#[test]
+fn hmac_keys_are_kept_with_the_active_one_first() {
+    let (old, new) = ("0123456789abcdef0123456789abcdef", "fedcba9876543210fedcba9876543210");
+    let text = format!(
+        "{INSTANCE} auth_hmac {{\n key 1 {old}\n key 2 {new}\n active_key 2\n anti_replay monotonic\n \
+         mode permissive\n }}\n}}"
+    );
+    let keys = format!("hmac_keys = [\"2 {new}\", \"1 {old}\"]");
+    check(&text, Mode::Vrrp, &[], &[&keys, "hmac_window = \"0s\"", "hmac_mode = \"permissive\""]);
+}
+
+#[test]
+fn what_would_create_a_second_master_is_refused() {
+    let second = INSTANCE.replace("instance A", "instance B").replace("eth0", "eth1");
+    let repeated = format!("{INSTANCE}}}\n{second}}}");
+    let hmac = format!("{INSTANCE} auth_hmac {{\n key 1 a\n }}\n}}");
+    let only_ipv6 =
+        "vrrp_instance A {\n interface eth0\n virtual_router_id 51\n native_ipv6\n no_virtual_ipaddress\n}"
+            .to_owned();
+    let group = format!("global_defs {{\n vrrp_mcast_group4 224.0.0.19\n}}\n{INSTANCE}}}");
+    let ipv6 = INSTANCE.replace("192.0.2.100/24", "2001:db8::9")
+        + " version 2\n authentication {\n auth_type PASS\n auth_pass a\n }\n}";
+    for (text, part) in [
+        (repeated, "k.conf:9: 192.0.2.100 is already used"),
+        (hmac, "k.conf:5: A: auth_hmac cannot be used: active_key names no key"),
+        (only_ipv6, "k.conf:4: A: adverts without addresses would be sent by IPv4"),
+        (group, "k.conf:2: A: adverts cannot be sent to 224.0.0.19"),
+        (ipv6, "A: keepalived crashes when it receives a password by IPv6"),
+    ] {
+        let mut read = read_text(&text, Path::new("k.conf"), "lb1");
+        let _ = to_toml(&mut read, Mode::Vrrp, &node());
+        let refused = read.findings.all.iter().filter(|finding| finding.kind == Kind::Refused);
+        let refused: Vec<String> = refused.map(ToString::to_string).collect();
+        let is_reported =
+            refused.len() == 1 && refused[0].contains(part) && refused[0].contains("two masters");
+        assert!(is_reported, "{part} is not refused: {:?}", read.findings.all);
+        assert!(read.findings.is_fatal());
+    }
+}
+
+/// One user for all programs, unless a program has its own.
+#[test]
+fn each_notify_program_keeps_its_user() {
+    let text = format!(
+        "{INSTANCE} notify_master /bin/a nobody\n notify_backup \"/bin/b c\" daemon adm\n notify /bin/d nobody\n}}"
+    );
+    let written = [
+        "notify_master = [\"/bin/a\"]",
+        "notify_backup = { command = [\"/bin/b\", \"c\"], user = \"daemon:adm\" }",
+        "notify = [\"/bin/d\"]",
+        "notify_user = \"nobody\"",
+    ];
+    check(&text, Mode::Vrrp, &[], &written);
 }
 
 #[test]

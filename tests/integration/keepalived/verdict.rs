@@ -1,14 +1,14 @@
 //! Decides whether keepalived, or haclusterd, rejects a file.
 
 use haclusterd::config::keepalived::{Kind, Node, Read, read};
+use haclusterd::io::command::Account;
 use std::path::Path;
 
 /// Parts of keepalived's messages about its host or about other files. They do not count as a rejection.
-const IGNORED_MESSAGES: [&str; 9] = [
+const IGNORED_MESSAGES: [&str; 8] = [
     "SECURITY VIOLATION",
     "doesn't exist",
     "does not exist",
-    "No config files matched",
     "Non-existent interface",
     "unknown interface",
     "not found/accessible",
@@ -18,19 +18,30 @@ const IGNORED_MESSAGES: [&str; 9] = [
 
 /// Whether `keepalived -t` found a mistake in the file.
 pub fn is_rejected(exit: i32, messages: &str) -> bool {
-    let mut lines = messages.split(" | ").filter(|line| !line.trim().is_empty());
-    let is_ignored = |line: &str| IGNORED_MESSAGES.iter().any(|part| line.contains(part));
-    exit != 0 && (exit == 2 || lines.any(|line| !is_ignored(line)))
+    exit != 0 && (exit == 2 || rejections(messages).next().is_some())
 }
 
-/// Mistakes that haclusterd found and that keepalived should reject too.
+/// The messages about mistakes in the file.
+pub fn rejections(messages: &str) -> impl Iterator<Item = &str> {
+    let is_ignored = |line: &str| IGNORED_MESSAGES.iter().any(|part| line.contains(part));
+    messages.split(" | ").filter(move |line| !line.trim().is_empty() && !is_ignored(line))
+}
+
+/// Mistakes that haclusterd found and that keepalived should reject too. `keepalived -t` does not say that a user is missing.
 pub fn complaints(read: &Read) -> Vec<String> {
-    let is_mistake = |kind| matches!(kind, Kind::Invalid | Kind::Fatal);
-    read.findings.all.iter().filter(|finding| is_mistake(finding.kind)).map(ToString::to_string).collect()
+    let mistakes = read.findings.all.iter().filter(|finding| {
+        matches!(finding.kind, Kind::Invalid | Kind::Fatal) && !finding.what.contains("there is no user")
+    });
+    mistakes.map(ToString::to_string).collect()
 }
 
 pub fn node() -> Node {
-    Node { name: "lb1".into(), listen: "127.0.0.1:7946".parse().unwrap(), script_user: "root".into() }
+    Node {
+        name: "lb1".into(),
+        listen: "127.0.0.1:7946".parse().unwrap(),
+        has_account: |user| Account::find(user).is_ok(),
+        interface_with: |_| None,
+    }
 }
 
 /// Reads a keepalived.conf. `options` are those of `keepalived -t`: empty, or `-i ID`.

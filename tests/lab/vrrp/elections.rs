@@ -1,11 +1,12 @@
 //! Which host is the master if haclusterd and keepalived run with different priorities.
 
 use super::group::{Group, Program};
-use super::way::{AdvertFormat, SECOND, V3};
+use super::way::{AdvertFormat, SECOND, V3, V3_IPV6};
 use crate::in_parallel;
 use crate::lab::Observation;
 use std::fs;
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 const FORMAT: AdvertFormat = V3;
 /// Allowance for the kernel and a busy machine.
@@ -103,6 +104,29 @@ fn changed_priority_moves_the_address() {
     });
 }
 
+/// The client's host was on the other side, so it still sends to the host with the lower priority.
+#[test]
+fn clients_find_the_master_as_soon_as_a_partition_has_healed() {
+    in_parallel(|| {
+        for programs in [
+            [haclusterd(150, ""), keepalived(100, "")],
+            [keepalived(150, ""), haclusterd(100, "")],
+            [haclusterd(150, ""), haclusterd(100, "")],
+        ] {
+            let mut group = Group::form(FORMAT, &programs);
+            let seen = group.observe("partition between the hosts", |group| {
+                group.net.cut(1);
+                sleep(FORMAT.takeover_time(100));
+                assert!(group.net.has_address(2, FORMAT.address()), "each side has a master");
+                group.net.reconnect();
+                group.until_on(1);
+                sleep(SECOND * 2);
+            });
+            assert!(seen.gap() < FORMAT.takeover_time(100), "{seen:?}");
+        }
+    });
+}
+
 /// A host with a higher priority starts while another host is the master.
 #[test]
 fn returning_host_preempts_as_configured() {
@@ -155,6 +179,31 @@ fn returning_host_preempts_as_configured() {
                 }
             });
             assert_moved_once(&seen, 1, 2);
+        }
+    });
+}
+
+/// Both hosts are masters while only one of them has the key of the other.
+#[test]
+fn adverts_with_an_unknown_key_are_refused() {
+    in_parallel(|| {
+        const OLD: &str = "hmac_keys = ['1 0123456789abcdef0123456789abcdef']\n";
+        const NEW: &str = "hmac_keys = ['2 fedcba9876543210fedcba9876543210']\n";
+        for format in [V3, V3_IPV6] {
+            let program = |priority, keys| Program::haclusterd(format, priority, keys);
+            let mut group = Group::form(format, &[program(150, OLD), program(100, OLD)]);
+            // The second one is still starting.
+            sleep(SECOND);
+            group.until_on(1);
+            group.reload(2, OLD, NEW);
+            let limit = Instant::now() + SECOND * 10;
+            while !group.net.has_address(2, format.address()) {
+                assert!(Instant::now() < limit, "{}", group.log());
+                sleep(SECOND / 50);
+            }
+            assert!(group.log().contains("has a different password or key"), "{}", group.log());
+            group.reload(2, NEW, OLD);
+            group.until_on(1);
         }
     });
 }

@@ -185,7 +185,7 @@ impl Group {
         cpu::processor_time(pid.as_raw_nonzero().get())
     }
 
-    fn log(&self) -> String {
+    pub fn log(&self) -> String {
         let log = |member: &Member| match member {
             Member::Haclusterd(node) => node.log(),
             Member::Keepalived { keepalived, .. } => keepalived.log(),

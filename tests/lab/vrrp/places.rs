@@ -3,11 +3,12 @@
 
 use super::pair::{HACLUSTERD, OTHER, Pair, VrrpProgram};
 use super::way::{AdvertFormat, SECOND, V2, V3};
-use crate::in_parallel;
 use crate::net::{CLIENT, Net};
 use crate::rival::Keepalived;
+use crate::{alone, in_parallel};
 use rustix::process::Signal;
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -128,7 +129,7 @@ impl Pair {
 
 #[test]
 fn labels_interfaces_routes_and_rules_move_as_with_keepalived() {
-    in_parallel(|| {
+    alone(|| {
         let mut pair = Pair::form_with(start, V3, &haclusterd_config(150), 100);
         pair.until_everything_is_on(HACLUSTERD);
 
@@ -183,6 +184,42 @@ fn virtual_router_may_advertise_no_address() {
         pair.until_on(HACLUSTERD);
         sleep(SECOND / 2);
         pair.until_on(HACLUSTERD);
+    });
+}
+
+const KEEPALIVED_IS_MASTER: &str = "/run/keepalived-is-master";
+
+fn start_without_address(net: Net, dir: PathBuf, format: AdvertFormat, priority: u8) -> Box<dyn VrrpProgram> {
+    let config = format.keepalived_config(priority);
+    let (head, _) = config.split_once("virtual_ipaddress").unwrap();
+    let config = format!("{head}notify_master \"/usr/bin/touch {KEEPALIVED_IS_MASTER}\" root\n}}\n");
+    Box::new(Keepalived::start(net, dir, OTHER, &config))
+}
+
+/// In a cloud, a notify program moves the address, and the virtual router has none.
+#[test]
+fn virtual_router_without_address_runs_its_notify_programs() {
+    in_parallel(|| {
+        let is_master = Path::new("/run/haclusterd-is-master");
+        let address = format!("['{}']", V2.vip);
+        let config = V2.haclusterd_config(150).replace(&address, "[]")
+            + &format!("notify_master = ['/usr/bin/touch', '{}']\n", is_master.display());
+        let mut pair = Pair::form_with(start_without_address, V2, &config, 100);
+        let until_there = |file: &Path| {
+            let limit = Instant::now() + SECOND * 15;
+            while !file.exists() {
+                assert!(Instant::now() < limit, "{} does not exist", file.display());
+                sleep(SECOND / 20);
+            }
+        };
+        until_there(is_master);
+        // Both wait for a master for about the same time after their start, so keepalived may have become one as well.
+        sleep(SECOND);
+        let _ = fs::remove_file(KEEPALIVED_IS_MASTER);
+        sleep(SECOND * 4);
+        assert!(!Path::new(KEEPALIVED_IS_MASTER).exists(), "there must be one master");
+        pair.stop_haclusterd();
+        until_there(Path::new(KEEPALIVED_IS_MASTER));
     });
 }
 

@@ -43,14 +43,6 @@ fn rfc_9568_7_1_and_rfc_3768_7_1_version() {
 }
 
 #[test]
-fn rfc_3768_1_version_2_is_for_ipv4_only() {
-    let mut message = v3_ipv6().emit(SOURCE_V6, GROUP_V6.into());
-    message[0] = 0x21;
-    let message = with_checksum(message, SOURCE_V6);
-    assert_eq!(Repr::parse(&message, SOURCE_V6, GROUP_V6.into()), Err(Flaw::Version));
-}
-
-#[test]
 fn rfc_9568_5_2_2_and_rfc_3768_5_3_2_type() {
     for message in both_versions() {
         let version = message.emit(SOURCE, GROUP)[0] & 0xf0;

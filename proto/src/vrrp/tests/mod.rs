@@ -40,6 +40,10 @@ fn v3_ipv6() -> Repr {
     Repr { addresses: vec!["fe80::100".parse().unwrap()], ..v3(Coverage::PseudoHeader) }
 }
 
+fn v2_ipv6() -> Repr {
+    Repr { addresses: v3_ipv6().addresses, ..v2(Auth::None) }
+}
+
 /// One message of each form, with its sender.
 fn every_form() -> Vec<(Repr, IpAddr)> {
     vec![
@@ -48,6 +52,7 @@ fn every_form() -> Vec<(Repr, IpAddr)> {
         (v2(Auth::Ah), SOURCE),
         (v3(Coverage::PseudoHeader), SOURCE),
         (v3(Coverage::Message), SOURCE),
+        (v2_ipv6(), SOURCE_V6),
         (v3_ipv6(), SOURCE_V6),
     ]
 }

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 /// The message with the bytes that a sender must use where receivers ignore them.
 fn as_sent(mut message: Vec<u8>, repr: &Repr, source: IpAddr) -> Vec<u8> {
     match repr.version {
+        Version::V2 { .. } if source.is_ipv6() => {}
         Version::V2 { auth, .. } => {
             let at = message.len() - Password::LEN;
             message[at..].copy_from_slice(&auth.data());

@@ -45,6 +45,12 @@ fn keepalived_version_2() {
     assert_eq!(contents(&recorded!("keepalived-v2-two")), with(200, two));
 }
 
+/// RFC 3768 has no IPv6, but keepalived sends it.
+#[test]
+fn keepalived_version_2_for_ipv6() {
+    assert_eq!(contents(&recorded!("keepalived-v2-ipv6")), v2_ipv6());
+}
+
 #[test]
 fn keepalived_version_2_with_authentication() {
     let pass = |text: &[u8]| v2(Auth::Pass(Password::new(text)));

@@ -154,7 +154,7 @@ impl Doc<'_> {
             self.key("kind", "script");
             let words = self.command(command);
             self.key("command", words);
-            self.key("user", self.node.user_of(command));
+            self.key("user", command.user.clone().unwrap_or_default());
         }
         let interval = self.limited(tracker, "interval", *interval);
         self.time("interval", interval);

@@ -77,7 +77,7 @@ fn usable<'m>(doc: &mut Doc<'_>, instances: &'m [Instance]) -> Vec<&'m Instance>
     });
     for instance in bad.into_iter().filter(|instance: &&Instance| instance.interface.is_none()) {
         let what = format!("{} has no interface, and is left out", instance.name);
-        doc.add(Kind::Invalid, &instance.at, what, "correct the keepalived.conf");
+        doc.add(Kind::Invalid, &instance.at, what, "write interface NAME in it");
     }
     good
 }
@@ -158,8 +158,7 @@ fn group_instances<'m>(doc: &mut Doc<'_>, model: &Model, instances: &[&'m Instan
 
 /// The VIP of a sync group with one instance. It gets the notifications of both.
 fn single_instance<'m>(doc: &mut Doc<'_>, instance: &'m Instance, group: &Group) -> Vip<'m> {
-    let own: Vec<&str> = instance.notify.programs().map(|(key, _)| key).collect();
-    for (key, command) in group.notify.programs().filter(|(key, _)| own.contains(key)) {
+    for (key, command) in group.notify.programs.iter().filter(|(key, _)| instance.notify.has(key)) {
         let what = format!(
             "{key} of the sync group {} is left out, because {} has one too",
             group.name, instance.name
@@ -183,9 +182,9 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: bool) {
         for address in instance.addresses.iter().chain(&instance.excluded) {
             let mut address = address.clone();
             address.interface = address.interface.or_else(|| instance.interface.clone());
-            addresses.extend(doc.address(&address, interface));
+            addresses.extend(doc.address(&address, interface, false));
         }
-        if vip.instances.len() > 1 && instance.notify.programs().next().is_some() {
+        if vip.instances.len() > 1 && !instance.notify.programs.is_empty() {
             let what = format!("the notify programs of {} are left out", instance.name);
             let remedy = "combine them with those of the sync group, which are kept";
             doc.add(Kind::Missing, &instance.at, what, remedy);

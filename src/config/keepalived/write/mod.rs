@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// Directories in which to look for programs without a path.
@@ -39,16 +40,14 @@ pub enum Mode {
 pub struct Node {
     pub name: String,
     pub listen: SocketAddr,
-    /// User who runs scripts without a user of their own.
-    pub script_user: String,
+    /// Whether this host has a user, and a group, written as `USER` or `USER:GROUP`.
+    pub has_account: fn(&str) -> bool,
+    /// The interface that has this address.
+    pub interface_with: fn(IpAddr) -> Option<String>,
 }
 
-impl Node {
-    #[must_use]
-    pub fn user_of<'a>(&'a self, command: &'a Command) -> &'a str {
-        command.user.as_deref().unwrap_or(&self.script_user)
-    }
-}
+/// Why something that cannot be translated is an error: keepalived ignores adverts with another address list or password.
+const TWO_MASTERS: &str = "next to keepalived, there would be two masters";
 
 /// Returns a text that [`Config::parse`] accepts, and the configuration that it gives. `None`: too much of the file cannot
 /// be translated, which is a fatal finding.
@@ -64,7 +63,13 @@ pub fn write(model: &Model, mode: Mode, node: &Node, findings: &mut Findings) ->
     report_virtual_servers(model, doc.findings);
     doc.comments(&model.comments);
     let text = doc.text;
-    legal::remove_invalid(text, &model.file, findings)
+    let (text, config) = legal::remove_invalid(text, &model.file, findings);
+    if config.as_ref().is_some_and(|config| config.all_vips().next().is_none()) {
+        let at = At { file: Rc::new(model.file.clone()), line: 0 };
+        let remedy = "correct what the other messages name, or add a vrrp_instance";
+        findings.add(Kind::Refused, &at, "haclusterd would do nothing with this file", remedy);
+    }
+    (text, config)
 }
 
 fn report_virtual_servers(model: &Model, findings: &mut Findings) {
@@ -157,13 +162,14 @@ impl Doc<'_> {
         own
     }
 
-    /// Returns the entries of the key `addresses`. Invalid and repeated addresses are reported and left out. `interface` is
-    /// the one of the VIP.
+    /// Returns the addresses as a list of texts. Invalid and repeated ones are reported and left out. `interface` is the one of
+    /// the VIP.
     fn addresses(&mut self, own: &[Address], interface: Option<&str>) -> Vec<String> {
-        own.iter().filter_map(|address| self.address(address, interface)).collect()
+        own.iter().filter_map(|address| self.address(address, interface, false)).collect()
     }
 
-    fn address(&mut self, address: &Address, interface: Option<&str>) -> Option<String> {
+    /// `is_advertised`: the address is in VRRP adverts, so it must not be left out.
+    fn address(&mut self, address: &Address, interface: Option<&str>, is_advertised: bool) -> Option<String> {
         let ip = address.net.addr();
         let (what, remedy) = if !self.addresses.insert(ip) {
             (
@@ -176,7 +182,7 @@ impl Doc<'_> {
             if let Some(dev) = dev {
                 let _ = write!(text, " dev {dev}");
             }
-            if let Some(label) = self.label(address, dev.or(interface)) {
+            if let Some(label) = self.label(address) {
                 let _ = write!(text, " label {label}");
             }
             match place::address(&text) {
@@ -184,19 +190,23 @@ impl Doc<'_> {
                 Err(fault) => (fault.what, fault.remedy),
             }
         };
-        self.add(Kind::Missing, &address.at, what, remedy);
+        match is_advertised {
+            true => {
+                self.add(Kind::Refused, &address.at, format!("{what}; without it, {TWO_MASTERS}"), remedy)
+            }
+            false => self.add(Kind::Missing, &address.at, what, remedy),
+        }
         None
     }
 
     /// The label, if it is valid in haclusterd. Otherwise, it is reported.
-    fn label<'a>(&mut self, address: &'a Address, interface: Option<&str>) -> Option<&'a str> {
+    fn label<'a>(&mut self, address: &'a Address) -> Option<&'a str> {
         let label = address.label.as_deref()?;
-        let has_prefix = interface.is_none_or(|interface| label.starts_with(interface));
-        if has_prefix && label.len() <= 15 && address.net.addr().is_ipv4() {
+        if place::checked_label(label).is_ok() && address.net.addr().is_ipv4() {
             return Some(label);
         }
         let what = format!("the label {label} of {} is left out", address.net.addr());
-        let remedy = "a label starts with the interface name, has up to 15 characters, and is for IPv4";
+        let remedy = "a label has up to 15 characters, and is for IPv4";
         self.add(Kind::Differs, &address.at, what, remedy);
         None
     }

@@ -8,23 +8,22 @@ use keepalived_conf::model::{Mail, Model, Notify};
 impl Doc<'_> {
     /// Writes the `notify…` keys of a table. `alert` is the default of `smtp_alert`.
     pub fn notify(&mut self, notify: &Notify, alert: bool) {
-        let mut users = Vec::new();
-        for (key, command) in notify.programs() {
+        let user = notify.programs.iter().find_map(|(_, command)| command.user.clone());
+        for (key, command) in &notify.programs {
             let words = self.command(command);
-            users.push((self.node.user_of(command).to_owned(), command.at.clone()));
-            self.key(key, words);
+            if command.user == user {
+                self.key(key, words);
+                continue;
+            }
+            let mut program = toml::Table::new();
+            program.insert("command".into(), words.into());
+            program.insert("user".into(), command.user.clone().unwrap_or_default().into());
+            self.key(key, program);
         }
-        let Some((user, _)) = users.first().cloned() else { return self.alert(notify, alert) };
-        self.key("notify_user", user.clone());
-        for (other, at) in users.into_iter().filter(|(other, _)| *other != user) {
-            let what = format!("this program runs as {user}, not as {other}");
-            self.add(Kind::Differs, &at, what, "use one user for all notify programs of a table");
+        if let Some(user) = user {
+            self.key("notify_user", user);
         }
-        self.alert(notify, alert);
-    }
-
-    fn alert(&mut self, notify: &Notify, default: bool) {
-        if notify.smtp_alert.unwrap_or(default) {
+        if notify.smtp_alert.unwrap_or(alert) {
             self.key("smtp_alert", true);
         }
     }
@@ -83,6 +82,7 @@ impl Doc<'_> {
         if let Some(script) = &model.global.fifo_script {
             let words = self.command(script);
             self.key("fifo_script", words);
+            self.key("user", script.user.clone().unwrap_or_default());
         }
     }
 }

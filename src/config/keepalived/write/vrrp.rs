@@ -1,12 +1,14 @@
 //! Writes a virtual router for each instance (`haclusterd import --mode vrrp`).
 
 use super::checks::{Names, weight};
-use super::{Doc, MAX_NAME, is_vip_name};
+use super::{Doc, MAX_NAME, TWO_MASTERS, is_vip_name};
 use crate::config::parse::MAX_NODE_ADDRESSES;
+use crate::config::parse::hmac::key;
 use crate::config::parse::vrrp::MAX_EXCLUDED;
 use crate::engine::routers::UnicastPeer;
+use haclusterd_proto::vrrp::{GROUP_V4, GROUP_V6};
 use keepalived_conf::Kind;
-use keepalived_conf::model::{Global, Instance, Model, Peer, Track, TrackKind};
+use keepalived_conf::model::{AuthHmac, Global, Instance, Model, Peer, Track, TrackKind};
 use std::time::Duration;
 
 pub fn write(doc: &mut Doc<'_>, model: &Model) {
@@ -25,7 +27,7 @@ pub fn routers(doc: &mut Doc<'_>, model: &Model, has_mail: bool, end: &str) {
     let alert = has_mail && model.global.smtp_alert.unwrap_or(false);
     for group in model.groups.iter().filter(|group| !group.members.is_empty()) {
         let notify = &group.notify;
-        if notify.programs().next().is_some() || notify.smtp_alert == Some(true) {
+        if !notify.programs.is_empty() || notify.smtp_alert == Some(true) {
             doc.table("[[group]]", &group.comments);
             doc.key("name", group.name.clone());
             doc.notify(notify, false);
@@ -61,20 +63,19 @@ fn usable<'m>(doc: &mut Doc<'_>, instances: &'m [Instance]) -> Vec<&'m Instance>
     let mut kept: Vec<&Instance> = Vec::new();
     for instance in instances {
         let key = |instance: &Instance| (instance.vrid, instance.is_ipv6(), instance.interface.clone());
-        let problem = if instance.vrid.is_none() {
+        let (problem, remedy) = if instance.vrid.is_none() {
             continue; // Reported when the file was read.
         } else if instance.interface.is_none() {
-            format!("{} has no interface", instance.name)
-        } else if instance.addresses.is_empty() && instance.excluded.is_empty() {
-            continue;
+            (format!("{} has no interface", instance.name), "write interface NAME in it")
         } else if let Some(other) = kept.iter().find(|other| key(other) == key(instance)) {
-            format!("{} has the same VRID and interface as {}", instance.name, other.name)
+            let problem = format!("{} has the same VRID and interface as {}", instance.name, other.name);
+            (problem, "give it another virtual_router_id")
         } else {
             kept.push(instance);
             continue;
         };
         let what = format!("{problem}, and is left out");
-        doc.add(Kind::Invalid, &instance.at, what, "correct the keepalived.conf");
+        doc.add(Kind::Invalid, &instance.at, what, remedy);
     }
     kept
 }
@@ -103,11 +104,18 @@ fn router(
         );
         doc.add(Kind::Missing, &first.at, what, remedy);
     }
-    let addresses = doc.addresses(&i.addresses, interface);
+    let advertised = i.addresses.iter().filter_map(|address| doc.address(address, interface, true));
+    let addresses: Vec<String> = advertised.collect();
     let excluded = doc.addresses(excluded, interface);
-    if addresses.is_empty() && excluded.is_empty() {
-        let what = format!("{} is left out: it has no valid address", i.name);
-        return doc.add(Kind::Missing, &i.at, what, "write a valid address");
+    let has_family = !i.addresses.is_empty() || !i.peers.is_empty() || i.source.is_some();
+    if let Some(at) = i.native_ipv6.as_ref().filter(|_| !has_family) {
+        let what = format!("{}: adverts without addresses would be sent by IPv4: {TWO_MASTERS}", i.name);
+        doc.add(
+            Kind::Refused,
+            at,
+            what,
+            "write mcast_src_ip with the link-local address, or use unicast_peer",
+        );
     }
     doc.table("[[vrrp]]", &i.comments);
     let name = match end {
@@ -117,20 +125,25 @@ fn router(
     doc.key("name", name);
     doc.key("interface", interface.unwrap_or_default());
     doc.key("vrid", i64::from(i.vrid.unwrap_or_default()));
-    let version = version(doc, global, i);
+    let version = version(global, i);
     doc.key("version", i64::from(version));
     let priority = i.own_priority();
     doc.key("priority", i64::from(priority));
     let interval = interval(doc, i, version);
     doc.time("advert_interval", interval);
-    if i.is_master() {
+    let strict = i.strict.unwrap_or(global.strict);
+    let group = model.groups.iter().find(|group| group.has(&i.name));
+    // In strict mode, only an address owner starts as master. In a sync group, none does.
+    if i.is_master() && group.is_none() && (!strict || priority == 255) {
         doc.key("state", "master");
     }
-    doc.texts("addresses", addresses);
+    doc.key("addresses", addresses);
     doc.texts("excluded", excluded);
-    let strict = i.strict.unwrap_or(global.strict);
-    authentication(doc, i, version, strict);
-    peers(doc, i);
+    match &i.auth_hmac {
+        Some(auth) => hmac(doc, i, auth),
+        None => authentication(doc, i, version, strict),
+    }
+    peers(doc, global, i);
     preemption(doc, i, global, priority);
     if !i.accept.unwrap_or(!strict) && priority != 255 {
         doc.key("accept", false);
@@ -140,7 +153,7 @@ fn router(
             doc.add(Kind::Differs, &i.at, what, remedy);
         }
     }
-    if i.checksum_as_v2 && version == 3 {
+    if (i.checksum_as_v2 || global.checksum_as_v2) && version == 3 {
         doc.key("checksum_pseudo_header", false);
     }
     if let Some(interface) = &i.vmac {
@@ -149,7 +162,7 @@ fn router(
             doc.key("virtual_mac_interface", interface.clone());
         }
     }
-    if let Some(group) = model.groups.iter().find(|group| group.has(&i.name)) {
+    if let Some(group) = group {
         doc.key("group", group.name.clone());
     }
     if let Some(refresh) = i.garp_refresh.or(global.garp_refresh).filter(|refresh| !refresh.is_zero()) {
@@ -160,16 +173,9 @@ fn router(
     doc.notify(&i.notify, alert);
 }
 
-/// The VRRP version. Always 3 for IPv6, and by default 2 for IPv4.
-fn version(doc: &mut Doc<'_>, global: &Global, i: &Instance) -> u8 {
-    if i.is_ipv6() {
-        if i.version == Some(2) {
-            let what = format!("{}: IPv6 needs VRRP version 3, which is used", i.name);
-            doc.add(Kind::Differs, &i.at, what, "remove version 2; keepalived ignores it too");
-        }
-        return 3;
-    }
-    i.version.or(global.version).unwrap_or(2)
+/// The VRRP version. `vrrp_version` in `global_defs` only counts for IPv4.
+fn version(global: &Global, i: &Instance) -> u8 {
+    i.version.unwrap_or(if i.is_ipv6() { 3 } else { global.version.unwrap_or(2) })
 }
 
 /// The advert interval, rounded to a value that adverts of this version can contain.
@@ -204,9 +210,26 @@ fn authentication(doc: &mut Doc<'_>, i: &Instance, version: u8, strict: bool) {
         let what = format!("{}: the password is left out, because version 3 has no authentication", i.name);
         return doc.add(Kind::Invalid, &i.at, what, "remove it; keepalived ignores it too");
     }
+    if i.is_ipv6() {
+        let what = format!(
+            "{}: keepalived crashes when it receives a password by IPv6, and accepts no advert without one: {TWO_MASTERS}",
+            i.name
+        );
+        return doc.add(
+            Kind::Refused,
+            &i.at,
+            what,
+            "remove authentication, or write version 3, on all hosts",
+        );
+    }
     if !password.is_ascii() || password.is_empty() {
         let what = format!("{}: auth_pass must have ASCII characters only", i.name);
-        return doc.add(Kind::Missing, &i.at, what, "choose another password on all hosts");
+        return doc.add(
+            Kind::Refused,
+            &i.at,
+            format!("{what}: {TWO_MASTERS}"),
+            "choose another password on all hosts",
+        );
     }
     doc.key("password", password.clone());
     if i.ah {
@@ -214,7 +237,31 @@ fn authentication(doc: &mut Doc<'_>, i: &Instance, version: u8, strict: bool) {
     }
 }
 
-fn peers(doc: &mut Doc<'_>, i: &Instance) {
+/// Writes the keys of `auth_hmac`, the active one first. With it, keepalived ignores `authentication`.
+fn hmac(doc: &mut Doc<'_>, i: &Instance, auth: &AuthHmac) {
+    let (active, others): (Vec<_>, Vec<_>) =
+        auth.keys.iter().partition(|(id, _)| Some(*id) == auth.active_key);
+    let keys: Vec<String> = active.iter().chain(&others).map(|(id, key)| format!("{id} {key}")).collect();
+    let fault = match active.is_empty() {
+        true => Some("active_key names no key".to_owned()),
+        false => keys.iter().find_map(|text| key(text).err()).map(|fault| fault.what),
+    };
+    if let Some(fault) = fault {
+        let what = format!("{}: auth_hmac cannot be used: {fault}: {TWO_MASTERS}", i.name);
+        return doc.add(Kind::Refused, &auth.at, what, "correct it on all hosts");
+    }
+    doc.texts("hmac_keys", keys);
+    match auth.time_window {
+        _ if auth.monotonic => doc.time("hmac_window", Duration::ZERO),
+        Some(seconds) => doc.time("hmac_window", Duration::from_secs(seconds.into())),
+        None => {}
+    }
+    if let Some(mode) = auth.mode.as_ref().filter(|mode| *mode != "enforce") {
+        doc.key("hmac_mode", mode.clone());
+    }
+}
+
+fn peers(doc: &mut Doc<'_>, global: &Global, i: &Instance) {
     let same_family = |ip: &std::net::IpAddr| ip.is_ipv6() == i.is_ipv6();
     let other_family = |ip| format!("{ip} has another address family than the virtual addresses");
     let mut peers = Vec::new();
@@ -226,6 +273,13 @@ fn peers(doc: &mut Doc<'_>, i: &Instance) {
             }
             false => doc.add(Kind::Invalid, at, other_family(*address), "it is left out"),
         }
+    }
+    let default = if i.is_ipv6() { &global.multicast_group6 } else { &global.multicast_group4 };
+    let group = i.multicast_group.as_ref().or(default.as_ref());
+    let is_other = |group: &std::net::IpAddr| *group != GROUP_V4 && *group != GROUP_V6;
+    if let Some((at, group)) = group.filter(|(_, group)| peers.is_empty() && is_other(group)) {
+        let what = format!("{}: adverts cannot be sent to {group}: {TWO_MASTERS}", i.name);
+        doc.add(Kind::Refused, at, what, "remove this line on all hosts, or use unicast_peer");
     }
     doc.texts("unicast_peers", peers);
     match &i.source {

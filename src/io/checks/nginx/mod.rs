@@ -61,22 +61,39 @@ type ReportPart = Arc<dyn Fn(&str, Outcome) + Send + Sync>;
 /// Watches an nginx, and reports results until it is dropped.
 pub(super) async fn watch(check: Check, nginx: Nginx, vips: Arc<[IpAddr]>, report: ReportPart) {
     let mut inspector = NginxInspector::new();
-    let (mut master, mut info) = inspector.inspect(&nginx, &vips).await;
+    let mut state = inspector.inspect(&nginx, &vips).await;
     loop {
-        let plan = Plan::new(&nginx, master, info.as_ref(), &vips);
+        let plan = state.plan(&nginx, &vips);
         let _parts = start(&check, &nginx, &plan, &report);
-        (master, info) = loop {
-            match &info {
-                Ok(_) => inspector.workers_replaced(&plan.limits.master).await,
+        let was_readable = state.info.is_ok();
+        loop {
+            match &state.info {
+                Ok(_) => inspector.workers_replaced(&plan.limits.master, &state.workers).await,
                 Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
-            let next = inspector.inspect(&nginx, &vips).await;
+            state = inspector.inspect(&nginx, &vips).await;
             // If the configuration has become invalid, nginx still runs with the last valid one.
-            let is_usable = next.1.is_ok() || info.is_err();
-            if is_usable && Plan::new(&nginx, next.0, next.1.as_ref(), &vips) != plan {
-                break next;
+            let is_usable = state.info.is_ok() || !was_readable;
+            if is_usable && state.plan(&nginx, &vips) != plan {
+                break;
             }
-        };
+        }
+    }
+}
+
+/// An nginx and its configuration.
+struct NginxState {
+    /// The master's process ID. `None`: it does not run.
+    master: Option<u32>,
+    /// The workers' process IDs before the configuration was read. A worker that starts later may have a newer configuration.
+    workers: Vec<u32>,
+    /// The configuration, or why it cannot be read.
+    info: Result<conf::NginxInfo, String>,
+}
+
+impl NginxState {
+    fn plan(&self, nginx: &Nginx, vips: &[IpAddr]) -> Plan {
+        Plan::new(nginx, self.master, self.info.as_ref(), vips)
     }
 }
 
@@ -105,18 +122,16 @@ impl NginxInspector {
         }
     }
 
-    /// Returns the master's process ID and nginx's configuration, or why there is none. While nginx does not run, `nginx -T` runs only
-    /// rarely: it listens on nginx's addresses for a moment, and this could keep nginx from starting.
-    async fn inspect(
-        &mut self,
-        nginx: &Nginx,
-        vips: &[IpAddr],
-    ) -> (Option<u32>, Result<conf::NginxInfo, String>) {
+    /// Finds nginx and reads its configuration. While nginx does not run, `nginx -T` runs only rarely: it listens on nginx's addresses
+    /// for a moment, and this could keep nginx from starting.
+    async fn inspect(&mut self, nginx: &Nginx, vips: &[IpAddr]) -> NginxState {
         let master = self.masters.run(nginx.pid_file.clone(), PROC_TIMEOUT).await;
         match master.unwrap_or_else(|error| Err(error.describe("reading nginx's process hangs"))) {
             Ok(running::Master { pid, command }) => {
                 let command = nginx.command.as_ref().unwrap_or(&command);
-                (Some(pid), bind::find(nginx, command, vips, READ_TIMEOUT).await)
+                let workers = self.workers_of(&Source::Pid(pid)).await;
+                let info = bind::find(nginx, command, vips, READ_TIMEOUT).await;
+                NginxState { master: Some(pid), workers, info }
             }
             Err(reason) => {
                 if self.read_while_stopped.is_none_or(|at| at.elapsed() >= STOPPED_INTERVAL) {
@@ -124,26 +139,28 @@ impl NginxInspector {
                     // Only to set `ip_nonlocal_bind`, if nginx needs that to start.
                     let _ = bind::find(nginx, &command_of(nginx), vips, READ_TIMEOUT).await;
                 }
-                (None, Err(reason))
+                NginxState { master: None, workers: Vec::new(), info: Err(reason) }
             }
         }
     }
 
-    /// Waits until nginx has a new worker, or has had none for two seconds.
-    async fn workers_replaced(&mut self, master: &Source) {
-        let mut known: Option<Vec<u32>> = None;
+    /// Waits until nginx has a worker that is not among the known ones, or has had none for two seconds.
+    async fn workers_replaced(&mut self, master: &Source, known: &[u32]) {
         let mut without_workers = Duration::ZERO;
         while without_workers < RETRY_INTERVAL {
-            let now = self.workers.run(master.clone(), PROC_TIMEOUT).await.unwrap_or_default();
+            let now = self.workers_of(master).await;
+            if now.iter().any(|pid| !known.contains(pid)) {
+                return;
+            }
             without_workers =
                 if now.is_empty() { without_workers + WORKERS_INTERVAL } else { Duration::ZERO };
-            match &known {
-                Some(known) if now.iter().any(|pid| !known.contains(pid)) => return,
-                None if !now.is_empty() => known = Some(now),
-                _ => {}
-            }
             tokio::time::sleep(WORKERS_INTERVAL).await;
         }
+    }
+
+    /// Returns the workers' process IDs. Without an answer from `/proc`, there are none.
+    async fn workers_of(&mut self, master: &Source) -> Vec<u32> {
+        self.workers.run(master.clone(), PROC_TIMEOUT).await.unwrap_or_default()
     }
 }
 
