@@ -136,9 +136,8 @@ impl Executor {
             // The kernel soon removes the addresses with which this host finishes connections.
             ended.extract_if(.., |vip| must_wait(vip)).for_each(|vip| self.installer.forget(vip));
             let staying: Vec<VipId> = removals.extract_if(.., |vip| must_wait(vip)).collect();
-            let reason = || Err("its connections are being reset before it is removed".to_owned());
             if !staying.is_empty() {
-                inputs.push(Input::Removed(staying.into_iter().map(|vip| (vip, reason())).collect()));
+                inputs.push(installer::still_resetting(staying));
             }
         }
         removals.extend(ended);

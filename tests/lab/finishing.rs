@@ -330,22 +330,44 @@ fn connections_that_nobody_can_finish_are_reset() {
     });
 }
 
-/// An address that has been removed can send no resets.
+/// Checks that `command` removes the VIP from lb1, and that many clients learn of it. An address that has been removed can send no resets.
+fn resets_all_connections(lab: &Lab, command: &[&str]) {
+    let backend = SocketAddr::new(lab.vip[0], BACKEND);
+    let connect = move || (0..2000).map(|_| TcpStream::connect(backend).unwrap()).collect::<Vec<_>>();
+    let clients = lab.net.inside(CLIENT, connect).join().unwrap();
+    lab.nodes[2].must(command);
+    for (number, client) in clients.iter().enumerate() {
+        client.set_read_timeout(Some(LONG)).unwrap();
+        let answer = (&mut &*client).read(&mut [0]);
+        let is_reset = answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionReset);
+        assert!(is_reset, "connection {number}: {answer:?}");
+    }
+    lab.until("the address is gone", |lab| !lab.net.has_address(1, backend.ip()));
+}
+
 #[test]
 fn vip_is_removed_after_all_its_connections_were_reset() {
+    in_parallel(|| resets_all_connections(&form(), &["vip", "remove", "10.0.0.100"]));
+}
+
+#[test]
+fn host_that_cannot_finish_its_connections_resets_all_of_them() {
     in_parallel(|| {
         let lab = form();
-        let backend = SocketAddr::new(lab.vip[0], BACKEND);
-        let connect = move || (0..2000).map(|_| TcpStream::connect(backend).unwrap()).collect::<Vec<_>>();
-        let clients = lab.net.inside(CLIENT, connect).join().unwrap();
-        lab.nodes[2].must(&["vip", "remove", "10.0.0.100"]);
-        for (number, client) in clients.iter().enumerate() {
-            client.set_read_timeout(Some(LONG)).unwrap();
-            let answer = (&mut &*client).read(&mut [0]);
-            let is_reset = answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionReset);
-            assert!(is_reset, "connection {number}: {answer:?}");
-        }
-        lab.until("the address is gone", |lab| !lab.net.has_address(1, backend.ip()));
+        // The next owner would forward IPv6 packets to this address.
+        lab.net.ip(1, "address delete fd00::11/64 dev eth0");
+        resets_all_connections(&lab, &["move", "10.0.0.100", "lb2"]);
+    });
+}
+
+/// The next daemon could not start with this configuration, so the VIP cannot stay.
+#[test]
+fn connections_survive_an_upgrade_that_hands_over() {
+    in_parallel(|| {
+        let mut lab = form();
+        lab.node(1).set_config("invalid");
+        switch_over(&mut lab, "upgrade", 1, |lab| lab.node(1).signal(Signal::USR2));
+        lab.node(1).reap();
     });
 }
 

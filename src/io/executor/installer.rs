@@ -260,7 +260,10 @@ impl Installer {
             self.to_move.extend(finished);
         }
         if !others.is_empty() {
-            inputs.extend(self.reset_and_remove(&others, interfaces).await);
+            match self.reset_connections(&others).is_empty() {
+                true => inputs.extend(self.remove_unfinished(&others, interfaces).await),
+                false => inputs.push(still_resetting(others)),
+            }
         }
         inputs
     }
@@ -299,12 +302,16 @@ impl Installer {
                 others.push(id);
             }
         }
-        if others.is_empty() { Vec::new() } else { self.reset_and_remove(&others, interfaces).await }
+        if others.is_empty() {
+            return Vec::new();
+        }
+        // These VIPs are already released, so their addresses cannot stay until the last connection is reset.
+        let _ = self.connections.reset(others.iter().flat_map(|id| self.addresses_of(*id)).collect());
+        self.remove_unfinished(&others, interfaces).await
     }
 
-    /// Resets the connections of these VIPs and removes their addresses. Returns the engine's inputs that result.
-    async fn reset_and_remove(&mut self, ids: &[VipId], interfaces: &mut Interfaces) -> Vec<Input> {
-        let _ = self.connections.reset(ids.iter().flat_map(|id| self.addresses_of(*id)).collect());
+    /// Removes the addresses of VIPs whose connections this host cannot finish. Returns the engine's inputs that result.
+    async fn remove_unfinished(&mut self, ids: &[VipId], interfaces: &mut Interfaces) -> Vec<Input> {
         let (removed, silenced) = self.remove(ids, interfaces).await;
         let mut inputs = vec![Input::Removed(removed)];
         if !silenced.is_empty() {
@@ -480,6 +487,12 @@ impl Installer {
             self.routing.sync(&self.kernel, vip, is_new).await;
         }
     }
+}
+
+/// Tells the engine that it must request the removal of these VIPs again.
+pub(super) fn still_resetting(ids: Vec<VipId>) -> Input {
+    let reason = || Err("its connections are being reset before it is removed".to_owned());
+    Input::Removed(ids.into_iter().map(|id| (id, reason())).collect())
 }
 
 /// The report of a host that has no connections to finish.
