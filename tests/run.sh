@@ -79,10 +79,13 @@ run() {
     local program=$1 suite=$2 test=$3 log="$logs/$2 $3" start=$EPOCHREALTIME verdict=ok
     case $suite in
         # They need processor time, and give way to tests that measure time. jemalloc halves the run time of the model.
-        model | sim) set -- nice -n 10 env LD_PRELOAD=libjemalloc.so.2 ;;
-        *) set -- ;;
+        model | sim) set -- 0 nice -n 10 env LD_PRELOAD=libjemalloc.so.2 ;;
+        *) set -- -10 ;;
     esac
-    set -- timeout --kill-after=10 $limit "$@" "$program" --exact "$test" --nocapture
+    # Linux first shares the processors between sessions (autogroup). In a session of its own with a high priority, a test waits
+    # neither for the threads of other tests nor for other programs on this machine.
+    set -- setsid --wait bash -c '{ echo "$0" >/proc/self/autogroup; } 2>/dev/null; exec timeout --kill-after=10 $limit "$@"' \
+        "$@" "$program" --exact "$test" --nocapture
     if [ $verbose ]; then "$@" 2>&1 | tee "$log"; else "$@" </dev/null >"$log" 2>&1; fi || verdict=FAILED
     printf '%-6s %7d ms  %s %s\n' $verdict $(((${EPOCHREALTIME/./} - ${start/./}) / 1000)) "$suite" "$test" |
         tee -a "$logs/results"

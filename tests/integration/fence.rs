@@ -78,6 +78,7 @@ fn host() -> u32 {
     }
     wait_until_usable();
     client::echo();
+    ALL_METHODS.into_iter().for_each(client::wait_for_answer);
     // Real-time priority, like the daemon's fence thread. Otherwise, a busy machine could delay renewals until the
     // fence closes.
     realtime::raise();
@@ -119,12 +120,11 @@ fn after(later: Instant, earlier: Instant) -> f64 {
 
 fn all_answered(clients: Vec<Client>) {
     for (method, asked) in finish(clients) {
-        let failed = asked.iter().filter(|asked| !asked.answered).count();
+        let failed: Vec<usize> = (0..asked.len()).filter(|at| !asked[*at].answered).collect();
         println!("{method:?}: {} questions", asked.len());
-        assert_eq!(
-            (failed, asked.len() > 3),
-            (0, true),
-            "{method:?}: {failed} of {} unanswered",
+        assert!(
+            failed.is_empty() && asked.len() > 3,
+            "{method:?}: unanswered: {failed:?} of {}",
             asked.len()
         );
     }

@@ -1,5 +1,8 @@
 //! Tests several gossip tasks in one process, which are connected in memory. All nodes get the records of all others.
 //! A hostile member with a valid certificate can neither give them false records nor stop them.
+//!
+//! The clock only advances while all tasks wait, so a busy machine delays nothing.
+
 use chitchat::{ChitchatId, Serializable};
 use haclusterd::io::gossip::{Counters, Gossip, Keys, Outbox, Settings};
 use haclusterd_proto::member::{MemberRecord, SignedRecord};
@@ -8,9 +11,9 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 mod keys;
 use keys::PlainKeys;
@@ -195,7 +198,7 @@ async fn wait_for_count(node: &Node, what: &str, count: impl Fn(Counters) -> u64
     until(Duration::from_secs(3), what, || count(node.gossip.counters()) > 0).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn change_reaches_all_nodes_within_100_ms() {
     let network = Arc::new(Network::default());
     let nodes = cluster(&network, 5).await;
@@ -217,7 +220,7 @@ async fn change_reaches_all_nodes_within_100_ms() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn records_reach_unconnected_members_through_others() {
     let network = Arc::new(Network::default());
     network.cut(2, 3);
@@ -228,29 +231,29 @@ async fn records_reach_unconnected_members_through_others() {
     all_know(&nodes, &nodes[1], "changed too", Duration::from_secs(3)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn burst_of_changes_is_pushed_at_its_start_and_end() {
     let network = Arc::new(Network::default());
     let nodes = cluster(&network, 2).await;
     let before = nodes[1].received.lock().unwrap().len();
     sleep(Duration::from_millis(60)).await;
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     for n in 0..100 {
         nodes[0].publish(&format!("change {n}"));
         sleep(Duration::from_millis(1)).await;
     }
     all_know(&nodes, &nodes[0], "change 99", Duration::from_millis(100)).await;
     let received = nodes[1].received.lock().unwrap()[before..].to_vec();
-    // On a busy machine, the burst takes longer.
-    let most = 8 * (1 + began.elapsed().as_millis() / 150);
-    assert!(received.len() as u128 <= most, "{} pushes in {:?}", received.len(), began.elapsed());
+    assert!(received.len() <= 8, "{} pushes in {:?}", received.len(), began.elapsed());
     assert!(received.iter().is_sorted_by_key(|record| record.seq));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn restarted_node_is_known_at_once() {
     let network = Arc::new(Network::default());
     let mut nodes = cluster(&network, 3).await;
+    // chitchat only passes on the records of nodes that it has met in a round.
+    sleep(INTERVAL * 10).await;
     let Node { gossip, keys, .. } = nodes.pop().unwrap();
     gossip.stop().await;
     let again = Node::start(&network, 3, keys, 2).await;
@@ -262,7 +265,7 @@ async fn restarted_node_is_known_at_once() {
     until(Duration::from_millis(100), "greeted", || again.knows(nodes[0].keys.node(), "started")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn record_that_is_published_before_the_end_arrives() {
     let network = Arc::new(Network::default());
     let mut nodes = cluster(&network, 3).await;
@@ -273,7 +276,7 @@ async fn record_that_is_published_before_the_end_arrives() {
     assert!(nodes.iter().all(|node| node.last_record_of(id).is_some_and(|record| record.leaving)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn greeting_exchanges_the_records_of_both_nodes() {
     let network = Arc::new(Network::default());
     let first = Node::start(&network, 1, Arc::new(PlainKeys::new()), 1).await;
@@ -286,7 +289,7 @@ async fn greeting_exchanges_the_records_of_both_nodes() {
     until(Duration::from_millis(200), "greeted", both).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn restarted_chitchat_still_exchanges_records() {
     let network = Arc::new(Network::default());
     let nodes = cluster(&network, 3).await;
@@ -298,7 +301,7 @@ async fn restarted_chitchat_still_exchanges_records() {
     all_know(&nodes, &nodes[0], "after the restart", Duration::from_millis(500)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn forged_record_is_dropped() {
     let network = Arc::new(Network::default());
     let nodes = cluster(&network, 3).await;
@@ -315,7 +318,7 @@ async fn forged_record_is_dropped() {
     still_gossip(&nodes).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn replayed_record_is_dropped() {
     let network = Arc::new(Network::default());
     let nodes = cluster(&network, 3).await;
@@ -328,7 +331,7 @@ async fn replayed_record_is_dropped() {
     still_gossip(&nodes).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn messages_that_chitchat_cannot_handle_are_dropped() {
     let network = Arc::new(Network::default());
     let nodes = cluster(&network, 3).await;
@@ -343,7 +346,7 @@ async fn messages_that_chitchat_cannot_handle_are_dropped() {
     still_gossip(&nodes).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn damaged_messages_and_compression_bombs_are_dropped() {
     let network = Arc::new(Network::default());
     let nodes = cluster(&network, 3).await;

@@ -3,7 +3,7 @@
 mod announce;
 mod routing;
 
-use crate::netns::{OURS, PEERS, SOON, Seen, cable, isolated, run, wired};
+use crate::netns::{EVENT_TIMEOUT, OURS, PEERS, SOON, Seen, cable, isolated, run, wired};
 use haclusterd::io::neighbor::{Claim, ClaimKind, Neighbor, NeighborError};
 use haclusterd::io::netlink::{self, Address, AddressRequest, Event, Kernel, KernelError};
 use ipnet::IpNet;
@@ -451,7 +451,7 @@ fn interface_that_is_down_causes_errors_and_no_busy_loop() {
         run("ip link set v0 up");
         tokio::time::sleep(SOON).await;
         neighbor.probe(ip("10.9.0.100")).expect("the first call works after the interface is up again");
-        claims.within(SOON, |claim| claim.kind == ClaimKind::Answer).await;
+        claims.within(EVENT_TIMEOUT, |claim| claim.kind == ClaimKind::Answer).await;
 
         run("ip link del v0");
         assert!(down(neighbor.probe(ip("10.9.0.100"))));

@@ -1,6 +1,6 @@
 //! Tests VRRP's sockets and interfaces with the real kernel, in network namespaces: `tests/run.sh vrrp_io::`.
 
-use crate::netns::{OURS, PEERS, SOON, Seen, run, wired};
+use crate::netns::{EVENT_TIMEOUT, OURS, PEERS, SOON, Seen, run, wired};
 use haclusterd::io::clock;
 use haclusterd::io::fence::source_mac::{self, Mask};
 use haclusterd::io::fence::{Fence, FenceEntry, no_accept};
@@ -94,9 +94,9 @@ fn messages_arrive_unchanged() {
             let (listener, mut seen) = listener(wire);
             let sender = peers_sender(wire);
             sender.send(ip(from), To::Multicast, ADVERT).unwrap();
-            seen.within(SOON, is_advert(wire, from, group)).await;
+            seen.within(EVENT_TIMEOUT, is_advert(wire, from, group)).await;
             sender.send(ip(from), To::Unicast(ip(to)), ADVERT).unwrap();
-            seen.within(SOON, is_advert(wire, from, ip(to))).await;
+            seen.within(EVENT_TIMEOUT, is_advert(wire, from, ip(to))).await;
 
             let own = Sender::open(v0(), wire).unwrap();
             own.send(ip(to), To::Multicast, ADVERT).unwrap();
@@ -115,7 +115,7 @@ fn sender_can_choose_its_source_address() {
         {
             let (_listener, mut seen) = listener(wire);
             peers_sender(wire).send(ip(from), To::Multicast, ADVERT).unwrap();
-            seen.within(SOON, is_advert(wire, from, group)).await;
+            seen.within(EVENT_TIMEOUT, is_advert(wire, from, group)).await;
         }
     });
 }
@@ -126,7 +126,7 @@ fn ip_header_matches_the_one_that_is_sent() {
         add_addresses();
         let (_listener, mut seen) = listener(Wire::V4Ah);
         peers_sender(Wire::V4Ah).send(ip("10.9.0.2"), To::Multicast, ADVERT).unwrap();
-        let arrived = seen.within(SOON, |_| true).await.ip_header;
+        let arrived = seen.within(EVENT_TIMEOUT, |_| true).await.ip_header;
         let told = ip_header(Wire::V4Ah, [10, 9, 0, 2].into(), GROUP_V4, ADVERT.len());
         // Everything except the checksum.
         assert_eq!((&arrived[..10], &arrived[12..]), (&told[..10], &told[12..]));
@@ -140,18 +140,18 @@ fn unusual_ttl_padding_and_options_are_reported_correctly() {
         let (listener, mut seen) = listener(Wire::V4);
         let frame = Frame { ttl: 254, ..Frame::default() };
         frame.send();
-        let packet = seen.within(SOON, |_| true).await;
+        let packet = seen.within(EVENT_TIMEOUT, |_| true).await;
         assert_eq!((packet.hops, &packet.message[..]), (254, ADVERT));
 
         Frame { padding: 17, ..Frame::default() }.send();
-        assert_eq!(seen.within(SOON, |_| true).await.message, ADVERT, "without padding");
+        assert_eq!(seen.within(EVENT_TIMEOUT, |_| true).await.message, ADVERT, "without padding");
 
         Frame { options: true, ..Frame::default() }.send();
-        let packet = seen.within(SOON, |_| true).await;
+        let packet = seen.within(EVENT_TIMEOUT, |_| true).await;
         assert_eq!((packet.ip_header.len(), &packet.message[..]), (24, ADVERT));
 
         Frame { message: vec![7; 1400], ..Frame::default() }.send();
-        assert_eq!(seen.within(SOON, |_| true).await.message.len(), 1400);
+        assert_eq!(seen.within(EVENT_TIMEOUT, |_| true).await.message.len(), 1400);
         assert_eq!(listener.malformed(), 0);
     });
 }
@@ -192,7 +192,7 @@ fn packets_above_the_limit_are_dropped_and_counted() {
         }
         seen.all_within(2 * SOON).await;
         sender.send(ip("10.9.0.2"), To::Multicast, ADVERT).unwrap();
-        seen.within(SOON, |_| true).await;
+        seen.within(EVENT_TIMEOUT, |_| true).await;
         assert!((1..1000).contains(&listener.dropped()), "{}", listener.dropped());
     });
 }
@@ -521,7 +521,7 @@ fn adverts_from_the_same_virtual_mac_are_received() {
         let (_listener, mut seen) = listener(Wire::V4);
         let sender = at_peer(|| Sender::open(index_of("vrrp.51").unwrap(), Wire::V4).unwrap());
         sender.send(ip("10.9.0.2"), To::Multicast, ADVERT).unwrap();
-        seen.within(SOON, is_advert(Wire::V4, "10.9.0.2", GROUP_V4.into())).await;
+        seen.within(EVENT_TIMEOUT, is_advert(Wire::V4, "10.9.0.2", GROUP_V4.into())).await;
     });
 }
 

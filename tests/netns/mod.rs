@@ -15,10 +15,10 @@ const INSIDE: &str = "HACLUSTERD_TEST_INSIDE";
 const VIRTUAL: &str = "virtual";
 pub const OURS: MacAddr = MacAddr([2, 0, 0, 0, 0, 0x0a]);
 pub const PEERS: MacAddr = MacAddr([2, 0, 0, 0, 0, 0x0b]);
-/// Time limit for events that should happen at once. An event that has not happened by then is taken to be missing.
+/// How long a test waits to see that something does not happen.
 pub const SOON: Duration = Duration::from_millis(500);
 /// Time limit for events that a busy machine may delay.
-const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
+pub const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns true inside the namespaces.
 pub fn is_inside() -> bool {

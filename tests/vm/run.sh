@@ -40,15 +40,14 @@ trap 'rm -rf "$job"' EXIT
 printf '%s\n' ${writable[@]+"${writable[@]}"} >"$job/writable"
 [ ${#clock[@]} = 0 ] || cc -shared -fPIC -O1 -Wall -o "$job/yield.so" "$here/yield.c"
 
-# Linux first shares the processors between sessions (autogroup), and the kernel has a session of its own. Its lower priority keeps tests
-# outside it from being late.
-prefer_others='{ echo 5 >/proc/self/autogroup; } 2>/dev/null; "$@"; exit $?'
+# The kernel ends itself by a signal, which the first process of a namespace would ignore.
+as_child='"$@"; exit $?'
 # All processes of the virtual machine end with this script, even if it is killed.
 together=()
 [ "$(id -u)" != 0 ] || together=(setpriv --pdeathsig KILL unshare --pid --fork --kill-child --mount-proc)
 # The kernel can only write to pipes. TMPDIR places the file that holds its memory.
 exec 3> >(exec cat) 4> >(exec cat >&2) 5> >(exec cat >&2)
-TMPDIR=/dev/shm HOME=$job ${together[@]+"${together[@]}"} setsid --wait bash -c "$prefer_others" vm "$VM_KERNEL" mem="$memory" root=/dev/root rootfstype=hostfs rootflags=/ ro \
+TMPDIR=/dev/shm HOME=$job ${together[@]+"${together[@]}"} setsid --wait bash -c "$as_child" vm "$VM_KERNEL" mem="$memory" root=/dev/root rootfstype=hostfs rootflags=/ ro \
     ${clock[@]+"${clock[@]}"} con=null "${messages[@]}" con1=null,fd:3 con2=null,fd:4 \
     init="$here/init.sh" -- "$job" </dev/null >"$job/log" 2>&1 &
 trap 'kill -TERM $! 2>/dev/null; exit 130' INT TERM

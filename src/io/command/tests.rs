@@ -218,8 +218,9 @@ fn script_of_an_interpreter_is_checked() {
 fn checked_program_sees_the_same_name_and_arguments() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("show.sh");
+    // The open files are those of `ls`, which inherits them. The shell's own change while it starts `ls`.
     let text = "#!/bin/sh -u\necho $0 $# $1 $(tr '\\0' ' ' < /proc/$$/cmdline) $(cat /proc/$$/comm) \
-                $(ls /proc/$$/fd) $(env) $(pwd)\n";
+                $(ls /proc/self/fd) $(env) $(pwd)\n";
     let shown = script(&file, text, 0);
     let link = dir.path().join("link.sh");
     symlink(&file, &link).unwrap();

@@ -12,8 +12,9 @@ use chitchat::{
 };
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 /// Maximum number of messages that wait for chitchat, enough for a few from each member. chitchat reads them at once,
 /// unless it hangs.

@@ -89,6 +89,16 @@ impl Client {
     }
 }
 
+/// Asks until there is an answer. The kernel prepares a new link in the background, and drops packets until then.
+pub fn wait_for_answer(method: Method) {
+    let thread = std::thread::spawn(move || {
+        enter("peer");
+        let mut ask = questions(method);
+        assert!((0..5).any(|_| ask()), "{method:?} is not answered, even without a fence");
+    });
+    thread.join().unwrap();
+}
+
 /// The time of the kernel's last tick. The fence counts ticks, and they can be many milliseconds late on a virtual
 /// machine whose host is busy.
 fn last_tick() -> Instant {
