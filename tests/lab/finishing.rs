@@ -427,6 +427,9 @@ fn client_that_has_forgotten_its_connection_can_connect_again() {
     const PORT: u16 = 40_000;
     in_parallel(|| {
         let lab = form();
+        // Otherwise, packets between namespaces have no checksum that could be wrong.
+        let offload = lab.net.command(CLIENT, "ethtool").args(["-K", "eth0", "tx", "off"]).output();
+        assert!(offload.unwrap().status.success());
         let connect = |to: IpAddr| {
             let connect = move || {
                 let socket = Socket::new(Domain::for_address((to, BACKEND).into()), Type::STREAM, None)?;

@@ -166,7 +166,7 @@ fn add_rules(batch: &mut Batch, chain: &str, family: Family, ifindex: u32) {
         require_family(list, family);
         rules::require_flags(list, SYN | ACK, SYN);
         look_up_hop(list, family, places);
-        replace_flags(list, ACK);
+        replace_syn(list);
         forward(list, family, ifindex);
     });
     rules::add_rule(batch, NAME, chain, |list| {
@@ -202,25 +202,17 @@ fn look_up_hop(list: &mut Bytes, family: Family, places: Places) {
     rules::look_up(list, hops(family), KEY_REGISTER, NFT_REG_1);
 }
 
-/// Replaces all flags of a TCP packet.
-fn replace_flags(list: &mut Bytes, flags: u8) {
-    const NFTA_PAYLOAD_CSUM_TYPE: u16 = 6;
-    const NFTA_PAYLOAD_CSUM_OFFSET: u16 = 7;
-    const NFT_PAYLOAD_CSUM_INET: u32 = 1;
-    const CHECKSUM_OFFSET: u32 = 16;
-    // The kernel can only update the checksum for an even number of bytes, so this includes the length of the header.
-    let offset = rules::FLAGS_OFFSET - 1;
-    rules::load_payload(list, KEY_REGISTER, NFT_PAYLOAD_TRANSPORT_HEADER, offset, 2);
-    rules::change_bits(list, KEY_REGISTER, &[0xff, 0], &[0, flags]);
-    rules::expression(list, "payload", |payload| {
-        payload
-            .number(rules::NFTA_PAYLOAD_SREG, KEY_REGISTER)
-            .number(rules::NFTA_PAYLOAD_BASE, NFT_PAYLOAD_TRANSPORT_HEADER)
-            .number(rules::NFTA_PAYLOAD_OFFSET, offset)
-            .number(rules::NFTA_PAYLOAD_LEN, 2)
-            .number(NFTA_PAYLOAD_CSUM_TYPE, NFT_PAYLOAD_CSUM_INET)
-            .number(NFTA_PAYLOAD_CSUM_OFFSET, CHECKSUM_OFFSET);
-    });
+/// Makes an ACK of a SYN.
+fn replace_syn(list: &mut Bytes) {
+    const TRANSPORT: u32 = NFT_PAYLOAD_TRANSPORT_HEADER;
+    const URGENT_POINTER_OFFSET: u32 = 18;
+    rules::load_payload(list, KEY_REGISTER, TRANSPORT, rules::FLAGS_OFFSET, 1);
+    rules::change_bits(list, KEY_REGISTER, &[0xff], &[SYN | ACK]);
+    rules::store(list, KEY_REGISTER, TRANSPORT, rules::FLAGS_OFFSET, 1);
+    // The kernel can only update the checksum for pairs of bytes, and new kernels refuse to write the byte before the flags. So the urgent
+    // pointer, which is zero and unused, makes up for the difference (RFC 1071).
+    rules::load_value_into(list, KEY_REGISTER, &(!u16::from(ACK - SYN)).to_be_bytes());
+    rules::store(list, KEY_REGISTER, TRANSPORT, URGENT_POINTER_OFFSET, 2);
 }
 
 /// Sends the packet to the loaded address, by the interface at which it has arrived.

@@ -44,10 +44,10 @@ const NFTA_BITWISE_MASK: u16 = 4;
 const NFTA_BITWISE_XOR: u16 = 5;
 
 const NFTA_PAYLOAD_DREG: u16 = 1;
-pub const NFTA_PAYLOAD_BASE: u16 = 2;
-pub const NFTA_PAYLOAD_OFFSET: u16 = 3;
-pub const NFTA_PAYLOAD_LEN: u16 = 4;
-pub const NFTA_PAYLOAD_SREG: u16 = 5;
+const NFTA_PAYLOAD_BASE: u16 = 2;
+const NFTA_PAYLOAD_OFFSET: u16 = 3;
+const NFTA_PAYLOAD_LEN: u16 = 4;
+const NFTA_PAYLOAD_SREG: u16 = 5;
 const NFT_PAYLOAD_LL_HEADER: u32 = 0;
 pub const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
 pub const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
@@ -271,7 +271,7 @@ impl AddressField {
                 load(list, ARP_OPERATION_OFFSET, 2);
                 require_equal(list, &ARP_REQUEST.to_be_bytes());
                 load_value(list, &[0; 4]);
-                store(list, NFT_PAYLOAD_NETWORK_HEADER, self.address_offset, 4);
+                store(list, NFT_REG_1, NFT_PAYLOAD_NETWORK_HEADER, self.address_offset, 4);
                 set_verdict(list, NFT_RETURN, None);
             }),
             None => {}
@@ -462,14 +462,14 @@ pub fn load_value_into(list: &mut Bytes, register: u32, value: &[u8]) {
 pub fn set_source_mac(list: &mut Bytes, mac: MacAddr) {
     const SOURCE_MAC_OFFSET: u32 = 6;
     load_value(list, &mac.0);
-    store(list, NFT_PAYLOAD_LL_HEADER, SOURCE_MAC_OFFSET, 6);
+    store(list, NFT_REG_1, NFT_PAYLOAD_LL_HEADER, SOURCE_MAC_OFFSET, 6);
 }
 
-/// Writes the loaded value into the packet.
-fn store(list: &mut Bytes, base: u32, offset: u32, length: u32) {
+/// Writes the value in the register into the packet.
+pub fn store(list: &mut Bytes, register: u32, base: u32, offset: u32, length: u32) {
     expression(list, "payload", |payload| {
         payload
-            .number(NFTA_PAYLOAD_SREG, NFT_REG_1)
+            .number(NFTA_PAYLOAD_SREG, register)
             .number(NFTA_PAYLOAD_BASE, base)
             .number(NFTA_PAYLOAD_OFFSET, offset)
             .number(NFTA_PAYLOAD_LEN, length);
