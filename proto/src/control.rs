@@ -473,6 +473,7 @@ pub struct Vip {
     /// Addresses of the neighbors that did not answer in time.
     pub neighbors_silent: Vec<String>,
     /// Previous owners that still serve connections of the VIP. Known only there and on the owner.
+    #[serde(default)]
     pub finishing: Vec<Finishing>,
     /// Name of the member to which an operator has moved it.
     pub moved_to: Option<String>,
