@@ -24,7 +24,7 @@ PATH=$PATH:/usr/sbin:/sbin
 libraries=/usr/lib/$(uname -m)-linux-gnu
 . tests/need.sh nginx:nginx-light keepalived:keepalived /usr/lib/frr/vrrpd:frr ip:iproute2 nft:nftables mkfs.ext4:e2fsprogs \
     ps:procps unshare:util-linux ping:iputils-ping arping:arping chromedriver:chromium-driver curl:curl cc:gcc \
-    "$libraries/libjemalloc.so.2:libjemalloc2"
+    ethtool:ethtool "$libraries/libjemalloc.so.2:libjemalloc2"
 
 starts() { [ -x "$1" ] && VM_KERNEL=$1 timeout 60 tests/vm/run.sh true 2>/dev/null; }
 kernel=
@@ -79,11 +79,11 @@ run() {
     local program=$1 suite=$2 test=$3 log="$logs/$2 $3" start=$EPOCHREALTIME verdict=ok
     case $suite in
         # They need processor time, and give way to tests that measure time. jemalloc halves the run time of the model.
-        model | sim) set -- 0 nice -n 10 env LD_PRELOAD=libjemalloc.so.2 ;;
-        *) set -- -10 ;;
+        model | sim) set -- 3 nice -n 10 env LD_PRELOAD=libjemalloc.so.2 ;;
+        *) set -- 0 ;;
     esac
-    # Linux first shares the processors between sessions (autogroup). In a session of its own with a high priority, a test waits
-    # neither for the threads of other tests nor for other programs on this machine.
+    # Linux first shares the processors between sessions (autogroup). In a session of its own, a test gets its share however many
+    # threads other tests and programs have. The first argument is the session's niceness.
     set -- setsid --wait bash -c '{ echo "$0" >/proc/self/autogroup; } 2>/dev/null; exec timeout --kill-after=10 $limit "$@"' \
         "$@" "$program" --exact "$test" --nocapture
     if [ $verbose ]; then "$@" 2>&1 | tee "$log"; else "$@" </dev/null >"$log" 2>&1; fi || verdict=FAILED
@@ -114,7 +114,7 @@ else
     awk "$computes" "$logs/queue" | tac | run_parallel "$(nproc)" &
     awk "!($computes) && !($case) && !($attack)" "$logs/queue" | run_parallel $((3 * $(nproc)))
     # The slowest cases are at the end of the alphabet, so the order is reversed.
-    awk "$case" "$logs/queue" | tac | run_parallel $((2 * $(nproc)))
+    awk "$case" "$logs/queue" | tac | run_parallel $((3 * $(nproc)))
     wait
     # Attacks need the whole machine.
     awk "$attack" "$logs/queue" | run_parallel 1

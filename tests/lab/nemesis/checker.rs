@@ -36,6 +36,8 @@ pub struct Answers<'a> {
     pub sightings: &'a [Sighting],
     pub requests: &'a [Request],
     pub gained: &'a [(Instant, usize)],
+    /// See [`standstills`]. A monitor may stand still while a daemon runs on another processor.
+    pub standstills: &'a [(Instant, Instant)],
 }
 
 impl Answers<'_> {
@@ -92,7 +94,10 @@ impl Answers<'_> {
         let same = self.sightings[last].host == host;
         let other = self.sightings[if same { last_of_other_host[last]? } else { last }];
         let first = self.gained.partition_point(|(at, _)| *at < other.at);
-        let mut since = self.gained[first..].iter().take_while(|(at, _)| *at < to + MAX_MONITOR_DELAY);
+        let standstill =
+            self.standstills.iter().find(|(from, until)| *from < to + MAX_MONITOR_DELAY && to < *until);
+        let awake = standstill.map_or(to, |(_, until)| *until);
+        let mut since = self.gained[first..].iter().take_while(|(at, _)| *at < awake + MAX_MONITOR_DELAY);
         let explained = since.any(|(_, by)| *by == host);
         (!explained).then(|| overlap(other, host, other.at))
     }
@@ -223,7 +228,8 @@ mod tests {
             })
             .collect();
         let since = |at: Instant| u64::try_from((at - begin).as_millis()).unwrap();
-        let found = Answers { sightings: &sightings, requests: &requests, gained: &gained }.overlaps();
+        let found = Answers { sightings: &sightings, requests: &requests, gained: &gained, standstills: &[] }
+            .overlaps();
         found.iter().map(|overlap| (since(overlap.from), since(overlap.to))).collect()
     }
 
@@ -262,7 +268,9 @@ mod tests {
         let gained = [(begin, 1), (begin, 2)];
         let count = |later| {
             let sightings = [answer(0, 1), answer(later, 2)];
-            Answers { sightings: &sightings, requests: &[], gained: &gained }.overlaps().len()
+            Answers { sightings: &sightings, requests: &[], gained: &gained, standstills: &[] }
+                .overlaps()
+                .len()
         };
         assert_eq!((count(30), count(3000)), (1, 0));
     }

@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 const DROP_20_PERCENT: &str = "numgen random mod 100 < 20 drop";
 const CLOCK_STEP_S: i64 = 20 * 3600;
+/// How long nodes remember that two hosts have used one key. After a restart in this time, they count neither host (V1, H7).
+const COPY_MEMORY: Duration = Duration::from_secs(10);
 
 struct Active {
     id: usize,
@@ -36,12 +38,21 @@ pub struct Faults<'a> {
     pub servable: Vec<(Instant, bool)>,
     /// When daemons exited. Voters lose their terms then.
     pub exits: Vec<Instant>,
+    /// The hosts that were copied, and when each copy ended.
+    copies: Vec<(usize, Instant)>,
 }
 
 impl Faults<'_> {
     pub fn new(lab: &mut Lab) -> Faults<'_> {
         let servable = vec![(Instant::now(), true)];
-        let mut faults = Faults { lab, voters: Vec::new(), active: Vec::new(), servable, exits: Vec::new() };
+        let mut faults = Faults {
+            lab,
+            voters: Vec::new(),
+            active: Vec::new(),
+            servable,
+            exits: Vec::new(),
+            copies: Vec::new(),
+        };
         faults.read_voters();
         faults
     }
@@ -134,7 +145,10 @@ impl Faults<'_> {
             Kind::OwnAddressRenewed => add_address(net, host, &own_address(host)),
             Kind::VipAddedByHand => delete_address(net, host, &format!("{}/24", self.lab.vip[0])),
             Kind::EveryNginxKilled => self.lab.nodes.iter_mut().for_each(Node::start_nginx),
-            Kind::Copied => drop(copy),
+            Kind::Copied => {
+                drop(copy);
+                self.copies.push((host, Instant::now()));
+            }
             Kind::OtherLease => {
                 self.restart_with(host, "profile = \"wan\"", "profile = \"lan\"");
                 self.exits.push(Instant::now());
@@ -205,8 +219,13 @@ impl Faults<'_> {
         let affected = |host: usize, kinds: fn(Kind) -> bool| {
             self.active.iter().any(|fault| fault.host == host && kinds(fault.kind))
         };
-        let in_contact =
-            |host: &usize| !affected(*host, Kind::stops_daemon) && !affected(*host, Kind::isolates);
+        let has_restarted = self.exits.last().is_some_and(|at| at.elapsed() < COPY_MEMORY);
+        let is_doubted = |host: usize| {
+            has_restarted && self.copies.iter().any(|(of, end)| *of == host && end.elapsed() < COPY_MEMORY)
+        };
+        let in_contact = |host: &usize| {
+            !affected(*host, Kind::stops_daemon) && !affected(*host, Kind::isolates) && !is_doubted(*host)
+        };
         let votes = self.voters.iter().filter(|host| in_contact(host)).count();
         let serves = |host: usize| in_contact(&host) && !affected(host, Kind::stops_nginx);
         let is_servable = votes > self.voters.len() / 2 && (1..=self.lab.nodes.len()).any(serves);

@@ -48,8 +48,8 @@ pub struct Report {
 impl Report {
     pub fn of(options: &Options, run: &RunRecord) -> Report {
         let RunRecord { sightings, requests, gained, .. } = run;
-        let overlaps = Answers { sightings, requests, gained }.overlaps();
         let standstills = checker::standstills(&run.questions);
+        let overlaps = Answers { sightings, requests, gained, standstills: &standstills }.overlaps();
         let servable = checker::without_standstills(&run.servable, &standstills);
         let takeovers = journal::takeovers(&run.log_lines);
         let terms = checker::terms_that_did_not_rise(&takeovers, &run.exits);
