@@ -1,5 +1,5 @@
 # All commands for developers. CI runs `make test`. tests/README.md explains them.
-.PHONY: demo test fmt lint unit sim model lab vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-course bench-scale bench-load bench-finish bench-planned bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb dist test-package test-cloud test-ansible
+.PHONY: demo test fmt lint unit sim model lab vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-course bench-scale bench-load bench-finish bench-planned bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb dist test-package test-cloud test-ansible
 
 CARGO ?= cargo
 # Cargo's target directory.
@@ -80,6 +80,12 @@ bench-course bench-scale bench-load bench-finish bench-planned:
 	$(CARGO) build --release --locked --bin haclusterd
 	LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
 	$(CARGO) test --locked --test lab $(subst -,::,$@) -- --ignored --nocapture
+
+# Compares load balancing with keepalived, in a virtual machine that runs in real time. Needs `make vm-kernel`, or VM_KERNEL.
+bench-services:
+	$(CARGO) build --release --locked --bin haclusterd
+	LAB_HACLUSTERD=$(TARGET)/release/haclusterd VM_KERNEL=$${VM_KERNEL:-$$(tests/vm/build.sh -p)} \
+	$(CARGO) test --locked --config 'target."cfg(all())".runner = "tests/vm/run.sh"' --test lab bench::services -- --ignored --nocapture
 
 # Measures the time and memory of functions that run for every packet.
 bench-hot:

@@ -24,7 +24,7 @@ PATH=$PATH:/usr/sbin:/sbin
 libraries=/usr/lib/$(uname -m)-linux-gnu
 . tests/need.sh nginx:nginx-light keepalived:keepalived /usr/lib/frr/vrrpd:frr ip:iproute2 nft:nftables mkfs.ext4:e2fsprogs \
     ps:procps unshare:util-linux ping:iputils-ping arping:arping chromedriver:chromium-driver curl:curl cc:gcc \
-    ethtool:ethtool "$libraries/libjemalloc.so.2:libjemalloc2"
+    ethtool:ethtool ipvsadm:ipvsadm "$libraries/libjemalloc.so.2:libjemalloc2"
 
 starts() { [ -x "$1" ] && VM_KERNEL=$1 timeout 60 tests/vm/run.sh true 2>/dev/null; }
 kernel=
@@ -87,6 +87,7 @@ run() {
     set -- setsid --wait bash -c '{ echo "$0" >/proc/self/autogroup; } 2>/dev/null; exec timeout --kill-after=10 $limit "$@"' \
         "$@" "$program" --exact "$test" --nocapture
     if [ $verbose ]; then "$@" 2>&1 | tee "$log"; else "$@" </dev/null >"$log" 2>&1; fi || verdict=FAILED
+    ! grep -q 'NOT RUN: ' "$log" || verdict=skip
     printf '%-6s %7d ms  %s %s\n' $verdict $(((${EPOCHREALTIME/./} - ${start/./}) / 1000)) "$suite" "$test" |
         tee -a "$logs/results"
 }
@@ -134,5 +135,6 @@ if [ -s "$logs/left" ]; then
     cat "$logs/left"
     trouble=$((trouble + 1))
 fi
-printf '\n%d passed, %d failed\n' "$(grep -c ^ok "$logs/results")" $trouble
+grep -ho 'NOT RUN: .*' "$logs"/* | sort -u || true
+printf '\n%d passed, %d failed, %d skipped\n' "$(grep -c ^ok "$logs/results")" $trouble "$(grep -c ^skip "$logs/results")"
 [ $trouble = 0 ]

@@ -14,6 +14,7 @@
 //! Each [`Advert`] contains all of its sender's requests, so the next one makes up for a lost one. If an advert no
 //! longer requests a VIP, the VIP is released.
 
+use crate::service::Protocol;
 use crate::units::{AddrId, ClusterId, Incarnation, NodeId, Priority, Term, VipId};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -62,6 +63,8 @@ pub struct Connections {
     /// Number of the list to which the message belongs. It rises with each new list, and connections on earlier ones no longer
     /// count.
     pub list: u64,
+    /// False: the sender owned the VIP when it made the list, which only has long-lived connections.
+    pub handed_over: bool,
     /// The receiver now knows all connections.
     pub complete: bool,
     /// Number of connections that the sender still serves.
@@ -75,18 +78,20 @@ pub struct Connections {
     pub closed: Vec<Connection>,
 }
 
-/// A TCP connection of a client with a VIP. Both addresses are of the same family.
+/// A connection of a client with a VIP. Both addresses are of the same family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Connection {
     /// Address and port of the client.
     pub client: SocketAddr,
     /// Address of the VIP, and the port to which the client has connected.
     pub server: SocketAddr,
+    /// The protocol and the real server, if IPVS balances the connection. `None`: the sender has a TCP socket for it.
+    pub balanced: Option<(Protocol, SocketAddr)>,
 }
 
 impl Connections {
     /// Maximum number of connections in each list, so that the message fits into [`MAX_MESSAGE`] bytes.
-    pub const MAX: usize = 500;
+    pub const MAX: usize = 400;
 
     /// Returns true if the message keeps all limits. An honest node sends no other.
     #[must_use]

@@ -4,6 +4,7 @@
 //! never renamed. A duration has its unit in its name.
 
 use crate::member::CheckState;
+use crate::service::ServiceState;
 use crate::token::TokenId;
 use crate::units::{BadUnit, Role};
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
+use std::sync::Arc;
 
 /// Version of the JSON format. It rises when a field changes its meaning or is removed.
 pub const SCHEMA: u32 = 1;
@@ -306,6 +308,9 @@ pub struct Snapshot {
     pub members: Vec<Member>,
     /// In the order of the configuration.
     pub vips: Vec<Vip>,
+    /// The services that this node balances, or is ready to balance.
+    #[serde(default)]
+    pub services: Arc<[ServiceState]>,
     /// Problems that an operator should solve, with their causes and remedies.
     pub warnings: Vec<String>,
     /// The last events, the newest one first.

@@ -15,6 +15,7 @@ pub mod key;
 pub mod member;
 pub mod ndp;
 pub mod packet;
+pub mod service;
 pub mod settings;
 pub mod token;
 pub mod units;

@@ -7,10 +7,10 @@
 pub use crate::control::Health;
 
 use crate::codec::{self, DecodeError, EncodeError};
-use crate::units::{Incarnation, MacAddr, NodeId, Priority, Role, check_name};
+use crate::units::{Incarnation, MacAddr, NodeId, Priority, Role, VipId, check_name};
 use data_encoding::BASE64_NOPAD;
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Maximum length of the reason in bytes. `members` shows it in one line.
 pub const MAX_REASON: usize = 256;
@@ -18,6 +18,8 @@ pub const MAX_REASON: usize = 256;
 pub const MAX_MACS: usize = 16;
 /// Maximum number of nginx sockets that other nodes learn.
 pub const MAX_SOCKETS: usize = 8;
+/// Maximum number of VIPs whose connections are balanced among the nodes.
+pub const MAX_BALANCED_VIPS: usize = 8;
 /// Maximum number of checks.
 pub const MAX_CHECKS: usize = 16;
 /// Maximum length of a check's name in bytes.
@@ -79,6 +81,8 @@ pub struct MemberRecord {
     pub sockets: Vec<SocketAddr>,
     /// Key with which members can connect to the node even while outsiders flood it with connections.
     pub dial_key: [u8; 16],
+    /// The VIPs for which the node is ready as a real server, with its own addresses on their networks: one for each family.
+    pub real_servers: Vec<(VipId, IpAddr)>,
 }
 
 /// The state of one check.
@@ -146,6 +150,7 @@ impl MemberRecord {
             standby: false,
             sockets: Vec::new(),
             dial_key: [0; 16],
+            real_servers: Vec::new(),
         }
     }
 
@@ -161,6 +166,7 @@ impl MemberRecord {
             ),
             (self.macs.len() <= MAX_MACS, "list of MAC addresses"),
             (self.sockets.len() <= MAX_SOCKETS, "list of sockets"),
+            (self.real_servers.len() <= 2 * MAX_BALANCED_VIPS, "list of real servers"),
         ]
         .into_iter()
         .find_map(|(sound, what)| (!sound).then_some(what))
@@ -181,6 +187,7 @@ impl MemberRecord {
         self.checks.iter_mut().for_each(CheckState::bound);
         self.macs.truncate(MAX_MACS);
         self.sockets.truncate(MAX_SOCKETS);
+        self.real_servers.truncate(2 * MAX_BALANCED_VIPS);
         self
     }
 
@@ -260,6 +267,7 @@ mod tests {
 
     fn record() -> MemberRecord {
         MemberRecord {
+            real_servers: vec![(VipId::of(&[]), [0xfd; 16].into()); 2 * MAX_BALANCED_VIPS],
             node: NodeId([7; 16]),
             name: "lb1".into(),
             addr: "192.0.2.1:7400".parse().unwrap(),

@@ -3,6 +3,7 @@
 
 mod daemon;
 mod host;
+mod services;
 
 use super::print;
 use super::table::{self, Cell, Tone};
@@ -63,6 +64,8 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
             let of_host = host::problems(&config, &paths.state_dir);
             of_host.into_iter().chain(daemon_problems(&paths.socket)).collect()
         }
+        // A daemon that runs a keepalived.conf has no configuration file.
+        Err(_) if !paths.config.exists() && paths.socket.exists() => daemon_problems(&paths.socket),
         Err(error) => vec![error.to_string()],
     };
     if problems.is_empty() {
@@ -75,7 +78,11 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
 
 fn daemon_problems(socket: &Path) -> Vec<String> {
     match control::snapshot(socket, ANSWER_TIMEOUT) {
-        Ok(snapshot) => daemon::problems(&snapshot).into_iter().chain(lost_changes(socket)).collect(),
+        Ok(snapshot) => daemon::problems(&snapshot)
+            .into_iter()
+            .chain(services::problems(&snapshot.services))
+            .chain(lost_changes(socket))
+            .collect(),
         Err(error) => vec![error.to_string()],
     }
 }

@@ -97,7 +97,8 @@ pub(super) fn run(args: &Args) -> u8 {
 
 /// Adds a finding for each script that is missing on this host, or that the daemon would refuse to run.
 fn check_programs(read: &mut Read) {
-    for command in read.model.commands() {
+    let of_servers = read.model.virtual_servers.iter().flat_map(|server| server.commands());
+    for command in read.model.commands().chain(of_servers) {
         let Some(program) = command.words.first().map(Path::new).filter(|path| path.is_absolute()) else {
             continue; // found in the system's directories
         };

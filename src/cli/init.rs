@@ -2,7 +2,7 @@
 //! files.
 
 use super::{NodeArgs, Paths, fail, print};
-use crate::config::Config;
+use crate::config::{Config, NewNode};
 use crate::io::identity::store::StateDir;
 use crate::io::identity::{self, Identity, IdentityError, random};
 use crate::io::state::{StateError, StoredCluster, keep_cluster};
@@ -17,11 +17,15 @@ use std::path::Path;
 pub(super) struct Args {
     #[command(flatten)]
     node: NodeArgs,
+    /// Balance these TCP ports of the VIPs among all nodes (80,443 if left out)
+    #[arg(long, value_name = "PORT,...", requires = "vip", value_delimiter = ',')]
+    #[arg(num_args = 0..=1, default_missing_value = "80,443")]
+    balance: Vec<u16>,
 }
 
 pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     args.node.warn_if_missing();
-    match init(&args.node, paths) {
+    match init(&args.node, &args.balance, paths) {
         Ok(text) => {
             print::text(&text);
             0
@@ -31,8 +35,9 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
 }
 
 /// Creates the cluster and, without `--use-config`, the configuration file. Returns what to print.
-pub(super) fn init(node: &NodeArgs, paths: &Paths) -> Result<String, String> {
-    let text = node.new_node(Vec::new())?.map(|node| node.to_toml(None));
+pub(super) fn init(node: &NodeArgs, balance: &[u16], paths: &Paths) -> Result<String, String> {
+    let text =
+        node.new_node(Vec::new())?.map(|node| NewNode { balance: balance.into(), ..node }.to_toml(None));
     let config = match &text {
         Some(text) => Config::parse(text, &paths.config),
         None => Config::load(&paths.config, None),

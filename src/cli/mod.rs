@@ -20,6 +20,7 @@ mod packaging;
 pub mod print;
 mod priority;
 pub mod replay;
+pub mod services;
 mod settings;
 mod simulate;
 pub mod status;
@@ -158,6 +159,7 @@ Exit codes:
     Remove(voter::Remove),
     Members(members::Args),
     Status(status::Args),
+    Services(services::Args),
     Explain(explain::Args),
     Events(events::Args),
     Simulate(simulate::Args),
@@ -294,6 +296,7 @@ impl NodeArgs {
             priority: self.priority,
             interface: self.interface.clone(),
             vips: self.vip.iter().map(addresses).collect::<Result<_, _>>()?,
+            balance: Vec::new(),
             nginx: self.nginx || self.nginx_pid.is_some() || self.nginx_url.is_some(),
             nginx_pid: self.nginx_pid.clone(),
             nginx_url: self.nginx_url.clone(),
@@ -344,6 +347,7 @@ pub fn main() -> u8 {
         Command::Remove(args) => voter::remove(&args, &paths.socket),
         Command::Members(args) => members::run(&args, &paths.socket),
         Command::Status(args) => status::run(&args, &paths.socket),
+        Command::Services(args) => services::run(&args, &paths.socket),
         Command::Replay(args) => replay::run(&args),
         Command::Events(args) => events::run(&args, &paths.socket),
         Command::Simulate(args) => simulate::run(&args, &paths.socket),
@@ -513,6 +517,7 @@ mod tests {
             ("nginx", ""),
             ("http", "url = 'http://127.0.0.1/'"),
             ("tcp", "address = '127.0.0.1:80'"),
+            ("udp", "address = '127.0.0.1:53'"),
             ("script", "command = ['/bin/true']"),
             ("process", "program = 'nginx'"),
             ("file", "path = '/file'"),
@@ -522,11 +527,15 @@ mod tests {
         let checks = kinds.map(|(kind, required)| {
             ("check".to_owned(), format!("[[check]]\nkind = '{kind}'\n{required}\nqqqqqq = 1\n"))
         });
-        let lists = ["vip", "vrrp", "group", "hook"]
+        let lists = ["vip", "vrrp", "group", "hook", "service"]
             .map(|table| (table.into(), format!("[[{table}]]\nqqqqqq = 1\n")));
-        let tables = ["node", "cluster", "web", "notify", "mail"]
+        let tables = ["node", "cluster", "web", "notify", "mail", "ipvs"]
             .map(|table| (table.into(), format!("[{table}]\nqqqqqq = 1\n")));
-        for (table, text) in tables.into_iter().chain(lists).chain(checks) {
+        let server = "[[service]]\n[[service.server]]\naddress = '10.0.0.21'\n";
+        let check = "[[service.check]]\nkind = 'script'\ncommand = ['/bin/true']\n";
+        let inner = [("service.server", ""), ("service.check", check)]
+            .map(|(table, more)| (table.into(), format!("{server}{more}qqqqqq = 1\n")));
+        for (table, text) in tables.into_iter().chain(lists).chain(inner).chain(checks) {
             let error = Config::parse(&text, Path::new("t")).unwrap_err().to_string();
             let keys =
                 error.lines().find_map(|line| line.split_once("unknown key; remove it, or use one of: "));
@@ -581,11 +590,12 @@ mod tests {
     }
 
     #[test]
-    fn members_and_status_together_print_the_whole_snapshot() {
+    fn members_services_and_status_together_print_the_whole_snapshot() {
         let snapshot = sample::lb3_failed();
         let read = |text: String| serde_json::from_str::<Value>(&text).unwrap();
         let mut both = read(status::json(&snapshot));
         both["members"] = read(members::json(&snapshot))["members"].clone();
+        both["services"] = read(services::json(&snapshot))["services"].clone();
         assert_eq!(both, serde_json::to_value(&snapshot).unwrap());
         assert!(members::json(&snapshot).starts_with("{\n  \"schema\": 1,\n"));
     }

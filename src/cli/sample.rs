@@ -5,12 +5,14 @@ use haclusterd_proto::control::{
     Cluster, Event, Finishing, Health, Member, MemberState, Mode, SCHEMA, Snapshot, Vip, VipState,
 };
 use haclusterd_proto::member::CheckState;
+use haclusterd_proto::service::{Forwarding, ServerState, ServiceState};
 
 const DAY_MS: u64 = 86_400_000;
 
 /// Three healthy nodes. lb1 answers, and owns the only VIP, which has two addresses.
 pub fn three_nodes() -> Snapshot {
     Snapshot {
+        services: [].into(),
         schema: SCHEMA,
         version: "0.1.0".into(),
         node: "lb1".into(),
@@ -58,6 +60,7 @@ pub fn three_nodes() -> Snapshot {
 pub fn lb3_failed() -> Snapshot {
     let mut snapshot = three_nodes();
     snapshot.vips[0].finishing = vec![Finishing { node: "lb2".into(), connections: Some(3) }];
+    snapshot.services = [service()].into();
     let lb3 = &mut snapshot.members[2];
     (lb3.state, lb3.priority, lb3.last_advert_ms) = (MemberState::Failed, None, Some(41_300));
     lb3.unchanged_ms = 41_000;
@@ -140,5 +143,29 @@ fn member(number: u8, base_priority: u8) -> Member {
         incarnation: format!("{:02x}", 0xa0 + number).repeat(16),
         settings_version: 0,
         config_differs: false,
+    }
+}
+
+fn service() -> ServiceState {
+    let server = |host: u8, health, weight: Option<u32>, reason: &str| ServerState {
+        address: ([10, 0, 0, host], 80).into(),
+        node: None,
+        method: Forwarding::Dr,
+        health,
+        weight,
+        active_connections: weight.map_or(0, |_| 12),
+        inactive_connections: weight.map_or(0, |_| 340),
+        reason: reason.into(),
+    };
+    ServiceState {
+        name: "shop".into(),
+        address: "tcp 10.0.0.100:80".into(),
+        scheduler: "wlc".into(),
+        has_quorum: true,
+        error: String::new(),
+        servers: vec![
+            server(21, Health::Ok, Some(2), ""),
+            server(22, Health::Failed, None, "http: http://10.0.0.22:80/up: answered 502"),
+        ],
     }
 }

@@ -1,4 +1,4 @@
-//! `[[check]]`: the health checks of this host.
+//! `[[check]]`: the health checks of this host and of real servers.
 
 use crate::engine::health::Initial;
 use std::net::{IpAddr, SocketAddr};
@@ -14,6 +14,8 @@ pub struct Check {
     pub interval: Duration,
     /// A run that takes longer has failed.
     pub timeout: Duration,
+    /// Time from a failure to the next run, until the check is down. `None`: the interval applies.
+    pub retry_delay: Option<Duration>,
     pub counting: Counting,
 }
 
@@ -39,6 +41,7 @@ pub enum Kind {
     Http(Http),
     /// Passes if the address accepts connections.
     Tcp(SocketAddr),
+    Udp(Udp),
     Script(Script),
     Process(Process),
     /// The number in this file, times the weight, is added to the priority.
@@ -88,6 +91,10 @@ pub struct Http {
     pub status: StatusSet,
     /// The response body must contain this text.
     pub body: Option<String>,
+    /// The whole response body must have this MD5 digest.
+    pub md5: Option<[u8; 16]>,
+    /// A certificate that has expired only causes a warning.
+    pub allow_expired: bool,
     /// File with the CA certificates. One of them must have issued the server's certificate, which must be valid for the
     /// host. `None`: only the certificate's dates are checked.
     pub ca: Option<PathBuf>,
@@ -99,6 +106,16 @@ pub struct Script {
     pub command: Vec<String>,
     /// Name or numeric ID.
     pub user: String,
+    /// Exit codes from 2 pass, and set the weight of a real server.
+    pub sets_weight: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Udp {
+    pub address: SocketAddr,
+    pub send: Vec<u8>,
+    /// The answer must begin with these bytes. `None`: no answer is needed.
+    pub expect: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -170,6 +187,7 @@ impl Kind {
             Kind::Nginx(_) => "nginx",
             Kind::Http(_) => "http",
             Kind::Tcp(_) => "tcp",
+            Kind::Udp(_) => "udp",
             Kind::Script(_) => "script",
             Kind::Process(_) => "process",
             Kind::File(_) => "file",

@@ -45,6 +45,9 @@ fn canonical_vip(vip: &Vip) -> String {
         let _ = write!(text, " {address}");
     }
     let _ = write!(text, " preempt {} delay_us {}", vip.preempt, vip.preempt_delay.as_micros());
+    for port in &vip.balance {
+        let _ = write!(text, " balance {port}");
+    }
     let _ = writeln!(text, " finish_us {}", vip.finish.as_micros());
     text
 }
@@ -79,6 +82,7 @@ mod tests {
             "[[vip]]\naddresses = ['10.0.0.9']\npreempt = false",
             "[[vip]]\naddresses = ['10.0.0.9']\npreempt_delay = '5s'",
             "[[vip]]\naddresses = ['10.0.0.9']\nfinish = '0s'",
+            "[[vip]]\naddresses = ['10.0.0.9']\nbalance = [80]",
             "[cluster]\nprofile = 'wan'\n[[vip]]\naddresses = ['10.0.0.9']",
             "[cluster]\nstrict_health = false\n[[vip]]\naddresses = ['10.0.0.9']",
             "[cluster]\nvoters_max = 5\n[[vip]]\naddresses = ['10.0.0.9']",

@@ -104,6 +104,8 @@ impl<'t> Problems<'t> {
             return Ok(value);
         }
         self.found.sort_by_key(|(at, ..)| *at);
+        // A check of a service is read once for each server.
+        self.found.dedup();
         let more = self.found.len().saturating_sub(MAX_PROBLEMS);
         self.found.truncate(MAX_PROBLEMS);
         let problems = std::mem::take(&mut self.found)

@@ -11,13 +11,15 @@ pub mod keepalived;
 mod parse;
 mod place;
 mod routing;
+pub mod service;
 pub mod settle;
 mod source;
 mod vrrp;
 mod write;
 
 pub use check::{
-    Check, Counting, Gateway, Http, Kind, Method, Nginx, Process, Programs, Restart, Script, StatusSet, Url,
+    Check, Counting, Gateway, Http, Kind, Method, Nginx, Process, Programs, Restart, Script, StatusSet, Udp,
+    Url,
 };
 pub use error::{ConfigError, Fault, Problem};
 pub use parse::values::{address, interface, name, node_address, priority, url, vip_address};
@@ -28,11 +30,14 @@ pub use vrrp::{Hmac, VirtualMac, Vrrp};
 pub use write::{NewNode, vip_section};
 
 use crate::engine::time::Timers;
+use haclusterd_proto::service::{Protocol, Target};
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{AddrId, Priority, Role, VipId};
 use hooks::{Fifo, Group, Hook, Mail, Notify};
+use service::{Ipvs, Service};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// UDP port of a node whose address names none.
@@ -48,6 +53,9 @@ pub struct Config {
     /// `[[vrrp]]`: VRRP elects their masters.
     pub routers: Vec<Vrrp>,
     pub checks: Vec<Check>,
+    /// Shared, because there can be thousands.
+    pub services: Arc<[Service]>,
+    pub ipvs: Ipvs,
     /// `[[group]]`: virtual routers that are also notified about as a whole.
     pub groups: Vec<Group>,
     pub fifo: Option<Fifo>,
@@ -127,6 +135,8 @@ pub struct Vip {
     pub announce_refresh: Option<Duration>,
     /// `[[vip]]` only: time for which a previous owner finishes its connections. Zero: it resets them at once.
     pub finish: Duration,
+    /// `[[vip]]` only: TCP ports whose connections the owner balances among the nodes.
+    pub balance: Vec<u16>,
     pub notify: Notify,
 }
 
@@ -241,6 +251,13 @@ impl Vip {
     /// All addresses that move together, including the excluded ones.
     pub fn all(&self) -> impl Iterator<Item = &Address> {
         self.addresses.iter().chain(&self.excluded)
+    }
+
+    /// The services that `balance` stands for.
+    pub fn balanced(&self) -> impl Iterator<Item = Target> {
+        let sockets =
+            self.ips().flat_map(|ip| self.balance.iter().map(move |port| SocketAddr::new(ip, *port)));
+        sockets.map(|socket| Target::Socket(Protocol::Tcp, socket))
     }
 
     /// Without the excluded addresses.

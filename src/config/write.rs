@@ -19,6 +19,8 @@ pub struct NewNode {
     pub interface: Option<String>,
     /// Each inner list is one VIP: addresses that move together.
     pub vips: Vec<Vec<IpNet>>,
+    /// TCP ports of these VIPs whose connections are balanced among the nodes.
+    pub balance: Vec<u16>,
     /// Adds a check of kind `nginx`.
     pub nginx: bool,
     pub nginx_pid: Option<PathBuf>,
@@ -59,9 +61,9 @@ impl NewNode {
             None => {
                 text.push_str(same);
                 text.push_str("[cluster]\nprofile = \"lan\"         # advert interval 50 ms, lease 500 ms\n");
-                self.vips
-                    .iter()
-                    .for_each(|addresses| text.push_str(&vip_section(None, addresses, true, Duration::ZERO)));
+                for addresses in &self.vips {
+                    text += &(vip_section(None, addresses, true, Duration::ZERO) + &balance(&self.balance));
+                }
             }
         }
         text.push_str(&self.nginx());
@@ -143,7 +145,11 @@ fn keys(vip: &Vip) -> String {
     let refresh = vip.announce_refresh.unwrap_or_default();
     let _ = writeln!(text, "announce_refresh = {}", quoted(&show(refresh)));
     let _ = writeln!(text, "finish = {}", quoted(&show(vip.finish)));
-    text
+    text + &balance(&vip.balance)
+}
+
+fn balance(ports: &[u16]) -> String {
+    if ports.is_empty() { String::new() } else { format!("balance = {ports:?}\n") }
 }
 
 /// The text of a new `[[vip]]`. Without `name`, the VIP is named after its first address.
@@ -186,6 +192,7 @@ mod tests {
             priority: Priority(150),
             interface: Some("eth0".into()),
             vips: vec![vec!["10.0.0.100/24".parse().unwrap(), "fd00::100/64".parse().unwrap()]],
+            balance: vec![80, 443],
             nginx: true,
             nginx_pid: Some("/run/nginx \"odd\".pid".into()),
             nginx_url: Some("http://127.0.0.1/".into()),

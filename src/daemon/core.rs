@@ -8,21 +8,23 @@ use crate::config::Config;
 use crate::engine::restart::SavedState;
 use crate::engine::{self, Action, Engine, Input, SELF_LEASE};
 use crate::io::clock::{self, Alarm};
-use crate::io::executor::Executor;
+use crate::io::executor::{Executor, Work};
 use crate::io::fence::no_accept;
 use crate::io::fence_thread::FenceThread;
 use crate::io::identity::Identity;
 use crate::io::list_cache::Unread;
 use crate::io::local;
-use crate::io::netlink::Kernel;
+use crate::io::netlink::{Kernel, LOOPBACK};
 use crate::io::quic::{self, Transport};
 use crate::io::realtime;
+use crate::io::services::Services;
 use crate::io::virtual_macs::{self, VirtualMacs};
 use haclusterd_journal::{Header, Recorder};
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::Snapshot;
 use haclusterd_proto::{VipId, codec};
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -46,6 +48,8 @@ pub(super) struct CoreArgs {
     pub voters: VoterSet,
     /// What the previous incarnation left on this host.
     pub saved_state: Option<SavedState>,
+    /// Path of the control socket.
+    pub socket: PathBuf,
     pub journal: Recorder,
     /// Sends messages to the core thread itself.
     pub sender: QueueSender<ToCore>,
@@ -57,6 +61,7 @@ struct Core {
     engine: Engine,
     journal: Recorder,
     executor: Executor,
+    services: Services,
     config: Config,
     sender: QueueSender<ToCore>,
     background: QueueSender<ToBackground>,
@@ -94,12 +99,14 @@ pub(super) fn run(
         match open(args, realtime, resident).await {
             Ok((core, transport, end_sender)) => {
                 let _ = ready.send(Ok(transport.clone()));
-                let core = core.run(inbox).await;
+                let mut core = core.run(inbox).await;
                 let _ = end_sender.send(());
                 let restarts = !core.engine.is_stopping();
                 if !restarts {
                     // Gossip still has to send this node's last record.
                     tokio::time::sleep(FINAL_GOSSIP_TIME).await;
+                    core.executor.remove_copies().await;
+                    core.services.stop().await;
                 }
                 // Only now: it takes the kernel tens of milliseconds, and the next incarnation waits for this one's
                 // last advert.
@@ -138,6 +145,7 @@ async fn open(
         engine,
         voters,
         saved_state,
+        socket,
         mut journal,
         sender,
         background,
@@ -160,7 +168,11 @@ async fn open(
             tracing::warn!("cannot remove the routes and rules of an earlier daemon process: {error}")
         }
     }
-    for (_, net) in kernel.sweep(&keep.addresses()).await? {
+    let resumed = keep.addresses();
+    let copies: Vec<_> =
+        config.vips.iter().filter(|vip| !vip.balance.is_empty()).flat_map(|vip| vip.ips()).collect();
+    let stays = |ifindex, addr| resumed.contains(&addr) || ifindex == LOOPBACK && copies.contains(&addr);
+    for (_, net) in kernel.sweep(stays).await? {
         tracing::warn!("removed {net}, which an earlier daemon process had left");
     }
     // Removes the rules for `accept = false` of an earlier configuration. The executor adds those of the present one
@@ -171,7 +183,9 @@ async fn open(
     let fence = FenceThread::start(&keep.fence_entries, &[config.cluster.timers.holder(), SELF_LEASE]);
     let has_fence = fence.missing().is_none();
     let (inputs, result_sender) = (sender.clone(), sender.clone());
-    let work = background.clone();
+    let (work, events) = (background.clone(), background.clone());
+    let services =
+        Services::new(&socket, Arc::new(move |event| events.send(ToBackground::Work(Work::Note(event)))));
     let executor = Executor::new(
         &config,
         transport.clone(),
@@ -194,6 +208,7 @@ async fn open(
             engine,
             journal,
             executor,
+            services,
             config,
             sender,
             background,
@@ -270,6 +285,9 @@ impl Core {
             {
                 self.reload(config).await;
             }
+            if let Some(plan) = self.executor.new_plan() {
+                self.services.follow(plan);
+            }
             // Because of the adverts, this is checked several times per lease.
             let late = self.executor.fence().busy_for(clock::now()) >= self.config.cluster.timers.lease / 2;
             if std::mem::replace(&mut self.fence_late, late) != late {
@@ -300,7 +318,8 @@ impl Core {
                 other => others.push(other),
             }
         }
-        for input in inputs {
+        // Also without any event: the first plan for the services needs the engine's decisions.
+        for input in inputs.into_iter().chain([Input::Deadline]) {
             self.decide(input).await;
         }
         for message in others {
@@ -472,7 +491,9 @@ impl Core {
         if let Some(reason) = fence.missing().filter(|_| self.config.all_vips().next().is_some()) {
             snapshot.warnings.push(format!("no fence: {reason}"));
         }
-        snapshot.warnings.extend(self.executor.refused_routing().cloned());
+        let status = self.services.status();
+        snapshot.services = status.services.clone();
+        snapshot.warnings.extend(self.executor.warnings().chain(&status.warnings).cloned());
         let listen = self.config.node.listen.ip();
         if !listen.is_unspecified() && !local::has_address(listen) {
             snapshot.warnings.push(local::not_assigned(listen));

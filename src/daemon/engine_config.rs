@@ -1,11 +1,10 @@
 //! Converts the configuration to what the engine needs to know of it.
 
-use crate::config::{Check, Config, Kind, Vrrp};
-use crate::engine::health::CheckConfig;
+use crate::config::{Config, Vrrp};
 use crate::engine::routers::RouterConfig;
 use crate::engine::vrrp::Settings;
 use crate::engine::{self, VipConfig};
-use crate::io::checks;
+use crate::io::checks::check_config;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{ClusterId, Incarnation, NodeId};
 use std::time::Duration;
@@ -35,6 +34,7 @@ pub(super) fn engine_config(
         preempt_delay: vip.preempt_delay,
         announce_refresh: vip.announce_refresh.unwrap_or_default(),
         finish: vip.finish,
+        balanced: !vip.balance.is_empty(),
     });
     engine::Config {
         cluster,
@@ -74,19 +74,5 @@ pub(crate) fn router_config(router: &Vrrp) -> RouterConfig {
         group: router.group.clone(),
         track: router.track.clone(),
         announce_refresh: vip.announce_refresh.unwrap_or_default(),
-    }
-}
-
-/// What the engine needs to count the results of a check.
-pub(crate) fn check_config(check: &Check) -> CheckConfig {
-    CheckConfig {
-        name: check.name.clone(),
-        parts: checks::parts(check).iter().map(|part| (*part).to_owned()).collect(),
-        rise: check.counting.rise,
-        fall: check.counting.fall,
-        weight: check.counting.weight,
-        numeric: matches!(check.kind, Kind::File(_)),
-        reverse: check.counting.reverse,
-        initial: check.counting.initial,
     }
 }

@@ -265,6 +265,7 @@ pub fn run(options: Options) -> Result<(), DaemonError> {
             engine: start.engine.clone(),
             voters: start.cluster.newest.document.voters.clone(),
             saved_state: start.saved_state.clone(),
+            socket: start.options.socket.clone(),
             journal,
             sender: core.clone(),
             background,

@@ -42,7 +42,15 @@ pub(super) async fn find(
     if can_resume {
         // Before a node releases a VIP, it removes the addresses. The fence entry may stay open longer, while another
         // node already owns the VIP. So only addresses that are still here count.
-        let installed = kernel.own_addresses().await.unwrap_or_default();
+        let mut installed = kernel.own_addresses().await.unwrap_or_default();
+        // A real server has the address on its loopback interface whether it owns the VIP or not.
+        let on_loopback: Vec<_> = config
+            .all_vips()
+            .flat_map(|vip| vip.all().filter(|address| vip.link_of(address) == Some("lo")))
+            .collect();
+        installed.retain(|(ifindex, net)| {
+            *ifindex != netlink::LOOPBACK || on_loopback.iter().any(|address| address.ip() == net.addr())
+        });
         open.retain(|(addr, _)| installed.iter().any(|(_, net)| net.addr() == *addr));
     }
     let mut keep = KeepList::default();

@@ -106,6 +106,7 @@ impl Engine {
             checks: self.health.checks.states(),
             macs,
             sockets: self.host.sockets.clone(),
+            real_servers: self.host.real_servers.clone(),
             leaving,
             standby: self.standby,
             ..self.config.record.clone()

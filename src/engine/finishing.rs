@@ -113,7 +113,8 @@ impl Engine {
         }
         let until = self.contact_until(now);
         let is_reset = finishing.reset_at.is_some_and(|at| now >= at + RESET_TIMEOUT);
-        let Some(until) = until.filter(|_| finishing.remaining != Some(0) && !is_reset) else {
+        let is_done = finishing.remaining == Some(0) && !vip.balancing.expects_connections(now);
+        let Some(until) = until.filter(|_| !is_done && !is_reset) else {
             return self.end_finishing(at, now);
         };
         if self.finishing_ends_at(&finishing) <= now && finishing.reset_at.is_none() {
@@ -232,12 +233,8 @@ impl Engine {
             let message = Message::Connections(connections);
             return self.outbox.send_to_all(self.election.listeners(), &message);
         }
-        let Some(finishing) = vip.finishing else { return };
-        // A late report from the time when this node still owned the VIP only has long-lived connections, and names no next hop. The
-        // daemon's report that it cannot finish any connection has list 0.
-        if connections.list != 0 && connections.next_hops.is_empty() {
-            return;
-        }
+        // A report from the time when this node still owned the VIP can arrive late.
+        let Some(finishing) = vip.finishing.filter(|_| connections.handed_over) else { return };
         if finishing.remaining.is_none() && connections.remaining > 0 {
             let (name, count) = (&vip.config.name, connections.remaining);
             let limit = self.finishing_ends_at(&finishing).since(now).as_secs() + 1;

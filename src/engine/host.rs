@@ -2,9 +2,9 @@
 
 use super::address_probe;
 use super::time::Instant;
-use haclusterd_proto::MacAddr;
+use haclusterd_proto::{MacAddr, VipId};
 use serde::Serialize;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// In two-node mode, a node only takes over if the gateway has answered within this time.
@@ -17,6 +17,8 @@ pub(crate) struct Host {
     pub macs: Vec<MacAddr>,
     /// See [`Input::Sockets`](super::Input::Sockets).
     pub sockets: Vec<SocketAddr>,
+    /// See [`Input::RealServers`](super::Input::RealServers).
+    pub real_servers: Vec<(VipId, IpAddr)>,
     /// When the gateway last answered. `None`: it has not answered yet.
     gateway_at: Option<Instant>,
     /// When the gateway was last probed.

@@ -61,6 +61,7 @@ impl Engine {
             Input::AddressLost(vip) => self.address_lost(vip, now),
             Input::UnmanagedAddress { vip, place } => self.unmanaged_address(vip, place, now),
             Input::Macs(macs) => self.host.macs = macs,
+            Input::RealServers(all) => self.host.real_servers = all,
             Input::Sockets(sockets) => self.host.sockets = sockets,
             Input::Tried { vip, attempt } => self.tried(vip, &attempt, now),
             Input::AddressAnswered { vip, mac } => self.address_answered(vip, mac, now),

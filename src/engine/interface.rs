@@ -33,6 +33,19 @@ pub struct VipConfig {
     pub announce_refresh: Duration,
     /// Time for which a previous owner may finish its connections. Zero: it resets them at once.
     pub finish: Duration,
+    /// The owner balances connections among the nodes.
+    pub balanced: bool,
+}
+
+/// A node as a real server of a VIP.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct NodeServer {
+    /// The node's name.
+    pub name: String,
+    /// Its own address on the VIP's network.
+    pub address: IpAddr,
+    /// Why it gets no new connections. `None`: it does.
+    pub unused: Option<String>,
 }
 
 impl VipConfig {
@@ -47,6 +60,7 @@ impl VipConfig {
             preempt_delay: Duration::ZERO,
             announce_refresh: Duration::from_secs(30),
             finish: Duration::ZERO,
+            balanced: false,
         }
     }
 }
@@ -135,6 +149,8 @@ pub enum Input {
     Macs(Vec<MacAddr>),
     /// The sockets on which this host's nginx accepts connections to VIPs.
     Sockets(Vec<SocketAddr>),
+    /// The VIPs for which this host is ready as a real server, with its own addresses on their networks.
+    RealServers(Vec<(VipId, IpAddr)>),
     /// The result of [`Action::TryVip`].
     Tried {
         /// The VIP of another node.
@@ -234,6 +250,17 @@ pub enum Action {
     },
     /// The last owner has failed, and this host has its addresses now: have the clients of the stored connections notice that.
     ResetClients(VipId),
+    /// Whenever this node owns the VIP, balance its connections among these servers.
+    Balance {
+        /// The VIP.
+        vip: VipId,
+        /// All nodes that may have connections.
+        servers: Vec<NodeServer>,
+        /// The connections that this node has as a real server are listed and reset together with its other ones.
+        draining: bool,
+    },
+    /// Report the connections that this node has as a real server of the VIP, until [`Action::EndFinish`].
+    Drain(VipId),
     /// Let this host continue to serve the connections of all VIPs for which there was a `Finish`, until then.
     ExtendFinish(Instant),
     /// Report all connections that this host finishes for the VIP, as a new list.

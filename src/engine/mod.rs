@@ -21,10 +21,12 @@
 //! | [`addresses`], [`address_probe`], [`observers`] | a VIP's addresses on this host, conflicts, and whether clients reach it |
 //! | [`vrrp`], [`vrrp_receive`] | the state of a virtual router (VRRP), and the adverts that it accepts |
 //! | `inputs`, `operator`, `advertise`, [`peers`] | inputs, operators' commands, adverts, and which nodes are alive |
+//! | `finishing`, `balancing` | connections that outlast a switchover; which nodes are real servers of a VIP |
 //! | [`restart`], `shutdown` | graceful restart, and the end of the daemon |
 //! | `status`, `notify`, [`hooks`] | what operators, metrics and hooks are shown |
 //! | [`time`], [`owner`] | the engine's clock and timers; the owner of a VIP |
 //! | [`consensus`], [`membership`] | the next version of the cluster document; independent of [`Engine`] |
+//! | [`pool`] | which real servers of a service get connections; independent of [`Engine`] |
 //! | [`acks`] | which neighbors know where a VIP is; only used by the daemon |
 
 #![warn(missing_docs)]
@@ -33,6 +35,7 @@ pub mod acks;
 pub mod address_probe;
 pub mod addresses;
 mod advertise;
+mod balancing;
 pub mod candidacy;
 pub mod consensus;
 mod due;
@@ -55,6 +58,7 @@ mod operator;
 mod outbox;
 pub mod owner;
 pub mod peers;
+pub mod pool;
 pub mod rank;
 mod reconcile;
 pub mod restart;
@@ -72,7 +76,7 @@ pub mod vrrp;
 pub mod vrrp_receive;
 
 pub use eligibility::SELF_LEASE;
-pub use interface::{Action, Config, Event, Input, VipConfig};
+pub use interface::{Action, Config, Event, Input, NodeServer, VipConfig};
 
 use due::Due;
 use election::Election;

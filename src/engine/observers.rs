@@ -160,9 +160,11 @@ impl Engine {
         let interval = TRY_INTERVAL.max(PROBE_INTERVAL * vip_count);
         self.vips[at].observations.interval = interval;
         let vip = &self.vips[at];
+        // A host that has the VIP on its loopback interface would only reach itself.
+        let is_local =
+            vip.finishing.is_some() || self.host.real_servers.iter().any(|(id, _)| *id == vip.id());
         let owner = match vip.owner {
-            // A host that finishes connections of the VIP would only reach itself.
-            Owner::Peer(owner) if vip.finishing.is_none() && self.is_observer(vip, owner, now) => owner,
+            Owner::Peer(owner) if !is_local && self.is_observer(vip, owner, now) => owner,
             _ => {
                 let observations = &mut self.vips[at].observations;
                 (observations.failures, observations.missed_since) = (0, None);

@@ -53,6 +53,7 @@ impl Engine {
     /// Updates what is known of the VIP, then lets its candidacy and its addresses take all steps that follow.
     fn reconcile_vip(&mut self, at: usize, now: Instant) {
         self.refresh_vip(at, now);
+        self.balance(at, now);
         // One round for each transition, at most four in one call.
         for _ in 0..4 {
             let conditions = self.conditions(&self.vips[at], now);

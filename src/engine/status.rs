@@ -30,6 +30,7 @@ impl Engine {
         members.push(self.own_member_view(now));
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         Snapshot {
+            services: Default::default(),
             schema: SCHEMA,
             version: self.config.record.version.clone(),
             node: self.config.record.name.clone(),

@@ -2,6 +2,7 @@
 
 use super::address_probe::{self, AddressProber};
 use super::addresses::{self, VipAddresses};
+use super::balancing::Balancing;
 use super::candidacy::{Candidacy, Phase};
 use super::finishing::{Finishing, Forwarding};
 use super::interface::{Action, VipConfig};
@@ -234,6 +235,8 @@ pub(crate) struct VipState {
     pub finishing: Option<Finishing>,
     /// The nodes that finish connections of the VIP, which this node has taken over.
     pub forwarding: BTreeMap<NodeId, Forwarding>,
+    /// The nodes among which its connections are balanced.
+    pub balancing: Balancing,
     /// Until when this node may serve the VIP.
     pub until: Option<Instant>,
     /// An operator moved the VIP to this node.
@@ -274,6 +277,7 @@ impl VipState {
             earlier_owners: BTreeMap::new(),
             takeover: None,
             finishing: None,
+            balancing: Balancing::default(),
             forwarding: BTreeMap::new(),
             until: None,
             pin: None,

@@ -2,6 +2,7 @@
 //!
 //! - It lists the connections of this host.
 //! - It forwards the packets of those that other nodes finish.
+//! - It gives IPVS the connections that a previous owner has balanced.
 //! - It stores those of other owners. If such an owner fails, it makes the clients notice.
 //!
 //! A host can have very many connections, so the core thread never waits for a list of them. A second thread resets them: the fence only
@@ -9,12 +10,15 @@
 
 use super::fence::FenceError;
 use super::fence::forwarding::ForwardingTable;
-use super::sockets;
+use super::ipvs::connections::{self as ipvs, Importer};
+use super::sockets::{self, Ports};
 use crate::engine::Input;
+use arc_swap::ArcSwap;
 use haclusterd_proto::cluster::{Connection, Connections};
+use haclusterd_proto::service::Protocol;
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
@@ -35,7 +39,7 @@ const MAX_SHARED: usize = 10_000;
 const MAX_STORED: usize = 100_000;
 /// Time between two parts of a long list, so that the core thread can do other work.
 const PART_INTERVAL: Duration = Duration::from_millis(1);
-/// Maximum number of connections that this host forwards. Each takes about 100 bytes in the kernel, and as many here.
+/// Maximum number of connections that this host forwards, and that it gives IPVS after a takeover. Each takes some hundred bytes.
 const MAX_FORWARDED: usize = 256 * 1024;
 /// Maximum number of connections that the core thread resets itself, which takes it about 15 ms.
 const MAX_RESET_AT_ONCE: usize = 500;
@@ -46,6 +50,19 @@ const NICENESS: i32 = 10;
 const CHALLENGE_TIMES: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(1500)];
 /// How long the table of an earlier incarnation stays, until the nodes that finish connections have listed them again.
 const LEFTOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for listing the connections of IPVS: for the next owner, which waits for a second, and to share them.
+const BALANCED_LIST_TIMEOUT: Duration = Duration::from_millis(700);
+const BALANCED_SHARE_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long the importer runs after it got its last connection.
+const IMPORT_TIME: Duration = Duration::from_secs(1);
+
+/// How this host takes part in load balancing.
+#[derive(Debug, Default)]
+struct Balanced {
+    has_services: bool,
+    /// This host is a real server for these ports. Their connections do not depend on who owns the VIP.
+    spared: Ports,
+}
 
 /// What other modules request of the thread.
 #[derive(Debug)]
@@ -53,7 +70,7 @@ enum Command {
     Share(VipId, BTreeSet<IpAddr>),
     Store(NodeId, Connections),
     ResetClients(VipId),
-    Finish { vip: VipId, addrs: BTreeSet<IpAddr>, next_hops: Vec<IpAddr> },
+    Finish { vip: VipId, addrs: BTreeSet<IpAddr>, next_hops: Vec<IpAddr>, handover: Handover },
     List(VipId),
     End(VipId),
     Forward { to: NodeId, ifindex: u32, connections: Connections },
@@ -65,8 +82,9 @@ enum Command {
 #[derive(Debug)]
 pub struct ConnectionThread {
     commands: SyncSender<Command>,
-    /// The addresses whose connections are reset.
-    resets: SyncSender<BTreeSet<IpAddr>>,
+    /// The addresses whose connections are reset, and the ports that are spared.
+    resets: SyncSender<(BTreeSet<IpAddr>, Ports)>,
+    balanced: Arc<ArcSwap<Balanced>>,
 }
 
 impl ConnectionThread {
@@ -74,15 +92,17 @@ impl ConnectionThread {
     #[must_use]
     pub fn start(report: Arc<dyn Fn(Input) + Send + Sync>) -> ConnectionThread {
         let (commands, received) = sync_channel(MAX_QUEUED_COMMANDS);
-        let (resets, to_reset) = sync_channel::<BTreeSet<IpAddr>>(1);
+        let (resets, to_reset) = sync_channel(1);
+        let balanced: Arc<ArcSwap<Balanced>> = Arc::default();
+        let shared = balanced.clone();
         let list = move || {
             // A list takes the kernel some milliseconds, and nginx must not wait for that.
             let _ = rustix::process::setpriority_process(None, NICENESS);
-            State::new(report).run(&received);
+            State::new(report, shared).run(&received);
         };
         let reset = move || {
-            for addrs in to_reset {
-                if let Err(error) = sockets::reset(&addrs, usize::MAX) {
+            for (addrs, spared) in to_reset {
+                if let Err(error) = sockets::reset(&addrs, &spared, usize::MAX) {
                     tracing::warn!("connections cannot be reset, so clients may wait in vain: {error}");
                 }
             }
@@ -91,7 +111,17 @@ impl ConnectionThread {
         if let Err(error) = thread("connections").spawn(list).and_then(|_| thread("resets").spawn(reset)) {
             tracing::warn!("switchovers reset all connections: {error}");
         }
-        ConnectionThread { commands, resets }
+        ConnectionThread { commands, resets, balanced }
+    }
+
+    /// Says whether this host has services, and for which ports it stays a real server.
+    pub fn set_balanced(&self, has_services: bool, spared: Ports) {
+        let is_balanced = has_services && ipvs::is_available();
+        self.balanced.store(Arc::new(if is_balanced {
+            Balanced { has_services, spared }
+        } else {
+            Balanced::default()
+        }));
     }
 
     /// Reports the long-lived connections with these addresses from now on.
@@ -109,9 +139,15 @@ impl ConnectionThread {
         self.send(Command::ResetClients(vip));
     }
 
-    /// Reports all connections with these addresses from now on, because this host finishes them.
+    /// Reports all connections with these addresses from now on, because this host finishes them. Without `next_hops`, only reports
+    /// those that IPVS balances.
     pub fn finish(&self, vip: VipId, addrs: BTreeSet<IpAddr>, next_hops: Vec<IpAddr>) {
-        self.send(Command::Finish { vip, addrs, next_hops });
+        self.send(Command::Finish { vip, addrs, next_hops, handover: Handover::Waiting });
+    }
+
+    /// Like [`ConnectionThread::finish`], for a real server that has not owned the VIP.
+    pub fn drain(&self, vip: VipId, addrs: BTreeSet<IpAddr>, next_hops: Vec<IpAddr>) {
+        self.send(Command::Finish { vip, addrs, next_hops, handover: Handover::Done });
     }
 
     /// Reports all connections of the VIP again.
@@ -121,12 +157,22 @@ impl ConnectionThread {
 
     /// Resets all connections with these addresses. Returns false if there are so many that a thread still works on it. The addresses must
     /// stay until then, because an address that has been removed can send no resets.
+    /// Connections that this host has as a real server continue.
     pub fn reset(&self, addrs: BTreeSet<IpAddr>) -> bool {
+        self.reset_except(addrs, self.balanced.load().spared.clone())
+    }
+
+    /// Like [`ConnectionThread::reset`], but also for the connections that this host has as a real server.
+    pub fn reset_all(&self, addrs: BTreeSet<IpAddr>) -> bool {
+        self.reset_except(addrs, Ports::default())
+    }
+
+    fn reset_except(&self, addrs: BTreeSet<IpAddr>, spared: Ports) -> bool {
         // The calling thread resets the first ones itself, because another one could have to wait for a processor.
-        let are_reset = matches!(sockets::reset(&addrs, MAX_RESET_AT_ONCE), Ok(true));
+        let are_reset = matches!(sockets::reset(&addrs, &spared, MAX_RESET_AT_ONCE), Ok(true));
         if !are_reset {
             // If the thread already has two requests, the next call tries again.
-            let _ = self.resets.try_send(addrs);
+            let _ = self.resets.try_send((addrs, spared));
         }
         are_reset
     }
@@ -167,6 +213,11 @@ struct State {
     /// Clients to challenge, and when.
     challenges: Vec<(Instant, BTreeSet<Connection>)>,
     forwarder: Forwarder,
+    balanced: Arc<ArcSwap<Balanced>>,
+    /// With the time when it is stopped.
+    importer: Option<(Importer, Instant)>,
+    /// Number of connections that IPVS has got since the last takeover.
+    imported: usize,
 }
 
 /// A VIP whose connections this host reports.
@@ -181,6 +232,17 @@ struct ReportedVip {
     known: BTreeSet<Connection>,
     /// `None`: the next report must contain all connections.
     last_report: Option<LastReport>,
+    handover: Handover,
+}
+
+/// The next owner continues the connections that IPVS balances without this host, so it only needs them once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Handover {
+    /// There is no next owner yet.
+    Waiting,
+    /// The next list goes to it.
+    Due,
+    Done,
 }
 
 /// The last report about a VIP.
@@ -193,8 +255,11 @@ struct LastReport {
 }
 
 impl State {
-    fn new(report: Arc<dyn Fn(Input) + Send + Sync>) -> State {
+    fn new(report: Arc<dyn Fn(Input) + Send + Sync>, balanced: Arc<ArcSwap<Balanced>>) -> State {
         State {
+            balanced,
+            importer: None,
+            imported: 0,
             report,
             reported: BTreeMap::new(),
             stored: BTreeMap::new(),
@@ -207,10 +272,12 @@ impl State {
         loop {
             let lists = self.reported.values().map(|vip| vip.list_at);
             let challenges = self.challenges.iter().map(|(at, _)| *at);
-            let command = match lists.chain(challenges).chain(self.forwarder.remove_at).min() {
-                Some(next) => commands.recv_timeout(next.saturating_duration_since(Instant::now())),
-                None => commands.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            };
+            let import_end = self.importer.as_ref().map(|(_, end)| *end);
+            let command =
+                match lists.chain(challenges).chain(import_end).chain(self.forwarder.remove_at).min() {
+                    Some(next) => commands.recv_timeout(next.saturating_duration_since(Instant::now())),
+                    None => commands.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                };
             match command {
                 Ok(command) => self.carry_out(command),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -218,6 +285,7 @@ impl State {
             }
             self.list_connections();
             let now = Instant::now();
+            self.importer.take_if(|(_, end)| *end <= now);
             let (due, later) = self.challenges.drain(..).partition(|(at, _)| *at <= now);
             self.challenges = later;
             let due: Vec<(Instant, BTreeSet<Connection>)> = due;
@@ -233,7 +301,11 @@ impl State {
     fn carry_out(&mut self, command: Command) {
         match command {
             Command::Share(vip, addrs) => {
-                self.stored.remove(&vip);
+                // The previous owner sends no list if it has lost its lease.
+                if let Some((_, connections)) = self.stored.remove(&vip) {
+                    self.import(connections);
+                }
+                self.imported = 0;
                 self.reported.insert(vip, ReportedVip::new(addrs, Vec::new(), Some(BTreeSet::new())));
             }
             Command::Store(owner, report) => {
@@ -250,26 +322,69 @@ impl State {
             }
             Command::ResetClients(vip) => {
                 if let Some((_, connections)) = self.stored.remove(&vip) {
-                    self.challenge(&connections);
+                    let lost = self.import(connections);
+                    self.challenge(&lost.into_iter().collect());
                 }
             }
-            Command::Finish { vip, addrs, next_hops } => {
-                self.reported.insert(vip, ReportedVip::new(addrs, next_hops, None));
+            Command::Finish { vip, addrs, next_hops, handover } => {
+                self.reported
+                    .insert(vip, ReportedVip { handover, ..ReportedVip::new(addrs, next_hops, None) });
             }
             Command::List(vip) => {
                 if let Some(vip) = self.reported.get_mut(&vip) {
                     (vip.last_report, vip.list_at) = (None, Instant::now());
+                    if vip.handover == Handover::Waiting {
+                        vip.handover = Handover::Due;
+                    }
                 }
             }
             Command::End(vip) => drop(self.reported.remove(&vip)),
             Command::Forward { to, ifindex, connections } => {
-                self.forwarder.apply(to, ifindex, &connections);
+                let open = self.import(connections.open);
+                self.forwarder.apply(to, ifindex, &Connections { open, ..connections });
             }
             Command::StopForwarding(vip, to) => {
                 let left = self.forwarder.stop((vip, to));
                 self.challenge(&left);
             }
         }
+    }
+
+    /// Gives IPVS the balanced connections, and returns the others.
+    fn import(&mut self, connections: impl IntoIterator<Item = Connection>) -> Vec<Connection> {
+        let (balanced, others): (Vec<_>, _) = connections.into_iter().partition(|one| one.balanced.is_some());
+        self.imported = self.imported.saturating_add(balanced.len());
+        if balanced.is_empty() || self.imported > MAX_FORWARDED || !self.balanced.load().has_services {
+            return others;
+        }
+        let importer = self.importer.take().map_or_else(Importer::start, |(running, _)| Ok(Some(running)));
+        let result = importer.and_then(|importer| match importer {
+            Some(importer) => self.importer.insert((importer, Instant::now() + IMPORT_TIME)).0.add(&balanced),
+            None => Ok(()),
+        });
+        if let Err(error) = result {
+            tracing::warn!("connections that the previous owner has balanced are reset: {error}");
+        }
+        others
+    }
+
+    /// The open connections of IPVS, if a VIP that is due needs them.
+    fn list_balanced(&self, now: Instant) -> Vec<Connection> {
+        let due =
+            || self.reported.values().filter(|vip| vip.list_at <= now && vip.handover != Handover::Done);
+        let mut found = Vec::new();
+        if self.balanced.load().has_services && due().next().is_some() {
+            let is_handover = due().any(|vip| vip.handover == Handover::Due);
+            let limit = if is_handover { BALANCED_LIST_TIMEOUT } else { BALANCED_SHARE_TIMEOUT };
+            let is_complete =
+                ipvs::list(limit, |one, state| found.extend((state != ipvs::State::Closed).then_some(one)));
+            if is_handover && !is_complete {
+                tracing::warn!(
+                    "IPVS has too many connections to hand all over in time; set ipvs.sync_interface"
+                );
+            }
+        }
+        found
     }
 
     /// Has these clients notice soon that their server is gone.
@@ -293,10 +408,13 @@ impl State {
         if let Err(error) = &all {
             tracing::warn!("cannot list this host's connections: {error}");
         }
+        let (balanced, settings) = (self.list_balanced(now), self.balanced.load_full());
         for (id, vip) in self.reported.iter_mut().filter(|(_, vip)| vip.list_at <= now) {
             if let Ok(all) = &all {
-                let of_vip = |connection: &&Connection| vip.addrs.contains(&connection.server.ip());
-                vip.report(*id, all.iter().filter(of_vip).copied().collect(), &*self.report);
+                vip.report(*id, vip.select(all, &balanced, &settings.spared), &*self.report);
+                if vip.handover == Handover::Due {
+                    vip.handover = Handover::Done;
+                }
             }
             // With very many connections, all this takes long. Then the thread must still have time for commands.
             vip.list_at =
@@ -318,7 +436,40 @@ impl ReportedVip {
     ) -> ReportedVip {
         // Not at once: a list takes the kernel some milliseconds, and this host may be taking the VIP over now.
         let (list_at, known) = (Instant::now() + list_interval(&last_list), BTreeSet::new());
-        ReportedVip { addrs, next_hops, last_list, list_at, known, last_report: None }
+        ReportedVip {
+            addrs,
+            next_hops,
+            last_list,
+            list_at,
+            known,
+            last_report: None,
+            handover: Handover::Waiting,
+        }
+    }
+
+    /// The connections to report, from those with sockets and those of IPVS.
+    fn select(
+        &self,
+        sockets: &BTreeSet<Connection>,
+        balanced: &[Connection],
+        spared: &Ports,
+    ) -> BTreeSet<Connection> {
+        let is_shared = self.last_list.is_some();
+        let is_reported = |connection: &Connection| match connection.balanced {
+            None => is_shared || !self.next_hops.is_empty() && !spared.contains(connection.server),
+            // If this host fails, the connections for which it is the real server are lost.
+            Some(_) if is_shared => !sockets.contains(&Connection { balanced: None, ..*connection }),
+            Some(_) => self.handover != Handover::Done,
+        };
+        // IPVS does not know connections that are older than their service, or that were idle for long.
+        let as_balanced = |connection: &Connection| {
+            let hop = self.next_hops.iter().find(|hop| hop.is_ipv4() == connection.server.is_ipv4())?;
+            let balanced = Some((Protocol::Tcp, SocketAddr::new(*hop, connection.server.port())));
+            spared.contains(connection.server).then_some(Connection { balanced, ..*connection })
+        };
+        let all = sockets.iter().chain(balanced).copied().chain(sockets.iter().filter_map(as_balanced));
+        all.filter(|connection| self.addrs.contains(&connection.server.ip()) && is_reported(connection))
+            .collect()
     }
 
     /// Reports what has changed since the last report. `list`: the VIP's present connections.
@@ -354,6 +505,7 @@ impl ReportedVip {
             report(Input::Connections(Connections {
                 vip,
                 list,
+                handed_over: !is_shared,
                 complete: part + 1 == parts,
                 remaining: u32::try_from(open.len()).unwrap_or(u32::MAX),
                 next_hops: self.next_hops.clone(),

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Maximum size of a request in bytes. Most are one word; the limit protects the daemon's memory.
 const MAX_REQUEST: usize = 64 * 1024;
 /// Maximum size of an answer in bytes, enough for about 4000 members with the longest possible lines.
-const MAX_RESPONSE: usize = 4 * 1024 * 1024;
+const MAX_RESPONSE: usize = 32 * 1024 * 1024;
 
 /// Why a command cannot reach the daemon, or why the daemon cannot open its socket.
 #[derive(Debug, thiserror::Error)]

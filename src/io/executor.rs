@@ -3,6 +3,7 @@
 //! - [`Interfaces`] keeps track of interfaces, packet sockets and the host's own addresses.
 //! - [`Installer`] adds, renews and removes the addresses of VIPs, with their fence entries and routes.
 //! - [`Announcer`] sends packets about VIPs.
+//! - [`RealServer`] lets this host serve connections that an owner balances.
 //!
 //! The core thread waits for calls to the kernel: they take some hundred microseconds, and stay in order without a
 //! queue. Everything that can take longer, for example writing files, is sent to the background thread as [`Work`].
@@ -12,6 +13,7 @@ mod installer;
 mod interfaces;
 mod loopback_arp;
 mod reach;
+mod real_server;
 mod routing;
 mod subnets;
 mod verify;
@@ -24,6 +26,7 @@ use self::announcer::Announcer;
 use self::installer::{InstallRequest, Installer};
 use self::interfaces::{Interfaces, Link};
 use self::reach::VipTester;
+use self::real_server::RealServer;
 use self::verify::Verifier;
 use super::clock;
 use super::connections::{self, ConnectionThread};
@@ -32,18 +35,19 @@ use super::fence_thread::FenceThread;
 use super::list_cache::{ListCache, Parcel, Unread};
 use super::netlink::{self, Kernel};
 use super::quic::Transport;
+use super::services::Plan;
 use super::virtual_macs::{InterfaceResult, VirtualMacs};
 use crate::config::Config;
 use crate::engine::acks::AckSummary;
 use crate::engine::hooks::StateChange;
 use crate::engine::restart::SavedState;
 use crate::engine::{Action, Event, Input};
-use haclusterd_proto::cluster::{Message, VoterSet};
+use haclusterd_proto::cluster::{Connections, Message, VoterSet};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{NodeId, VipId};
 use ipnet::IpNet;
 use socket2::Socket;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -75,6 +79,7 @@ pub struct Executor {
     interfaces: Interfaces,
     installer: Installer,
     announcer: Announcer,
+    real_server: RealServer,
     tester: VipTester,
     transport: Transport,
     lists: ListCache,
@@ -101,7 +106,10 @@ impl Executor {
         work: Box<dyn Fn(Work) + Send>,
     ) -> Executor {
         let responses: Arc<Mutex<verify::Responses>> = Arc::default();
+        let mut real_server = RealServer::default();
+        real_server.reconfigure(config);
         Executor {
+            real_server,
             announcer: Announcer { verifier: Verifier::new(kernel.clone(), responses.clone()), unsent: 0 },
             tester: VipTester::new(kernel.clone(), inputs.clone()),
             installer: Installer::new(kernel, fence, ConnectionThread::start(inputs.clone())),
@@ -131,7 +139,7 @@ impl Executor {
             }
         }
         if !resets.is_empty() {
-            let waiting = self.installer.reset_connections(&resets);
+            let waiting = self.installer.reset_connections(&resets, &self.interfaces);
             let must_wait = |vip: &VipId| waiting.contains(vip);
             // The kernel soon removes the addresses with which this host finishes connections.
             ended.extract_if(.., |vip| must_wait(vip)).for_each(|vip| self.installer.forget(vip));
@@ -154,7 +162,7 @@ impl Executor {
             inputs.extend(self.installer.finish(&finishes, &mut self.interfaces).await);
         }
         if let Some(until) = finish_end {
-            self.installer.extend_finish(until).await;
+            self.installer.extend_finish(until, &self.interfaces).await;
         }
         if !installs.is_empty() {
             inputs.push(self.install(&installs).await);
@@ -166,9 +174,20 @@ impl Executor {
 
     /// Completes what [`Executor::perform`] has begun and other nodes need not wait for. Returns the engine's inputs that result.
     pub async fn complete(&mut self) -> Vec<Input> {
-        let inputs = self.installer.move_finished(&mut self.interfaces).await;
+        let mut inputs = self.installer.move_finished(&mut self.interfaces).await;
         self.route_subnets().await;
+        inputs.extend(self.real_server.renew(&self.interfaces, &mut self.installer).await);
         inputs
+    }
+
+    /// The services that this host must run. `None`: nothing has changed since the last call.
+    pub fn new_plan(&mut self) -> Option<Plan> {
+        self.real_server.new_plan(&self.interfaces, &self.installer)
+    }
+
+    /// Removes the addresses that this host has as a real server.
+    pub async fn remove_copies(&mut self) {
+        let _ = self.installer.set_copies(BTreeSet::new()).await;
     }
 
     /// Decodes a message from another member.
@@ -247,6 +266,8 @@ impl Executor {
     pub async fn reconfigure(&mut self, config: &Config, continued: BTreeMap<VipId, VipId>, moved: &[VipId]) {
         self.installer.withdraw(moved, &mut self.interfaces).await;
         self.interfaces.reconfigure(config);
+        self.real_server.reconfigure(config);
+        self.interfaces.operator_copies = self.real_server.configured_ports(&self.interfaces).addresses();
         self.installer.rename(continued);
         self.announcer.verifier.forget_other_addresses(&self.interfaces.vips);
         self.installer.subnets.changed = true;
@@ -290,9 +311,9 @@ impl Executor {
         &self.installer.fence
     }
 
-    /// Messages about routes and rules that the kernel has refused.
-    pub fn refused_routing(&self) -> impl Iterator<Item = &String> {
-        self.installer.routing.refused()
+    /// Messages about routes and rules that the kernel has refused, and why this host cannot be a real server.
+    pub fn warnings(&self) -> impl Iterator<Item = &String> {
+        self.installer.routing.refused().chain(&self.real_server.warnings)
     }
 
     /// How many neighbors know that this node owns the VIP. `None`: it does not own it.
@@ -379,9 +400,26 @@ impl Executor {
                 installer.connections.share(vip, installer.addresses_of(vip).into_iter().collect());
             }
             Action::StoreConnections { owner, connections } => {
-                installer.connections.store(owner, connections)
+                installer.connections.store(owner, only_of_vip(connections, interfaces));
             }
             Action::ResetClients(vip) => installer.connections.reset_clients(vip),
+            Action::Balance { vip, servers, draining } => {
+                announcer
+                    .verifier
+                    .real_servers
+                    .insert(vip, servers.iter().map(|node| node.address).collect());
+                self.real_server.balance(vip, servers, draining);
+                installer.connections.set_balanced(true, self.real_server.spared(interfaces));
+            }
+            Action::Drain(id) => {
+                if let Some(vip) = interfaces.vips.iter().find(|vip| vip.id == id) {
+                    installer.connections.drain(
+                        id,
+                        vip.ips().collect(),
+                        interfaces.next_hops(vip).unwrap_or_default(),
+                    );
+                }
+            }
             Action::ListConnections(vip) => installer.connections.list(vip),
             Action::AwaitConnections(vip) => {
                 if let Some((vip, _)) = interfaces.vip_and_link(vip) {
@@ -391,7 +429,7 @@ impl Executor {
             Action::Forward { to, connections } => {
                 announcer.verifier.acks.leave_out(connections.vip, &connections.next_hops);
                 if let Some((_, link)) = interfaces.vip_and_link(connections.vip) {
-                    installer.connections.forward(to, link.index, connections);
+                    installer.connections.forward(to, link.index, only_of_vip(connections, interfaces));
                 }
             }
             Action::StopForwarding { vip, to } => installer.connections.stop_forwarding(vip, to),
@@ -418,8 +456,22 @@ impl Executor {
             return Vec::new();
         }
         self.installer.subnets.changed = true;
-        let mut inputs = self.interfaces.unmanaged_address_inputs(address.1.addr());
+        self.real_server.host_changed();
+        let copies = self.real_server.configured_ports(&self.interfaces).addresses();
+        let mut changed = &copies ^ &self.interfaces.operator_copies;
+        changed.insert(address.1.addr());
+        self.interfaces.operator_copies = copies;
+        let mut inputs: Vec<Input> =
+            changed.into_iter().flat_map(|addr| self.interfaces.unmanaged_address_inputs(addr)).collect();
         inputs.extend(self.interfaces.update_macs(&self.installer.fence));
         inputs
     }
+}
+
+/// Removes connections to other addresses from a node's report, so that no node can redirect this host's own connections.
+fn only_of_vip(mut report: Connections, interfaces: &Interfaces) -> Connections {
+    let vip = interfaces.vips.iter().find(|vip| vip.id == report.vip);
+    let addrs: BTreeSet<_> = vip.into_iter().flat_map(|vip| vip.ips()).collect();
+    report.open.retain(|connection| addrs.contains(&connection.server.ip()));
+    report
 }

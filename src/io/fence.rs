@@ -41,6 +41,8 @@ pub use error::FenceError;
 pub use socket::EventSocket;
 
 use super::clock;
+use super::netlink::LOOPBACK;
+use super::sockets::Ports;
 use crate::engine::time::Instant;
 use renewal::{Renewal, Renewals};
 use rustix::io::Errno;
@@ -73,8 +75,6 @@ const MAX_ATTEMPTS: u32 = 3;
 const MAX_ADDRESSES_PER_TRANSACTION: usize = 256;
 /// Maximum number of guarded addresses: those of the largest configuration, and of as many virtual routers.
 const MAX_GUARDED: usize = 4096;
-/// Interface index of `lo`.
-const LOOPBACK: u32 = 1;
 
 /// An address that may be served until a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,6 +117,8 @@ pub struct Fence {
     /// Addresses of which another host may finish connections that this one does not know yet, and until when it waits for
     /// the list of them.
     awaited: BTreeMap<IpAddr, Instant>,
+    /// Ports that pass without an entry, because this host is their real server.
+    balanced: Ports,
     /// Extends the common end without a transaction. `None`: not possible here.
     renewals: Option<Renewals>,
     /// Interfaces that the fence also covers while an address is guarded, besides the addresses' own.
@@ -162,6 +164,7 @@ impl Fence {
             finishing: BTreeSet::new(),
             finish_end: None,
             awaited: BTreeMap::new(),
+            balanced: Ports::default(),
             extra_interfaces: BTreeSet::new(),
             devices: BTreeMap::new(),
             can_match_local: false,
@@ -326,6 +329,13 @@ impl Fence {
     /// well.
     pub fn set_extra_interfaces(&mut self, interfaces: BTreeSet<u32>) {
         self.extra_interfaces = interfaces;
+    }
+
+    /// Lets these ports pass without an entry, because this host is their real server. It still answers neither ARP requests nor neighbor
+    /// solicitations for their addresses.
+    pub fn set_balanced(&mut self, ports: Ports) -> Result<(), FenceError> {
+        self.balanced = ports;
+        self.build()
     }
 
     fn test_local_match(&mut self) -> bool {
@@ -669,7 +679,13 @@ impl Fence {
         }
         table::remove(&mut batch);
         let timeouts = self.renewals.iter().flat_map(Renewals::timeouts);
-        table::make(&mut batch, timeouts, self.socket.device(LOOPBACK).as_deref(), self.can_match_local);
+        table::make(
+            &mut batch,
+            timeouts,
+            self.socket.device(LOOPBACK).as_deref(),
+            self.can_match_local,
+            &self.balanced,
+        );
         for (ifindex, name) in &self.devices {
             table::hook(&mut batch, *ifindex, name);
         }

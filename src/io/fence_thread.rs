@@ -8,6 +8,7 @@
 //! If there is no fence, only the lifetimes of the addresses, in whole seconds, end a VIP when the daemon cannot.
 
 use super::fence::{EventSocket, Fence, FenceEntry, FenceError};
+use super::sockets::Ports;
 use super::{clock, realtime};
 use crate::engine::time::Instant;
 use std::collections::BTreeSet;
@@ -57,6 +58,7 @@ enum Command {
     Finish(Vec<FenceEntry>, oneshot::Sender<Result<(), FenceError>>),
     ExtendFinish(Instant),
     SetExtraInterfaces(BTreeSet<u32>),
+    SetBalanced(Ports),
     ExtendAll(Instant),
     Quiesce(Vec<IpAddr>),
     ExpectConnections(Vec<IpAddr>),
@@ -171,6 +173,11 @@ impl FenceThread {
         self.queue(Command::SetExtraInterfaces(interfaces));
     }
 
+    /// See [`Fence::set_balanced`].
+    pub fn set_balanced(&self, ports: Ports) {
+        self.queue(Command::SetBalanced(ports));
+    }
+
     /// Lets these addresses take no new connections, shortly before they are closed.
     pub fn quiesce(&self, addrs: &[IpAddr]) {
         self.queue(Command::Quiesce(addrs.to_vec()));
@@ -262,6 +269,7 @@ fn run(mut fence: Fence, inbox: &Receiver<Command>, counters: &Counters) -> Fenc
                 fence.set_extra_interfaces(interfaces);
                 Ok(())
             }
+            Command::SetBalanced(ports) => fence.set_balanced(ports),
             Command::Quiesce(addrs) => fence.quiet(&addrs),
             Command::ExpectConnections(addrs) => fence.expect_connections(&addrs),
             Command::Close(addrs, answer) => {

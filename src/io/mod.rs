@@ -16,8 +16,8 @@ pub mod gossip;
 pub mod hooks;
 mod http;
 pub mod identity;
+pub mod ipvs;
 pub mod join;
-
 pub mod list_cache;
 pub mod local;
 pub mod neighbor;
@@ -25,6 +25,7 @@ pub mod netlink;
 pub mod quic;
 pub mod realtime;
 pub mod saved_state;
+pub mod services;
 pub mod signals;
 pub mod sockets;
 pub mod state;

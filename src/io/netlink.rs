@@ -8,6 +8,8 @@
 //! Each command opens a new socket, which takes about 30 µs. So no command has to reconnect, none gets another one's
 //! answer, and no flood of events can displace an answer.
 
+pub(super) mod attributes;
+pub(super) mod blocking;
 pub mod macvlan;
 mod monitor;
 mod neighbors;
@@ -35,6 +37,8 @@ use tokio::task::JoinSet;
 /// Marks the daemon's addresses. 112 is the protocol number of VRRP. The kernel uses 1 to 3, and keepalived 18. All
 /// daemons use the same mark, so only one can run in a network namespace.
 pub const IFA_PROTO: u8 = 112;
+/// Index of the loopback interface.
+pub const LOOPBACK: u32 = 1;
 
 /// The kernel answers within the call. An answer that has not arrived by then was lost.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
@@ -57,6 +61,8 @@ pub struct Address {
     /// The interface has no other IPv4 address. So this one must be the source of packets that the host forwards there
     /// with masquerading.
     pub only: bool,
+    /// This host is a real server for the address, so an operator may have added it to the loopback interface.
+    pub real_server: bool,
 }
 
 /// A group of addresses that must all be on this host, for example those of a VIP.
@@ -245,11 +251,12 @@ impl Kernel {
         ours(&self.connect()).await
     }
 
-    /// Removes all addresses of the daemon except those in `keep`, from every interface. Returns the removed ones.
-    pub async fn sweep(&self, keep: &[IpAddr]) -> Result<Vec<(u32, IpNet)>, KernelError> {
+    /// Removes all addresses of the daemon except those for which `keep` is true, by interface and address.
+    /// Returns the removed ones.
+    pub async fn sweep(&self, keep: impl Fn(u32, IpAddr) -> bool) -> Result<Vec<(u32, IpNet)>, KernelError> {
         let handle = self.connect();
         let mut ours = ours(&handle).await?;
-        ours.retain(|(_, net)| !keep.contains(&net.addr()));
+        ours.retain(|(ifindex, net)| !keep(*ifindex, net.addr()));
         match remove(&handle, &ours).await.pop() {
             Some((_, error)) => Err(error),
             None => Ok(ours),
@@ -285,7 +292,8 @@ async fn add(
     addresses: &[Address],
 ) -> Result<(), KernelError> {
     for address in addresses {
-        if let Some(other) = host_addresses.at(address).iter().find(|other| !other.ours) {
+        let is_allowed = |other: &HostAddress| other.ours || address.real_server && other.ifindex == LOOPBACK;
+        if let Some(other) = host_addresses.at(address).iter().find(|other| !is_allowed(other)) {
             return Err(KernelError::Foreign { ifindex: other.ifindex, address: other.net });
         }
     }

@@ -43,10 +43,15 @@ pub fn load(path: &Path) -> Result<Option<SavedState>, StoreError> {
 /// Replaces the file. It is not synced, because it is useless after a loss of power.
 pub fn store(path: &Path, state: &SavedState) -> io::Result<()> {
     let (boot, network) = boot_and_namespace()?;
-    let file = File { boot, network, memory: state.clone() };
-    let new_path = path.with_extension("memory-new");
+    write(path, &File { boot, network, memory: state.clone() })
+}
+
+/// Replaces a file next to the control socket in one step.
+pub(super) fn write(path: &Path, content: &impl Serialize) -> io::Result<()> {
+    let mut new_path = path.as_os_str().to_owned();
+    new_path.push("-new");
     let mut to = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new_path)?;
-    to.write_all(&serde_json::to_vec(&file).map_err(io::Error::other)?)?;
+    to.write_all(&serde_json::to_vec(content).map_err(io::Error::other)?)?;
     fs::rename(&new_path, path)
 }
 

@@ -1,30 +1,21 @@
 //! Lists this host's TCP connections and resets them (linux/sock_diag.h, linux/inet_diag.h).
 
+use super::netlink::attributes::octets;
+use super::netlink::blocking::{BlockingSocket, NETLINK_SOCK_DIAG, NLM_F_ACK, NLM_F_DUMP};
 use haclusterd_proto::checksum::Sum;
 use haclusterd_proto::cluster::Connection;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, recv};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::ControlFlow;
-use std::time::Duration;
-
-/// The kernel answers within the call. An answer that has not arrived by then was lost.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
 
 // The kernel's names and numbers.
-const NETLINK_SOCK_DIAG: i32 = 4;
 /// Lists the connections of both families. Newer requests list only one, and cost as much.
 const TCPDIAG_GETSOCK: u16 = 18;
 const SOCK_DESTROY: u16 = 21;
-const NLM_F_REQUEST: u16 = 0x1;
-const NLM_F_ACK: u16 = 0x4;
-const NLM_F_DUMP: u16 = 0x300;
-const NLMSG_ERROR: u16 = 2;
-const NLMSG_DONE: u16 = 3;
 const AF_INET: u8 = 2;
 const IPPROTO_TCP: u8 = 6;
 const TCP_ESTABLISHED: u32 = 1;
@@ -40,8 +31,22 @@ const OPEN_STATES: [u32; 7] =
 /// Where an `inet_diag_msg` has the socket's ID, and the length of the ID in bytes.
 const ID_OFFSET: usize = 4;
 const ID_LENGTH: usize = 48;
-/// Length of a netlink header in bytes.
-const HEADER_LENGTH: usize = 16;
+
+/// Ports of several addresses. Port 0 stands for all ports of its address.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Ports(pub BTreeSet<SocketAddr>);
+
+impl Ports {
+    #[must_use]
+    pub fn contains(&self, socket: SocketAddr) -> bool {
+        self.0.contains(&socket) || self.0.contains(&SocketAddr::new(socket.ip(), 0))
+    }
+
+    #[must_use]
+    pub fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.0.iter().map(SocketAddr::ip).collect()
+    }
+}
 
 /// The open connections of clients with these addresses, except those within this host. Takes the kernel 4 ms if its
 /// table has 262,144 places, and longer with many connections.
@@ -55,21 +60,23 @@ pub fn connections(of: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<Connection>> {
 }
 
 /// Resets connections of clients with these addresses, but at most `max`: both ends get an error. Takes the kernel about 30 µs for each.
-/// Returns true if none is left.
-pub fn reset(of: &BTreeSet<IpAddr>, max: usize) -> io::Result<bool> {
+/// Returns true if none is left, except those to the ports `spared`.
+pub fn reset(of: &BTreeSet<IpAddr>, spared: &Ports, max: usize) -> io::Result<bool> {
     let mut requests = Vec::new();
     // The kernel's cookie is part of the ID. Without it, the kernel could take the listening socket for a connection that has
     // ended meanwhile, and close it.
-    list(of, |_, answer| {
+    list(of, |connection, answer| {
+        if spared.contains(connection.server) {
+            return ControlFlow::Continue(());
+        }
         let id = answer.get(ID_OFFSET..ID_OFFSET + ID_LENGTH).unwrap_or_default();
         requests.push([&[answer[0], IPPROTO_TCP, 0, 0][..], &[0xff; 4], id].concat());
         if requests.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     let is_complete = requests.len() < max;
-    let socket = open()?;
+    let mut socket = BlockingSocket::open(NETLINK_SOCK_DIAG)?;
     for request in requests {
-        send(&socket, SOCK_DESTROY, NLM_F_ACK, &request)?;
-        match receive(&socket, |_| ControlFlow::Continue(())) {
+        match socket.request(SOCK_DESTROY, NLM_F_ACK, &request, |_| ControlFlow::Continue(())) {
             Err(error) if error.raw_os_error() != Some(Errno::NOENT.raw_os_error()) => return Err(error),
             _ => {}
         }
@@ -82,13 +89,12 @@ fn list(
     of: &BTreeSet<IpAddr>,
     mut found: impl FnMut(Connection, &[u8]) -> ControlFlow<()>,
 ) -> io::Result<()> {
-    let socket = open()?;
+    let mut socket = BlockingSocket::open(NETLINK_SOCK_DIAG)?;
     let states: u32 = OPEN_STATES.iter().fold(0, |all, state| all | 1 << state);
     let mut request = vec![0; 52];
     request.extend(states.to_ne_bytes());
     request.extend([0; 4]);
-    send(&socket, TCPDIAG_GETSOCK, NLM_F_DUMP, &request)?;
-    receive(&socket, |answer| {
+    socket.request(TCPDIAG_GETSOCK, NLM_F_DUMP, &request, |answer| {
         let is_client = |connection: &Connection| {
             of.contains(&connection.server.ip()) && !of.contains(&connection.client.ip())
         };
@@ -109,7 +115,7 @@ pub fn challenge<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> i
     const ACK: u8 = 0x10;
     const CHECKSUM_OFFSET: usize = 16;
     let mut sockets: BTreeMap<IpAddr, Socket> = BTreeMap::new();
-    for Connection { client, server } in connections {
+    for Connection { client, server, .. } in connections {
         let socket = match sockets.entry(server.ip()) {
             Entry::Occupied(socket) => socket.into_mut(),
             Entry::Vacant(place) => {
@@ -132,56 +138,6 @@ pub fn challenge<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> i
     Ok(())
 }
 
-fn open() -> io::Result<Socket> {
-    let protocol = Protocol::from(NETLINK_SOCK_DIAG);
-    let socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW, Some(protocol))?;
-    socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    Ok(socket)
-}
-
-fn send(socket: &Socket, kind: u16, flags: u16, request: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(HEADER_LENGTH + request.len()).unwrap_or(u32::MAX);
-    let mut message = length.to_ne_bytes().to_vec();
-    message.extend(kind.to_ne_bytes());
-    message.extend((flags | NLM_F_REQUEST).to_ne_bytes());
-    message.extend([0; 8]);
-    message.extend(request);
-    socket.send(&message).map(drop)
-}
-
-/// Passes the content of each answer to `found`, until it breaks or the kernel reports the end or an error.
-fn receive(socket: &Socket, mut found: impl FnMut(&[u8]) -> ControlFlow<()>) -> io::Result<()> {
-    let mut buffer = vec![0; 64 * 1024];
-    loop {
-        let length = match recv(socket, &mut buffer[..], RecvFlags::empty()) {
-            Err(Errno::INTR) => continue,
-            result => result?.0,
-        };
-        let mut rest = &buffer[..length];
-        while let Some(length) = number(rest, 0) {
-            let Some(message) = rest.get(..length as usize).filter(|message| message.len() >= HEADER_LENGTH)
-            else {
-                break;
-            };
-            rest = rest.get(message.len().next_multiple_of(4)..).unwrap_or_default();
-            let content = &message[HEADER_LENGTH..];
-            match u16::from_ne_bytes([message[4], message[5]]) {
-                NLMSG_DONE => return Ok(()),
-                NLMSG_ERROR => match number(content, 0).map(u32::cast_signed) {
-                    Some(0) => return Ok(()),
-                    code => return Err(io::Error::from_raw_os_error(-code.unwrap_or_default())),
-                },
-                _ if found(content).is_break() => return Ok(()),
-                _ => {}
-            }
-        }
-    }
-}
-
-fn number(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
-}
-
 /// Decodes an `inet_diag_msg`. `None`: nothing is left to do for the connection, or the message is too short.
 fn connection(message: &[u8]) -> Option<Connection> {
     const INODE_OFFSET: usize = 68;
@@ -195,10 +151,10 @@ fn connection(message: &[u8]) -> Option<Connection> {
         })
     };
     // The client has received everything, and no program waits for more from it.
-    let has_ended = u32::from(*message.get(1)?) == TCP_FIN_WAIT2 && number(message, INODE_OFFSET)? == 0;
+    let has_ended = u32::from(*message.get(1)?) == TCP_FIN_WAIT2 && octets(message, INODE_OFFSET)? == [0; 4];
     let server = SocketAddr::new(addr(8)?, port(4)?);
     let client = SocketAddr::new(addr(24)?, port(6)?);
-    (!has_ended).then_some(Connection { client, server })
+    (!has_ended).then_some(Connection { client, server, balanced: None })
 }
 
 #[cfg(test)]
@@ -213,10 +169,10 @@ mod tests {
         let server = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(server).unwrap();
         let (mut accepted, _) = listener.accept().unwrap();
-        let connection = Connection { client: client.local_addr().unwrap(), server };
+        let connection = Connection { client: client.local_addr().unwrap(), server, balanced: None };
         let own = BTreeSet::from([server.ip()]);
         assert_eq!(connections(&own).unwrap(), BTreeSet::from([connection]));
-        match reset(&own, 2) {
+        match reset(&own, &Ports::default(), 2) {
             Err(_) => return, // needs root
             Ok(is_complete) => assert!(is_complete),
         }

@@ -28,7 +28,7 @@ pub struct Level {
 }
 
 const NO_EFFECT: &str = "it has no effect in keepalived either";
-const LVS: Reason = NoEquivalent("leave virtual servers to keepalived: haclusterd does not run them yet");
+const LVS: Reason = NoEquivalent("virtual servers run without it; see docs/balancing.md");
 const HOST: Reason =
     NoEquivalent("set it in the host's network configuration (ifupdown, netplan, systemd-networkd)");
 const LINK: Reason = NotNeeded("the kernel reports changes of a link at once");
@@ -84,6 +84,8 @@ pub const GLOBAL: Level = Level {
     name: "global_defs",
     keywords: &[
         "router_id",
+        "lvs_sync_daemon",
+        "lvs_timeouts",
         "vrrp_version",
         "vrrp_strict",
         "script_user",
@@ -129,8 +131,6 @@ pub const GLOBAL: Level = Level {
         ("shutdown_script_timeout", SCRIPTS),
         ("smtp_alert_checker", LVS),
         ("checker_log_all_failures", LVS),
-        ("lvs_sync_daemon", LVS),
-        ("lvs_timeouts", LVS),
         ("lvs_flush", LVS),
         ("lvs_flush_on_stop", LVS),
         ("lvs_flush_onstop", LVS),

@@ -56,6 +56,7 @@ mod value;
 
 pub use finding::{At, Finding, Findings, Kind};
 pub use grammar::nearest;
+pub use lvs::SCHEDULERS;
 
 use model::Model;
 use source::{RawLine, Reader};

@@ -1,12 +1,14 @@
-//! Parses and checks `virtual_server` and everything in it. haclusterd does not run virtual servers yet.
+//! Parses and checks `virtual_server` and everything in it.
 //!
 //! Each kind of block has a table of its keywords with the form of their values.
 
 use crate::finding::{At, Findings, Kind};
 use crate::grammar::{self, Level, check_block};
-use crate::model::{Checker, RealServer, ServerGroup, Settings, Target, Value, VirtualServer};
+use crate::model::{
+    Checker, Global, LvsSync, RealServer, ServerGroup, Settings, Target, Value, VirtualServer,
+};
 use crate::tree::Statement;
-use crate::value::{address, boolean, command, invalid, number, seconds, text};
+use crate::value::{address, boolean, command, invalid, number, seconds, text, user};
 use std::net::IpAddr;
 
 /// What the value of a keyword must look like.
@@ -31,7 +33,7 @@ pub enum Form {
     Hex,
     /// An MD5 digest.
     Digest,
-    /// An old name of this keyword.
+    /// An old name of this keyword, whose value is a number.
     Renamed(&'static str),
 }
 use Form::{Address, Boolean, Number, OneOf, OptionalWords, Time, Words};
@@ -52,7 +54,8 @@ const COMMON: Table = &[
     ("delay_loop", SECONDS),
 ];
 
-const SCHEDULERS: &[&str] =
+/// The names of the schedulers of IPVS.
+pub const SCHEDULERS: &[&str] =
     &["rr", "wrr", "lc", "wlc", "lblc", "lblcr", "sh", "mh", "dh", "fo", "ovf", "sed", "nq", "twos"];
 
 const SERVER: Table = &[
@@ -197,10 +200,10 @@ fn report_missing(server: &VirtualServer, s: &Statement, findings: &mut Findings
     if !has(&["protocol"]) && !matches!(server.target, Target::Mark(_)) {
         report("protocol", "write it; keepalived uses UDP");
     }
-    if !has(&["lvs_method", "lb_kind"]) {
+    if !has(&["lvs_method"]) {
         report("lvs_method", "write it; keepalived uses NAT");
     }
-    if !has(&["lvs_sched", "lb_algo"]) {
+    if !has(&["lvs_sched"]) {
         report("lvs_sched", "write it; keepalived uses wlc");
     }
     if !has(&["sorry_server"]) && has(&["sorry_server_inhibit", "sorry_server_lvs_method"]) {
@@ -238,22 +241,19 @@ pub fn check_ports(server: &VirtualServer, port: u16, findings: &mut Findings) {
         let remedy = "use equal ports, or lvs_method NAT; keepalived uses the port of the virtual server";
         findings.add(Kind::Invalid, at, what, remedy);
     };
-    let is_nat = |settings: &Settings, keys: &[&str]| {
-        let method = keys.iter().find_map(|key| settings.get(key))?;
-        Some(*method == Value::Words(vec!["NAT".into()]))
-    };
-    const METHOD: [&str; 2] = ["lvs_method", "lb_kind"];
-    let server_is_nat = is_nat(&server.settings, &METHOD).unwrap_or(true);
+    let is_nat =
+        |settings: &Settings, key: &str| Some(*settings.get(key)? == Value::Words(vec!["NAT".into()]));
+    let server_is_nat = is_nat(&server.settings, "lvs_method").unwrap_or(true);
     // A server without a port gets that of the virtual server.
     for real in server.real_servers.iter().filter(|real| real.port != port && real.port != 0) {
-        if !is_nat(&real.settings, &METHOD).unwrap_or(server_is_nat) {
+        if !is_nat(&real.settings, "lvs_method").unwrap_or(server_is_nat) {
             report(&real.at, "real", real.port);
         }
     }
     if let Some(Value::Address(_, other)) = server.settings.get("sorry_server")
         && *other != port
         && *other != 0
-        && !is_nat(&server.settings, &["sorry_server_lvs_method"]).unwrap_or(server_is_nat)
+        && !is_nat(&server.settings, "sorry_server_lvs_method").unwrap_or(server_is_nat)
     {
         report(&server.at, "sorry", *other);
     }
@@ -341,6 +341,9 @@ fn checker(
             _ => setting(&mut checker.settings, kind, &[own, connection, COMMON], inner, findings),
         }
     }
+    if let Some(Value::Command(command)) = checker.settings.get_mut("misc_path") {
+        command.user = s.inner().iter().rfind(|line| line.key == "user").and_then(|line| user(&line.args));
+    }
     let missing = match kind {
         "MISC_CHECK" if !checker.settings.contains_key("misc_path") => "misc_path",
         "HTTP_GET" | "SSL_GET" if checker.urls.is_empty() => "url",
@@ -366,7 +369,17 @@ pub fn setting(
     };
     check_block(s, false, findings);
     if let Some(value) = value(*form, s, findings) {
-        settings.insert(key, value);
+        // If both names of a keyword are used, the last one counts.
+        let key = match (*key, form) {
+            ("lb_algo", _) => "lvs_sched",
+            ("lb_kind", _) => "lvs_method",
+            (_, Form::Renamed(new)) => new,
+            _ => key,
+        };
+        match (settings.get_mut(key), value) {
+            (Some(Value::Words(codes)), Value::Words(more)) if key == "status_code" => codes.extend(more),
+            (_, value) => _ = settings.insert(key, value),
+        }
     }
 }
 
@@ -380,7 +393,10 @@ fn value(form: Form, s: &Statement, findings: &mut Findings) -> Option<Value> {
         Words => text(findings, s).map(|_| words()),
         OneOf(known) => {
             let word = text(findings, s)?;
-            if !known.contains(&word) {
+            // keepalived only ignores the case of protocols.
+            let is_meant =
+                |name: &&str| *name == word || s.key == "protocol" && name.eq_ignore_ascii_case(word);
+            if !known.iter().any(is_meant) {
                 let what = format!("{}: unknown value {word}", s.key);
                 invalid(findings, s, what, format!("write one of: {}", known.join(", ")));
                 return None;
@@ -407,7 +423,7 @@ fn value(form: Form, s: &Statement, findings: &mut Findings) -> Option<Value> {
         }
         Form::Renamed(new) => {
             invalid(findings, s, format!("{} is now called {new}", s.key), format!("write {new}"));
-            Some(words())
+            s.arg(0)?.parse().ok().map(Value::Number)
         }
         Form::Command => command(findings, s).map(Value::Command),
         Address => {
@@ -418,6 +434,23 @@ fn value(form: Form, s: &Statement, findings: &mut Findings) -> Option<Value> {
             let address = text(findings, s).and_then(|word| address(findings, s, word))?;
             Some(Value::Address(address, port(s, s.arg(1), findings)?))
         }
+    }
+}
+
+/// Parses `lvs_timeouts` and `lvs_sync_daemon` of `global_defs`.
+pub fn global(global: &mut Global, s: &Statement, findings: &mut Findings) {
+    let after = |name: &str| s.args.iter().position(|word| word.text == name).and_then(|at| s.arg(at + 1));
+    if s.key == "lvs_timeouts" {
+        global.lvs_timeouts = ["tcp", "tcpfin", "udp"].map(|name| after(name)?.parse().ok());
+        return;
+    }
+    let Some(interface) = s.arg(0) else { return };
+    let instance = after("inst").or(s.arg(1)).unwrap_or_default().to_owned();
+    let id = after("id").or(s.arg(2).filter(|_| s.args.len() == 3)).and_then(|id| id.parse().ok());
+    global.lvs_sync = Some(LvsSync { interface: interface.to_owned(), instance, id });
+    for option in ["maxlen", "port", "ttl", "group"].into_iter().filter(|option| after(option).is_some()) {
+        let what = format!("{option} of lvs_sync_daemon has no equivalent");
+        findings.add(Kind::Missing, &s.at, what, "use the kernel's default on all hosts");
     }
 }
 

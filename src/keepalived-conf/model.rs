@@ -22,7 +22,7 @@ pub struct Model {
     pub groups: Vec<Group>,
     /// All `vrrp_instance`.
     pub instances: Vec<Instance>,
-    /// All `virtual_server`. haclusterd does not run them yet.
+    /// All `virtual_server`.
     pub virtual_servers: Vec<VirtualServer>,
     /// All `virtual_server_group`.
     pub server_groups: Vec<ServerGroup>,
@@ -43,6 +43,10 @@ pub struct Global {
     pub version: Option<u8>,
     /// `v3_checksum_as_v2`: the default for instances.
     pub checksum_as_v2: bool,
+    /// `lvs_timeouts` in seconds: `tcp`, `tcpfin` and `udp`.
+    pub lvs_timeouts: [Option<u32>; 3],
+    /// `lvs_sync_daemon`.
+    pub lvs_sync: Option<LvsSync>,
     /// `vrrp_strict`: the default for instances.
     pub strict: bool,
     /// `script_user`: who runs programs without a user of their own, as `USER` or `USER:GROUP`.
@@ -325,6 +329,17 @@ pub struct AuthHmac {
     pub mode: Option<String>,
 }
 
+/// `lvs_sync_daemon`.
+#[derive(Debug, Clone)]
+pub struct LvsSync {
+    /// The interface for its multicast packets.
+    pub interface: String,
+    /// Name of an instance, whose VRID is the default for the ID.
+    pub instance: String,
+    /// `id`.
+    pub id: Option<u8>,
+}
+
 /// A `virtual_server`.
 #[derive(Debug, Clone)]
 pub struct VirtualServer {
@@ -419,6 +434,19 @@ impl Model {
         let notify = notify.chain(self.groups.iter().map(|group| &group.notify));
         let programs = notify.flat_map(|notify| notify.programs.iter().map(|(_, command)| command));
         scripts.chain(programs).chain(&self.global.fifo_script)
+    }
+}
+
+impl VirtualServer {
+    /// The programs of the virtual server, of its real servers and of their checks.
+    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+        let checks =
+            self.real_servers.iter().flat_map(|real| &real.checkers).map(|checker| &checker.settings);
+        let all = self.real_servers.iter().map(|real| &real.settings).chain(checks).chain([&self.settings]);
+        all.flat_map(Settings::values).filter_map(|value| match value {
+            Value::Command(command) => Some(command),
+            _ => None,
+        })
     }
 }
 

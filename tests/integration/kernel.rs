@@ -31,7 +31,7 @@ fn ip(text: &str) -> IpAddr {
 }
 
 fn vip(text: &str, valid_for: u32) -> Address {
-    Address { ifindex: index("v0"), net: net(text), label: None, valid_for, only: false }
+    Address { ifindex: index("v0"), net: net(text), label: None, valid_for, only: false, real_server: false }
 }
 
 async fn kernel() -> (Kernel, Seen<Event>) {
@@ -148,10 +148,10 @@ fn sweep_removes_own_addresses_only() {
         let lo = Address { ifindex: 1, ..vip("10.9.0.101/32", 60) };
         kernel.add(std::slice::from_ref(&lo)).await.unwrap();
 
-        let swept: BTreeSet<_> = kernel.sweep(&[]).await.unwrap().into_iter().collect();
+        let swept: BTreeSet<_> = kernel.sweep(|_, _| false).await.unwrap().into_iter().collect();
         let installed = ours.iter().chain([&lo]).map(|address| (address.ifindex, address.net));
         assert_eq!(swept, installed.collect());
-        assert_eq!(kernel.sweep(&[]).await.unwrap(), []);
+        assert_eq!(kernel.sweep(|_, _| false).await.unwrap(), []);
         let shown = run("ip addr");
         assert!(shown.contains("10.9.0.1/24") && shown.contains("fd00::1/64"), "{shown}");
         assert!(!shown.contains(".100") && !shown.contains("::100"), "{shown}");
@@ -168,7 +168,7 @@ fn existing_address_is_refused_and_kept() {
             let error = kernel.add(&[free.clone(), taken.clone()]).await.unwrap_err();
             assert!(matches!(error, KernelError::Foreign { .. }), "{foreign}: {error}");
             kernel.delete(&[(taken.ifindex, taken.net)]).await.unwrap();
-            assert_eq!(kernel.sweep(&[]).await.unwrap(), [], "{foreign}: it is not an own address");
+            assert_eq!(kernel.sweep(|_, _| false).await.unwrap(), [], "{foreign}: it is not an own address");
             run(&format!("ip addr del {foreign}"));
         }
     });
@@ -207,7 +207,7 @@ fn vips_do_not_affect_the_hosts_own_addresses_and_routes() {
             run(&format!("ip addr add {address}"));
         }
         assert_eq!(routes(), before);
-        kernel.sweep(&[]).await.unwrap();
+        kernel.sweep(|_, _| false).await.unwrap();
         assert_eq!(routes(), before);
         let shown = run("ip addr show dev v0");
         assert!(shown.contains("10.9.0.1/24 scope global v0") && shown.contains("fd00::1/64"), "{shown}");
@@ -347,8 +347,14 @@ fn missing_capability_is_named() {
             let error = netlink::check_capabilities().unwrap_err().to_string();
             assert!(error.contains("lacks CAP_NET_ADMIN and CAP_NET_RAW"), "{error}");
             let (kernel, _events) = kernel().await;
-            let address =
-                Address { ifindex: 1, net: net("10.9.0.100/32"), label: None, valid_for: 1, only: false };
+            let address = Address {
+                ifindex: 1,
+                net: net("10.9.0.100/32"),
+                label: None,
+                valid_for: 1,
+                only: false,
+                real_server: false,
+            };
             let error = kernel.add(&[address]).await.unwrap_err().to_string();
             assert!(error.contains("lacks CAP_NET_ADMIN: run it as root"), "{error}");
             let error = Neighbor::open(1, OURS, BTreeSet::new(), Arc::new(|_| ())).unwrap_err();

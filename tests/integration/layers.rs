@@ -138,14 +138,17 @@ fn only_one_file_starts_programs() {
 #[test]
 fn some_crates_are_used_in_one_place_only() {
     let places = [
-        ("bincode::", "proto/src/codec.rs"),
-        ("rtnetlink::", "src/io/netlink"),
-        ("netlink_sys::", "src/io/fence/socket.rs"),
-        ("chitchat::", "src/io/gossip"),
+        ("bincode::", &["proto/src/codec.rs"][..]),
+        ("rtnetlink::", &["src/io/netlink"]),
+        ("netlink_sys::", &["src/io/fence/socket.rs", "src/io/netlink/blocking.rs"]),
+        ("chitchat::", &["src/io/gossip"]),
     ];
     for (name, text) in read_sources("src").into_iter().chain(read_sources("proto/src")) {
-        for (word, place) in places {
-            assert!(name.starts_with(place) || !code(&text).contains(word), "{name} uses {word}");
+        for (word, allowed) in places {
+            assert!(
+                allowed.iter().any(|place| name.starts_with(place)) || !code(&text).contains(word),
+                "{name} uses {word}"
+            );
         }
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 const VIPS: &str = "10.0.0.100/24,fd00::100/64";
 const THREE: &[&str] = &["member"; 3];
 /// Port of the program behind nginx.
-const BACKEND: u16 = 8080;
+pub const BACKEND: u16 = 8080;
 /// A client gives up after this time.
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// Duration of a slow page, and of all that takes long.
@@ -95,20 +95,39 @@ pub fn request(to: SocketAddr, path: &str, lines: u32, timeout: Duration) -> Ans
     answer.rsplit_once('.').map(|(_, name)| name.to_owned()).ok_or(format!("incomplete: {answer:.80}"))
 }
 
-/// Exchanges lines over a WebSocket for the time [`LONG`]. Real messages have a frame, which nginx does not read.
-fn converse(to: SocketAddr) -> Answer {
-    const LINES: u32 = 20;
-    let exchange = || {
+/// A WebSocket to the program of [`start_backend`]. Real messages have a frame, which nginx does not read.
+pub struct WebSocket(BufReader<TcpStream>);
+
+impl WebSocket {
+    pub fn connect(to: SocketAddr) -> std::io::Result<WebSocket> {
         let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET /socket HTTP/1.1\r\nHost: vip\r\n{UPGRADE}\r\nConnection: Upgrade\r\n\r\n")?;
-        let mut lines = BufReader::new(stream.try_clone()?).lines();
-        while !lines.next().ok_or(ErrorKind::UnexpectedEof)??.is_empty() {}
-        let mut answer = String::new();
+        let mut socket = WebSocket(BufReader::new(stream));
+        while !socket.read()?.is_empty() {}
+        Ok(socket)
+    }
+
+    /// Returns the name of the host at the other end.
+    pub fn ask(&mut self) -> std::io::Result<String> {
+        self.0.get_mut().write_all(b"hello\n")?;
+        self.read()
+    }
+
+    /// Waits for a line.
+    pub fn read(&mut self) -> std::io::Result<String> {
+        self.0.by_ref().lines().next().ok_or(ErrorKind::UnexpectedEof)?
+    }
+}
+
+/// Exchanges lines over a WebSocket for the time [`LONG`].
+fn converse(to: SocketAddr) -> Answer {
+    const LINES: u32 = 20;
+    let exchange = || {
+        let (mut socket, mut answer) = (WebSocket::connect(to)?, String::new());
         for _ in 0..LINES {
             sleep(LONG / LINES);
-            writeln!(stream, "hello")?;
-            answer = lines.next().ok_or(ErrorKind::UnexpectedEof)??;
+            answer = socket.ask()?;
         }
         Ok(answer)
     };

@@ -35,6 +35,7 @@ mod orders;
 mod page;
 mod rival;
 mod secure;
+mod services;
 mod settings;
 mod voting;
 mod vrrp;
@@ -68,6 +69,16 @@ fn on_this_kernel<Case: FnOnce()>(case: Case) {
 fn in_parallel<Case: FnOnce()>(case: Case) {
     let _lock = lock(FlockOperation::LockShared);
     run(Machine::Host, case);
+}
+
+/// Runs a case that needs IPVS: in virtual time if possible, otherwise on this machine if its kernel has IPVS.
+fn with_ipvs<Case: FnOnce()>(case: Case) {
+    // ipvsadm loads the kernel module.
+    let has_ipvs = || std::process::Command::new("ipvsadm").arg("-Ln").output().unwrap().status.success();
+    match Machine::for_timing() == Machine::Virtual || has_ipvs() {
+        true => alone(case),
+        false => println!("NOT RUN: this kernel has no IPVS; to build one that has: make vm-kernel"),
+    }
 }
 
 fn run<Case: FnOnce()>(machine: Machine, case: Case) {

@@ -25,6 +25,9 @@ impl Net {
         run(Command::new("mount").args(["-t", "tmpfs", "tmpfs", "/run"]));
         // `ip netns exec` gives each program its own mount namespace. `rshared` makes later mounts visible there too.
         run(Command::new("mount").args(["--make-rshared", "/"]));
+        // Each host gets its own table of TCP connections, if the kernel can do that. Listing the large table of this machine takes
+        // milliseconds, in which all other hosts and the client would lack a processor.
+        let _ = std::fs::write("/proc/sys/net/ipv4/tcp_child_ehash_entries", "16384");
         // With nine hosts or more, the number of `STRANGER` belongs to a node.
         let hosts: Vec<usize> = (0..=hosts).chain((hosts < STRANGER).then_some(STRANGER)).collect();
         let names = hosts.iter().map(|host| Net.host(*host)).chain([SWITCH.to_owned()]);
@@ -143,6 +146,12 @@ impl Net {
 
     pub fn ip(self, host: usize, command: &str) -> Output {
         ip(&format!("-n {} {command}", self.host(host)))
+    }
+
+    /// Runs a program that must succeed on the host. Returns its output.
+    pub fn must(self, host: usize, line: &str) -> String {
+        let mut words = line.split(' ');
+        String::from_utf8(run(self.command(host, words.next().unwrap()).args(words)).stdout).unwrap()
     }
 
     /// Runs an nft command on the host, as an administrator would. Returns its output.

@@ -2,7 +2,7 @@
 
 use crate::net::Net;
 use crate::nginx::Nginx;
-use haclusterd::cli::{members, status};
+use haclusterd::cli::{members, services, status};
 use haclusterd::io::control;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -25,6 +25,8 @@ pub struct Node {
     pub extra_config: String,
     /// Replacements in the configuration that `init` or `join` has written: (old text, new text).
     pub config_changes: Vec<(&'static str, String)>,
+    /// Further options for `haclusterd init`.
+    pub init_options: &'static [&'static str],
     /// First three bytes of the address on which the node listens for other nodes.
     pub listen_network: &'static str,
 }
@@ -41,6 +43,7 @@ impl Node {
             wrapper: Vec::new(),
             extra_config: String::new(),
             config_changes: Vec::new(),
+            init_options: &[],
             listen_network: "10.0.0",
         }
     }
@@ -102,7 +105,7 @@ impl Node {
         let options = self.node_options(priority);
         let words: Vec<&str> =
             ["init", "--vip", vip].into_iter().chain(options.iter().map(String::as_str)).collect();
-        self.must(&words);
+        self.must(&[&words, self.init_options].concat());
         self.apply_config_changes();
     }
 
@@ -253,13 +256,14 @@ impl Node {
         self.nginx.start();
     }
 
-    /// Returns the JSON that `haclusterd status` or `haclusterd members` prints. `None`: the daemon does not answer.
+    /// Returns the JSON that `haclusterd status`, `members` or `services` prints. `None`: the daemon does not answer.
     pub fn ask(&self, what: &str) -> Option<Value> {
         // The lab asks many times a second, so it does not start the command each time.
         let snapshot = control::snapshot(&self.dir.join("socket"), STATUS_TIMEOUT).ok()?;
         let text = match what {
             "status" => status::json(&snapshot),
             "members" => members::json(&snapshot),
+            "services" => services::json(&snapshot),
             _ => unreachable!("{what} has no snapshot"),
         };
         serde_json::from_str(&text).ok()

@@ -171,7 +171,8 @@ fn keepalived(net: Net, dir: &Path, host: usize) -> Child {
     let log = File::options().create(true).append(true).open(dir.join("log")).unwrap();
     let mut command = net.command(host, "/usr/sbin/keepalived");
     command
-        .args(["--dont-fork", "--log-console", "--no-syslog", "--log-detail", "--vrrp"])
+        .args(["--dont-fork", "--log-console", "--no-syslog", "--log-detail", "-c"])
+        .arg(dir.join("checkers.pid"))
         .arg("-f")
         .arg(dir.join("keepalived.conf"))
         .arg("-p")

@@ -185,6 +185,7 @@ fn engine(
     now: Instant,
 ) -> Engine {
     let vip = VipConfig {
+        balanced: false,
         id: VIP,
         name: "vip".into(),
         addresses: vec![AddrId(1)],
@@ -555,6 +556,7 @@ impl World {
     /// The host's report about the connections that it finishes.
     fn connections(&self, at: usize) -> Connections {
         Connections {
+            handed_over: true,
             vip: VIP,
             list: 1,
             complete: true,

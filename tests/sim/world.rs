@@ -359,6 +359,7 @@ impl World {
             preempt_delay: Duration::ZERO,
             announce_refresh: Duration::from_secs(30),
             finish: Duration::from_secs(4),
+            balanced: false,
         });
         let check = CheckConfig::new("nginx", 1, 1, self.plan.weight);
         Config {
@@ -732,6 +733,7 @@ impl World {
                     Input::Connections(Connections {
                         vip,
                         list,
+                        handed_over: true,
                         complete: true,
                         remaining,
                         next_hops,
@@ -744,6 +746,7 @@ impl World {
                 self.schedule_input(at, end, report(0));
             }
             Action::EndFinish(vip) => drop(self.hosts[at].finishing.remove(&vip)),
+            Action::Balance { .. } | Action::Drain(_) => {}
             Action::ResetConnections(_) | Action::AwaitConnections(_) | Action::ResetClients(_) => {}
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
             Action::Forward { .. } | Action::StopForwarding { .. } => {}

@@ -125,6 +125,10 @@ impl Names {
                 let macs: Vec<String> = macs.iter().map(ToString::to_string).collect();
                 format!("this host's MAC addresses are {}", macs.join(" "))
             }
+            Input::RealServers(all) => {
+                let addresses: Vec<String> = all.iter().map(|(_, addr)| addr.to_string()).collect();
+                format!("addresses of this host as a real server: {}", addresses.join(" "))
+            }
             Input::Sockets(sockets) => {
                 let sockets: Vec<String> = sockets.iter().map(ToString::to_string).collect();
                 format!("nginx accepts connections on {}", sockets.join(" "))
@@ -207,6 +211,14 @@ impl Names {
             Action::StoreConnections { owner, connections } => {
                 let (vip, owner) = (self.vip(connections.vip), self.node(*owner));
                 (Some(connections.vip), true, format!("store connections of {vip} with {owner}"))
+            }
+            Action::Balance { vip, servers, .. } => {
+                let used = servers.iter().filter(|server| server.unused.is_none());
+                let used: Vec<String> = used.map(|server| server.address.to_string()).collect();
+                (Some(*vip), false, format!("balance {} among {}", self.vip(*vip), used.join(" ")))
+            }
+            Action::Drain(vip) => {
+                (Some(*vip), false, format!("finish the balanced connections of {}", self.vip(*vip)))
             }
             Action::ResetClients(vip) => {
                 let text = format!("reset the clients of the last owner of {}", self.vip(*vip));

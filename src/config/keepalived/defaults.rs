@@ -1,7 +1,7 @@
 //! Fills in values that a keepalived.conf can leave out, because keepalived finds them on the host.
 
 use super::write::Node;
-use keepalived_conf::model::{Command, Model, TrackKind, Watch};
+use keepalived_conf::model::{Command, Model, Settings, TrackKind, Value, Watch};
 use keepalived_conf::{Findings, Kind};
 use std::collections::BTreeSet;
 
@@ -56,6 +56,18 @@ pub fn set(model: &mut Model, node: &Node, findings: &mut Findings) {
             }
             is_first
         });
+    }
+    let mut set_users = |settings: &mut Settings| {
+        settings.retain(
+            |_, value| if let Value::Command(command) = value { set_user(command, findings) } else { true },
+        );
+    };
+    for server in &mut model.virtual_servers {
+        set_users(&mut server.settings);
+        for real in &mut server.real_servers {
+            set_users(&mut real.settings);
+            real.checkers.iter_mut().for_each(|checker| set_users(&mut checker.settings));
+        }
     }
     model.global.fifo_script.take_if(|command| !set_user(command, findings));
 }

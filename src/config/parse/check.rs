@@ -3,16 +3,20 @@
 use super::section::{Section, boolean, number, text, texts};
 use super::{SECOND, absolute, ip, socket_address, time, values, within};
 use crate::config::check::{
-    Check, Counting, Gateway, Http, Kind, Method, Nginx, Process, Programs, Restart, Script,
+    Check, Counting, Gateway, Http, Kind, Method, Nginx, Process, Programs, Restart, Script, Udp,
 };
 use crate::config::error::{Fault, Problems};
 use crate::engine::health::Initial;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use haclusterd_proto::member::{MAX_CHECK_NAME, MAX_CHECKS};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 use toml::de::DeValue;
 
+const HOST_KINDS: &[&str] =
+    &["nginx", "http", "tcp", "udp", "script", "process", "file", "interface", "gateway"];
+const SERVER_KINDS: &[&str] = &["http", "tcp", "udp", "script", "ping"];
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const MINUTE: Duration = Duration::from_secs(60);
 /// Default of `min_free`: enough for nginx's buffers and a few minutes of a busy log.
@@ -32,7 +36,7 @@ pub(super) fn checks(file: &mut Section<'_>, problems: &mut Problems<'_>, vips: 
     }
     let mut checks: Vec<Check> = Vec::new();
     for mut section in file.tables(problems, "check") {
-        let Some(check) = check(&mut section, problems) else { continue };
+        let Some(check) = check(&mut section, problems, None) else { continue };
         if checks.iter().any(|other| other.name == check.name) {
             let fault = Fault::new(format!("{} is used twice", check.name), "give each check its own name");
             section.report(problems, "name", fault);
@@ -60,25 +64,39 @@ fn connects_to(kind: &Kind) -> Option<(&'static str, SocketAddr)> {
     match kind {
         Kind::Http(http) => Some(("url", http.url.address)),
         Kind::Nginx(nginx) => nginx.request.as_ref().map(|http| ("url", http.url.address)),
-        Kind::Tcp(address) => Some(("address", *address)),
+        Kind::Tcp(address) | Kind::Udp(Udp { address, .. }) => Some(("address", *address)),
         _ => None,
     }
 }
 
-fn check(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Check> {
-    let word = s.require(problems, "kind", "\"nginx\"", text(kind_word))?;
+/// `server`: the real server that is checked, and the default for addresses. `None`: this host is checked.
+pub(super) fn check(
+    s: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    server: Option<SocketAddr>,
+) -> Option<Check> {
+    let kinds = if server.is_some() { SERVER_KINDS } else { HOST_KINDS };
+    let word =
+        s.require(problems, "kind", &format!("{:?}", kinds[0]), text(|word| kind_word(word, kinds)))?;
     let name = s.read(problems, "name", text(check_name)).unwrap_or_else(|| word.to_owned());
     let is_local = matches!(word, "file" | "interface");
     let default_interval = if is_local { Duration::from_millis(100) } else { SECOND };
     let period = || time(Duration::from_millis(10)..=MINUTE * 10);
     let interval = s.read(problems, "interval", period()).unwrap_or(default_interval);
     let timeout = s.read(problems, "timeout", period()).unwrap_or(interval.max(Duration::from_millis(100)));
+    let retry_delay =
+        server.and_then(|_| s.read(problems, "retry_delay", time(Duration::ZERO..=MINUTE * 10)));
     let counting = counting(s, problems, word);
     let kind = match word {
         "nginx" => nginx(s, problems).map(|nginx| Kind::Nginx(Box::new(nginx))),
-        "http" => request(s, problems, true).map(Kind::Http),
-        "tcp" => s.require(problems, "address", "\"127.0.0.1:80\"", text(socket_address)).map(Kind::Tcp),
-        "script" => script(s, problems).map(Kind::Script),
+        "http" => request(s, problems, server).map(Kind::Http),
+        "tcp" => address(s, problems, server).map(Kind::Tcp),
+        "udp" => udp(s, problems, server).map(Kind::Udp),
+        "ping" => {
+            let address = s.read(problems, "address", text(ip)).or(server.map(|server| server.ip()));
+            address.map(|address| Kind::Gateway(Gateway { address, method: Method::Icmp, interface: None }))
+        }
+        "script" => script(s, problems, server.is_some()).map(Kind::Script),
         "process" => process(s, problems).map(Kind::Process),
         "file" => s.require(problems, "path", "\"/etc/haclusterd/weight\"", text(absolute)).map(Kind::File),
         "interface" => {
@@ -86,14 +104,39 @@ fn check(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Check> {
         }
         _ => gateway(s, problems).map(Kind::Gateway),
     };
-    Some(Check { name, kind: kind?, interval, timeout, counting })
+    Some(Check { name, kind: kind?, interval, timeout, retry_delay, counting })
 }
 
-fn kind_word(word: &str) -> Result<&'static str, Fault> {
-    const KINDS: [&str; 8] = ["nginx", "http", "tcp", "script", "process", "file", "interface", "gateway"];
-    let known = KINDS.into_iter().find(|kind| *kind == word);
+/// The key `address`. It is required unless there is a real server with a port.
+fn address(
+    s: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    server: Option<SocketAddr>,
+) -> Option<SocketAddr> {
+    match server.filter(|server| server.port() != 0) {
+        Some(server) => s.read(problems, "address", text(socket_address)).or(Some(server)),
+        None => s.require(problems, "address", "\"127.0.0.1:80\"", text(socket_address)),
+    }
+}
+
+fn udp(s: &mut Section<'_>, problems: &mut Problems<'_>, server: Option<SocketAddr>) -> Option<Udp> {
+    let (send, expect) = (s.read(problems, "send", text(hex)), s.read(problems, "expect", text(hex)));
+    Some(Udp { address: address(s, problems, server)?, send: send.unwrap_or_default(), expect })
+}
+
+fn hex(text: &str) -> Result<Vec<u8>, Fault> {
+    let bytes = HEXLOWER_PERMISSIVE.decode(text.replace(' ', "").as_bytes());
+    bytes.map_err(|_| Fault::expected("pairs of hexadecimal digits", text))
+}
+
+fn md5(text: &str) -> Result<[u8; 16], Fault> {
+    hex(text)?.try_into().map_err(|_| Fault::expected("the 32 digits that md5sum prints", text))
+}
+
+fn kind_word(word: &str, kinds: &[&'static str]) -> Result<&'static str, Fault> {
+    let known = kinds.iter().copied().find(|kind| *kind == word);
     known.ok_or_else(|| {
-        Fault::new(format!("unknown kind {word:?}"), format!("write one of: {}", KINDS.join(", ")))
+        Fault::new(format!("unknown kind {word:?}"), format!("write one of: {}", kinds.join(", ")))
     })
 }
 
@@ -108,7 +151,7 @@ fn check_name(name: &str) -> Result<String, Fault> {
 
 /// The defaults are those of keepalived, except `fall` of checks over the network: one lost answer is not a failure.
 fn counting(section: &mut Section<'_>, problems: &mut Problems<'_>, word: &str) -> Counting {
-    let fall = if matches!(word, "nginx" | "http" | "tcp" | "gateway") { 2 } else { 1 };
+    let fall = if matches!(word, "nginx" | "http" | "tcp" | "udp" | "ping" | "gateway") { 2 } else { 1 };
     let (min, max, default) = match word {
         "file" => (i32::from(i16::MIN), i32::from(i16::MAX), 1),
         "process" => (-254, 254, 0),
@@ -137,7 +180,7 @@ fn initial(word: &str) -> Result<Initial, Fault> {
 }
 
 fn nginx(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Nginx> {
-    let request = s.has("url").then(|| request(s, problems, false));
+    let request = s.has("url").then(|| request(s, problems, None));
     let command = s.read(problems, "command", command_line);
     let restart = s.read(problems, "restart", command_line);
     let restart_timeout = s.read(problems, "restart_timeout", time(Duration::from_millis(100)..=MINUTE));
@@ -166,12 +209,22 @@ fn nginx(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Nginx> {
     })
 }
 
-/// Reads the keys of an HTTP request. `url` is optional for a check of kind `nginx`.
-fn request(s: &mut Section<'_>, problems: &mut Problems<'_>, needs_url: bool) -> Option<Http> {
-    let url = match needs_url {
-        true => s.require(problems, "url", "\"http://127.0.0.1/\"", text(values::url)),
-        false => s.read(problems, "url", text(values::url)),
+/// Reads the keys of an HTTP request. If there is a real server, `url` is optional, and `{server}` in it stands for its IP address.
+fn request(s: &mut Section<'_>, problems: &mut Problems<'_>, server: Option<SocketAddr>) -> Option<Http> {
+    let url = match server {
+        None => s.require(problems, "url", "\"http://127.0.0.1/\"", text(values::url)),
+        Some(server) => {
+            let host = if server.is_ipv6() { format!("[{}]", server.ip()) } else { server.ip().to_string() };
+            let port = if server.port() == 0 { 80 } else { server.port() };
+            let url = |text: &str| match text.starts_with('/') {
+                true => values::url(&format!("http://{host}:{port}{text}")),
+                false => values::url(&text.replace("{server}", &host)),
+            };
+            s.read(problems, "url", text(url)).or_else(|| url("/").ok())
+        }
     };
+    let md5 = s.read(problems, "md5", text(md5));
+    let allow_expired = s.read(problems, "allow_expired", boolean).unwrap_or(false);
     let status = s.read(problems, "status", text(values::status));
     let (host, body) = (s.read(problems, "host", text(host)), s.read(problems, "body", text(short_text)));
     let ca: Option<PathBuf> = s.read(problems, "ca", text(absolute));
@@ -181,14 +234,15 @@ fn request(s: &mut Section<'_>, problems: &mut Problems<'_>, needs_url: bool) ->
         s.report(problems, "ca", Fault::new("has no effect without HTTPS", "write url = \"https://…\""));
     }
     let status = status.or_else(|| values::status("200-399").ok())?;
-    Some(Http { url, host, status, body, ca, certificate_warning })
+    Some(Http { url, host, status, body, md5, allow_expired, ca, certificate_warning })
 }
 
 fn certificate_warning(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Duration {
     s.read(problems, "certificate_warning", time(Duration::ZERO..=DAY * 365)).unwrap_or(DAY * 14)
 }
 
-fn script(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Script> {
+fn script(s: &mut Section<'_>, problems: &mut Problems<'_>, of_server: bool) -> Option<Script> {
+    let sets_weight = of_server && s.read(problems, "sets_weight", boolean).unwrap_or(false);
     let user = s.read(problems, "user", text(short_text)).unwrap_or_else(|| "nobody".into());
     let command = s.require(problems, "command", "[\"/usr/local/bin/check-app\", \"--fast\"]", command_line);
     let command = command?;
@@ -196,7 +250,7 @@ fn script(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Script> {
         let fault = Fault::expected("an absolute path for the program", &command[0]);
         s.report(problems, "command", fault);
     }
-    Some(Script { command, user })
+    Some(Script { command, user, sets_weight })
 }
 
 fn process(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Process> {

@@ -118,7 +118,7 @@ pub(super) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Optio
 }
 
 /// A program with its arguments, or a table that also names its user.
-fn notify_program(value: &DeValue<'_>) -> Result<Program, Fault> {
+pub(super) fn notify_program(value: &DeValue<'_>) -> Result<Program, Fault> {
     let DeValue::Table(table) = value else { return Ok(Program { words: program(value)?, user: None }) };
     let fault = |what: String| Fault::new(what, "write { command = [\"/bin/x\", \"-a\"], user = \"USER\" }");
     let (mut words, mut user) = (None, None);

@@ -5,6 +5,7 @@ pub(in crate::config) mod hmac;
 pub mod hooks;
 mod routing;
 mod section;
+mod service;
 mod settled;
 mod track;
 pub mod values;
@@ -70,6 +71,8 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
     let names = settings.is_none().then_some(names.as_slice());
     let hooks = hooks::hooks(&mut file, &mut problems, names);
     let mail = hooks::mail(&mut file, &mut problems);
+    let services = service::services(&mut file, &mut problems, &vips).into();
+    let ipvs = service::ipvs(&mut file, &mut problems);
     let web = web(&mut file, &mut problems);
     file.report_unknown_keys(&mut problems);
     let config = node.zip(cluster).map(|(node, cluster)| Config {
@@ -78,6 +81,8 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
         vips,
         routers,
         checks,
+        services,
+        ipvs,
         groups,
         fifo,
         hooks,
@@ -223,7 +228,8 @@ fn vips(
     for mut section in file.tables(problems, "vip") {
         let finish = section.read(problems, "finish", time(Duration::ZERO..=SECOND * 86_400));
         let vip = vip(&mut section, problems, node, seen, false, Vec::new());
-        vips.extend(vip.map(|vip| Vip { finish: finish.unwrap_or(DEFAULT_FINISH), ..vip }));
+        let balance = service::balance(&mut section, problems, vip.as_ref(), &vips);
+        vips.extend(vip.map(|vip| Vip { finish: finish.unwrap_or(DEFAULT_FINISH), balance, ..vip }));
         section.report_unknown_keys(problems);
     }
     if vips.len() > MAX_VIPS {
@@ -345,6 +351,7 @@ fn vip(
         preempt_delay,
         announce_refresh: (!announce_refresh.is_zero()).then_some(announce_refresh),
         finish: Duration::ZERO,
+        balance: Vec::new(),
         notify,
     };
     routing::read(section, problems, seen, &mut vip, is_also_vip);

@@ -4,6 +4,7 @@ use crate::config::error::{Fault, Problems};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+#[derive(Clone)]
 pub(super) struct Section<'a> {
     /// `node`, `vip` …; empty for the top level of the file.
     name: &'static str,
@@ -73,24 +74,25 @@ impl<'a> Section<'a> {
         problems.add(self.position(key), self.path(key), fault);
     }
 
-    /// All tables `[[key]]`.
-    pub(super) fn tables(&mut self, problems: &mut Problems<'_>, key: &'static str) -> Vec<Section<'a>> {
+    /// All tables `[[name]]`. The name of an inner table begins with that of this one: `service.server`.
+    pub(super) fn tables(&mut self, problems: &mut Problems<'_>, name: &'static str) -> Vec<Section<'a>> {
+        let key = name.rsplit('.').next().unwrap_or(name);
         let Some(list) = self.value(key) else { return Vec::new() };
         let fault = |value| {
             Fault::new(
                 format!("expected a list of tables, got {}", kind(value)),
-                format!("write each as [[{key}]]"),
+                format!("write each as [[{name}]]"),
             )
         };
         let DeValue::Array(all) = list.get_ref() else {
-            problems.add(list.span().start, key, fault(list.get_ref()));
+            problems.add(list.span().start, name, fault(list.get_ref()));
             return Vec::new();
         };
         let mut sections = Vec::new();
         for entry in all {
             match entry.get_ref() {
-                DeValue::Table(table) => sections.push(Section::new(key, entry.span().start, Some(table))),
-                other => problems.add(entry.span().start, key, fault(other)),
+                DeValue::Table(table) => sections.push(Section::new(name, entry.span().start, Some(table))),
+                other => problems.add(entry.span().start, name, fault(other)),
             }
         }
         sections

@@ -1,6 +1,5 @@
 //! Reads a number from a file, which changes the node's priority: keepalived's `track_file`.
 
-use super::schedule;
 use super::worker::BlockingWorker;
 use crate::config::Check;
 use crate::engine::health::Outcome;
@@ -15,20 +14,19 @@ const MAX_LENGTH: u64 = 64;
 
 pub(super) struct Checker {
     worker: BlockingWorker<(), Outcome>,
-    schedule: Interval,
     timeout: Duration,
 }
 
 impl Checker {
     pub fn new(check: &Check, path: PathBuf) -> Checker {
         let worker = BlockingWorker::new(&check.name, move |(), result| drop(result.send(read(&path))));
-        Checker { worker, schedule: schedule(check), timeout: check.timeout }
+        Checker { worker, timeout: check.timeout }
     }
 }
 
 impl super::Checker for Checker {
-    async fn next(&mut self) -> Outcome {
-        self.schedule.tick().await;
+    async fn next(&mut self, schedule: &mut Interval) -> Outcome {
+        schedule.tick().await;
         let result = self.worker.run((), self.timeout).await;
         let hangs = "reading the file hangs, so its last number still counts";
         result.unwrap_or_else(|error| Outcome::Warn(error.describe(hangs)))

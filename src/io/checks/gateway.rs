@@ -1,8 +1,8 @@
 //! Checks that the gateway answers: to ARP (IPv6: a neighbor solicitation), which firewalls do not filter, or to a ping.
 
+use super::http;
 use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
-use super::{http, schedule};
 use crate::config::{Check, Gateway, Method};
 use crate::engine::health::Outcome;
 use crate::io::neighbor;
@@ -15,7 +15,6 @@ use tokio::time::Interval;
 
 pub(super) struct Checker {
     gateway: Gateway,
-    schedule: Interval,
     timeout: Duration,
     request: Request,
 }
@@ -41,7 +40,7 @@ impl Checker {
             Method::Arp => Request::Arp(None),
             Method::Icmp => Request::Ping(ping()),
         };
-        Checker { gateway, schedule: schedule(check), timeout, request }
+        Checker { gateway, timeout, request }
     }
 
     async fn ask(&mut self) -> Result<(), String> {
@@ -61,11 +60,11 @@ impl Checker {
 }
 
 impl super::Checker for Checker {
-    async fn next(&mut self) -> Outcome {
-        self.schedule.tick().await;
+    async fn next(&mut self, schedule: &mut Interval) -> Outcome {
+        schedule.tick().await;
         match self.ask().await {
             Ok(()) => Outcome::Pass,
-            Err(reason) => Outcome::Fail(format!("gateway {}: {reason}", self.gateway.address)),
+            Err(reason) => Outcome::Fail(format!("{}: {reason}", self.gateway.address)),
         }
     }
 }

@@ -1,14 +1,16 @@
 //! Requests a URL at each interval, over a new connection, as a client would.
 
-use super::{schedule, tls};
+use super::tls;
 use crate::config::{Check, Http};
 use crate::engine::health::Outcome;
 use crate::io::clock;
 use crate::io::http::exchange;
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
+use md5::{Digest, Md5};
 use rustls::ClientConfig;
 use std::io;
 use std::sync::Arc;
@@ -22,19 +24,18 @@ const MAX_BODY: usize = 64 * 1024;
 
 pub(super) struct Checker {
     client: Client,
-    schedule: Interval,
     timeout: Duration,
 }
 
 impl Checker {
     pub fn new(check: &Check, http: Http) -> Checker {
-        Checker { client: Client::new(http), schedule: schedule(check), timeout: check.timeout }
+        Checker { client: Client::new(http), timeout: check.timeout }
     }
 }
 
 impl super::Checker for Checker {
-    async fn next(&mut self) -> Outcome {
-        self.schedule.tick().await;
+    async fn next(&mut self, schedule: &mut Interval) -> Outcome {
+        schedule.tick().await;
         match self.client.ask(self.timeout).await {
             Ok(answer) => answer.outcome,
             Err(failure) => Outcome::Fail(failure.text),
@@ -110,7 +111,10 @@ impl Client {
             Some(der) => tls::check_dates(&der, clock::wall(), self.http.certificate_warning),
             None => Err("the server has no certificate".into()),
         };
-        let warning = warning.map_err(failure)?;
+        let warning = match warning {
+            Err(reason) if self.http.allow_expired => Some(reason),
+            other => other.map_err(failure)?,
+        };
         self.exchange(stream, warning).await
     }
 
@@ -123,8 +127,16 @@ impl Client {
         let check_response = async |response: Response<Incoming>| {
             let status = response.status().as_u16();
             // An nginx that stops in the middle of the body has failed too.
-            let body = read(response.into_body()).await.map_err(http_failure)?;
-            self.check(status, body, warning)
+            let mut md5 = self.http.md5.map(|_| Md5::new());
+            let body = read(response.into_body(), md5.as_mut()).await.map_err(http_failure)?;
+            let answer = self.check(status, body, warning)?;
+            match md5.map(|md5| <[u8; 16]>::from(md5.finalize())) {
+                Some(digest) if Some(digest) != self.http.md5 => {
+                    let text = format!("the body has another MD5 digest: {}", HEXLOWER.encode(&digest));
+                    Err(Failure::new(FailureKind::Other, text))
+                }
+                _ => Ok(answer),
+            }
         };
         exchange(stream, self.request()?, http_failure, check_response).await
     }
@@ -163,14 +175,17 @@ fn contains(body: &[u8], text: &[u8]) -> bool {
     body.windows(text.len().max(1)).any(|window| window == text)
 }
 
-/// Returns the first 64 KiB of a body.
-async fn read(mut body: Incoming) -> Result<Vec<u8>, hyper::Error> {
+/// Returns the first 64 KiB of a body. `md5` gets all of it.
+async fn read(mut body: Incoming, mut md5: Option<&mut Md5>) -> Result<Vec<u8>, hyper::Error> {
     let mut all = Vec::new();
     while let Some(frame) = body.frame().await {
         if let Some(data) = frame?.data_ref() {
             all.extend(&data[..data.len().min(MAX_BODY - all.len())]);
+            if let Some(md5) = &mut md5 {
+                md5.update(data);
+            }
         }
-        if all.len() == MAX_BODY {
+        if all.len() == MAX_BODY && md5.is_none() {
             break;
         }
     }

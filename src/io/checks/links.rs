@@ -4,6 +4,7 @@ use crate::io::neighbor;
 use crate::io::netlink::{Event, Kernel};
 use haclusterd_proto::MacAddr;
 use ipnet::IpNet;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -88,6 +89,32 @@ pub struct Vicinity {
     pub in_use: bool,
     /// This host has an address in the same subnet.
     pub near: bool,
+}
+
+/// Asks which other hosts have these addresses, and collects their MAC addresses for this time. Addresses outside this host's networks are
+/// left out.
+pub async fn answering_hosts(
+    addrs: BTreeSet<IpAddr>,
+    time: Duration,
+) -> Result<BTreeMap<IpAddr, BTreeSet<MacAddr>>, String> {
+    let links = Links::watch().await?;
+    let (mut found, mut sockets) = (BTreeMap::new(), BTreeMap::new());
+    let (sender, claims) = std::sync::mpsc::channel();
+    let ears = Arc::new(move |claim: neighbor::Claim| _ = sender.send(claim));
+    for addr in &addrs {
+        let Ok((index, mac)) = links.interface_for(*addr, None) else { continue };
+        if let Entry::Vacant(place) = sockets.entry(index) {
+            let socket = neighbor::Neighbor::open(index, mac, addrs.clone(), ears.clone());
+            place.insert(socket.map_err(|error| error.to_string())?);
+        }
+        sockets[&index].probe(*addr).map_err(|error| error.to_string())?;
+        found.insert(*addr, BTreeSet::new());
+    }
+    tokio::time::sleep(time).await;
+    for claim in claims.try_iter().filter(|claim| claim.kind != neighbor::ClaimKind::Probe) {
+        found.entry(claim.addr).or_default().insert(claim.mac);
+    }
+    Ok(found)
 }
 
 /// Finds out whether an address is in use. `interface`: the one on which the VIP will be.

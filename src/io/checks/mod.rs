@@ -1,7 +1,7 @@
-//! Runs the health checks of this host, and reports their results. The engine counts them and decides what follows.
+//! Runs the health checks of this host and of real servers, and reports their results. The engine counts them and decides what follows.
 //!
 //! * [`nginx`]: watches the master process, the answers and the log disk of an nginx. `conf` reads its configuration.
-//! * `http`, `tcp`, `script`, `process`, `file`, `interface`, `gateway`: the other kinds of checks.
+//! * `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`: the other kinds of checks.
 //! * `worker`: a thread for calls that can hang. `tls`, `links`: certificates and network interfaces.
 
 pub(crate) mod conf;
@@ -15,12 +15,13 @@ mod process;
 mod script;
 mod tcp;
 mod tls;
+mod udp;
 mod worker;
 
-pub use links::{Vicinity, vicinity};
+pub use links::{Vicinity, answering_hosts, vicinity};
 
 use crate::config::{Address, Check, Config, Kind, Vip};
-use crate::engine::health::Outcome;
+use crate::engine::health::{CheckConfig, Outcome};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,7 @@ pub type Report = Arc<dyn Fn(&str, &str, Outcome) + Send + Sync>;
 /// A check that runs at each interval.
 trait Checker: Send + 'static {
     /// Waits until the check is due, runs it, and returns the result.
-    fn next(&mut self) -> impl Future<Output = Outcome> + Send;
+    fn next(&mut self, schedule: &mut Interval) -> impl Future<Output = Outcome> + Send;
 }
 
 /// The running checks. They end when this value is dropped.
@@ -51,6 +52,20 @@ pub(crate) fn parts(check: &Check) -> &'static [&'static str] {
     match check.kind {
         Kind::Nginx(_) => &nginx::PARTS,
         _ => &[""],
+    }
+}
+
+/// What the engine needs to count the results of a check.
+pub(crate) fn check_config(check: &Check) -> CheckConfig {
+    CheckConfig {
+        name: check.name.clone(),
+        parts: parts(check).iter().map(|part| (*part).to_owned()).collect(),
+        rise: check.counting.rise,
+        fall: check.counting.fall,
+        weight: check.counting.weight,
+        numeric: matches!(check.kind, Kind::File(_)),
+        reverse: check.counting.reverse,
+        initial: check.counting.initial,
     }
 }
 
@@ -79,7 +94,7 @@ impl Running {
 }
 
 /// Starts a check. It ends when the returned tasks are dropped.
-fn start(check: &Check, vips: &Arc<[IpAddr]>, report: &Report) -> JoinSet<()> {
+pub(crate) fn start(check: &Check, vips: &Arc<[IpAddr]>, report: &Report) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let (name, report) = (check.name.clone(), report.clone());
     let report = move |part: &str, outcome| report(&name, part, outcome);
@@ -87,27 +102,35 @@ fn start(check: &Check, vips: &Arc<[IpAddr]>, report: &Report) -> JoinSet<()> {
         Kind::Nginx(nginx) => {
             tasks.spawn(nginx::watch(check.clone(), *nginx, vips.clone(), Arc::new(report)));
         }
-        Kind::Http(http) => spawn(&mut tasks, http::Checker::new(check, http), report),
-        Kind::Tcp(address) => spawn(&mut tasks, tcp::Checker::new(check, address), report),
-        Kind::Script(script) => spawn(&mut tasks, script::Checker::new(check, script), report),
-        Kind::Process(process) => spawn(&mut tasks, process::Checker::new(check, process), report),
-        Kind::File(path) => spawn(&mut tasks, file::Checker::new(check, path), report),
+        Kind::Http(http) => spawn(&mut tasks, check, http::Checker::new(check, http), report),
+        Kind::Tcp(address) => spawn(&mut tasks, check, tcp::Checker::new(check, address), report),
+        Kind::Udp(udp) => spawn(&mut tasks, check, udp::Checker::new(check, udp), report),
+        Kind::Script(script) => spawn(&mut tasks, check, script::Checker::new(check, script), report),
+        Kind::Process(process) => spawn(&mut tasks, check, process::Checker::new(check, process), report),
+        Kind::File(path) => spawn(&mut tasks, check, file::Checker::new(check, path), report),
         Kind::Interface(interface) => {
             tasks.spawn(interface::watch(check.clone(), interface, report));
         }
-        Kind::Gateway(gateway) => spawn(&mut tasks, gateway::Checker::new(check, gateway), report),
+        Kind::Gateway(gateway) => spawn(&mut tasks, check, gateway::Checker::new(check, gateway), report),
     }
     tasks
 }
 
 fn spawn(
     tasks: &mut JoinSet<()>,
+    check: &Check,
     mut checker: impl Checker,
     report: impl Fn(&str, Outcome) + Send + 'static,
 ) {
+    let (mut schedule, retry_delay, fall) = (schedule(check), check.retry_delay, check.counting.fall);
     tasks.spawn(async move {
+        let mut failures = 0;
         loop {
-            let outcome = checker.next().await;
+            let outcome = checker.next(&mut schedule).await;
+            failures = if matches!(outcome, Outcome::Fail(_)) { fall.min(failures + 1) } else { 0 };
+            if let Some(delay) = retry_delay.filter(|_| (1..fall).contains(&failures)) {
+                schedule.reset_after(delay);
+            }
             report("", outcome);
         }
     });
@@ -180,7 +203,6 @@ pub async fn once(config: &Config, timeout: Duration) -> Vec<First> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::engine_config::check_config;
     use crate::engine::health::CheckSet;
     use haclusterd_proto::control::Health;
     use std::path::Path;

@@ -2,7 +2,6 @@
 //! next interval.
 
 use super::nginx::master::{has_exited, readiness};
-use super::schedule;
 use super::worker::BlockingWorker;
 use crate::config::{Check, Process, Programs};
 use crate::engine::health::Outcome;
@@ -22,7 +21,6 @@ pub(super) struct Checker {
     process: Process,
     /// Finds the processes. Reading `/proc` can hang, as `ps` does.
     worker: BlockingWorker<(), Vec<OwnedFd>>,
-    schedule: Interval,
     timeout: Duration,
     watched: Vec<AsyncFd<OwnedFd>>,
 }
@@ -31,19 +29,19 @@ impl Checker {
     pub fn new(check: &Check, process: Process) -> Checker {
         let programs = process.programs.clone();
         let worker = BlockingWorker::new(&check.name, move |(), result| drop(result.send(find(&programs))));
-        Checker { process, worker, schedule: schedule(check), timeout: check.timeout, watched: Vec::new() }
+        Checker { process, worker, timeout: check.timeout, watched: Vec::new() }
     }
 }
 
 impl super::Checker for Checker {
-    async fn next(&mut self) -> Outcome {
+    async fn next(&mut self, schedule: &mut Interval) -> Outcome {
         let exits = self.watched.iter().map(|fd| Box::pin(fd.ready(Interest::READABLE)));
         if self.watched.is_empty() {
-            self.schedule.tick().await;
+            schedule.tick().await;
         } else {
             tokio::select! {
                 _ = select_all(exits) => {}
-                _ = self.schedule.tick() => {}
+                _ = schedule.tick() => {}
             }
         }
         let running = match self.worker.run((), self.timeout).await {

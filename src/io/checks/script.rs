@@ -1,6 +1,5 @@
 //! Runs a program of the operator. The check passes if the program exits with 0.
 
-use super::schedule;
 use super::worker::BlockingWorker;
 use crate::config::{Check, Script};
 use crate::engine::health::Outcome;
@@ -11,10 +10,11 @@ use tokio::time::Interval;
 
 /// Time beyond the program's timeout for the thread to report that the program has timed out.
 const EXTRA_TIMEOUT: Duration = Duration::from_millis(100);
+/// The exit code that means weight 0, as with keepalived's `misc_dynamic`.
+const WEIGHT_OFFSET: i32 = 2;
 
 pub(super) struct Checker {
     worker: BlockingWorker<(), Outcome>,
-    schedule: Interval,
     timeout: Duration,
 }
 
@@ -22,13 +22,13 @@ impl Checker {
     pub fn new(check: &Check, script: Script) -> Checker {
         let timeout = check.timeout;
         let worker = BlockingWorker::new(&check.name, move |(), result| run(&script, timeout, result));
-        Checker { worker, schedule: schedule(check), timeout }
+        Checker { worker, timeout }
     }
 }
 
 impl super::Checker for Checker {
-    async fn next(&mut self) -> Outcome {
-        self.schedule.tick().await;
+    async fn next(&mut self, schedule: &mut Interval) -> Outcome {
+        schedule.tick().await;
         let result = self.worker.run((), self.timeout + EXTRA_TIMEOUT).await;
         result.unwrap_or_else(|error| Outcome::Fail(error.describe("the previous run has not exited yet")))
     }
@@ -41,6 +41,9 @@ fn run(script: &Script, timeout: Duration, result: &UnboundedSender<Outcome>) {
     };
     let (reason, program) = match command::run(&Invocation::new(&script.command, Some(account), timeout)) {
         RunResult::Exited { status, .. } if status.success() => return drop(result.send(Outcome::Pass)),
+        RunResult::Exited { status, .. } if script.sets_weight && status.code() >= Some(WEIGHT_OFFSET) => {
+            return drop(result.send(Outcome::Number(status.code().unwrap_or_default() - WEIGHT_OFFSET)));
+        }
         RunResult::Exited { status, output } if output.is_empty() => (command::describe_exit(status), None),
         RunResult::Exited { status, output } => {
             (format!("{}: {output}", command::describe_exit(status)), None)

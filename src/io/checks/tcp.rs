@@ -1,6 +1,6 @@
 //! Checks that an address accepts TCP connections.
 
-use super::{http, schedule};
+use super::http;
 use crate::config::Check;
 use crate::engine::health::Outcome;
 use std::net::SocketAddr;
@@ -10,19 +10,18 @@ use tokio::time::{Interval, timeout};
 
 pub(super) struct Checker {
     address: SocketAddr,
-    schedule: Interval,
     timeout: Duration,
 }
 
 impl Checker {
     pub fn new(check: &Check, address: SocketAddr) -> Checker {
-        Checker { address, schedule: schedule(check), timeout: check.timeout }
+        Checker { address, timeout: check.timeout }
     }
 }
 
 impl super::Checker for Checker {
-    async fn next(&mut self) -> Outcome {
-        self.schedule.tick().await;
+    async fn next(&mut self, schedule: &mut Interval) -> Outcome {
+        schedule.tick().await;
         let fail = |reason| Outcome::Fail(format!("{}: {reason}", self.address));
         match timeout(self.timeout, TcpStream::connect(self.address)).await {
             Ok(Ok(_)) => Outcome::Pass,

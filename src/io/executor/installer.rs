@@ -11,11 +11,10 @@ use crate::io::clock;
 use crate::io::connections::ConnectionThread;
 use crate::io::fence::FenceEntry;
 use crate::io::fence_thread::FenceThread;
-use crate::io::netlink::{Address, AddressRequest, Kernel};
+use crate::io::netlink::{Address, AddressRequest, Kernel, LOOPBACK};
 use haclusterd_proto::VipId;
-use haclusterd_proto::cluster::Connections;
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use tracing::Instrument;
@@ -35,9 +34,7 @@ pub(super) struct InstallRequest {
 
 /// Maximum time for which a VIP stays on this host until all its connections are reset.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
-/// Index of the loopback interface.
-const LOOPBACK: u32 = 1;
-/// Lifetime in seconds of addresses whose connections this host only finishes.
+/// Lifetime in seconds of addresses on the loopback interface, with which this host finishes connections or is a real server.
 const FINISH_LIFETIME: u32 = 3;
 /// Interval at which this lifetime is renewed.
 const FINISH_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -68,6 +65,8 @@ pub(super) struct Installer {
     to_move: Vec<(VipId, Vec<FenceEntry>, Vec<IpAddr>)>,
     /// VIPs whose many connections are being reset, and since when.
     resetting: BTreeMap<VipId, Instant>,
+    /// The addresses that the daemon keeps on the loopback interface, because this host is a real server.
+    copies: BTreeSet<IpAddr>,
     pub connections: ConnectionThread,
 }
 
@@ -84,6 +83,7 @@ impl Installer {
             loopback_arp: LoopbackArp::default(),
             to_move: Vec::new(),
             resetting: BTreeMap::new(),
+            copies: BTreeSet::new(),
         }
     }
 
@@ -162,7 +162,8 @@ impl Installer {
         {
             let old = replaced.as_ref().map(|old| old.places.as_slice()).unwrap_or_default();
             let places = places(&request.addresses);
-            let stale: Vec<_> = old.iter().copied().filter(|place| !places.contains(place)).collect();
+            let stale: Vec<_> =
+                old.iter().copied().filter(|place| !places.contains(place) && !self.is_copy(place)).collect();
             if let Err(error) = outcome {
                 // The next attempt must remove them.
                 if let Some(vip) = self.installed_vips.get_mut(&id) {
@@ -206,9 +207,11 @@ impl Installer {
     }
 
     /// Resets all connections of these VIPs. Returns the VIPs that must stay, because that takes longer.
-    pub fn reset_connections(&mut self, ids: &[VipId]) -> Vec<VipId> {
+    pub fn reset_connections(&mut self, ids: &[VipId], interfaces: &Interfaces) -> Vec<VipId> {
         let now = clock::now();
-        if self.connections.reset(ids.iter().flat_map(|id| self.addresses_of(*id)).collect()) {
+        let configured = interfaces.vips.iter().filter(|vip| ids.contains(&vip.id)).flat_map(|vip| vip.ips());
+        let copies = configured.filter(|addr| self.copies.contains(addr));
+        if self.connections.reset(ids.iter().flat_map(|id| self.addresses_of(*id)).chain(copies).collect()) {
             self.resetting.clear();
             return Vec::new();
         }
@@ -260,7 +263,7 @@ impl Installer {
             self.to_move.extend(finished);
         }
         if !others.is_empty() {
-            match self.reset_connections(&others).is_empty() {
+            match self.reset_connections(&others, interfaces).is_empty() {
                 true => inputs.extend(self.remove_unfinished(&others, interfaces).await),
                 false => inputs.push(still_resetting(others)),
             }
@@ -278,14 +281,20 @@ impl Installer {
         self.loopback_arp.silence(interfaces.fenced_links());
         let requests: Vec<AddressRequest> = to_move
             .iter()
-            .map(|(_, entries, _)| AddressRequest { addresses: finished_addresses(entries), present: false })
+            .map(|(_, entries, _)| AddressRequest {
+                addresses: loopback_addresses(
+                    entries.iter().map(|entry| entry.addr),
+                    &interfaces.operator_copies,
+                ),
+                present: false,
+            })
             .collect();
         let mut added = self.kernel.install(&requests).await.unwrap_or_default().into_iter();
         let mut others = Vec::new();
-        for ((id, entries, next_hops), request) in to_move.into_iter().zip(&requests) {
+        for (id, entries, next_hops) in to_move {
             let is_added = added.next().is_some_and(|result| result.is_ok());
             let finished = InstalledVip {
-                places: places(&request.addresses),
+                places: entries.iter().map(|entry| (LOOPBACK, entry.addr.into())).collect(),
                 complete: false,
                 finishing: Some(clock::now()),
             };
@@ -312,30 +321,65 @@ impl Installer {
 
     /// Removes the addresses of VIPs whose connections this host cannot finish. Returns the engine's inputs that result.
     async fn remove_unfinished(&mut self, ids: &[VipId], interfaces: &mut Interfaces) -> Vec<Input> {
+        let addrs: Vec<_> =
+            ids.iter().map(|id| (*id, self.addresses_of(*id).into_iter().collect())).collect();
         let (removed, silenced) = self.remove(ids, interfaces).await;
         let mut inputs = vec![Input::Removed(removed)];
         if !silenced.is_empty() {
             inputs.push(Input::Silenced(silenced));
         }
-        inputs.extend(ids.iter().map(|id| Input::Connections(none_left(*id))));
+        // The next owner can still continue the connections that IPVS balances.
+        addrs.into_iter().for_each(|(id, addrs)| self.connections.finish(id, addrs, Vec::new()));
         inputs
     }
 
     /// Lets this host finish connections until then.
-    pub async fn extend_finish(&mut self, until: Instant) {
+    pub async fn extend_finish(&mut self, until: Instant, interfaces: &Interfaces) {
         self.fence.extend_finish(until);
         let now = clock::now();
         let mut requests = Vec::new();
         for vip in self.installed_vips.values_mut() {
             if vip.finishing.is_some_and(|renewed_at| now.since(renewed_at) >= FINISH_RENEWAL_INTERVAL) {
                 vip.finishing = Some(now);
-                let addresses = vip.places.iter().map(|(_, net)| finished_address(net.addr())).collect();
+                let addresses = loopback_addresses(
+                    vip.places.iter().map(|(_, net)| net.addr()),
+                    &interfaces.operator_copies,
+                );
                 requests.push(AddressRequest { addresses, present: true });
             }
         }
         if !requests.is_empty() {
             let _ = self.kernel.install(&requests).await;
         }
+    }
+
+    /// Adds or renews these copies on the loopback interface. Removes all others, and resets their connections.
+    pub async fn set_copies(&mut self, copies: BTreeSet<IpAddr>) -> Result<(), String> {
+        let mut old = &self.copies - &copies;
+        self.copies = copies;
+        // If the VIP itself is on this host, its connections continue, and the copy expires.
+        old.retain(|addr| {
+            self.installed_vips.values().flat_map(|vip| &vip.places).all(|(_, net)| net.addr() != *addr)
+        });
+        if !old.is_empty() && self.connections.reset_all(old.clone()) {
+            let places: Vec<(u32, IpNet)> = old.into_iter().map(|addr| (LOOPBACK, addr.into())).collect();
+            let _ = self.kernel.delete(&places).await;
+        }
+        if self.copies.is_empty() {
+            return Ok(());
+        }
+        let addresses = loopback_addresses(self.copies.iter().copied(), &BTreeSet::new());
+        self.kernel.add(&addresses).await.map_err(|error| error.to_string())
+    }
+
+    fn is_copy(&self, (ifindex, net): &(u32, IpNet)) -> bool {
+        *ifindex == LOOPBACK && self.copies.contains(&net.addr())
+    }
+
+    /// The addresses for which this host accepts connections as their owner.
+    pub fn served_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let served = self.installed_vips.values().filter(|vip| vip.finishing.is_none());
+        served.flat_map(|vip| &vip.places).map(|(_, net)| net.addr())
     }
 
     /// Lets the kernel answer ARP requests as before, unless this host still finishes connections.
@@ -361,7 +405,8 @@ impl Installer {
         }
         // If an interface was deleted, its addresses are gone too. That is not an error.
         let installed = ids.iter().filter_map(|id| self.installed_vips.get(id));
-        let places: Vec<(u32, IpNet)> = installed.flat_map(|vip| &vip.places).copied().collect();
+        let places: Vec<(u32, IpNet)> =
+            installed.flat_map(|vip| &vip.places).filter(|place| !self.is_copy(place)).copied().collect();
         let deleted = self.kernel.delete(&places).instrument(tracing::debug_span!("netlink")).await;
         let result = |id: VipId| match &deleted {
             Err(error) => Err(error.to_string()),
@@ -447,7 +492,15 @@ impl Installer {
             let ifindex = interfaces.index_for(vip, address)?;
             let is_other = |(at, own): &(u32, IpNet)| *at == ifindex && own.addr().is_ipv4();
             let only = !interfaces.host_addresses.iter().any(is_other);
-            Some(Address { ifindex, net: address.ip().into(), label: address.label.clone(), valid_for, only })
+            let real_server = interfaces.operator_copies.contains(&address.ip());
+            Some(Address {
+                ifindex,
+                net: address.ip().into(),
+                label: address.label.clone(),
+                valid_for,
+                only,
+                real_server,
+            })
         });
         let addresses: Vec<Address> = addresses.collect();
         let installed = self.installed_vips.get(&id).filter(|vip| vip.places == places(&addresses));
@@ -495,26 +548,17 @@ pub(super) fn still_resetting(ids: Vec<VipId>) -> Input {
     Input::Removed(ids.into_iter().map(|id| (id, reason())).collect())
 }
 
-/// The report of a host that has no connections to finish.
-fn none_left(vip: VipId) -> Connections {
-    Connections {
-        vip,
-        list: 0,
-        complete: true,
-        remaining: 0,
-        next_hops: vec![],
-        open: vec![],
-        closed: vec![],
-    }
-}
-
-fn finished_addresses(fence_entries: &[FenceEntry]) -> Vec<Address> {
-    fence_entries.iter().map(|entry| finished_address(entry.addr)).collect()
-}
-
-/// An address whose connections this host only finishes.
-fn finished_address(addr: IpAddr) -> Address {
-    Address { ifindex: LOOPBACK, net: addr.into(), label: None, valid_for: FINISH_LIFETIME, only: false }
+/// Addresses for the loopback interface, except those that an operator has added there.
+fn loopback_addresses(addrs: impl Iterator<Item = IpAddr>, except: &BTreeSet<IpAddr>) -> Vec<Address> {
+    let address = |addr: IpAddr| Address {
+        ifindex: LOOPBACK,
+        net: addr.into(),
+        label: None,
+        valid_for: FINISH_LIFETIME,
+        only: false,
+        real_server: false,
+    };
+    addrs.filter(|addr| !except.contains(addr)).map(address).collect()
 }
 
 /// Interface index and address of each.

@@ -11,6 +11,7 @@ use crate::io::adverts::Adverts;
 use crate::io::fence::{FenceEntry, no_accept};
 use crate::io::fence_thread::FenceThread;
 use crate::io::neighbor::Neighbor;
+use crate::io::netlink::LOOPBACK;
 use crate::io::virtual_macs::VirtualMacs;
 use haclusterd_proto::{MacAddr, VipId};
 use ipnet::IpNet;
@@ -49,6 +50,8 @@ pub(super) struct Interfaces {
     /// The addresses that haclusterd has not added, with their interface indexes, in the order in which they were
     /// reported.
     pub host_addresses: Vec<(u32, IpNet)>,
+    /// Addresses of VIPs that an operator has added to the loopback interface, because this host is a real server.
+    pub operator_copies: BTreeSet<IpAddr>,
     /// The MAC addresses that were last reported to the engine.
     reported_macs: Vec<MacAddr>,
     /// Indexes of the interfaces that the fence covers.
@@ -73,6 +76,7 @@ impl Interfaces {
             virtual_macs: VirtualMacInterfaces::new(virtual_macs),
             adverts: Adverts::new(config.routers.clone(), inputs.clone()),
             host_addresses: Vec::new(),
+            operator_copies: BTreeSet::new(),
             reported_macs: Vec::new(),
             fenced_interfaces: BTreeSet::new(),
             responses,
@@ -311,7 +315,9 @@ impl Interfaces {
 
     /// Tells the engine whether the host has an address of the VIP that haclusterd has not added.
     fn unmanaged_address_input(&self, vip: &Vip) -> Input {
-        let own = |address: &Address| self.host_addresses.iter().find(|(_, net)| net.addr() == address.ip());
+        let is_copy = |index, addr| index == LOOPBACK && self.operator_copies.contains(&addr);
+        let others = || self.host_addresses.iter().filter(|(index, net)| !is_copy(*index, net.addr()));
+        let own = |address: &Address| others().find(|(_, net)| net.addr() == address.ip());
         let place = vip.all().find_map(own).map(|(index, net)| {
             let name = self.links.iter().find(|(_, link)| link.index == *index).map(|(name, _)| name);
             name.map_or_else(|| net.to_string(), |name| format!("{net} dev {name}"))

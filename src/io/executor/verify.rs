@@ -36,6 +36,8 @@ const MAX_ANSWERS: usize = 1024;
 pub(super) struct Verifier {
     kernel: Kernel,
     pub acks: Acks,
+    /// The nodes that are real servers of each VIP. They ignore questions from an address that they have themselves.
+    pub real_servers: BTreeMap<VipId, Vec<IpAddr>>,
     /// What the engine has requested since the last round.
     due: Vec<(VipId, Verify)>,
     /// When each interface's neighbors were last listed.
@@ -107,7 +109,14 @@ impl Ears for Listener {
 impl Verifier {
     /// `responses`: where the packet sockets record what neighbors answer and ask.
     pub fn new(kernel: Kernel, responses: Arc<Mutex<Responses>>) -> Verifier {
-        Verifier { kernel, acks: Acks::default(), due: Vec::new(), listed_at: BTreeMap::new(), responses }
+        Verifier {
+            kernel,
+            acks: Acks::default(),
+            real_servers: BTreeMap::new(),
+            due: Vec::new(),
+            listed_at: BTreeMap::new(),
+            responses,
+        }
     }
 
     /// Records what the engine wants for a VIP, until the next round.
@@ -123,6 +132,7 @@ impl Verifier {
 
     /// Forgets which neighbors asked for addresses that no longer belong to a VIP.
     pub fn forget_other_addresses(&mut self, vips: &[Vip]) {
+        self.real_servers.retain(|id, _| vips.iter().any(|vip| vip.id == *id && !vip.balance.is_empty()));
         let all = || vips.iter().flat_map(Vip::all).map(Address::ip);
         lock(&self.responses).askers.retain(|wanted, _| all().any(|addr| addr == *wanted));
     }
@@ -151,6 +161,7 @@ impl Verifier {
             self.acks.answered(vip, asker, peer);
         }
         self.add_neighbors(&due, interfaces.gateway);
+        self.real_servers.iter().for_each(|(vip, addrs)| self.acks.leave_out(*vip, addrs));
         let asking = due.iter().filter(|due| due.what != Verify::End).map(|due| due.vip.id);
         let mut questions = self.acks.ask(&asking.collect::<Vec<_>>());
         for DueVip { vip, what, .. } in &due {

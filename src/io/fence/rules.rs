@@ -6,6 +6,7 @@
 use super::renewal::{self, Renewal};
 use super::table::{ALIVE, Family, NAME, Set};
 use super::wire::{Batch, Bytes, NLM_F_APPEND, NLM_F_CREATE};
+use crate::io::sockets::Ports;
 use haclusterd_proto::MacAddr;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -218,7 +219,7 @@ impl AddressField {
     /// Adds the rules of the decision chain. Addresses with the common end pass until then, all others are dropped.
     /// With `can_match_local`, packets that the host only forwards also pass, for example for containers or routed
     /// clients.
-    pub fn fill_decision_chain(&self, batch: &mut Batch, can_match_local: bool) {
+    pub fn fill_decision_chain(&self, batch: &mut Batch, can_match_local: bool, balanced: &Ports) {
         add_rule(batch, NAME, self.decision_chain, |list| {
             load_ethertype(list);
             require_in_set(list, ALIVE);
@@ -227,6 +228,7 @@ impl AddressField {
             set_verdict(list, NFT_RETURN, None);
         });
         self.add_finish_rules(batch);
+        self.add_real_server_rules(batch, balanced);
         add_rule(batch, NAME, self.decision_chain, |list| {
             if let Some(address) = self.checked_as.filter(|_| can_match_local) {
                 require_local(list, address);
@@ -275,6 +277,36 @@ impl AddressField {
                 set_verdict(list, NFT_RETURN, None);
             }),
             None => {}
+        }
+    }
+
+    /// Lets the packets of ports pass for which this host is a real server.
+    fn add_real_server_rules(&self, batch: &mut Batch, balanced: &Ports) {
+        let Some(side) = self.checked_as else { return };
+        // "Destination unreachable" and "packet too big", without which a connection can hang.
+        let (icmp, error) = if self.family == Family::V4 { (ICMP, 3) } else { (ICMPV6, 2) };
+        let mut add = |addr: IpAddr, is_icmp: bool, offset: u32, value: &[u8]| {
+            add_rule(batch, NAME, self.decision_chain, |list| {
+                require_address(list, addr, side);
+                load_meta(list, NFT_META_L4PROTO);
+                compare(list, if is_icmp { NFT_CMP_EQ } else { NFT_CMP_NEQ }, &[icmp]);
+                // Port 0 stands for all ports.
+                if value != [0, 0] {
+                    load_payload(list, NFT_REG_1, NFT_PAYLOAD_TRANSPORT_HEADER, offset, value.len() as u32);
+                    require_equal(list, value);
+                }
+                set_verdict(list, NFT_RETURN, None);
+            });
+        };
+        for socket in balanced.0.iter().filter(|socket| Family::of(socket.ip()) == self.family) {
+            add(socket.ip(), false, if side == SOURCE { 0 } else { 2 }, &socket.port().to_be_bytes());
+        }
+        for addr in balanced
+            .addresses()
+            .into_iter()
+            .filter(|addr| side == DESTINATION && Family::of(*addr) == self.family)
+        {
+            add(addr, true, 0, &[error]);
         }
     }
 

@@ -7,11 +7,13 @@
 //!     chain to4 {
 //!         meta protocol @alive ip daddr @kept4 return
 //!         0x88b5 @alive ip daddr @finish4 tcp flags & syn == 0 return       (and ICMP)
+//!         ip daddr 10.0.0.100 th dport 80 return          (if the host is a real server; and ICMP errors)
 //!         fib daddr type local drop                       (packets that the host only forwards pass)
 //!     }                                                   (and to6)
 //!     chain from4 {
 //!         meta protocol @alive ip saddr @kept4 return
 //!         0x88b5 @alive ip saddr @finish4 tcp flags & ack == ack return
+//!         ip saddr 10.0.0.100 th sport 80 return
 //!         fib saddr type local drop
 //!     }                                                   (and from6)
 //!     chain arp {
@@ -53,6 +55,7 @@
 use super::rules::{self, AddressField};
 use super::socket::{Refusal, Socket};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE};
+use crate::io::sockets::Ports;
 use rustix::io::Errno;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -231,12 +234,13 @@ pub fn delete_table(batch: &mut Batch, name: &str) {
 /// Creates the table, with empty sets and without chains for interfaces.
 ///
 /// `timeouts`: number and timeout of each renewal rule. `loopback`: name of the loopback interface, if there is one.
-/// `can_match_local`: see [`test_local_match`].
+/// `can_match_local`: see [`test_local_match`]. `balanced`: the ports for which this host is a real server.
 pub fn make(
     batch: &mut Batch,
     timeouts: impl Iterator<Item = (u8, Duration)>,
     loopback: Option<&str>,
     can_match_local: bool,
+    balanced: &Ports,
 ) {
     new_table(batch);
     for set in [Set::Guard, Set::Lease, Set::Quiet, Set::Kept, Set::Finish, Set::Await] {
@@ -255,7 +259,7 @@ pub fn make(
     }
     for field in rules::INGRESS.iter().chain(rules::EGRESS) {
         new_plain_chain(batch, field.decision_chain);
-        field.fill_decision_chain(batch, can_match_local);
+        field.fill_decision_chain(batch, can_match_local, balanced);
     }
 }
 

@@ -18,6 +18,8 @@ mod run;
 mod tests;
 mod webhook;
 
+pub(crate) use run::run_programs;
+
 use crate::config::Config;
 use crate::engine::hooks::{HookState, StateChange};
 use std::path::Path;

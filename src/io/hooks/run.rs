@@ -74,7 +74,7 @@ impl Run {
 }
 
 /// Runs all programs, even if some of them fail.
-fn run_programs(all: &[Program], timed_out: &dyn Fn(&str)) -> Result<(), String> {
+pub(crate) fn run_programs(all: &[Program], timed_out: &dyn Fn(&str)) -> Result<(), String> {
     let run = |Program { words, user }: &Program| {
         let invocation = Invocation { read_output: false, ..Invocation::new(words, None, NOTIFY_TIMEOUT) };
         run_program(invocation, user.as_deref(), timed_out)

@@ -1,6 +1,7 @@
 //! Metrics in the format of Prometheus, for `/metrics` and `haclusterd metrics`. docs/metrics.md lists them.
 
 use haclusterd_proto::control::{Health, Member, MemberState, Snapshot, Vip, VipState};
+use haclusterd_proto::service::{ServerState, ServiceState};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -27,6 +28,7 @@ pub fn text(snapshot: &Snapshot) -> String {
     vips(&mut registry, &snapshot.vips);
     members(&mut registry, &snapshot.members);
     checks(&mut registry, snapshot);
+    services(&mut registry, &snapshot.services);
     core(&mut registry, snapshot);
     for (name, count) in snapshot.counters.iter().filter(|(name, _)| !GAUGES.contains(&name.as_str())) {
         let counter = Counter::<u64>::default();
@@ -165,6 +167,42 @@ fn checks(registry: &mut Registry, snapshot: &Snapshot) {
         (vec![("check", check.name.clone())], Some(flag(passes)))
     });
     add_gauges(registry, ("check_healthy", "1: this check of this node passes", None), values);
+}
+
+fn services(registry: &mut Registry, services: &[ServiceState]) {
+    let labels = |service: &ServiceState| {
+        vec![("service", service.name.clone()), ("address", service.address.clone())]
+    };
+    let values = services
+        .iter()
+        .map(|service| (labels(service), Some(flag(service.has_quorum && service.error.is_empty()))));
+    add_gauges(
+        registry,
+        ("service_up", "1: the kernel runs it, and enough servers are healthy", None),
+        values,
+    );
+    let metrics: [Metric<ServerState>; 4] = [
+        ("server_healthy", "0: a check of this real server is failed or unknown", None, |server| {
+            Some(flag(!matches!(server.health, Health::Failed | Health::Unknown)))
+        }),
+        ("server_weight", "0: it gets no new connections", None, |server| {
+            Some(server.weight.unwrap_or(0).into())
+        }),
+        ("server_active_connections", "Established connections", None, |server| {
+            Some(server.active_connections.into())
+        }),
+        ("server_inactive_connections", "Other connections that IPVS remembers", None, |server| {
+            Some(server.inactive_connections.into())
+        }),
+    ];
+    for (name, help, unit, value) in metrics {
+        let servers =
+            services.iter().flat_map(|service| service.servers.iter().map(move |server| (service, server)));
+        let values = servers.map(|(service, server)| {
+            ([labels(service), vec![("server", server.address.to_string())]].concat(), value(server))
+        });
+        add_gauges(registry, (name, help, unit), values);
+    }
 }
 
 fn core(registry: &mut Registry, snapshot: &Snapshot) {

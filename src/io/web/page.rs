@@ -21,6 +21,8 @@ pub(super) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 /// Maximum number of events in one update. A new viewer first gets this many old events.
 const MAX_EVENTS: usize = 100;
+/// Maximum number of services in one update. The warnings also cover the others.
+const MAX_SERVICES: usize = 100;
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
@@ -60,7 +62,10 @@ impl Viewer {
         if self.last_event.is_some() {
             tokio::time::sleep(UPDATE_INTERVAL).await;
         }
-        let snapshot = (self.view.ask)().await;
+        let mut snapshot = (self.view.ask)().await;
+        if let Some(snapshot) = &mut snapshot {
+            snapshot.services = snapshot.services.iter().take(MAX_SERVICES).cloned().collect();
+        }
         let mut events = self.view.events.after(self.last_event.unwrap_or(0));
         events.drain(..events.len().saturating_sub(MAX_EVENTS));
         self.last_event = Some(events.last().map_or(self.last_event.unwrap_or(0), |event| event.id));

@@ -22,6 +22,7 @@ fn keyword(global: &mut Global, s: &Statement, findings: &mut Findings) {
             "router_id" => global.router_id = text(findings, s).map(str::to_owned),
             "vrrp_version" => global.version = version(s, findings).or(global.version),
             "v3_checksum_as_v2" => global.checksum_as_v2 = boolean(findings, s).unwrap_or(false),
+            "lvs_timeouts" | "lvs_sync_daemon" => crate::lvs::global(global, s, findings),
             "vrrp_strict" => global.strict = true,
             "script_user" => global.script_user = text(findings, s).and_then(|_| user(&s.args)),
             "enable_script_security" => {

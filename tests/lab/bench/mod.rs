@@ -14,6 +14,7 @@ mod growth;
 mod load;
 mod planned;
 mod scale;
+mod services;
 mod system;
 mod table;
 

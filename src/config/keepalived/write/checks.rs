@@ -2,8 +2,8 @@
 
 use super::Doc;
 use haclusterd_proto::member::{MAX_CHECK_NAME, MAX_CHECKS};
-use keepalived_conf::Kind;
 use keepalived_conf::model::{Instance, Model, Track, TrackKind, Tracker, Watch};
+use keepalived_conf::{At, Kind};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -156,10 +156,10 @@ impl Doc<'_> {
             self.key("command", words);
             self.key("user", command.user.clone().unwrap_or_default());
         }
-        let interval = self.limited(tracker, "interval", *interval);
+        let interval = self.limited(&tracker.at, "interval", *interval);
         self.time("interval", interval);
         if let Some(timeout) = timeout {
-            let timeout = self.limited(tracker, "timeout", *timeout);
+            let timeout = self.limited(&tracker.at, "timeout", *timeout);
             self.time("timeout", timeout);
         }
         for (key, count) in [("rise", *rise), ("fall", *fall)] {
@@ -180,12 +180,12 @@ impl Doc<'_> {
     }
 
     /// The time, rounded and limited to what haclusterd accepts. A change is reported.
-    fn limited(&mut self, tracker: &Tracker, key: &str, configured: Duration) -> Duration {
+    pub fn limited(&mut self, at: &At, key: &str, configured: Duration) -> Duration {
         let millis = Duration::from_millis(u64::try_from(configured.as_millis()).unwrap_or(u64::MAX));
         let limited = millis.clamp(Duration::from_millis(10), Duration::from_secs(600));
         if limited != configured {
             let what = format!("{key} becomes {} s", limited.as_secs_f64());
-            self.add(Kind::Differs, &tracker.at, what, "write 0.01 to 600, in steps of 0.001");
+            self.add(Kind::Differs, at, what, "write 0.01 to 600, in steps of 0.001");
         }
         limited
     }

@@ -40,7 +40,11 @@ fn part_with(text: &str, problem: &Problem) -> (String, Vec<usize>) {
     let line = problem.line.saturating_sub(1).min(lines.len().saturating_sub(1));
     let is_head = |line: &&str| line.starts_with('[');
     let begin = (0..=line).rev().find(|at| is_head(&lines[*at])).unwrap_or(0);
-    let end = (begin + 1..lines.len()).find(|at| is_head(&lines[*at])).unwrap_or(lines.len());
+    // Without their own table, inner ones would belong to the one before it.
+    let inner = lines[begin].replace("]]", ".");
+    let end = (begin + 1..lines.len())
+        .find(|at| is_head(&lines[*at]) && !lines[*at].starts_with(&inner))
+        .unwrap_or(lines.len());
     let name = lines[begin..end].iter().find_map(|line| line.strip_prefix("name = ")).unwrap_or_default();
     let table = format!("{} {name}", lines[begin]);
     match lines.get(line) {

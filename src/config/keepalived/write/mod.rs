@@ -3,6 +3,7 @@
 mod checks;
 mod cluster;
 mod legal;
+mod services;
 mod tell;
 mod vrrp;
 
@@ -60,28 +61,17 @@ pub fn write(model: &Model, mode: Mode, node: &Node, findings: &mut Findings) ->
         Mode::Cluster => cluster::write(&mut doc, model),
         Mode::Both => cluster::write_both(&mut doc, model),
     }
-    report_virtual_servers(model, doc.findings);
+    services::write(&mut doc, model);
     doc.comments(&model.comments);
     let text = doc.text;
     let (text, config) = legal::remove_invalid(text, &model.file, findings);
-    if config.as_ref().is_some_and(|config| config.all_vips().next().is_none()) {
+    if config.as_ref().is_some_and(|config| config.all_vips().next().is_none() && config.services.is_empty())
+    {
         let at = At { file: Rc::new(model.file.clone()), line: 0 };
         let remedy = "correct what the other messages name, or add a vrrp_instance";
         findings.add(Kind::Refused, &at, "haclusterd would do nothing with this file", remedy);
     }
     (text, config)
-}
-
-fn report_virtual_servers(model: &Model, findings: &mut Findings) {
-    for server in &model.virtual_servers {
-        let what = format!("the virtual server with {} real servers is left out", server.real_servers.len());
-        let remedy = "haclusterd does not run virtual servers yet; leave it to keepalived, or use nginx";
-        findings.add(Kind::Missing, &server.at, what, remedy);
-    }
-    for group in &model.server_groups {
-        let what = format!("the virtual server group {} is left out", group.name);
-        findings.add(Kind::Missing, &group.at, what, "leave it to keepalived");
-    }
 }
 
 /// The haclusterd.toml that is being written.

@@ -3,22 +3,19 @@
 use super::Doc;
 use crate::config::parse::hooks::is_mailbox;
 use keepalived_conf::Kind;
-use keepalived_conf::model::{Mail, Model, Notify};
+use keepalived_conf::model::{Command, Mail, Model, Notify};
 
 impl Doc<'_> {
     /// Writes the `notify…` keys of a table. `alert` is the default of `smtp_alert`.
     pub fn notify(&mut self, notify: &Notify, alert: bool) {
         let user = notify.programs.iter().find_map(|(_, command)| command.user.clone());
         for (key, command) in &notify.programs {
-            let words = self.command(command);
             if command.user == user {
+                let words = self.command(command);
                 self.key(key, words);
-                continue;
+            } else {
+                self.program(key, command);
             }
-            let mut program = toml::Table::new();
-            program.insert("command".into(), words.into());
-            program.insert("user".into(), command.user.clone().unwrap_or_default().into());
-            self.key(key, program);
         }
         if let Some(user) = user {
             self.key("notify_user", user);
@@ -26,6 +23,14 @@ impl Doc<'_> {
         if notify.smtp_alert.unwrap_or(alert) {
             self.key("smtp_alert", true);
         }
+    }
+
+    /// Writes a notify program with its user.
+    pub fn program(&mut self, key: &str, command: &Command) {
+        let mut program = toml::Table::new();
+        program.insert("command".into(), self.command(command).into());
+        program.insert("user".into(), command.user.clone().unwrap_or_default().into());
+        self.key(key, program);
     }
 
     /// Writes `[mail]`. Returns false if there is no mail server or no valid recipient.

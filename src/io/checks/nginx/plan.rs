@@ -94,5 +94,14 @@ fn request_to(endpoint: &Endpoint, certificate_warning: Duration) -> Http {
 }
 
 fn default_request(url: Url, certificate_warning: Duration) -> Http {
-    Http { url, host: None, status: StatusSet::of(200..=399), body: None, ca: None, certificate_warning }
+    Http {
+        url,
+        md5: None,
+        allow_expired: false,
+        host: None,
+        status: StatusSet::of(200..=399),
+        body: None,
+        ca: None,
+        certificate_warning,
+    }
 }
