@@ -62,6 +62,8 @@ struct Run {
     system: String,
     fault: String,
     gap_us: u64,
+    /// The time without an answer before the first one of the next owner. `None`: the VIP did not move.
+    move_us: Option<u64>,
     failed: usize,
     delayed: usize,
     /// Number of slow pages without a complete answer. `None`: the fault is not planned.
@@ -219,7 +221,13 @@ impl Measurement {
         let slow = |request: &&Request| request.answer.is_ok() && request.done - request.sent > MIN_DELAY;
         let doubles = self.questions_with_two_answers(questions, sightings);
         let two = doubles.first().zip(doubles.last()).map_or(Duration::ZERO, |(first, last)| *last - *first);
+        let answers =
+            || self.requests.iter().filter_map(|request| Some((request.answer.as_ref().ok()?, request.done)));
+        let moved_at =
+            answers().filter(|(host, _)| Some(*host) != report.answered.first()).map(|(_, at)| at).min();
+        let before = answers().map(|(_, at)| at).filter(|at| Some(*at) < moved_at).max();
         Run {
+            move_us: moved_at.zip(before).map(|(moved_at, before)| micros(moved_at - before)),
             system: kind.name.to_owned(),
             fault: fault.name.to_owned(),
             gap_us: micros(report.gap),

@@ -49,7 +49,8 @@ fn load_balancing_compared_with_keepalived() {
         let config = virtual_server(vip(80), "NAT", &(servers + &real_server("10.0.0.13", CHECK)));
         balancer.compare("ms until a dead one of 100 servers is removed", &config, ROUNDS, |round| {
             until_servers(100);
-            sleep(SECOND + SECOND * round / ROUNDS);
+            // keepalived runs its first check up to two intervals after its start, and does not repeat that one.
+            sleep(SECOND * 3 + SECOND * round / ROUNDS);
             victim.kill();
             let took = until_servers(99);
             victim.start();

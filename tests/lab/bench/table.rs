@@ -20,6 +20,8 @@ const SIZE: (u32, u32) = (960, 720);
 /// The results of one fault on one system.
 struct Cell {
     gaps_ms: Vec<f64>,
+    /// The median. `None`: the VIP never moved.
+    move_ms: Option<f64>,
     failed: usize,
     delayed: usize,
     slow_lost: Option<usize>,
@@ -33,7 +35,10 @@ impl Cell {
         let own: Vec<&Run> = runs.iter().filter(|run| run.fault == fault && run.system == system).collect();
         let mut gaps_ms: Vec<f64> = own.iter().map(|run| ms(run.gap_us)).collect();
         gaps_ms.sort_by(f64::total_cmp);
+        let mut moves: Vec<u64> = own.iter().filter_map(|run| run.move_us).collect();
+        moves.sort_unstable();
         (!own.is_empty()).then(|| Cell {
+            move_ms: moves.get(moves.len() / 2).copied().map(ms),
             gaps_ms,
             failed: own.iter().map(|run| run.failed).sum(),
             delayed: own.iter().map(|run| run.delayed).sum(),
@@ -57,7 +62,8 @@ impl Cell {
         };
         let slow = self.slow_lost.map(|lost| format!(" | {lost}")).unwrap_or_default();
         let (failed, delayed) = (self.failed, self.delayed);
-        format!("{shortest:.1} | {median:.1} | {longest:.1} | {failed} | {delayed} | {two}{slow}")
+        let at_move = self.move_ms.map_or("-".into(), |ms| format!("{ms:.1}"));
+        format!("{shortest:.1} | {median:.1} | {longest:.1} | {at_move} | {failed} | {delayed} | {two}{slow}")
     }
 }
 
@@ -81,6 +87,7 @@ fn table(runs: &[Run], rounds: u32) -> String {
         "# Failover\n\nWritten by `make bench`: {rounds} rounds for each fault and system. A client sends 1,000 requests per second, \
          each over a new\nconnection, with a timeout of 1.5 s.\n\n\
          - *Gap*: the longest time without an answer. Without any fault, it is 1 to 2 ms.\n\
+         - *At the move*: the median time without an answer before the first one of the next owner.\n\
          - *Failed*: requests without an answer, in all rounds together.\n\
          - *Delayed*: requests that were answered after more than 50 ms.\n\
          - *Slow pages lost*: of 50 pages in each round that take 300 ms, those without a complete answer.\n\
@@ -90,9 +97,12 @@ fn table(runs: &[Run], rounds: u32) -> String {
     for fault in super::faults() {
         writeln!(text, "\n## {}\n", fault.name).unwrap();
         let (title, line) = if fault.is_planned { (" slow pages lost |", "---|") } else { ("", "") };
-        writeln!(text, "| | gap, ms: min | median | max | failed | delayed | two owners, ms |{title}")
-            .unwrap();
-        writeln!(text, "|---|---|---|---|---|---|---|{line}").unwrap();
+        writeln!(
+            text,
+            "| | gap, ms: min | median | max | at the move | failed | delayed | two owners, ms |{title}"
+        )
+        .unwrap();
+        writeln!(text, "|---|---|---|---|---|---|---|---|{line}").unwrap();
         for kind in &SYSTEMS {
             if let Some(cell) = Cell::of(runs, fault.name, kind.name) {
                 writeln!(text, "| {} | {} |", kind.name, cell.row()).unwrap();

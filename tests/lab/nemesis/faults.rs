@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 const DROP_20_PERCENT: &str = "numgen random mod 100 < 20 drop";
 const CLOCK_STEP_S: i64 = 20 * 3600;
-/// How long nodes remember that two hosts have used one key. After a restart in this time, they count neither host (V1, H7).
+/// How long nodes remember that two hosts have used one key. If they could not tell which was first, they count neither (V1, H7).
 const COPY_MEMORY: Duration = Duration::from_secs(10);
 
 struct Active {
@@ -219,10 +219,9 @@ impl Faults<'_> {
         let affected = |host: usize, kinds: fn(Kind) -> bool| {
             self.active.iter().any(|fault| fault.host == host && kinds(fault.kind))
         };
-        let has_restarted = self.exits.last().is_some_and(|at| at.elapsed() < COPY_MEMORY);
-        let is_doubted = |host: usize| {
-            has_restarted && self.copies.iter().any(|(of, end)| *of == host && end.elapsed() < COPY_MEMORY)
-        };
+
+        let is_doubted =
+            |host: usize| self.copies.iter().any(|(of, end)| *of == host && end.elapsed() < COPY_MEMORY);
         let in_contact = |host: &usize| {
             !affected(*host, Kind::stops_daemon) && !affected(*host, Kind::isolates) && !is_doubted(*host)
         };
