@@ -60,9 +60,13 @@ impl Engine {
             let vip = &mut self.vips[at];
             vip.until = conditions.until;
             let transition = vip.candidacy.step(&conditions, now);
+            // Requests that are finished need no moment to end before the VIP is released.
+            let resets = vip.config.finish.is_zero() || !self.config.fenced;
             let target = match (vip.candidacy.phase(), conditions.until) {
                 (Phase::Owner { .. }, Some(until)) => Target::Held(until),
-                (Phase::Releasing { quiesce: true, .. }, Some(until)) if now < until => Target::Quiesce,
+                (Phase::Releasing { quiesce: true, .. }, Some(until)) if now < until && resets => {
+                    Target::Quiesce
+                }
                 _ => Target::Gone,
             };
             let id = vip.id();

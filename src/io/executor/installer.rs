@@ -278,6 +278,8 @@ impl Installer {
         if to_move.is_empty() {
             return Vec::new();
         }
+        // The transport runs on this thread too, and must first send the advert that releases the VIPs.
+        tokio::task::yield_now().await;
         self.loopback_arp.silence(interfaces.fenced_links());
         let requests: Vec<AddressRequest> = to_move
             .iter()
