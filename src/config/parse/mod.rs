@@ -18,8 +18,9 @@ use crate::engine::time::Timers;
 use haclusterd_proto::cluster::{self, MAX_VIPS, MAX_VOTERS};
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{Priority, Role, VipId};
+use ipnet::IpNet;
 use section::{Section, boolean, kind, number, text, texts};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -256,6 +257,8 @@ struct Seen {
     names: Vec<String>,
     /// What makes each route or rule unique, with the name of its VIP.
     routing: BTreeMap<String, String>,
+    /// While the cluster settings are read: the addresses of those VIPs whose interface is in the file.
+    with_interface: BTreeSet<BTreeSet<IpNet>>,
     /// Checks that virtual routers track: offset in the text, and name.
     tracked: Vec<(usize, String)>,
     /// All `[[vip]]`. Filled before any `[[vrrp]]` is read: a virtual router may have the addresses of a VIP while the VIP
@@ -311,7 +314,9 @@ fn vip(
     let announce_refresh = own_refresh.unwrap_or(if is_router { Duration::ZERO } else { SECOND * 30 });
     let notify = hooks::notify(section, problems);
     let member = node.is_none_or(|node| node.role == Role::Member);
-    if interface.is_none() && member {
+    let is_in_file =
+        addresses.as_deref().is_some_and(|all| seen.with_interface.contains(&settled::nets(all)));
+    if interface.is_none() && member && !is_in_file {
         let remedy = "write interface = \"eth0\" here or in [node]";
         section.report(problems, "interface", Fault::new("missing", remedy));
     }

@@ -1,7 +1,7 @@
 //! Reads the cluster settings, which replace the file's own `[cluster]` and `[[vip]]`.
 
 use super::{Problems, Section, Seen, cluster, document, table, vips};
-use crate::config::{Cluster, ConfigError, Node, Vip};
+use crate::config::{Address, Cluster, ConfigError, Node, Vip};
 use haclusterd_proto::settings::Settings;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
@@ -25,10 +25,12 @@ pub(super) fn read(settings: &Settings, node: &Node, own: &[Vip]) -> Result<Clus
     let mut file = Section::new("", 0, Some(root.get_ref()));
     let cluster = cluster(&mut table(&mut file, &mut problems, "cluster"), &mut problems);
     let node = Node { interface: node.interface.clone().or_else(|| only_interface(own)), ..node.clone() };
-    let mut seen = Seen::new(&node);
+    let with_interface = own.iter().filter(|vip| vip.interface.is_some()).map(|vip| nets(&vip.addresses));
+    let mut seen = Seen { with_interface: with_interface.collect(), ..Seen::new(&node) };
     let mut vips = vips(&mut file, &mut problems, Some(&node), &mut seen);
     file.report_unknown_keys(&mut problems);
-    let same_vip = |vip: &Vip, all: &[Vip]| all.iter().position(|other| nets(other) == nets(vip));
+    let same_vip =
+        |vip: &Vip, all: &[Vip]| all.iter().position(|other| nets(&other.addresses) == nets(&vip.addresses));
     let lacks_own_vip = own.iter().any(|vip| same_vip(vip, &vips).is_none());
     for vip in &mut vips {
         if let Some(at) = same_vip(vip, own) {
@@ -36,6 +38,7 @@ pub(super) fn read(settings: &Settings, node: &Node, own: &[Vip]) -> Result<Clus
         }
     }
     seen.vips.clone_from(&vips);
+    seen.with_interface.clear();
     problems.into_result(cluster.map(|cluster| ClusterSettings { cluster, vips, seen, lacks_own_vip }))
 }
 
@@ -46,8 +49,9 @@ fn keep_local_keys(vip: &mut Vip, own: &Vip) {
     vip.notify.clone_from(&own.notify);
 }
 
-fn nets(vip: &Vip) -> BTreeSet<IpNet> {
-    vip.addresses.iter().map(|address| address.net).collect()
+/// What identifies a VIP in both the file and the cluster settings.
+pub(super) fn nets(addresses: &[Address]) -> BTreeSet<IpNet> {
+    addresses.iter().map(|address| address.net).collect()
 }
 
 /// The interface that all VIPs of the file name, if it is the same. It replaces a missing `node.interface`.
@@ -91,6 +95,18 @@ mod tests {
         let addresses = "interface = 'eth7'\naddresses = ['10.0.0.9/24 label eth7:web']\n";
         let file = format!("[[vip]]\n{addresses}[[vrrp]]\nvrid = 1\n{addresses}");
         parse(&file, "[[vip]]\naddresses = ['10.0.0.9/24']").unwrap();
+    }
+
+    #[test]
+    fn node_needs_no_interface_if_its_file_names_one_for_each_vip() {
+        let vips = "[[vip]]\naddresses = ['10.0.0.9']\n#a\n[[vip]]\naddresses = ['10.1.0.9']\n#b\n";
+        let own = vips.replace("#a", "interface = 'eth0'").replace("#b", "interface = 'eth1'");
+        let file = NODE.replace("interface = 'eth0'\n", &own);
+        let parse =
+            |text| Config::parse_with(&file, Path::new("h.toml"), Some(&Settings { version: 1, text }));
+        assert_eq!(parse(vips.into()).unwrap().vips[1].interface.as_deref(), Some("eth1"));
+        let error = parse(vips.replace("10.1.0.9", "10.1.0.8")).unwrap_err();
+        assert!(error.to_string().contains("vip.interface: missing"));
     }
 
     #[test]
