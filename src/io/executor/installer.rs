@@ -265,7 +265,13 @@ impl Installer {
         if !others.is_empty() {
             match self.reset_connections(&others, interfaces).is_empty() {
                 true => inputs.extend(self.remove_unfinished(&others, interfaces).await),
-                false => inputs.push(still_resetting(others)),
+                false => {
+                    // This node still holds their leases, and the resets must pass the fence.
+                    let ends: Vec<_> =
+                        finishes.iter().copied().filter(|(id, _)| others.contains(id)).collect();
+                    self.extend(&ends, interfaces);
+                    inputs.push(still_resetting(others));
+                }
             }
         }
         inputs
