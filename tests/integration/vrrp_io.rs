@@ -419,7 +419,8 @@ async fn add_virtual_addresses() {
 /// Pings an address from the peer, after the peer has forgotten all neighbors.
 fn ping(address: &str) -> bool {
     run("ip -n peer neigh flush all");
-    let words = format!("netns exec peer ping -c1 -W1 {address}");
+    // Repeats the request for some seconds: the kernel prepares a new link in the background, and drops packets until then.
+    let words = format!("netns exec peer ping -c1 -w3 {address}");
     Command::new("ip").args(words.split(' ')).output().unwrap().status.success()
 }
 

@@ -68,10 +68,11 @@ fn vrrp_decides_while_the_vip_is_in_both_configurations() {
     alone(|| {
         let mut lab = form();
         let bases = [lab.node(1).config(), lab.node(2).config()];
-        [1, 2]
-            .iter()
-            .for_each(|&host| reload(&mut lab, host, &bases[host - 1], &[CLUSTER_CONFIG, VRRP_CONFIG]));
+        // One after the other, because the first master keeps the VIP, whatever its priority.
+        reload(&mut lab, 1, &bases[0], &[CLUSTER_CONFIG, VRRP_CONFIG]);
         lab.until("the cluster's owner is the master", |lab| owned_by_the_cluster(lab, 1));
+        reload(&mut lab, 2, &bases[1], &[CLUSTER_CONFIG, VRRP_CONFIG]);
+        lab.until("lb2 is the backup", |lab| lab.nodes[1].log().contains("-vrrp: backup"));
         let seen = lab.observe("the master's nginx is killed", Duration::from_secs(2), |lab| {
             lab.node(1).kill_nginx();
         });
