@@ -82,7 +82,7 @@ impl Engine {
             false => vip.config.finish.min(UNHEALTHY_LIMIT),
         };
         if limit.is_zero() || !self.config.fenced || vip.interface.is_err() {
-            self.outbox.push(Action::ResetConnections(vip.id()));
+            self.outbox.push(Action::ResetConnections { vip: vip.id(), until: vip.until });
             return false;
         }
         let ends_at = now + limit;
@@ -119,7 +119,7 @@ impl Engine {
         };
         if self.finishing_ends_at(&finishing) <= now && finishing.reset_at.is_none() {
             finishing.reset_at = Some(now);
-            self.outbox.push(Action::ResetConnections(id));
+            self.outbox.push(Action::ResetConnections { vip: id, until: None });
         }
         if finishing.renew_at <= now {
             finishing.renew_at = now + (self.election.timers.lease / 4).min(MAX_RENEWAL_INTERVAL);
@@ -155,7 +155,7 @@ impl Engine {
     /// Resets the connections that this node finishes, because its daemon restarts.
     pub(super) fn abort_finishing(&mut self) {
         for vip in self.vips.iter().filter(|vip| vip.finishing.is_some()) {
-            self.outbox.push(Action::ResetConnections(vip.id()));
+            self.outbox.push(Action::ResetConnections { vip: vip.id(), until: None });
             self.outbox.push(Action::EndFinish(vip.id()));
         }
     }
@@ -166,7 +166,7 @@ impl Engine {
         for vip in self.vips.iter_mut().filter(|vip| is_removed(vip.id())) {
             let id = vip.id();
             if vip.finishing.take().is_some() {
-                self.outbox.push(Action::ResetConnections(id));
+                self.outbox.push(Action::ResetConnections { vip: id, until: None });
                 self.outbox.push(Action::EndFinish(id));
             }
             let nodes = std::mem::take(&mut vip.forwarding).into_keys();

@@ -266,7 +266,12 @@ pub enum Action {
     /// Report all connections that this host finishes for the VIP, as a new list.
     ListConnections(VipId),
     /// Reset all connections of the VIP.
-    ResetConnections(VipId),
+    ResetConnections {
+        /// The VIP.
+        vip: VipId,
+        /// If that takes long, the fence may let the resets pass until then. `None`: the fence stays as it is.
+        until: Option<Instant>,
+    },
     /// Stop finishing connections of the VIP: remove its addresses completely.
     EndFinish(VipId),
     /// This node takes the VIP over from a node that may finish connections. Until the list of them is complete, this host must not

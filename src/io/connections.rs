@@ -60,7 +60,7 @@ const IMPORT_TIME: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 struct Balanced {
     has_services: bool,
-    /// This host is a real server for these ports. Their connections do not depend on who owns the VIP.
+    /// This host is a real server for these ports. Their connections do not depend on the VIP's owner.
     spared: Ports,
 }
 

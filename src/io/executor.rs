@@ -126,7 +126,7 @@ impl Executor {
     pub async fn perform(&mut self, actions: Vec<Action>) -> Vec<Input> {
         let (mut installs, mut removals, mut inputs) = (Vec::new(), Vec::new(), Vec::new());
         let (mut finishes, mut finish_end) = (Vec::new(), None);
-        let (mut ended, mut resets) = (Vec::new(), Vec::new());
+        let (mut ended, mut resets, mut reset_ends) = (Vec::new(), Vec::new(), Vec::new());
         for action in actions {
             match action {
                 Action::Install { vip, until, slack } => installs.push(InstallRequest { vip, until, slack }),
@@ -134,7 +134,10 @@ impl Executor {
                 Action::EndFinish(vip) => ended.push(vip),
                 Action::Finish { vip, until } => finishes.push((vip, until)),
                 Action::ExtendFinish(until) => finish_end = Some(until),
-                Action::ResetConnections(vip) => resets.push(vip),
+                Action::ResetConnections { vip, until } => {
+                    resets.push(vip);
+                    reset_ends.extend(until.map(|until| (vip, until)));
+                }
                 other => self.perform_now(other),
             }
         }
@@ -145,6 +148,8 @@ impl Executor {
             ended.extract_if(.., |vip| must_wait(vip)).for_each(|vip| self.installer.forget(vip));
             let staying: Vec<VipId> = removals.extract_if(.., |vip| must_wait(vip)).collect();
             if !staying.is_empty() {
+                reset_ends.retain(|(vip, _)| staying.contains(vip));
+                self.installer.extend(&reset_ends, &mut self.interfaces);
                 inputs.push(installer::still_resetting(staying));
             }
         }
@@ -438,7 +443,7 @@ impl Executor {
             | Action::Remove(_)
             | Action::Finish { .. }
             | Action::ExtendFinish(_)
-            | Action::ResetConnections(_)
+            | Action::ResetConnections { .. }
             | Action::EndFinish(_)
             | Action::Exit => {}
         }

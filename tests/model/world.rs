@@ -536,7 +536,7 @@ impl World {
                     Action::ListConnections(_) => {
                         todo.push_back(Input::Connections(self.connections(at)));
                     }
-                    Action::ResetConnections(_) => self.host(at).has_connections = false,
+                    Action::ResetConnections { .. } => self.host(at).has_connections = false,
                     Action::EndFinish(vip) => {
                         let host = self.host(at);
                         (host.finishes_until, host.has_connections) = (None, false);

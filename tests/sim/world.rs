@@ -747,7 +747,7 @@ impl World {
             }
             Action::EndFinish(vip) => drop(self.hosts[at].finishing.remove(&vip)),
             Action::Balance { .. } | Action::Drain(_) => {}
-            Action::ResetConnections(_) | Action::AwaitConnections(_) | Action::ResetClients(_) => {}
+            Action::ResetConnections { .. } | Action::AwaitConnections(_) | Action::ResetClients(_) => {}
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
             Action::Forward { .. } | Action::StopForwarding { .. } => {}
             Action::ProbeGateway | Action::Vrrp { .. } => {}

@@ -227,7 +227,7 @@ impl Names {
             Action::ListConnections(vip) => {
                 (Some(*vip), false, format!("list the connections of {}", self.vip(*vip)))
             }
-            Action::ResetConnections(vip) => {
+            Action::ResetConnections { vip, .. } => {
                 (Some(*vip), false, format!("reset the connections of {}", self.vip(*vip)))
             }
             Action::EndFinish(vip) => {
