@@ -1,5 +1,5 @@
 # All commands for developers. CI runs `make test`. tests/README.md explains them.
-.PHONY: demo test fmt lint unit sim model lab vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-course bench-scale bench-load bench-finish bench-planned bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb dist test-package test-cloud test-ansible
+.PHONY: demo test fmt lint unit sim model lab vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-course bench-scale bench-load bench-finish bench-planned bench-routed bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb dist test-package test-cloud test-ansible
 
 CARGO ?= cargo
 # Cargo's target directory.
@@ -76,7 +76,8 @@ bench bench-quick:
 # bench-load: how late adverts are while the processors and the disk are busy, for LOAD_MINUTES (10). Needs wrk.
 # bench-finish: the cost of connections that outlast a switchover. FINISH_CONNECTIONS (8000).
 # bench-planned: slow pages lost in planned switchovers, compared with keepalived.
-bench-course bench-scale bench-load bench-finish bench-planned:
+# bench-routed: how soon clouds and BGP routers follow a new owner.
+bench-course bench-scale bench-load bench-finish bench-planned bench-routed:
 	$(CARGO) build --release --locked --bin haclusterd
 	LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
 	$(CARGO) test --locked --test lab $(subst -,::,$@) -- --ignored --nocapture
@@ -111,9 +112,10 @@ fuzz:
 fuzz-guided:
 	tests/fuzz/run.sh $(PARSER)
 
-# Tests the hook in deploy/cloud with emulators of EC2 and other clouds. Needs root, nginx and PyPI.
+# Tests the calls to AWS with an emulator by other authors, and the probe for load balancers. Needs root, nginx and PyPI.
 test-cloud:
-	tests/cloud/run.sh target/test-cloud
+	$(CARGO) build --locked --bin haclusterd
+	tests/cloud/run.sh target/test-cloud $(TARGET)/debug/haclusterd
 
 # Tests the Ansible role on three containers with systemd. Needs docker, mmdebstrap and PyPI.
 test-ansible:

@@ -62,6 +62,7 @@ fn engine(bench: &mut Criterion) {
 fn ranking(bench: &mut Criterion) {
     let candidate = |node| Candidate {
         pinned: false,
+        cloud_refuses: false,
         node: NodeId([node; 16]),
         priority: Some(Priority(100 + node % 3)),
         incumbent: node == 7,

@@ -14,6 +14,7 @@
 //! Each [`Advert`] contains all of its sender's requests, so the next one makes up for a lost one. If an advert no
 //! longer requests a VIP, the VIP is released.
 
+use crate::cloud::CloudReport;
 use crate::service::Protocol;
 use crate::units::{AddrId, ClusterId, Incarnation, NodeId, Priority, Term, VipId};
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,8 @@ pub enum Message {
     Takeover(Takeover),
     /// The connections that the sender finishes.
     Connections(Connections),
+    /// Whether a cloud would move a VIP to the sender, or has done so.
+    Cloud(CloudReport),
 }
 
 /// Connections of a VIP that the sender has handed over, but still serves. The owner forwards their packets to it.

@@ -3,6 +3,7 @@
 //! `members -o json` and `status -o json` print [`Snapshot`], so its field names are public: fields may be added, but
 //! never renamed. A duration has its unit in its name.
 
+use crate::cloud::CloudStatus;
 use crate::member::CheckState;
 use crate::service::ServiceState;
 use crate::token::TokenId;
@@ -480,6 +481,8 @@ pub struct Vip {
     /// Previous owners that still serve connections of the VIP. Known only there and on the owner.
     #[serde(default)]
     pub finishing: Vec<Finishing>,
+    /// Whether its cloud follows the owner. `None`: no cloud moves it.
+    pub cloud: Option<CloudStatus>,
     /// Name of the member to which an operator has moved it.
     pub moved_to: Option<String>,
     /// Name of the member that would take it over if its owner failed.

@@ -5,6 +5,7 @@
 
 pub mod arp;
 pub mod checksum;
+pub mod cloud;
 pub mod cluster;
 pub mod codec;
 pub mod control;

@@ -213,7 +213,9 @@ fn is_line(text: &str, max: usize) -> bool {
     text.len() <= max && !text.contains(char::is_control)
 }
 
-fn line(text: &str, max: usize) -> String {
+/// Shortens a text to `max` bytes, and replaces its control characters by spaces.
+#[must_use]
+pub fn line(text: &str, max: usize) -> String {
     let mut line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     line.truncate((0..=max.min(line.len())).rev().find(|&at| line.is_char_boundary(at)).unwrap_or(0));
     line

@@ -96,6 +96,19 @@ impl Term {
         Term::first(generation.saturating_add(uptime.as_secs()).saturating_add(MAX_CLOCK_LEAD_S))
     }
 
+    /// The metric with which an owner exports its VIP to BGP (MULTI_EXIT_DISC, RFC 4271 5.1.4): an even number below 2^31 that is lower for
+    /// each new owner.
+    ///
+    /// Terms do not fit into 31 bits. But they consist of a generation, which counts seconds, and of the number of owners since then. So the
+    /// metric counts four steps for each second and one for each owner. It rises once in 8 years, and with the thousandth owner since any
+    /// node was started. Routers then follow when the previous owner's route is withdrawn.
+    #[must_use]
+    pub fn metric(self) -> u32 {
+        const STEPS: u64 = (1 << 30) - 1;
+        let steps = (self.0 / 1000 * 4 + self.0 % 1000) % STEPS;
+        u32::try_from(2 * (STEPS - steps)).unwrap_or(u32::MAX)
+    }
+
     /// The term of the next owner.
     #[must_use]
     pub fn next(self) -> Term {
@@ -257,6 +270,16 @@ pub fn check_name(name: &str) -> Result<(), BadUnit> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn metric_falls_with_each_owner_and_after_restarts() {
+        let start: u64 = 1_800_000_000;
+        let owners = |seconds: u64| {
+            std::iter::successors(Some(Term::first(start + seconds)), |term| Some(term.next())).take(200)
+        };
+        let terms = [0, 60, 30 * 86_400, 700 * 86_400].into_iter().flat_map(owners);
+        assert!(terms.map(Term::metric).is_sorted_by(|earlier, later| earlier > later));
+    }
 
     #[test]
     fn ids_are_read_as_they_were_written() {

@@ -62,7 +62,9 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     let problems = match config {
         Ok(config) => {
             let of_host = host::problems(&config, &paths.state_dir);
-            of_host.into_iter().chain(daemon_problems(&paths.socket)).collect()
+            let mut of_daemon = daemon_problems(&paths.socket);
+            of_daemon.retain(|problem| !of_host.iter().any(|known| problem.contains(known)));
+            [of_host, of_daemon].concat()
         }
         // A daemon that runs a keepalived.conf has no configuration file.
         Err(_) if !paths.config.exists() && paths.socket.exists() => daemon_problems(&paths.socket),

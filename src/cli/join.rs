@@ -3,8 +3,8 @@
 use super::init::{replace_config, write_config};
 use super::{FAILED, NodeArgs, Paths, print};
 use crate::config::{self, Config, NewNode, Node};
-use crate::io::identity;
 use crate::io::join::{Joined, NodeRequest, join};
+use crate::io::{cloud, identity};
 use haclusterd_proto::token::Token;
 use std::io::Read;
 use std::net::SocketAddr;
@@ -141,11 +141,12 @@ fn finish(
         )
     })?;
     let settings = Some(&joined.document.settings).filter(|settings| settings.version > 0);
-    Config::parse_with(&text, &paths.config, settings).map_err(|error| {
+    let config = Config::parse_with(&text, &paths.config, settings).map_err(|error| {
         format!(
             "joined the cluster, but the daemon cannot start before you correct the configuration:\n{error}"
         )
     })?;
+    cloud::missing(&config).iter().for_each(|warning| print::error(&format!("warning: {warning}")));
     if !args.node.vip.is_empty() {
         print::error("warning: --vip was ignored, because the VIPs come from the cluster");
     }

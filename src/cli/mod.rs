@@ -4,6 +4,7 @@
 //! each option on several lines, so more text belongs in `after_help`, before the example and the exit codes.
 
 mod ask;
+mod bgp;
 mod check;
 mod container;
 mod doctor;
@@ -248,11 +249,10 @@ struct RunArgs {
 #[derive(Debug, Clone, Args)]
 struct NodeArgs {
     /// Name of this node: 1 to 63 of a-z, 0-9 and -
-    #[arg(long, value_parser = config_parser(config::name), required_unless_present = "use_config")]
+    #[arg(long, value_parser = config_parser(config::name))]
     name: Option<String>,
     /// This host's own address, UDP [default port: 7946]
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = config_parser(config::node_address))]
-    #[arg(required_unless_present = "use_config")]
     listen: Option<SocketAddr>,
     /// Network interface for the VIPs
     #[arg(long, value_name = "IF", value_parser = config_parser(config::interface))]
@@ -284,24 +284,30 @@ impl NodeArgs {
     /// Returns what to write into the new node's configuration file, or `None` with `--use-config`.
     fn new_node(&self, seeds: Vec<SocketAddr>) -> Result<Option<NewNode>, String> {
         let (Some(name), Some(listen)) = (self.name.clone(), self.listen) else { return Ok(None) };
-        let addresses = |vip: &String| -> Result<Vec<IpNet>, String> {
-            vip.split(',')
-                .map(|address| config::vip_address(address.trim()).map_err(|fault| format!("--vip: {fault}")))
-                .collect()
-        };
         Ok(Some(NewNode {
             name,
             listen,
             role: self.role,
             priority: self.priority,
             interface: self.interface.clone(),
-            vips: self.vip.iter().map(addresses).collect::<Result<_, _>>()?,
+            vips: self.vips()?,
             balance: Vec::new(),
+            announce: config::Announce::Arp,
             nginx: self.nginx || self.nginx_pid.is_some() || self.nginx_url.is_some(),
             nginx_pid: self.nginx_pid.clone(),
             nginx_url: self.nginx_url.clone(),
             seeds,
         }))
+    }
+
+    /// The addresses of each `--vip`.
+    fn vips(&self) -> Result<Vec<Vec<IpNet>>, String> {
+        let addresses = |vip: &String| -> Result<Vec<IpNet>, String> {
+            vip.split(',')
+                .map(|address| config::vip_address(address.trim()).map_err(|fault| format!("--vip: {fault}")))
+                .collect()
+        };
+        self.vip.iter().map(addresses).collect()
     }
 
     /// Returns the interface of `--interface` if this host does not have it.

@@ -1,6 +1,7 @@
 //! Snapshots for tests of the commands' output.
 
 use haclusterd_proto::Role;
+use haclusterd_proto::cloud::{Cloud, CloudStatus};
 use haclusterd_proto::control::{
     Cluster, Event, Finishing, Health, Member, MemberState, Mode, SCHEMA, Snapshot, Vip, VipState,
 };
@@ -47,6 +48,7 @@ pub fn three_nodes() -> Snapshot {
             neighbors_acked: Some(3),
             neighbors_silent: vec!["10.0.0.7".into()],
             finishing: vec![],
+            cloud: None,
             moved_to: None,
             next_owner: Some("lb2".into()),
             reason: "priority 150 > 100".into(),
@@ -61,6 +63,13 @@ pub fn lb3_failed() -> Snapshot {
     let mut snapshot = three_nodes();
     snapshot.vips[0].finishing = vec![Finishing { node: "lb2".into(), connections: Some(3) }];
     snapshot.services = [service()].into();
+    snapshot.vips[0].cloud = Some(CloudStatus {
+        kind: Cloud::Aws,
+        routes_to_owner: true,
+        took_ms: Some(900),
+        error: None,
+        unable: vec![],
+    });
     let lb3 = &mut snapshot.members[2];
     (lb3.state, lb3.priority, lb3.last_advert_ms) = (MemberState::Failed, None, Some(41_300));
     lb3.unchanged_ms = 41_000;

@@ -1,9 +1,9 @@
 //! `haclusterd vip` and `haclusterd settings`: show and change the cluster settings, which are the same on all nodes.
 
 use super::{ANSWER_TIMEOUT, Paths, ask, config_parser, fail, print};
-use crate::config::{self, vip_section};
+use crate::config::{self, Announce, vip_section};
 use crate::io::checks::{self, Vicinity};
-use crate::io::control;
+use crate::io::{cloud, control};
 use clap::Subcommand;
 use haclusterd_proto::control::{MemberState, Request, SettingsRequest, Snapshot};
 use haclusterd_proto::settings::MAX_TEXT;
@@ -37,6 +37,12 @@ Exit codes:
         /// Delay before a move to a node with higher priority, for example 10s
         #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
         preempt_delay: Duration,
+        /// Cloud whose API moves the VIP, or none [default: like the first VIP]
+        #[arg(long, value_name = "NAME", value_parser = config_parser(Announce::parse_cloud))]
+        cloud: Option<Announce>,
+        /// arp or bgp [default: like the first VIP]
+        #[arg(long, value_name = "HOW", conflicts_with = "cloud", value_parser = config_parser(Announce::parse))]
+        announce: Option<Announce>,
         /// Continue even if a host already answers for one of the addresses
         #[arg(long)]
         force: bool,
@@ -84,12 +90,18 @@ Exit codes:
 
 pub(super) fn vip(command: &VipCommand, paths: &Paths) -> u8 {
     let request = match command {
-        VipCommand::Add { addresses, name, no_preempt, preempt_delay, force } => {
-            if let Err(reason) = check_addresses(addresses, paths, *force) {
+        VipCommand::Add { addresses, name, no_preempt, preempt_delay, cloud, announce, force } => {
+            let of_first_vip = || Some(paths.load().ok()?.vips.first()?.announce);
+            let detected = || cloud::detect().map(Announce::Cloud);
+            let announce = cloud.or(*announce).or_else(of_first_vip).or_else(detected).unwrap_or_default();
+            if !announce.is_routed()
+                && let Err(reason) = check_addresses(addresses, paths, *force)
+            {
                 return fail(&reason);
             }
             SettingsRequest::Add {
-                section: vip_section(name.as_deref(), addresses, !no_preempt, *preempt_delay),
+                section: vip_section(name.as_deref(), addresses, !no_preempt, *preempt_delay)
+                    + &announce.to_toml(),
             }
         }
         VipCommand::Remove { name } => SettingsRequest::Remove { name: name.clone() },

@@ -121,6 +121,7 @@ pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
         }
     }
     for vip in &snapshot.vips {
+        out.extend(describe_cloud(vip).map(|text| format!("{}: {text}\n", vip.name)));
         for finishing in &vip.finishing {
             out += &format!("{} of {}\n", describe_finishing(finishing), vip.name);
         }
@@ -138,6 +139,17 @@ pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
         out += &table::render(&events, color);
     }
     out
+}
+
+/// Whether the cloud has followed the owner. `None`: no cloud moves the VIP, or it has no owner.
+fn describe_cloud(vip: &Vip) -> Option<String> {
+    let (cloud, owner) = vip.cloud.as_ref().zip(vip.owner.as_ref())?;
+    let kind = cloud.kind;
+    Some(match cloud.took_ms {
+        Some(ms) => format!("{kind} routes to {owner} since {:.1} s after the takeover", ms as f64 / 1000.0),
+        None if cloud.routes_to_owner => format!("{kind} routes to {owner}"),
+        None => format!("{kind} does not route to {owner} yet"),
+    })
 }
 
 /// For example `lb1 is finishing 3 connections`.
@@ -240,6 +252,7 @@ cluster 3f9a01bc  members 2/3 alive  voters 2/3 in contact (need 2)  mode quorum
 VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
 web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   lb2   priority 150 > 100
 down: lb3 for 41s: no adverts are received from it
+web: AWS routes to lb1 since 0.9 s after the takeover
 lb2 is finishing 3 connections of web
 events:
   41s  lb3 failed

@@ -49,6 +49,8 @@ pub enum Kind {
     /// Passes while this interface is up and has a link.
     Interface(String),
     Gateway(Gateway),
+    /// Passes while a program on this host has a BGP connection.
+    Bgp,
 }
 
 /// How to check nginx. Values that are not configured are read from the output of `nginx -T`.
@@ -193,6 +195,7 @@ impl Kind {
             Kind::File(_) => "file",
             Kind::Interface(_) => "interface",
             Kind::Gateway(_) => "gateway",
+            Kind::Bgp => "bgp",
         }
     }
 }

@@ -49,6 +49,9 @@ fn canonical_vip(vip: &Vip) -> String {
         let _ = write!(text, " balance {port}");
     }
     let _ = writeln!(text, " finish_us {}", vip.finish.as_micros());
+    if vip.announce.is_routed() {
+        text += &vip.announce.to_toml();
+    }
     text
 }
 

@@ -3,6 +3,7 @@
 //! Code that uses a [`Config`] does not check its values again. If the file has mistakes, parsing it returns a [`ConfigError`]
 //! that lists each of them with file, line, key and correction.
 
+mod announce;
 mod check;
 mod digest;
 mod error;
@@ -17,6 +18,7 @@ mod source;
 mod vrrp;
 mod write;
 
+pub use announce::{Announce, is_public_ipv4};
 pub use check::{
     Check, Counting, Gateway, Http, Kind, Method, Nginx, Process, Programs, Restart, Script, StatusSet, Udp,
     Url,
@@ -30,13 +32,14 @@ pub use vrrp::{Hmac, VirtualMac, Vrrp};
 pub use write::{NewNode, vip_section};
 
 use crate::engine::time::Timers;
+use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::service::{Protocol, Target};
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{AddrId, Priority, Role, VipId};
 use hooks::{Fifo, Group, Hook, Mail, Notify};
 use service::{Ipvs, Service};
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,6 +96,8 @@ pub struct Node {
     pub seeds: Vec<SocketAddr>,
     /// Run the threads that renew leases with real-time priority, before other work on this host.
     pub realtime: bool,
+    /// File with the API token for Hetzner Cloud or DigitalOcean.
+    pub cloud_token_file: PathBuf,
 }
 
 /// `[cluster]`: what must be the same on every node.
@@ -137,6 +142,8 @@ pub struct Vip {
     pub finish: Duration,
     /// `[[vip]]` only: TCP ports whose connections the owner balances among the nodes.
     pub balance: Vec<u16>,
+    /// `[[vip]]` only.
+    pub announce: Announce,
     pub notify: Notify,
 }
 
@@ -199,6 +206,36 @@ impl Config {
         let no_server =
             |(name, _)| format!("{name}: smtp_alert needs a [mail] table; add one, or remove smtp_alert");
         empty.map(no_members).chain(alerts.map(no_server)).collect()
+    }
+
+    /// Warnings about VIPs that nothing would move if this host runs in that cloud. A hook, a notify program or a VIP on `lo` shows that an
+    /// operator has taken care of it.
+    #[must_use]
+    pub fn missing_cloud(&self, cloud: Cloud) -> Vec<String> {
+        let has_hook = |vip: &Vip| {
+            self.hooks.iter().any(|hook| hook.vips.as_ref().is_none_or(|names| names.contains(&vip.name)))
+        };
+        let relies_on_arp = |vip: &&Vip| {
+            vip.announce == Announce::Arp
+                && vip.interface.as_deref() != Some("lo")
+                && vip.notify.master.is_none()
+                && !has_hook(vip)
+        };
+        let place = if self.settings > 0 { "with `haclusterd settings`" } else { "on all nodes" };
+        let warning = |vip: &Vip| {
+            format!(
+                "this host runs on {cloud}, where ARP does not move {}: add cloud = \"{}\" to its [[vip]] {place}, or cloud = \"none\" \
+             if something else moves it",
+                vip.name,
+                cloud.as_str()
+            )
+        };
+        self.vips
+            .iter()
+            .filter(|_| self.node.role == Role::Member)
+            .filter(relies_on_arp)
+            .map(warning)
+            .collect()
     }
 
     /// The VIPs of the cluster and of all virtual routers.

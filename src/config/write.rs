@@ -1,7 +1,7 @@
 //! Writes the configuration files of `haclusterd init` and `haclusterd join`, with comments for the operator.
 
 use super::parse::values::show;
-use super::{Address, Config, Vip};
+use super::{Address, Announce, Config, Vip};
 use haclusterd_proto::{Priority, Role};
 use ipnet::IpNet;
 use std::fmt::Write;
@@ -21,6 +21,7 @@ pub struct NewNode {
     pub vips: Vec<Vec<IpNet>>,
     /// TCP ports of these VIPs whose connections are balanced among the nodes.
     pub balance: Vec<u16>,
+    pub announce: Announce,
     /// Adds a check of kind `nginx`.
     pub nginx: bool,
     pub nginx_pid: Option<PathBuf>,
@@ -63,6 +64,7 @@ impl NewNode {
                 text.push_str("[cluster]\nprofile = \"lan\"         # advert interval 50 ms, lease 500 ms\n");
                 for addresses in &self.vips {
                     text += &(vip_section(None, addresses, true, Duration::ZERO) + &balance(&self.balance));
+                    text += &self.announce.to_toml();
                 }
             }
         }
@@ -145,7 +147,7 @@ fn keys(vip: &Vip) -> String {
     let refresh = vip.announce_refresh.unwrap_or_default();
     let _ = writeln!(text, "announce_refresh = {}", quoted(&show(refresh)));
     let _ = writeln!(text, "finish = {}", quoted(&show(vip.finish)));
-    text + &balance(&vip.balance)
+    text + &balance(&vip.balance) + &vip.announce.to_toml()
 }
 
 fn balance(ports: &[u16]) -> String {
@@ -193,6 +195,7 @@ mod tests {
             interface: Some("eth0".into()),
             vips: vec![vec!["10.0.0.100/24".parse().unwrap(), "fd00::100/64".parse().unwrap()]],
             balance: vec![80, 443],
+            announce: Announce::Arp,
             nginx: true,
             nginx_pid: Some("/run/nginx \"odd\".pid".into()),
             nginx_url: Some("http://127.0.0.1/".into()),

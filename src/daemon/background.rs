@@ -17,7 +17,7 @@ use crate::io::hooks::Hooks;
 use crate::io::join::{JoinServer, Offer};
 use crate::io::quic::Transport;
 use crate::io::signals::{DaemonSignal, Signals};
-use crate::io::{clock, control, local, saved_state, state, systemd, web};
+use crate::io::{clock, cloud, control, local, saved_state, state, systemd, web};
 use futures::FutureExt;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::VoterSet;
@@ -88,6 +88,7 @@ pub(super) async fn run(
     let (end_sender, end) = watch::channel(false);
     let mut background = Background::open(start, transport, core, end).await?;
     background.update_web_server();
+    background.detect_cloud();
     let control_api = background.control_api.clone();
     let commands = control_api.commands.clone();
     let control_server = tokio::spawn(server.run(
@@ -164,6 +165,7 @@ impl Background {
             state_dir: start.options.state_dir.clone(),
             document: document.clone(),
             hooks: hooks.counters(),
+            missing_cloud: Default::default(),
             commands: Arc::new(CommandLog::new(start.config.node.name.clone(), events.clone())),
             events,
             change_sender,
@@ -419,6 +421,15 @@ impl Background {
         self.start.config = config;
         *self.join_settings.lock().unwrap_or_else(PoisonError::into_inner) = shared_settings(&self.start);
         self.update_web_server();
+        self.detect_cloud();
+    }
+
+    /// Has `status` warn if this host runs in a cloud that the configuration does not name.
+    fn detect_cloud(&self) {
+        let (config, control_api) = (self.start.config.clone(), self.control_api.clone());
+        tokio::task::spawn_blocking(move || {
+            control_api.missing_cloud.store(Arc::new(cloud::missing(&config)))
+        });
     }
 
     /// Starts, changes or stops the web server as configured.

@@ -12,6 +12,7 @@ use crate::io::gossip::Gossip;
 use crate::io::identity::random;
 use crate::io::quic::Transport;
 use crate::io::{clock, hooks, state, web};
+use arc_swap::ArcSwap;
 use futures::FutureExt;
 use haclusterd_proto::control::{NodeCommand, Request, Response, SettingsRequest, Snapshot, TokenRequest};
 use haclusterd_proto::token::{Token, TokenId, TokenRecord};
@@ -36,6 +37,8 @@ pub(super) struct ControlApi {
     pub document: ClusterDocument,
     pub hooks: Arc<hooks::Counters>,
     pub events: Arc<Events>,
+    /// Warnings about VIPs that lack `cloud`.
+    pub missing_cloud: ArcSwap<Vec<String>>,
     pub commands: Arc<CommandLog>,
     /// Sends changes to the background thread's loop, each with a sender for the result.
     pub change_sender: mpsc::Sender<(Change, oneshot::Sender<CommandResult>)>,
@@ -148,6 +151,7 @@ impl ControlApi {
         snapshot.events.extend(self.commands.latest());
         snapshot.events.sort_by_key(|event| event.age_ms);
         snapshot.warnings.extend(self.hooks.warnings());
+        snapshot.warnings.extend(self.missing_cloud.load().iter().cloned());
         let is_unlisted = || !snapshot.warnings.iter().any(|warning| warning == REMOVED);
         if transport.expelled > 0
             && snapshot.cluster.voters_in_contact < snapshot.cluster.quorum

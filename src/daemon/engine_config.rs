@@ -35,6 +35,7 @@ pub(super) fn engine_config(
         announce_refresh: vip.announce_refresh.unwrap_or_default(),
         finish: vip.finish,
         balanced: !vip.balance.is_empty(),
+        cloud: vip.announce.cloud(),
     });
     engine::Config {
         cluster,

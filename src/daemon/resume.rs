@@ -54,14 +54,14 @@ pub(super) async fn find(
         open.retain(|(addr, _)| installed.iter().any(|(_, net)| net.addr() == *addr));
     }
     let mut keep = KeepList::default();
-    let was_held = |vip: &&Vip| saved.held.iter().any(|(id, _)| *id == vip.id);
-    for vip in config.all_vips().filter(was_held) {
+    for vip in config.all_vips() {
+        let Some((_, term)) = saved.held.iter().find(|(id, _)| *id == vip.id) else { continue };
         let Some(ifindex) = vip.interface.as_deref().and_then(netlink::index_of) else { continue };
         let places = places(vip);
         let Some(until) = common_end(&places, &open) else { continue };
         keep.resume_state.open_until.push((vip.id, until));
         keep.virtual_macs.extend(vip.virtual_mac.as_ref().map(|own| interface_request(vip, own, ifindex)));
-        keep.routing.extend(routing_entries_of(vip));
+        keep.routing.extend(routing_entries_of(vip, *term));
         keep.fence_entries.extend(places.into_iter().map(|(ifindex, addr)| FenceEntry {
             ifindex,
             addr,

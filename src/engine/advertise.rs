@@ -19,6 +19,9 @@ impl Engine {
         for to in listeners.into_iter().filter(|to| to_all || self.election.voters.is_voter(*to)) {
             self.outbox.send(to, Message::Advert(self.advert_for(to, seq, now)));
         }
+        if to_all {
+            self.send_cloud_reports();
+        }
         self.advertise_to_self(seq, now);
     }
 

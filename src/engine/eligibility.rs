@@ -131,18 +131,34 @@ impl Engine {
     /// `pinned`: an operator moved the VIP to the node. `incumbent`: the node owns the VIP.
     fn candidate(
         &self,
+        vip: &VipState,
         node: NodeId,
         (priority, pinned): (Option<Priority>, bool),
         incumbent: bool,
         now: Instant,
     ) -> Candidate {
         let held_down = !self.held_down(node, now).is_zero();
-        Candidate { node, priority, pinned, incumbent, unhealthy: self.is_unhealthy(node), held_down }
+        let cloud_refuses = self.cloud_obstacle(vip, node, now).is_some();
+        Candidate {
+            node,
+            priority,
+            pinned,
+            incumbent,
+            unhealthy: self.is_unhealthy(node),
+            held_down,
+            cloud_refuses,
+        }
     }
 
     /// This node as a candidate for the VIP.
     pub(super) fn own_candidate(&self, vip: &VipState, incumbent: bool, now: Instant) -> Candidate {
-        self.candidate(self.me(), (self.advertised_priority(vip, now), vip.is_pinned(now)), incumbent, now)
+        self.candidate(
+            vip,
+            self.me(),
+            (self.advertised_priority(vip, now), vip.is_pinned(now)),
+            incumbent,
+            now,
+        )
     }
 
     /// All other candidates for the VIP. `ready`: only those that could own it at once.
@@ -152,7 +168,13 @@ impl Engine {
         let eligible = |(node, peer): (NodeId, &Peer)| {
             let may_own = |bid: &&Bid| (bid.ready || !ready) && !self.is_witness_node(node);
             let bid = self.election.bid_of(peer, vip).filter(may_own)?;
-            Some(self.candidate(node, (bid.priority, bid.pinned), bid.holds.is_some() && !owned_here, now))
+            Some(self.candidate(
+                vip,
+                node,
+                (bid.priority, bid.pinned),
+                bid.holds.is_some() && !owned_here,
+                now,
+            ))
         };
         let rivals = self.election.active_peers(now).filter_map(eligible);
         rivals.filter(|rival| rival.priority.is_some()).collect()
@@ -337,6 +359,9 @@ impl Engine {
                     format!("an operator moved it to {}", self.name_of(node))
                 }
                 true => self.health.problem(),
+                false if self.cloud_obstacle(vip, self.me(), now).is_some() => {
+                    "the cloud does not move it to this node".into()
+                }
                 false if theirs > mine => format!("{} has priority {theirs} > {mine}", self.name_of(node)),
                 false if !self.held_down(self.me(), now).is_zero() => format!(
                     "{} is held down for {} s after repeated failures",
@@ -349,10 +374,12 @@ impl Engine {
         (now >= since + self.preempt_delay(vip, node, now)).then(why)
     }
 
-    /// How long `better` must have ranked before this node, the owner, until it gets the VIP. Zero if this node is unhealthy or an operator moved
+    /// How long `better` must have ranked before this node, the owner, until it gets the VIP. Zero if this node cannot serve the VIP or an operator moved
     /// the VIP.
     pub(super) fn preempt_delay(&self, vip: &VipState, better: NodeId, now: Instant) -> Duration {
-        let at_once = self.is_unhealthy(self.me()) || self.election.moved_to(vip, now) == Some(better);
+        let at_once = self.is_unhealthy(self.me())
+            || self.cloud_obstacle(vip, self.me(), now).is_some()
+            || self.election.moved_to(vip, now) == Some(better);
         if at_once { Duration::ZERO } else { vip.config.preempt_delay }
     }
 
@@ -365,7 +392,7 @@ impl Engine {
         let answers = vip.rival_answered_at.is_some_and(|at| now.since(at) < SELF_LEASE);
         let Some(bid) = bid.filter(|_| advertises || answers) else { return false };
         let mine = self.own_candidate(vip, false, now);
-        let both = vec![self.candidate(other, (bid.priority, bid.pinned), false, now), mine];
+        let both = vec![self.candidate(vip, other, (bid.priority, bid.pinned), false, now), mine];
         match rank::order(self.election.ranking_vip(vip), true, both).first() {
             Some(first) => *first == other,
             None => other < self.me(),
@@ -375,8 +402,9 @@ impl Engine {
     /// The best candidate for the VIP. `None`: it is this node, or it is unhealthy.
     pub(super) fn better_candidate(&self, vip: &VipState, now: Instant) -> Option<NodeId> {
         let first = self.ranking(vip, true, now).first().copied()?;
-        // A switchover from one unhealthy node to another would not help.
-        (first != self.me() && !self.is_unhealthy(first)).then_some(first)
+        // A switchover to a node with the same problem would not help.
+        let helps = self.is_unhealthy(self.me()) || self.cloud_obstacle(vip, first, now).is_none();
+        (first != self.me() && !self.is_unhealthy(first) && helps).then_some(first)
     }
 
     /// How urgently this node needs to know which hosts answer for the VIP.

@@ -36,6 +36,7 @@ impl Engine {
             Input::AddressLost(vip)
             | Input::AddressAnswered { vip, .. }
             | Input::UnmanagedAddress { vip, .. }
+            | Input::CloudAnswered { vip, .. }
             | Input::Tried { vip, .. } => self.schedule_vip(*vip, now),
             _ => self.due.all_vips_changed(),
         }
@@ -60,6 +61,7 @@ impl Engine {
             Input::Silenced(all) => all.into_iter().for_each(|vip| self.silenced(vip)),
             Input::AddressLost(vip) => self.address_lost(vip, now),
             Input::UnmanagedAddress { vip, place } => self.unmanaged_address(vip, place, now),
+            Input::CloudAnswered { vip, number, result } => self.cloud_answered(vip, number, result, now),
             Input::Macs(macs) => self.host.macs = macs,
             Input::RealServers(all) => self.host.real_servers = all,
             Input::Sockets(sockets) => self.host.sockets = sockets,
@@ -108,6 +110,7 @@ impl Engine {
                 }
             }
             Message::Connections(connections) => self.receive_connections(from, connections, now),
+            Message::Cloud(report) => self.receive_cloud_report(from, report, now),
             Message::Silent(silent) => self.election.receive_silent(from, &silent),
         }
     }
@@ -131,6 +134,7 @@ impl Engine {
                 );
             }
             Receipt::Returned | Receipt::OtherIncarnationBegins => {
+                self.locate_owned_vips(now);
                 self.due.all_vips_changed();
                 // Only voters advertise to all members now. If all nodes did, each new member would cause too many adverts.
                 match self.election.voters.is_voter(self.me()) {

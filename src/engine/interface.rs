@@ -1,6 +1,7 @@
 //! What goes into the engine and what comes out of it: configuration, inputs and actions.
 
 use super::addresses::Verify;
+use super::cloud_calls::{Call, CallResult};
 use super::health::{CheckConfig, Outcome};
 use super::hooks::StateChange;
 use super::observers::Attempt;
@@ -8,10 +9,11 @@ use super::restart::SavedState;
 use super::routers::RouterConfig;
 use super::time::{Instant, Timers};
 use super::vrrp_receive::ReceivedAdvert;
+use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{Connections, Message, VoterSet};
 use haclusterd_proto::control::{NodeCommand, VoterRequest};
 use haclusterd_proto::member::MemberRecord;
-use haclusterd_proto::{AddrId, ClusterId, MacAddr, NodeId, Priority, Role, VipId};
+use haclusterd_proto::{AddrId, ClusterId, MacAddr, NodeId, Priority, Role, Term, VipId};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -35,6 +37,8 @@ pub struct VipConfig {
     pub finish: Duration,
     /// The owner balances connections among the nodes.
     pub balanced: bool,
+    /// The cloud whose API moves the VIP. `None`: no API must be called.
+    pub cloud: Option<Cloud>,
 }
 
 /// A node as a real server of a VIP.
@@ -61,6 +65,7 @@ impl VipConfig {
             announce_refresh: Duration::from_secs(30),
             finish: Duration::ZERO,
             balanced: false,
+            cloud: None,
         }
     }
 }
@@ -151,6 +156,15 @@ pub enum Input {
     Sockets(Vec<SocketAddr>),
     /// The VIPs for which this host is ready as a real server, with its own addresses on their networks.
     RealServers(Vec<(VipId, IpAddr)>),
+    /// The result of [`Action::CallCloud`].
+    CloudAnswered {
+        /// The VIP.
+        vip: VipId,
+        /// Number of the call.
+        number: u64,
+        /// What the call has shown.
+        result: CallResult,
+    },
     /// The result of [`Action::TryVip`].
     Tried {
         /// The VIP of another node.
@@ -220,6 +234,8 @@ pub enum Action {
         until: Instant,
         /// The kernel may keep the addresses for this much longer. The fence ends at `until` in any case.
         slack: Duration,
+        /// The term in which this node owns the VIP. Zero for a virtual router.
+        term: Term,
     },
     /// Let the fence pass the packets of each VIP until the given time.
     Extend(Vec<(VipId, Instant)>),
@@ -290,6 +306,13 @@ pub enum Action {
         vip: VipId,
         /// The node that no longer finishes connections.
         to: NodeId,
+    },
+    /// Begin a call to the VIP's cloud, or change the end of the call that is under way.
+    CallCloud {
+        /// The VIP.
+        vip: VipId,
+        /// The call.
+        call: Call,
     },
     /// Send gratuitous ARP or unsolicited neighbor advertisements for the VIP.
     Announce(VipId),

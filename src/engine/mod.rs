@@ -22,6 +22,7 @@
 //! | [`vrrp`], [`vrrp_receive`] | the state of a virtual router (VRRP), and the adverts that it accepts |
 //! | `inputs`, `operator`, `advertise`, [`peers`] | inputs, operators' commands, adverts, and which nodes are alive |
 //! | `finishing`, `balancing` | connections that outlast a switchover; which nodes are real servers of a VIP |
+//! | [`cloud_calls`], `clouds` | when a cloud's API is called, and which nodes can move a VIP there |
 //! | [`restart`], `shutdown` | graceful restart, and the end of the daemon |
 //! | `status`, `notify`, [`hooks`] | what operators, metrics and hooks are shown |
 //! | [`time`], [`owner`] | the engine's clock and timers; the owner of a VIP |
@@ -37,6 +38,8 @@ pub mod addresses;
 mod advertise;
 mod balancing;
 pub mod candidacy;
+pub mod cloud_calls;
+mod clouds;
 pub mod consensus;
 mod due;
 mod election;
@@ -115,6 +118,7 @@ use vips::Vips;
 /// | [`Install`](Action::Install), [`Remove`](Action::Remove) | [`Installed`](Input::Installed), [`Removed`](Input::Removed) |
 /// | [`Finish`](Action::Finish) | [`Removed`](Input::Removed), then [`Connections`](Input::Connections) at least every second |
 /// | [`ProposeVoters`](Action::ProposeVoters) | [`Voters`](Input::Voters), unless another version comes first |
+/// | [`CallCloud`](Action::CallCloud) | [`CloudAnswered`](Input::CloudAnswered), unless another call cancels it |
 /// | [`TryVip`](Action::TryVip) | [`Tried`](Input::Tried) |
 /// | [`Probe`](Action::Probe) | [`AddressAnswered`](Input::AddressAnswered), for each host that answers |
 /// | [`ProbeGateway`](Action::ProbeGateway) | [`GatewayAnswered`](Input::GatewayAnswered), if it answers |

@@ -62,7 +62,10 @@ impl Engine {
 
     /// Refuses standby if a VIP would then have no owner, unless `force` is set.
     fn validate_standby(&self, force: bool, now: Instant) -> Result<String, String> {
-        let has_no_rival = |vip: &&VipState| vip.candidacy.held_term().is_some() && !self.has_rival(vip, now);
+        let has_no_rival = |vip: &&VipState| {
+            vip.candidacy.held_term().is_some()
+                && self.rivals(vip, true, now).iter().all(|rival| rival.unhealthy || rival.cloud_refuses)
+        };
         match self.vips.iter().find(has_no_rival).filter(|_| !force) {
             Some(vip) => Err(format!(
                 "no other node can own {name} now; run `haclusterd explain {name}` to see why, and repair \
@@ -89,6 +92,9 @@ impl Engine {
                 vip.config.name,
                 self.obstacle(vip, node, now)
             ));
+        }
+        if let Some(obstacle) = self.cloud_obstacle(vip, node, now) {
+            return Err(format!("the cloud would not move {} to {to}: {obstacle}", vip.config.name));
         }
         Ok(format!("{} moves to {to}", vip.config.name))
     }
@@ -126,6 +132,7 @@ impl Engine {
                 for vip in self.vips.iter_mut() {
                     vip.broken = None;
                     vip.observations.forgive();
+                    vip.cloud.calls.restart(now);
                 }
                 self.due.members_must_know();
                 self.due.all_vips_changed();

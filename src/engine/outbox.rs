@@ -6,7 +6,7 @@ use super::restart::SavedState;
 use super::time::Instant;
 use haclusterd_proto::cluster::{Answer, Message};
 use haclusterd_proto::member::MemberRecord;
-use haclusterd_proto::{NodeId, VipId};
+use haclusterd_proto::{NodeId, Term, VipId};
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -44,11 +44,11 @@ impl Outbox {
         std::mem::take(&mut self.actions)
     }
 
-    /// Passes on what the addresses of a VIP need. See [`Action::Install`] for `slack`. Call [`Outbox::extend_fence`] after the last VIP.
-    pub fn change_addresses(&mut self, vip: VipId, slack: Duration, actions: Vec<AddressAction>) {
+    /// Passes on what the addresses of a VIP need. See [`Action::Install`] for `term` and `slack`. Call [`Outbox::extend_fence`] after the last VIP.
+    pub fn change_addresses(&mut self, vip: VipId, term: Term, slack: Duration, actions: Vec<AddressAction>) {
         for action in actions {
             match action {
-                AddressAction::Install { until } => self.push(Action::Install { vip, until, slack }),
+                AddressAction::Install { until } => self.push(Action::Install { vip, until, slack, term }),
                 AddressAction::Extend { until } => self.extended.push((vip, until)),
                 AddressAction::Quiesce => self.push(Action::Quiesce(vip)),
                 AddressAction::Remove => {

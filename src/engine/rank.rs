@@ -19,6 +19,8 @@ pub struct Candidate {
     pub unhealthy: bool,
     /// It is in hold-down, because it has failed repeatedly.
     pub held_down: bool,
+    /// The VIP's cloud would not move it to this node.
+    pub cloud_refuses: bool,
 }
 
 /// Sort key of a candidate: the one with the smallest key should own the VIP. The fields decide in this order.
@@ -27,6 +29,8 @@ pub struct Key {
     ineligible: bool,
     /// An unhealthy node comes after all healthy ones, whatever its priority.
     unhealthy: bool,
+    /// Clients would not reach the VIP there.
+    cloud_refuses: bool,
     /// An operator's decision counts more than hold-down.
     pinned: Reverse<bool>,
     /// Any other node comes first.
@@ -48,6 +52,7 @@ impl Candidate {
         Key {
             ineligible: self.priority.is_none(),
             unhealthy: self.unhealthy,
+            cloud_refuses: self.cloud_refuses,
             pinned: Reverse(self.pinned),
             held_down: self.held_down,
             keeps_vip: Reverse(!preempt && self.incumbent),
@@ -96,6 +101,7 @@ mod tests {
             incumbent,
             unhealthy: false,
             held_down: false,
+            cloud_refuses: false,
         }
     }
 

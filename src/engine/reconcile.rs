@@ -69,7 +69,7 @@ impl Engine {
                 }
                 _ => Target::Gone,
             };
-            let id = vip.id();
+            let (id, term) = (vip.id(), vip.candidacy.held_term().unwrap_or_default());
             // If the VIP also has a virtual router, its addresses follow that router (`run_routers`).
             if self.routers.get(id).is_none() {
                 let (interval, slack) = (self.renewal_interval(), self.slack(id));
@@ -81,7 +81,7 @@ impl Engine {
                     let until = until.min(now + self.election.timers.holder());
                     actions = vec![AddressAction::Finish { until }];
                 }
-                self.outbox.change_addresses(id, slack, actions);
+                self.outbox.change_addresses(id, term, slack, actions);
             }
             match transition {
                 Some(transition) => self.apply_transition(at, &transition, now),
@@ -89,6 +89,7 @@ impl Engine {
             }
         }
         self.continue_finishing(at, now);
+        self.call_cloud(at, now);
     }
 
     /// Interval at which the lifetime of an installed address is extended. It is much shorter than that lifetime.
@@ -175,6 +176,7 @@ impl Engine {
         let vip = &mut self.vips[at];
         if std::mem::replace(&mut vip.contested, contested) && owns && !contested {
             vip.addresses.announce_again(now);
+            vip.cloud.calls.check_by(now);
             let text = format!("{}: no other node owns it any longer; announced again", vip.config.name);
             self.outbox.info(text, now);
         }

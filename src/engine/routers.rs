@@ -14,7 +14,7 @@ use super::vips::{Broken, still_broken};
 use super::vrrp::{ADDRESS_OWNER, Advert, LEAVING, Router, Send, Settings, State};
 use super::vrrp_receive::{ReceivedAdvert, RejectReason};
 use super::{Action, Engine};
-use haclusterd_proto::{MacAddr, Priority, VipId};
+use haclusterd_proto::{MacAddr, Priority, Term, VipId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -366,7 +366,7 @@ impl Engine {
             let vip = self.vips.get_mut(id).map(|vip| &mut vip.addresses);
             let addresses = vip.unwrap_or(&mut self.routers[at].addresses);
             let actions = addresses.follow(until.map_or(Target::Gone, Target::Held), interval, now);
-            self.outbox.change_addresses(id, Duration::ZERO, actions);
+            self.outbox.change_addresses(id, Term::default(), Duration::ZERO, actions);
         }
         self.outbox.extend_fence();
     }

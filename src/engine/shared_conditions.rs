@@ -102,6 +102,7 @@ impl Engine {
             vip.better_candidate.map(|(node, since)| since + self.preempt_delay(vip, node, now)),
             vip.pin.and_then(Pin::end),
             self.finishing_deadline(vip),
+            vip.config.cloud.map(|_| vip.cloud.calls.deadline(self.election.timers.advert, now)),
         ];
         let soonest = deadlines.into_iter().flatten().filter(|at| *at > now).min();
         let vip = &mut self.vips[at];

@@ -7,6 +7,7 @@ use super::time::Instant;
 use super::vips::{Broken, RecordedTakeover, VipState};
 use super::voter_requests::REMOVED;
 use super::vrrp::State as RouterRole;
+use haclusterd_proto::cloud::CloudStatus;
 use haclusterd_proto::control::{
     Cluster, Event, Health, Member, MemberState, Mode, SCHEMA, Snapshot, Vip, VipState as State,
 };
@@ -189,13 +190,18 @@ impl Engine {
             .iter()
             .filter(|(_, p)| p.holds(vip.id(), &self.election.timers, now).is_some())
             .count();
+        let cloud = self.cloud_status(vip, node, now);
         let state = match node {
             _ if self.conflict_text(vip, now).is_some() || holders + usize::from(mine) > 1 => State::Conflict,
             None if vip.free_since.is_some_and(|at| now.since(at) < Duration::from_secs(1)) => State::Moving,
             None => State::Unowned,
             Some(_) if mine && !vip.addresses.is_held() => State::Moving,
             Some(_) if self.unreachable_text(vip, now).is_some() => State::Unreachable,
-            Some(_) => State::Active,
+            Some(_) => match &cloud {
+                Some(CloudStatus { routes_to_owner: false, error: Some(_), .. }) => State::Unreachable,
+                Some(CloudStatus { routes_to_owner: false, .. }) => State::Moving,
+                _ => State::Active,
+            },
         };
         let term = match owner {
             Owner::Nobody => self.highest_term(vip, now),
@@ -220,6 +226,7 @@ impl Engine {
             neighbors_acked: None,
             neighbors_silent: Vec::new(),
             finishing: self.finishing_nodes(vip),
+            cloud,
             moved_to,
             next_owner: next.map(|node| self.name_of(node)),
             reason: self.owner_reason(vip, owner, now),
@@ -271,6 +278,7 @@ impl Engine {
             neighbors_acked: None,
             neighbors_silent: Vec::new(),
             finishing: Vec::new(),
+            cloud: None,
             moved_to: None,
             next_owner: None,
             reason: why,
@@ -334,6 +342,8 @@ impl Engine {
             "no candidate is healthy".into()
         } else if best.unhealthy {
             format!("priority {priority}; {name} is unhealthy")
+        } else if best.cloud_refuses && !mine.cloud_refuses {
+            format!("priority {priority}; the cloud would not move it to {name}")
         } else if best.held_down && !mine.held_down {
             format!("priority {priority}; {name} is held down after repeated failures")
         } else if other > priority || mine.unhealthy {
@@ -391,6 +401,7 @@ impl Engine {
             for text in self.conflict_text(vip, now).into_iter().chain(vip.unmanaged_text()) {
                 warnings.push(format!("{}: {text}", vip.config.name));
             }
+            warnings.extend(self.cloud_warnings(vip, now));
             if let Err(reason) = &vip.interface
                 && self.config.record.role == Role::Member
             {

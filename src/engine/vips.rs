@@ -4,6 +4,7 @@ use super::address_probe::{self, AddressProber};
 use super::addresses::{self, VipAddresses};
 use super::balancing::Balancing;
 use super::candidacy::{Candidacy, Phase};
+use super::clouds::CloudState;
 use super::finishing::{Finishing, Forwarding};
 use super::interface::{Action, VipConfig};
 use super::notify::LastNotified;
@@ -88,7 +89,13 @@ impl Vips {
         for config in configs {
             let known = old.iter().position(|vip| vip.id() == config.id).map(|at| old.swap_remove(at));
             let state = match known {
-                Some(state) => VipState { config: config.clone(), broken: None, ..state },
+                Some(mut state) => {
+                    match state.config.cloud == config.cloud {
+                        true => state.cloud.calls.restart(now),
+                        false => (state.cloud, state.resumed) = (CloudState::default(), false),
+                    }
+                    VipState { config: config.clone(), broken: None, ..state }
+                }
                 None => VipState::new(config.clone(), first_term, now),
             };
             self.list.push(state);
@@ -237,6 +244,8 @@ pub(crate) struct VipState {
     pub forwarding: BTreeMap<NodeId, Forwarding>,
     /// The nodes among which its connections are balanced.
     pub balancing: Balancing,
+    #[serde(skip)] // the model has no cloud
+    pub cloud: CloudState,
     /// Until when this node may serve the VIP.
     pub until: Option<Instant>,
     /// An operator moved the VIP to this node.
@@ -278,6 +287,7 @@ impl VipState {
             takeover: None,
             finishing: None,
             balancing: Balancing::default(),
+            cloud: CloudState::default(),
             forwarding: BTreeMap::new(),
             until: None,
             pin: None,

@@ -3,12 +3,14 @@
 //! - [`Interfaces`] keeps track of interfaces, packet sockets and the host's own addresses.
 //! - [`Installer`] adds, renews and removes the addresses of VIPs, with their fence entries and routes.
 //! - [`Announcer`] sends packets about VIPs.
+//! - [`Clouds`] calls the APIs of clouds.
 //! - [`RealServer`] lets this host serve connections that an owner balances.
 //!
 //! The core thread waits for calls to the kernel: they take some hundred microseconds, and stay in order without a
 //! queue. Everything that can take longer, for example writing files, is sent to the background thread as [`Work`].
 
 mod announcer;
+mod batch;
 mod installer;
 mod interfaces;
 mod loopback_arp;
@@ -23,12 +25,14 @@ pub use routing::routing_entries_of;
 pub use virtual_mac::interface_request;
 
 use self::announcer::Announcer;
+use self::batch::Batch;
 use self::installer::{InstallRequest, Installer};
 use self::interfaces::{Interfaces, Link};
 use self::reach::VipTester;
 use self::real_server::RealServer;
 use self::verify::Verifier;
 use super::clock;
+use super::cloud::Clouds;
 use super::connections::{self, ConnectionThread};
 use super::fence::no_accept;
 use super::fence_thread::FenceThread;
@@ -44,7 +48,7 @@ use crate::engine::restart::SavedState;
 use crate::engine::{Action, Event, Input};
 use haclusterd_proto::cluster::{Connections, Message, VoterSet};
 use haclusterd_proto::member::MemberRecord;
-use haclusterd_proto::{NodeId, VipId};
+use haclusterd_proto::{NodeId, Term, VipId};
 use ipnet::IpNet;
 use socket2::Socket;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +85,7 @@ pub struct Executor {
     announcer: Announcer,
     real_server: RealServer,
     tester: VipTester,
+    clouds: Clouds,
     transport: Transport,
     lists: ListCache,
     /// Number of messages to other nodes that were too long to send.
@@ -111,6 +116,7 @@ impl Executor {
         Executor {
             real_server,
             announcer: Announcer { verifier: Verifier::new(kernel.clone(), responses.clone()), unsent: 0 },
+            clouds: Clouds::new(config, inputs.clone()),
             tester: VipTester::new(kernel.clone(), inputs.clone()),
             installer: Installer::new(kernel, fence, ConnectionThread::start(inputs.clone())),
             interfaces: Interfaces::new(config, virtual_macs, responses, inputs),
@@ -124,23 +130,10 @@ impl Executor {
     /// Performs the engine's actions, and returns the inputs that result from them. Addresses are removed and added
     /// last, each with one request for all VIPs.
     pub async fn perform(&mut self, actions: Vec<Action>) -> Vec<Input> {
-        let (mut installs, mut removals, mut inputs) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut finishes, mut finish_end) = (Vec::new(), None);
-        let (mut ended, mut resets, mut reset_ends) = (Vec::new(), Vec::new(), Vec::new());
-        for action in actions {
-            match action {
-                Action::Install { vip, until, slack } => installs.push(InstallRequest { vip, until, slack }),
-                Action::Remove(vip) => removals.push(vip),
-                Action::EndFinish(vip) => ended.push(vip),
-                Action::Finish { vip, until } => finishes.push((vip, until)),
-                Action::ExtendFinish(until) => finish_end = Some(until),
-                Action::ResetConnections { vip, until } => {
-                    resets.push(vip);
-                    reset_ends.extend(until.map(|until| (vip, until)));
-                }
-                other => self.perform_now(other),
-            }
-        }
+        let mut batch = Batch::default();
+        actions.into_iter().filter_map(|action| batch.add(action)).for_each(|other| self.perform_now(other));
+        let Batch { installs, mut removals, finishes, finish_end, mut ended, resets, mut reset_ends } = batch;
+        let mut inputs = Vec::new();
         if !resets.is_empty() {
             let waiting = self.installer.reset_connections(&resets, &self.interfaces);
             let must_wait = |vip: &VipId| waiting.contains(vip);
@@ -214,7 +207,10 @@ impl Executor {
         if let Some(priority) = virtual_macs.take_delayed_advert(vip) {
             self.announcer.advertise(vip, priority, &mut self.interfaces);
         }
-        Some(self.install(&[InstallRequest { vip, until, slack: Duration::ZERO }]).await)
+        Some(
+            self.install(&[InstallRequest { vip, until, slack: Duration::ZERO, term: Term::default() }])
+                .await,
+        )
     }
 
     /// Handles an event of the kernel. Returns the engine's inputs that result from it. Afterwards, the caller must call
@@ -272,6 +268,7 @@ impl Executor {
         self.installer.withdraw(moved, &mut self.interfaces).await;
         self.interfaces.reconfigure(config);
         self.real_server.reconfigure(config);
+        self.clouds.reconfigure(config);
         self.interfaces.operator_copies = self.real_server.configured_ports(&self.interfaces).addresses();
         self.installer.rename(continued);
         self.announcer.verifier.forget_other_addresses(&self.interfaces.vips);
@@ -383,6 +380,7 @@ impl Executor {
             Action::TryVip { vip, sockets, members } => {
                 self.tester.try_vip(vip, &sockets, members, interfaces);
             }
+            Action::CallCloud { vip, call } => self.clouds.call(vip, call),
             Action::ProbeGateway => announcer.probe_gateway(interfaces),
             Action::Vrrp { vip, priority } => announcer.advertise(vip, priority, interfaces),
             Action::Publish(record) => (self.work)(Work::Publish(record)),

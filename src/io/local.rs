@@ -1,7 +1,9 @@
 //! Finds out which addresses this host has, and on which of them its programs listen.
 
 use crate::config::{Config, Kind, Vip};
-use nix::ifaddrs::getifaddrs;
+use ipnet::IpNet;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::sys::socket::SockaddrStorage;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,13 +20,25 @@ const TCP6_PATH: &str = "/proc/net/tcp6";
 /// # Errors
 /// If the kernel does not list them.
 pub fn addresses() -> nix::Result<Vec<(String, IpAddr)>> {
-    let address = |entry: nix::ifaddrs::InterfaceAddress| {
-        let address = entry.address?;
+    Ok(networks()?.into_iter().map(|(name, net)| (name, net.addr())).collect())
+}
+
+/// Like [`addresses`], with the prefix lengths.
+fn networks() -> nix::Result<Vec<(String, IpNet)>> {
+    let ip = |address: SockaddrStorage| {
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-        let ip = v4.or_else(|| Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())))?;
-        Some((entry.interface_name, ip))
+        v4.or_else(|| Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())))
     };
-    Ok(getifaddrs()?.filter_map(address).collect())
+    let network = |entry: InterfaceAddress| {
+        Some((entry.interface_name, IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?))
+    };
+    Ok(getifaddrs()?.filter_map(network).collect())
+}
+
+/// Whether the address is in a subnet of this host.
+#[must_use]
+pub fn is_neighbor(addr: IpAddr) -> bool {
+    networks().unwrap_or_default().iter().any(|(_, net)| net.contains(&addr))
 }
 
 /// The interface of this host that has the address. Binding a socket to the address would not prove that there is one, because the host

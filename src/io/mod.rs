@@ -4,6 +4,7 @@
 pub mod adverts;
 pub mod checks;
 pub mod clock;
+pub mod cloud;
 pub mod command;
 pub mod connection_limit;
 pub mod connections;

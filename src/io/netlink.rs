@@ -63,6 +63,8 @@ pub struct Address {
     pub only: bool,
     /// This host is a real server for the address, so an operator may have added it to the loopback interface.
     pub real_server: bool,
+    /// A BGP daemon must export the address with this metric.
+    pub metric: Option<u32>,
 }
 
 /// A group of addresses that must all be on this host, for example those of a VIP.
@@ -404,7 +406,10 @@ fn message(ifindex: u32, net: IpNet) -> AddressMessage {
 /// its own connections.
 fn new_address_message(address: &Address) -> AddressMessage {
     let mut message = message(address.ifindex, address.net);
-    let mut flags = AddressFlags::Noprefixroute;
+    // FRR 10 does not export an address that has this flag.
+    let mut flags =
+        if address.metric.is_some() { AddressFlags::empty() } else { AddressFlags::Noprefixroute };
+    message.attributes.extend(address.metric.map(AddressAttribute::RoutePriority));
     match address.net.addr() {
         // The kernel does not choose an address with this scope as a source. Clients can connect to it anyway.
         IpAddr::V4(_) if !address.only => message.header.scope = AddressScope::Host,

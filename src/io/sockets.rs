@@ -15,6 +15,7 @@ use std::ops::ControlFlow;
 // The kernel's names and numbers.
 /// Lists the connections of both families. Newer requests list only one, and cost as much.
 const TCPDIAG_GETSOCK: u16 = 18;
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const SOCK_DESTROY: u16 = 21;
 const AF_INET: u8 = 2;
 const IPPROTO_TCP: u8 = 6;
@@ -31,6 +32,8 @@ const OPEN_STATES: [u32; 7] =
 /// Where an `inet_diag_msg` has the socket's ID, and the length of the ID in bytes.
 const ID_OFFSET: usize = 4;
 const ID_LENGTH: usize = 48;
+/// Where it has the socket's inode, which is 0 unless a program has the socket open.
+const INODE_OFFSET: usize = 68;
 
 /// Ports of several addresses. Port 0 stands for all ports of its address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -69,8 +72,7 @@ pub fn reset(of: &BTreeSet<IpAddr>, spared: &Ports, max: usize) -> io::Result<bo
         if spared.contains(connection.server) {
             return ControlFlow::Continue(());
         }
-        let id = answer.get(ID_OFFSET..ID_OFFSET + ID_LENGTH).unwrap_or_default();
-        requests.push([&[answer[0], IPPROTO_TCP, 0, 0][..], &[0xff; 4], id].concat());
+        requests.push(SocketId::of(answer).0);
         if requests.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     let is_complete = requests.len() < max;
@@ -89,12 +91,7 @@ fn list(
     of: &BTreeSet<IpAddr>,
     mut found: impl FnMut(Connection, &[u8]) -> ControlFlow<()>,
 ) -> io::Result<()> {
-    let mut socket = BlockingSocket::open(NETLINK_SOCK_DIAG)?;
-    let states: u32 = OPEN_STATES.iter().fold(0, |all, state| all | 1 << state);
-    let mut request = vec![0; 52];
-    request.extend(states.to_ne_bytes());
-    request.extend([0; 4]);
-    socket.request(TCPDIAG_GETSOCK, NLM_F_DUMP, &request, |answer| {
+    dump(&OPEN_STATES, |answer| {
         let is_client = |connection: &Connection| {
             of.contains(&connection.server.ip()) && !of.contains(&connection.client.ip())
         };
@@ -103,6 +100,52 @@ fn list(
             None => ControlFlow::Continue(()),
         }
     })
+}
+
+/// Passes the `inet_diag_msg` of each TCP socket in one of these states to `found`, until it breaks.
+fn dump(states: &[u32], found: impl FnMut(&[u8]) -> ControlFlow<()>) -> io::Result<()> {
+    let states: u32 = states.iter().fold(0, |all, state| all | 1 << state);
+    let request = [&[0; 52][..], &states.to_ne_bytes(), &[0; 4]].concat();
+    BlockingSocket::open(NETLINK_SOCK_DIAG)?.request(TCPDIAG_GETSOCK, NLM_F_DUMP, &request, found)
+}
+
+/// Names one socket in requests to the kernel (`inet_diag_req_v2`).
+#[derive(Debug)]
+pub struct SocketId(Vec<u8>);
+
+impl SocketId {
+    fn of(message: &[u8]) -> SocketId {
+        let id = message.get(ID_OFFSET..ID_OFFSET + ID_LENGTH).unwrap_or_default();
+        SocketId([&[message[0], IPPROTO_TCP, 0, 0][..], &[0xff; 4], id].concat())
+    }
+
+    /// Finds an established connection that a program has open, and for which `is_wanted` returns true. Its `server` is this host's end.
+    pub fn find(is_wanted: impl Fn(&Connection) -> bool) -> io::Result<Option<SocketId>> {
+        let mut found = None;
+        dump(&[TCP_ESTABLISHED], |answer| {
+            if connection(answer).is_some_and(|connection| is_wanted(&connection))
+                && octets(answer, INODE_OFFSET) != Some([0; 4])
+            {
+                found = Some(SocketId::of(answer));
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(found)
+    }
+
+    /// Whether the connection is still established. This takes microseconds, however many connections the host has.
+    #[must_use]
+    pub fn is_established(&self) -> bool {
+        let mut state = None;
+        let _ = BlockingSocket::open(NETLINK_SOCK_DIAG).and_then(|mut socket| {
+            socket.request(SOCK_DIAG_BY_FAMILY, NLM_F_ACK, &self.0, |answer| {
+                state = answer.get(1).copied().map(u32::from);
+                ControlFlow::Break(())
+            })
+        });
+        state == Some(TCP_ESTABLISHED)
+    }
 }
 
 /// Has the clients of these connections send a packet, so that this host's kernel, which does not know the connections,
@@ -140,7 +183,6 @@ pub fn challenge<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> i
 
 /// Decodes an `inet_diag_msg`. `None`: nothing is left to do for the connection, or the message is too short.
 fn connection(message: &[u8]) -> Option<Connection> {
-    const INODE_OFFSET: usize = 68;
     let port = |at: usize| Some(u16::from_be_bytes(message.get(at..at + 2)?.try_into().ok()?));
     let addr = |at: usize| {
         let addr: [u8; 16] = message.get(at..at + 16)?.try_into().ok()?;

@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# `make test-cloud`: deploy/cloud/vip-to-me against an emulator of EC2 and stand-ins for the other clouds, in a network
-# namespace of its own, from which nothing gets out. Usage: run.sh DIRECTORY-FOR-THE-VENV
+# run.sh DIRECTORY HACLUSTERD: tests the calls to AWS with moto, and the probe for load balancers with nginx, in a network namespace.
+# Python packages are installed in DIRECTORY. `make test-cloud` runs this.
 set -euo pipefail
 venv=$(realpath -m "$1")
+HACLUSTERD=$(realpath "$2")
+export HACLUSTERD
 cd "$(dirname "$0")"
 
 if [ "$(id -u)" -ne 0 ]; then
@@ -22,7 +24,4 @@ if ! cmp -s requirements.txt "$venv/installed"; then
     cp requirements.txt "$venv/installed"
 fi
 export PATH=$venv/bin:$PATH PYTHONDONTWRITEBYTECODE=1
-# What the test writes to /etc is gone with it.
-inside='mount -t tmpfs tmpfs /run && mkdir /run/new /run/work &&
-    mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/new,workdir=/run/work /etc && exec python3 -m unittest "$@"'
-exec unshare --net --mount sh -c "$inside" sh "${@:2}"
+exec unshare --net python3 -m unittest "${@:3}"

@@ -190,6 +190,15 @@ pub mod seeds {
             Message::Silent(Silent { members: vec![(SENDER, Incarnation(1))] }),
             Message::Observation(Observation { vip, owner, missed_ms: Some(5000), reaches: vec![RECEIVER] }),
             Message::Takeover(Takeover { vip, term, why: "priority 150 > 100".into() }),
+            Message::Cloud(haclusterd_proto::cloud::CloudReport {
+                vip,
+                incarnation: Default::default(),
+                can_move: true,
+                term: Some(term),
+                routes_here: true,
+                took_ms: Some(900),
+                problem: Some("throttled".into()),
+            }),
         ];
         [advert].into_iter().chain(answers).chain(others).collect()
     }

@@ -31,7 +31,15 @@ fn ip(text: &str) -> IpAddr {
 }
 
 fn vip(text: &str, valid_for: u32) -> Address {
-    Address { ifindex: index("v0"), net: net(text), label: None, valid_for, only: false, real_server: false }
+    Address {
+        ifindex: index("v0"),
+        net: net(text),
+        label: None,
+        valid_for,
+        only: false,
+        real_server: false,
+        metric: None,
+    }
 }
 
 async fn kernel() -> (Kernel, Seen<Event>) {
@@ -354,6 +362,7 @@ fn missing_capability_is_named() {
                 valid_for: 1,
                 only: false,
                 real_server: false,
+                metric: None,
             };
             let error = kernel.add(&[address]).await.unwrap_err().to_string();
             assert!(error.contains("lacks CAP_NET_ADMIN: run it as root"), "{error}");

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layer of each source file. The first matching prefix counts.
-const LAYERS: [(&str, u8); 26] = [
+const LAYERS: [(&str, u8); 27] = [
     ("src/main.rs", 5),
     ("src/lib.rs", 5),
     ("src/cli", 5),
@@ -22,6 +22,7 @@ const LAYERS: [(&str, u8); 26] = [
     ("src/engine/address_probe.rs", 1),
     ("src/engine/addresses.rs", 1),
     ("src/engine/candidacy.rs", 1),
+    ("src/engine/cloud_calls.rs", 1),
     ("src/engine/consensus", 1),
     ("src/engine/membership.rs", 1),
     ("src/engine/health", 1),

@@ -84,12 +84,14 @@ fn add_macvlan(net: Net, host: usize, vrid: u8, vip: &str) {
     net.ip(host, &format!("link set {name} up"));
 }
 
-fn daemon(net: Net, host: usize, dir: &std::path::Path, name: &str) -> Child {
+/// Starts one of FRR's daemons with the file NAME.conf in `dir`.
+pub fn daemon(net: Net, host: usize, dir: &std::path::Path, name: &str) -> Child {
     let log = File::options().create(true).append(true).open(dir.join(name)).unwrap();
     let place = |file: String| dir.join(file).display().to_string();
     net.command(host, &format!("/usr/lib/frr/{name}"))
         .args(["-f", &place(format!("{name}.conf")), "-i", &place(format!("{name}.pid"))])
         .args(["-z", &place("zserv".into()), "--vty_socket", &place(String::new()), "-P", "0"])
+        .args((name == "bfdd").then(|| format!("--bfdctl={}", place("bfdd.sock".into()))))
         .args(["--log", "stdout", "--log-level", "info"])
         .stdout(log.try_clone().unwrap())
         .stderr(log)
@@ -97,7 +99,7 @@ fn daemon(net: Net, host: usize, dir: &std::path::Path, name: &str) -> Child {
         .unwrap()
 }
 
-fn until(is_so: impl Fn() -> bool) {
+pub fn until(is_so: impl Fn() -> bool) {
     let limit = Instant::now() + Duration::from_secs(10);
     while !is_so() {
         assert!(Instant::now() < limit, "FRR does not start within 10 s");

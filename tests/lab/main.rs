@@ -8,7 +8,9 @@
 
 mod announce;
 mod bench;
+mod bgp;
 mod cases;
+mod cloud;
 mod compare;
 mod crowd;
 mod disk;

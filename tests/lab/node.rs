@@ -60,7 +60,8 @@ impl Node {
         self.daemon_command(&[], words)
     }
 
-    fn daemon_command(&self, wrapper: &[String], words: &[&str]) -> Command {
+    /// Returns the command that runs haclusterd through `wrapper`.
+    pub fn daemon_command(&self, wrapper: &[String], words: &[&str]) -> Command {
         // `LAB_HACLUSTERD` names the release build for benchmarks.
         let program = [std::env::var("LAB_HACLUSTERD").unwrap_or(env!("CARGO_BIN_EXE_haclusterd").into())];
         let mut all = wrapper.iter().chain(&program).map(String::as_str).chain(words.iter().copied());

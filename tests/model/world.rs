@@ -186,6 +186,7 @@ fn engine(
 ) -> Engine {
     let vip = VipConfig {
         balanced: false,
+        cloud: None,
         id: VIP,
         name: "vip".into(),
         addresses: vec![AddrId(1)],
@@ -722,6 +723,7 @@ impl Packet {
             Message::Silent(_) => "silent".into(),
             Message::Observation(_) => "observation".into(),
             Message::Takeover(_) => "takeover".into(),
+            Message::Cloud(_) => "cloud".into(),
             Message::Connections(_) => "connections".into(),
         };
         format!("{} to {}: {what}", name(self.from), name(self.to))

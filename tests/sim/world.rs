@@ -360,6 +360,7 @@ impl World {
             announce_refresh: Duration::from_secs(30),
             finish: Duration::from_secs(4),
             balanced: false,
+            cloud: None,
         });
         let check = CheckConfig::new("nginx", 1, 1, self.plan.weight);
         Config {
@@ -659,7 +660,7 @@ impl World {
                 let why = "the kernel refuses it".to_string();
                 self.schedule_input(at, 200, Input::Installed(vec![(vip, Err(why))]));
             }
-            Action::Install { vip, until, slack } => {
+            Action::Install { vip, until, slack, .. } => {
                 self.hosts[at].finishing.remove(&vip);
                 self.command_fence(at, FenceCommand::Open(vip, until));
                 // The kernel counts whole seconds, and may be up to 0.6 s late.
@@ -746,7 +747,7 @@ impl World {
                 self.schedule_input(at, end, report(0));
             }
             Action::EndFinish(vip) => drop(self.hosts[at].finishing.remove(&vip)),
-            Action::Balance { .. } | Action::Drain(_) => {}
+            Action::Balance { .. } | Action::Drain(_) | Action::CallCloud { .. } => {}
             Action::ResetConnections { .. } | Action::AwaitConnections(_) | Action::ResetClients(_) => {}
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
             Action::Forward { .. } | Action::StopForwarding { .. } => {}

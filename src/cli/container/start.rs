@@ -55,7 +55,9 @@ pub(super) fn create_or_join_cluster(
     }
     let vip =
         environment.vips.iter().map(|vip| vip.iter().map(ToString::to_string).collect::<Vec<_>>().join(","));
-    init::init(&NodeArgs { vip: vip.collect(), ..node }, &[], paths).map(drop).map_err(failed)
+    init::init(&NodeArgs { vip: vip.collect(), ..node }, &[], Default::default(), paths)
+        .map(drop)
+        .map_err(failed)
 }
 
 /// Joins a cluster. Tries again until the member answers and the token file exists, so containers can be started in any order.

@@ -2,7 +2,7 @@
 
 use crate::config::{Config, Vip};
 use crate::io::local::{self, not_assigned};
-use crate::io::{clock, netlink, sysctl};
+use crate::io::{clock, cloud, netlink, sysctl};
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
@@ -13,7 +13,8 @@ const MIN_MTU: u32 = 1280;
 
 pub(super) fn problems(config: &Config, state_dir: &Path) -> Vec<String> {
     let capabilities = netlink::check_capabilities().err().map(|error| error.to_string());
-    let names: BTreeSet<&str> = config.all_vips().filter_map(|vip| vip.interface.as_deref()).collect();
+    let names: BTreeSet<&str> =
+        config.all_vips().filter_map(|vip| vip.interface.as_deref()).filter(|name| *name != "lo").collect();
     let interfaces = names.iter().flat_map(|name| interface_problems(name, config));
     let listen = config.node.listen.ip();
     let address = (!listen.is_unspecified() && !local::has_address(listen)).then(|| not_assigned(listen));
@@ -23,6 +24,7 @@ pub(super) fn problems(config: &Config, state_dir: &Path) -> Vec<String> {
         .chain(address)
         .chain(state_dir)
         .chain(interfaces)
+        .chain(cloud::missing(config))
         .chain(clock_problem())
         .collect()
 }

@@ -125,6 +125,9 @@ impl Names {
                 let macs: Vec<String> = macs.iter().map(ToString::to_string).collect();
                 format!("this host's MAC addresses are {}", macs.join(" "))
             }
+            Input::CloudAnswered { vip, number, result } => {
+                format!("call {number} to the cloud of {} has ended: {result:?}", self.vip(*vip))
+            }
             Input::RealServers(all) => {
                 let addresses: Vec<String> = all.iter().map(|(_, addr)| addr.to_string()).collect();
                 format!("addresses of this host as a real server: {}", addresses.join(" "))
@@ -217,6 +220,11 @@ impl Names {
                 let used: Vec<String> = used.map(|server| server.address.to_string()).collect();
                 (Some(*vip), false, format!("balance {} among {}", self.vip(*vip), used.join(" ")))
             }
+            Action::CallCloud { vip, call } => (
+                Some(*vip),
+                false,
+                format!("call {} to the cloud of {}: {:?}", call.number, self.vip(*vip), call.purpose),
+            ),
             Action::Drain(vip) => {
                 (Some(*vip), false, format!("finish the balanced connections of {}", self.vip(*vip)))
             }
@@ -310,6 +318,7 @@ fn message_kind(message: &Message) -> &'static str {
         Message::Silent(_) => "silent",
         Message::Observation(_) => "observation",
         Message::Takeover(_) => "takeover",
+        Message::Cloud(_) => "report about a cloud",
         Message::Connections(_) => "connections",
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use toml::de::DeValue;
 
 const HOST_KINDS: &[&str] =
-    &["nginx", "http", "tcp", "udp", "script", "process", "file", "interface", "gateway"];
+    &["nginx", "http", "tcp", "udp", "script", "process", "file", "interface", "gateway", "bgp"];
 const SERVER_KINDS: &[&str] = &["http", "tcp", "udp", "script", "ping"];
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -28,8 +28,13 @@ const MAX_WORDS: usize = 64;
 /// Maximum length of a text or of a word in a command, in bytes.
 const MAX_TEXT: usize = 1024;
 
-/// `vips` are the addresses of all VIPs. Checks must not connect to them.
-pub(super) fn checks(file: &mut Section<'_>, problems: &mut Problems<'_>, vips: &[IpAddr]) -> Vec<Check> {
+/// `vips` are the addresses of all VIPs. Checks must not connect to them. `needs_bgp`: adds a check of the kind `bgp` if there is none.
+pub(super) fn checks(
+    file: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    vips: &[IpAddr],
+    needs_bgp: bool,
+) -> Vec<Check> {
     if let Some(old) = file.value("nginx") {
         let remedy = "write [[check]] with kind = \"nginx\" instead";
         problems.add(old.span().start, "nginx", Fault::new("no longer supported", remedy));
@@ -51,6 +56,9 @@ pub(super) fn checks(file: &mut Section<'_>, problems: &mut Problems<'_>, vips: 
         }
         section.report_unknown_keys(problems);
         checks.push(check);
+    }
+    if needs_bgp && !checks.iter().any(|check| check.kind == Kind::Bgp || check.name == "bgp") {
+        checks.extend(check_of_kind("bgp", &mut Section::new("check", 0, None), problems, None));
     }
     if checks.len() > MAX_CHECKS {
         let fault = Fault::new(format!("{} checks", checks.len()), format!("the maximum is {MAX_CHECKS}"));
@@ -78,8 +86,18 @@ pub(super) fn check(
     let kinds = if server.is_some() { SERVER_KINDS } else { HOST_KINDS };
     let word =
         s.require(problems, "kind", &format!("{:?}", kinds[0]), text(|word| kind_word(word, kinds)))?;
+    check_of_kind(word, s, problems, server)
+}
+
+/// Like [`check`], without reading the key `kind`.
+fn check_of_kind(
+    word: &str,
+    s: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    server: Option<SocketAddr>,
+) -> Option<Check> {
     let name = s.read(problems, "name", text(check_name)).unwrap_or_else(|| word.to_owned());
-    let is_local = matches!(word, "file" | "interface");
+    let is_local = matches!(word, "file" | "interface" | "bgp");
     let default_interval = if is_local { Duration::from_millis(100) } else { SECOND };
     let period = || time(Duration::from_millis(10)..=MINUTE * 10);
     let interval = s.read(problems, "interval", period()).unwrap_or(default_interval);
@@ -102,6 +120,7 @@ pub(super) fn check(
         "interface" => {
             s.require(problems, "interface", "\"eth1\"", text(values::interface)).map(Kind::Interface)
         }
+        "bgp" => Some(Kind::Bgp),
         _ => gateway(s, problems).map(Kind::Gateway),
     };
     Some(Check { name, kind: kind?, interval, timeout, retry_delay, counting })
@@ -152,6 +171,8 @@ fn check_name(name: &str) -> Result<String, Fault> {
 /// The defaults are those of keepalived, except `fall` of checks over the network: one lost answer is not a failure.
 fn counting(section: &mut Section<'_>, problems: &mut Problems<'_>, word: &str) -> Counting {
     let fall = if matches!(word, "nginx" | "http" | "tcp" | "udp" | "ping" | "gateway") { 2 } else { 1 };
+    // A router closes the connection at once if it refuses the session.
+    let rise = if word == "bgp" { 15 } else { 1 };
     let (min, max, default) = match word {
         "file" => (i32::from(i16::MIN), i32::from(i16::MAX), 1),
         "process" => (-254, 254, 0),
@@ -159,7 +180,7 @@ fn counting(section: &mut Section<'_>, problems: &mut Problems<'_>, word: &str) 
     };
     let count = || number(|n| within(n, 1..=100).map(i32::unsigned_abs));
     Counting {
-        rise: section.read(problems, "rise", count()).unwrap_or(1),
+        rise: section.read(problems, "rise", count()).unwrap_or(rise),
         fall: section.read(problems, "fall", count()).unwrap_or(fall),
         weight: section
             .read(problems, "weight", number(|n| within(n, min..=max)))

@@ -13,8 +13,9 @@ pub mod vrrp;
 
 use super::error::{ConfigError, Fault, Problems};
 use super::place::{self, checked_label};
-use super::{Address, Cluster, Config, Node, Vip, Web};
+use super::{Address, Announce, Cluster, Config, Node, Vip, Web};
 use crate::engine::time::Timers;
+use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{self, MAX_VIPS, MAX_VOTERS};
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{Priority, Role, VipId};
@@ -39,6 +40,8 @@ const DEFAULT_FINISH: Duration = Duration::from_secs(600);
 pub(super) const MAX_NODE_ADDRESSES: usize = 1024;
 // So an advert has room for the addresses of every valid configuration.
 const _: () = assert!(MAX_NODE_ADDRESSES <= cluster::MAX_ADDRESSES);
+/// Maximum number of addresses that clouds move. Each needs its own calls.
+const MAX_CLOUD_ADDRESSES: usize = 64;
 /// Maximum length of the name of a VIP, group or hook.
 const MAX_NAME: usize = 63;
 
@@ -62,7 +65,9 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
     let routers = vrrp::routers(&mut file, &mut problems, node.as_ref(), &mut seen);
     let all = vips.iter().chain(routers.iter().map(|router| &router.vip));
     let vip_addresses: Vec<IpAddr> = all.flat_map(Vip::all).map(Address::ip).collect();
-    let checks = check::checks(&mut file, &mut problems, &vip_addresses);
+    let is_member = node.as_ref().is_some_and(|node| node.role == Role::Member);
+    let needs_bgp = is_member && vips.iter().any(|vip| vip.announce == Announce::Bgp);
+    let checks = check::checks(&mut file, &mut problems, &vip_addresses, needs_bgp);
     track::report_unknown(&mut problems, &seen.tracked, &checks);
     let groups = hooks::groups(&mut file, &mut problems);
     let fifo = hooks::fifo(&mut file, &mut problems);
@@ -154,8 +159,11 @@ fn node(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Node> 
         section.report(problems, "seeds", fault);
     }
     let realtime = section.read(problems, "realtime", boolean).unwrap_or(true);
+    let cloud_token_file = section
+        .read(problems, "cloud_token_file", text(absolute))
+        .unwrap_or_else(|| "/etc/haclusterd/cloud-token".into());
     section.report_unknown_keys(problems);
-    Some(Node { name: name?, listen: listen?, role, priority, interface, seeds, realtime })
+    Some(Node { name: name?, listen: listen?, role, priority, interface, seeds, realtime, cloud_token_file })
 }
 
 fn cluster(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Cluster> {
@@ -230,12 +238,33 @@ fn vips(
         let finish = section.read(problems, "finish", time(Duration::ZERO..=SECOND * 86_400));
         let vip = vip(&mut section, problems, node, seen, false, Vec::new());
         let balance = service::balance(&mut section, problems, vip.as_ref(), &vips);
-        vips.extend(vip.map(|vip| Vip { finish: finish.unwrap_or(DEFAULT_FINISH), balance, ..vip }));
+        // The next owner could not forward packets through a router.
+        let is_routed = vip.as_ref().is_some_and(|vip| vip.announce.is_routed());
+        let finish = if is_routed { Duration::ZERO } else { finish.unwrap_or(DEFAULT_FINISH) };
+        vips.extend(vip.map(|vip| Vip { finish, balance, ..vip }));
         section.report_unknown_keys(problems);
     }
     if vips.len() > MAX_VIPS {
         let fault = Fault::new(format!("{} VIPs", vips.len()), format!("the maximum is {MAX_VIPS}"));
         file.report(problems, "vip", fault);
+    }
+    let in_clouds = vips.iter().filter(|vip| vip.announce.cloud().is_some()).flat_map(Vip::ips).count();
+    if in_clouds > MAX_CLOUD_ADDRESSES {
+        let remedy = format!("the maximum is {MAX_CLOUD_ADDRESSES}, because clouds limit the rate of calls");
+        file.report(problems, "vip", Fault::new(format!("{in_clouds} addresses with cloud"), remedy));
+    }
+    for (cloud, remedy) in [
+        (Cloud::Aws, "use private VIPs, and associate the Elastic IP addresses with them"),
+        (Cloud::DigitalOcean, "remove the others"),
+    ] {
+        let addresses = vips.iter().filter(|vip| vip.announce.cloud() == Some(cloud)).flat_map(Vip::ips);
+        if addresses.filter(|ip| super::is_public_ipv4(*ip)).count() > 1 {
+            file.report(
+                problems,
+                "vip",
+                Fault::new(format!("{cloud} gives a host only one public VIP"), remedy),
+            );
+        }
     }
     if seen.addresses.len() > MAX_NODE_ADDRESSES {
         let what = format!("{} addresses", seen.addresses.len());
@@ -301,6 +330,13 @@ fn vip(
     let first = first.map(|first| format!("{}{}", first.ip(), if is_also_vip { "-vrrp" } else { "" }));
     let name = section.read(problems, "name", text(vip_name)).or(first).unwrap_or_default();
     let own = section.read(problems, "interface", text(values::interface));
+    let announce = if is_router {
+        Announce::Arp
+    } else {
+        announce(section, problems, addresses.as_deref().unwrap_or_default())
+    };
+    // On a network interface, a cloud would answer ARP probes for the VIP, which looks like a conflict.
+    let own = if announce.is_routed() { Some("lo".to_owned()) } else { own };
     let interface = own.or_else(|| node.and_then(|node| node.interface.clone()));
     let label = section.read(problems, "label", text(checked_label));
     for (key, all) in [("addresses", addresses.as_mut()), ("excluded", Some(&mut excluded))] {
@@ -357,10 +393,29 @@ fn vip(
         announce_refresh: (!announce_refresh.is_zero()).then_some(announce_refresh),
         finish: Duration::ZERO,
         balance: Vec::new(),
+        announce,
         notify,
     };
     routing::read(section, problems, seen, &mut vip, is_also_vip);
     Some(vip)
+}
+
+/// Reads `cloud` and `announce`.
+fn announce(section: &mut Section<'_>, problems: &mut Problems<'_>, addresses: &[Address]) -> Announce {
+    let cloud = section.read(problems, "cloud", text(Announce::parse_cloud));
+    let bgp = section
+        .read(problems, "announce", text(Announce::parse))
+        .filter(|announce| *announce == Announce::Bgp);
+    if bgp.is_some() && cloud.is_some_and(Announce::is_routed) {
+        section.report(problems, "announce", Fault::new("conflicts with cloud", "remove one of the two"));
+    }
+    let announce = bgp.or(cloud).unwrap_or_default();
+    if announce.is_routed() && addresses.iter().any(|address| address.interface.is_some()) {
+        let fault =
+            Fault::new("a VIP that a cloud or BGP moves is always on lo", "write the addresses without dev");
+        section.report(problems, "addresses", fault);
+    }
+    announce
 }
 
 /// The ID depends on the addresses in adverts. Excluded addresses count only if there are no others.

@@ -87,7 +87,11 @@ pub(super) fn balance(
     let Some((ports, vip)) = ports.filter(|ports| !ports.is_empty()).zip(vip) else { return Vec::new() };
     if vip.interface.as_deref() == Some("lo") || vip.all().any(|address| address.interface.is_some()) {
         let what = "needs a VIP whose addresses are all on one network interface";
-        s.report(problems, "balance", Fault::new(what, "write the addresses without dev, and do not use lo"));
+        s.report(
+            problems,
+            "balance",
+            Fault::new(what, "write the addresses without dev, and do not use lo, cloud or BGP"),
+        );
     }
     if earlier.iter().filter(|vip| !vip.balance.is_empty()).count() == MAX_BALANCED_VIPS {
         let what = format!("at most {MAX_BALANCED_VIPS} VIPs can be balanced");

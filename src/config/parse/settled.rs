@@ -25,7 +25,10 @@ pub(super) fn read(settings: &Settings, node: &Node, own: &[Vip]) -> Result<Clus
     let mut file = Section::new("", 0, Some(root.get_ref()));
     let cluster = cluster(&mut table(&mut file, &mut problems, "cluster"), &mut problems);
     let node = Node { interface: node.interface.clone().or_else(|| only_interface(own)), ..node.clone() };
-    let with_interface = own.iter().filter(|vip| vip.interface.is_some()).map(|vip| nets(&vip.addresses));
+    let with_interface = own
+        .iter()
+        .filter(|vip| vip.interface.is_some() && !vip.announce.is_routed())
+        .map(|vip| nets(&vip.addresses));
     let mut seen = Seen { with_interface: with_interface.collect(), ..Seen::new(&node) };
     let mut vips = vips(&mut file, &mut problems, Some(&node), &mut seen);
     file.report_unknown_keys(&mut problems);
@@ -44,8 +47,10 @@ pub(super) fn read(settings: &Settings, node: &Node, own: &[Vip]) -> Result<Clus
 
 /// Copies what each node's file sets for its own host.
 fn keep_local_keys(vip: &mut Vip, own: &Vip) {
-    vip.interface.clone_from(&own.interface);
-    vip.addresses.clone_from(&own.addresses);
+    if !vip.announce.is_routed() && !own.announce.is_routed() {
+        vip.interface.clone_from(&own.interface);
+        vip.addresses.clone_from(&own.addresses);
+    }
     vip.notify.clone_from(&own.notify);
 }
 
@@ -56,7 +61,7 @@ pub(super) fn nets(addresses: &[Address]) -> BTreeSet<IpNet> {
 
 /// The interface that all VIPs of the file name, if it is the same. It replaces a missing `node.interface`.
 fn only_interface(own: &[Vip]) -> Option<String> {
-    let mut all = own.iter().filter_map(|vip| vip.interface.as_ref());
+    let mut all = own.iter().filter(|vip| !vip.announce.is_routed()).filter_map(|vip| vip.interface.as_ref());
     let first = all.next()?;
     all.all(|other| other == first).then(|| first.clone())
 }

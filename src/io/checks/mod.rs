@@ -1,9 +1,10 @@
 //! Runs the health checks of this host and of real servers, and reports their results. The engine counts them and decides what follows.
 //!
 //! * [`nginx`]: watches the master process, the answers and the log disk of an nginx. `conf` reads its configuration.
-//! * `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`: the other kinds of checks.
+//! * `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`, `bgp`: the other kinds of checks.
 //! * `worker`: a thread for calls that can hang. `tls`, `links`: certificates and network interfaces.
 
+mod bgp;
 pub(crate) mod conf;
 mod file;
 mod gateway;
@@ -111,6 +112,7 @@ pub(crate) fn start(check: &Check, vips: &Arc<[IpAddr]>, report: &Report) -> Joi
         Kind::Interface(interface) => {
             tasks.spawn(interface::watch(check.clone(), interface, report));
         }
+        Kind::Bgp => spawn(&mut tasks, check, bgp::Checker::new(vips.clone()), report),
         Kind::Gateway(gateway) => spawn(&mut tasks, check, gateway::Checker::new(check, gateway), report),
     }
     tasks

@@ -12,7 +12,7 @@ use crate::io::connections::ConnectionThread;
 use crate::io::fence::FenceEntry;
 use crate::io::fence_thread::FenceThread;
 use crate::io::netlink::{Address, AddressRequest, Kernel, LOOPBACK};
-use haclusterd_proto::VipId;
+use haclusterd_proto::{Term, VipId};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -30,6 +30,7 @@ pub(super) struct InstallRequest {
     pub until: Instant,
     /// The addresses may stay this much longer than the lease.
     pub slack: Duration,
+    pub term: Term,
 }
 
 /// Maximum time for which a VIP stays on this host until all its connections are reset.
@@ -130,6 +131,7 @@ impl Installer {
                 Ok(Some((request, entries))) => {
                     fence_entries.extend(entries);
                     ids.push(install.vip);
+                    self.routing.set_term(install.vip, install.term);
                     requests.push(request);
                 }
                 Ok(None) => {}
@@ -484,7 +486,7 @@ impl Installer {
         install: &InstallRequest,
         interfaces: &mut Interfaces,
     ) -> Result<Option<(AddressRequest, Vec<FenceEntry>)>, String> {
-        let InstallRequest { vip: id, until, slack } = *install;
+        let InstallRequest { vip: id, until, slack, term } = *install;
         if !interfaces.request_virtual_mac(id, until)? {
             return Ok(None);
         }
@@ -508,6 +510,7 @@ impl Installer {
                 valid_for,
                 only,
                 real_server,
+                metric: vip.bgp_metric(term),
             })
         });
         let addresses: Vec<Address> = addresses.collect();
@@ -565,6 +568,7 @@ fn loopback_addresses(addrs: impl Iterator<Item = IpAddr>, except: &BTreeSet<IpA
         valid_for: FINISH_LIFETIME,
         only: false,
         real_server: false,
+        metric: None,
     };
     addrs.filter(|addr| !except.contains(addr)).map(address).collect()
 }

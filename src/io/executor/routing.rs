@@ -1,12 +1,12 @@
 //! Adds and removes the routes and rules of VIPs together with their addresses. If the kernel refuses one, the
 //! addresses move anyway, and `status` shows a warning.
 
-use crate::config::{Route, Rule, Vip};
+use crate::config::Vip;
 use crate::engine::time::Instant;
 use crate::io::clock;
 use crate::io::netlink::Kernel;
 use crate::io::netlink::routing::{RoutingEntry, RoutingError};
-use haclusterd_proto::VipId;
+use haclusterd_proto::{Term, VipId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -20,13 +20,12 @@ pub(super) const MAIN_TABLE: u32 = 254;
 #[derive(Default)]
 pub(super) struct RoutingEntries {
     vips: BTreeMap<VipId, VipRouting>,
+    /// The term in which this node owns each VIP.
+    terms: BTreeMap<VipId, Term>,
 }
 
 /// The routes and rules of one VIP.
 struct VipRouting {
-    /// As in the configuration.
-    routes: Vec<Route>,
-    rules: Vec<Rule>,
     entries: Vec<TrackedEntry>,
     /// When they were last added.
     synced: Instant,
@@ -41,8 +40,8 @@ struct TrackedEntry {
 }
 
 /// The VIP's routes and rules. Rules come last, so that the routing tables that they name already have their routes.
-pub fn routing_entries_of(vip: &Vip) -> impl Iterator<Item = RoutingEntry> {
-    let routes = vip.routes.iter().cloned().map(RoutingEntry::Route);
+pub fn routing_entries_of(vip: &Vip, term: Term) -> impl Iterator<Item = RoutingEntry> {
+    let routes = vip.bgp_routes(term).chain(vip.routes.iter().cloned()).map(RoutingEntry::Route);
     routes.chain(vip.rules.iter().cloned().map(RoutingEntry::Rule))
 }
 
@@ -53,19 +52,32 @@ impl RoutingEntries {
         self.vips = vips.into_iter().map(|(id, vip)| (ids.get(&id).copied().unwrap_or(id), vip)).collect();
     }
 
+    /// Notes the term in which this node owns the VIP. The metric of its routes for BGP depends on it.
+    pub fn set_term(&mut self, vip: VipId, term: Term) {
+        self.terms.insert(vip, term);
+    }
+
     /// Updates the VIP's routes and rules. Called with each renewal of its addresses. `addresses_are_new`: they were
     /// added, not renewed, so the routes may have been lost.
     pub async fn sync(&mut self, kernel: &Kernel, vip: &Vip, addresses_are_new: bool) {
-        if vip.routes.is_empty() && vip.rules.is_empty() && !self.vips.contains_key(&vip.id) {
+        let term = self.terms.get(&vip.id).copied().unwrap_or_default();
+        let wanted: Vec<RoutingEntry> = routing_entries_of(vip, term).collect();
+        if wanted.is_empty() && !self.vips.contains_key(&vip.id) {
             return;
         }
         let (now, mut due) = (clock::now(), addresses_are_new);
         let current = self.vips.entry(vip.id).or_insert_with(|| {
             due = true;
-            VipRouting { routes: Vec::new(), rules: Vec::new(), entries: Vec::new(), synced: now }
+            VipRouting { entries: Vec::new(), synced: now }
         });
-        if current.routes != vip.routes || current.rules != vip.rules {
-            current.change_config(kernel, vip).await;
+        if current.entries.iter().map(|tracked| &tracked.entry).ne(&wanted) {
+            current.change_config(kernel, wanted).await;
+            // After a graceful restart, the routes for BGP exist. If they were replaced, routers would lose the VIP for a moment.
+            current
+                .entries
+                .iter_mut()
+                .take(vip.bgp_routes(term).count())
+                .for_each(|tracked| tracked.added = true);
             due = true;
         }
         if due || now.since(current.synced) >= SYNC_INTERVAL {
@@ -76,6 +88,7 @@ impl RoutingEntries {
 
     /// Removes the VIP's routes and rules. Called before its addresses are removed.
     pub async fn remove(&mut self, kernel: &Kernel, vip: VipId) {
+        self.terms.remove(&vip);
         if let Some(current) = self.vips.remove(&vip) {
             let all: Vec<&RoutingEntry> = current
                 .entries
@@ -97,8 +110,6 @@ impl RoutingEntries {
         };
         let (gone, kept) = std::mem::take(&mut current.entries).into_iter().partition(uses_vip);
         current.entries = kept;
-        // If the VIP returns, they are missing, as after a change of the configuration.
-        current.routes.clear();
         let gone: Vec<TrackedEntry> = gone;
         let gone: Vec<&RoutingEntry> = gone.iter().filter(|one| one.added).map(|one| &one.entry).collect();
         remove_all(kernel, &gone).await;
@@ -118,10 +129,9 @@ impl RoutingEntries {
 
 impl VipRouting {
     /// Applies a changed configuration. Entries that are in both configurations stay.
-    async fn change_config(&mut self, kernel: &Kernel, vip: &Vip) {
-        (self.routes, self.rules) = (vip.routes.clone(), vip.rules.clone());
+    async fn change_config(&mut self, kernel: &Kernel, wanted: Vec<RoutingEntry>) {
         let mut old = std::mem::take(&mut self.entries);
-        for entry in routing_entries_of(vip) {
+        for entry in wanted {
             let same = old.iter().position(|tracked| tracked.entry == entry);
             let existing = same.map(|at| old.remove(at));
             self.entries.push(existing.unwrap_or(TrackedEntry { entry, added: false, refused: None }));

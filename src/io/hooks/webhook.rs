@@ -7,8 +7,6 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -39,23 +37,8 @@ async fn send(webhook: &Webhook, body: Vec<u8>) -> Result<(), String> {
         return exchange(webhook, stream, body).await;
     }
     let name = ServerName::try_from(webhook.host.clone()).map_err(|error| error.to_string())?;
-    let stream = tokio_rustls::TlsConnector::from(tls()?).connect(name, stream).await;
+    let stream = tokio_rustls::TlsConnector::from(http::tls()?).connect(name, stream).await;
     exchange(webhook, stream.map_err(|error| format!("TLS: {error}"))?, body).await
-}
-
-/// Returns a TLS configuration that trusts the CAs of this host. They are read each time, because they can change.
-fn tls() -> Result<Arc<ClientConfig>, String> {
-    let found = rustls_native_certs::load_native_certs();
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    if roots.is_empty() {
-        let reason = found.errors.first().map(ToString::to_string).unwrap_or_default();
-        return Err(format!("found no CA certificates on this host: install ca-certificates; {reason}"));
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| error.to_string())?;
-    Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
 }
 
 async fn exchange(

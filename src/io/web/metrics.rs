@@ -96,7 +96,7 @@ fn cluster(registry: &mut Registry, snapshot: &Snapshot) {
 }
 
 fn vips(registry: &mut Registry, vips: &[Vip]) {
-    let metrics: [Metric<Vip>; 8] = [
+    let metrics: [Metric<Vip>; 11] = [
         ("vip_has_owner", "1: the VIP has an owner, as far as this node knows", None, |vip| {
             Some(flag(matches!(vip.state, VipState::Active | VipState::Unreachable)))
         }),
@@ -115,6 +115,15 @@ fn vips(registry: &mut Registry, vips: &[Vip]) {
                 Some(vip.finishing.iter().filter_map(|finishing| finishing.connections).map(f64::from).sum())
             },
         ),
+        ("vip_cloud_routed", "1: the cloud sends its packets to the owner", None, |vip| {
+            Some(flag(vip.cloud.as_ref()?.routes_to_owner))
+        }),
+        ("vip_cloud_delay", "Time from the takeover until the cloud followed", Some(Unit::Seconds), |vip| {
+            Some(vip.cloud.as_ref()?.took_ms? as f64 / 1000.0)
+        }),
+        ("vip_cloud_unable", "Nodes to which the cloud would not move it", None, |vip| {
+            Some(vip.cloud.as_ref()?.unable.len() as f64)
+        }),
         ("vip_term", "Number that rises with each new owner", None, |vip| Some(vip.term as f64)),
         (
             "vip_lease_remaining",

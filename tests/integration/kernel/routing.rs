@@ -20,7 +20,8 @@ fn routing(routes: &[&str], rules: &[&str]) -> Vec<RoutingEntry> {
         "[node]\nname = 'n'\nlisten = '10.0.0.1'\ninterface = 'v0'\n[[vip]]\naddresses = ['10.9.0.100']\n\
          routes = {routes:?}\nrules = {rules:?}"
     );
-    routing_entries_of(&Config::parse(&text, Path::new("t.toml")).unwrap().vips[0]).collect()
+    routing_entries_of(&Config::parse(&text, Path::new("t.toml")).unwrap().vips[0], Default::default())
+        .collect()
 }
 
 async fn put(kernel: &Kernel, routing: &[RoutingEntry], known: bool) -> Vec<Result<(), RoutingError>> {

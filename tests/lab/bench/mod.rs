@@ -13,6 +13,7 @@ mod finish;
 mod growth;
 mod load;
 mod planned;
+mod routed;
 mod scale;
 mod services;
 mod system;

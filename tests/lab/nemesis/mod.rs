@@ -3,6 +3,7 @@
 
 mod checker;
 pub mod clocks;
+mod cloud;
 mod faults;
 mod journal;
 pub mod packet;

@@ -1,0 +1,146 @@
+//! How the network learns which host has a VIP: the keys `cloud` and `announce`.
+
+use super::error::Fault;
+use super::{Route, Vip, routing};
+use haclusterd_proto::Term;
+use haclusterd_proto::cloud::Cloud;
+use std::net::IpAddr;
+
+/// How the network learns which host has a VIP.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Announce {
+    /// By gratuitous ARP and unsolicited neighbor advertisements.
+    #[default]
+    Arp,
+    /// The same, and an operator has confirmed that this is enough although the host runs in a cloud.
+    NoCloud,
+    /// The owner calls this cloud's API.
+    Cloud(Cloud),
+    /// The owner's BGP daemon exports the VIP.
+    Bgp,
+}
+
+impl Announce {
+    /// Parses the value of `cloud`.
+    pub fn parse_cloud(word: &str) -> Result<Announce, Fault> {
+        match word {
+            "none" => Ok(Announce::NoCloud),
+            _ => word
+                .parse()
+                .map(Announce::Cloud)
+                .map_err(|_| Fault::expected(Cloud::ALL.map(Cloud::as_str).join(", ") + " or none", word)),
+        }
+    }
+
+    /// Parses the value of `announce`.
+    pub fn parse(word: &str) -> Result<Announce, Fault> {
+        match word {
+            "arp" => Ok(Announce::Arp),
+            "bgp" => Ok(Announce::Bgp),
+            _ => Err(Fault::expected("arp or bgp", word)),
+        }
+    }
+
+    #[must_use]
+    pub fn cloud(self) -> Option<Cloud> {
+        if let Announce::Cloud(cloud) = self { Some(cloud) } else { None }
+    }
+
+    /// Whether a router sends the VIP's packets to the owner without ARP. The VIP is then on the loopback interface.
+    #[must_use]
+    pub fn is_routed(self) -> bool {
+        matches!(self, Announce::Cloud(_) | Announce::Bgp)
+    }
+
+    /// The line for a `[[vip]]`. Empty for the default.
+    #[must_use]
+    pub fn to_toml(self) -> String {
+        match self {
+            Announce::Arp => String::new(),
+            Announce::NoCloud => "cloud = \"none\"\n".into(),
+            Announce::Cloud(cloud) => format!("cloud = \"{}\"\n", cloud.as_str()),
+            Announce::Bgp => "announce = \"bgp\"\n".into(),
+        }
+    }
+}
+
+/// False for private and shared addresses (RFC 1918, RFC 6598).
+#[must_use]
+pub fn is_public_ipv4(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V4(ip) if !ip.is_private() && !matches!(ip.octets(), [100, 64..128, ..]))
+}
+
+impl Vip {
+    /// The routes from which BIRD learns the VIP and its metric. There are none without `announce = "bgp"`.
+    pub fn bgp_routes(&self, term: Term) -> impl Iterator<Item = Route> {
+        // Because of `src`, the kernel removes an IPv4 route when the address expires.
+        let exported = self.ips().filter(|_| self.announce == Announce::Bgp);
+        exported.filter_map(move |ip| {
+            routing::route(&format!("{ip} dev lo src {ip} metric {}", term.metric()), ip.is_ipv6()).ok()
+        })
+    }
+
+    /// The metric of the addresses, from which FRR learns it. `None` without `announce = "bgp"`.
+    #[must_use]
+    pub fn bgp_metric(&self, term: Term) -> Option<u32> {
+        // The kernel adds a route with this metric for an IPv6 address. It must differ from the one for BIRD.
+        (self.announce == Announce::Bgp).then(|| term.metric() + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Config, Kind};
+    use haclusterd_proto::settings::Settings;
+    use std::path::Path;
+
+    const NODE: &str = "[node]\nname = 'a'\nlisten = '10.0.0.1'\n";
+    const VIP: &str = "[[vip]]\naddresses = ['10.0.0.9/24']\n";
+
+    fn parse(text: &str) -> Result<Config, String> {
+        Config::parse(&format!("{NODE}{text}"), Path::new("h.toml")).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn one_line_is_enough_and_joining_nodes_get_it() {
+        for line in ["cloud = 'aws'", "announce = 'bgp'"] {
+            let config = parse(&format!("{VIP}{line}")).unwrap();
+            assert_eq!(config.vips[0].interface.as_deref(), Some("lo"));
+            assert!(config.vips[0].finish.is_zero());
+            assert_eq!(config.checks.iter().any(|check| check.kind == Kind::Bgp), line.contains("bgp"));
+            assert_eq!(parse(&config.shared_toml()).unwrap().vips, config.vips);
+        }
+    }
+
+    #[test]
+    fn cluster_settings_decide_whether_the_vip_is_on_lo() {
+        for (own, shared, interface) in [("", "cloud = 'aws'", "lo"), ("cloud = 'aws'", "", "eth0")] {
+            let settings = Settings { version: 1, text: format!("{VIP}{shared}") };
+            let config = Config::parse_with(
+                &format!("{NODE}interface = 'eth0'\n{VIP}{own}"),
+                Path::new("h.toml"),
+                Some(&settings),
+            );
+            assert_eq!(config.unwrap().vips[0].interface.as_deref(), Some(interface));
+        }
+    }
+
+    #[test]
+    fn mistakes_name_line_and_key() {
+        for (keys, message) in [
+            (
+                "cloud = 'gcp'",
+                "h.toml:6: vip.cloud: expected aws, azure, digitalocean, google, hetzner, oracle or none",
+            ),
+            ("cloud = 'aws'\nannounce = 'bgp'", "h.toml:7: vip.announce: conflicts with cloud"),
+            (
+                "[[vip]]\naddresses = ['203.0.113.1', '203.0.113.2']\ncloud = 'aws'",
+                "AWS gives a host only one public VIP",
+            ),
+            ("cloud = 'aws'\nbalance = [80]", "h.toml:7: vip.balance: "),
+        ] {
+            let error = parse(&format!("{VIP}{keys}")).unwrap_err();
+            assert!(error.contains(message), "{error}");
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! Amazon EC2. The address determines how it moves: see [`Method`].
+
+mod sign;
+
+use super::client::{self, Client, form, parse, text_at};
+use super::{Api, Location, Result, all, here_if};
+use crate::config::is_public_ipv4;
+use async_trait::async_trait;
+use ipnet::IpNet;
+use roxmltree::{Document, Node};
+use sign::Credentials;
+use std::net::IpAddr;
+use std::time::SystemTime;
+
+pub(super) struct Aws {
+    ip: IpAddr,
+    api: Client,
+    region: String,
+    vpc: String,
+    /// ID of the network interface that must get the VIP's packets.
+    interface: String,
+    /// Its path in the metadata service.
+    interface_path: String,
+    credentials: Credentials,
+    /// `None`: not known yet.
+    method: Option<Method>,
+}
+
+#[derive(Clone, PartialEq)]
+enum Method {
+    /// An address in the interface's subnet is assigned to the interface.
+    Private,
+    /// An Elastic IP address, with the ID of its allocation, is associated with the interface.
+    Elastic(String),
+    /// Any other address has a route to the interface, in the tables with these IDs.
+    Route(Vec<String>),
+}
+
+/// Why the API has not carried out an action.
+enum Failure {
+    /// It has refused the parameters, or it was a dry run. So the credentials and permissions are good.
+    Rejected {
+        code: String,
+        text: String,
+    },
+    Other(String),
+}
+
+impl From<Failure> for String {
+    fn from((Failure::Rejected { text, .. } | Failure::Other(text)): Failure) -> String {
+        text
+    }
+}
+
+/// A session with the metadata service (IMDSv2).
+struct Metadata {
+    token: String,
+}
+
+impl Metadata {
+    async fn open() -> Result<Metadata> {
+        let response = client::ask_metadata(
+            "PUT",
+            "/latest/api/token",
+            &[("x-aws-ec2-metadata-token-ttl-seconds", "60")],
+        )
+        .await?;
+        match response.status.is_success() {
+            true => Ok(Metadata { token: response.text }),
+            false => {
+                Err(format!("the metadata service answered {}; enable it for this instance", response.status))
+            }
+        }
+    }
+
+    /// `None`: the instance has no such value.
+    async fn find(&self, path: &str) -> Result<Option<String>> {
+        let headers = [("x-aws-ec2-metadata-token", self.token.as_str())];
+        let response = client::ask_metadata("GET", &format!("/latest/meta-data/{path}"), &headers).await?;
+        match response.status.as_u16() {
+            200 => Ok(Some(response.text)),
+            404 => Ok(None),
+            _ => Err(format!("the metadata service answered {} for {path}", response.status)),
+        }
+    }
+
+    async fn get(&self, path: &str) -> Result<String> {
+        self.find(path).await?.ok_or_else(|| format!("the metadata service has no {path}"))
+    }
+
+    /// Whether one of the networks that are listed at this path contains the address.
+    async fn contains(&self, path: &str, ip: IpAddr) -> Result<bool> {
+        let list = self.find(path).await?.unwrap_or_default();
+        Ok(list.lines().any(|line| line.parse().is_ok_and(|net: IpNet| net.contains(&ip))))
+    }
+}
+
+impl Aws {
+    pub async fn open(ip: IpAddr) -> Result<Aws> {
+        const INTERFACES: &str = "network/interfaces/macs/";
+        let (subnets, vpc_networks) = match ip {
+            IpAddr::V4(_) => ("subnet-ipv4-cidr-block", "vpc-ipv4-cidr-blocks"),
+            IpAddr::V6(_) => ("subnet-ipv6-cidr-blocks", "vpc-ipv6-cidr-blocks"),
+        };
+        let metadata = Metadata::open().await?;
+        let primary = metadata.get("mac").await? + "/";
+        let others = metadata.find(INTERFACES).await?.unwrap_or_default();
+        let mut in_subnet = None;
+        for mac in primary.lines().chain(others.lines()) {
+            if metadata.contains(&format!("{INTERFACES}{mac}{subnets}"), ip).await? {
+                in_subnet = Some(mac);
+                break;
+            }
+        }
+        let interface = format!("{INTERFACES}{}", in_subnet.unwrap_or(&primary));
+        if in_subnet.is_none() && metadata.contains(&format!("{interface}{vpc_networks}"), ip).await? {
+            return Err(format!(
+                "{ip} is in the VPC, but not in this instance's subnet; to move between zones, use an address outside the VPC's networks"
+            ));
+        }
+        let region = metadata.get("placement/region").await?;
+        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+        Ok(Aws {
+            ip,
+            api: Client::new("AWS_ENDPOINT_URL", &format!("https://ec2.{region}.{domain}"))?,
+            region,
+            vpc: metadata.get(&format!("{interface}vpc-id")).await?,
+            interface: metadata.get(&format!("{interface}interface-id")).await?,
+            interface_path: interface,
+            credentials: Credentials::default(),
+            method: in_subnet.map(|_| Method::Private),
+        })
+    }
+
+    /// Carries out an action, and returns the XML of the response.
+    async fn ec2(&self, action: &str, parameters: &[(&str, &str)]) -> std::result::Result<String, Failure> {
+        let body = &form(&[&[("Action", action), ("Version", "2016-11-15")], parameters].concat());
+        let time = &humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(['-', ':'], "");
+        let mut headers = vec![("host", self.api.host()), ("x-amz-date", time)];
+        headers.extend(self.credentials.token.as_deref().map(|token| ("x-amz-security-token", token)));
+        headers.insert(0, ("content-type", "application/x-www-form-urlencoded; charset=utf-8"));
+        let request = sign::Request {
+            region: &self.region,
+            service: "ec2",
+            time,
+            path: &self.api.path("/"),
+            headers: &headers,
+            body,
+        };
+        let signature = self.credentials.sign(request);
+        headers.retain(|(name, _)| *name != "host");
+        headers.push(("authorization", &signature));
+        let response = self.api.send("POST", "/", &headers, body).await.map_err(Failure::Other)?;
+        if response.status.is_success() {
+            return Ok(response.text);
+        }
+        let error = Document::parse(&response.text).ok();
+        let field = |name| texts(error.as_ref()?.root(), name).next();
+        let code = field("Code").unwrap_or(response.status.as_str());
+        let text = format!("{action}: {code}: {}", field("Message").unwrap_or_default());
+        Err(match (code, response.status.as_u16()) {
+            ("UnauthorizedOperation" | "AccessDenied", _) => {
+                Failure::Other(format!("the instance's role lacks the permission ec2:{action}"))
+            }
+            ("RequestLimitExceeded" | "RequestExpired", _) => Failure::Other(text),
+            (_, 400 | 412) => Failure::Rejected { code: code.into(), text },
+            _ => Failure::Other(text),
+        })
+    }
+
+    /// Carries out an action for this instance's interface. `dry_run`: only asks whether it is allowed.
+    async fn change(&self, action: &str, parameters: &[(&str, &str)], dry_run: bool) -> Result<()> {
+        let mut parameters = [parameters, &[("NetworkInterfaceId", &self.interface)]].concat();
+        parameters.extend(dry_run.then_some(("DryRun", "true")));
+        match self.ec2(action, &parameters).await {
+            Err(Failure::Rejected { code, .. }) if code == "DryRunOperation" => Ok(()),
+            result => Ok(result.map(drop)?),
+        }
+    }
+
+    /// Lists the resources that match a filter.
+    async fn describe(&self, action: &str, filter: &str, value: &str) -> Result<String> {
+        Ok(self.ec2(action, &[("Filter.1.Name", filter), ("Filter.1.Value.1", value)]).await?)
+    }
+
+    /// All values of a field in the description of this instance's interface.
+    async fn interface_values(&self, field: &str) -> Result<Vec<String>> {
+        let answer =
+            self.ec2("DescribeNetworkInterfaces", &[("NetworkInterfaceId.1", &self.interface)]).await?;
+        Ok(texts(xml(&answer)?.root(), field).map(str::to_owned).collect())
+    }
+
+    /// The API shows a private address at once, and the metadata service when the move is complete.
+    async fn is_pending(&self) -> Result<bool> {
+        let path =
+            format!("{}{}", self.interface_path, if self.ip.is_ipv4() { "local-ipv4s" } else { "ipv6s" });
+        Ok(Metadata::open().await?.get(&path).await?.lines().all(|own| own.parse() != Ok(self.ip)))
+    }
+
+    /// `None`: the account has no such Elastic IP address.
+    async fn locate_elastic(&mut self) -> Result<Option<Location>> {
+        let answer = self.describe("DescribeAddresses", "public-ip", &self.ip.to_string()).await?;
+        let answer = xml(&answer)?;
+        self.method = texts(answer.root(), "allocationId").next().map(|id| Method::Elastic(id.into()));
+        Ok(self.method.as_ref().map(|_| here_if(self.is_named_in(answer.root()))))
+    }
+
+    async fn locate_routes(&mut self) -> Result<Location> {
+        let answer = self.describe("DescribeRouteTables", "vpc-id", &self.vpc).await?;
+        let (answer, destination) = (xml(&answer)?, IpNet::from(self.ip));
+        let is_destination = |node: &Node<'_, '_>| {
+            node.tag_name().name().starts_with("destination")
+                && node.text().is_some_and(|text| text.parse() == Ok(destination))
+        };
+        let routes: Vec<_> =
+            answer.descendants().filter(is_destination).filter_map(|node| node.parent()).collect();
+        let tables =
+            routes.iter().filter_map(|route| texts(route.parent()?.parent()?, "routeTableId").next());
+        let tables: Vec<String> = tables.map(str::to_owned).collect();
+        if tables.is_empty() {
+            self.method = None;
+            return Err(format!(
+                "no route table of {} has a route to {destination}; create one that leads to any node",
+                self.vpc
+            ));
+        }
+        self.method = Some(Method::Route(tables));
+        Ok(here_if(routes.into_iter().all(|route| self.is_named_in(route))))
+    }
+
+    fn is_named_in(&self, node: Node<'_, '_>) -> bool {
+        texts(node, "networkInterfaceId").any(|id| id == self.interface)
+    }
+
+    async fn associate(&self, allocation: &str, dry_run: bool) -> Result<()> {
+        self.change(
+            "AssociateAddress",
+            &[("AllocationId", allocation), ("AllowReassociation", "true")],
+            dry_run,
+        )
+        .await
+    }
+
+    async fn replace_route(&self, table: &str, dry_run: bool) -> Result<()> {
+        let key = if self.ip.is_ipv4() { "DestinationCidrBlock" } else { "DestinationIpv6CidrBlock" };
+        self.change(
+            "ReplaceRoute",
+            &[("RouteTableId", table), (key, &IpNet::from(self.ip).to_string())],
+            dry_run,
+        )
+        .await
+    }
+
+    /// An IPv6 address cannot be reassigned in one call.
+    async fn assign_ipv6(&self) -> Result<()> {
+        let ip = self.ip.to_string();
+        let answer = self.describe("DescribeNetworkInterfaces", "ipv6-addresses.ipv6-address", &ip).await?;
+        let holder = texts(xml(&answer)?.root(), "networkInterfaceId").next().map(str::to_owned);
+        match holder {
+            Some(holder) if holder == self.interface => return Ok(()),
+            Some(holder) => drop(
+                self.ec2(
+                    "UnassignIpv6Addresses",
+                    &[("NetworkInterfaceId", &holder), ("Ipv6Addresses.1", &ip)],
+                )
+                .await?,
+            ),
+            None => {}
+        }
+        self.change("AssignIpv6Addresses", &[("Ipv6Addresses.1", &ip)], false).await
+    }
+
+    /// These actions have no dry run, and would take the VIP if it is free. So they get an address for which they can change nothing: one that no
+    /// subnet has (RFC 3849), or the interface's own one.
+    async fn test_private(&self) -> Result<()> {
+        let (actions, key, address): (&[&str], _, _) = match self.ip {
+            IpAddr::V4(_) => {
+                let own = self
+                    .interface_values("privateIpAddress")
+                    .await?
+                    .into_iter()
+                    .find(|own| own.parse() != Ok(self.ip));
+                (
+                    &["AssignPrivateIpAddresses"],
+                    "PrivateIpAddress.1",
+                    own.ok_or("the interface has no address of its own")?,
+                )
+            }
+            IpAddr::V6(_) => {
+                (&["AssignIpv6Addresses", "UnassignIpv6Addresses"], "Ipv6Addresses.1", "2001:db8::".into())
+            }
+        };
+        for action in actions {
+            if let Err(Failure::Other(text)) =
+                self.ec2(action, &[("NetworkInterfaceId", &self.interface), (key, &address)]).await
+            {
+                return Err(text);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Api for Aws {
+    async fn authorize(&mut self) -> Result<()> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        if let Some((key_id, secret)) = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY")) {
+            self.credentials = Credentials { key_id, secret, token: variable("AWS_SESSION_TOKEN") };
+            return Ok(());
+        }
+        let metadata = Metadata::open().await?;
+        let role = metadata.find("iam/security-credentials/").await?;
+        let role =
+            role.ok_or("the instance has no role; attach one with the permissions in docs/cloud.md")?;
+        let json = parse(&metadata.get(&format!("iam/security-credentials/{role}")).await?)?;
+        self.credentials = Credentials {
+            key_id: text_at(&json, "/AccessKeyId")?,
+            secret: text_at(&json, "/SecretAccessKey")?,
+            token: text_at(&json, "/Token").ok(),
+        };
+        Ok(())
+    }
+
+    async fn locate(&mut self) -> Result<Location> {
+        match self.method {
+            Some(Method::Private) => {
+                let own = self
+                    .interface_values(if self.ip.is_ipv4() { "privateIpAddress" } else { "ipv6Address" })
+                    .await?;
+                let is_assigned = own.iter().any(|own| own.parse() == Ok(self.ip));
+                Ok(if is_assigned && self.is_pending().await == Ok(true) {
+                    Location::Moving
+                } else {
+                    here_if(is_assigned)
+                })
+            }
+            None | Some(Method::Elastic(_)) if is_public_ipv4(self.ip) => {
+                match self.locate_elastic().await? {
+                    Some(location) => Ok(location),
+                    None => self.locate_routes().await.map_err(|error| {
+                        format!(
+                            "{} is not an Elastic IP address of this account in {}, and {error}",
+                            self.ip, self.region
+                        )
+                    }),
+                }
+            }
+            _ => self.locate_routes().await,
+        }
+    }
+
+    async fn test(&mut self) -> Result<()> {
+        match &self.method {
+            Some(Method::Elastic(allocation)) => self.associate(allocation, true).await,
+            Some(Method::Route(tables)) => {
+                all(tables.iter().map(|table| self.replace_route(table, true))).await?;
+                // The role does not need the permission for this.
+                if self.interface_values("sourceDestCheck").await.is_ok_and(|values| values == ["true"]) {
+                    return Err(format!(
+                        "the source/destination check drops the VIP's packets; run `aws ec2 modify-network-interface-attribute \
+                         --no-source-dest-check --network-interface-id {}`",
+                        self.interface
+                    ));
+                }
+                Ok(())
+            }
+            _ => self.test_private().await,
+        }
+    }
+
+    async fn assign(&mut self) -> Result<()> {
+        if self.method.is_none() {
+            self.locate().await?;
+        }
+        match &self.method {
+            Some(Method::Elastic(allocation)) => self.associate(allocation, false).await,
+            Some(Method::Route(tables)) => {
+                all(tables.iter().map(|table| self.replace_route(table, false))).await
+            }
+            _ if self.ip.is_ipv6() => self.assign_ipv6().await,
+            _ => {
+                self.change(
+                    "AssignPrivateIpAddresses",
+                    &[("PrivateIpAddress.1", &self.ip.to_string()), ("AllowReassignment", "true")],
+                    false,
+                )
+                .await
+            }
+        }
+    }
+}
+
+fn xml(text: &str) -> Result<Document<'_>> {
+    Document::parse(text).map_err(|error| format!("the API's answer is not XML: {error}"))
+}
+
+/// The texts of all elements with this name within `node`.
+fn texts<'a>(node: Node<'a, '_>, name: &str) -> impl Iterator<Item = &'a str> {
+    node.descendants().filter(move |node| node.tag_name().name() == name).filter_map(|node| node.text())
+}

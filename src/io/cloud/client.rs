@@ -1,0 +1,319 @@
+//! An HTTP client that keeps its connections open, and sends nothing after the end of a call (A1).
+//!
+//! Usual clients cannot promise that: a task of their own sends the request, and the kernel repeats its packets for minutes.
+
+use super::Result;
+use crate::engine::cloud_calls::Call;
+use crate::io::{clock, http};
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::{HeaderMap, Request, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use serde_json::Value;
+use socket2::{SockRef, Socket};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::{OnceCell, watch};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+/// All clouds describe a host at this address.
+pub(super) const METADATA_SERVICE: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
+/// Time limit for a request and its response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+/// A server that acknowledges no packet for this long cannot be reached.
+const NETWORK_TIMEOUT: Duration = Duration::from_millis(1500);
+/// `TCP_USER_TIMEOUT` counts from the first retransmission, which can come after two timeouts of 200 ms.
+const USER_TIMEOUT_DELAY: Duration = Duration::from_millis(420);
+/// Maximum length of a response in bytes.
+const MAX_RESPONSE: usize = 4 << 20;
+/// Maximum number of pages of a list.
+pub(super) const MAX_PAGES: usize = 50;
+
+tokio::task_local! {
+    /// The call that this task carries out.
+    static CALL: watch::Receiver<Option<Call>>;
+}
+
+/// Runs `requests` while the call with this number lasts. `None`: it has ended before them.
+pub(super) async fn during<T>(
+    number: u64,
+    mut calls: watch::Receiver<Option<Call>>,
+    requests: impl Future<Output = T>,
+) -> Option<T> {
+    let mut requests = std::pin::pin!(CALL.scope(calls.clone(), requests));
+    loop {
+        let call =
+            calls.borrow_and_update().filter(|call| call.number == number && clock::now() < call.until)?;
+        // The clock decides and not the timer, which may not have noticed yet that this process was stopped for a while.
+        let while_in_time = std::future::poll_fn(|cx| match clock::now() < call.until {
+            true => requests.as_mut().poll(cx).map(Some),
+            false => None.into(),
+        });
+        tokio::select! {
+            biased;
+            changed = calls.changed() => changed.ok()?,
+            result = timeout(call.until.since(clock::now()), while_in_time) => if let Ok(Some(result)) = result {
+                return Some(result);
+            },
+        }
+    }
+}
+
+/// A client for one server.
+pub(super) struct Client {
+    url: Uri,
+    /// The server's address that last worked, so that a takeover does not wait for a name server.
+    address: Mutex<Option<SocketAddr>>,
+    idle: Mutex<Vec<Connection>>,
+}
+
+struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    /// Sends and receives, but only while it is polled.
+    driver: BoxFuture<'static, hyper::Result<()>>,
+    socket: Socket,
+}
+
+pub(super) struct Response {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub text: String,
+}
+
+impl Client {
+    /// A client for `url`, or for the URL in the environment variable if that is set.
+    pub fn new(variable: &str, url: &str) -> Result<Client> {
+        Client::of(std::env::var(variable).as_deref().unwrap_or(url))
+            .map_err(|error| format!("{error}; correct {variable}"))
+    }
+
+    pub fn of(text: &str) -> Result<Client> {
+        let url = text.parse().ok().filter(|url: &Uri| matches!(url.scheme_str(), Some("http" | "https")));
+        let url = url.ok_or_else(|| format!("expected a URL, got {text:?}"))?;
+        Ok(Client { url, address: Mutex::default(), idle: Mutex::default() })
+    }
+
+    /// The value of the header `host`.
+    pub fn host(&self) -> &str {
+        self.url.authority().map_or("", |authority| authority.as_str())
+    }
+
+    /// The whole path of a request. `path` follows the client's URL.
+    pub fn path(&self, path: &str) -> String {
+        format!("{}{path}", self.url.path().trim_end_matches('/'))
+    }
+
+    /// Sends a request. It must be harmless to repeat it, because the server may just have closed an idle connection.
+    pub async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Result<Response> {
+        let request = Request::builder().method(method).uri(self.path(path)).header("host", self.host());
+        let mut request = request.header("user-agent", concat!("haclusterd/", env!("CARGO_PKG_VERSION")));
+        if matches!(method, "POST" | "PUT") {
+            request = request.header("content-length", body.len());
+        }
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request =
+            request.body(Full::from(body.to_owned())).map_err(|error| format!("invalid request: {error}"))?;
+        let attempts = async {
+            let idle = lock(&self.idle).pop();
+            if let Some(connection) = idle
+                && let Ok(response) = self.exchange(connection, request.clone()).await
+            {
+                return Ok(response);
+            }
+            self.exchange(self.connect().await?, request).await
+        };
+        let no_answer =
+            |_| Err(io::Error::other(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())));
+        let result = timeout(REQUEST_TIMEOUT, attempts).await.unwrap_or_else(no_answer);
+        if !result.as_ref().is_ok_and(|response| !response.status.is_server_error()) {
+            // Another one of the API's servers may work.
+            *lock(&self.address) = None;
+            lock(&self.idle).clear();
+        }
+        result.map_err(|error| format!("cannot reach {}: {error}", self.host()))
+    }
+
+    /// Sends a request with a bearer token (RFC 6750) and JSON. `Value::Null`: without a body.
+    pub async fn send_json(&self, token: &str, method: &str, path: &str, body: Value) -> Result<Response> {
+        let headers = [("authorization", &*format!("Bearer {token}")), ("content-type", "application/json")];
+        self.send(method, path, &headers, &if body.is_null() { String::new() } else { body.to_string() })
+            .await
+    }
+
+    async fn exchange(
+        &self,
+        mut connection: Connection,
+        request: Request<Full<Bytes>>,
+    ) -> io::Result<Response> {
+        let Connection { sender, driver, socket } = &mut connection;
+        // Even if this process hangs, the kernel stops repeating the request when the lease ends. It repeats it at least once, though.
+        // Zero would mean no limit.
+        let left =
+            CALL.with(|call| call.borrow().map(|call| call.until.since(clock::now()))).unwrap_or_default();
+        socket.set_tcp_user_timeout(Some(
+            left.saturating_sub(USER_TIMEOUT_DELAY).clamp(Duration::from_millis(1), NETWORK_TIMEOUT),
+        ))?;
+        let mut response = Box::pin(async {
+            sender.ready().await.map_err(io::Error::other)?;
+            let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+            let body = Limited::new(body, MAX_RESPONSE).collect().await.map_err(io::Error::other)?;
+            let text = String::from_utf8_lossy(&body.to_bytes()).trim().to_owned();
+            Ok::<_, io::Error>(Response { status: head.status, headers: head.headers, text })
+        });
+        let result = tokio::select! {
+            result = &mut response => result?,
+            _ = &mut *driver => {
+                // Only dropping it ends a request that was not sent. The last part of a response can still be read.
+                *driver = std::future::pending().boxed();
+                return response.await;
+            }
+        };
+        drop(response);
+        lock(&self.idle).push(connection);
+        Ok(result)
+    }
+
+    async fn connect(&self) -> io::Result<Connection> {
+        static TLS: OnceCell<TlsConnector> = OnceCell::const_new();
+        let name = self.url.host().unwrap_or_default().trim_matches(['[', ']']);
+        let is_tls = self.url.scheme_str() == Some("https");
+        let known = lock(&self.address).take();
+        let stream = match connect_to_any(known).await {
+            Ok(stream) => stream,
+            Err(_) => {
+                let port = self.url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+                connect_to_any(tokio::net::lookup_host((name, port)).await?).await?
+            }
+        };
+        *lock(&self.address) = stream.peer_addr().ok();
+        stream.set_nodelay(true)?;
+        let socket = SockRef::from(&stream).try_clone()?;
+        // When the socket is closed, the kernel drops what it has not delivered.
+        socket.set_linger(Some(Duration::ZERO))?;
+        if !is_tls {
+            return handshake(stream, socket).await;
+        }
+        let tls = TLS
+            .get_or_try_init(|| async { http::tls().map(TlsConnector::from) })
+            .await
+            .map_err(io::Error::other)?;
+        let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+        handshake(tls.connect(name, stream).await?, socket).await
+    }
+}
+
+async fn connect_to_any(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<TcpStream> {
+    let mut error = io::Error::other("the name has no address");
+    for address in addresses {
+        match timeout(NETWORK_TIMEOUT, TcpStream::connect(address))
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+        {
+            Ok(stream) => return Ok(stream),
+            Err(last) => error = last,
+        }
+    }
+    Err(error)
+}
+
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    socket: Socket,
+) -> io::Result<Connection> {
+    let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    Ok(Connection { sender, driver: driver.boxed(), socket })
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Response {
+    /// Whether the credentials are invalid, or lack a permission.
+    fn is_denied(&self) -> bool {
+        matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+    }
+
+    /// Fails like [`Response::json`], unless the API has only refused the content of the request.
+    pub fn check_access(&self, needs: &str) -> Result<()> {
+        let is_unavailable = matches!(self.status.as_u16(), 429 | 500 | 502..);
+        if self.is_denied() || is_unavailable { self.json(needs).map(drop) } else { Ok(()) }
+    }
+
+    /// The JSON of a successful response. `needs`: what an operator must provide if access was denied.
+    pub fn json(&self, needs: &str) -> Result<Value> {
+        let json = parse(&self.text);
+        if self.status.is_success() {
+            return json;
+        }
+        let json = json.unwrap_or_default();
+        let message = json["error"]["message"].as_str().or(json["message"].as_str()).unwrap_or(&self.text);
+        let error = format!("the API answered {}: {message}", self.status);
+        Err(if self.is_denied() { format!("{needs}; {error}") } else { error })
+    }
+}
+
+/// Sends a request to the metadata service.
+pub(super) async fn ask_metadata(method: &str, path: &str, headers: &[(&str, &str)]) -> Result<Response> {
+    Client::of(&format!("http://{METADATA_SERVICE}"))?.send(method, path, headers, "").await
+}
+
+/// Reads a text from the metadata service.
+pub(super) async fn metadata(path: &str, headers: &[(&str, &str)]) -> Result<String> {
+    let Response { status, text, .. } = ask_metadata("GET", path, headers).await?;
+    let path = path.split('?').next().unwrap_or_default();
+    if status.is_success() {
+        Ok(text)
+    } else {
+        Err(format!("the metadata service answered {status} for {path}"))
+    }
+}
+
+pub(super) fn parse(json: &str) -> Result<Value> {
+    serde_json::from_str(json).map_err(|error| format!("the cloud's answer is not JSON: {error}"))
+}
+
+/// The text at a JSON pointer (RFC 6901).
+pub(super) fn text_at(json: &Value, pointer: &str) -> Result<String> {
+    json.pointer(pointer)
+        .and_then(Value::as_str)
+        .map(str::to_owned)
+        .ok_or_else(|| format!("the cloud's answer has no {pointer}"))
+}
+
+/// The items of a JSON list. There are none if it is missing.
+pub(super) fn items(list: &Value) -> std::slice::Iter<'_, Value> {
+    list.as_array().map(Vec::as_slice).unwrap_or_default().iter()
+}
+
+/// Encodes a query or a form.
+pub(super) fn form(fields: &[(&str, &str)]) -> String {
+    form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
+}
+
+/// Reads an API token from a file that only its owner can read.
+pub(super) fn read_token(file: &Path) -> Result<String> {
+    let name = file.display();
+    let failed = |error| format!("cannot read {name}: {error}; store the API token there");
+    if file.metadata().map_err(failed)?.permissions().mode() & 0o077 != 0 {
+        return Err(format!("other users can read {name}; run `chmod 600 {name}`, and replace the token"));
+    }
+    Ok(std::fs::read_to_string(file).map_err(failed)?.trim().to_owned())
+}

@@ -1,0 +1,60 @@
+//! Collects the changes of addresses in one decision, so that the kernel gets those of all VIPs together.
+
+use super::installer::InstallRequest;
+use crate::engine::Action;
+use crate::engine::time::Instant;
+use haclusterd_proto::VipId;
+
+/// The actions by their kind. Addresses are added last.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub resets: Vec<VipId>,
+    pub reset_ends: Vec<(VipId, Instant)>,
+    pub removals: Vec<VipId>,
+    pub ended: Vec<VipId>,
+    pub finishes: Vec<(VipId, Instant)>,
+    pub finish_end: Option<Instant>,
+    pub installs: Vec<InstallRequest>,
+}
+
+impl Batch {
+    /// Returns the action if it does not concern addresses.
+    pub fn add(&mut self, action: Action) -> Option<Action> {
+        // A node can take a VIP over and hand it over in one decision. Its addresses must not be added after they were removed (H5).
+        if let Action::Remove(vip) | Action::Finish { vip, .. } = action {
+            self.installs.retain(|install| install.vip != vip);
+        }
+        match action {
+            Action::Install { vip, until, slack, term } => {
+                self.installs.push(InstallRequest { vip, until, slack, term })
+            }
+            Action::Remove(vip) => self.removals.push(vip),
+            Action::EndFinish(vip) => self.ended.push(vip),
+            Action::Finish { vip, until } => self.finishes.push((vip, until)),
+            Action::ExtendFinish(until) => self.finish_end = Some(until),
+            Action::ResetConnections { vip, until } => {
+                self.resets.push(vip);
+                self.reset_ends.extend(until.map(|until| (vip, until)));
+            }
+            other => return Some(other),
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_action_for_a_vip_decides_whether_it_is_added() {
+        let (vip, until) = (VipId(1), Instant::default());
+        let install = Action::Install { vip, until, slack: Default::default(), term: Default::default() };
+        for end in [Action::Remove(vip), Action::Finish { vip, until }] {
+            let mut batch = Batch::default();
+            for (action, installs) in [(&install, 1), (&end, 0), (&install, 1)] {
+                assert_eq!((batch.add(action.clone()), batch.installs.len()), (None, installs));
+            }
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! VIPs that a cloud moves, with a fake of each cloud.
+
+mod apis;
+pub mod fake;
+
+use crate::lab::{Lab, answering_host};
+use crate::net::{Net, STRANGER};
+use crate::node::Node;
+use crate::{alone, in_parallel};
+use fake::{Fake, Fault, Request};
+use rustix::process::Signal;
+use serde_json::json;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::thread::sleep;
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+pub const PRIVATE: &str = "10.0.0.100";
+pub const PUBLIC: &str = "203.0.113.7";
+pub const ROUTED: &str = "172.16.0.100";
+const TOKEN_FILE: &str = "/run/cloud-token";
+
+/// Starts three nodes in a cloud, and waits until all could move the VIP.
+pub fn form(cloud: &'static str, vip: &str, prepare: impl Fn(&mut Node)) -> (Lab, Fake) {
+    let fake = Fake::new(vip.parse().unwrap());
+    let lab = Lab::form_with(&["member"; 3], vip, |node| {
+        prepare(node);
+        connect(node, cloud, &fake);
+    });
+    lab.until("lb2 is next", |lab| lab.vip_status(1)["next_owner"] == "lb2");
+    until_served_by(&lab, 1);
+    (lab, fake)
+}
+
+/// Puts the node into the cloud, which starts with the first one.
+fn connect(node: &mut Node, cloud: &'static str, fake: &Fake) {
+    if node.host == 1 {
+        fs::write(TOKEN_FILE, "secret0\n").unwrap();
+        fs::set_permissions(TOKEN_FILE, PermissionsExt::from_mode(0o600)).unwrap();
+        if cloud == "oracle" {
+            Net.must(1, "openssl req -x509 -newkey rsa:2048 -nodes -subj /OU=opc-tenant:tenancy1 -keyout /run/key.pem -out /run/cert.pem");
+        }
+        fake.start();
+    }
+    Net.ip(node.host, "route add 169.254.169.254 via 10.0.0.19");
+    let variables = [
+        "AWS_ENDPOINT_URL",
+        "AZURE_API_URL",
+        "DIGITALOCEAN_API_URL",
+        "GOOGLE_API_URL",
+        "HCLOUD_ENDPOINT",
+        "ORACLE_API_URL",
+    ];
+    node.wrapper.extend([
+        "env".into(),
+        "AWS_ACCESS_KEY_ID=".into(),
+        format!("SSL_CERT_FILE={}", fake::CA_FILE),
+    ]);
+    node.wrapper.extend(variables.map(|name| format!("{name}={}", fake::URL)));
+    node.init_options = vec!["--cloud", cloud].leak();
+    node.config_changes.push(("[node]", format!("[node]\ncloud_token_file = '{TOKEN_FILE}'")));
+}
+
+pub fn until_served_by(lab: &Lab, host: usize) {
+    lab.until_owned_by(host);
+    lab.until(&format!("lb{host} answers"), |lab| {
+        answering_host(lab.net, lab.vip[0]) == Some(format!("lb{host}"))
+    });
+}
+
+fn until_status_has(lab: &Lab, host: usize, text: &str) {
+    lab.until(text, |lab| {
+        String::from_utf8_lossy(&lab.nodes[host - 1].run(&["status"]).stdout).contains(text)
+    });
+}
+
+fn is_move(request: &Request) -> bool {
+    request.body.contains("AllowReassignment=true")
+}
+
+/// lb2 loses the permission to write. `status` says so with this text, and lb3 takes over in its place.
+fn fails_over((lab, fake): &mut (Lab, Fake), lacks: &str) {
+    fake.state().denied.insert(2);
+    lab.node(2).kill();
+    lab.node(2).start();
+    until_status_has(lab, 3, lacks);
+    lab.until_in_contact(3, 3);
+    lab.net.cut(1);
+    until_served_by(lab, 3);
+    until_status_has(lab, 2, "routes to lb3 since ");
+    assert_eq!(lab.vip_status(3)["cloud"]["unable"], json!(["lb2"]));
+    lab.net.reconnect();
+    until_served_by(lab, 1);
+    assert!(lab.nodes.iter().all(|node| !node.log().contains("secret0")));
+}
+
+/// Like [`fails_over`], for a route. Before that, the cloud would drop the VIP's packets on lb3 for a while.
+fn fails_over_by_route(cluster: &mut (Lab, Fake), lacks: &str, drops: &str) {
+    let (lab, fake) = &*cluster;
+    fake.state().no_forwarding.insert(3);
+    lab.nodes[2].must(&["reload"]);
+    until_status_has(lab, 1, drops);
+    fake.state().no_forwarding.clear();
+    lab.until("lb3 has checked again", |lab| lab.vip_status(1)["cloud"]["unable"] == json!([]));
+    fails_over(cluster, lacks);
+}
+
+#[test]
+fn aws_moves_a_private_address() {
+    in_parallel(|| {
+        fails_over(&mut form("aws", PRIVATE, |_| ()), "lacks the permission ec2:AssignPrivateIpAddresses")
+    });
+}
+
+#[test]
+fn aws_moves_an_ipv6_address() {
+    in_parallel(|| {
+        fails_over(&mut form("aws", "fd00::100", |_| ()), "lacks the permission ec2:AssignIpv6Addresses")
+    });
+}
+
+#[test]
+fn aws_moves_an_elastic_address() {
+    in_parallel(|| fails_over(&mut form("aws", PUBLIC, |_| ()), "lacks the permission ec2:AssociateAddress"));
+}
+
+/// Each node listens in a subnet of its own.
+#[test]
+fn aws_moves_routes_between_zones() {
+    in_parallel(|| {
+        let mut cluster = form("aws", ROUTED, |node| {
+            let (host, zone) = (node.host, ["10.0.1", "10.0.2", "10.0.3"][node.host - 1]);
+            node.listen_network = zone;
+            Net.must(STRANGER, "sysctl -qw net.ipv4.ip_forward=1");
+            Net.ip(STRANGER, &format!("address add {zone}.1/24 dev eth0"));
+            Net.ip(host, &format!("address add {zone}.1{host}/24 dev eth0"));
+            Net.ip(host, &format!("route add 10.0.0.0/16 via {zone}.1"));
+        });
+        fails_over_by_route(&mut cluster, "lacks the permission ec2:ReplaceRoute", "--no-source-dest-check");
+        assert_eq!(cluster.1.state().holders, [Some(1); 2]);
+    });
+}
+
+#[test]
+fn azure_moves_routes() {
+    in_parallel(|| {
+        let mut cluster = form("azure", ROUTED, |_| ());
+        fails_over_by_route(
+            &mut cluster,
+            "lacks the permission Microsoft.Network/routeTables/routes/write",
+            "--ip-forwarding",
+        );
+        assert_eq!(cluster.1.state().holders, [Some(1); 2]);
+    });
+}
+
+#[test]
+fn google_moves_a_route() {
+    in_parallel(|| {
+        fails_over_by_route(
+            &mut form("google", ROUTED, |_| ()),
+            "lacks the permission compute.routes.create",
+            "canIpForward",
+        )
+    });
+}
+
+#[test]
+fn hetzner_moves_a_floating_ip() {
+    in_parallel(|| fails_over(&mut form("hetzner", "2001:db8::7", |_| ()), "Read & Write"));
+}
+
+#[test]
+fn oracle_moves_a_private_address() {
+    in_parallel(|| fails_over(&mut form("oracle", PRIVATE, |_| ()), "dynamic group needs the policy"));
+}
+
+/// On DigitalOcean, no check can find a missing permission to write.
+#[test]
+fn owner_that_cannot_move_the_vip_hands_it_over() {
+    in_parallel(|| {
+        let (mut lab, fake) = form("digitalocean", PUBLIC, |_| ());
+        fake.state().denied.insert(2);
+        lab.node(1).kill_nginx();
+        until_status_has(&lab, 1, "lb2 owns 203.0.113.7, but cannot move it on DigitalOcean");
+        assert_eq!(lab.vip_status(1)["state"], "unreachable");
+        until_served_by(&lab, 3);
+        sleep(SECOND * 2);
+        assert_eq!(lab.vip_status(3)["owner"], "lb3");
+        fs::set_permissions(TOKEN_FILE, PermissionsExt::from_mode(0o644)).unwrap();
+        lab.nodes[0].must(&["reload"]);
+        until_status_has(&lab, 1, "chmod 600");
+    });
+}
+
+#[test]
+fn check_does_not_take_a_free_address() {
+    in_parallel(|| {
+        let fake = Fake::new(PRIVATE.parse().unwrap());
+        let lab = Lab::create(&["member"], PRIVATE, |node| {
+            connect(node, "aws", &fake);
+            node.config_changes.push(("[cluster]", "[cluster]\nall_failed = 'release'".into()));
+            node.kill_nginx();
+            fake.state().denied.insert(1);
+        });
+        until_status_has(&lab, 1, "lacks the permission");
+        fake.state().denied.clear();
+        until_status_has(&lab, 1, "calls to AWS succeed again");
+        assert_eq!(fake.state().moves, []);
+    });
+}
+
+#[test]
+fn api_that_fails_for_all_nodes_moves_nothing() {
+    alone(|| {
+        let (mut lab, fake) = form("aws", PRIVATE, |_| ());
+        fake.state().fault = Box::new(|_| Some(Fault::Throttled));
+        lab.nodes[1].must(&["reload"]);
+        until_status_has(&lab, 1, "lb2 could not take over 10.0.0.100 on AWS");
+        lab.nodes[1].must(&["priority", "set", "200"]);
+        assert!(!lab.nodes[0].run(&["move", PRIVATE, "lb2"]).status.success());
+        lab.node(1).signal(Signal::USR2);
+        lab.node(1).reap();
+        lab.node(1).start();
+        sleep(SECOND * 12);
+        until_served_by(&lab, 1);
+    });
+}
+
+#[test]
+fn throttling_lost_answers_and_expired_credentials_only_delay_a_move() {
+    in_parallel(|| {
+        let (lab, fake) = form("aws", PRIVATE, |_| ());
+        let mut faults =
+            [Fault::Throttled, Fault::Throttled, Fault::AnswerLost, Fault::AnswerLost].into_iter();
+        fake.state().fault = Box::new(move |request| if is_move(request) { faults.next() } else { None });
+        fake.state().credentials += 1;
+        lab.nodes[0].must(&["move", PRIVATE, "lb2"]);
+        until_served_by(&lab, 2);
+    });
+}
+
+/// The move takes longer than a lease, and lb2 is cut off meanwhile.
+#[test]
+fn late_call_of_a_previous_owner_is_corrected() {
+    in_parallel(|| {
+        let (mut lab, fake) = form("aws", PRIVATE, |_| ());
+        let (arrived, arrival) = std::sync::mpsc::channel();
+        fake.state().fault = Box::new(move |request| {
+            (request.host == 2 && is_move(request) && arrived.send(()).is_ok())
+                .then_some(Fault::Late(SECOND * 3))
+        });
+        lab.node(1).kill_nginx();
+        arrival.recv_timeout(SECOND * 15).unwrap();
+        lab.net.cut(2);
+        until_status_has(&lab, 3, "AWS no longer routes to this node");
+        until_served_by(&lab, 3);
+    });
+}
+
+/// lb2 cannot deliver its call, and then hangs. Its kernel must not deliver the call when the network works again.
+#[test]
+fn call_does_not_outlive_the_lease() {
+    alone(|| {
+        let (mut lab, fake) = form("aws", PRIVATE, |_| ());
+        sleep(SECOND * 2);
+        let before = fake.state().moves.len();
+        lab.net.add_switch_rules("api", "forward", "iifname p2 tcp dport 443 drop");
+        lab.node(1).kill_nginx();
+        lab.until("lb2 takes over", |lab| lab.vip_status(2)["owned_here"] == true);
+        lab.node(2).signal(Signal::STOP);
+        until_served_by(&lab, 3);
+        lab.net.remove_switch_rules("api");
+        sleep(SECOND * 2);
+        // Otherwise, lb2 would take the VIP over again.
+        lab.net.add_switch_rules("nodes", "forward", "iifname p2 udp dport 7946 drop");
+        lab.node(2).signal(Signal::CONT);
+        sleep(SECOND);
+        assert_eq!(fake.state().moves.len(), before + 1);
+    });
+}
+
+#[test]
+fn cloud_is_detected() {
+    in_parallel(|| {
+        let (dir, net) = (tempfile::tempdir().unwrap(), Net::new(1));
+        let mut node = Node::new(net, dir.path().into(), 1);
+        let firmware = "mount -t tmpfs tmpfs /sys/class; mkdir -p /sys/class/dmi/id /sys/class/net/eth0/device; \
+                        echo 'Amazon EC2' >/sys/class/dmi/id/sys_vendor; exec \"$0\" \"$@\"";
+        node.wrapper = ["sh", "-c", firmware].map(String::from).into();
+        let output = |node: &Node, line: &str| {
+            let words: Vec<&str> = line.split(' ').collect();
+            String::from_utf8(node.daemon_command(&node.wrapper, &words).output().unwrap().stdout).unwrap()
+        };
+        assert!(
+            output(&node, "init --name lb1 --listen 10.0.0.11 --interface eth0 --vip 10.0.0.100")
+                .contains("runs on AWS")
+        );
+        assert!(node.config().contains("cloud = \"aws\""));
+        node.set_config(&node.config().replace("cloud = \"aws\"", ""));
+        let warning = "ARP does not move 10.0.0.100: add cloud = \"aws\"";
+        assert!(output(&node, "doctor").contains(warning));
+        node.start();
+        assert!((0..100).inspect(|_| sleep(SECOND / 10)).any(|_| output(&node, "status").contains(warning)));
+    });
+}
