@@ -1,11 +1,12 @@
 # All commands for developers. CI runs `make test`. tests/README.md explains them.
-.PHONY: demo test fmt lint unit sim model lab vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-course bench-scale bench-load bench-finish bench-planned bench-routed bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb dist test-package test-cloud test-ansible
+.PHONY: demo test fmt lint unit sim model lab vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-course bench-scale bench-load bench-finish bench-planned bench-routed bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb release test-package test-dashboard test-cloud test-ansible
 
 CARGO ?= cargo
 # Cargo's target directory.
 TARGET = $$($(CARGO) metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 
 # Starts three hosts with nginx and one VIP, and breaks them. Needs root. Installs missing programs.
+# Records the last failover in target/demo.svg. README shows a copy of it, docs/demo.svg.
 demo:
 	$(CARGO) build --release -p haclusterd -p vipclient
 	tests/demo.sh $(TARGET)/release
@@ -126,22 +127,30 @@ test-ansible:
 deny:
 	tests/deny.sh
 
-# Writes the man pages, shell completions and the Debian changelog to target/packaging.
+# Writes the man pages, shell completions, license notices and the Debian changelog to target/packaging. Installs cargo-deb.
 packaging:
+	$(CARGO) deb --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-deb@3.8.0
 	$(CARGO) build --release --locked --bin haclusterd
 	deploy/packaging.sh $(TARGET)/release/haclusterd
 
-# Builds the Debian package in target/dist. Needs cargo-deb.
+# Builds the Debian package in target/dist.
 deb: packaging
 	rm -rf target/dist
 	$(CARGO) deb --no-build --output target/dist/
 
-# Builds a release in target/dist: the Debian package, a tar.gz for other systems, and their checksums.
-dist: deb
-	deploy/dist.sh
+# Builds a release in target/dist: packages, static binaries and an APT repository. The top of the script lists its variables.
+release:
+	deploy/release/build.sh
+	deploy/release/sign.sh
 
-# Installs, upgrades and removes the package under systemd while a client sends requests. Takes about two minutes.
-test-package: deb
+# Follows README on hosts with systemd, and then upgrades and removes the packages while a client sends requests.
+test-package: release
 	$(CARGO) build --release --locked -p vipclient
 	$(CARGO) deb --no-build --deb-version 999 --output target/package-test/next.deb
-	tests/package.sh $(TARGET)/release target/dist/haclusterd_*.deb target/package-test/next.deb
+	tests/package.sh $(TARGET)/release target/dist target/package-test/next.deb
+
+# Validates the Grafana dashboard. Needs PyPI.
+test-dashboard:
+	python3 -m venv target/test-dashboard
+	target/test-dashboard/bin/pip install --quiet --disable-pip-version-check 'grafana-foundation-sdk==1769699379!11.6.0' promql-parser
+	target/test-dashboard/bin/python tests/dashboard.py

@@ -7,6 +7,7 @@ packaging=target/packaging
 
 rm -rf "$packaging"
 mkdir -p "$packaging/man"
+deploy/release/inventory.py "$packaging"
 "$binary" man "$packaging/man"
 for shell in bash fish zsh; do "$binary" completions "$shell" >"$packaging/haclusterd.$shell"; done
 cat >"$packaging/changelog" <<TEXT

@@ -18,6 +18,7 @@ if [ -z "${DEMO_INSIDE-}" ]; then
 fi
 mount -t tmpfs tmpfs /run
 . "$(dirname "$0")/hosts.sh"
+recording=$(realpath "$(dirname "$0")/recording.sh") svg=$(dirname "$bin")/demo.svg
 cd /run
 # Process 1 of a namespace ignores signals unless it handles them.
 trap 'exit 130' INT TERM
@@ -45,7 +46,7 @@ CONF
 done
 
 say "lb1 creates the cluster and the VIP 10.0.0.100"
-node() { echo "--name lb$1 --listen 10.0.0.1$1 --interface eth0 --nginx-pid $PWD/lb$1/nginx.pid --nginx-url http://127.0.0.1/"; }
+node() { echo "--name lb$1 --nginx-pid $PWD/lb$1/nginx.pid --nginx-url http://127.0.0.1/"; }
 haclusterd lb1 init $(node 1) --vip 10.0.0.100/24 --priority 150
 start lb1
 until [ -S lb1/socket ]; do sleep 0.1; done
@@ -77,9 +78,6 @@ observe() {
     cat seen
 }
 
-# The owner of the VIP, as lb1 reports it. lb1 is never cut off.
-owner() { { quietly lb1 status -o json || true; } | sed -n 's/.*"owner": *"\([^"]*\)".*/\1/p'; }
-
 say "nginx is killed on lb1, the owner, while a client sends requests to the VIP"
 kill_nginx() {
     local master
@@ -89,10 +87,20 @@ kill_nginx() {
 observe kill_nginx
 haclusterd lb1 status || true
 
-cut=$(owner)
-say "$cut, the new owner, is cut off: the switch silently drops all of its packets"
-observe at switch nft "table bridge cut { chain both { type filter hook forward priority 0;
-    iifname to-$cut drop; oifname to-$cut drop; }; }"
-haclusterd lb1 members
-haclusterd lb1 status || true
-say "The demo is over. Its hosts and networks are removed."
+say "nginx is started again, and lb1 takes the VIP back"
+at lb1 nginx -p "$PWD/lb1" -c "$PWD/lb1/nginx.conf"
+for _ in $(seq 150); do is_ready && break; sleep 0.1; done
+sleep 1
+
+cut_off() {
+    quietly_at switch nft "table bridge cut { chain both { type filter hook forward priority 0; iifname to-lb1 drop; oifname to-lb1 drop; }; }"
+    say "lb1 loses its network: the switch silently drops all of its packets"
+}
+{
+    say "lb1 owns the VIP, and a client sends requests to it"
+    haclusterd lb2 members
+    observe cut_off
+    echo
+    { haclusterd lb2 status || true; } | sed '/^events:/,$d'
+} 3>&1 | "$recording" "$svg"
+say "The demo is over. Its hosts and networks are removed. The last failover is recorded in $svg"

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# package.sh DIRECTORY FIRST.deb NEXT.deb: tests the Debian package under systemd on three containers: lb1 and lb2 with nginx, and the
-# witness w1. A client sends a request to the VIP every 5 ms while the package is installed, restarted, killed, upgraded, stopped, removed
-# and purged. DIRECTORY contains vipclient. `make test-package` builds everything.
+# package.sh DIRECTORY RELEASE NEXT.deb: tests a release in containers with systemd. lb1, lb2 and lb3 have nginx, and each has another
+# network manager. They run the lines of README, with a local web server. A client sends a request to the VIP every 5 ms while hosts fail,
+# and while the package is restarted, killed, upgraded, stopped, removed and purged. DIRECTORY contains vipclient. `make test-package` builds
+# everything.
 #
 # Needs root, 1 GB of disk space below target/ and, for the first run, a Debian mirror. Changes nothing else on this machine.
 set -euo pipefail
@@ -11,21 +12,22 @@ if [ "$(id -u)" -ne 0 ]; then
     echo "this test starts containers and creates network namespaces: run it as root (sudo make test-package)" >&2
     exit 1
 fi
-bin=$(realpath "${1:?usage: package.sh DIRECTORY FIRST.deb NEXT.deb}")
-first=$(realpath "$2") next=$(realpath "$3")
-base=$(dirname "$bin")/package-test/debian
+bin=$(realpath "${1:?usage: package.sh DIRECTORY RELEASE NEXT.deb}")
+release=$(realpath "$2") next=$(realpath "$3")
+base=$(dirname "$bin")/package-test/bookworm
 
-. "$(dirname "$0")/need.sh" systemd-nspawn:systemd-container mmdebstrap:mmdebstrap ip:iproute2 pgrep:procps
+. "$(dirname "$0")/need.sh" systemd-nspawn:systemd-container mmdebstrap:mmdebstrap ip:iproute2 pgrep:procps \
+    python3:python3 qemu-aarch64-static:qemu-user-static
 if [ ! -d "$base" ]; then
     echo "installing a minimal Debian in $base for this and later runs"
     mkdir -p "$(dirname "$base")"
-    mmdebstrap --quiet --variant=minbase --include=systemd-sysv,nginx-light,iproute2 bookworm "$base.new"
+    mmdebstrap --quiet --variant=minbase --include=systemd-sysv,dbus,nginx-light,iproute2,curl,network-manager,ifupdown,rpm bookworm "$base.new"
     mv "$base.new" "$base"
 fi
 
 # Runs in its own namespaces, so its processes, networks and mounts always end with it.
 if [ -z "${PACKAGE_INSIDE-}" ]; then
-    PACKAGE_INSIDE=yes exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$bin" "$first" "$next"
+    PACKAGE_INSIDE=yes exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$bin" "$release" "$next"
 fi
 mount -t tmpfs tmpfs /run
 . "$(dirname "$0")/hosts.sh"
@@ -46,12 +48,30 @@ at() { printf '%s$ %s\n' "$1" "${*:2}" >&3; quietly_at "$@"; }
 fail() { printf 'FAILED: %s\n' "$*"; quietly_at lb1 journalctl -u haclusterd -n 40 --no-pager -o short-precise || true; exit 1; }
 wait_for() { for _ in $(seq 150); do "$@" && return; sleep 0.1; done; fail "not within 15 s: $*"; }
 
-# boot NAME ADDRESS: starts a container with Debian and systemd. Its changes stay in memory.
+# configure_network ROOT ADDRESS MANAGER
+configure_network() {
+    systemctl --quiet --root "$1" disable NetworkManager networking 2>/dev/null
+    systemctl --quiet --root "$1" enable "$3" 2>/dev/null
+    case $3 in
+        systemd-networkd) printf '[Match]\nName=eth0\n[Network]\nAddress=%s/24\n' "$2" >"$1/etc/systemd/network/eth0.network" ;;
+        networking) printf 'auto eth0\niface eth0 inet static\naddress %s/24\n' "$2" >"$1/etc/network/interfaces" ;;
+        NetworkManager)
+            printf '[connection]\nid=eth0\ntype=ethernet\n[ipv4]\nmethod=manual\naddress1=%s/24\n[ipv6]\nmethod=ignore\n' "$2" |
+                install -m 600 /dev/stdin "$1/etc/NetworkManager/system-connections/eth0.nmconnection"
+            ;;
+    esac
+}
+
+# boot NAME ADDRESS MANAGER: starts a container with Debian and systemd. Its changes stay in memory.
 boot() {
     plug "$1" "$2"
     mkdir -p "$1"/{upper,work,root}
     mount -t overlay overlay -o "lowerdir=$base,upperdir=$PWD/$1/upper,workdir=$PWD/$1/work" "$1/root"
-    cp "$first" "$1/root/root/first.deb"
+    ip -n "$1" address flush dev eth0
+    configure_network "$1/root" "$2" "$3"
+    echo "$1" >"$1/root/etc/hostname"
+    # The container cannot reach Debian's mirrors.
+    : >"$1/root/etc/apt/sources.list"
     cp "$next" "$1/root/root/next.deb"
     # The existing file is a link. Writing to it from here would change this machine's own nginx.
     rm "$1/root/etc/nginx/sites-enabled/default"
@@ -84,34 +104,70 @@ observe() {
     cat seen
     grep -q "answered by $answered;" seen || fail "during '$*', the client expected answers from $answered"
 }
-is_healthy() { quietly_at lb1 haclusterd status && quietly_at lb2 haclusterd status; } >/dev/null 2>&1
+is_healthy() { for node in lb1 lb2 lb3; do quietly_at $node haclusterd status | sed -n "1p;/mode quorum/p" | tr -d "\n" | grep "^OK.*quorum" || return; done; } >/dev/null 2>&1
 
-say "Starting three containers with systemd, and a client"
+say "Starting four containers with systemd, and a client that also serves the release"
 plug client 10.0.0.10
-boot lb1 10.0.0.11
-boot lb2 10.0.0.12
-boot w1 10.0.0.13
+ip netns exec client python3 -m http.server --directory "$release" 8000 2>/dev/null >&2 &
+boot lb1 10.0.0.11 systemd-networkd
+boot lb2 10.0.0.12 NetworkManager
+boot lb3 10.0.0.13 networking
+boot w1 10.0.0.14 networking
+url=http://10.0.0.10:8000
+# readme PATTERN: the line of README that begins with PATTERN, and the next two.
+readme() { grep -m 1 -A 2 "^ *$1" "$release/README.md" | sed "s/^ *//; s|^url=[^;]*|url=$url|"; }
 
-say "After the installation, the service waits for a configuration"
-for host in lb1 lb2 w1; do apt "$host" install /root/first.deb; done
-grep -A3 'does not run yet' lb1/apt
+say "Following README"
+SECONDS=0
+for host in lb1 lb2 lb3; do at "$host" bash -ec "$(readme url=)" >"$host/apt" 2>&1 || { cat "$host/apt"; fail "installation"; }; done
+grep -A2 'does not run yet' lb1/apt
 [ "$(quietly_at lb1 systemctl is-enabled haclusterd)" = enabled ] || fail "the service must start at boot"
-at lb1 systemctl start haclusterd && fail "the service must not start without an identity"
+quietly_at lb1 systemctl start haclusterd 2>/dev/null && fail "the service must not start without an identity"
 [ -z "$(quietly_at lb1 systemctl --failed --quiet)" ] || fail "systemd must not list a failed unit"
+at lb1 env -u SUDO_USER bash -ec "$(readme 'haclusterd init')" | tee printed
+for host in lb2 lb3; do at "$host" bash -ec "$(grep ^echo printed)"; done
+wait_for is_healthy
+at lb3 haclusterd status
+echo "From the first command to OK: $SECONDS s"
+at lb3 haclusterd priority set lb1 150
+at lb3 haclusterd priority set lb2 120
 
-say "Creating a cluster, whose witness runs as a separate user"
-at lb1 haclusterd init --name lb1 --listen 10.0.0.11 --interface eth0 --vip 10.0.0.100/24 --priority 150 --nginx
-at lb1 systemctl start haclusterd
-join() {
-    at lb1 haclusterd token create --node "$1" --role "$2" --quiet >token
-    quietly_at "$1" tee /root/token <token >/dev/null
-    at "$1" haclusterd join 10.0.0.11 --token-file /root/token --name "$1" --role "${@:2}"
-    at "$1" systemctl start haclusterd
+# owned_by HOST: moves the VIP there.
+owned_by() { wait_for is_healthy; quietly_at lb1 haclusterd move 10.0.0.100 "$1" >/dev/null; }
+say "The VIP survives the loss of any host"
+for hosts in "lb1, then lb2" "lb2, then lb1" "lb3, then lb1"; do
+    owned_by "${hosts%,*}"
+    observe "$hosts" ip -n switch link set "to-${hosts%,*}" nomaster
+    ip -n switch link set "to-${hosts%,*}" master br0
+done
+
+say "The VIP is on its owner after each command of a network manager"
+manage() {
+    for command in "${@:2}"; do
+        quietly_at "$1" haclusterd clear-failures >/dev/null
+        owned_by "$1"
+        observe ".*$1" at "$1" sh -c "$command >/dev/null && sleep 1"
+    done
+    owned_by lb$((${1#lb} % 3 + 1))
+    # NetworkManager can adopt addresses that it finds, and add them again.
+    quietly_at "$1" sh -c "$2 >/dev/null && sleep 1"
+    ! ip -n "$1" address show dev eth0 | grep 10.0.0.100 || fail "$1 has kept the VIP"
 }
-join lb2 member --listen 10.0.0.12 --interface eth0 --nginx
+manage lb1 "networkctl reconfigure eth0" "systemctl restart systemd-networkd"
+manage lb2 "nmcli device reapply eth0" "nmcli connection up eth0" "systemctl restart NetworkManager"
+manage lb3 "systemctl restart networking"
+quietly_at lb1 haclusterd move 10.0.0.100 auto
+
+say "A witness joins, with the RPM and as a separate user"
+rpm=$url/$(basename "$release"/*.x86_64.rpm)
+at w1 rpm --import $url/key.asc
+# This is Debian, so rpm does not know the other packages.
+at w1 rpm --install --nodeps --define '_pkgverify_level all' "$rpm"
 quietly_at w1 install -D -t /etc/systemd/system/haclusterd.service.d /usr/share/doc/haclusterd/examples/own-user.conf
 quietly_at w1 systemctl daemon-reload
-join w1 witness --listen 10.0.0.13
+at w1 bash -ec "$(quietly_at lb2 env -u SUDO_USER haclusterd token create --role witness | grep ^echo)"
+at w1 rpm --reinstall --nodeps "$rpm"
+quietly_at w1 systemctl is-active haclusterd
 wait_for is_healthy
 at lb1 haclusterd members -o wide
 at lb1 haclusterd doctor || true # it may report settings of this machine
@@ -139,4 +195,15 @@ say "Purging the package removes all files"
 apt lb1 purge haclusterd
 left=$(quietly_at lb1 find / -xdev -name '*haclusterd*' -not -path '/proc/*')
 [ -z "$left" ] || fail "files left after purge: $left"
+at w1 rpm --erase haclusterd
+! quietly_at w1 pidof haclusterd || fail "removing the RPM must stop the daemon"
+
+say "The static binaries run without any other file"
+for binary in "$release"/*-static; do
+    install -D "$binary" empty/haclusterd
+    cp "$(command -v qemu-aarch64-static)" empty/qemu
+    case $binary in *aarch64*) emulator=/qemu ;; *) emulator= ;; esac
+    ip netns exec client chroot empty $emulator /haclusterd init --name test --vip 10.0.0.200/24 | sed -n 1p
+    rm -r empty
+done
 say "All checks passed."

@@ -24,7 +24,7 @@ PATH=$PATH:/usr/sbin:/sbin
 libraries=/usr/lib/$(uname -m)-linux-gnu
 . tests/need.sh nginx:nginx-light keepalived:keepalived /usr/lib/frr/vrrpd:frr ip:iproute2 nft:nftables mkfs.ext4:e2fsprogs \
     ps:procps unshare:util-linux ping:iputils-ping arping:arping chromedriver:chromium-driver curl:curl cc:gcc \
-    bird:bird2 openssl:openssl ethtool:ethtool ipvsadm:ipvsadm "$libraries/libjemalloc.so.2:libjemalloc2"
+    zsh:zsh fish:fish bird:bird2 openssl:openssl ethtool:ethtool ipvsadm:ipvsadm "$libraries/libjemalloc.so.2:libjemalloc2"
 
 starts() { [ -x "$1" ] && VM_KERNEL=$1 timeout 60 tests/vm/run.sh true 2>/dev/null; }
 kernel=

@@ -6,6 +6,7 @@
 use crate::cloud::CloudStatus;
 use crate::member::CheckState;
 use crate::service::ServiceState;
+use crate::summary::Summary;
 use crate::token::TokenId;
 use crate::units::{BadUnit, Role};
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,19 @@ pub enum Request {
     Reload,
     /// Show or change the cluster settings.
     Settings(SettingsRequest),
+    /// Check a change of the cluster settings, and show their new text without applying it.
+    DryRun(SettingsRequest),
+    /// List the last versions of the cluster settings.
+    History,
+    /// Write this base priority into the configuration file, and apply it.
+    Priority(u8),
+    /// Have another node answer a request.
+    On {
+        /// Name of the node.
+        node: String,
+        /// What it must do.
+        request: Box<Request>,
+    },
     /// Create, list or revoke join tokens.
     Tokens(TokenRequest),
     /// List the events after the one with this number.
@@ -56,7 +70,15 @@ impl Request {
     pub fn command(&self) -> Option<String> {
         let flag = |is_set: bool, flag| if is_set { flag } else { "" };
         Some(match self {
-            Request::Snapshot | Request::Forecast { .. } | Request::Events { .. } => return None,
+            Request::Snapshot | Request::Forecast { .. } | Request::Events { .. } | Request::History => {
+                return None;
+            }
+            Request::DryRun(request) => Request::Settings(request.clone()).command()? + " --dry-run",
+            Request::Priority(priority) => format!("priority set {priority}"),
+            Request::On { node, request } => match **request {
+                Request::Priority(priority) => format!("priority set {} {priority}", quoted(node)),
+                _ => format!("{} {}", request.command()?, quoted(node)),
+            },
             Request::Leave => "leave".into(),
             Request::Reload => "reload".into(),
             Request::Node(order) => match order {
@@ -99,6 +121,7 @@ impl Request {
             Request::Settings(request) => match request {
                 SettingsRequest::Show => return None,
                 SettingsRequest::Apply { .. } => "settings apply".into(),
+                SettingsRequest::Undo { to, .. } => format!("settings undo --to {to}"),
                 SettingsRequest::Add { section } => {
                     // In the section, the addresses are quoted, and only they contain a slash.
                     let addresses = section.split('"').filter(|part| part.contains('/'));
@@ -151,6 +174,15 @@ pub enum SettingsRequest {
         /// The settings in TOML, after a line such as `version = 7`.
         text: String,
     },
+    /// Make a new version with the text of an earlier one.
+    Undo {
+        /// The present version. If it has changed, the request is refused.
+        from: u64,
+        /// The earlier version.
+        to: u64,
+        /// Its text, as the operator has seen it.
+        text: String,
+    },
     /// Add a VIP: a section `[[vip]]` in TOML.
     Add {
         /// The section in TOML, including the line `[[vip]]`.
@@ -161,6 +193,21 @@ pub enum SettingsRequest {
         /// Name of the VIP, or one of its addresses.
         name: String,
     },
+}
+
+/// A present or earlier version of the cluster settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsVersion {
+    /// Its number. 0: the VIPs and timers of the configuration files.
+    pub version: u64,
+    /// When a node first had it, in milliseconds since 1970. `None` for version 0.
+    pub unix_ms: Option<u64>,
+    /// Name of the node that made it. Empty: not known.
+    pub by: String,
+    /// What was changed. Empty: not known.
+    pub change: String,
+    /// The settings in TOML.
+    pub text: String,
 }
 
 /// A request about join tokens.
@@ -251,6 +298,8 @@ pub enum Response {
     Forecast(Forecast),
     /// The events, the oldest one first.
     Events(Vec<LoggedEvent>),
+    /// The last versions of the cluster settings, the oldest one first.
+    History(Vec<SettingsVersion>),
     /// All join tokens, without their secrets.
     Tokens(Vec<TokenSummary>),
     /// The request was carried out. The text says what has changed.
@@ -303,6 +352,8 @@ pub struct Snapshot {
     pub version: String,
     /// The name of the node that answers.
     pub node: String,
+    /// Read it with [`Snapshot::summary`].
+    pub health: Option<Summary>,
     /// The state of the whole cluster.
     pub cluster: Cluster,
     /// Sorted by name.

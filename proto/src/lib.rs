@@ -18,6 +18,7 @@ pub mod ndp;
 pub mod packet;
 pub mod service;
 pub mod settings;
+pub mod summary;
 pub mod token;
 pub mod units;
 pub mod vrrp;

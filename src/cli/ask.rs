@@ -1,6 +1,6 @@
 //! Sends requests to the daemon, and waits until the change that they ask for is done.
 
-use super::{ANSWER_TIMEOUT, fail, no_daemon, print};
+use super::{ANSWER_TIMEOUT, fail, no_daemon, print, prompt};
 use crate::io::control;
 use haclusterd_proto::control::{Request, Response, Snapshot};
 use std::path::Path;
@@ -26,7 +26,13 @@ pub(super) fn request<T>(
     timeout: Duration,
     pick: impl FnOnce(Response) -> Option<T>,
 ) -> Result<T, u8> {
-    match control::ask(socket, request, timeout) {
+    let what = match request {
+        Request::On { node, .. } => &format!("for {node}"),
+        Request::Settings(_) | Request::Tokens(_) => "for a majority of the voters",
+        Request::Leave => "until this node has handed over its VIPs and its vote",
+        _ => "for the daemon",
+    };
+    match prompt::waiting(what, || control::ask(socket, request, timeout)) {
         Ok(Response::Error(reason)) => Err(fail(&reason)),
         Ok(response) => pick(response).ok_or_else(|| {
             fail(&"the daemon sent an unexpected answer: if haclusterd was upgraded, restart the daemon")
@@ -48,36 +54,55 @@ pub(super) fn request_and_print(socket: &Path, change: &Request, timeout: Durati
     request_change(socket, change, timeout).map_or_else(|code| code, |text| succeed(&text))
 }
 
+/// The same request for the node with this name. `None`: for this node.
+pub(super) fn on(node: Option<&str>, request: Request) -> Request {
+    match node {
+        Some(node) => Request::On { node: node.into(), request: Box::new(request) },
+        None => request,
+    }
+}
+
+/// The snapshot of a node. `None`: of this one. Fails like [`request`].
+pub(super) fn snapshot(socket: &Path, node: Option<&str>) -> Result<Snapshot, u8> {
+    request(socket, &on(node, Request::Snapshot), ANSWER_TIMEOUT, |response| match response {
+        Response::Snapshot(snapshot) => Some(*snapshot),
+        _ => None,
+    })
+}
+
 /// Prints a line, and returns exit code 0.
 pub(super) fn succeed(text: &str) -> u8 {
     print::text(&format!("{text}\n"));
     0
 }
 
-/// Waits until `is_done`, and calls `repeat` once a second meanwhile. Returns the snapshot that was done, or `None` after
+/// Waits until `is_done`, which `what` describes, and calls `repeat` once a second meanwhile. Returns the snapshot that was done, or `None` after
 /// [`CHANGE_TIMEOUT`].
 ///
 /// # Errors
 /// Returns the exit code, after printing the reason, if the daemon does not answer.
 pub(super) fn wait_until(
     socket: &Path,
+    what: &str,
     is_done: impl Fn(&Snapshot) -> bool,
     repeat: impl Fn(),
 ) -> Result<Option<Snapshot>, u8> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     let mut repeated_at = Instant::now();
-    loop {
-        if repeated_at.elapsed() >= REPEAT_INTERVAL {
-            repeated_at = Instant::now();
-            repeat();
+    prompt::waiting(&format!("until {what}"), || {
+        loop {
+            if repeated_at.elapsed() >= REPEAT_INTERVAL {
+                repeated_at = Instant::now();
+                repeat();
+            }
+            let snapshot = control::snapshot(socket, ANSWER_TIMEOUT).map_err(|error| no_daemon(&error))?;
+            if is_done(&snapshot) {
+                return Ok(Some(snapshot));
+            }
+            if Instant::now() >= deadline {
+                return Ok(None);
+            }
+            std::thread::sleep(POLL_INTERVAL);
         }
-        let snapshot = control::snapshot(socket, ANSWER_TIMEOUT).map_err(|error| no_daemon(&error))?;
-        if is_done(&snapshot) {
-            return Ok(Some(snapshot));
-        }
-        if Instant::now() >= deadline {
-            return Ok(None);
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    })
 }

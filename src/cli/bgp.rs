@@ -1,6 +1,6 @@
 //! The configuration for FRR and BIRD that `haclusterd init --bgp` prints. It is the same on all nodes.
 
-use crate::io::local::is_neighbor;
+use crate::io::local::interface_near;
 use crate::io::netlink::routing::PROTOCOL;
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -41,7 +41,7 @@ fn frr(vips: &[IpAddr], routers: &[IpAddr], own_as: u32) -> String {
     text += &format!("route-map nothing deny 10\nexit\nrouter bgp {own_as}\n no bgp default ipv4-unicast\n");
     for router in routers {
         let family = family(router);
-        let distance = if is_neighbor(*router) { "bfd" } else { "ebgp-multihop" };
+        let distance = if interface_near(*router).is_some() { "bfd" } else { "ebgp-multihop" };
         text += &format!(
             " neighbor {router} remote-as external
  neighbor {router} timers 3 9
@@ -81,7 +81,7 @@ filter vips {{
     }
     for router in routers {
         let family = family(router);
-        let distance = if is_neighbor(*router) { "bfd on" } else { "multihop" };
+        let distance = if interface_near(*router).is_some() { "bfd on" } else { "multihop" };
         text += &format!(
             "protocol bgp {{
   local as {own_as};

@@ -27,15 +27,23 @@ pub struct Args {
     /// Also run each health check once; this never moves a VIP
     #[arg(long)]
     run: bool,
+    /// Run only these health checks
+    #[arg(value_name = "CHECK", add = super::complete::checks())]
+    names: Vec<String>,
 }
 
 pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     let path = &paths.config;
-    let config = match paths.load() {
+    let mut config = match paths.load() {
         Ok(config) => config,
         Err(error) => return fail(&error),
     };
-    if args.run {
+    let known: Vec<&str> = config.checks.iter().map(|check| check.name.as_str()).collect();
+    if let Some(name) = args.names.iter().find(|name| !known.contains(&name.as_str())) {
+        return fail(&format!("there is no check {name}; the checks are: {}", known.join(", ")));
+    }
+    config.checks.retain(|check| args.names.is_empty() || args.names.contains(&check.name));
+    if args.run || !args.names.is_empty() {
         return run_checks(config);
     }
     let (vips, checks, name) = (config.all_vips().count(), config.checks.len(), &config.node.name);

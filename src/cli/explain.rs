@@ -23,6 +23,7 @@ Exit codes:
   3  the daemon does not answer")]
 pub struct Args {
     /// Name or address; can be left out if there is only one VIP
+    #[arg(add = super::complete::vips())]
     vip: Option<String>,
     /// Format: table or json
     #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT", hide_possible_values = true)]
@@ -80,7 +81,7 @@ fn could_own(member: &Member) -> bool {
     member.role == Role::Member && matches!(member.state, MemberState::Alive | MemberState::Suspect)
 }
 
-fn render(vip: &Vip, members: &[Member], color: bool) -> String {
+pub(super) fn render(vip: &Vip, members: &[Member], color: bool) -> String {
     let owner = vip.owner.as_deref().map_or("no known owner".into(), |owner| format!("owned by {owner}"));
     let mut text = format!("{}: {owner}: {}\n", vip.name, table::printable(&vip.reason));
     match &vip.next_owner {

@@ -19,6 +19,13 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
+/// A time in milliseconds since 1970, in UTC.
+pub fn time(unix_ms: u64) -> String {
+    // RFC 3339 ends with the year 9999, and the time may come from another node.
+    let since = std::time::Duration::from_millis(unix_ms.min(253_402_300_799_000));
+    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + since).to_string()
+}
+
 /// A short time such as `0.4ms`, `12ms` or `1.5s`.
 pub fn round_trip(us: u64) -> String {
     match us {

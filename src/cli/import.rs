@@ -1,8 +1,9 @@
 //! `haclusterd import` converts a keepalived.conf into a haclusterd.toml. `haclusterd run --keepalived-conf` runs such a
 //! file unchanged, and needs some of the functions here.
 
-use super::init::{create_cluster, replace_config, write_config};
+use super::init::create_cluster;
 use super::{FAILED, fail, print};
+use crate::config::file::{replace_config, write_config};
 use crate::config::keepalived::{Finding, Findings, Kind, Mode, Node, Read, read, to_toml};
 use crate::config::{self, Source};
 use crate::io::command::{Account, trust};

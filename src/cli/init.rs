@@ -1,7 +1,7 @@
-//! `haclusterd init`: creates a cluster, with this host as its first node. Also has the functions that write configuration
-//! files.
+//! `haclusterd init`: creates a cluster, with this host as its first node.
 
 use super::{NodeArgs, Paths, bgp, fail, print};
+use crate::config::file::write_config;
 use crate::config::{Announce, Config, NewNode, Vip};
 use crate::io::cloud;
 use crate::io::identity::store::StateDir;
@@ -10,10 +10,8 @@ use crate::io::state::{StateError, StoredCluster, keep_cluster};
 use haclusterd_proto::document::{Document, Member, ProvenDocument};
 use haclusterd_proto::{ClusterId, Role};
 use ipnet::IpNet;
-use std::fs::{self, OpenOptions};
-use std::io::Write;
+use std::fs;
 use std::net::IpAddr;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
 use std::path::Path;
 
 #[derive(Debug, clap::Args)]
@@ -100,12 +98,11 @@ pub(super) fn init(
     }
     let cluster = created?;
     Ok(format!(
-        "created cluster {cluster} with node {}\n  configuration  {}\n  state          {}\n\
+        "created cluster {cluster} with node {}\n{}\
          Start the daemon: systemctl start haclusterd\n\
          Then create a join token for each further node: haclusterd token create\n",
         node.name,
-        paths.config.display(),
-        paths.state_dir.display()
+        super::new_node::describe(&node, paths)
     ))
 }
 
@@ -125,44 +122,4 @@ pub(super) fn create_cluster(dir: &Path, name: &str, role: Role) -> Result<Strin
     stored.map_err(|error: StateError| error.to_string())?;
     identity.save(&state).map_err(failed)?;
     Ok(cluster.to_string().chars().take(8).collect())
-}
-
-/// Replaces the configuration file in one step, because a daemon may read it at any time. Keeps its owner and mode.
-pub(super) fn replace_config(path: &Path, text: &str) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("cannot replace {}: {error}", path.display());
-    let new = path.with_extension("toml.new");
-    let _ = fs::remove_file(&new);
-    write_config(&new, text)?;
-    if let Ok(old) = path.metadata() {
-        chown(&new, Some(old.uid()), Some(old.gid())).map_err(failed)?;
-        fs::set_permissions(&new, old.permissions()).map_err(failed)?;
-    }
-    fs::rename(&new, path).map_err(failed)
-}
-
-/// Writes a new configuration file. Only its owner can read it, because it may contain VRRP passwords.
-///
-/// # Errors
-/// Fails if the file exists, and never changes an existing file.
-pub(super) fn write_config(path: &Path, text: &str) -> Result<(), String> {
-    let failed = |what: &str, error: std::io::Error| format!("cannot {what} {}: {error}", path.display());
-    if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).map_err(|error| failed("create the directory of", error))?;
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(
-        |error| match error.kind() {
-            std::io::ErrorKind::AlreadyExists => {
-                format!(
-                    "{} already exists, and was not changed: move it away, or choose another file",
-                    path.display()
-                )
-            }
-            _ => failed("create", error),
-        },
-    )?;
-    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-    written.map_err(|error| {
-        let _ = fs::remove_file(path);
-        failed("write", error)
-    })
 }

@@ -1,8 +1,8 @@
 //! `haclusterd join`: makes this host a member of a cluster.
 
-use super::init::{replace_config, write_config};
 use super::{FAILED, NodeArgs, Paths, print};
-use crate::config::{self, Config, NewNode, Node};
+use crate::config::file::{replace_config, write_config};
+use crate::config::{self, Config, NewNode, Node, Vip};
 use crate::io::join::{Joined, NodeRequest, join};
 use crate::io::{cloud, identity};
 use haclusterd_proto::token::Token;
@@ -41,7 +41,7 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     if args.run {
         return super::run(super::RunArgs::default(), paths);
     }
-    print::text("Start the daemon: systemctl start haclusterd\n");
+    print::text("The daemon starts with: systemctl start haclusterd\n");
     0
 }
 
@@ -53,7 +53,9 @@ pub(super) fn join_cluster(args: &Args, paths: &Paths) -> Result<(), Failure> {
     let bind = SocketAddr::new(listen.ip(), 0);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| failed(error.to_string()))?;
-    let joined = runtime.block_on(join(args.peer, bind, &token, request));
+    let joined = super::prompt::waiting(&format!("for {}", args.peer), || {
+        runtime.block_on(join(args.peer, bind, &token, request))
+    });
     let joined = joined.map_err(|error| (error.exit_code(), error.to_string()))?;
     drop(runtime);
     let seeds = joined.peers.iter().copied().filter(|peer| *peer != listen).take(8).collect();
@@ -126,9 +128,17 @@ fn finish(
     new_node: Option<NewNode>,
     seeds: Vec<SocketAddr>,
 ) -> Result<(), String> {
+    let settings = Some(&joined.document.settings).filter(|settings| settings.version > 0);
     let (text, written) = match new_node {
         Some(new_node) => {
-            let text = NewNode { seeds, ..new_node }.to_toml(Some(&joined.settings));
+            // The VIPs are known now, and may be on another network than the member.
+            let draft =
+                Config::parse_with(&new_node.to_toml(Some(&joined.settings)), &paths.config, settings);
+            let interface = args.node.interface_for(
+                draft.iter().flat_map(|config| &config.vips).flat_map(Vip::ips),
+                new_node.listen,
+            );
+            let text = NewNode { seeds, interface, ..new_node }.to_toml(Some(&joined.settings));
             let written = write_config(&paths.config, &text);
             (text, written)
         }
@@ -140,7 +150,6 @@ fn finish(
             paths.config.display()
         )
     })?;
-    let settings = Some(&joined.document.settings).filter(|settings| settings.version > 0);
     let config = Config::parse_with(&text, &paths.config, settings).map_err(|error| {
         format!(
             "joined the cluster, but the daemon cannot start before you correct the configuration:\n{error}"
@@ -151,11 +160,10 @@ fn finish(
         print::error("warning: --vip was ignored, because the VIPs come from the cluster");
     }
     print::text(&format!(
-        "{} joined cluster {}\n  configuration  {}\n  state          {}\n",
+        "{} joined cluster {}\n{}",
         joined.document.name_of(joined.identity.node),
         joined.document.cluster.to_string().chars().take(8).collect::<String>(),
-        paths.config.display(),
-        paths.state_dir.display()
+        super::new_node::describe(&config.node, paths)
     ));
     Ok(())
 }

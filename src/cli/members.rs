@@ -1,9 +1,9 @@
 //! `haclusterd members`: shows each member that this node knows, including failed ones.
 
-use super::ANSWER_TIMEOUT;
 use super::human::{self, marked, short};
 use super::print::{self, Output, SnapshotArgs};
 use super::table::{self, Cell, Tone};
+use super::{ANSWER_TIMEOUT, status};
 use crate::io::control::{self, ControlError};
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{Health, Member, MemberState, Snapshot};
@@ -65,6 +65,7 @@ pub fn run(args: &Args, socket: &Path) -> u8 {
 /// Returns a snapshot that only has the members in the state of `--state`.
 fn ask(args: &Args, socket: &Path) -> Result<Snapshot, ControlError> {
     let mut snapshot = control::snapshot(socket, ANSWER_TIMEOUT)?;
+    snapshot.health = Some(snapshot.summary());
     snapshot.members.retain(|member| args.state.is_none_or(|state| member.state == state));
     Ok(snapshot)
 }
@@ -72,7 +73,10 @@ fn ask(args: &Args, socket: &Path) -> Result<Snapshot, ControlError> {
 fn formatted(snapshot: &Snapshot, output: Output) -> String {
     match output {
         Output::Json => json(snapshot),
-        output => render(snapshot, output == Output::Wide, print::color()),
+        output => {
+            status::headline(&snapshot.summary(), print::color())
+                + &render(snapshot, output == Output::Wide, print::color())
+        }
     }
 }
 
@@ -84,13 +88,10 @@ pub fn exit_code(snapshot: &Snapshot) -> u8 {
 pub fn json(snapshot: &Snapshot) -> String {
     #[derive(Serialize)]
     struct Members<'a> {
-        schema: u32,
-        version: &'a str,
-        node: &'a str,
         members: &'a [Member],
     }
-    let Snapshot { schema, version, node, members, .. } = snapshot;
-    print::json(&Members { schema: *schema, version, node, members })
+    let Snapshot { members, .. } = snapshot;
+    print::snapshot_json(snapshot, Members { members })
 }
 
 pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {

@@ -6,6 +6,7 @@
 mod ask;
 mod bgp;
 mod check;
+mod complete;
 mod container;
 mod doctor;
 mod events;
@@ -16,10 +17,12 @@ mod init;
 mod join;
 mod log;
 pub mod members;
+mod new_node;
 mod orders;
 mod packaging;
 pub mod print;
 mod priority;
+mod prompt;
 pub mod replay;
 pub mod services;
 mod settings;
@@ -27,20 +30,19 @@ mod simulate;
 pub mod status;
 pub mod table;
 mod token;
+mod top;
 mod voter;
 
 #[cfg(test)]
 mod sample;
 
-use crate::config::{self, Config, ConfigError, NewNode};
+use crate::config::{self, Config, ConfigError};
 use crate::daemon::{self, Options};
-use crate::io::{checks, control, local, state, web};
+use crate::io::{checks, control, state, web};
 use clap::{Args, Parser, Subcommand};
 use haclusterd_proto::control::{NodeCommand, Request};
-use haclusterd_proto::{Priority, Role};
-use ipnet::IpNet;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use new_node::NodeArgs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Maximum time to wait for the daemon's answer. It answers from memory, so a daemon that takes longer hangs.
@@ -117,8 +119,7 @@ Exit codes:
     #[command(after_help = "\
 Writes the configuration file, and creates this node's key.
 
-Example: haclusterd init --name lb1 --listen 10.0.0.11 --interface eth0 \\
-             --vip 10.0.0.100/24 --nginx
+Example: haclusterd init --vip 10.0.0.100/24 --nginx
 
 Exit codes:
   0  done
@@ -129,8 +130,7 @@ Exit codes:
 Without --token-file, the token is read from the variable HACLUSTERD_TOKEN. It
 cannot be an argument, because all users of this host can read those.
 
-Example: haclusterd join 10.0.0.11 --token-file token --name lb2 \\
-             --listen 10.0.0.12 --interface eth0 --nginx
+Example: haclusterd join 10.0.0.11 --token-file token --nginx
 
 Exit codes:
   0         done
@@ -150,7 +150,7 @@ Exit codes:
   0  done
   1  refused
   3  the daemon does not answer")]
-    Leave,
+    Leave(prompt::Confirmation),
     /// Create, list and revoke join tokens.
     #[command(subcommand, after_help = "Example: haclusterd token create --node lb2")]
     Token(token::Command),
@@ -160,24 +160,35 @@ Exit codes:
     Remove(voter::Remove),
     Members(members::Args),
     Status(status::Args),
+    /// Watch the cluster in the terminal, move VIPs, and put nodes in standby.
+    #[command(after_help = "\
+The last line lists the keys. Each change must be confirmed.
+
+Example: haclusterd top
+
+Exit codes:
+  0  done
+  1  there is no terminal
+  3  the daemon does not answer")]
+    Top,
     Services(services::Args),
     Explain(explain::Args),
     Events(events::Args),
     Simulate(simulate::Args),
     Standby(orders::Standby),
-    /// Let this node own VIPs again, after `haclusterd standby`.
+    /// Let a node own VIPs again, after `haclusterd standby`.
     #[command(after_help = "\
-Example: haclusterd unstandby
+Example: haclusterd unstandby lb2
 
 Exit codes:
   0  done
   1  refused
   3  the daemon does not answer")]
-    Unstandby,
+    Unstandby(orders::Target),
     Move(orders::Move),
-    /// End this node's hold-down after repeated failures.
+    /// End a node's hold-down after repeated failures.
     #[command(after_help = "\
-Also lets this node take back a VIP that it lost because other nodes could not
+Also lets the node take back a VIP that it lost because other nodes could not
 connect to it. First fix the cause: haclusterd events
 
 Example: haclusterd clear-failures
@@ -186,15 +197,15 @@ Exit codes:
   0  done
   1  refused
   3  the daemon does not answer")]
-    ClearFailures,
-    /// Add or remove VIPs on all nodes.
+    ClearFailures(orders::Target),
+    /// List, add or remove VIPs on all nodes.
     #[command(subcommand, after_help = "Example: haclusterd vip add 10.0.0.101/24 --name api")]
     Vip(settings::VipCommand),
-    /// Show or change VIPs and timers of all nodes.
+    /// Show or change VIPs and timers of all nodes, or undo a change.
     #[command(subcommand, after_help = "Example: haclusterd settings show > settings.toml")]
     Settings(settings::Command),
-    /// Change this node's priority.
-    #[command(subcommand, after_help = "Example: haclusterd priority set 120")]
+    /// Change a node's priority.
+    #[command(subcommand, after_help = "Example: haclusterd priority set lb2 120")]
     Priority(priority::Command),
     /// Apply this node's configuration file, or nothing if it has a mistake.
     #[command(after_help = "\
@@ -213,6 +224,9 @@ Exit codes:
   0  done
   3  the daemon does not answer")]
     Metrics,
+    /// Print an example of the configuration file.
+    #[command(subcommand, after_help = "Example: haclusterd config example")]
+    Config(ConfigCommand),
     Check(check::Args),
     Doctor(doctor::Args),
     Replay(replay::Args),
@@ -226,6 +240,17 @@ Exit codes:
     Completions(packaging::Completions),
     #[command(hide = true)]
     Man(packaging::Man),
+}
+
+#[derive(Debug, Subcommand)]
+enum ConfigCommand {
+    /// Print a configuration file with every table, and comments.
+    #[command(after_help = "\
+Example: haclusterd config example | less
+
+Exit codes:
+  0  done")]
+    Example,
 }
 
 #[derive(Debug, Default, Args)]
@@ -245,93 +270,6 @@ struct RunArgs {
     config_id: Option<String>,
 }
 
-/// Options of `init` and `join` that describe the new node.
-#[derive(Debug, Clone, Args)]
-struct NodeArgs {
-    /// Name of this node: 1 to 63 of a-z, 0-9 and -
-    #[arg(long, value_parser = config_parser(config::name))]
-    name: Option<String>,
-    /// This host's own address, UDP [default port: 7946]
-    #[arg(long, value_name = "ADDR[:PORT]", value_parser = config_parser(config::node_address))]
-    listen: Option<SocketAddr>,
-    /// Network interface for the VIPs
-    #[arg(long, value_name = "IF", value_parser = config_parser(config::interface))]
-    interface: Option<String>,
-    /// VIP, or several addresses that move together; repeat for more VIPs
-    #[arg(long, value_name = "IP/LEN[,...]")]
-    vip: Vec<String>,
-    /// 1 to 254; the highest owns the VIPs
-    #[arg(long, value_name = "N", default_value = "100", value_parser = config_parser(config::priority))]
-    priority: Priority,
-    /// member, or witness (votes, but never owns a VIP)
-    #[arg(long, default_value = "member")]
-    role: Role,
-    /// Check this host's nginx, as `nginx -T` describes it
-    #[arg(long)]
-    nginx: bool,
-    /// Check the nginx whose process ID is in FILE
-    #[arg(long, value_name = "FILE")]
-    nginx_pid: Option<PathBuf>,
-    /// Check nginx by requesting URL
-    #[arg(long, value_name = "URL")]
-    nginx_url: Option<String>,
-    /// Use the existing config file, for example from `import`
-    #[arg(long, conflicts_with_all = ["name", "listen", "interface", "vip", "role", "nginx", "nginx_pid", "nginx_url"])]
-    use_config: bool,
-}
-
-impl NodeArgs {
-    /// Returns what to write into the new node's configuration file, or `None` with `--use-config`.
-    fn new_node(&self, seeds: Vec<SocketAddr>) -> Result<Option<NewNode>, String> {
-        let (Some(name), Some(listen)) = (self.name.clone(), self.listen) else { return Ok(None) };
-        Ok(Some(NewNode {
-            name,
-            listen,
-            role: self.role,
-            priority: self.priority,
-            interface: self.interface.clone(),
-            vips: self.vips()?,
-            balance: Vec::new(),
-            announce: config::Announce::Arp,
-            nginx: self.nginx || self.nginx_pid.is_some() || self.nginx_url.is_some(),
-            nginx_pid: self.nginx_pid.clone(),
-            nginx_url: self.nginx_url.clone(),
-            seeds,
-        }))
-    }
-
-    /// The addresses of each `--vip`.
-    fn vips(&self) -> Result<Vec<Vec<IpNet>>, String> {
-        let addresses = |vip: &String| -> Result<Vec<IpNet>, String> {
-            vip.split(',')
-                .map(|address| config::vip_address(address.trim()).map_err(|fault| format!("--vip: {fault}")))
-                .collect()
-        };
-        self.vip.iter().map(addresses).collect()
-    }
-
-    /// Returns the interface of `--interface` if this host does not have it.
-    fn missing_interface(&self) -> Option<&String> {
-        self.interface.as_ref().filter(|name| !Path::new("/sys/class/net").join(name.as_str()).exists())
-    }
-
-    /// Warns if this host does not have the interface or the address. Both may be added later, so this is not an error:
-    /// the daemon would wait for them.
-    fn warn_if_missing(&self) {
-        if let Some(name) = self.missing_interface() {
-            print::error(&format!(
-                "warning: interface {name} does not exist: create it, or correct `interface` in the configuration"
-            ));
-        }
-        if let Some(listen) = self.listen.filter(|listen| !local::has_address(listen.ip())) {
-            let ip = listen.ip();
-            print::error(&format!(
-                "warning: {ip} is not assigned to this host: add it, or correct `listen` in the configuration"
-            ));
-        }
-    }
-}
-
 /// Makes a clap value parser from a parser of the configuration file.
 fn config_parser<T: 'static, E: std::fmt::Display + 'static>(
     parse: fn(&str) -> Result<T, E>,
@@ -342,12 +280,21 @@ fn config_parser<T: 'static, E: std::fmt::Display + 'static>(
 /// Parses the command line, runs the command, and returns the exit code.
 #[must_use]
 pub fn main() -> u8 {
+    crate::io::name_service::limit_if_static();
+    complete::answer_shell();
     let Cli { paths, command } = Cli::parse();
     match command {
         Command::Run(args) => run(args, &paths),
         Command::Init(args) => init::run(&args, &paths),
         Command::Join(args) => join::run(&args, &paths),
-        Command::Leave => ask::request_and_print(&paths.socket, &Request::Leave, LEAVE_TIMEOUT),
+        Command::Leave(confirmation) => confirmation
+            .then("Leave the cluster for good, and delete this node's key?", || {
+                ask::request_and_print(&paths.socket, &Request::Leave, LEAVE_TIMEOUT)
+            }),
+        Command::Top => top::run(&paths.socket),
+        Command::Config(ConfigCommand::Example) => {
+            ask::succeed(include_str!("../../deploy/haclusterd.toml").trim_end())
+        }
         Command::Token(command) => token::run(&command, &paths),
         Command::Voter(command) => voter::run(&command, &paths.socket),
         Command::Remove(args) => voter::remove(&args, &paths.socket),
@@ -358,12 +305,11 @@ pub fn main() -> u8 {
         Command::Events(args) => events::run(&args, &paths.socket),
         Command::Simulate(args) => simulate::run(&args, &paths.socket),
         Command::Standby(args) => orders::standby(&args, &paths.socket),
-        Command::Unstandby => orders::unstandby(&paths.socket),
-        Command::Move(args) => orders::move_vip(&args, &paths.socket),
-        Command::ClearFailures => {
-            let request = Request::Node(NodeCommand::ClearFailures);
-            ask::request_and_print(&paths.socket, &request, ANSWER_TIMEOUT)
+        Command::Unstandby(node) => {
+            node.send(NodeCommand::Standby { on: false, force: false }, &paths.socket)
         }
+        Command::Move(args) => orders::move_vip(&args, &paths.socket),
+        Command::ClearFailures(node) => node.send(NodeCommand::ClearFailures, &paths.socket),
         Command::Priority(command) => priority::run(&command, &paths),
         Command::Reload => orders::reload(&paths.socket),
         Command::Metrics => metrics(&paths),
@@ -443,6 +389,7 @@ mod tests {
     use clap::{CommandFactory, Parser};
     use serde_json::Value;
     use std::collections::BTreeSet;
+    use std::path::Path;
 
     const JSON_DOCS: &str = include_str!("../../docs/json.md");
 

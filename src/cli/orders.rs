@@ -1,27 +1,44 @@
 //! `haclusterd standby`, `unstandby`, `move` and `reload`.
 
-use super::{ANSWER_TIMEOUT, ask, explain, fail, no_daemon, print, status};
+use super::{ANSWER_TIMEOUT, ask, complete, explain, fail, no_daemon, print, status};
 use crate::io::control;
-use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot};
+use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot, Vip};
 use std::path::Path;
 use std::time::Duration;
 
 /// In place of a node's name: ends a move, so that the priorities decide again.
 const AUTO: &str = "auto";
 
-/// Hand over all VIPs of this node, and own none until `unstandby`.
+/// The node for which a command is meant.
+#[derive(Debug, clap::Args)]
+pub(super) struct Target {
+    /// Name of the node [default: this one]
+    #[arg(add = complete::nodes())]
+    node: Option<String>,
+}
+
+impl Target {
+    /// Sends the command, prints the result, and returns the exit code.
+    pub fn send(&self, command: NodeCommand, socket: &Path) -> u8 {
+        ask::request_and_print(socket, &ask::on(self.node.as_deref(), Request::Node(command)), ANSWER_TIMEOUT)
+    }
+}
+
+/// Hand over all VIPs of a node, and let it own none until `unstandby`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The node still votes. It stays in standby after a restart, too.
 
-Example: haclusterd standby --wait
+Example: haclusterd standby lb2 --wait
 
 Exit codes:
   0  done
   1  refused, or a VIP has no new owner within 30 s
   3  the daemon does not answer")]
 pub(super) struct Standby {
-    /// Wait until other nodes own this node's VIPs, and until it has finished all connections
+    #[command(flatten)]
+    target: Target,
+    /// Wait until other nodes own its VIPs, and until it has finished all connections
     #[arg(long)]
     wait: bool,
     /// Continue even if a VIP then has no owner
@@ -44,8 +61,10 @@ Exit codes:
   3  the daemon does not answer")]
 pub(super) struct Move {
     /// Name or address of the VIP
+    #[arg(add = complete::vips())]
     vip: String,
     /// Name of the node, or `auto` to let the priorities decide again
+    #[arg(add = complete::nodes())]
     node: String,
     /// End the move after this time, for example 1h
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -53,21 +72,25 @@ pub(super) struct Move {
 }
 
 pub(super) fn standby(args: &Standby, socket: &Path) -> u8 {
-    let request = Request::Node(NodeCommand::Standby { on: true, force: args.force });
+    let node = args.target.node.as_deref();
+    let request = ask::on(node, Request::Node(NodeCommand::Standby { on: true, force: args.force }));
     let text = match ask::request_change(socket, &request, ANSWER_TIMEOUT) {
         Ok(text) => text,
         Err(code) => return code,
     };
     let is_handed_over = |snapshot: &Snapshot| {
-        let me = snapshot.members.iter().find(|member| member.is_self);
-        me.is_some_and(|me| me.vips.is_empty())
-            && snapshot.vips.iter().all(|vip| !vip.owned_here && (args.force || vip.owner.is_some()))
+        let name = node.unwrap_or(&snapshot.node);
+        snapshot.members.iter().any(|member| member.name == name && member.vips.is_empty())
+            && snapshot
+                .vips
+                .iter()
+                .all(|vip| vip.owner.as_ref().map_or(args.force, |owner| owner != name && has_arrived(vip)))
     };
     if !args.wait {
         return ask::succeed(&text);
     }
-    match ask::wait_until(socket, is_handed_over, || ()) {
-        Ok(Some(_)) => match wait_for_connections(socket) {
+    match ask::wait_until(socket, "other nodes own the VIPs", is_handed_over, || ()) {
+        Ok(Some(_)) => match wait_for_connections(socket, node) {
             Ok(()) => ask::succeed(&text),
             Err(code) => code,
         },
@@ -79,32 +102,32 @@ pub(super) fn standby(args: &Standby, socket: &Path) -> u8 {
     }
 }
 
-/// Waits until this node has finished the connections of all VIPs, and prints how many are left. The daemon limits this time
+/// False while a cloud has not followed the owner.
+fn has_arrived(vip: &Vip) -> bool {
+    vip.cloud.as_ref().is_none_or(|cloud| cloud.routes_to_owner)
+}
+
+/// Waits until the node has finished the connections of all VIPs, and prints how many are left. The daemon limits this time
 /// (`finish` in `[[vip]]`).
-fn wait_for_connections(socket: &Path) -> Result<(), u8> {
+fn wait_for_connections(socket: &Path, node: Option<&str>) -> Result<(), u8> {
     let mut printed = Vec::new();
     loop {
-        let snapshot = control::snapshot(socket, ANSWER_TIMEOUT).map_err(|error| no_daemon(&error))?;
+        let snapshot = ask::snapshot(socket, node)?;
         let finishing = snapshot.vips.iter().map(|vip| (&vip.name, &vip.finishing));
         let here = finishing.flat_map(|(vip, all)| all.iter().map(move |one| (vip, one)));
         let here = here.filter(|(_, finishing)| finishing.node == snapshot.node);
         let lines: Vec<String> = here
-            .map(|(vip, finishing)| format!("{} of {vip}\n", status::describe_finishing(finishing)))
+            .map(|(vip, finishing)| format!("{} of {vip}", status::describe_finishing(finishing)))
             .collect();
         if lines.is_empty() {
             return Ok(());
         }
         if lines != printed {
-            print::text(&lines.concat());
+            print::text(&lines.iter().map(|line| super::table::printable(line) + "\n").collect::<String>());
             printed = lines;
         }
         std::thread::sleep(ask::POLL_INTERVAL);
     }
-}
-
-pub(super) fn unstandby(socket: &Path) -> u8 {
-    let request = Request::Node(NodeCommand::Standby { on: false, force: false });
-    ask::request_and_print(socket, &request, ANSWER_TIMEOUT)
 }
 
 pub(super) fn reload(socket: &Path) -> u8 {
@@ -123,14 +146,25 @@ pub(super) fn move_vip(args: &Move, socket: &Path) -> u8 {
     let to = (args.node != AUTO).then(|| args.node.clone());
     let for_s = args.lasts.map(|span| u32::try_from(span.as_secs()).unwrap_or(u32::MAX).max(1));
     let request = Request::Node(NodeCommand::Move { vip: vip.clone(), to: to.clone(), for_s });
-    let is_moved = |snapshot: &Snapshot| snapshot.vips.iter().any(|one| one.name == vip && one.owner == to);
+    let is_moved = |snapshot: &Snapshot| {
+        snapshot.vips.iter().any(|one| one.name == vip && one.owner == to && has_arrived(one))
+    };
     // The request is repeated, because the daemon's message to the other nodes may have been lost.
     let repeat = || drop(control::ask(socket, &request, ANSWER_TIMEOUT));
     match ask::request_change(socket, &request, ANSWER_TIMEOUT) {
         Err(code) => code,
         Ok(text) if to.is_none() => ask::succeed(&text),
-        Ok(text) => match ask::wait_until(socket, is_moved, repeat) {
+        Ok(text) => match ask::wait_until(socket, &format!("{} has {vip}", args.node), is_moved, repeat) {
             Ok(Some(_)) => ask::succeed(&text),
+            Ok(None)
+                if ask::snapshot(socket, None)
+                    .is_ok_and(|now| now.vips.iter().any(|one| one.name == vip && one.owner == to)) =>
+            {
+                fail(&format!(
+                    "{} owns {vip}, but the cloud has not followed yet: see `haclusterd status`",
+                    args.node
+                ))
+            }
             Ok(None) => cancel_move(socket, &vip, &args.node, &request),
             Err(code) => code,
         },

@@ -1,14 +1,15 @@
 //! Hidden commands that build the completions and man pages of packages.
 
-use super::{Cli, fail, print};
+use super::{Cli, complete, fail, print};
 use clap::{Args, CommandFactory};
-use clap_complete::Shell;
+use clap_complete::env::Shells;
 use std::path::PathBuf;
 
 /// Print the completions for a shell.
 #[derive(Debug, Args)]
 pub(super) struct Completions {
-    shell: Shell,
+    #[arg(value_parser = ["bash", "fish", "zsh"])]
+    shell: String,
 }
 
 /// Write a man page for each command into a directory.
@@ -19,7 +20,14 @@ pub(super) struct Man {
 
 pub(super) fn completions(args: &Completions) -> u8 {
     let mut text = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "haclusterd", &mut text);
+    if let Some(shell) = Shells::builtins().completer(&args.shell) {
+        let _ =
+            shell.write_registration(complete::VARIABLE, "haclusterd", "haclusterd", "haclusterd", &mut text);
+    }
+    if args.shell == "zsh" {
+        // zsh loads a package's file at the first press of Tab, which must already complete the word.
+        text.extend(b"[[ $funcstack[1] != _haclusterd ]] || $_comps[haclusterd]\n");
+    }
     print::text(&String::from_utf8_lossy(&text));
     0
 }

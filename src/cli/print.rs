@@ -1,5 +1,7 @@
 //! Prints results to standard output, and errors and warnings to standard error.
 
+use haclusterd_proto::control::Snapshot;
+use haclusterd_proto::summary::Summary;
 use serde::Serialize;
 use std::fmt;
 use std::io::{self, ErrorKind, IsTerminal, Write};
@@ -45,6 +47,21 @@ impl SnapshotArgs {
 pub fn json(value: &impl Serialize) -> String {
     // Serializing to a string only fails for maps whose keys are not strings.
     serde_json::to_string_pretty(value).expect("plain structures become JSON") + "\n"
+}
+
+/// Returns the fields that all outputs of a snapshot begin with, and then those of `part`.
+pub fn snapshot_json(snapshot: &Snapshot, part: impl Serialize) -> String {
+    #[derive(Serialize)]
+    struct Whole<'a, T> {
+        schema: u32,
+        version: &'a str,
+        node: &'a str,
+        health: Summary,
+        #[serde(flatten)]
+        part: T,
+    }
+    let Snapshot { schema, version, node, .. } = snapshot;
+    json(&Whole { schema: *schema, version, node, health: snapshot.summary(), part })
 }
 
 /// Returns `value` as a single line of JSON.

@@ -14,6 +14,7 @@ const DAY_MS: u64 = 86_400_000;
 pub fn three_nodes() -> Snapshot {
     Snapshot {
         services: [].into(),
+        health: None,
         schema: SCHEMA,
         version: "0.1.0".into(),
         node: "lb1".into(),
@@ -75,6 +76,7 @@ pub fn lb3_failed() -> Snapshot {
     lb3.unchanged_ms = 41_000;
     (snapshot.cluster.voters_in_contact, snapshot.cluster.members_alive) = (2, 2);
     snapshot.events = vec![event(41_000, "lb3 failed"), event(DAY_MS, "lb1 took web: priority 150 > 100")];
+    snapshot.health = Some(snapshot.summary());
     snapshot
 }
 

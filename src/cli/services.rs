@@ -41,13 +41,10 @@ pub(super) fn run(args: &Args, socket: &Path) -> u8 {
 pub fn json(snapshot: &Snapshot) -> String {
     #[derive(Serialize)]
     struct Services<'a> {
-        schema: u32,
-        version: &'a str,
-        node: &'a str,
         services: &'a [ServiceState],
     }
-    let Snapshot { schema, version, node, services, .. } = snapshot;
-    print::json(&Services { schema: *schema, version, node, services })
+    let Snapshot { services, .. } = snapshot;
+    print::snapshot_json(snapshot, Services { services })
 }
 
 fn render(services: &[ServiceState], color: bool) -> String {

@@ -23,7 +23,7 @@ Exit codes:
   3  the daemon does not answer")]
 pub(super) struct Args {
     /// Name of a node that is assumed to be down; repeat for more nodes
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", add = super::complete::nodes())]
     down: Vec<String>,
     /// Format: table or json
     #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT", hide_possible_values = true)]

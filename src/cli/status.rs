@@ -8,6 +8,7 @@ use crate::io::control;
 use haclusterd_proto::control::{
     Cluster, Event, Finishing, Health, Member, MemberState, Mode, Snapshot, Vip, VipState,
 };
+use haclusterd_proto::summary::{Problem, State, Summary};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,10 +18,9 @@ const HEADER: [&str; 8] = ["VIP", "OWNER", "STATE", "ADDRESSES", "IF", "SINCE", 
 const WIDE_HEADER: [&str; 2] = ["TERM", "ID"];
 /// Number of recent events in the table. `-o wide` and `-o json` show all events that the daemon has in memory.
 const MAX_EVENTS: usize = 5;
+/// Number of problems that are shown without `-o wide`.
+const MAX_PROBLEMS: usize = 20;
 
-pub const OK: u8 = 0;
-pub const DEGRADED: u8 = 1;
-pub const UNOWNED: u8 = 2;
 pub const NO_DAEMON: u8 = 3;
 
 /// Show the owner of each VIP, and what needs attention.
@@ -31,10 +31,11 @@ In the table, an asterisk marks the node that answers.
 Example: haclusterd status --watch 5
 
 Exit codes:
-  0  every VIP has one owner, and nothing needs attention
-  1  degraded: a node or a voter is missing, a health check does not pass, or
+  0  OK: every VIP has one owner, and nothing needs attention
+  1  DEGRADED: a node or a voter is missing, a health check does not pass, or
      there is a warning
-  2  a VIP is unowned, moving, unreachable or in conflict
+  2  DOWN: a VIP is unowned, moving, unreachable, in conflict, or on a node
+     whose checks fail
   3  the daemon does not answer")]
 pub struct Args {
     #[command(flatten)]
@@ -61,24 +62,7 @@ fn formatted(snapshot: &Snapshot, output: Output) -> String {
 }
 
 pub fn exit_code(snapshot: &Snapshot) -> u8 {
-    if snapshot.vips.iter().any(|vip| vip.state != VipState::Active) {
-        UNOWNED
-    } else if is_degraded(snapshot) {
-        DEGRADED
-    } else {
-        OK
-    }
-}
-
-/// Whether something needs attention although every VIP has an owner. After the next failure, a VIP may have none.
-fn is_degraded(snapshot: &Snapshot) -> bool {
-    let cluster = &snapshot.cluster;
-    let is_missing = |state| matches!(state, MemberState::Suspect | MemberState::Failed);
-    cluster.mode == Mode::Joining
-        || cluster.voters_in_contact < cluster.voters.len()
-        || snapshot.members.iter().any(|member| is_missing(member.state))
-        || members_with_problems(snapshot).next().is_some()
-        || !snapshot.warnings.is_empty()
+    snapshot.summary().state as u8
 }
 
 /// Alive members with a check that has failed, is saturated, or warns.
@@ -95,39 +79,28 @@ fn has_problem(member: &Member) -> bool {
 pub fn json(snapshot: &Snapshot) -> String {
     #[derive(Serialize)]
     struct Status<'a> {
-        schema: u32,
-        version: &'a str,
-        node: &'a str,
         cluster: &'a Cluster,
         vips: &'a [Vip],
         warnings: &'a [String],
         events: &'a [Event],
         counters: &'a BTreeMap<String, u64>,
     }
-    let Snapshot { schema, version, node, cluster, vips, warnings, events, counters, .. } = snapshot;
-    print::json(&Status { schema: *schema, version, node, cluster, vips, warnings, events, counters })
+    let Snapshot { cluster, vips, warnings, events, counters, .. } = snapshot;
+    print::snapshot_json(snapshot, Status { cluster, vips, warnings, events, counters })
 }
 
 pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
-    let mut out = summary(snapshot, wide, color) + &vips(snapshot, wide, color);
-    for member in &snapshot.members {
-        let time = human::duration(member.unchanged_ms);
-        if matches!(member.state, MemberState::Suspect | MemberState::Failed) {
-            let label = paint("down:", Tone::Bad, color);
-            out += &format!("{label} {} for {time}: no adverts are received from it\n", member.name);
-        } else if has_problem(member) {
-            let label = paint("unhealthy:", Tone::Warn, color);
-            out += &format!("{label} {} for {time}: {}\n", member.name, printable(&member.reason));
-        }
-    }
+    let health = snapshot.summary();
+    let mut out = headline(&health, color)
+        + &problems(&health, wide)
+        + "\n"
+        + &summary(snapshot, wide, color)
+        + &vips(snapshot, wide, color);
     for vip in &snapshot.vips {
         out.extend(describe_cloud(vip).map(|text| format!("{}: {text}\n", vip.name)));
         for finishing in &vip.finishing {
             out += &format!("{} of {}\n", describe_finishing(finishing), vip.name);
         }
-    }
-    for warning in &snapshot.warnings {
-        out += &format!("{} {}\n", paint("warning:", Tone::Warn, color), printable(warning));
     }
     let shown = if wide { snapshot.events.len() } else { MAX_EVENTS };
     let events = snapshot.events.iter().take(shown);
@@ -139,6 +112,31 @@ pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
         out += &table::render(&events, color);
     }
     out
+}
+
+pub(super) fn tone(state: State) -> Tone {
+    match state {
+        State::Ok => Tone::Good,
+        State::Degraded => Tone::Warn,
+        State::Down => Tone::Bad,
+    }
+}
+
+/// The first line of `status` and `members`.
+pub(super) fn headline(health: &Summary, color: bool) -> String {
+    format!("{}  {}\n", paint(&health.state.to_string(), tone(health.state), color), printable(&health.text))
+}
+
+/// What is broken, since when, and how to fix it.
+pub(super) fn problems(health: &Summary, all: bool) -> String {
+    let lines = |Problem { text, age_ms, fix }: &Problem| {
+        let age = age_ms.map(|ms| format!("for {}: ", human::duration(ms))).unwrap_or_default();
+        let fix = fix.as_ref().map(|fix| format!("    fix: {}\n", printable(fix))).unwrap_or_default();
+        format!("  {age}{}\n{fix}", printable(text))
+    };
+    let hidden = if all { 0 } else { health.problems.len().saturating_sub(MAX_PROBLEMS) };
+    let rest = (hidden > 0).then(|| format!("  and {hidden} more: haclusterd status -o wide\n"));
+    health.problems[..health.problems.len() - hidden].iter().map(lines).chain(rest).collect()
 }
 
 /// Whether the cloud has followed the owner. `None`: no cloud moves the VIP, or it has no owner.
@@ -186,7 +184,7 @@ fn voters(cluster: &Cluster, color: bool) -> String {
     paint(&format!("voters {contact}/{voters} in contact (need {need})"), tone, color)
 }
 
-fn vips(snapshot: &Snapshot, wide: bool, color: bool) -> String {
+pub(super) fn vips(snapshot: &Snapshot, wide: bool, color: bool) -> String {
     if snapshot.vips.is_empty() {
         return "no VIP is configured on this node\n".into();
     }
@@ -233,10 +231,43 @@ mod tests {
     use super::super::sample;
     use super::*;
 
+    const OK: u8 = 0;
+    const DEGRADED: u8 = 1;
+    const DOWN: u8 = 2;
+
+    /// The output after the summary.
+    fn details(snapshot: &Snapshot, wide: bool) -> String {
+        render(snapshot, wide, false).split_once("\n\n").unwrap().1.into()
+    }
+
+    #[test]
+    fn health_comes_first_and_then_what_to_do() {
+        assert!(
+            render(&sample::three_nodes(), false, false)
+                .starts_with("OK  1 of 1 VIPs served, 3 of 3 nodes alive\n\n")
+        );
+        assert_eq!(
+            render(&sample::lb3_failed(), false, false).split_once("\n\n").unwrap().0,
+            "\
+DEGRADED  1 of 1 VIPs served, 2 of 3 nodes alive
+  for 41s: lb3 has failed: no adverts are received from it
+    fix: on lb3: systemctl start haclusterd; if it is lost for good: haclusterd remove lb3"
+        );
+    }
+
+    #[test]
+    fn vip_on_a_node_without_nginx_is_down() {
+        let mut snapshot = sample::three_nodes();
+        snapshot.members[0].health = Health::Failed;
+        assert_eq!(exit_code(&snapshot), DEGRADED, "the check only has a weight");
+        snapshot.members[0].priority = None;
+        assert_eq!(exit_code(&snapshot), DOWN);
+    }
+
     #[test]
     fn three_healthy_nodes() {
         let snapshot = sample::three_nodes();
-        assert_eq!(render(&snapshot, false, false), "\
+        assert_eq!(details(&snapshot, false), "\
 cluster 3f9a01bc  members 3/3 alive  voters 3/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
 VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
 web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   lb2   priority 150 > 100
@@ -247,11 +278,10 @@ web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   lb2   priority 150 > 1
     #[test]
     fn one_failed_node_is_degraded() {
         let snapshot = sample::lb3_failed();
-        assert_eq!(render(&snapshot, false, false), "\
+        assert_eq!(details(&snapshot, false), "\
 cluster 3f9a01bc  members 2/3 alive  voters 2/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
 VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
 web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   lb2   priority 150 > 100
-down: lb3 for 41s: no adverts are received from it
 web: AWS routes to lb1 since 0.9 s after the takeover
 lb2 is finishing 3 connections of web
 events:
@@ -264,7 +294,7 @@ events:
     #[test]
     fn two_healthy_nodes_are_not_degraded() {
         let snapshot = sample::two_nodes();
-        assert_eq!(render(&snapshot, false, false), "\
+        assert_eq!(details(&snapshot, false), "\
 cluster 3f9a01bc  members 2/2 alive  voters 2/2 in contact (need 2)  mode two-node: best effort, guarded by ARP
 VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
 web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   -      lb2   priority 150 > 100
@@ -275,13 +305,12 @@ web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   -      lb2   priority 150 > 1
     #[test]
     fn a_conflict_shows_the_mac_address_of_the_other_host() {
         let snapshot = sample::conflict();
-        assert_eq!(render(&snapshot, false, false), "\
+        assert_eq!(details(&snapshot, false), "\
 cluster 3f9a01bc  members 3/3 alive  voters 3/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
 VIP               OWNER  STATE     ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
 10.0.0.100/24 +1  -      conflict  10.0.0.100/24 +1  eth0  -      -      -     02:00:00:00:00:99 answers for 10.0.0.100
-warning: conflict: 02:00:00:00:00:99, outside the cluster, answers for 10.0.0.100
 ");
-        assert_eq!(exit_code(&snapshot), UNOWNED);
+        assert_eq!(exit_code(&snapshot), DOWN);
     }
 
     #[test]
@@ -291,7 +320,7 @@ warning: conflict: 02:00:00:00:00:99, outside the cluster, answers for 10.0.0.10
         assert_eq!(exit_code(&snapshot), OK);
         (snapshot.cluster.mode, snapshot.cluster.protection) = (Mode::Joining, "none yet".into());
         assert_eq!(
-            render(&snapshot, false, false),
+            details(&snapshot, false),
             "\
 cluster 3f9a01bc  members 3/3 alive  voters not known yet  mode joining: none yet
 no VIP is configured on this node
@@ -304,7 +333,7 @@ no VIP is configured on this node
     fn wide_shows_every_address_and_event() {
         let mut snapshot = sample::three_nodes();
         snapshot.events = (1..8).map(|age| sample::event(age * 5000, "something happened")).collect();
-        assert_eq!(render(&snapshot, true, false), "\
+        assert_eq!(details(&snapshot, true), "\
 cluster 3f9a01bc5d6e7f8091a2b3c4d5e6f708  members 3/3 alive  voters 3/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
 VIP  OWNER  STATE   ADDRESSES                   IF    SINCE  LEASE  NEXT  TERM  ID                WHY
 web  lb1 *  active  10.0.0.100/24,fd00::100/64  eth0  4d2h   0.4s   lb2   7     00c0ffee00c0ffee  priority 150 > 100
@@ -325,7 +354,7 @@ events:
         let mut snapshot = sample::conflict();
         snapshot.warnings.clear();
         snapshot.vips[0].name = "v".repeat(70);
-        assert_eq!(render(&snapshot, false, false), "\
+        assert_eq!(details(&snapshot, false), "\
 cluster 3f9a01bc  members 3/3 alive  voters 3/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
 VIP                                                                     OWNER  STATE     ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
 vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      conflict  10.0.0.100/24 +1  eth0  -      -      -     02:00:00:00:00:99 answers for 10.0.0.100
@@ -333,10 +362,10 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
     }
 
     #[test]
-    fn states_and_warnings_can_have_colors() {
+    fn states_can_have_colors() {
         let lines = render(&sample::conflict(), false, true);
         assert!(
-            lines.contains("\x1b[31mconflict\x1b[0m") && lines.contains("\x1b[33mwarning:\x1b[0m"),
+            lines.contains("\x1b[31mconflict\x1b[0m") && lines.contains("\x1b[31mDOWN\x1b[0m"),
             "{lines}"
         );
     }
@@ -355,7 +384,7 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
             add_problem(&mut snapshot);
             assert_eq!(exit_code(&snapshot), DEGRADED, "case {number}");
             snapshot.vips[0].state = VipState::Moving;
-            assert_eq!(exit_code(&snapshot), UNOWNED, "case {number}");
+            assert_eq!(exit_code(&snapshot), DOWN, "case {number}");
         }
         let mut snapshot = sample::three_nodes();
         snapshot.members[2].state = MemberState::Left;

@@ -1,11 +1,11 @@
 //! `haclusterd token`: join tokens.
 
 use super::table::{self, Cell};
-use super::{Paths, ask, human, print};
+use super::{Paths, ask, human, print, voter};
 use crate::config::{self, Kind};
 use clap::Subcommand;
 use haclusterd_proto::Role;
-use haclusterd_proto::control::{Request, Response, TokenRequest, TokenSummary};
+use haclusterd_proto::control::{Request, Response, Snapshot, TokenRequest, TokenSummary};
 use haclusterd_proto::token::{Token, TokenId};
 use std::path::Path;
 use std::time::Duration;
@@ -49,7 +49,7 @@ Exit codes:
     },
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(super) struct Create {
     /// How long the token is valid
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
@@ -63,6 +63,11 @@ pub(super) struct Create {
     /// Role of the new node: member or witness
     #[arg(long, default_value = "member")]
     role: Role,
+    /// First remove this lost node, and let a host join with its name and role
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["ttl", "node", "uses", "role", "quiet"], add = super::complete::nodes())]
+    replace: Option<String>,
+    #[command(flatten)]
+    answers: voter::Answers,
     /// Print only the token
     #[arg(short, long)]
     quiet: bool,
@@ -106,28 +111,55 @@ pub(super) fn tokens(socket: &Path) -> Result<Vec<TokenSummary>, u8> {
 }
 
 fn create(args: &Create, paths: &Paths) -> Result<String, u8> {
-    let Create { ttl, uses, node, role, quiet } = args;
+    if let Some(name) = &args.replace {
+        let role = role_of(name, &ask::snapshot(&paths.socket, None)?)
+            .ok_or_else(|| super::fail(&format!("there is no member {name}; see `haclusterd members`")))?;
+        return match voter::remove(&voter::Remove::named(name, &args.answers), &paths.socket) {
+            0 => create(&Create { replace: None, node: Some(name.clone()), role, ..args.clone() }, paths),
+            code => Err(code),
+        };
+    }
+    let Create { ttl, uses, node, role, quiet, .. } = args;
     let wanted = TokenRequest::Create { ttl_s: ttl.as_secs(), uses: *uses, node: node.clone(), role: *role };
     let token = request(&paths.socket, wanted)?;
     if *quiet {
         return Ok(format!("{token}\n"));
     }
     let config = paths.load().map_err(|error| super::fail(&error))?;
-    let nginx = config.checks.iter().any(|check| matches!(check.kind, Kind::Nginx(_)));
+    // This node may be a witness.
+    let members = ask::snapshot(&paths.socket, None)?.members;
+    let nginx = config.checks.iter().any(|check| matches!(check.kind, Kind::Nginx(_)))
+        || members.iter().flat_map(|member| &member.checks).any(|check| check.name == "nginx");
     Ok(instructions(args, &token, config.node.listen, nginx))
 }
 
-/// Returns the command that joins with `token`. It includes `--nginx` if this node checks nginx too.
+/// The role of a member. A voter is also known if this daemon has never been in contact with it.
+fn role_of(name: &String, snapshot: &Snapshot) -> Option<Role> {
+    let role = snapshot.members.iter().find(|member| member.name == *name).map(|member| member.role);
+    role.or(snapshot.cluster.witnesses.contains(name).then_some(Role::Witness)).or(snapshot
+        .cluster
+        .voters
+        .contains(name)
+        .then_some(Role::Member))
+}
+
+/// Returns the command that joins with `token`. It includes `--nginx` if other nodes check nginx too.
 fn instructions(args: &Create, token: &Token, member: std::net::SocketAddr, nginx: bool) -> String {
-    let name = args.node.as_deref().unwrap_or("NAME");
+    let name = args.node.as_ref().map(|name| format!(" --name {name}")).unwrap_or_default();
+    // The new host is probably set up like this one.
+    let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
+    let has_unit = ["/run/systemd/system", "/usr/lib/systemd/system/haclusterd.service"]
+        .iter()
+        .all(|path| Path::new(path).exists());
+    let start = if has_unit { format!(" && {sudo}systemctl start haclusterd") } else { String::new() };
     let role = match args.role {
-        Role::Member if nginx => " --interface IF --nginx",
-        Role::Member => " --interface IF",
+        Role::Member if nginx => " --nginx",
+        Role::Member => "",
         Role::Witness => " --role witness",
     };
     format!(
-        "Run this on the new node, with its own values for the words in capitals:\n\n\
-         echo {token} | haclusterd join {member} --token-file - --name {name} --listen ADDR{role}\n\n\
+        "Run this on the new node:\n\n\
+         echo {token} | {sudo}haclusterd join {member} --token-file -{name}{role}{start}\n\n\
          Valid for: {}. Number of nodes: {}. To revoke the token: haclusterd token revoke {}\n",
         humantime::format_duration(args.ttl),
         args.uses,

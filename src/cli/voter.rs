@@ -1,12 +1,11 @@
 //! `haclusterd voter` and `haclusterd remove`: change the voters and the members, one
 //! voter at a time.
 
-use super::print;
-use super::{ANSWER_TIMEOUT, ask, fail, no_daemon};
+use super::prompt::{self, Confirmation};
+use super::{ANSWER_TIMEOUT, ask, complete, fail, no_daemon, print};
 use crate::io::control;
 use clap::Subcommand;
 use haclusterd_proto::control::{Cluster, Member, MemberState, Mode, Request, VoterRequest};
-use std::io::IsTerminal;
 use std::path::Path;
 
 #[derive(Debug, Subcommand)]
@@ -31,6 +30,7 @@ Exit codes:
   3  the daemon does not answer")]
     Add {
         /// Name of the member
+        #[arg(add = complete::nodes())]
         name: String,
         /// Also keep it from owning VIPs; `voter add` without --witness ends this
         #[arg(long)]
@@ -48,6 +48,7 @@ Exit codes:
   3  the daemon does not answer")]
     Remove {
         /// Name of the member
+        #[arg(add = complete::nodes())]
         name: String,
     },
     /// Let the cluster choose up to `voters_max` voters itself.
@@ -73,11 +74,13 @@ Exit codes:
   3  the daemon does not answer")]
     Recover {
         /// Name of a running node that will vote; repeat for more nodes
-        #[arg(long, required = true, value_name = "NAME")]
+        #[arg(long, required = true, value_name = "NAME", add = complete::nodes())]
         keep: Vec<String>,
         /// Confirm that you have checked that all other voters are off
         #[arg(long)]
         others_powered_off: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -95,13 +98,29 @@ Exit codes:
   3  the daemon does not answer")]
 pub(super) struct Remove {
     /// Name of the node, or its ID
+    #[arg(add = complete::nodes())]
     name: String,
     /// Remove it even if it is alive; its VIPs move when its lease ends
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    answers: Answers,
+}
+
+/// The options that answer the questions before a node is removed.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct Answers {
     /// Confirm that its host is off, if it is one of only two voters
     #[arg(long)]
     powered_off: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+impl Remove {
+    pub fn named(name: &str, answers: &Answers) -> Remove {
+        Remove { name: name.into(), force: false, answers: answers.clone() }
+    }
 }
 
 pub(super) fn run(command: &Command, socket: &Path) -> u8 {
@@ -110,7 +129,14 @@ pub(super) fn run(command: &Command, socket: &Path) -> u8 {
         Command::Add { name, witness } => VoterRequest::Add { name: name.clone(), witness: *witness },
         Command::Remove { name } => VoterRequest::Remove { name: name.clone() },
         Command::Auto => VoterRequest::Automatic,
-        Command::Recover { keep, others_powered_off: true } => VoterRequest::Recover { keep: keep.clone() },
+        Command::Recover { keep, others_powered_off: true, confirmation } => {
+            let question = format!(
+                "If another voter still runs, a VIP can get two owners. Let only {} vote?",
+                keep.join(", ")
+            );
+            return confirmation
+                .then(&question, || change(socket, VoterRequest::Recover { keep: keep.clone() }));
+        }
         Command::Recover { keep, .. } => {
             return fail(&format!(
                 "nothing has changed: after this command, only {} would vote, and if another voter still runs, a VIP \
@@ -123,8 +149,15 @@ pub(super) fn run(command: &Command, socket: &Path) -> u8 {
 }
 
 pub(super) fn remove(args: &Remove, socket: &Path) -> u8 {
-    let is_off = args.powered_off || (needs_confirmation(&args.name, socket) && ask_whether_off(&args.name));
-    change(socket, VoterRequest::Expel { name: args.name.clone(), force: args.force, is_off })
+    let Remove { name, force, answers: Answers { powered_off, confirmation } } = args;
+    confirmation.then(&format!("Remove {name} for good? It can only return with a new join token."), || {
+        let question = format!(
+            "No adverts are received from {name}. If it still runs, a VIP can get two owners. \
+             Is its host off?"
+        );
+        let is_off = *powered_off || needs_confirmation(name, socket) && prompt::ask(&question) == Some(true);
+        change(socket, VoterRequest::Expel { name: name.clone(), force: *force, is_off })
+    })
 }
 
 /// Whether the node is one of two voters and has failed. If only its network has failed, it still owns its VIPs, and no program
@@ -133,19 +166,6 @@ fn needs_confirmation(name: &str, socket: &Path) -> bool {
     let Ok(snapshot) = control::snapshot(socket, ANSWER_TIMEOUT) else { return false };
     let has_failed = |member: &Member| member.name == name && member.state == MemberState::Failed;
     snapshot.cluster.mode == Mode::TwoNode && snapshot.members.iter().any(has_failed)
-}
-
-/// Asks the operator whether the node's host is off. Without a terminal, the answer is no.
-fn ask_whether_off(name: &str) -> bool {
-    if !std::io::stdin().is_terminal() {
-        return false;
-    }
-    print::text(&format!(
-        "No adverts are received from {name}. If it still runs, a VIP can get two owners. Is its host off? [y/N] "
-    ));
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).is_ok()
-        && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
 fn list(socket: &Path) -> u8 {
@@ -185,7 +205,12 @@ fn change(socket: &Path, request: VoterRequest) -> u8 {
         Ok(text) => text,
         Err(code) => return code,
     };
-    match ask::wait_until(socket, |snapshot| snapshot.cluster.voters_change.is_none(), || ()) {
+    match ask::wait_until(
+        socket,
+        "the voters have agreed",
+        |snapshot| snapshot.cluster.voters_change.is_none(),
+        || (),
+    ) {
         Ok(Some(snapshot)) => {
             print::text(&format!("{text}\n{}", describe(&snapshot.cluster)));
             0

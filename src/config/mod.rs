@@ -7,6 +7,7 @@ mod announce;
 mod check;
 mod digest;
 mod error;
+pub mod file;
 pub mod hooks;
 pub mod keepalived;
 mod parse;

@@ -5,8 +5,9 @@ use super::cluster_document::ClusterDocument;
 use super::commands::CommandLog;
 use super::control_api::{Change, ControlApi};
 use super::directory::Directory;
+use super::remote::{self, Remote};
 use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, Start, ToBackground, ToCore};
-use crate::config::Config;
+use crate::config::{Config, Source, file};
 use crate::engine::time::Timers;
 use crate::engine::{Input, membership};
 use crate::io::checks::{self, Running};
@@ -19,7 +20,6 @@ use crate::io::quic::Transport;
 use crate::io::signals::{DaemonSignal, Signals};
 use crate::io::{clock, cloud, control, local, saved_state, state, systemd, web};
 use futures::FutureExt;
-use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::SettingsRequest;
 use haclusterd_proto::document::{Document, Member};
@@ -27,16 +27,20 @@ use haclusterd_proto::join::JoinRefusal;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::token::TokenId;
+use haclusterd_proto::{NodeId, Priority};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 /// Interval at which the daemon looks on which sockets nginx listens.
 const SOCKETS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a node asks another one whether it has a newer cluster document.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which the daemon looks for problems. It also does that a second after each event.
+const PROBLEMS_INTERVAL: Duration = Duration::from_secs(30);
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of gossip messages that wait. Each can have 64 KiB. chitchat repeats what is lost.
 const GOSSIP_QUEUE: usize = 64;
@@ -59,6 +63,8 @@ pub(super) struct Background {
     pub document: ClusterDocument,
     /// The last cluster settings that did not fit this node's configuration file.
     pub refused_settings: Option<Settings>,
+    /// When [`Background::note_problems`] is due.
+    problems_due: Instant,
     checks: Running,
     hooks: Hooks,
     web: web::Running,
@@ -92,7 +98,10 @@ pub(super) async fn run(
     let control_api = background.control_api.clone();
     let commands = control_api.commands.clone();
     let control_server = tokio::spawn(server.run(
-        Arc::new(move |request| control_api.clone().answer(request).boxed()),
+        Arc::new(move |request| {
+            let control_api = control_api.clone();
+            async move { control_api.answer(request).await }.boxed()
+        }),
         Arc::new(move |command| {
             let commands = commands.clone();
             async move { commands.record(command).await }.boxed()
@@ -158,6 +167,9 @@ impl Background {
         directory.update_connections();
         let (change_sender, changes) = mpsc::channel(1);
         let control_api = Arc::new(ControlApi {
+            name: start.config.node.name.clone(),
+            remote: Remote::new(),
+            problem_ages: Mutex::default(),
             core: core.clone(),
             transport: transport.clone(),
             gossip: Arc::downgrade(&gossip),
@@ -182,6 +194,7 @@ impl Background {
             join_settings,
             document,
             refused_settings: None,
+            problems_due: Instant::now(),
             checks,
             hooks,
             web: web::Running::default(),
@@ -213,6 +226,7 @@ impl Background {
                         self.core.send(ToCore::Input(Input::Sockets(now)));
                     }
                 }
+                () = tokio::time::sleep_until(self.problems_due) => self.note_problems(),
                 Some(job) = work.recv() => self.perform(job),
                 result = &mut core_end => {
                     result.map_err(|_| DaemonError::CoreEnded)?;
@@ -236,6 +250,8 @@ impl Background {
                             Ok(format!("version {version} of the cluster settings is in force{alone}"))
                         }
                         Change::ShowSettings => self.show_settings(),
+                        Change::Priority(priority) => self.set_priority(Priority(priority)),
+                        Change::DryRun(request) => self.try_settings(&request),
                         Change::EditSettings(request) => {
                             self.edit(request, answer);
                             continue;
@@ -312,7 +328,13 @@ impl Background {
                 }
             }
             ToBackground::Work(Work::Notify(change)) => self.hooks.changed(change),
-            ToBackground::Work(Work::Note(event)) => self.control_api.events.note(event.warning, &event.text),
+            ToBackground::Work(Work::Note(event)) => {
+                self.control_api.events.note(event.warning, &event.text);
+                self.problems_due = self.problems_due.min(Instant::now() + Duration::from_secs(1));
+            }
+            ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&remote::COMMAND) => {
+                self.control_api.receive_command(from, &bytes, &self.start.config.cluster.managed_from);
+            }
             ToBackground::Stream { from, addr, bytes } => {
                 if let Err(bytes) = self.document.receive(from, bytes) {
                     let _ = self.gossip_sender.try_send((from, addr, bytes));
@@ -333,6 +355,10 @@ impl Background {
         let names = newest.document.members.iter().map(|member| (member.node(), member.name.clone()));
         self.core.send(ToCore::Input(Input::Names(names.collect())));
         self.core.send(ToCore::Input(Input::Voters(newest.document.voters.clone())));
+        let of_file = self.start.settings.is_none().then(|| self.start.config.shared_toml());
+        if let Err(error) = super::history::record(&self.start.options.state_dir, &newest.document, of_file) {
+            tracing::warn!("cannot store the history of the cluster settings: {error}");
+        }
         self.apply_settings();
     }
 
@@ -411,6 +437,28 @@ impl Background {
         self.apply_settings();
         let advice = advice.iter().map(|advice| format!("\n{advice}")).collect::<String>();
         Ok(format!("configuration reloaded: {}{advice}", self.start.options.config.path().display()))
+    }
+
+    /// Changes the configuration file for an operator on another node.
+    fn set_priority(&mut self, priority: Priority) -> CommandResult {
+        let name = self.start.config.node.name.clone();
+        let Source::Toml(path) = self.start.options.config.clone() else {
+            return Err(format!("{name} runs a keepalived.conf; change that file"));
+        };
+        let reloaded = file::set_priority(&path, priority, || self.reload())
+            .map_err(|error| format!("{error}; run the command on {name}"))?;
+        // The mistakes could quote a password.
+        let text = reloaded.map_err(|_| {
+            format!("{name} cannot apply its configuration file; to see why, run `haclusterd reload` there")
+        })?;
+        Ok(format!("{name} has priority {priority}; {text}"))
+    }
+
+    /// Looks for problems now, so that `status` can say later since when they exist.
+    fn note_problems(&mut self) {
+        self.problems_due = Instant::now() + PROBLEMS_INTERVAL;
+        let control_api = self.control_api.clone();
+        tokio::spawn(async move { control_api.snapshot().await });
     }
 
     /// Applies a valid configuration to all parts of the daemon.

@@ -4,6 +4,8 @@
 use super::cluster_document::{ClusterDocument, Edit};
 use super::commands::CommandLog;
 use super::directory::Directory;
+use super::problem_ages::ProblemAges;
+use super::remote::Remote;
 use super::{CommandResult, QueueSender, ToCore};
 use crate::engine::voter_requests::REMOVED;
 use crate::engine::{Input, membership};
@@ -18,7 +20,7 @@ use haclusterd_proto::control::{NodeCommand, Request, Response, SettingsRequest,
 use haclusterd_proto::token::{Token, TokenId, TokenRecord};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -29,6 +31,10 @@ const NO_ANSWER: &str =
 
 /// Answers the requests that commands send through the control socket.
 pub(super) struct ControlApi {
+    /// This node's name.
+    pub name: String,
+    pub remote: Remote,
+    pub problem_ages: Mutex<ProblemAges>,
     pub core: QueueSender<ToCore>,
     pub transport: Transport,
     pub gossip: Weak<Gossip>,
@@ -50,16 +56,22 @@ pub(super) struct ControlApi {
 pub(super) enum Change {
     Reload,
     ShowSettings,
+    Priority(u8),
     EditSettings(SettingsRequest),
+    DryRun(SettingsRequest),
     /// Apply the cluster settings that were just decided.
     ApplySettings,
 }
 
 impl ControlApi {
     /// Carries out a request. Returns once it is done or refused.
-    pub async fn answer(self: Arc<ControlApi>, request: Request) -> Response {
+    pub async fn answer(&self, request: Request) -> Response {
+        let request = match request {
+            Request::On { node, request } if node == self.name => *request,
+            request => request,
+        };
         let changes_cluster = match &request {
-            Request::Voters(_) => true,
+            Request::Voters(_) | Request::DryRun(_) => true,
             Request::Settings(request) => *request != SettingsRequest::Show,
             Request::Tokens(request) => *request != TokenRequest::List,
             _ => false,
@@ -85,6 +97,10 @@ impl ControlApi {
             Request::Reload => self.change(Change::Reload).await,
             Request::Settings(SettingsRequest::Show) => self.change(Change::ShowSettings).await,
             Request::Settings(request) => self.change(Change::EditSettings(request)).await,
+            Request::DryRun(request) => self.change(Change::DryRun(request)).await,
+            Request::History => Response::History(self.history().await),
+            Request::Priority(priority) => self.change(Change::Priority(priority)).await,
+            Request::On { node, request } => self.ask_node(&node, *request).await,
             Request::Tokens(request) => self.tokens(request).await,
             Request::Events { after } => Response::Events(self.events.after(after)),
         }
@@ -118,7 +134,7 @@ impl ControlApi {
 
     /// The core thread's snapshot, completed with what only the background thread knows. `None`: the core thread does
     /// not answer.
-    async fn snapshot(&self) -> Option<Snapshot> {
+    pub async fn snapshot(&self) -> Option<Snapshot> {
         let mut snapshot = self.ask(ToCore::Snapshot).await?;
         let transport = self.transport.counters();
         let gossip = self.gossip.upgrade().map(|gossip| gossip.counters()).unwrap_or_default();
@@ -159,7 +175,9 @@ impl ControlApi {
         {
             snapshot.warnings.insert(0, REMOVED.into());
         }
-        Some(snapshot)
+        let mut health = snapshot.summary();
+        self.problem_ages.lock().unwrap_or_else(PoisonError::into_inner).fill(&mut health.problems);
+        Some(Snapshot { health: Some(health), ..snapshot })
     }
 
     /// Carries out an operator's command for this node. Standby is also stored, so that it lasts over a restart.

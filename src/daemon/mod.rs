@@ -13,7 +13,10 @@ mod control_api;
 mod core;
 mod directory;
 pub(crate) mod engine_config;
+mod history;
 mod lateness;
+mod problem_ages;
+pub(crate) mod remote;
 mod resume;
 mod settings;
 

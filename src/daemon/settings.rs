@@ -30,10 +30,11 @@ impl Background {
         settle::with_version(&text, document.document.settings.version).map_err(|error| error.to_string())
     }
 
-    /// How an operator's request changes the cluster document, and a description of the change.
+    /// How an operator's request changes the cluster document, and a description of the change. `earlier`: the text that `undo` restores.
     pub(super) fn edit_settings(&self, request: SettingsRequest) -> (String, Edit) {
         let text = match &request {
             SettingsRequest::Show | SettingsRequest::Apply { .. } => "new cluster settings".into(),
+            SettingsRequest::Undo { to, .. } => format!("new cluster settings, as in version {to}"),
             SettingsRequest::Add { section } => {
                 let addresses = section.split('"').filter(|part| part.contains('/'));
                 format!("VIP added: {}", addresses.collect::<Vec<_>>().join(", "))
@@ -42,6 +43,13 @@ impl Background {
         };
         let checker = self.checker();
         (text, Box::new(move |document| checker.change(document, &request).map(Some)))
+    }
+
+    /// Like [`Background::show_settings`], as if this change was made.
+    pub(super) fn try_settings(&self, request: &SettingsRequest) -> CommandResult {
+        let Settings { version, text } =
+            self.checker().change(&self.document.newest().document, request)?.settings;
+        settle::with_version(&text, version).map_err(|error| error.to_string())
     }
 
     fn checker(&self) -> Checker {
@@ -88,6 +96,11 @@ impl Background {
     }
 }
 
+/// Whether [`Background::edit_settings`] has made this description of a change.
+pub(super) fn is_change(text: &str) -> bool {
+    text.starts_with("new cluster settings") || text.starts_with("VIP ")
+}
+
 impl Checker {
     /// This node's configuration, as it would be with these cluster settings.
     fn config(&self, settings: Option<&Settings>) -> Result<Config, String> {
@@ -109,6 +122,10 @@ impl Checker {
         let config = self.config(Some(&document.settings).filter(|settings| settings.version > 0))?;
         let text = match request {
             SettingsRequest::Show => base,
+            SettingsRequest::Undo { from, .. } if *from != version => {
+                return Err("the settings have changed meanwhile; see `haclusterd settings history`".into());
+            }
+            SettingsRequest::Undo { text, .. } => text.clone(),
             SettingsRequest::Apply { text } => checked_text(text, version)?,
             SettingsRequest::Add { section } => base + section,
             SettingsRequest::Remove { name } => remove_vip(&base, &config, name)?,

@@ -73,7 +73,7 @@ impl Engine {
                 name = vip.config.name
             )),
             None => Ok(format!(
-                "{} is in standby and hands over its VIPs; to undo: haclusterd unstandby",
+                "{0} is in standby and hands over its VIPs; to undo: haclusterd unstandby {0}",
                 self.config.record.name
             )),
         }
@@ -111,7 +111,7 @@ impl Engine {
         };
         let record = peer.record();
         if record.is_some_and(|record| record.standby) {
-            return format!("{name} is in standby; to undo: haclusterd unstandby");
+            return format!("{name} is in standby; to undo: haclusterd unstandby {name}");
         }
         let reason = record.map(|record| record.reason.clone()).filter(|reason| !reason.is_empty());
         match (reason, self.election.bid_of(peer, vip)) {

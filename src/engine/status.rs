@@ -32,6 +32,7 @@ impl Engine {
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         Snapshot {
             services: Default::default(),
+            health: None,
             schema: SCHEMA,
             version: self.config.record.version.clone(),
             node: self.config.record.name.clone(),
@@ -420,7 +421,7 @@ impl Engine {
                 let s = left.as_secs() + 1;
                 warnings.push(format!(
                     "{name} is held down for {s} s more after repeated failures, so all healthy nodes rank \
-                     before it; to end this, run `haclusterd clear-failures` there"
+                     before it; to end this, run `haclusterd clear-failures {name}`"
                 ));
             }
         }

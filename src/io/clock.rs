@@ -86,6 +86,12 @@ pub fn wall() -> i64 {
     unix_seconds(SystemTime::now())
 }
 
+/// Like [`wall`], in milliseconds.
+#[must_use]
+pub fn wall_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
+}
+
 #[must_use]
 pub fn unix_seconds(time: SystemTime) -> i64 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();

@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, PoisonError};
-use std::time::SystemTime;
 
 /// Begins each event that tells of a lost change of the cluster. `haclusterd doctor` looks for it.
 pub const LOST_CHANGE: &str = "a change is lost";
@@ -58,8 +57,7 @@ impl Events {
 
     /// Adds an event that happened now. `warning`: it needs attention.
     pub fn note(&self, warning: bool, text: &str) {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let unix_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+        let unix_ms = super::clock::wall_ms();
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         let id = kept.back().map_or(1, |last| last.id + 1);
         let text = text.chars().take(MAX_TEXT).collect();

@@ -24,21 +24,32 @@ pub fn addresses() -> nix::Result<Vec<(String, IpAddr)>> {
 }
 
 /// Like [`addresses`], with the prefix lengths.
-fn networks() -> nix::Result<Vec<(String, IpNet)>> {
+pub(crate) fn networks() -> nix::Result<Vec<(String, IpNet)>> {
     let ip = |address: SockaddrStorage| {
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
         v4.or_else(|| Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())))
     };
     let network = |entry: InterfaceAddress| {
-        Some((entry.interface_name, IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?))
+        // An IPv4 address can have a label such as eth0:1.
+        let name = entry.interface_name.split(':').next()?.to_owned();
+        Some((name, IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?))
     };
     Ok(getifaddrs()?.filter_map(network).collect())
 }
 
-/// Whether the address is in a subnet of this host.
+/// The network interface of this host whose subnet contains the address.
 #[must_use]
-pub fn is_neighbor(addr: IpAddr) -> bool {
-    networks().unwrap_or_default().iter().any(|(_, net)| net.contains(&addr))
+pub fn interface_near(addr: IpAddr) -> Option<String> {
+    let near = networks().ok()?.into_iter().filter(|(name, net)| name != "lo" && net.contains(&addr));
+    near.min_by_key(|(_, net)| std::cmp::Reverse(net.prefix_len())).map(|(name, _)| name)
+}
+
+/// The source address of this host's packets to `target`. `None`: there is no route. Sends nothing.
+#[must_use]
+pub fn source_to(target: IpAddr) -> Option<IpAddr> {
+    let socket = std::net::UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect((target, crate::config::DEFAULT_PORT)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// The interface of this host that has the address. Binding a socket to the address would not prove that there is one, because the host

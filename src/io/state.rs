@@ -15,7 +15,8 @@ use super::identity::StoreError;
 use super::identity::store::{StateDir, read_private};
 use crate::engine::consensus::Votes;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::document::{Document, ProvenDocument};
+use haclusterd_proto::control::SettingsVersion;
+use haclusterd_proto::document::{Document, ProvenDocument, Stamp};
 use haclusterd_proto::settings::Settings;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 const CLUSTER: &str = "cluster.json";
 const SETTINGS: &str = "settings.json";
+const HISTORY: &str = "history.json";
 const PEERS: &str = "peers.json";
 const GENERATION: &str = "generation";
 const LEFT: &str = "left";
@@ -82,7 +84,7 @@ pub fn store_standby(dir: &Path, on: bool) -> Result<(), StateError> {
 pub fn retire(dir: &Path) -> Result<(), StateError> {
     let state = StateDir::lock(dir)?;
     // `left` is deleted last: if the daemon crashes before, the node still refuses to start.
-    [IDENTITY, CLUSTER, SETTINGS, PEERS, GENERATION, LEASE, STANDBY, LEFT]
+    [IDENTITY, CLUSTER, SETTINGS, HISTORY, PEERS, GENERATION, LEASE, STANDBY, LEFT]
         .iter()
         .for_each(|name| state.remove(name));
     Ok(())
@@ -141,6 +143,18 @@ pub fn load_settings(dir: &Path) -> Option<Settings> {
 /// Stores the cluster settings that this node uses from now on.
 pub fn store_settings(dir: &Path, settings: &Settings) -> Result<(), StateError> {
     Ok(StateDir::lock(dir)?.replace(SETTINGS, &json(settings))?)
+}
+
+/// Returns the last versions of the cluster settings, each with the version of the cluster document in which this node first saw it.
+#[must_use]
+pub fn load_history(dir: &Path) -> Vec<(Stamp, SettingsVersion)> {
+    let bytes = read_private(&dir.join(HISTORY)).ok().flatten().unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
+}
+
+/// Stores what [`load_history`] returns.
+pub fn store_history(dir: &Path, history: &[(Stamp, SettingsVersion)]) -> Result<(), StateError> {
+    Ok(StateDir::lock(dir)?.replace(HISTORY, &json(&history))?)
 }
 
 /// Returns the last known addresses of the members, or an empty list if the file is missing or damaged.

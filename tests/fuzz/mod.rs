@@ -66,6 +66,7 @@ targets! {
     link::arp,
     link::ndp,
     operator::control,
+    operator::remote,
     operator::token,
     files::configuration,
     files::keepalived_conf,

@@ -1,5 +1,6 @@
 //! Parsers of data from operators and their programs.
 
+use crate::daemon::remote;
 use crate::io::control::{client, server};
 use haclusterd_proto::token::Token;
 
@@ -11,6 +12,11 @@ pub fn control(line: &[u8]) {
     if let Ok(response) = client::decode(line) {
         assert_eq!(client::decode(&serde_json::to_vec(&response).unwrap()), Ok(response));
     }
+}
+
+/// Parses a command of another node, or its response.
+pub fn remote(bytes: &[u8]) {
+    let _ = remote::decode(bytes, 1 << 16);
 }
 
 /// Parses a join token. The parser only corrects capital letters and surrounding spaces.
@@ -45,6 +51,7 @@ pub mod seeds {
             Request::Forecast { down: vec![name()] },
             Request::Settings(SettingsRequest::Apply { text: "version = 1\n[cluster]\n".into() }),
             Request::Events { after: 7 },
+            Request::On { node: name(), request: Box::new(Request::Priority(120)) },
         ];
         let then = VipForecast { name: "web".into(), owner: Some(name()), new_owner: None };
         let event =
@@ -57,6 +64,17 @@ pub mod seeds {
             Response::Error("there is no VIP web".into()),
         ];
         requests.iter().map(json).chain(responses.iter().map(json)).collect()
+    }
+
+    pub fn remote() -> Vec<Vec<u8>> {
+        vec![
+            remote::encode(&remote::Message::Request {
+                id: 1,
+                time: None,
+                request: Box::new(Request::Priority(120)),
+            })
+            .unwrap(),
+        ]
     }
 
     pub fn token() -> Vec<Vec<u8>> {

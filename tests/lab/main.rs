@@ -15,6 +15,7 @@ mod compare;
 mod crowd;
 mod disk;
 mod edges;
+mod everyday;
 mod finishing;
 mod frr;
 mod handover;

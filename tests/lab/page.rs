@@ -21,8 +21,8 @@ impl Browser {
         let driver =
             driver.arg("--port=9515").stdout(Stdio::null()).spawn().expect("chromedriver is installed");
         let mut browser = Browser { net: lab.net, driver, session: String::new() };
-        let options =
-            json!({ "args": ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"] });
+        let phone = json!({ "deviceMetrics": { "width": 360, "height": 740 } });
+        let options = json!({ "args": ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"], "mobileEmulation": phone });
         let wanted = json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": options } } });
         let session = OnceCell::new();
         lab.until("the browser has started", |_| {
@@ -71,5 +71,14 @@ fn status_page_shows_the_owner_and_updates_itself() {
             "{}",
             browser.text()
         );
+        lab.until("the page begins with OK", |_| browser.text().starts_with("OK"));
+        lab.net.cut(3);
+        lab.until("the page shows the fix", |_| {
+            browser.text().starts_with("DEGRADED") && browser.text().contains("haclusterd remove lb3")
+        });
+        let width = json!({ "script": "return document.documentElement.scrollWidth", "args": [] });
+        assert_eq!(browser.request("/execute/sync", &width), 360);
+        lab.net.cut(1);
+        lab.until("the page notices that its node is gone", |_| browser.text().starts_with("UNKNOWN"));
     });
 }

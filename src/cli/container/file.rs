@@ -1,8 +1,8 @@
 //! Updates the configuration file with the values of environment variables. The rest of the file stays unchanged.
 
 use super::environment::{Environment, Router};
-use crate::cli::priority::set_node_key;
 use crate::config;
+use crate::config::file::set_node_key;
 use ipnet::IpNet;
 use std::net::SocketAddr;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};

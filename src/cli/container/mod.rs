@@ -7,7 +7,7 @@ mod nginx;
 mod start;
 
 use super::join::Failure;
-use super::{ANSWER_TIMEOUT, FAILED, Paths, RunArgs, fail, init, print, token};
+use super::{ANSWER_TIMEOUT, FAILED, Paths, RunArgs, fail, print, token};
 use crate::config::Config;
 use crate::io::control;
 use crate::io::identity::store::{StateDir, read_private};
@@ -150,7 +150,7 @@ fn apply_environment(environment: &Environment, paths: &Paths) -> Result<(), Str
     let new = file::updated(&text, environment, listen)?;
     Config::parse(&new, &paths.config).map_err(|error| error.to_string())?;
     if new != text {
-        init::replace_config(&paths.config, &new)?;
+        crate::config::file::replace_config(&paths.config, &new)?;
     }
     if !environment.invite.is_empty() {
         let (invited, socket) = (environment.invite.clone(), paths.socket.clone());

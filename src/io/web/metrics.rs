@@ -82,6 +82,7 @@ fn cluster(registry: &mut Registry, snapshot: &Snapshot) {
     let build_info = ("build_info", "Always 1; the labels describe this node", None);
     add_gauges(registry, build_info, [(labels, Some(1.0))].into_iter());
     let gauges = [
+        ("health", "0: OK, 1: DEGRADED, 2: DOWN", f64::from(snapshot.summary().state as u8)),
         ("voters", "Number of voters", cluster.voters.len() as f64),
         ("voters_in_contact", "Voters that answer this node", cluster.voters_in_contact as f64),
         ("voters_needed", "Voters that make a majority", cluster.quorum as f64),

@@ -1,6 +1,6 @@
 - name: Hand over the VIPs and leave the cluster
   ansible.builtin.command:
-    cmd: haclusterd leave
+    cmd: haclusterd leave --yes
     removes: /var/lib/haclusterd/identity.pem
 
 - name: Stop the daemon

@@ -1,0 +1,65 @@
+# Builds, tests and publishes a release when a version is tagged.
+#
+# The repository needs the secret RELEASE_KEY, from `gpg --armor --export-secret-keys`, without a passphrase. GitHub Pages must deploy from
+# Actions, and its environment must allow tags.
+name: Release
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+"]
+permissions:
+  contents: read
+
+jobs:
+  build:
+    runs-on: ubuntu-24.04
+    container:
+      # The binaries need the version of glibc with which they are built. The tests create namespaces.
+      image: rust:1-bookworm
+      options: --privileged --cgroupns=host
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - name: Compare the tag with the version
+        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: rustup component add clippy rustfmt && make test
+      - run: make test-package
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist
+
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    environment: github-pages
+    permissions:
+      contents: write
+      pages: write
+      id-token: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: target/dist
+      - name: Add the packages of the last releases, for downgrades
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          for tag in $(gh release list --limit 5 --json tagName --jq '.[].tagName'); do
+            gh release download "$tag" --pattern '*.deb' --dir target/dist/apt/pool --skip-existing
+          done
+      - name: Sign
+        env:
+          SECRET_KEY: ${{ secrets.RELEASE_KEY }}
+        run: |
+          printenv SECRET_KEY | gpg --batch --import
+          RELEASE_KEY=$(gpg --list-secret-keys --with-colons | awk -F: '/^fpr/ { print $10; exit }') deploy/release/sign.sh
+      - name: Keep the files of this version
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: gh release create "$GITHUB_REF_NAME" --notes "See CHANGELOG.md." target/dist/{haclusterd*,SHA256SUMS*,*.json,*.txt}
+      - uses: actions/upload-pages-artifact@v3
+        with:
+          path: target/dist
+      - uses: actions/deploy-pages@v4

@@ -1,0 +1,60 @@
+#!/usr/bin/env bash
+# Builds a release in target/dist. sign.sh completes it. `make release` runs this on Debian 12 for amd64.
+#
+#   RELEASE_URL    where it will be published [default: `url` in README.md]
+#   RELEASE_ARCHS  [default: amd64 arm64]
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+export CARGO_TARGET_DIR=$PWD/target
+dist=$PWD/target/dist work=$PWD/target/release-work
+archs=${RELEASE_ARCHS:-amd64 arm64}
+url=${RELEASE_URL:-$(sed -n 's/^ *url=\([^;]*\);.*/\1/p' README.md)}
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+export SOURCE_DATE_EPOCH
+
+. tests/need.sh rpmbuild:rpm python3:python3
+rm -rf "$dist" "$work"
+mkdir -p "$dist/apt/pool" "$work"
+
+make packaging
+version=$(target/release/haclusterd --version | cut -d ' ' -f 2)
+
+# use_cross_compiler: lets cargo build for arm64.
+use_cross_compiler() {
+    local triple=aarch64-unknown-linux-gnu rust=$PWD/target/rust-arm64
+    . tests/need.sh aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu /usr/aarch64-linux-gnu/lib/libc.a:libc6-dev-arm64-cross
+    export CARGO_BUILD_TARGET=$triple CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+    if [ ! -d "$rust" ] && timeout 60 rustup target add $triple; then return; fi
+    if [ ! -d "$rust" ] && ! micromamba create --yes --quiet --prefix "$rust" --channel conda-forge rust rust-std-$triple; then
+        echo "neither rustup nor micromamba can install Rust for $triple; to leave it out: make release RELEASE_ARCHS=amd64" >&2
+        exit 1
+    fi
+    export RUSTC=$rust/bin/rustc
+}
+
+# package ARCH: builds the Debian package, and the RPM and the tar.gz with the same files. Also builds the static binary.
+package() {
+    local machine=x86_64 binary=target/release/haclusterd root=$work/$1 deb=$dist/haclusterd_$version-1_$1.deb
+    if [ "$1" = arm64 ]; then
+        use_cross_compiler
+        machine=aarch64 binary=target/$CARGO_BUILD_TARGET/release/haclusterd
+    fi
+    cargo rustc --release --locked --bin haclusterd -- -C target-feature=+crt-static
+    cp "$binary" "$dist/haclusterd-$version-$machine-static"
+    cargo build --release --locked --bin haclusterd
+    cargo deb --no-build --no-strip ${CARGO_BUILD_TARGET:+--target "$CARGO_BUILD_TARGET"} --output "$deb"
+    ln "$deb" "$dist/apt/pool/"
+    dpkg-deb --extract "$deb" "$root"
+    install -m 644 LICENSE-* "$root/usr/share/doc/haclusterd/"
+    # Without directories, so that unpacking it over / does not change their modes.
+    (cd "$root" && find usr -type f | sort) |
+        tar --create --gzip --directory "$root" --files-from - --owner 0 --group 0 --numeric-owner --mtime "@$SOURCE_DATE_EPOCH" \
+            --file "$dist/haclusterd-$version-$machine.tar.gz"
+    rpmbuild --quiet -bb --target "$machine" --define "_topdir $work/rpm" --define "version $version" --define "files_from $root" \
+        deploy/release/haclusterd.spec
+    mv "$work/rpm/RPMS/$machine"/*.rpm "$dist"
+}
+for arch in $archs; do (package "$arch"); done
+
+cp target/packaging/{THIRD-PARTY-NOTICES.txt,sbom.cdx.json} "$dist"
+sed "s|^\( *url=\)[^;]*;|\1$url;|" README.md >"$dist/README.md"

@@ -1,0 +1,46 @@
+# The RPM has the files of the Debian package. build.sh defines `version` and `files_from`.
+%global __os_install_post %{nil}
+%global _build_id_links none
+
+Name: haclusterd
+Version: %{version}
+Release: 1
+Summary: Virtual IP addresses for nginx hosts, each with exactly one owner
+License: MIT OR Apache-2.0
+URL: https://github.com/haclusterd/haclusterd
+Requires(post): systemd
+Requires(preun): systemd
+Recommends: ca-certificates
+
+%description
+Keeps a virtual IP address on exactly one of several nginx hosts, and moves it
+when that host, its link, its nginx or its daemon fails.
+
+%install
+cp -a %{files_from}/. %{buildroot}
+rm -r %{buildroot}/usr/share/lintian
+mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site-functions
+
+%post
+systemd-sysusers haclusterd.conf
+[ "$1" != 1 ] || systemctl --quiet --no-reload enable haclusterd
+if [ -d /run/systemd/system ]; then
+    systemctl daemon-reload
+    systemctl try-restart haclusterd || true
+fi
+
+%preun
+if [ "$1" = 0 ]; then
+    systemctl --quiet --no-reload disable haclusterd
+    [ ! -d /run/systemd/system ] || systemctl stop haclusterd
+fi
+
+%files
+/usr/sbin/haclusterd
+/usr/lib/systemd/system/*
+/usr/lib/sysusers.d/*
+/usr/share/bash-completion/completions/*
+/usr/share/fish/vendor_completions.d/*
+/usr/share/zsh/site-functions/*
+/usr/share/man/man1/*
+/usr/share/doc/haclusterd

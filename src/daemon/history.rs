@@ -1,0 +1,74 @@
+//! The last versions of the cluster settings, for `haclusterd settings history` and `undo`. The cluster document only has the present one, so
+//! each node stores those that it has seen.
+
+use super::control_api::ControlApi;
+use super::settings;
+use crate::io::clock;
+use crate::io::state::{self, StateError};
+use futures::future::join_all;
+use haclusterd_proto::control::{Request, Response, SettingsVersion};
+use haclusterd_proto::document::Document;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+const MAX_VERSIONS: usize = 32;
+/// Maximum length of all texts together, in bytes: enough for two of the longest ones.
+const MAX_BYTES: usize = 400 * 1024;
+
+/// Stores the document's settings if they are new. `of_file`: the VIPs and timers of this node's file, if it has used them until now.
+pub(super) fn record(dir: &Path, document: &Document, of_file: Option<String>) -> Result<(), StateError> {
+    let (version, text) = (document.settings.version, document.settings.text.clone());
+    let mut history = state::load_history(dir);
+    if version == 0 || history.last().is_some_and(|(_, last)| last.version == version && last.text == text) {
+        return Ok(());
+    }
+    // Versions that were lost after a split have numbers that now mean other texts.
+    history.retain(|(stamp, old)| {
+        old.version == 0 || old.version < version && stamp.common_version(&document.stamp) >= stamp.version
+    });
+    let first = of_file.filter(|_| history.is_empty()).map(|text| SettingsVersion {
+        version: 0,
+        unix_ms: None,
+        by: String::new(),
+        change: "as in the configuration files".into(),
+        text,
+    });
+    let change = document.changes.iter().rfind(|change| settings::is_change(&change.text));
+    let (by, change) = change.map(|change| (change.by.clone(), change.text.clone())).unwrap_or_default();
+    let new = SettingsVersion { version, unix_ms: Some(clock::wall_ms()), by, change, text };
+    history.extend(first.into_iter().chain([new]).map(|one| (document.stamp.clone(), one)));
+    while history.len() > MAX_VERSIONS
+        || history.iter().map(|(_, one)| one.text.len()).sum::<usize>() > MAX_BYTES
+    {
+        history.remove(0);
+    }
+    state::store_history(dir, &history)
+}
+
+impl ControlApi {
+    /// The versions that this node has stored.
+    pub fn own_history(&self) -> Vec<SettingsVersion> {
+        state::load_history(&self.state_dir).into_iter().map(|(_, version)| version).collect()
+    }
+
+    /// The same, completed by other nodes if this one has missed some. Only nodes that may change the settings anyway are believed.
+    pub async fn history(&self) -> Vec<SettingsVersion> {
+        let document = &self.document.newest().document;
+        let present = document.settings.version;
+        let wanted = present.saturating_sub(MAX_VERSIONS as u64 - 1)..=present;
+        let mut all: BTreeMap<u64, SettingsVersion> =
+            self.own_history().into_iter().map(|one| (one.version, one)).collect();
+        if present > 0 && wanted.clone().any(|version| !all.contains_key(&version)) {
+            let managers = document.members.iter().filter(|member| document.may_manage(member.node()));
+            for response in
+                join_all(managers.take(8).map(|member| self.ask_node(&member.name, Request::History))).await
+            {
+                let Response::History(theirs) = response else { continue };
+                for one in theirs {
+                    all.entry(one.version).or_insert(one);
+                }
+            }
+        }
+        all.into_values().filter(|one| wanted.contains(&one.version)).collect()
+    }
+}

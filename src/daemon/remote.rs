@@ -1,0 +1,207 @@
+//! Commands for another node, such as `haclusterd standby lb2`. The request and its response are each one QUIC stream: the byte `C`, and JSON
+//! that is compressed with zstd.
+//!
+//! The receiver decides by the sender's key whether it obeys (`managed_from`).
+
+use super::control_api::ControlApi;
+use crate::engine::time::Instant;
+use crate::io::clock;
+use crate::io::identity::random;
+use crate::io::quic::STREAM_MAX;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::control::{NodeCommand, Request, Response};
+use haclusterd_proto::member::line;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Semaphore, oneshot};
+
+/// First byte of each message.
+pub(super) const COMMAND: u8 = b'C';
+/// Shorter than the time for which a command waits for its own daemon.
+const TIMEOUT: Duration = Duration::from_millis(2500);
+/// Maximum length of a message's JSON in bytes.
+const MAX_JSON: usize = 1 << 20;
+/// The same for a request. Any member can send requests, and a few bytes can expand to a megabyte.
+const MAX_REQUEST: usize = 1024;
+/// Maximum number of other nodes' requests that are carried out at the same time.
+const MAX_RUNNING: usize = 8;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Message {
+    /// A node that was cut off would get a request when it returns, long after the operator was told that it failed. So the sender first asks
+    /// for the receiver's time, and the request names it.
+    Request {
+        id: u64,
+        time: Option<Instant>,
+        request: Box<Request>,
+    },
+    Time {
+        id: u64,
+        time: Instant,
+    },
+    Response {
+        id: u64,
+        unix_ms: u64,
+        response: Response,
+    },
+}
+
+/// The requests between this node and others that are under way.
+pub(super) struct Remote {
+    waiting: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<Message>>>,
+    running: Arc<Semaphore>,
+}
+
+impl Remote {
+    pub fn new() -> Remote {
+        Remote { waiting: Mutex::default(), running: Arc::new(Semaphore::new(MAX_RUNNING)) }
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), oneshot::Sender<Message>>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ControlApi {
+    /// Has the node with this name answer a request.
+    pub async fn ask_node(&self, name: &str, request: Request) -> Response {
+        let document = &self.document.newest().document;
+        let Some(node) = document.named(name).map(|member| member.node()) else {
+            let all: Vec<&str> = document.members.iter().map(|member| member.name.as_str()).collect();
+            return Response::Error(format!("there is no member {name}; the members are {}", all.join(", ")));
+        };
+        let (sent_ms, mut was_sent) = (clock::wall_ms(), false);
+        let exchanges = async {
+            match self.exchange(node, None, &request).await? {
+                Message::Time { time, .. } => {
+                    was_sent = true;
+                    self.exchange(node, Some(time), &request).await
+                }
+                response => Some(response),
+            }
+        };
+        let Ok(Some(Message::Response { unix_ms, mut response, .. })) =
+            tokio::time::timeout(TIMEOUT, exchanges).await
+        else {
+            let doubt = if was_sent { ", but may have carried out the command" } else { "" };
+            return Response::Error(format!("{name} does not answer{doubt}; see `haclusterd members`"));
+        };
+        match &mut response {
+            // Times by this node's clock, so that the events of all nodes can be sorted.
+            Response::Events(events) => {
+                let own_ms = unix_ms.max(sent_ms).min(clock::wall_ms());
+                for event in events {
+                    event.unix_ms = own_ms.saturating_sub(unix_ms.saturating_sub(event.unix_ms));
+                }
+            }
+            // A terminal shows them.
+            Response::Done(text) | Response::Error(text) => *text = line(text, 2000),
+            _ => {}
+        }
+        response
+    }
+
+    /// `None`: there is no connection to the node.
+    async fn exchange(&self, node: NodeId, time: Option<Instant>, request: &Request) -> Option<Message> {
+        let (id, (sender, answer)) = (u64::from_le_bytes(random()), oneshot::channel());
+        self.remote.waiting().retain(|_, sender| !sender.is_closed());
+        self.remote.waiting().insert((node, id), sender);
+        let bytes = encode(&Message::Request { id, time, request: Box::new(request.clone()) })?;
+        if self.transport.stream_to(node, bytes) { answer.await.ok() } else { None }
+    }
+
+    /// Handles a message that begins with [`COMMAND`]. `managed_from`: as in this node's configuration.
+    pub fn receive_command(self: &Arc<ControlApi>, from: NodeId, bytes: &[u8], managed_from: &[String]) {
+        let is_asked =
+            self.remote.waiting().iter().any(|((node, _), sender)| *node == from && !sender.is_closed());
+        let (id, time, request) = match decode(bytes, if is_asked { MAX_JSON } else { MAX_REQUEST }) {
+            Some(Message::Request { id, time, request }) => (id, time, request),
+            Some(answer @ (Message::Time { id, .. } | Message::Response { id, .. })) => {
+                return drop(self.remote.waiting().remove(&(from, id)).map(|sender| sender.send(answer)));
+            }
+            None => return,
+        };
+        let document = &self.document.newest().document;
+        let name = document.name_of(from);
+        if !document.may_manage(from) || !managed_from.is_empty() && !managed_from.contains(&name) {
+            let text = format!(
+                "cluster.managed_from does not list {name}: run the command on {}",
+                managed_from.join(" or ")
+            );
+            return self.respond(from, id, Response::Error(text));
+        }
+        if request.command().is_some() && time.is_none_or(|time| clock::now().since(time) > TIMEOUT) {
+            let _ = encode(&Message::Time { id, time: clock::now() })
+                .map(|bytes| self.transport.stream_to(from, bytes));
+            return;
+        }
+        let Ok(permit) = self.remote.running.clone().try_acquire_owned() else {
+            return self.respond(
+                from,
+                id,
+                Response::Error("that node is busy with other commands; try again".into()),
+            );
+        };
+        let api = self.clone();
+        tokio::spawn(async move {
+            api.respond(from, id, api.obey(&name, *request).await);
+            drop(permit);
+        });
+    }
+
+    /// Carries out the request of the node `sender`.
+    async fn obey(&self, sender: &str, request: Request) -> Response {
+        let command = request.command();
+        let response = match request {
+            Request::History => Response::History(self.own_history()),
+            Request::Snapshot
+            | Request::Events { .. }
+            | Request::Priority(_)
+            | Request::Node(NodeCommand::Standby { force: false, .. } | NodeCommand::ClearFailures) => {
+                self.answer(request).await
+            }
+            _ => Response::Error("this command only works on the node itself".into()),
+        };
+        if let (Some(command), Response::Done(_)) = (command, &response) {
+            let text = format!("an operator on {sender} ran `haclusterd {command}` for this node");
+            tracing::info!("{text}");
+            self.events.note(false, &text);
+        }
+        response
+    }
+
+    /// Sends a response. Of a list that is too long, it sends the newer part.
+    fn respond(&self, to: NodeId, id: u64, mut response: Response) {
+        loop {
+            match (
+                encode(&Message::Response { id, unix_ms: clock::wall_ms(), response: response.clone() }),
+                &mut response,
+            ) {
+                (Some(bytes), _) => {
+                    let _ = self.transport.stream_to(to, bytes);
+                    return;
+                }
+                (None, Response::Events(all)) if all.len() > 1 => drop(all.drain(..all.len() / 2)),
+                (None, Response::History(all)) if all.len() > 1 => drop(all.drain(..all.len() / 2)),
+                (None, Response::Error(_)) => return,
+                (None, _) => {
+                    response = Response::Error("the answer is too long; run the command on that node".into())
+                }
+            }
+        }
+    }
+}
+
+/// `None`: the message is too long.
+pub(crate) fn encode(message: &Message) -> Option<Vec<u8>> {
+    let json = serde_json::to_vec(message).ok().filter(|json| json.len() <= MAX_JSON)?;
+    Some([vec![COMMAND], zstd::bulk::compress(&json, 0).ok()?].concat())
+        .filter(|bytes| bytes.len() <= STREAM_MAX)
+}
+
+/// `None`: the message is malformed, or its JSON is longer than `max` bytes.
+pub(crate) fn decode(bytes: &[u8], max: usize) -> Option<Message> {
+    serde_json::from_slice(&zstd::bulk::decompress(bytes.get(1..)?, max).ok()?).ok()
+}
