@@ -166,7 +166,8 @@ pub struct Advert {
     pub held_down_ms: u32,
     /// A check of the sender has failed, so it ranks after all healthy nodes, whatever its priority.
     pub unhealthy: bool,
-    /// Time in seconds until the sender's next advert at the latest, if neither of the two nodes votes.
+    /// Time in seconds until the sender's next advert at the latest, if neither of the two nodes votes. In an advert
+    /// to a voter, see [`Advert::is_spare`].
     pub pause_s: u8,
     /// One for each VIP, sorted by its ID. While nothing changes, each advert contains the same list.
     pub bids: Arc<[Bid]>,
@@ -342,6 +343,15 @@ pub enum Step {
 }
 
 impl Advert {
+    /// Seconds between two adverts of a spare member to the voters.
+    pub const SPARE_PAUSE_S: u8 = 2;
+
+    /// Whether this advert to a voter comes from a spare member: one that requests no VIP, and sends adverts rarely.
+    #[must_use]
+    pub fn is_spare(&self) -> bool {
+        self.pause_s == Advert::SPARE_PAUSE_S && self.bids.iter().all(|bid| !bid.want)
+    }
+
     /// Returns true if the advert keeps all limits. An honest node sends no other.
     #[must_use]
     pub fn is_sound(&self) -> bool {

@@ -8,6 +8,7 @@ use super::directory::Directory;
 use super::remote::{self, Remote};
 use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, Start, ToBackground, ToCore};
 use crate::config::{Config, Source, file};
+use crate::engine::health::Outcome;
 use crate::engine::time::Timers;
 use crate::engine::{Input, membership};
 use crate::io::checks::{self, Running};
@@ -28,6 +29,7 @@ use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::token::TokenId;
 use haclusterd_proto::{NodeId, Priority};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -41,7 +43,8 @@ const SOCKETS_INTERVAL: Duration = Duration::from_secs(2);
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the daemon looks for problems. It also does that a second after each event.
 const PROBLEMS_INTERVAL: Duration = Duration::from_secs(30);
-const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+/// Records are sent to all members when they change. The rounds only reach members to which that has failed.
+const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of gossip messages that wait. Each can have 64 KiB. chitchat repeats what is lost.
 const GOSSIP_QUEUE: usize = 64;
 /// How long final messages get to reach their receiver: the answer to `haclusterd leave`, and the cluster
@@ -510,7 +513,18 @@ fn shared_settings(start: &Start) -> String {
 
 fn update_checks(checks: &mut Running, config: &Config, core: &QueueSender<ToCore>) {
     let core = core.clone();
+    // After `rise` passes in a row, further ones change nothing, and need not wake the core thread. The first few may have arrived
+    // before the engine knew the check.
+    let enough =
+        config.checks.iter().map(|check| u64::from(check.counting.rise)).max().unwrap_or_default() + 20;
+    let passes: Mutex<BTreeMap<(String, String), u64>> = Mutex::default();
     let report: checks::Report = Arc::new(move |name: &str, part: &str, outcome| {
+        let mut passes = passes.lock().unwrap_or_else(PoisonError::into_inner);
+        let in_a_row = passes.entry((name.to_owned(), part.to_owned())).or_default();
+        *in_a_row = if outcome == Outcome::Pass { *in_a_row + 1 } else { 0 };
+        if *in_a_row > enough {
+            return;
+        }
         core.send(ToCore::Input(Input::Check { name: name.to_owned(), part: part.to_owned(), outcome }));
     });
     checks.update(config, &report);

@@ -1,6 +1,7 @@
 //! Sends this node's adverts and publishes its member record.
 
 use super::Engine;
+use super::pace::Pace;
 use super::shutdown::ShutdownPhase;
 use super::time::Instant;
 use super::vips::VipState;
@@ -13,7 +14,8 @@ impl Engine {
     pub(super) fn advertise(&mut self, now: Instant) {
         let seq = self.next_seq(now);
         let listeners = self.election.listeners();
-        let to_all = self.due.advertised(listeners.len(), self.election.timers.advert, now);
+        self.choose_pace(now);
+        let to_all = self.due.advertised(listeners.len(), self.pacing.interval(&self.election.timers), now);
         self.outbox.send_delayed_answers(now);
         // Regular adverts renew leases, and only voters grant them.
         for to in listeners.into_iter().filter(|to| to_all || self.election.voters.is_voter(*to)) {
@@ -88,7 +90,11 @@ impl Engine {
             resumes: self.election.lease.resumes(to),
             held_down_ms: u32::try_from(self.health.hold_down.left(now).as_millis()).unwrap_or(u32::MAX),
             unhealthy: self.is_unhealthy(self.me()),
-            pause_s: self.due.idle_pause(),
+            pause_s: match self.election.voters.is_voter(to) {
+                true if self.pacing.pace == Pace::Spare => Advert::SPARE_PAUSE_S,
+                true => 1,
+                false => self.due.idle_pause(),
+            },
             bids: self.election.bids().clone(),
         }
     }

@@ -190,6 +190,11 @@ impl Due {
         self.idle_pause
     }
 
+    /// Whether there were more than ten other members at the last advert to all of them.
+    pub fn is_large_cluster(&self) -> bool {
+        self.idle_pause > 1
+    }
+
     /// Whether the published record, the hooks or the saved state may have to be updated.
     pub fn must_report(&self) -> bool {
         self.report

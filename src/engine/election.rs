@@ -3,7 +3,7 @@
 use super::Config;
 use super::lease::Lease;
 use super::owner::Owner;
-use super::peers::{Peer, Peers};
+use super::peers::{Expected, Peer, Peers};
 use super::time::{Instant, Timers};
 use super::vips::VipState;
 use super::voter::Voter;
@@ -121,10 +121,18 @@ impl Election {
         }
     }
 
-    /// Updates with which nodes this one renews leases. Call it after a change of the voters or the members.
-    pub fn set_paces(&mut self) {
+    /// Updates how often messages of each node are expected. Call it after a change of the voters, the members or this node's pace.
+    pub fn set_paces(&mut self, is_spare: bool, now: Instant) {
         let (voters, votes) = (&self.voters, self.voters.is_voter(self.me));
-        self.peers.set_paces(|node| votes || voters.is_voter(node));
+        let expected = |node| match voters.is_voter(node) {
+            false if !votes => Expected::Idle,
+            _ if voters.mode() == Mode::TwoNode => Expected::Fast,
+            false => Expected::AsAdvertised,
+            true if is_spare => Expected::Spare,
+            true => Expected::Steady,
+        };
+        self.peers.set_paces(expected, &self.timers, now);
+        self.lease.set_spare(is_spare);
     }
 
     /// The other nodes, for the choice of the next voters.

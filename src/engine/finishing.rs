@@ -243,7 +243,9 @@ impl Engine {
         if let Some(vip) = self.vips.get_mut(connections.vip) {
             vip.finishing = Some(Finishing { remaining: Some(connections.remaining), ..finishing });
         }
-        if let Some((owner, ..)) = finishing.reported_to {
+        // Otherwise, a thousand VIPs without connections would cause a thousand messages.
+        let has_news = connections.remaining > 0 || finishing.remaining.is_some();
+        if let Some((owner, ..)) = finishing.reported_to.filter(|_| has_news) {
             self.outbox.send(owner, Message::Connections(connections));
         }
     }

@@ -24,6 +24,8 @@ impl Engine {
         match &input {
             // The functions below mark the VIPs if there is anything new.
             Input::Deadline | Input::Message { .. } | Input::Connected(..) => {}
+            // Many VIPs wait for their next deadline, so that the kernel removes their addresses together.
+            Input::Connections(_) if self.vips.len() >= super::reconcile::VIPS_PER_RENEWAL => {}
             Input::Connections(connections) => self.schedule_vip(connections.vip, now),
             // If the result affects the VIPs, `refresh_conditions` finds a difference and marks them.
             Input::Check { .. } => self.due.health_check_reported(),
@@ -105,7 +107,7 @@ impl Engine {
             Message::Observation(observation) => self.observation(from, &observation, now),
             Message::Takeover(Takeover { vip, term, why }) => {
                 let is_valid = why.len() <= Takeover::MAX_WHY && !why.contains(char::is_control);
-                if let Some(vip) = self.vips.iter_mut().find(|state| state.id() == vip && is_valid) {
+                if let Some(vip) = self.vips.get_mut(vip).filter(|_| is_valid) {
                     vip.takeover = Some(RecordedTakeover { node: from, term, why });
                 }
             }
@@ -166,7 +168,7 @@ impl Engine {
             self.send_freed(freed, Some(from));
             if requests_vip && self.election.voters.is_voter(from) {
                 let (has_own_pace, interval) =
-                    (self.election.lease.needs_any_vip(), self.election.timers.advert);
+                    (self.election.lease.needs_any_vip(), self.pacing.interval(&self.election.timers));
                 self.due.voter_advertised(has_own_pace, interval, now);
             }
         }
@@ -360,7 +362,7 @@ impl Engine {
         }
         let member = self.election.member_of(mac, now);
         let rival = member.is_some() && member == self.election.voters.other();
-        let Some(at) = self.vips.iter().position(|v| v.id() == vip) else { return };
+        let Some(at) = self.vips.position_of(vip) else { return };
         let vip = &mut self.vips[at];
         vip.prober.heard(mac, now);
         if rival && vip.addresses.is_held() {

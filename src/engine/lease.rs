@@ -11,7 +11,7 @@
 //! - M5: once an advert has released a VIP, answers to older adverts do not grant it.
 //! - M6: an answer counts only for the incarnation that sent the advert.
 
-use super::time::{Instant, MAX_LEASE, Timers};
+use super::time::{Instant, MAX_LEASE, SPARE_SESSION, Timers};
 use haclusterd_proto::cluster::{
     Answer, Bid, Grant, MAX_VOTERS, Refusal, Verdict, VoterSet, VoterSetId, is_same,
 };
@@ -49,6 +49,9 @@ pub struct Lease {
     quorum: usize,
     /// The voter set that this node acts by.
     stamp: VoterSetId,
+    /// This node is a spare member, so its sessions last longer than grants would.
+    #[serde(skip)] // the model has too few nodes
+    is_spare: bool,
 }
 
 /// What this node knows of one voter, by its answers.
@@ -64,6 +67,12 @@ struct VoterState {
     resumes: bool,
     /// Number of the last advert that the voter has answered.
     answered: u64,
+    /// When that advert was sent.
+    #[serde(skip)] // only the pace depends on it
+    answered_sent_at: Instant,
+    /// For a spare member: until when it is in contact with the voter. No grant counts because of this.
+    #[serde(skip)] // the model has too few nodes
+    spare_until: Instant,
     /// Until when its grants count.
     until: Instant,
     rtt: Duration,
@@ -182,6 +191,16 @@ impl Lease {
         self.seq
     }
 
+    /// Notes whether this node is a spare member from the next advert on.
+    pub(super) fn set_spare(&mut self, is_spare: bool) {
+        self.is_spare = is_spare;
+    }
+
+    /// Each voter, and when the last advert that it has answered was sent.
+    pub(super) fn last_answered(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        self.voters.iter().map(|(node, voter)| (*node, voter.answered_sent_at))
+    }
+
     /// Number of this node's session at the voter. 0: none.
     #[must_use]
     pub fn session(&self, voter: NodeId) -> u64 {
@@ -210,7 +229,7 @@ impl Lease {
         {
             return News::default();
         }
-        voter.answered = answer.seq;
+        (voter.answered, voter.answered_sent_at) = (answer.seq, sent);
         voter.rtt = now.since(sent).saturating_sub(Duration::from_micros(answer.kept_us.into()));
         voter.lease = Duration::from_micros(answer.lease_us).min(MAX_LEASE);
         let moved = voter.refusal != answer.refusal;
@@ -228,6 +247,7 @@ impl Lease {
         }
         // If the voter's lease and this node's differ, the shorter one counts.
         voter.until = voter.until.max(sent + timers.holder_of(voter.lease));
+        voter.spare_until = if self.is_spare { sent + SPARE_SESSION } else { Instant::default() };
         if voter.last_verdicts.as_ref().is_some_and(|last_verdicts| is_same(last_verdicts, &answer.verdicts))
         {
             return News { fresh: true, ask: false, moved };
@@ -306,13 +326,13 @@ impl Lease {
     /// Number of voters that accept this node's adverts.
     #[must_use]
     pub fn contacts(&self, now: Instant) -> usize {
-        self.voters.values().filter(|v| v.until > now).count()
+        self.voters.values().filter(|v| v.contact_until() > now).count()
     }
 
     /// The voters that accept this node's adverts, as one bit for each voter.
     #[must_use]
     pub fn contact_bits(&self, now: Instant) -> u8 {
-        self.voters.values().fold(0, |bits, voter| bits << 1 | u8::from(voter.until > now))
+        self.voters.values().fold(0, |bits, voter| bits << 1 | u8::from(voter.contact_until() > now))
     }
 
     /// Checks that a majority of the voters reports the VIP as free or granted to this node.
@@ -322,7 +342,7 @@ impl Lease {
     pub fn free(&self, vip: VipId, now: Instant) -> Result<(), Option<NodeId>> {
         let mut free = 0;
         let mut holder = None;
-        for voter in self.voters.values().filter(|v| v.until > now) {
+        for voter in self.voters.values().filter(|v| v.contact_until() > now) {
             match voter.vips.get(&vip).map(|seen| seen.grant) {
                 Some(Grant::Held { by } | Grant::Overlaps { by }) => holder = Some(by),
                 Some(Grant::Granted | Grant::Free) => free += 1,
@@ -402,6 +422,10 @@ impl Lease {
 }
 
 impl VoterState {
+    fn contact_until(&self) -> Instant {
+        self.until.max(self.spare_until)
+    }
+
     /// Notes which incarnation of the voter answers. Returns false if its answer must be ignored (H7).
     ///
     /// While the grants of one incarnation last, the next one cannot grant anything (V0). So another incarnation that
@@ -416,11 +440,11 @@ impl VoterState {
         if self.incarnation == Some(incarnation) {
             return true;
         }
-        if self.until > now {
+        if self.contact_until() > now {
             return false;
         }
         let silence = timers.silence();
-        self.counts_from = match (self.incarnation, self.until) {
+        self.counts_from = match (self.incarnation, self.contact_until()) {
             (None, _) if self.resumes => now, // this node's previous incarnation knew the voter
             (_, never) if never == Instant::default() => known_since.unwrap_or(now) + silence,
             (_, ended) => ended + silence.saturating_sub(timers.holder()),
@@ -431,7 +455,7 @@ impl VoterState {
     }
 
     fn end_session(&mut self) {
-        self.until = Instant::default();
+        (self.until, self.spare_until) = Default::default();
         (self.session, self.resumes) = (0, false);
         self.vips.clear();
         self.last_verdicts = None;

@@ -60,6 +60,7 @@ pub mod observers;
 mod operator;
 mod outbox;
 pub mod owner;
+mod pace;
 pub mod peers;
 pub mod pool;
 pub mod rank;
@@ -166,6 +167,9 @@ pub struct Engine {
 
     /// What must be done next. Code that changes the fields above says so here.
     due: Due,
+    /// How often adverts are due.
+    #[serde(skip)] // the model loses adverts anyway
+    pacing: pace::Pacing,
     /// The actions that the current call of `handle` will return, and what was passed on before.
     outbox: Outbox,
 }
@@ -193,6 +197,7 @@ impl Engine {
             vips: Vips::new(&config.vips, first_term, now),
             routers: VirtualRouters::new(&config.routers, now),
             due: Due::new(now),
+            pacing: pace::Pacing::new(now),
             outbox: Outbox::default(),
             config,
         };
@@ -232,6 +237,7 @@ impl Engine {
             self.propose_voters(now);
         }
         self.reconcile(now);
+        self.keep_pace(now);
         // The answer of this node's own voter can change VIPs, and that can require another advert. After four rounds, the rest is left to
         // the next call.
         for _ in 0..4 {
@@ -276,6 +282,7 @@ impl Engine {
             .into_iter()
             .chain(self.election.voter.deadline(now))
             .chain(self.health.hold_down.deadline())
+            .chain(self.pacing.deadline())
             .chain(self.routers.deadline())
             .chain(self.shutdown_deadline(now))
             .min()

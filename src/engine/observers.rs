@@ -206,7 +206,7 @@ impl Engine {
 
     /// Notes the result of this node's own attempt, and sends a report to all members if this or another observer misses the VIP.
     pub(super) fn tried(&mut self, vip: VipId, attempt: &Attempt, now: Instant) {
-        let Some(at) = self.vips.iter().position(|state| state.id() == vip) else { return };
+        let Some(at) = self.vips.position_of(vip) else { return };
         let Owner::Peer(owner) = self.vips[at].owner else { return };
         let observations = &mut self.vips[at].observations;
         let reaches = match attempt {
@@ -237,7 +237,7 @@ impl Engine {
 
     /// Stores another observer's report, if it is about the present owner.
     pub(super) fn observation(&mut self, from: NodeId, report: &Observation, now: Instant) {
-        let Some(at) = self.vips.iter().position(|state| state.id() == report.vip) else { return };
+        let Some(at) = self.vips.position_of(report.vip) else { return };
         let vip = &mut self.vips[at];
         let is_about_owner = match vip.owner {
             Owner::Us { .. } => report.owner == self.config.record.node,

@@ -2,7 +2,7 @@
 //! gossip.
 
 use super::address_probe;
-use super::time::{Instant, Timers};
+use super::time::{Instant, SPARE_INTERVAL, Timers};
 use haclusterd_proto::cluster::{Advert, Bid, Silent, VoterSetId, is_same};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{Incarnation, MacAddr, NodeId, Role, Term, VipId};
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of other nodes. Each voter receives an advert from each of them at every advert interval.
+/// Maximum number of other nodes.
 pub const MAX_PEERS: usize = 128;
 
 /// Maximum number of former hardware addresses: two for each node.
@@ -21,6 +21,22 @@ const MAX_FORMER_MACS: usize = 2 * MAX_PEERS;
 pub const LEFT_RETENTION: Duration = Duration::from_secs(3600);
 /// Time for which a failed node is still listed. Voters are always listed.
 pub const FAILED_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
+/// How often this node expects an advert or an answer from another one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Expected {
+    /// At the configured interval.
+    #[default]
+    Fast,
+    /// See [`Timers::steady_advert`].
+    Steady,
+    /// It votes, and this node is a spare member.
+    Spare,
+    /// This node votes, and it does not: `Steady`, unless its last advert says that it is a spare member.
+    AsAdvertised,
+    /// Neither of the two votes.
+    Idle,
+}
 
 /// Another node, as this one knows it.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -35,8 +51,8 @@ pub struct Peer {
     last_advert: Option<LastAdvert>,
     /// When this node first learned of it.
     since: Instant,
-    /// The two nodes renew no lease with each other, so its adverts come less often.
-    idle: bool,
+    #[serde(skip)] // follows from the voter set
+    expected: Expected,
     /// Another incarnation that also sends adverts, and since when. It is the next one, a copy on another host, or
     /// the one before, whose last packets were late. It counts once no adverts come from the one in `last_advert`.
     other_incarnation: Option<(Incarnation, Instant)>,
@@ -68,6 +84,16 @@ struct LastAdvert {
     /// It requests or owns a VIP.
     #[serde(skip)] // follows from `bids`
     wants: bool,
+    /// See [`Advert::is_spare`].
+    #[serde(skip)] // follows from `bids` and `idle_interval`
+    is_spare: bool,
+}
+
+impl LastAdvert {
+    fn renew(&mut self, now: Instant) {
+        self.held_down = self.held_down.saturating_sub(now.since(self.at));
+        self.at = now;
+    }
 }
 
 /// All other nodes that this one knows.
@@ -191,6 +217,7 @@ impl Peers {
             missed_by_majority: false,
             bids,
             wants,
+            is_spare: advert.is_spare(),
         });
         receipt
     }
@@ -199,7 +226,10 @@ impl Peers {
     /// rarely send adverts to this one: they have failed once a majority of the voters (`quorum`) has reported them.
     pub fn silent(&mut self, voter: NodeId, silent: &Silent, quorum: usize) {
         for (node, incarnation) in &silent.members {
-            let idle = self.peers.get_mut(node).filter(|peer| peer.idle);
+            let idle = self
+                .peers
+                .get_mut(node)
+                .filter(|peer| matches!(peer.expected, Expected::Idle | Expected::Spare));
             let last_advert = idle
                 .and_then(|peer| peer.last_advert.as_mut())
                 .filter(|last_advert| last_advert.incarnation == *incarnation);
@@ -240,18 +270,26 @@ impl Peers {
         }
     }
 
-    /// Notes with which nodes this one renews leases: those for which `renews` returns true. The others send adverts
-    /// rarely.
-    pub fn set_paces(&mut self, renews: impl Fn(NodeId) -> bool) {
-        self.peers.iter_mut().for_each(|(node, peer)| peer.idle = !renews(*node));
+    /// Notes how often messages of each node are expected.
+    pub(super) fn set_paces(&mut self, expected: impl Fn(NodeId) -> Expected, timers: &Timers, now: Instant) {
+        for (node, peer) in &mut self.peers {
+            let (was_alive, was_rare) = (peer.alive(timers, now), peer.rare_interval());
+            peer.expected = expected(*node);
+            // A node that is expected more often from now on has not failed because of that.
+            if was_alive
+                && peer.rare_interval() < was_rare
+                && let Some(last_advert) = &mut peer.last_advert
+            {
+                last_advert.renew(now);
+            }
+        }
     }
 
     /// Notes that a node has answered, which also shows that it is alive.
     pub fn answered(&mut self, from: NodeId, incarnation: Incarnation, now: Instant) {
         let last_advert = self.peers.get_mut(&from).and_then(|peer| peer.last_advert.as_mut());
         if let Some(last_advert) = last_advert.filter(|last_advert| last_advert.incarnation == incarnation) {
-            last_advert.held_down = last_advert.held_down.saturating_sub(now.since(last_advert.at));
-            last_advert.at = now;
+            last_advert.renew(now);
         }
     }
 
@@ -321,21 +359,26 @@ impl Peer {
     /// Time without an advert after which the node has failed and is no longer a candidate.
     #[must_use]
     pub fn silent_after(&self, timers: &Timers) -> Duration {
-        if self.idle { timers.silent_after().max(self.idle_interval() * 3) } else { timers.silent_after() }
+        let first_interval =
+            if self.expected == Expected::Fast { timers.advert } else { timers.steady_advert() };
+        (timers.silent_after() + first_interval.saturating_sub(timers.advert)).max(self.rare_interval() * 3)
     }
 
     /// Time without an advert after which the node is suspect.
     #[must_use]
     pub fn suspect_after(&self, timers: &Timers) -> Duration {
-        if self.idle {
-            timers.suspect_after().max(self.idle_interval() * 3 / 2)
-        } else {
-            timers.suspect_after()
-        }
+        timers.suspect_after().max(self.rare_interval() * 3 / 2)
     }
 
-    fn idle_interval(&self) -> Duration {
-        self.last_advert.as_ref().map_or(Duration::ZERO, |last_advert| last_advert.idle_interval)
+    /// The interval of its messages. Zero: they come several times in each lease.
+    fn rare_interval(&self) -> Duration {
+        match (self.expected, &self.last_advert) {
+            (Expected::Idle, Some(last_advert)) => last_advert.idle_interval,
+            (Expected::Spare, _) | (Expected::AsAdvertised, Some(LastAdvert { is_spare: true, .. })) => {
+                SPARE_INTERVAL
+            }
+            _ => Duration::ZERO,
+        }
     }
 
     /// The voter set that it acts by.
@@ -506,7 +549,7 @@ mod tests {
             (|peers: &Peers| peers.get(NODE).unwrap().alive(&TIMERS, at(9000)), |n| NodeId([n; 16]));
         let mut peers = Peers::default();
         peers.advert(NODE, &Advert { pause_s: 10, ..advert(1, 1) }, &TIMERS, at(0));
-        peers.set_paces(|_| false);
+        peers.set_paces(|_| Expected::Idle, &TIMERS, at(0));
         let missed = |incarnation| Silent { members: vec![(NODE, Incarnation(incarnation))] };
         peers.silent(voter(1), &missed(1), 2);
         peers.silent(voter(1), &missed(1), 2);

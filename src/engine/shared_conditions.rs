@@ -7,6 +7,7 @@ use super::Engine;
 use super::eligibility::STARTUP_TIMEOUT;
 use super::notify::STARTUP_GRACE_PERIOD;
 use super::operator::Pin;
+use super::pace::Pace;
 use super::time::Instant;
 use super::vips::{Broken, VipState};
 use haclusterd_proto::cluster::{Step, VoterSetId};
@@ -37,7 +38,7 @@ impl Engine {
     pub(super) fn refresh_conditions(&mut self, now: Instant) {
         let (voters, members) = (self.election.voters.stamp(), self.election.peers.len());
         if self.vips.shared.voters != voters || self.vips.shared.peers.len() != members {
-            self.election.set_paces();
+            self.election.set_paces(self.pacing.pace == Pace::Spare, now);
             self.vips.set_probe_intervals(members);
         }
         let mut shared = std::mem::take(&mut self.vips.spare);

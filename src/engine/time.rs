@@ -4,6 +4,7 @@
 //! be set.
 
 use core::ops::Add;
+use haclusterd_proto::cluster::Advert;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -50,6 +51,11 @@ const LEASE_MARGIN: Duration = Duration::from_millis(10);
 /// Number of missed adverts after which a peer has failed. After half as many, it is suspect.
 const FAILED_AFTER_ADVERTS: u32 = 6;
 
+/// Interval between two adverts of a spare member to each voter.
+pub(super) const SPARE_INTERVAL: Duration = Duration::from_secs(Advert::SPARE_PAUSE_S as u64);
+/// Time for which a voter keeps the session of a spare member, which has no grants.
+pub(super) const SPARE_SESSION: Duration = SPARE_INTERVAL.saturating_mul(3);
+
 /// Maximum number of adverts per second to members with which this node renews no lease, because neither of the two
 /// votes. These adverts only report the node's state, and changes are sent at once.
 const MAX_IDLE_ADVERTS_PER_SECOND: usize = 10;
@@ -67,7 +73,7 @@ pub fn idle_pause(members: usize) -> u8 {
 /// counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timers {
-    /// Interval between two adverts to each voter: 5 ms to 10 s.
+    /// Interval between two adverts to each voter: 5 ms to 10 s. See also [`Timers::steady_advert`].
     ///
     /// A shorter interval detects failures sooner, but costs more packets and CPU time.
     pub advert: Duration,
@@ -81,6 +87,12 @@ pub struct Timers {
 }
 
 impl Timers {
+    /// Interval between two adverts while all answers arrive: a fifth of the lease, but one to two times `advert`.
+    #[must_use]
+    pub fn steady_advert(&self) -> Duration {
+        (self.lease / 5).clamp(self.advert, self.advert * 2)
+    }
+
     /// Time for which the owner counts a grant, from the moment it sent the advert. With a lease of 500 ms, it is
     /// 399 ms.
     ///

@@ -32,7 +32,7 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(40);
 /// of the network, so they would get too many otherwise.
 const PEERS_PER_PROBE_INTERVAL: usize = 10;
 /// Interval at which the fence is told again which VIPs this node does not own: another program may have removed the fence.
-const GUARD_INTERVAL: Duration = Duration::from_secs(1);
+const GUARD_INTERVAL: Duration = Duration::from_secs(5);
 /// The same interval while this host has an address of a VIP that haclusterd did not add: without the fence, it would answer.
 const GUARD_INTERVAL_UNMANAGED: Duration = Duration::from_millis(100);
 
@@ -40,6 +40,8 @@ const GUARD_INTERVAL_UNMANAGED: Duration = Duration::from_millis(100);
 #[derive(Clone, Serialize)]
 pub(crate) struct Vips {
     list: Vec<VipState>,
+    #[serde(skip)] // follows from `list`
+    positions: BTreeMap<VipId, usize>,
     /// What all VIPs depend on, as of their last check. If it changes, all must be checked again.
     pub shared: SharedConditions,
     #[serde(skip)] // only keeps allocated memory for the next `shared`
@@ -73,6 +75,7 @@ impl Vips {
     pub fn new(configs: &[VipConfig], first_term: Term, now: Instant) -> Vips {
         Vips {
             list: configs.iter().map(|config| VipState::new(config.clone(), first_term, now)).collect(),
+            positions: positions(configs),
             shared: SharedConditions::default(),
             spare: SharedConditions::default(),
             fence_end: now,
@@ -86,6 +89,7 @@ impl Vips {
     /// Changes the configuration. A VIP that stays in it keeps its state.
     pub fn reconfigure(&mut self, configs: &[VipConfig], first_term: Term, now: Instant) {
         let mut old = std::mem::take(&mut self.list);
+        self.positions = positions(configs);
         for config in configs {
             let known = old.iter().position(|vip| vip.id() == config.id).map(|at| old.swap_remove(at));
             let state = match known {
@@ -102,12 +106,16 @@ impl Vips {
         }
     }
 
+    pub fn position_of(&self, id: VipId) -> Option<usize> {
+        self.positions.get(&id).copied()
+    }
+
     pub fn get(&self, id: VipId) -> Option<&VipState> {
-        self.list.iter().find(|vip| vip.id() == id)
+        self.position_of(id).map(|at| &self.list[at])
     }
 
     pub fn get_mut(&mut self, id: VipId) -> Option<&mut VipState> {
-        self.list.iter_mut().find(|vip| vip.id() == id)
+        self.position_of(id).map(|at| &mut self.list[at])
     }
 
     /// # Errors
@@ -181,9 +189,9 @@ impl Vips {
                 && !has_router(vip.id())
         };
         let blocked: Vec<VipId> = self.list.iter().filter(must_block).map(VipState::id).collect();
-        let has_new = blocked.iter().any(|vip| !self.guarded.contains(vip));
+        let has_new = blocked != self.guarded && blocked.iter().any(|vip| !self.guarded.contains(vip));
         let action = ((due || has_new) && !blocked.is_empty()).then(|| Action::Guard(blocked.clone()));
-        if action.is_some() {
+        if due || action.is_some() {
             self.guarded_at = now;
         }
         self.guarded = blocked;
@@ -194,6 +202,10 @@ impl Vips {
     pub fn guard_again(&mut self) {
         self.guarded_at = Instant::default();
     }
+}
+
+fn positions(configs: &[VipConfig]) -> BTreeMap<VipId, usize> {
+    configs.iter().map(|config| config.id).zip(0..).collect()
 }
 
 /// What this node knows about one VIP, and where its own candidacy stands.

@@ -8,7 +8,7 @@
 //! - V4: when a session expires, all its grants end.
 //! - V5: a VIP that the advert does not request is released.
 
-use super::time::{Instant, Timers};
+use super::time::{Instant, SPARE_SESSION, Timers};
 use haclusterd_proto::cluster::{Advert, Answer, Bid, Grant, Refusal, Step, Verdict, VoterSetId, is_same};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{AddrId, Incarnation, NodeId, Term, VipId};
@@ -300,7 +300,8 @@ impl Voter {
             return refuse(Refusal::Witness);
         }
         session.last_seq = advert.seq;
-        session.expires = expires;
+        // The advert of a spare member releases all its VIPs (V5), so no grant lasts longer because of this.
+        session.expires = if advert.is_spare() { expires.max(now + SPARE_SESSION) } else { expires };
         Ok(Some(session.id))
     }
 

@@ -95,9 +95,9 @@ impl Engine {
     }
 
     /// Tells the members that are not voters which other such members no longer send adverts to this voter. They send each other adverts too
-    /// rarely to notice that in time themselves.
+    /// rarely to notice that in time themselves. Spare members must also be told of voters.
     pub(super) fn send_silent(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
-        members.retain(|(node, _)| !self.election.voters.is_voter(*node));
+        members.retain(|(node, _)| self.due.is_large_cluster() || !self.election.voters.is_voter(*node));
         if members.is_empty() || !self.votes() {
             return;
         }

@@ -59,6 +59,8 @@ impl Alarm {
         while let Ok(mut ready) = ready!(self.timer.poll_read_ready(cx)) {
             // The timer must be read, but the value does not matter.
             if ready.try_io(|timer| Ok(rustix::io::read(timer.get_ref(), &mut [0; 8])?)).is_ok() {
+                // It expires only once, so another read would be in vain.
+                ready.clear_ready();
                 return Poll::Ready(());
             }
         }

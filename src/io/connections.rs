@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Maximum number of queued commands. Further ones are dropped, and the clients that they concern are reset.
-const MAX_QUEUED_COMMANDS: usize = 1024;
+/// Maximum number of queued commands: two for each of 1,024 VIPs. Further ones are dropped, and the clients that they concern are reset.
+const MAX_QUEUED_COMMANDS: usize = 2048;
 /// Interval at which connections are listed that this host finishes.
 const FINISH_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of reports about them if nothing has changed. The owner forwards nothing to a node that no longer sends any.
@@ -283,6 +283,8 @@ impl State {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
+            // One list is enough for all VIPs that move together.
+            commands.try_iter().take(MAX_QUEUED_COMMANDS).for_each(|command| self.carry_out(command));
             self.list_connections();
             let now = Instant::now();
             self.importer.take_if(|(_, end)| *end <= now);
@@ -416,9 +418,11 @@ impl State {
                     vip.handover = Handover::Done;
                 }
             }
-            // With very many connections, all this takes long. Then the thread must still have time for commands.
-            vip.list_at =
-                Instant::now() + list_interval(&vip.last_list).max((now.elapsed() * 4).min(REPORT_INTERVAL));
+        }
+        // With very many connections, all this takes long. Then the thread must still have time for commands.
+        let (end, pause) = (Instant::now(), (now.elapsed() * 4).min(REPORT_INTERVAL));
+        for vip in self.reported.values_mut().filter(due) {
+            vip.list_at = end + list_interval(&vip.last_list).max(pause);
         }
     }
 }

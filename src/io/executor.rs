@@ -132,7 +132,27 @@ impl Executor {
     pub async fn perform(&mut self, actions: Vec<Action>) -> Vec<Input> {
         let mut batch = Batch::default();
         actions.into_iter().filter_map(|action| batch.add(action)).for_each(|other| self.perform_now(other));
-        let Batch { installs, mut removals, finishes, finish_end, mut ended, resets, mut reset_ends } = batch;
+        let Batch {
+            installs,
+            mut removals,
+            finishes,
+            finish_end,
+            mut ended,
+            resets,
+            mut reset_ends,
+            quiesced,
+            awaited,
+        } = batch;
+        if !quiesced.is_empty() {
+            let addrs: Vec<_> = quiesced.iter().flat_map(|vip| self.installer.addresses_of(*vip)).collect();
+            self.installer.fence.quiesce(&addrs);
+        }
+        if !awaited.is_empty() {
+            let vips = awaited.iter().filter_map(|vip| self.interfaces.vip(*vip));
+            self.installer
+                .fence
+                .expect_connections(vips.flat_map(|vip| vip.all().map(|address| address.ip())).collect());
+        }
         let mut inputs = Vec::new();
         if !resets.is_empty() {
             let waiting = self.installer.reset_connections(&resets, &self.interfaces);
@@ -356,7 +376,7 @@ impl Executor {
             },
             Action::Extend(ends) => installer.extend(&ends, interfaces),
             Action::ExtendAll(until) => installer.fence.extend_all(until),
-            Action::Quiesce(vip) => installer.fence.quiesce(&installer.addresses_of(vip)),
+
             Action::Guard(vips) => {
                 let now = clock::now();
                 let known = vips.iter().filter_map(|vip| interfaces.vip_and_link(*vip));
@@ -415,7 +435,7 @@ impl Executor {
                 installer.connections.set_balanced(true, self.real_server.spared(interfaces));
             }
             Action::Drain(id) => {
-                if let Some(vip) = interfaces.vips.iter().find(|vip| vip.id == id) {
+                if let Some(vip) = interfaces.vip(id) {
                     installer.connections.drain(
                         id,
                         vip.ips().collect(),
@@ -424,11 +444,6 @@ impl Executor {
                 }
             }
             Action::ListConnections(vip) => installer.connections.list(vip),
-            Action::AwaitConnections(vip) => {
-                if let Some((vip, _)) = interfaces.vip_and_link(vip) {
-                    installer.fence.expect_connections(vip.all().map(|address| address.ip()).collect());
-                }
-            }
             Action::Forward { to, connections } => {
                 announcer.verifier.acks.leave_out(connections.vip, &connections.next_hops);
                 if let Some((_, link)) = interfaces.vip_and_link(connections.vip) {
@@ -439,6 +454,8 @@ impl Executor {
             // `perform` handles these, and the core thread ends after `Exit`.
             Action::Install { .. }
             | Action::Remove(_)
+            | Action::Quiesce(_)
+            | Action::AwaitConnections(_)
             | Action::Finish { .. }
             | Action::ExtendFinish(_)
             | Action::ResetConnections { .. }
@@ -473,7 +490,7 @@ impl Executor {
 
 /// Removes connections to other addresses from a node's report, so that no node can redirect this host's own connections.
 fn only_of_vip(mut report: Connections, interfaces: &Interfaces) -> Connections {
-    let vip = interfaces.vips.iter().find(|vip| vip.id == report.vip);
+    let vip = interfaces.vip(report.vip);
     let addrs: BTreeSet<_> = vip.into_iter().flat_map(|vip| vip.ips()).collect();
     report.open.retain(|connection| addrs.contains(&connection.server.ip()));
     report

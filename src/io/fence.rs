@@ -71,8 +71,8 @@ const MAX_JIFFY: Duration = Duration::from_millis(10);
 const MAX_SEND_TIME: Duration = Duration::from_millis(5);
 /// How often something is tried again that took too long or was disturbed by another program.
 const MAX_ATTEMPTS: u32 = 3;
-/// Maximum number of addresses in one transaction, which takes about 2 ms.
-const MAX_ADDRESSES_PER_TRANSACTION: usize = 256;
+/// Maximum number of addresses in one transaction, which takes up to 2 ms.
+const MAX_ADDRESSES_PER_TRANSACTION: usize = 48;
 /// Maximum number of guarded addresses: those of the largest configuration, and of as many virtual routers.
 const MAX_GUARDED: usize = 4096;
 

@@ -20,9 +20,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Maximum number of queued commands: some seconds of renewals. If there are more, the thread is stuck. Further
+/// Maximum number of queued commands: one for each of 1,024 VIPs, and some seconds of renewals. If there are more, the thread is stuck. Further
 /// commands are dropped, and entries then expire by themselves.
-const MAX_QUEUED_COMMANDS: usize = 256;
+const MAX_QUEUED_COMMANDS: usize = 1280;
 /// How long to wait for the fence before an address is added. After that, the address is added anyway: a VIP that has
 /// no fence for a moment is better than no VIP.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(20);
@@ -121,8 +121,7 @@ impl FenceThread {
     /// added, and with each renewal of its lifetime. `Ok(false)`: it takes too long, and will be done later.
     pub async fn open(&self, fence_entries: Vec<FenceEntry>) -> Result<bool, String> {
         let (sender, answer) = oneshot::channel();
-        let max_wait =
-            OPEN_TIMEOUT + OPEN_TIMEOUT_PER_ENTRY * u32::try_from(fence_entries.len()).unwrap_or(u32::MAX);
+        let max_wait = timeout_for(&fence_entries);
         if !self.queue(Command::Open(fence_entries, Some(sender))) {
             return Ok(true);
         }
@@ -159,8 +158,9 @@ impl FenceThread {
     /// Returns true if the fence does that now.
     pub async fn finish(&self, fence_entries: Vec<FenceEntry>) -> bool {
         let (sender, answer) = oneshot::channel();
+        let max_wait = timeout_for(&fence_entries);
         self.queue(Command::Finish(fence_entries, sender))
-            && matches!(tokio::time::timeout(OPEN_TIMEOUT, answer).await, Ok(Ok(Ok(()))))
+            && matches!(tokio::time::timeout(max_wait, answer).await, Ok(Ok(Ok(()))))
     }
 
     /// See [`Fence::extend_finish`]. Does not wait.
@@ -227,6 +227,10 @@ impl FenceThread {
             tracing::warn!("cannot remove the fence: {error}; by hand: nft delete table netdev haclusterd");
         }
     }
+}
+
+fn timeout_for(fence_entries: &[FenceEntry]) -> Duration {
+    OPEN_TIMEOUT + OPEN_TIMEOUT_PER_ENTRY * u32::try_from(fence_entries.len()).unwrap_or(u32::MAX)
 }
 
 /// Starts a thread that has the fence repaired as soon as a table was deleted. Without it, that happens at the next renewal.

@@ -77,10 +77,8 @@ pub fn not_assigned(listen: IpAddr) -> String {
 /// Whether a program listens on this address, or on its port of all addresses.
 #[must_use]
 pub fn listens(address: SocketAddr) -> bool {
-    let family = if address.is_ipv4() { TCP4_PATH } else { TCP6_PATH };
-    listening(family)
-        .into_iter()
-        .any(|(addr, port)| port == address.port() && (addr == address.ip() || addr.is_unspecified()))
+    let covers = |ip: IpAddr| ip == address.ip() || ip.is_unspecified() && ip.is_ipv4() == address.is_ipv4();
+    listening().iter().any(|socket| socket.port() == address.port() && covers(socket.ip()))
 }
 
 /// The addresses and ports on which the checked nginx accepts connections to VIPs. Those that cover all addresses come
@@ -106,16 +104,23 @@ pub fn sockets(config: &Config) -> Vec<SocketAddr> {
     let serves = |socket: &SocketAddr| {
         ports.contains(&socket.port()) && (socket.ip().is_unspecified() || vips.contains(&socket.ip()))
     };
-    let mut sockets: Vec<SocketAddr> =
-        [TCP4_PATH, TCP6_PATH].into_iter().flat_map(listening).map(SocketAddr::from).filter(serves).collect();
+    let mut sockets: Vec<SocketAddr> = listening().into_iter().filter(serves).collect();
     sockets.sort_unstable_by_key(|socket| (!socket.ip().is_unspecified(), *socket));
     sockets.dedup();
     sockets
 }
 
+/// All listening sockets. Reading the files takes milliseconds, so they are only for kernels without `tcp_diag`.
+fn listening() -> Vec<SocketAddr> {
+    let found = super::sockets::listening().ok().filter(|all| !all.is_empty());
+    found.unwrap_or_else(|| {
+        [TCP4_PATH, TCP6_PATH].into_iter().flat_map(listening_in).map(SocketAddr::from).collect()
+    })
+}
+
 /// The addresses and ports in one of these files. The kernel lists listening sockets first, so reading stops at the
 /// first other socket: there can be very many.
-fn listening(path: &str) -> Vec<(IpAddr, u16)> {
+fn listening_in(path: &str) -> Vec<(IpAddr, u16)> {
     let Ok(file) = File::open(path) else { return Vec::new() };
     let lines = BufReader::new(file).lines().skip(1).map_while(Result::ok);
     lines.map_while(|line| socket(&line)).collect()

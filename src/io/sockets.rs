@@ -25,6 +25,7 @@ const TCP_FIN_WAIT1: u32 = 4;
 const TCP_FIN_WAIT2: u32 = 5;
 const TCP_CLOSE_WAIT: u32 = 8;
 const TCP_LAST_ACK: u32 = 9;
+const TCP_LISTEN: u32 = 10;
 const TCP_CLOSING: u32 = 11;
 /// The states in which a client can still miss something.
 const OPEN_STATES: [u32; 7] =
@@ -57,6 +58,16 @@ pub fn connections(of: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<Connection>> {
     let mut found = BTreeSet::new();
     list(of, |connection, _| {
         found.insert(connection);
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}
+
+/// The addresses and ports on which programs listen.
+pub(super) fn listening() -> io::Result<Vec<SocketAddr>> {
+    let mut found = Vec::new();
+    dump(&[TCP_LISTEN], |answer| {
+        found.extend(connection(answer).map(|socket| socket.server));
         ControlFlow::Continue(())
     })?;
     Ok(found)

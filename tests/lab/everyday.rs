@@ -56,7 +56,7 @@ fn join_command_works_when_pasted() {
         assert!(lab.nodes[3].config().contains("name = \"lb4\""));
         lab.node(3).kill();
         lab.until("lb3 has failed", |lab| {
-            lab.nodes[1].run(&["members", "--state", "failed"]).status.success()
+            shell(&lab.nodes[1], "haclusterd status | grep '^ *lb3 has failed'").is_ok()
         });
         prints(&lab.nodes[4], &join(&lab, "--replace lb3"), "lb3 joined");
         assert!(lab.nodes[4].config().contains("role = \"witness\""));
@@ -178,6 +178,31 @@ fn shells_complete_names() {
                 ),
                 name,
             );
+        }
+    });
+}
+
+/// The kernel and the fence's thread must get their changes together, not one by one.
+#[test]
+fn host_with_three_hundred_vips_is_drained_without_a_warning() {
+    in_parallel(|| {
+        let lab = Lab::form_with(THREE, VIP, |_| ());
+        let more: String = (0..299)
+            .map(|n| format!("\n[[vip]]\naddresses = [\"10.2.{}.{}/32\"]\n", n / 100, n % 100 + 1))
+            .collect();
+        for node in &lab.nodes {
+            node.set_config(&(node.config() + &more));
+            node.must(&["reload"]);
+        }
+        let has = |node: &Node, count| {
+            shell(node, &format!("[ $(ip address | grep -c 'inet 10.2') = {count} ]")).is_ok()
+        };
+        lab.until("lb1 has all VIPs", |lab| has(&lab.nodes[0], 299));
+        lab.nodes[0].must(&["standby", "--wait"]);
+        lab.until("lb2 has all VIPs", |lab| has(&lab.nodes[0], 0) && has(&lab.nodes[1], 299));
+        for node in &lab.nodes {
+            let events = node.must(&["events", "-n", "1000"]);
+            assert!(!events.contains("were reset") && !events.contains("fence"), "{events}");
         }
     });
 }

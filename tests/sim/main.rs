@@ -11,6 +11,7 @@
 
 mod edges;
 mod hostile;
+mod pace;
 mod traces;
 
 use haclusterd_engine::time::Timers;

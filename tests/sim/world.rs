@@ -103,6 +103,8 @@ pub struct Host {
     /// Removed nodes whose messages it drops.
     dismissed: Vec<NodeId>,
     pub healthy: bool,
+    /// Number of messages that it has sent.
+    pub messages: u64,
     pub link: bool,
     /// Its firewall drops the requests of clients.
     pub blocks_clients: bool,
@@ -234,6 +236,7 @@ impl World {
                 record: None,
                 dismissed: Vec::new(),
                 healthy: true,
+                messages: 0,
                 link: true,
                 blocks_clients: false,
                 cannot_reach_vips: false,
@@ -345,7 +348,7 @@ impl World {
         let incarnation = Incarnation(u128::from(host.incarnation) << 64 | at as u128);
         let record = MemberRecord {
             role: if witness && !host.claims_membership { Role::Witness } else { Role::Member },
-            base_priority: [150, 100, 100, 90, 80, 70, 60][at],
+            base_priority: [150, 100, 100, 90, 80, 70, 60][at % 7],
             config_digest: 1,
             generation: host.generation,
             ..MemberRecord::new(self.id(at), format!("n{at}"), addr, incarnation)
@@ -655,7 +658,10 @@ impl World {
 
     fn perform(&mut self, at: usize, action: Action) {
         match action {
-            Action::Send { to, message } => self.send(at, to, message),
+            Action::Send { to, message } => {
+                self.hosts[at].messages += 1;
+                self.send(at, to, message);
+            }
             Action::Install { vip, .. } if self.hosts[at].kernel_refuses => {
                 let why = "the kernel refuses it".to_string();
                 self.schedule_input(at, 200, Input::Installed(vec![(vip, Err(why))]));

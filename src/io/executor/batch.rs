@@ -8,6 +8,8 @@ use haclusterd_proto::VipId;
 /// The actions by their kind. Addresses are added last.
 #[derive(Default)]
 pub(super) struct Batch {
+    pub quiesced: Vec<VipId>,
+    pub awaited: Vec<VipId>,
     pub resets: Vec<VipId>,
     pub reset_ends: Vec<(VipId, Instant)>,
     pub removals: Vec<VipId>,
@@ -28,6 +30,8 @@ impl Batch {
             Action::Install { vip, until, slack, term } => {
                 self.installs.push(InstallRequest { vip, until, slack, term })
             }
+            Action::Quiesce(vip) => self.quiesced.push(vip),
+            Action::AwaitConnections(vip) => self.awaited.push(vip),
             Action::Remove(vip) => self.removals.push(vip),
             Action::EndFinish(vip) => self.ended.push(vip),
             Action::Finish { vip, until } => self.finishes.push((vip, until)),

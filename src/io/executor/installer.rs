@@ -160,6 +160,7 @@ impl Installer {
                 return results;
             }
         };
+        let mut to_route = Vec::new();
         for (((id, request), replaced), outcome) in ids.into_iter().zip(requests).zip(replaced).zip(outcomes)
         {
             let old = replaced.as_ref().map(|old| old.places.as_slice()).unwrap_or_default();
@@ -186,10 +187,16 @@ impl Installer {
                 }
             }
             let is_new = !request.present;
-            self.finish_install(id, is_new, replaced, interfaces, announcer).await;
+            self.finish_install(id, is_new, replaced, interfaces, announcer);
+            to_route.extend(interfaces.vip(id).map(|vip| (vip, is_new)));
             // If the fence is late, it may not know that the lease is shorter now. Then a renewal fails, but a new
             // address is served anyway.
             results.push((id, if fence_renewed || is_new { Ok(()) } else { Err(FENCE_LATE.into()) }));
+        }
+        // First, because the kernel only accepts a gateway if there is a route to it.
+        self.route_subnets(interfaces).await;
+        for (vip, is_new) in to_route {
+            self.routing.sync(&self.kernel, vip, is_new).await;
         }
         results
     }
@@ -245,7 +252,7 @@ impl Installer {
         let (mut finished, mut others) = (Vec::new(), Vec::new());
         for (id, until) in finishes {
             let is_served = self.installed_vips.get(id).is_some_and(|vip| vip.finishing.is_none());
-            let vip = interfaces.vips.iter().find(|vip| vip.id == *id && is_served);
+            let vip = interfaces.vip(*id).filter(|_| is_served);
             match vip.and_then(|vip| Some((vip, interfaces.next_hops(vip)?))) {
                 Some((vip, next_hops)) => {
                     finished.push((*id, interfaces.fence_entries_of(vip, *until), next_hops));
@@ -300,7 +307,7 @@ impl Installer {
             })
             .collect();
         let mut added = self.kernel.install(&requests).await.unwrap_or_default().into_iter();
-        let mut others = Vec::new();
+        let (mut moves, mut old_places, mut others) = (Vec::new(), Vec::new(), Vec::new());
         for (id, entries, next_hops) in to_move {
             let is_added = added.next().is_some_and(|result| result.is_ok());
             let finished = InstalledVip {
@@ -310,8 +317,14 @@ impl Installer {
             };
             let old = self.installed_vips.insert(id, finished).map(|old| old.places).unwrap_or_default();
             self.routing.remove_sources(&self.kernel, id).await;
-            self.subnets.changed = true;
-            if is_added && self.kernel.delete(&old).await.is_ok_and(|left| left.is_empty()) {
+            old_places.extend(old.iter().filter(|_| is_added));
+            moves.push((id, entries, next_hops, old, is_added));
+        }
+        self.subnets.changed = true;
+        let left = self.kernel.delete(&old_places).await;
+        for (id, entries, next_hops, old, is_added) in moves {
+            if is_added && left.as_ref().is_ok_and(|left| left.iter().all(|(place, _)| !old.contains(place)))
+            {
                 let addrs = entries.iter().map(|entry| entry.addr).collect();
                 self.connections.finish(id, addrs, next_hops);
             } else {
@@ -524,9 +537,9 @@ impl Installer {
         Ok(Some((AddressRequest { addresses, present }, interfaces.fence_entries_of(vip, until))))
     }
 
-    /// Updates routes and announcements after a VIP's addresses were added or renewed. `is_new`: they were added.
+    /// Updates the announcements after a VIP's addresses were added or renewed. `is_new`: they were added.
     /// `replaced`: the addresses that the VIP had before.
-    async fn finish_install(
+    fn finish_install(
         &mut self,
         id: VipId,
         is_new: bool,
@@ -544,11 +557,6 @@ impl Installer {
                 let is_added = |addr: IpAddr| before.places.iter().all(|(_, net)| net.addr() != addr);
                 announcer.announce(vip, interfaces, |address| is_added(address.ip()));
             }
-        }
-        // First, because the kernel only accepts a gateway if there is a route to it.
-        self.route_subnets(interfaces).await;
-        if let Some(vip) = interfaces.vips.iter().find(|vip| vip.id == id) {
-            self.routing.sync(&self.kernel, vip, is_new).await;
         }
     }
 }

@@ -40,6 +40,8 @@ pub(super) struct Link {
 pub(super) struct Interfaces {
     /// All VIPs, including those of virtual routers.
     pub vips: Vec<Vip>,
+    /// The position of each in `vips`.
+    positions: BTreeMap<VipId, usize>,
     pub routers: Vec<Vrrp>,
     pub gateway: Option<IpAddr>,
     /// All interfaces by name, except those with virtual MACs that haclusterd creates.
@@ -61,6 +63,15 @@ pub(super) struct Interfaces {
     inputs: Inputs,
 }
 
+/// If a VIP and a virtual router have the same ID, the first one counts.
+fn positions(config: &Config) -> BTreeMap<VipId, usize> {
+    let mut positions = BTreeMap::new();
+    for (at, vip) in config.all_vips().enumerate() {
+        positions.entry(vip.id).or_insert(at);
+    }
+    positions
+}
+
 impl Interfaces {
     pub fn new(
         config: &Config,
@@ -70,6 +81,7 @@ impl Interfaces {
     ) -> Interfaces {
         Interfaces {
             vips: config.all_vips().cloned().collect(),
+            positions: positions(config),
             routers: config.routers.clone(),
             gateway: config.cluster.gateway,
             links: BTreeMap::new(),
@@ -87,6 +99,7 @@ impl Interfaces {
     /// Applies a new configuration.
     pub fn reconfigure(&mut self, config: &Config) {
         self.vips = config.all_vips().cloned().collect();
+        self.positions = positions(config);
         self.routers.clone_from(&config.routers);
         self.adverts.reconfigure(config.routers.clone());
         self.gateway = config.cluster.gateway;
@@ -100,9 +113,13 @@ impl Interfaces {
         self.update_no_accept();
     }
 
+    pub fn vip(&self, id: VipId) -> Option<&Vip> {
+        self.positions.get(&id).map(|at| &self.vips[*at])
+    }
+
     /// A VIP and its interface. `None`: the VIP is not configured, or its interface does not exist.
     pub fn vip_and_link(&self, id: VipId) -> Option<(&Vip, &Link)> {
-        let vip = self.vips.iter().find(|vip| vip.id == id)?;
+        let vip = self.vip(id)?;
         Some((vip, self.links.get(vip.interface.as_ref()?)?))
     }
 
@@ -149,7 +166,7 @@ impl Interfaces {
     /// If the VIP needs an interface with a virtual MAC, has it created. Returns true if nothing needs to be created.
     /// `until`: when the VIP's lease ends.
     pub fn request_virtual_mac(&mut self, id: VipId, until: Instant) -> Result<bool, String> {
-        let vip = self.vips.iter().find(|vip| vip.id == id).ok_or(INTERFACE_GONE)?;
+        let vip = &self.vips[*self.positions.get(&id).ok_or(INTERFACE_GONE)?];
         let link = vip.interface.as_ref().and_then(|name| self.links.get(name)).ok_or(INTERFACE_GONE)?;
         self.virtual_macs.request(vip, link.index, until)
     }

@@ -12,7 +12,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum delay of an acknowledgement. It is longer than the advert interval of the usual profiles, so that an
+/// Maximum delay of an acknowledgement. quinn shortens it to 25 ms or a round trip, and `timer_slack` adds to that, so that an
 /// advert can carry it.
 const ACK_DELAY: Duration = Duration::from_millis(100);
 /// Interval of keep-alive packets on unused connections. Members that hold no lease only send an advert every few

@@ -1,4 +1,4 @@
-//! Runs quinn on tokio, with two differences: its timers fire 40 ms later, and `first_packets` filters the received
+//! Runs quinn on tokio, with two differences: its timers fire 90 ms later, and `first_packets` filters the received
 //! packets.
 //!
 //! QUIC uses timers to send acknowledgements and to request them. The next advert carries both. If a timer fires a
@@ -19,9 +19,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
 
-/// Delay of each timer. An acknowledgement is due after 25 ms, and the next advert is sent after 50 to 55 ms with the
+/// Delay of each timer. An acknowledgement is due after 25 ms, and the next advert is sent after 100 to 110 ms with the
 /// usual profile.
-const TIMER_SLACK: Duration = Duration::from_millis(40);
+const TIMER_SLACK: Duration = Duration::from_millis(90);
 
 #[derive(Debug)]
 pub(super) struct SlackRuntime {

@@ -33,7 +33,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 /// Names of the check's parts.
@@ -44,8 +44,8 @@ const LOGS: &str = "logs";
 
 /// Timeout of `nginx -T`.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often to look for new workers.
-const WORKERS_INTERVAL: Duration = Duration::from_millis(250);
+/// How often to look for new workers while all parts pass.
+const WORKERS_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for finding nginx's processes in `/proc`.
 const PROC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for finding out whether nginx is at its limit.
@@ -62,6 +62,14 @@ type ReportPart = Arc<dyn Fn(&str, Outcome) + Send + Sync>;
 pub(super) async fn watch(check: Check, nginx: Nginx, vips: Arc<[IpAddr]>, report: ReportPart) {
     let mut inspector = NginxInspector::new();
     let mut state = inspector.inspect(&nginx, &vips).await;
+    // A part may fail because a reload has changed nginx's port. That must be found before the next request.
+    let failed = inspector.part_failed.clone();
+    let report: ReportPart = Arc::new(move |part, outcome| {
+        if outcome != Outcome::Pass {
+            failed.notify_one();
+        }
+        report(part, outcome);
+    });
     loop {
         let plan = state.plan(&nginx, &vips);
         let _parts = start(&check, &nginx, &plan, &report);
@@ -105,6 +113,7 @@ struct NginxInspector {
     workers: BlockingWorker<Source, Vec<u32>>,
     /// Time of the last `nginx -T` while nginx was not running.
     read_while_stopped: Option<tokio::time::Instant>,
+    part_failed: Arc<Notify>,
 }
 
 impl NginxInspector {
@@ -119,6 +128,7 @@ impl NginxInspector {
             masters: BlockingWorker::new("nginx title", find_master),
             workers: BlockingWorker::new("nginx workers", find_workers),
             read_while_stopped: None,
+            part_failed: Arc::default(),
         }
     }
 
@@ -146,15 +156,17 @@ impl NginxInspector {
 
     /// Waits until nginx has a worker that is not among the known ones, or has had none for two seconds.
     async fn workers_replaced(&mut self, master: &Source, known: &[u32]) {
-        let mut without_workers = Duration::ZERO;
-        while without_workers < RETRY_INTERVAL {
+        let mut had_workers_at = tokio::time::Instant::now();
+        loop {
             let now = self.workers_of(master).await;
-            if now.iter().any(|pid| !known.contains(pid)) {
+            if !now.is_empty() {
+                had_workers_at = tokio::time::Instant::now();
+            }
+            if now.iter().any(|pid| !known.contains(pid)) || had_workers_at.elapsed() >= RETRY_INTERVAL {
                 return;
             }
-            without_workers =
-                if now.is_empty() { without_workers + WORKERS_INTERVAL } else { Duration::ZERO };
-            tokio::time::sleep(WORKERS_INTERVAL).await;
+            let interval = if now.is_empty() { WORKERS_INTERVAL / 8 } else { WORKERS_INTERVAL };
+            let _ = tokio::time::timeout(interval, self.part_failed.notified()).await;
         }
     }
 

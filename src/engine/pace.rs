@@ -1,0 +1,117 @@
+//! How often this node sends adverts to the voters.
+//!
+//! No rule of the ownership protocol depends on that: an advert that is not sent has the same effect as one that is lost.
+
+use super::Engine;
+use super::time::{Instant, SPARE_INTERVAL, Timers};
+use super::vips::VipState;
+use haclusterd_proto::cluster::Step;
+use haclusterd_proto::control::Mode;
+use std::time::Duration;
+
+/// Time for which the pace stays [`Pace::Fast`] after a missing answer, because more packets are likely to be lost.
+const FAST_DURATION: Duration = Duration::from_secs(10);
+/// So many of the best candidates for a VIP are never spare members. Usually, the first of them owns it.
+const NEXT_IN_LINE: usize = 3;
+
+/// The rate of a node's regular adverts to the voters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// The configured interval: after a start or a missing answer, and in two-node mode, where missed adverts cause the failover.
+    Fast,
+    /// All answers arrive.
+    Steady,
+    /// In a large cluster, this node neither votes nor owns a VIP, and is not next in line for one.
+    Spare,
+}
+
+/// The present pace, and the answers on which it depends.
+#[derive(Clone)]
+pub(crate) struct Pacing {
+    pub pace: Pace,
+    fast_until: Instant,
+    /// When the last regular advert was sent, and when its answers are overdue. `None`: this node does not wait for them.
+    awaited: Option<(Instant, Instant)>,
+}
+
+impl Pacing {
+    pub fn new(now: Instant) -> Pacing {
+        Pacing { pace: Pace::Fast, fast_until: now + FAST_DURATION, awaited: None }
+    }
+
+    pub fn interval(&self, timers: &Timers) -> Duration {
+        match self.pace {
+            Pace::Fast => timers.advert,
+            Pace::Steady => timers.steady_advert(),
+            Pace::Spare => SPARE_INTERVAL,
+        }
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.awaited.map(|(_, overdue)| overdue)
+    }
+}
+
+impl Engine {
+    /// Chooses the pace for the advert that is sent now.
+    pub(super) fn choose_pace(&mut self, now: Instant) {
+        let timers = self.election.timers;
+        // A voter without VIPs gets each answer with the other voter's next advert, so its last two adverts can be unanswered.
+        let answers_wait = self.votes() && !self.election.lease.needs_any_vip();
+        let is_overdue = |(_, sent)| now.since(sent) > timers.steady_advert() * 5 / 2;
+        if self.pacing.pace != Pace::Spare && self.election.lease.last_answered().any(is_overdue) {
+            self.pacing.fast_until = now + FAST_DURATION;
+        }
+        let pace = if self.can_be_spare(now) {
+            Pace::Spare
+        } else if now < self.pacing.fast_until || self.election.voters.mode() == Mode::TwoNode {
+            Pace::Fast
+        } else {
+            Pace::Steady
+        };
+        self.pacing.awaited = (pace != Pace::Fast && !answers_wait).then_some((now, now + timers.advert));
+        if std::mem::replace(&mut self.pacing.pace, pace) != pace {
+            self.election.set_paces(pace == Pace::Spare, now);
+        }
+    }
+
+    /// Sends an advert early if an answer is missing, or if this node is no longer a spare member.
+    pub(super) fn keep_pace(&mut self, now: Instant) {
+        let is_spare = self.pacing.pace == Pace::Spare;
+        if is_spare && self.due.must_report() && !self.can_be_spare(now) {
+            return self.due.voters_must_know(now);
+        }
+        let Some((sent, overdue)) = self.pacing.awaited else { return };
+        let silent = self.election.lease.last_answered().filter(|(_, at)| *at < sent).map(|(voter, _)| voter);
+        // Otherwise, all spare members would send many adverts as long as a voter is down.
+        let missing: Vec<_> =
+            silent.filter(|voter| !is_spare || self.election.is_alive(*voter, now)).collect();
+        if missing.is_empty() {
+            self.pacing.awaited = None;
+        } else if overdue <= now && is_spare {
+            self.pacing.awaited = Some((sent, now + now.since(sent)));
+            missing.into_iter().for_each(|voter| self.send_advert(voter, now));
+        } else if overdue <= now {
+            (self.pacing.awaited, self.pacing.fast_until) = (None, now + FAST_DURATION);
+            self.due.voters_must_know(now);
+        }
+    }
+
+    fn can_be_spare(&self, now: Instant) -> bool {
+        let (me, election) = (self.me(), &self.election);
+        let is_needed = |vip: &VipState| {
+            vip.config.balanced
+                || vip.finishing.is_some()
+                || self.ranking(vip, true, now).iter().take(NEXT_IN_LINE).any(|node| *node == me)
+        };
+        self.due.is_large_cluster()
+            && election.timers.steady_advert() < SPARE_INTERVAL
+            && election.voters.mode() == Mode::Quorum
+            && election.voters.step() != Step::Prepare
+            && !election.voters.is_voter(me)
+            && !election.lease.needs_any_vip()
+            && election.lease.in_contact(now)
+            && self.shutdown.is_none()
+            && !self.vips.iter().any(is_needed)
+    }
+}

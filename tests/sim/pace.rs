@@ -1,0 +1,96 @@
+//! How often nodes send adverts, and that fewer adverts cause no failover and delay none.
+
+use super::edges::{one_vip, running, watch};
+use super::*;
+
+/// So many nodes have spare members.
+const MANY: usize = 13;
+
+fn at_rest(seed: u64, nodes: usize) -> World {
+    let mut world = running(one_vip(seed, nodes), nodes);
+    world.run_until(60 * SECOND + seed * 17 * MS);
+    world
+}
+
+fn messages_per_second(world: &mut World, at: usize) -> u64 {
+    let before = world.hosts[at].messages;
+    world.run_until(world.now + 4 * SECOND);
+    (world.hosts[at].messages - before) / 4
+}
+
+fn spare_members(world: &mut World) -> Vec<usize> {
+    (0..MANY).filter(|at| world.hosts[*at].engine.is_some() && messages_per_second(world, *at) < 12).collect()
+}
+
+#[test]
+fn three_voters_send_half_as_many_adverts_until_an_answer_is_missing() {
+    // Each interval has an advert and an answer to each other node.
+    assert!(messages_per_second(&mut at_rest(0, 2), 0) >= 39);
+    let mut world = at_rest(0, 3);
+    assert!((0..3).all(|at| messages_per_second(&mut world, at) <= 41));
+    world.cut.insert((1, 0));
+    world.run_until(world.now + 110 * MS);
+    world.cut.clear();
+    assert!(messages_per_second(&mut world, 0) >= 75);
+    world.run_until(world.now + 7 * SECOND);
+    assert!(messages_per_second(&mut world, 0) <= 41);
+}
+
+#[test]
+fn an_hour_of_packet_loss_causes_no_failover() {
+    for loss in [5, 20] {
+        let mut world = at_rest(number("SIM_SEED").unwrap_or(0), 3);
+        world.plan.loss = loss;
+        let seen = watch(&mut world, 3600 * SECOND);
+        assert_eq!((seen.gap, seen.moves), (0, 0), "{loss} %");
+    }
+}
+
+#[test]
+fn spare_member_takes_over_in_time_if_all_next_in_line_fail() {
+    for seed in 0..5 {
+        let mut world = at_rest(seed, MANY);
+        let spare = spare_members(&mut world);
+        assert!(spare.len() >= 5, "{spare:?}");
+        world.log.clear();
+        (1..MANY).filter(|at| !spare.contains(at)).for_each(|at| world.set_health(at, false));
+        world.power_off(0);
+        let seen = watch(&mut world, 20 * SECOND);
+        assert!(seen.gap < 560 && seen.two == 0 && seen.moves == 1, "{seen:?}");
+        assert!(spare.contains(&world.holders(world.vips()[0])[0]));
+        let failed = world.log.iter().filter(|line| line.contains(" has failed: "));
+        assert_eq!(failed.count(), MANY - 1, "{}", world.log.join("\n"));
+        assert!(!spare_members(&mut world).is_empty());
+    }
+}
+
+#[test]
+fn all_nodes_notice_a_failed_spare_member_and_no_restart_disturbs_them() {
+    let mut world = at_rest(0, MANY);
+    let spare = spare_members(&mut world);
+    for at in 0..MANY {
+        world.restart(at, 50 * MS);
+        assert_eq!(watch(&mut world, 8 * SECOND).gap, 0);
+    }
+    world.run_until(world.now + 20 * SECOND);
+    world.log.clear();
+    world.power_off(spare[0]);
+    world.run_until(world.now + 7 * SECOND);
+    assert_eq!(world.log.iter().filter(|line| line.contains(" has failed: ")).count(), MANY - 1);
+}
+
+#[test]
+fn random_faults_with_spare_members_cause_no_second_owner() {
+    for seed in 0..8 {
+        let mut world = at_rest(seed, MANY);
+        for _ in 0..20 {
+            inject_fault(&mut world);
+            let pause = world.rng.u64(..3 * SECOND);
+            world.run_until(world.now + pause);
+        }
+        world.heal();
+        world.run_until(world.now + 60 * SECOND);
+        assert_eq!(world.violations, [""; 0], "seed {seed}");
+        assert_eq!(world.holders(world.vips()[0]).len(), 1, "seed {seed}");
+    }
+}
