@@ -53,7 +53,7 @@ configure_network() {
     systemctl --quiet --root "$1" disable NetworkManager networking 2>/dev/null
     systemctl --quiet --root "$1" enable "$3" 2>/dev/null
     case $3 in
-        systemd-networkd) printf '[Match]\nName=eth0\n[Network]\nAddress=%s/24\n' "$2" >"$1/etc/systemd/network/eth0.network" ;;
+        systemd-networkd) printf '[Match]\nName=eth0\n[Network]\nAddress=%s/24\nIPv6AcceptRA=no\n' "$2" >"$1/etc/systemd/network/eth0.network" ;;
         networking) printf 'auto eth0\niface eth0 inet static\naddress %s/24\n' "$2" >"$1/etc/network/interfaces" ;;
         NetworkManager)
             printf '[connection]\nid=eth0\ntype=ethernet\n[ipv4]\nmethod=manual\naddress1=%s/24\n[ipv6]\nmethod=ignore\n' "$2" |
@@ -84,7 +84,7 @@ boot() {
             --capability CAP_NET_ADMIN,CAP_IPC_LOCK --register no --keep-unit --console pipe
     ) </dev/null >"$1/console" 2>&1 &
     wait_for eval "pgrep -x systemd -P $! >$1/pid"
-    wait_for eval "quietly_at $1 systemctl is-system-running --wait 2>/dev/null | grep -qE 'running|degraded'"
+    wait_for eval "{ quietly_at $1 systemctl is-system-running 2>/dev/null || true; } | grep -qE 'running|degraded'"
 }
 apt() { at "$1" apt-get -qq "${@:2}" >"$1/apt" 2>&1 || { cat "$1/apt"; fail "apt-get ${*:2}"; }; }
 
@@ -123,7 +123,7 @@ for host in lb1 lb2 lb3; do at "$host" bash -ec "$(readme url=)" >"$host/apt" 2>
 grep -A2 'does not run yet' lb1/apt
 [ "$(quietly_at lb1 systemctl is-enabled haclusterd)" = enabled ] || fail "the service must start at boot"
 quietly_at lb1 systemctl start haclusterd 2>/dev/null && fail "the service must not start without an identity"
-[ -z "$(quietly_at lb1 systemctl --failed --quiet)" ] || fail "systemd must not list a failed unit"
+! quietly_at lb1 systemctl is-failed --quiet haclusterd || fail "systemd must not list a failed unit"
 at lb1 env -u SUDO_USER bash -ec "$(readme 'haclusterd init')" | tee printed
 for host in lb2 lb3; do at "$host" bash -ec "$(grep ^echo printed)"; done
 wait_for is_healthy

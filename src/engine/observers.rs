@@ -258,10 +258,11 @@ impl Engine {
     /// Forgets all reports, because the VIP has a new owner and they are about the old one. If the old one handed the VIP over because it was
     /// unreachable, that time is kept: the next such switchover must wait for [`HANDOVER_INTERVAL`].
     pub(super) fn forget_observations(&mut self, at: usize, now: Instant) {
+        // VIPs that move together are tried one after the other.
+        let next = now + TRY_INTERVAL + PROBE_INTERVAL * u32::try_from(at).unwrap_or(u32::MAX);
         let observations = &mut self.vips[at].observations;
         let handed_over = observations.unreachable_since.map(|_| now).or(observations.handed_over_at);
-        *observations =
-            Observations { next: now + TRY_INTERVAL, handed_over_at: handed_over, ..Observations::default() };
+        *observations = Observations { next, handed_over_at: handed_over, ..Observations::default() };
     }
 
     /// Whether clients probably cannot reach the VIP although it has an owner.

@@ -206,7 +206,14 @@ pub async fn answers(
     let neighbor =
         Neighbor::open(ifindex, mac, [addr].into(), Arc::new(move |_: Claim| answer_notify.notify_one()))?;
     neighbor.probe(addr)?;
-    Ok(timeout(max_wait, answered.notified()).await.is_ok())
+    let has_answered = timeout(max_wait, answered.notified()).await.is_ok();
+    // Closing a packet socket takes the kernel about 10 ms, and the core thread must not wait for that. So another thread closes the last
+    // descriptors, after the tasks that read them have ended.
+    let sockets = neighbor.sockets();
+    drop(neighbor);
+    tokio::task::yield_now().await;
+    tokio::task::spawn_blocking(move || drop(sockets));
+    Ok(has_answered)
 }
 
 impl NeighborError {
