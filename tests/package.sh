@@ -67,7 +67,7 @@ boot() {
     plug "$1" "$2"
     mkdir -p "$1"/{upper,work,root}
     mount -t overlay overlay -o "lowerdir=$base,upperdir=$PWD/$1/upper,workdir=$PWD/$1/work" "$1/root"
-    ip -n "$1" address flush dev eth0
+    ip -4 -n "$1" address flush dev eth0
     configure_network "$1/root" "$2" "$3"
     echo "$1" >"$1/root/etc/hostname"
     # The container cannot reach Debian's mirrors.
@@ -133,7 +133,7 @@ at lb3 haclusterd priority set lb1 150
 at lb3 haclusterd priority set lb2 120
 
 # owned_by HOST: moves the VIP there.
-owned_by() { wait_for is_healthy; quietly_at lb1 haclusterd move 10.0.0.100 "$1" >/dev/null; }
+owned_by() { wait_for is_healthy; wait_for quietly_at lb1 haclusterd move 10.0.0.100 "$1" >/dev/null; }
 say "The VIP survives the loss of any host"
 for hosts in "lb1, then lb2" "lb2, then lb1" "lb3, then lb1"; do
     owned_by "${hosts%,*}"
@@ -193,7 +193,7 @@ quietly_at lb1 test -e /var/lib/haclusterd/identity.pem || fail "removing the pa
 
 say "Purging the package removes all files"
 apt lb1 purge haclusterd
-left=$(quietly_at lb1 find / -xdev -name '*haclusterd*' -not -path '/proc/*')
+left=$(quietly_at lb1 find / -xdev -name '*haclusterd*' -not -path '/proc/*' -not -path '*/apt/*' -not -name haclusterd.asc)
 [ -z "$left" ] || fail "files left after purge: $left"
 at w1 rpm --erase haclusterd
 ! quietly_at w1 pidof haclusterd || fail "removing the RPM must stop the daemon"

@@ -25,7 +25,7 @@ impl Engine {
             // The functions below mark the VIPs if there is anything new.
             Input::Deadline | Input::Message { .. } | Input::Connected(..) => {}
             // Many VIPs wait for their next deadline, so that the kernel removes their addresses together.
-            Input::Connections(_) if self.vips.len() >= super::reconcile::VIPS_PER_RENEWAL => {}
+            Input::Connections(_) if self.vips.are_many() => {}
             Input::Connections(connections) => self.schedule_vip(connections.vip, now),
             // If the result affects the VIPs, `refresh_conditions` finds a difference and marks them.
             Input::Check { .. } => self.due.health_check_reported(),
@@ -88,6 +88,23 @@ impl Engine {
             Input::Shutdown { leave } => self.shutdown(leave, now),
             Input::Restart => self.shutdown(false, now),
         }
+    }
+
+    /// Whether the decisions after this input can be left to the next call, which is then due at once. With many VIPs, such inputs come by the
+    /// thousand, and each decision looks at all VIPs.
+    pub(super) fn can_wait(&self, input: &Input, now: Instant) -> bool {
+        let concerns_one_vip = matches!(
+            input,
+            Input::AddressAnswered { .. }
+                | Input::AddressLost(_)
+                | Input::Connections(_)
+                | Input::Message { message: Message::Takeover(_), .. }
+        );
+        concerns_one_vip
+            && self.vips.are_many()
+            && self.routers.is_empty()
+            && !self.due.must_check_all()
+            && !self.due.is_any_advert_due(now)
     }
 
     pub(super) fn receive_message(&mut self, from: NodeId, message: Message, now: Instant) {
@@ -187,7 +204,9 @@ impl Engine {
         if news.fresh {
             self.election.peers.answered(from, answer.incarnation, now);
         }
-        if news.ask {
+        if news.ask && self.pacing.pace == super::pace::Pace::Spare {
+            self.send_advert(from, now);
+        } else if news.ask {
             self.due.members_must_know();
         }
         if news.moved {

@@ -15,6 +15,7 @@
 //! | `interface` | configuration, inputs and actions |
 //! | `election`, `local_health`, `host`, `vips`, [`routers`], `due`, `outbox` | the parts of the state |
 //! | [`voter`], [`lease`] | grant VIPs to other nodes; count the grants that this node has |
+//! | `pace` | how often adverts are sent |
 //! | [`voters`], [`voter_requests`], `voter_updates` | which nodes vote, and how that changes |
 //! | `eligibility`, `nodes`, [`rank`], [`hold_down`], [`health`] | whether this node may own a VIP, and whether it is the best candidate |
 //! | [`candidacy`], `reconcile`, `shared_conditions` | request, own and release each VIP |
@@ -228,7 +229,11 @@ impl Engine {
             self.outbox.push(Action::Exit);
             return self.outbox.take();
         }
+        let can_wait = self.can_wait(&input, now);
         self.apply_input(input, now);
+        if can_wait {
+            return self.outbox.take();
+        }
         self.refresh_conditions(now);
         if self.health.update_hold_down(now) {
             self.due.members_must_know();

@@ -69,7 +69,10 @@ impl Engine {
         } else {
             Pace::Steady
         };
-        self.pacing.awaited = (pace != Pace::Fast && !answers_wait).then_some((now, now + timers.advert));
+        // Once the voters know that this node is a spare member, there is no hurry. They may only be busy.
+        let patience =
+            if [self.pacing.pace, pace] == [Pace::Spare; 2] { SPARE_INTERVAL / 4 } else { timers.advert };
+        self.pacing.awaited = (pace != Pace::Fast && !answers_wait).then_some((now, now + patience));
         if std::mem::replace(&mut self.pacing.pace, pace) != pace {
             self.election.set_paces(pace == Pace::Spare, now);
         }
@@ -102,7 +105,7 @@ impl Engine {
         let is_needed = |vip: &VipState| {
             vip.config.balanced
                 || vip.finishing.is_some()
-                || self.ranking(vip, true, now).iter().take(NEXT_IN_LINE).any(|node| *node == me)
+                || self.ranking(vip, false, now).iter().take(NEXT_IN_LINE).any(|node| *node == me)
         };
         self.due.is_large_cluster()
             && election.timers.steady_advert() < SPARE_INTERVAL
@@ -110,7 +113,6 @@ impl Engine {
             && election.voters.step() != Step::Prepare
             && !election.voters.is_voter(me)
             && !election.lease.needs_any_vip()
-            && election.lease.in_contact(now)
             && self.shutdown.is_none()
             && !self.vips.iter().any(is_needed)
     }

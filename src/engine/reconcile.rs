@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// With fewer VIPs than this, all addresses are renewed at the interval of [`Engine::renewal_interval`]. With n times as many, an
 /// address lives up to n intervals longer and is renewed less often, so the kernel does not get more work.
-pub(super) const VIPS_PER_RENEWAL: usize = 32;
+const VIPS_PER_RENEWAL: usize = 32;
 /// Maximum time that an address may live longer for that reason. The fence guards the addresses for longer: 30 s.
 const MAX_SLACK: Duration = Duration::from_secs(10);
 

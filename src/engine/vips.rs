@@ -106,6 +106,11 @@ impl Vips {
         }
     }
 
+    /// Whether it is worth collecting the changes of several VIPs.
+    pub fn are_many(&self) -> bool {
+        self.list.len() >= 32
+    }
+
     pub fn position_of(&self, id: VipId) -> Option<usize> {
         self.positions.get(&id).copied()
     }

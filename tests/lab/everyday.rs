@@ -56,7 +56,7 @@ fn join_command_works_when_pasted() {
         assert!(lab.nodes[3].config().contains("name = \"lb4\""));
         lab.node(3).kill();
         lab.until("lb3 has failed", |lab| {
-            shell(&lab.nodes[1], "haclusterd status | grep '^ *lb3 has failed'").is_ok()
+            shell(&lab.nodes[1], "haclusterd members --state failed | grep ^lb3").is_ok()
         });
         prints(&lab.nodes[4], &join(&lab, "--replace lb3"), "lb3 joined");
         assert!(lab.nodes[4].config().contains("role = \"witness\""));

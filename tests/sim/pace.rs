@@ -36,6 +36,7 @@ fn three_voters_send_half_as_many_adverts_until_an_answer_is_missing() {
     assert!(messages_per_second(&mut world, 0) <= 41);
 }
 
+/// By the odds in docs/protocol.md, one seed of 26 fails at 20 %.
 #[test]
 fn an_hour_of_packet_loss_causes_no_failover() {
     for loss in [5, 20] {

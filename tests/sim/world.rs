@@ -348,7 +348,7 @@ impl World {
         let incarnation = Incarnation(u128::from(host.incarnation) << 64 | at as u128);
         let record = MemberRecord {
             role: if witness && !host.claims_membership { Role::Witness } else { Role::Member },
-            base_priority: [150, 100, 100, 90, 80, 70, 60][at % 7],
+            base_priority: [150, 100, 100, 90, 80, 70, 60][at.min(6)],
             config_digest: 1,
             generation: host.generation,
             ..MemberRecord::new(self.id(at), format!("n{at}"), addr, incarnation)

@@ -508,7 +508,8 @@ impl Installer {
         if left.is_zero() {
             return Err("its lease ended before its address could be added".into());
         }
-        let seconds = (left + slack).as_millis().div_ceil(1000);
+        // The next renewal is due about when the slack ends, and the address must not expire just before.
+        let seconds = (left + slack).as_millis().div_ceil(1000) + u128::from(!slack.is_zero());
         let valid_for = u32::try_from(seconds).unwrap_or(u32::MAX).max(1);
         // Addresses whose interface does not exist are left out.
         let addresses = vip.all().filter_map(|address| {
