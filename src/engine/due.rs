@@ -166,6 +166,11 @@ impl Due {
         std::mem::take(&mut self.bids_outdated)
     }
 
+    /// Whether the next regular advert has news for all members.
+    pub fn must_members_know(&self) -> bool {
+        self.advertise_to_all
+    }
+
     /// Whether the regular advert is due.
     pub fn is_regular_advert_due(&self, now: Instant) -> bool {
         self.next_advert <= now

@@ -132,7 +132,7 @@ impl Election {
             true => Expected::Steady,
         };
         self.peers.set_paces(expected, &self.timers, now);
-        self.lease.set_spare(is_spare);
+        self.lease.set_spare(is_spare, now + self.timers.holder());
     }
 
     /// The other nodes, for the choice of the next voters.

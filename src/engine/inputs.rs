@@ -6,6 +6,7 @@ use super::addresses::VipAddresses;
 use super::health::Outcome;
 use super::local_health::FENCE_LATE;
 use super::outbox::WARNING_INTERVAL;
+use super::pace::Pace;
 use super::peers::{self, Peer, Receipt};
 use super::routers::RouterState;
 use super::time::Instant;
@@ -204,7 +205,8 @@ impl Engine {
         if news.fresh {
             self.election.peers.answered(from, answer.incarnation, now);
         }
-        if news.ask && self.pacing.pace == super::pace::Pace::Spare {
+        if news.ask && self.pacing.pace == Pace::Spare {
+            self.pacing.await_answers(&self.election.timers, now);
             self.send_advert(from, now);
         } else if news.ask {
             self.due.members_must_know();

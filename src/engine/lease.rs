@@ -191,8 +191,11 @@ impl Lease {
         self.seq
     }
 
-    /// Notes whether this node is a spare member from the next advert on.
-    pub(super) fn set_spare(&mut self, is_spare: bool) {
+    /// Notes whether this node is a spare member from the next advert on. If not, the voters must answer by `end`.
+    pub(super) fn set_spare(&mut self, is_spare: bool, end: Instant) {
+        for voter in self.voters.values_mut().filter(|_| !is_spare) {
+            voter.spare_until = voter.spare_until.min(end);
+        }
         self.is_spare = is_spare;
     }
 

@@ -47,6 +47,11 @@ impl Pacing {
         }
     }
 
+    /// An extra advert was sent now, and is repeated unless it is answered.
+    pub fn await_answers(&mut self, timers: &Timers, now: Instant) {
+        self.awaited = Some((now, now + timers.advert));
+    }
+
     pub fn deadline(&self) -> Option<Instant> {
         self.awaited.map(|(_, overdue)| overdue)
     }
@@ -78,10 +83,12 @@ impl Engine {
         }
     }
 
-    /// Sends an advert early if an answer is missing, or if this node is no longer a spare member.
+    /// Sends an advert early if an answer is missing, or if a spare member has news or is needed.
     pub(super) fn keep_pace(&mut self, now: Instant) {
         let is_spare = self.pacing.pace == Pace::Spare;
-        if is_spare && self.due.must_report() && !self.can_be_spare(now) {
+        let has_news =
+            || self.due.must_members_know() || !self.vips.iter().all(|vip| self.is_advertised(vip, now));
+        if is_spare && self.due.must_report() && (has_news() || !self.can_be_spare(now)) {
             return self.due.voters_must_know(now);
         }
         let Some((sent, overdue)) = self.pacing.awaited else { return };

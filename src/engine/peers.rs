@@ -279,6 +279,7 @@ impl Peers {
             if was_alive
                 && peer.rare_interval() < was_rare
                 && let Some(last_advert) = &mut peer.last_advert
+                && peer.other_incarnation.is_none_or(|(_, began)| began < last_advert.at)
             {
                 last_advert.renew(now);
             }
@@ -359,15 +360,18 @@ impl Peer {
     /// Time without an advert after which the node has failed and is no longer a candidate.
     #[must_use]
     pub fn silent_after(&self, timers: &Timers) -> Duration {
-        let first_interval =
-            if self.expected == Expected::Fast { timers.advert } else { timers.steady_advert() };
-        (timers.silent_after() + first_interval.saturating_sub(timers.advert)).max(self.rare_interval() * 3)
+        (timers.silent_after() + self.usual_interval(timers).saturating_sub(timers.advert))
+            .max(self.rare_interval() * 3)
     }
 
     /// Time without an advert after which the node is suspect.
     #[must_use]
     pub fn suspect_after(&self, timers: &Timers) -> Duration {
-        timers.suspect_after().max(self.rare_interval() * 3 / 2)
+        timers.suspect_after().max(self.usual_interval(timers) * 5 / 2).max(self.rare_interval() * 3 / 2)
+    }
+
+    fn usual_interval(&self, timers: &Timers) -> Duration {
+        if self.expected == Expected::Fast { timers.advert } else { timers.steady_advert() }
     }
 
     /// The interval of its messages. Zero: they come several times in each lease.

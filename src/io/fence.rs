@@ -73,6 +73,8 @@ const MAX_SEND_TIME: Duration = Duration::from_millis(5);
 const MAX_ATTEMPTS: u32 = 3;
 /// Maximum number of addresses in one transaction, which takes up to 2 ms.
 const MAX_ADDRESSES_PER_TRANSACTION: usize = 48;
+/// The same after such a transaction has taken too long.
+const ADDRESSES_ON_SLOW_HOST: usize = 8;
 /// Maximum number of guarded addresses: those of the largest configuration, and of as many virtual routers.
 const MAX_GUARDED: usize = 4096;
 
@@ -550,8 +552,12 @@ impl Fence {
     /// Sends the entries of these addresses, in transactions that are small enough to be quick. If one fails, the
     /// others are still sent.
     fn write(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
+        self.write_in_parts(addrs, MAX_ADDRESSES_PER_TRANSACTION)
+    }
+
+    fn write_in_parts(&mut self, addrs: &[IpAddr], size: usize) -> Result<(), FenceError> {
         let mut outcome = Ok(());
-        for part in addrs.chunks(MAX_ADDRESSES_PER_TRANSACTION) {
+        for part in addrs.chunks(size) {
             let next = self.write_part(part);
             outcome = outcome.and(next);
         }
@@ -564,6 +570,9 @@ impl Fence {
         let known: Vec<_> = addrs.iter().copied().filter(|addr| self.guarded.contains_key(addr)).collect();
         let outcome = send_in_time(clock::now, |now| self.send_entries(&known, now));
         if let Err(FenceError::Late { .. }) = outcome {
+            if known.len() > ADDRESSES_ON_SLOW_HOST {
+                return self.write_in_parts(&known, ADDRESSES_ON_SLOW_HOST);
+            }
             self.record_closed(&known);
             self.finish_end = None;
             self.send_entries(&known, clock::now())?;

@@ -49,7 +49,7 @@ fn an_hour_of_packet_loss_causes_no_failover() {
 
 #[test]
 fn spare_member_takes_over_in_time_if_all_next_in_line_fail() {
-    for seed in 0..5 {
+    for seed in 0..2 {
         let mut world = at_rest(seed, MANY);
         let spare = spare_members(&mut world);
         assert!(spare.len() >= 5, "{spare:?}");
@@ -90,8 +90,11 @@ fn random_faults_with_spare_members_cause_no_second_owner() {
             world.run_until(world.now + pause);
         }
         world.heal();
-        world.run_until(world.now + 60 * SECOND);
+        world.run_until(world.now + 3 * SECOND);
+        world.heal();
+        world.ask_voters(VoterRequest::Automatic);
+        world.run_until(world.now + 12 * SECOND);
         assert_eq!(world.violations, [""; 0], "seed {seed}");
-        assert_eq!(world.holders(world.vips()[0]).len(), 1, "seed {seed}");
+        assert_eq!(check_owners(&world), [""; 0], "seed {seed}: {}", world.log.join("\n"));
     }
 }

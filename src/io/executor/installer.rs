@@ -420,6 +420,7 @@ impl Installer {
         interfaces: &mut Interfaces,
     ) -> (Vec<(VipId, Result<(), String>)>, Vec<VipId>) {
         self.to_move.retain(|(id, ..)| !ids.contains(id));
+        ids.iter().for_each(|id| self.adopt_leftover(*id, interfaces));
         let addrs: Vec<IpAddr> = ids.iter().flat_map(|id| self.addresses_of(*id)).collect();
         self.fence.close(&addrs);
         for id in ids {
@@ -455,6 +456,16 @@ impl Installer {
         let are_silent = !remaining_addrs.is_empty() && self.fence.silence(&remaining_addrs).await;
         let silenced = if are_silent { remaining.iter().map(|(id, _)| *id).collect() } else { Vec::new() };
         (results, silenced)
+    }
+
+    /// A VIP that this incarnation has not installed can still be on this host, if its lease ended while the daemon was resuming it.
+    fn adopt_leftover(&mut self, id: VipId, interfaces: &Interfaces) {
+        let Some(vip) = interfaces.vip(id).filter(|_| !self.installed_vips.contains_key(&id)) else { return };
+        let all = vip
+            .all()
+            .filter_map(|address| Some((interfaces.index_for(vip, address)?, IpNet::from(address.ip()))));
+        let places = all.filter(|(_, net)| self.served_addresses().all(|addr| addr != net.addr())).collect();
+        self.installed_vips.insert(id, InstalledVip { places, complete: false, finishing: None });
     }
 
     /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns.

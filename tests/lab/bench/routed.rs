@@ -21,12 +21,16 @@ fn summary(mut spans: Vec<Duration>) -> String {
 
 /// What a client observes from shortly before `fault` until `host` answers.
 fn observe(lab: &Lab, host: usize, fault: impl FnOnce()) -> Report {
+    client::report(&requests_during(lab, host, fault))
+}
+
+fn requests_during(lab: &Lab, host: usize, fault: impl FnOnce()) -> Vec<client::Request> {
     let client = ClientThread::start(lab.net, lab.vip[0], Duration::from_millis(1));
     sleep(Duration::from_millis(fastrand::u64(200..300)));
     fault();
     sleep(Duration::from_secs(1));
     cloud::until_served_by(lab, host);
-    client::report(&client.end())
+    client.end()
 }
 
 fn move_to(lab: &Lab, node: &str) {
@@ -53,8 +57,12 @@ fn clouds() {
             let round = |host: usize| {
                 sleep(Duration::from_millis(1500));
                 let before = fake.state().moves.len();
-                let answered =
-                    *observe(&lab, host, || move_to(&lab, &format!("lb{host}"))).since.last().unwrap();
+                let owner = format!("lb{host}");
+                let requests = requests_during(&lab, host, || move_to(&lab, &owner));
+                let by_owner = requests
+                    .iter()
+                    .filter(|request| request.answer.as_ref().is_ok_and(|name| *name == owner));
+                let answered = by_owner.map(|request| request.done).min().unwrap();
                 let log = lab.nodes[host - 1].log();
                 let time =
                     log.lines().rfind(|line| line.contains("taken over")).unwrap().split(' ').next().unwrap();
