@@ -185,7 +185,7 @@ fn shells_complete_names() {
 /// The kernel and the fence's thread must get their changes together, not one by one.
 #[test]
 fn host_with_three_hundred_vips_is_drained() {
-    crate::alone(|| {
+    crate::on_this_kernel(|| {
         // Three unoptimized daemons need longer than the default lease for so many.
         let lab = Lab::form_with(THREE, VIP, |node| {
             node.config_changes = vec![("profile = \"lan\"", "profile = \"wan\"".into())];
@@ -201,7 +201,7 @@ fn host_with_three_hundred_vips_is_drained() {
             shell(node, &format!("[ $(ip address | grep -c 'inet 10.2') = {count} ]")).is_ok()
         };
         lab.until("lb1 has all VIPs", |lab| has(&lab.nodes[0], 299));
-        lab.nodes[0].must(&["standby", "--wait"]);
+        lab.until("another node can own them", |lab| lab.nodes[0].run(&["standby"]).status.success());
         lab.until("lb2 has all VIPs", |lab| has(&lab.nodes[0], 0) && has(&lab.nodes[1], 299));
         for node in &lab.nodes {
             let events = node.must(&["events", "-n", "1000"]);
