@@ -19,7 +19,7 @@ use crate::io::hooks::Hooks;
 use crate::io::join::{JoinServer, Offer};
 use crate::io::quic::Transport;
 use crate::io::signals::{DaemonSignal, Signals};
-use crate::io::{clock, cloud, control, local, saved_state, state, systemd, web};
+use crate::io::{clock, cloud, control, local, locked, saved_state, state, systemd, web};
 use futures::FutureExt;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::SettingsRequest;
@@ -32,7 +32,7 @@ use haclusterd_proto::{NodeId, Priority};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -43,8 +43,8 @@ const SOCKETS_INTERVAL: Duration = Duration::from_secs(2);
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the daemon looks for problems. It also does that a second after each event.
 const PROBLEMS_INTERVAL: Duration = Duration::from_secs(30);
-/// Records are sent to all members when they change. The rounds only reach members to which that has failed.
-const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
+/// The rounds repeat lost records. Until a node has the owner's record, it takes the owner for a host outside the cluster.
+const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of gossip messages that wait. Each can have 64 KiB. chitchat repeats what is lost.
 const GOSSIP_QUEUE: usize = 64;
 /// How long final messages get to reach their receiver: the answer to `haclusterd leave`, and the cluster
@@ -470,7 +470,7 @@ impl Background {
         update_checks(&mut self.checks, &config, &self.core);
         self.hooks.reconfigure(&config);
         self.start.config = config;
-        *self.join_settings.lock().unwrap_or_else(PoisonError::into_inner) = shared_settings(&self.start);
+        *locked(&self.join_settings) = shared_settings(&self.start);
         self.update_web_server();
         self.detect_cloud();
     }
@@ -519,7 +519,7 @@ fn update_checks(checks: &mut Running, config: &Config, core: &QueueSender<ToCor
         config.checks.iter().map(|check| u64::from(check.counting.rise)).max().unwrap_or_default() + 20;
     let passes: Mutex<BTreeMap<(String, String), u64>> = Mutex::default();
     let report: checks::Report = Arc::new(move |name: &str, part: &str, outcome| {
-        let mut passes = passes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut passes = locked(&passes);
         let in_a_row = passes.entry((name.to_owned(), part.to_owned())).or_default();
         *in_a_row = if outcome == Outcome::Pass { *in_a_row + 1 } else { 0 };
         if *in_a_row > enough {
@@ -548,14 +548,14 @@ fn join_server(
                 let now = clock::wall().unsigned_abs();
                 membership::admit(document, &member, token, &left, now).map_err(|why| {
                     let text = why.to_string();
-                    *seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+                    *locked(&seen) = Some(why);
                     text
                 })
             };
             match document.change(text, Box::new(edit)).await {
                 Ok(()) => Ok((*document.newest()).clone()),
                 Err(why) => {
-                    let refusal = refusal.lock().unwrap_or_else(PoisonError::into_inner).take();
+                    let refusal = locked(&refusal).take();
                     Err(refusal.unwrap_or(JoinRefusal::Undecided(why)))
                 }
             }
@@ -564,7 +564,7 @@ fn join_server(
     };
     let offer = move || Offer {
         peers: std::iter::once(me).chain(directory.addresses()).collect(),
-        settings: join_settings.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        settings: locked(&join_settings).clone(),
     };
     let key = move |id| {
         let newest = key_source.newest();

@@ -40,6 +40,7 @@ pub mod web;
 
 use std::io::Result;
 use std::os::fd::{AsFd, AsRawFd};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -59,4 +60,9 @@ fn watch_descriptor<T: StableDescriptor>(descriptor: T) -> Result<AsyncFd<T>> {
 fn watch_for<T: StableDescriptor>(descriptor: T, interest: Interest) -> Result<AsyncFd<T>> {
     // SAFETY: see `StableDescriptor`.
     Ok(unsafe { AsyncFd::register_with_interest(descriptor, interest) }?)
+}
+
+/// Locks also after a panic of another task: the data under these locks is consistent at any time.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
