@@ -571,6 +571,11 @@ impl Fence {
         let outcome = send_in_time(clock::now, |now| self.send_entries(&known, now));
         if let Err(FenceError::Late { .. }) = outcome {
             if known.len() > ADDRESSES_ON_SLOW_HOST {
+                // The late entries must not stay while the other parts are sent.
+                self.commit(|_, batch, _| {
+                    elements::put(batch, Set::Lease, &known, &[]);
+                    elements::set_end(batch, &[rules::FINISH_KEY], None);
+                })?;
                 return self.write_in_parts(&known, ADDRESSES_ON_SLOW_HOST);
             }
             self.record_closed(&known);
