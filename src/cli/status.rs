@@ -311,6 +311,8 @@ VIP               OWNER  STATE     ADDRESSES         IF    SINCE  LEASE  NEXT  W
 10.0.0.100/24 +1  -      conflict  10.0.0.100/24 +1  eth0  -      -      -     02:00:00:00:00:99 answers for 10.0.0.100
 ");
         assert_eq!(exit_code(&snapshot), DOWN);
+        let warning = "conflict: 02:00:00:00:00:99, outside the cluster, answers for 10.0.0.100";
+        assert!(render(&snapshot, false, false).contains(warning));
     }
 
     #[test]

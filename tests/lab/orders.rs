@@ -119,8 +119,8 @@ fn status_names_down_and_unhealthy_nodes_and_clear_failures_ends_a_hold_down() {
         lab.node(2).kill_nginx();
         lab.node(3).kill();
         std::thread::sleep(SECOND * 2);
-        ends(&lab, 1, "status", 1, "lb2 is unhealthy");
-        ends(&lab, 1, "status", 1, "lb3 has failed");
+        ends(&lab, 1, "status", 1, "s: lb2 is unhealthy");
+        ends(&lab, 1, "status", 1, "s: lb3 has failed");
         ends(&lab, 1, "move 10.0.0.100 lb3", 1, "no adverts are received from lb3");
         ends(&lab, 1, "move 10.0.0.100 lb2", 1, "nginx");
     });
