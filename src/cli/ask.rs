@@ -70,6 +70,11 @@ pub(super) fn snapshot(socket: &Path, node: Option<&str>) -> Result<Snapshot, u8
     })
 }
 
+/// Prints a command's result if it has one, and returns the exit code.
+pub(super) fn print_or_fail(result: Result<String, u8>) -> u8 {
+    result.inspect(|text| print::text(text)).err().unwrap_or(0)
+}
+
 /// Prints a line, and returns exit code 0.
 pub(super) fn succeed(text: &str) -> u8 {
     print::text(&format!("{text}\n"));

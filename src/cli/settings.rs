@@ -146,7 +146,7 @@ pub(super) fn vip(command: &VipCommand, paths: &Paths) -> u8 {
     let socket = &paths.socket;
     match command {
         VipCommand::List { output } => {
-            print_or_fail(ask::snapshot(socket, None).map(|snapshot| match output {
+            ask::print_or_fail(ask::snapshot(socket, None).map(|snapshot| match output {
                 Output::Json => print::json(&snapshot.vips),
                 _ => status::vips(&snapshot, *output == Output::Wide, print::color()),
             }))
@@ -163,7 +163,7 @@ pub(super) fn vip(command: &VipCommand, paths: &Paths) -> u8 {
             let section =
                 vip_section(name.as_deref(), addresses, !no_preempt, *preempt_delay) + &announce.to_toml();
             let request = SettingsRequest::Add { section };
-            if *dry_run { print_or_fail(try_change(request, socket)) } else { change(request, socket) }
+            if *dry_run { ask::print_or_fail(try_change(request, socket)) } else { change(request, socket) }
         }
         VipCommand::Remove { name, confirmation } => confirmation
             .then(&format!("Remove {name} from all nodes, and reset its connections?"), || {
@@ -212,19 +212,15 @@ pub(super) fn run(command: &Command, socket: &Path) -> u8 {
             ask::request_and_print(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)
         }
         Command::History { output } => {
-            print_or_fail(history(socket).map(|all| render_history(&all, *output)))
+            ask::print_or_fail(history(socket).map(|all| render_history(&all, *output)))
         }
         Command::Undo { to, confirmation } => undo(*to, confirmation, socket).unwrap_or_else(|code| code),
         Command::Apply { file, dry_run } => match read(file) {
-            Ok(text) if *dry_run => print_or_fail(try_change(SettingsRequest::Apply { text }, socket)),
+            Ok(text) if *dry_run => ask::print_or_fail(try_change(SettingsRequest::Apply { text }, socket)),
             Ok(text) => change(SettingsRequest::Apply { text }, socket),
             Err(error) => fail(&format!("{}: {error}", file.display())),
         },
     }
-}
-
-fn print_or_fail(result: Result<String, u8>) -> u8 {
-    result.inspect(|text| print::text(text)).err().unwrap_or(0)
 }
 
 /// Has the daemon check a change. Returns the lines that would change.

@@ -82,13 +82,7 @@ pub(super) fn run(command: &Command, paths: &Paths) -> u8 {
         Command::List { output } => tokens(&paths.socket).map(|tokens| list(&tokens, *output)),
         Command::Revoke { id } => revoke(*id).map(|text| text + "\n"),
     };
-    match result {
-        Ok(text) => {
-            print::text(&text);
-            0
-        }
-        Err(code) => code,
-    }
+    ask::print_or_fail(result)
 }
 
 /// Has the cluster create a token.

@@ -13,14 +13,14 @@ use crate::io::events::Events;
 use crate::io::gossip::Gossip;
 use crate::io::identity::random;
 use crate::io::quic::Transport;
-use crate::io::{clock, hooks, state, web};
+use crate::io::{clock, hooks, locked, state, web};
 use arc_swap::ArcSwap;
 use futures::FutureExt;
 use haclusterd_proto::control::{NodeCommand, Request, Response, SettingsRequest, Snapshot, TokenRequest};
 use haclusterd_proto::token::{Token, TokenId, TokenRecord};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -176,7 +176,7 @@ impl ControlApi {
             snapshot.warnings.insert(0, REMOVED.into());
         }
         let mut health = snapshot.summary();
-        self.problem_ages.lock().unwrap_or_else(PoisonError::into_inner).fill(&mut health.problems);
+        locked(&self.problem_ages).fill(&mut health.problems);
         Some(Snapshot { health: Some(health), ..snapshot })
     }
 

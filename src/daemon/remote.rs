@@ -5,15 +5,15 @@
 
 use super::control_api::ControlApi;
 use crate::engine::time::Instant;
-use crate::io::clock;
 use crate::io::identity::random;
 use crate::io::quic::STREAM_MAX;
+use crate::io::{clock, locked};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::{NodeCommand, Request, Response};
 use haclusterd_proto::member::line;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -57,10 +57,6 @@ pub(super) struct Remote {
 impl Remote {
     pub fn new() -> Remote {
         Remote { waiting: Mutex::default(), running: Arc::new(Semaphore::new(MAX_RUNNING)) }
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), oneshot::Sender<Message>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -106,20 +102,23 @@ impl ControlApi {
     /// `None`: there is no connection to the node.
     async fn exchange(&self, node: NodeId, time: Option<Instant>, request: &Request) -> Option<Message> {
         let (id, (sender, answer)) = (u64::from_le_bytes(random()), oneshot::channel());
-        self.remote.waiting().retain(|_, sender| !sender.is_closed());
-        self.remote.waiting().insert((node, id), sender);
+        locked(&self.remote.waiting).retain(|_, sender| !sender.is_closed());
+        locked(&self.remote.waiting).insert((node, id), sender);
         let bytes = encode(&Message::Request { id, time, request: Box::new(request.clone()) })?;
         if self.transport.stream_to(node, bytes) { answer.await.ok() } else { None }
     }
 
     /// Handles a message that begins with [`COMMAND`]. `managed_from`: as in this node's configuration.
     pub fn receive_command(self: &Arc<ControlApi>, from: NodeId, bytes: &[u8], managed_from: &[String]) {
-        let is_asked =
-            self.remote.waiting().iter().any(|((node, _), sender)| *node == from && !sender.is_closed());
+        let is_asked = locked(&self.remote.waiting)
+            .iter()
+            .any(|((node, _), sender)| *node == from && !sender.is_closed());
         let (id, time, request) = match decode(bytes, if is_asked { MAX_JSON } else { MAX_REQUEST }) {
             Some(Message::Request { id, time, request }) => (id, time, request),
             Some(answer @ (Message::Time { id, .. } | Message::Response { id, .. })) => {
-                return drop(self.remote.waiting().remove(&(from, id)).map(|sender| sender.send(answer)));
+                return drop(
+                    locked(&self.remote.waiting).remove(&(from, id)).map(|sender| sender.send(answer)),
+                );
             }
             None => return,
         };

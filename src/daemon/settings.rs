@@ -30,7 +30,7 @@ impl Background {
         settle::with_version(&text, document.document.settings.version).map_err(|error| error.to_string())
     }
 
-    /// How an operator's request changes the cluster document, and a description of the change. `earlier`: the text that `undo` restores.
+    /// How an operator's request changes the cluster document, and a description of the change.
     pub(super) fn edit_settings(&self, request: SettingsRequest) -> (String, Edit) {
         let text = match &request {
             SettingsRequest::Show | SettingsRequest::Apply { .. } => "new cluster settings".into(),

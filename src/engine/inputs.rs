@@ -91,7 +91,7 @@ impl Engine {
         }
     }
 
-    /// Whether the decisions after this input can be left to the next call, which is then due at once. With many VIPs, such inputs come by the
+    /// Whether the decisions after this input can be left to a later call. With many VIPs, such inputs come by the
     /// thousand, and each decision looks at all VIPs.
     pub(super) fn can_wait(&self, input: &Input, now: Instant) -> bool {
         let concerns_one_vip = matches!(

@@ -174,7 +174,7 @@ impl Engine {
         let is_new =
             self.vips.get(command.vip).is_some_and(|vip| self.election.moved_to(vip, now) != command.to);
         let until = command.for_s.map(|seconds| now + Duration::from_secs(seconds.into()));
-        let Some(vip) = self.vips.iter_mut().find(|vip| vip.id() == command.vip) else { return };
+        let Some(vip) = self.vips.get_mut(command.vip) else { return };
         vip.pin = is_to_this_node.then_some(Pin { until });
         vip.move_ended_at = vip.move_ended_at.filter(|_| command.to.is_none());
         let vip = vip.config.name.clone();

@@ -376,7 +376,6 @@ impl Executor {
             },
             Action::Extend(ends) => installer.extend(&ends, interfaces),
             Action::ExtendAll(until) => installer.fence.extend_all(until),
-
             Action::Guard(vips) => {
                 let now = clock::now();
                 let known = vips.iter().filter_map(|vip| interfaces.vip_and_link(*vip));

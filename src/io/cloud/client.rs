@@ -4,7 +4,7 @@
 
 use super::Result;
 use crate::engine::cloud_calls::Call;
-use crate::io::{clock, http};
+use crate::io::{clock, http, locked};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -19,7 +19,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -131,7 +131,7 @@ impl Client {
         let request =
             request.body(Full::from(body.to_owned())).map_err(|error| format!("invalid request: {error}"))?;
         let attempts = async {
-            let idle = lock(&self.idle).pop();
+            let idle = locked(&self.idle).pop();
             if let Some(connection) = idle
                 && let Ok(response) = self.exchange(connection, request.clone()).await
             {
@@ -144,8 +144,8 @@ impl Client {
         let result = timeout(REQUEST_TIMEOUT, attempts).await.unwrap_or_else(no_answer);
         if !result.as_ref().is_ok_and(|response| !response.status.is_server_error()) {
             // Another one of the API's servers may work.
-            *lock(&self.address) = None;
-            lock(&self.idle).clear();
+            *locked(&self.address) = None;
+            locked(&self.idle).clear();
         }
         result.map_err(|error| format!("cannot reach {}: {error}", self.host()))
     }
@@ -186,7 +186,7 @@ impl Client {
             }
         };
         drop(response);
-        lock(&self.idle).push(connection);
+        locked(&self.idle).push(connection);
         Ok(result)
     }
 
@@ -194,7 +194,7 @@ impl Client {
         static TLS: OnceCell<TlsConnector> = OnceCell::const_new();
         let name = self.url.host().unwrap_or_default().trim_matches(['[', ']']);
         let is_tls = self.url.scheme_str() == Some("https");
-        let known = lock(&self.address).take();
+        let known = locked(&self.address).take();
         let stream = match connect_to_any(known).await {
             Ok(stream) => stream,
             Err(_) => {
@@ -202,7 +202,7 @@ impl Client {
                 connect_to_any(tokio::net::lookup_host((name, port)).await?).await?
             }
         };
-        *lock(&self.address) = stream.peer_addr().ok();
+        *locked(&self.address) = stream.peer_addr().ok();
         stream.set_nodelay(true)?;
         let socket = SockRef::from(&stream).try_clone()?;
         // When the socket is closed, the kernel drops what it has not delivered.
@@ -239,10 +239,6 @@ async fn handshake(
 ) -> io::Result<Connection> {
     let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     Ok(Connection { sender, driver: driver.boxed(), socket })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Response {

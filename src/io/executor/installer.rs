@@ -125,13 +125,13 @@ impl Installer {
     ) -> Vec<(VipId, Result<(), String>)> {
         self.to_move.retain(|(id, ..)| installs.iter().all(|install| install.vip != *id));
         let (mut results, mut fence_entries) = (Vec::new(), Vec::new());
-        let (mut ids, mut requests) = (Vec::new(), Vec::new());
+        let (mut ids, mut terms, mut requests) = (Vec::new(), Vec::new(), Vec::new());
         for install in installs {
             match self.prepare(install, interfaces) {
                 Ok(Some((request, entries))) => {
                     fence_entries.extend(entries);
                     ids.push(install.vip);
-                    self.routing.set_term(install.vip, install.term);
+                    terms.push(install.term);
                     requests.push(request);
                 }
                 Ok(None) => {}
@@ -161,8 +161,8 @@ impl Installer {
             }
         };
         let mut to_route = Vec::new();
-        for (((id, request), replaced), outcome) in ids.into_iter().zip(requests).zip(replaced).zip(outcomes)
-        {
+        let vips = ids.into_iter().zip(terms).zip(requests);
+        for (((id, term), request), (replaced, outcome)) in vips.zip(replaced.into_iter().zip(outcomes)) {
             let old = replaced.as_ref().map(|old| old.places.as_slice()).unwrap_or_default();
             let places = places(&request.addresses);
             let stale: Vec<_> =
@@ -188,15 +188,15 @@ impl Installer {
             }
             let is_new = !request.present;
             self.finish_install(id, is_new, replaced, interfaces, announcer);
-            to_route.extend(interfaces.vip(id).map(|vip| (vip, is_new)));
+            to_route.extend(interfaces.vip(id).map(|vip| (vip, term, is_new)));
             // If the fence is late, it may not know that the lease is shorter now. Then a renewal fails, but a new
             // address is served anyway.
             results.push((id, if fence_renewed || is_new { Ok(()) } else { Err(FENCE_LATE.into()) }));
         }
         // First, because the kernel only accepts a gateway if there is a route to it.
         self.route_subnets(interfaces).await;
-        for (vip, is_new) in to_route {
-            self.routing.sync(&self.kernel, vip, is_new).await;
+        for (vip, term, is_new) in to_route {
+            self.routing.sync(&self.kernel, vip, term, is_new).await;
         }
         results
     }

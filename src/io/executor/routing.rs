@@ -20,8 +20,6 @@ pub(super) const MAIN_TABLE: u32 = 254;
 #[derive(Default)]
 pub(super) struct RoutingEntries {
     vips: BTreeMap<VipId, VipRouting>,
-    /// The term in which this node owns each VIP.
-    terms: BTreeMap<VipId, Term>,
 }
 
 /// The routes and rules of one VIP.
@@ -52,15 +50,9 @@ impl RoutingEntries {
         self.vips = vips.into_iter().map(|(id, vip)| (ids.get(&id).copied().unwrap_or(id), vip)).collect();
     }
 
-    /// Notes the term in which this node owns the VIP. The metric of its routes for BGP depends on it.
-    pub fn set_term(&mut self, vip: VipId, term: Term) {
-        self.terms.insert(vip, term);
-    }
-
     /// Updates the VIP's routes and rules. Called with each renewal of its addresses. `addresses_are_new`: they were
     /// added, not renewed, so the routes may have been lost.
-    pub async fn sync(&mut self, kernel: &Kernel, vip: &Vip, addresses_are_new: bool) {
-        let term = self.terms.get(&vip.id).copied().unwrap_or_default();
+    pub async fn sync(&mut self, kernel: &Kernel, vip: &Vip, term: Term, addresses_are_new: bool) {
         let wanted: Vec<RoutingEntry> = routing_entries_of(vip, term).collect();
         if wanted.is_empty() && !self.vips.contains_key(&vip.id) {
             return;
@@ -88,7 +80,6 @@ impl RoutingEntries {
 
     /// Removes the VIP's routes and rules. Called before its addresses are removed.
     pub async fn remove(&mut self, kernel: &Kernel, vip: VipId) {
-        self.terms.remove(&vip);
         if let Some(current) = self.vips.remove(&vip) {
             let all: Vec<&RoutingEntry> = current
                 .entries

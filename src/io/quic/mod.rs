@@ -26,13 +26,14 @@ mod timer_slack;
 
 use super::connection_limit::ConnectionLimit;
 use super::identity::{Identity, IdentityError, tls};
+use super::locked;
 use bytes::Bytes;
 use haclusterd_proto::{NodeId, Role};
 use std::collections::HashMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tally::{LogLimits, Tally};
 use tokio::runtime::Handle;
@@ -346,11 +347,6 @@ impl Shared {
     fn emit(&self, event: Event) {
         (self.events)(event);
     }
-}
-
-/// Locks also after a panic of another task: the data under these locks is consistent at any time.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl fmt::Debug for Transport {
