@@ -36,7 +36,7 @@ impl Engine {
     /// The sequence number of a new advert, which must be sent at `now`: its grants count from then on (H1). Also updates the bids.
     fn next_seq(&mut self, now: Instant) -> u64 {
         if self.due.take_outdated_bids() {
-            let bids = self.vips.iter().map(|vip| self.bid(vip, now)).collect();
+            let bids = self.vips.by_id().iter().map(|at| self.bid(&self.vips[*at], now)).collect();
             if self.election.set_bids(bids) {
                 self.due.members_must_know_soon();
             }

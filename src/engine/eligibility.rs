@@ -5,7 +5,7 @@
 
 use super::Engine;
 use super::address_probe::{self, Need};
-use super::candidacy::Conditions;
+use super::candidacy::{Conditions, Phase};
 use super::operator::STANDS_BY;
 use super::peers::Peer;
 use super::rank::{self, Candidate};
@@ -206,10 +206,12 @@ impl Engine {
 
     /// All facts on which the next step of this node's candidacy depends.
     pub(super) fn conditions(&self, vip: &VipState, now: Instant) -> Conditions {
-        let request_timeout = self.election.lease.request_timeout();
+        let request_timeout = self.election.lease.request_timeout(self.vips.len());
         let (granted_term, until) = self.lease_of(vip, now);
-        // An owner does not request the VIP again, so it needs no rank.
-        let rank = if vip.candidacy.held_term().is_some() { None } else { self.rank(vip, now) };
+        // Only requests depend on the rank, which takes long with many members.
+        let may_request =
+            vip.candidacy.held_term().is_none() && (vip.free_since.is_some() || vip.candidacy.needs_lease());
+        let rank = if may_request { self.rank(vip, now) } else { None };
         let attempt = u64::from(vip.candidacy.failures());
         let jitter = Duration::from_millis(rank::jitter_ms(vip.id(), self.me(), attempt, 10));
         Conditions {
@@ -235,7 +237,14 @@ impl Engine {
             (Mode::TwoNode, Step::Prepare) => (None, self.election.lease.expiry(vip.id(), now)),
             (Mode::TwoNode, _) => (Some(self.highest_term(vip, now).next()), Some(now + SELF_LEASE)),
             (Mode::Single | Mode::Quorum, _) => {
-                (self.election.lease.opening_term(vip.id(), now), self.election.lease.expiry(vip.id(), now))
+                let lease = &self.election.lease;
+                match vip.candidacy.phase() {
+                    Phase::Idle => (None, None),
+                    Phase::Requesting { .. } => {
+                        (lease.opening_term(vip.id(), now), lease.expiry(vip.id(), now))
+                    }
+                    Phase::Owner { .. } | Phase::Releasing { .. } => (None, lease.expiry(vip.id(), now)),
+                }
             }
         }
     }
@@ -273,7 +282,7 @@ impl Engine {
         let free_since = vip.free_since?;
         let delay = match self.election.voters.mode() {
             Mode::TwoNode => TWO_NODE_RANK_DELAY,
-            _ => RANK_DELAY.max(self.election.lease.request_timeout()),
+            _ => RANK_DELAY.max(self.election.lease.request_timeout(self.vips.len())),
         };
         vip.prober.recently_probed(now).then(|| free_since + delay * rank)
     }

@@ -156,8 +156,8 @@ impl Engine {
             Receipt::Returned | Receipt::OtherIncarnationBegins => {
                 self.locate_owned_vips(now);
                 self.due.all_vips_changed();
-                // Only voters advertise to all members now. If all nodes did, each new member would cause too many adverts.
-                match self.election.voters.is_voter(self.me()) {
+                // If many nodes advertised to all members now, each new member would cause too many adverts.
+                match self.election.voters.is_voter(self.me()) && !self.due.is_large_cluster() {
                     true => self.due.members_must_know(),
                     false => self.send_advert(from, now),
                 }
@@ -208,6 +208,8 @@ impl Engine {
         if news.ask && self.pacing.pace == Pace::Spare {
             self.pacing.await_answers(&self.election.timers, now);
             self.send_advert(from, now);
+        } else if news.ask && self.due.is_large_cluster() {
+            self.due.voters_must_know(now);
         } else if news.ask {
             self.due.members_must_know();
         }

@@ -25,6 +25,9 @@ use std::time::Duration;
 const MAX_SENT: usize = 128;
 /// Minimum time after which a request is given up.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_millis(20);
+/// Time that the nodes get for each VIP beyond the first one, in addition. Round trips at rest do not show it, because unchanged lists are
+/// neither sent nor checked.
+const REQUEST_TIME_PER_VIP: Duration = Duration::from_micros(200);
 
 /// The grants that this node has from each voter.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -369,11 +372,12 @@ impl Lease {
     }
 
     /// Time after which a request without a majority is given up (H6): three round trips to the slowest voter, 20 ms
-    /// to 1 s.
+    /// to 1 s, and the time to decide on so many VIPs.
     #[must_use]
-    pub fn request_timeout(&self) -> Duration {
+    pub fn request_timeout(&self, vips: usize) -> Duration {
         let slowest = self.voters.values().map(|v| v.rtt).max().unwrap_or_default();
-        (slowest * 3).clamp(MIN_REQUEST_TIMEOUT, Duration::from_secs(1))
+        let more_vips = u32::try_from(vips.saturating_sub(1)).unwrap_or(u32::MAX);
+        (slowest * 3).clamp(MIN_REQUEST_TIMEOUT, Duration::from_secs(1)) + REQUEST_TIME_PER_VIP * more_vips
     }
 
     /// The longest lease of all voters.
@@ -416,8 +420,7 @@ impl Lease {
 
     /// Returns true if a majority has granted a VIP, but not in the same term.
     fn terms_differ(&self, now: Instant) -> bool {
-        let vips = self.voters.values().flat_map(|v| v.vips.keys().copied());
-        vips.into_iter().any(|vip| {
+        self.wanted.iter().copied().any(|vip| {
             let enough = self.grants(vip, now).count() >= self.quorum.max(1);
             enough && self.opening_term(vip, now).is_none()
         })

@@ -68,7 +68,7 @@ impl Candidate {
 #[must_use]
 pub fn order(vip: VipId, preempt: bool, mut candidates: Vec<Candidate>) -> Vec<NodeId> {
     candidates.retain(|candidate| candidate.priority.is_some());
-    candidates.sort_by_key(|candidate| candidate.key(vip, preempt));
+    candidates.sort_by_cached_key(|candidate| candidate.key(vip, preempt));
     candidates.into_iter().map(|candidate| candidate.node).collect()
 }
 

@@ -27,10 +27,9 @@ impl Engine {
         if !all && !self.due.must_check_any(now) {
             return self.renew_all(now);
         }
-        for at in 0..self.vips.len() {
+        for &at in self.vips.by_id().iter() {
             if all || self.vips[at].next_due().is_some_and(|due| due <= now) {
                 self.reconcile_vip(at, now);
-                self.schedule_next_check(at, now);
                 if all || !self.is_advertised(&self.vips[at], now) {
                     self.due.bids_changed();
                 }
@@ -54,9 +53,9 @@ impl Engine {
     fn reconcile_vip(&mut self, at: usize, now: Instant) {
         self.refresh_vip(at, now);
         self.balance(at, now);
+        let mut conditions = self.conditions(&self.vips[at], now);
         // One round for each transition, at most four in one call.
         for _ in 0..4 {
-            let conditions = self.conditions(&self.vips[at], now);
             let vip = &mut self.vips[at];
             vip.until = conditions.until;
             let transition = vip.candidacy.step(&conditions, now);
@@ -83,20 +82,20 @@ impl Engine {
                 }
                 self.outbox.change_addresses(id, term, slack, actions);
             }
-            match transition {
-                Some(transition) => self.apply_transition(at, &transition, now),
-                None => break,
-            }
+            let Some(transition) = transition else { break };
+            self.apply_transition(at, &transition, now);
+            conditions = self.conditions(&self.vips[at], now);
         }
         self.continue_finishing(at, now);
         self.call_cloud(at, now);
+        self.schedule_next_check(at, &conditions, now);
     }
 
-    /// Interval at which the lifetime of an installed address is extended. It is much shorter than that lifetime.
+    /// Interval at which the lifetime of an installed address is extended. It is at most half of that lifetime.
     pub(super) fn renewal_interval(&self) -> Duration {
         match self.election.voters.mode() {
             Mode::TwoNode => SELF_LEASE / 3,
-            _ => (self.election.timers.lease * 3 / 5).min(Duration::from_millis(300)),
+            _ => self.election.timers.lease.min(Duration::from_millis(500)),
         }
     }
 
@@ -116,7 +115,7 @@ impl Engine {
         let vip = &self.vips[at];
         let free = self.is_free(vip, now);
         let owns = vip.is_owned_here();
-        let better = self.better_candidate(vip, now).filter(|_| owns);
+        let better = if owns { self.better_candidate(vip, now) } else { None };
         let need = self.probe_need(vip, now);
         let vip = &mut self.vips[at];
         vip.free_since = if free { vip.free_since.or(Some(now)) } else { None };

@@ -4,6 +4,7 @@
 //! it, or at its own deadline. If only leases were renewed, one action extends the fence for all VIPs.
 
 use super::Engine;
+use super::candidacy::Conditions;
 use super::eligibility::STARTUP_TIMEOUT;
 use super::notify::STARTUP_GRACE_PERIOD;
 use super::operator::Pin;
@@ -86,13 +87,12 @@ impl Engine {
     }
 
     /// Sets when the VIP must be checked again although nothing has changed.
-    pub(super) fn schedule_next_check(&mut self, at: usize, now: Instant) {
+    pub(super) fn schedule_next_check(&mut self, at: usize, conditions: &Conditions, now: Instant) {
         let vip = &self.vips[at];
-        let conditions = self.conditions(vip, now);
         let need = self.probe_need(vip, now);
         let owns = vip.is_owned_here();
         let deadlines = [
-            vip.candidacy.deadline(&conditions).filter(|_| !owns),
+            vip.candidacy.deadline(conditions).filter(|_| !owns),
             vip.candidacy.postponed_until(),
             vip.addresses.deadline(),
             vip.prober.next_probe(need),

@@ -17,6 +17,7 @@ use haclusterd_proto::{MacAddr, NodeId, Term, VipId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// K1: delay before a node tries again to install a VIP whose addresses its kernel refused.
@@ -42,6 +43,8 @@ pub(crate) struct Vips {
     list: Vec<VipState>,
     #[serde(skip)] // follows from `list`
     positions: BTreeMap<VipId, usize>,
+    #[serde(skip)] // follows from `list`
+    by_id: Arc<[usize]>,
     /// What all VIPs depend on, as of their last check. If it changes, all must be checked again.
     pub shared: SharedConditions,
     #[serde(skip)] // only keeps allocated memory for the next `shared`
@@ -76,6 +79,7 @@ impl Vips {
         Vips {
             list: configs.iter().map(|config| VipState::new(config.clone(), first_term, now)).collect(),
             positions: positions(configs),
+            by_id: positions(configs).into_values().collect(),
             shared: SharedConditions::default(),
             spare: SharedConditions::default(),
             fence_end: now,
@@ -90,6 +94,7 @@ impl Vips {
     pub fn reconfigure(&mut self, configs: &[VipConfig], first_term: Term, now: Instant) {
         let mut old = std::mem::take(&mut self.list);
         self.positions = positions(configs);
+        self.by_id = self.positions.values().copied().collect();
         for config in configs {
             let known = old.iter().position(|vip| vip.id() == config.id).map(|at| old.swap_remove(at));
             let state = match known {
@@ -109,6 +114,11 @@ impl Vips {
     /// Whether it is worth collecting the changes of several VIPs.
     pub fn are_many(&self) -> bool {
         self.list.len() >= 32
+    }
+
+    /// The positions of all VIPs, ordered by ID as bids and verdicts are. With many VIPs, looking those up in this order is much faster.
+    pub fn by_id(&self) -> Arc<[usize]> {
+        self.by_id.clone()
     }
 
     pub fn position_of(&self, id: VipId) -> Option<usize> {
@@ -193,8 +203,10 @@ impl Vips {
                 && vip.addresses.is_absent()
                 && !has_router(vip.id())
         };
-        let blocked: Vec<VipId> = self.list.iter().filter(must_block).map(VipState::id).collect();
-        let has_new = blocked != self.guarded && blocked.iter().any(|vip| !self.guarded.contains(vip));
+        let blocked: Vec<VipId> =
+            self.by_id.iter().map(|at| &self.list[*at]).filter(must_block).map(VipState::id).collect();
+        let has_new =
+            blocked != self.guarded && blocked.iter().any(|vip| self.guarded.binary_search(vip).is_err());
         let action = ((due || has_new) && !blocked.is_empty()).then(|| Action::Guard(blocked.clone()));
         if due || action.is_some() {
             self.guarded_at = now;

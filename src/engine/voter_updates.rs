@@ -19,10 +19,11 @@ impl Engine {
             self.election.voters.mode() == Mode::TwoNode && self.election.voters.step() != Step::Prepare;
         let held = self.vips.iter().filter(|v| is_two_node && v.candidacy.held_term().is_some());
         let held: Vec<_> = held.map(|v| (v.id(), now + self.election.timers.holder())).collect();
-        self.due.members_must_know();
+        // Each version of the cluster document has a voter set, usually the same one.
         if !self.election.voters.adopt(set, now) {
             return;
         }
+        self.due.members_must_know();
         let Some(set) = self.election.voters.set().cloned() else { return };
         self.election.lease.adopt(&set, &held, now);
         self.vips.iter_mut().for_each(|vip| vip.addresses.shorten());

@@ -498,7 +498,7 @@ fn host_that_finishes_connections_falls_silent_within_a_lease() {
     for seed in 0..20 {
         let mut world = running(one_vip(seed, 3), 3);
         world.set_health(0, false);
-        world.run_until(world.now + 100 * MS);
+        world.run_until(world.now + 10 * MS);
         assert!(!world.hosts[0].finishing.is_empty(), "seed {seed}: {}", world.log.join("\n"));
         isolate(&mut world, 0);
         world.run_until(world.now + 500 * MS);

@@ -23,8 +23,8 @@ const MAX_QUEUE: usize = 256;
 /// each message names all members: without a limit, they would be most of a node's traffic in a large cluster.
 const MAX_ROUND_BYTES: u32 = 8 * 1024;
 /// Initial and maximum time between two signs of life that chitchat assumes. In a large cluster, such a round only
-/// reaches a member about once a minute, and chitchat must not consider the member dead because of that.
-const SIGN_OF_LIFE_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(5 * 60));
+/// reaches a member about once in ten minutes, and chitchat must not consider the member dead because of that.
+const SIGN_OF_LIFE_INTERVAL: (Duration, Duration) = (Duration::from_secs(100), Duration::from_secs(50 * 60));
 /// How long chitchat keeps the record of a silent node. It sends it to others for half of this time.
 const SILENT_NODE_RETENTION: Duration = Duration::from_secs(15 * 60);
 

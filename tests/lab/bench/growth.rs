@@ -1,7 +1,7 @@
 //! Writes the results of `make bench-scale` as a table and a chart.
 
 use super::results_directory;
-use super::scale::{Cost, Figures, profile};
+use super::scale::{Cost, Figures};
 use plotters::prelude::*;
 use std::fmt::Write as _;
 use std::fs;
@@ -45,8 +45,8 @@ fn table(all: &[Figures]) -> String {
 
 /// Returns a table of what each node uses at rest.
 pub fn costs(all: &[Figures]) -> String {
-    let mut text = "| nodes | profile | VIPs | role | CPU, % of a core | memory, MB | packets/s out | in | kbit/s out | wake-ups/s |\n\
-        |---|---|---|---|---|---|---|---|---|---|\n"
+    let mut text = "| nodes | VIPs | role | CPU, % of a core | memory, MB | packets/s out | in | kbit/s out | wake-ups/s |\n\
+        |---|---|---|---|---|---|---|---|---|\n"
         .to_owned();
     for of in all {
         let rows = [("owner", Some(of.owner)), ("voter", Some(of.another)), ("member", of.last)];
@@ -54,9 +54,8 @@ pub fn costs(all: &[Figures]) -> String {
             let Cost { cpu_percent, resident_mb, packets_out, packets_in, kbit_out, wakeups } = cost;
             writeln!(
                 text,
-                "| {} | {} | {} | {role} | {cpu_percent:.2} | {resident_mb:.1} | {packets_out:.0} | {packets_in:.0} | {kbit_out:.0} | {wakeups:.0} |",
+                "| {} | {} | {role} | {cpu_percent:.2} | {resident_mb:.1} | {packets_out:.0} | {packets_in:.0} | {kbit_out:.0} | {wakeups:.0} |",
                 of.nodes,
-                profile(of.nodes),
                 of.vips
             )
             .unwrap();
@@ -89,7 +88,7 @@ fn plot(all: &[Figures], file: &Path) -> Result<(), Box<dyn std::error::Error>> 
         ("owner, voter", BLUE, points(all, |of| of.nodes, owner_by_nodes)),
         ("member", RED, points(all, |of| of.nodes, member_by_nodes)),
     ];
-    draw(&left, "CPU, % of a core, by nodes (1 VIP; 100: profile wan)", 3.0..100.0, &by_nodes)?;
+    draw(&left, "CPU, % of a core, by nodes (1 VIP)", 3.0..100.0, &by_nodes)?;
     draw(&right, "CPU, % of a core, by VIPs (3 nodes)", 1.0..1000.0, &by_vips)?;
     root.present()?;
     Ok(())

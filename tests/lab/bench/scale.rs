@@ -3,7 +3,7 @@
 
 use super::growth;
 use super::system::System;
-use crate::lab::Lab;
+use crate::lab::{JOINS_LATER, Lab};
 use crate::nemesis::packet::{Capture, Frame};
 use crate::nemesis::question::Condition;
 use crate::net::{CLIENT, Net};
@@ -25,8 +25,6 @@ const PART_VARIABLE: &str = "SCALE_PART";
 const RESULT_PREFIX: &str = "SCALE ";
 /// Numbers of nodes and VIPs.
 const SIZES: [(usize, usize); 8] = [(3, 1), (3, 10), (3, 100), (3, 1000), (5, 1), (10, 1), (30, 1), (100, 1)];
-/// With this many daemons, adverts every 50 ms would keep two processors busy. They send one every 200 ms.
-const MANY_NODES: usize = 100;
 /// Duration of the measurement at rest.
 const MEASURED_TIME: Duration = Duration::from_secs(20);
 /// Time for the cluster to settle before a measurement.
@@ -96,10 +94,6 @@ fn growth() {
     growth::write(&all, all.len() == SIZES.len());
 }
 
-pub fn profile(nodes: usize) -> &'static str {
-    if nodes < MANY_NODES { "lan" } else { "wan" }
-}
-
 fn print(of: &Figures) {
     let Figures { vips, vip_added, stopped, cut_off, .. } = of;
     println!("\n{}", growth::costs(std::slice::from_ref(of)));
@@ -116,9 +110,14 @@ fn print(of: &Figures) {
 
 fn measure(nodes: usize, vips: usize) {
     println!();
-    let mut lab = Lab::create(&vec!["member"; nodes], "10.2.0.0/32", |node| {
-        node.config_changes = vec![("profile = \"lan\"", format!("profile = \"{}\"", profile(nodes)))];
-    });
+    let mut roles = vec!["member"; nodes.min(10)];
+    roles.resize(nodes, JOINS_LATER);
+    let mut lab = Lab::create(&roles, "10.2.0.0/32", |_| ());
+    for host in 11..=nodes {
+        lab.join(host, 5);
+        // Each new node causes work on all others, and they share this machine's processors.
+        sleep(Duration::from_millis(host as u64 * 12));
+    }
     lab.net.ip(CLIENT, "route add 10.2.0.0/16 dev eth0");
     wait_for_one_owner(&lab, 1);
     add_vips(&lab, vips);
