@@ -147,14 +147,11 @@ impl Executor {
             let addrs: Vec<_> = quiesced.iter().flat_map(|vip| self.installer.addresses_of(*vip)).collect();
             self.installer.fence.quiesce(&addrs);
         }
-        if !awaited.is_empty() {
-            let vips = awaited.iter().filter_map(|vip| self.interfaces.vip(*vip));
-            self.installer
-                .fence
-                .expect_connections(vips.flat_map(|vip| vip.all().map(|address| address.ip())).collect());
-        }
+        self.installer.expect_connections(awaited.into_iter(), &self.interfaces);
         let mut inputs = Vec::new();
         if !resets.is_empty() {
+            // Only addresses on the loopback interface may be left to the kernel.
+            inputs.extend(self.installer.move_finished(&mut self.interfaces).await);
             let waiting = self.installer.reset_connections(&resets, &self.interfaces);
             let must_wait = |vip: &VipId| waiting.contains(vip);
             // The kernel soon removes the addresses with which this host finishes connections.
@@ -192,7 +189,10 @@ impl Executor {
 
     /// Completes what [`Executor::perform`] has begun and other nodes need not wait for. Returns the engine's inputs that result.
     pub async fn complete(&mut self) -> Vec<Input> {
-        let mut inputs = self.installer.move_finished(&mut self.interfaces).await;
+        let mut inputs = Vec::new();
+        if self.installer.is_move_due() {
+            inputs = self.installer.move_finished(&mut self.interfaces).await;
+        }
         self.route_subnets().await;
         inputs.extend(self.real_server.renew(&self.interfaces, &mut self.installer).await);
         inputs
@@ -227,10 +227,9 @@ impl Executor {
         if let Some(priority) = virtual_macs.take_delayed_advert(vip) {
             self.announcer.advertise(vip, priority, &mut self.interfaces);
         }
-        Some(
-            self.install(&[InstallRequest { vip, until, slack: Duration::ZERO, term: Term::default() }])
-                .await,
-        )
+        let request =
+            InstallRequest { vip, until, slack: Duration::ZERO, term: Term::default(), awaits: false };
+        Some(self.install(&[request]).await)
     }
 
     /// Handles an event of the kernel. Returns the engine's inputs that result from it. Afterwards, the caller must call

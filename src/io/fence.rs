@@ -141,10 +141,30 @@ struct Guarded {
     ifindex: u32,
     /// When the address's entry ends. `None`: it has no entry.
     until: Option<Instant>,
-    /// When the kernel was last told to guard this address.
-    guard_sent_at: Instant,
+    /// When the kernel was last told to guard this address for [`GUARD_TTL`].
+    guard_sent_at: Option<Instant>,
     /// When the daemon last opened, closed or guarded this address.
     requested_at: Instant,
+    /// What the kernel has confirmed last.
+    listed: Listed,
+}
+
+/// The sets in which a guarded address may be. It need not be removed from the others, which is most of the work when many VIPs move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Listed {
+    /// In none that lets packets pass.
+    Blocked,
+    /// Not in [`Set::Finish`].
+    Served,
+    /// Only in [`Set::Finish`].
+    Finishing,
+    Anywhere,
+}
+
+impl Guarded {
+    fn has_recent_guard(&self, now: Instant) -> bool {
+        self.guard_sent_at.is_some_and(|at| now.since(at) < GUARD_TTL / 3)
+    }
 }
 
 impl Fence {
@@ -203,10 +223,7 @@ impl Fence {
         let alike = first.since(now) * 10 >= last.since(now) * 9;
         let has_recent_guard = |addr: &IpAddr| {
             self.with_common_end.contains(addr)
-                && self
-                    .guarded
-                    .get(addr)
-                    .is_some_and(|guarded| now.since(guarded.guard_sent_at) < GUARD_TTL / 3)
+                && self.guarded.get(addr).is_some_and(|guarded| guarded.has_recent_guard(now))
         };
         if alike && addrs.iter().all(has_recent_guard) && self.extend_common_end(first)? {
             return Ok(true);
@@ -226,10 +243,8 @@ impl Fence {
     /// Extends all entries that are open now, at the cost of one. On an error, they end as before. Returns true if
     /// another program had changed or removed the table, so that it was rebuilt.
     pub fn keep(&mut self, until: Instant) -> Result<bool, FenceError> {
-        let now = clock::now();
-        let open = self.guarded.iter().filter(|(_, guarded)| guarded.until.is_some_and(|until| until > now));
-        let new: Vec<IpAddr> =
-            open.map(|(addr, _)| *addr).filter(|addr| !self.with_common_end.contains(addr)).collect();
+        let new = self.without_common_end();
+        self.forget_listing(&new);
         self.with_common_end.extend(&new);
         if new.is_empty() && self.extend_common_end(until)? {
             return Ok(false);
@@ -249,6 +264,19 @@ impl Fence {
                 self.send_common_end(&[]).and(Err(late))
             }
         }
+    }
+
+    /// Like [`Fence::keep`], but without a transaction, which could wait for another program. Only an end that would be too late is
+    /// removed by one. If this returns false, call [`Fence::keep`].
+    pub fn try_keep(&mut self, until: Instant) -> bool {
+        self.without_common_end().is_empty() && self.extend_common_end(until).unwrap_or(false)
+    }
+
+    /// The addresses that only pass because of their own entries.
+    fn without_common_end(&self) -> Vec<IpAddr> {
+        let now = clock::now();
+        let open = self.guarded.iter().filter(|(_, guarded)| guarded.until.is_some_and(|until| until > now));
+        open.map(|(addr, _)| *addr).filter(|addr| !self.with_common_end.contains(addr)).collect()
     }
 
     /// Extends the common end without a transaction. Returns false if that is not possible, or if another program has
@@ -307,8 +335,15 @@ impl Fence {
             return Ok(());
         }
         let has_chains = self.record_entries(&fence_entries)?;
-        let addrs: Vec<IpAddr> = fence_entries.iter().map(|entry| entry.addr).collect();
+        let mut addrs: Vec<IpAddr> = fence_entries.iter().map(|entry| entry.addr).collect();
         self.record_closed(&addrs);
+        if Some(self.socket.generation()?) == self.generation {
+            let now = clock::now();
+            let is_done = |guarded: &Guarded| {
+                matches!(guarded.listed, Listed::Blocked | Listed::Finishing) && guarded.has_recent_guard(now)
+            };
+            addrs.retain(|addr| !self.guarded.get(addr).is_some_and(is_done));
+        }
         if has_chains && self.write_and_check(&addrs)? { Ok(()) } else { self.build() }
     }
 
@@ -351,7 +386,7 @@ impl Fence {
     /// first step when a VIP is released.
     pub fn close(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
         self.record_closed(addrs);
-        self.finishing.retain(|addr| !addrs.contains(addr));
+        addrs.iter().for_each(|addr| _ = self.finishing.remove(addr));
         if self.write_and_check(addrs)? { Ok(()) } else { self.build() }
     }
 
@@ -390,14 +425,14 @@ impl Fence {
     }
 
     fn send_finish_end(&mut self) -> Result<(), FenceError> {
-        Ok(self.commit(|fence, batch, now| fence.put_finishing(batch, &[], now))?)
+        Ok(self.commit(|fence, batch, now| fence.put_finishing(batch, &[], &[], now))?)
     }
 
-    /// Adds those of these addresses whose connections this host finishes, and the end for all of them.
-    fn put_finishing(&self, batch: &mut Batch, addrs: &[IpAddr], now: Instant) {
+    /// Replaces `removed` by those of `addrs` whose connections this host finishes, and sets the end for all of them.
+    fn put_finishing(&self, batch: &mut Batch, removed: &[IpAddr], addrs: &[IpAddr], now: Instant) {
         let is_finishing = |addr: &&IpAddr| self.finishing.contains(addr);
         let added: Vec<_> = addrs.iter().filter(is_finishing).map(|addr| (*addr, GUARD_TTL)).collect();
-        elements::put(batch, Set::Finish, addrs, &added);
+        elements::put(batch, Set::Finish, removed, &added);
         if !self.finishing.is_empty() {
             elements::set_end(batch, &[rules::FINISH_KEY], self.finish_remaining(now));
         }
@@ -412,10 +447,12 @@ impl Fence {
     /// For some time, resets no connections of these addresses that this host does not know.
     pub fn expect_connections(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
         let now = clock::now();
-        self.awaited.retain(|_, end| *end > now);
+        // The kernel may keep an address a little longer.
+        self.awaited.retain(|_, end| *end + AWAIT_TTL > now);
+        let listed: Vec<_> = addrs.iter().copied().filter(|addr| self.awaited.contains_key(addr)).collect();
         self.awaited.extend(addrs.iter().map(|addr| (*addr, now + AWAIT_TTL)));
         let awaited: Vec<_> = addrs.iter().map(|addr| (*addr, AWAIT_TTL)).collect();
-        match self.commit(|_, batch, _| elements::put(batch, Set::Await, addrs, &awaited)) {
+        match self.commit(|_, batch, _| elements::put(batch, Set::Await, &listed, &awaited)) {
             // There is no table. `open` builds it.
             Err(Refusal { errno: Errno::NOENT, .. }) => Ok(()),
             other => Ok(other?),
@@ -483,9 +520,11 @@ impl Fence {
         let devices = present(&self.socket, wanted);
         for FenceEntry { ifindex, addr, until } in fence_entries.iter().copied() {
             let until = devices.contains_key(&ifindex).then_some(until);
-            let guard_sent_at =
-                self.guarded.get(&addr).map(|guarded| guarded.guard_sent_at).unwrap_or_default();
-            self.guarded.insert(addr, Guarded { ifindex, until, guard_sent_at, requested_at: now });
+            let (guard_sent_at, listed) = self
+                .guarded
+                .get(&addr)
+                .map_or((None, Listed::Anywhere), |old| (old.guard_sent_at, old.listed));
+            self.guarded.insert(addr, Guarded { ifindex, until, guard_sent_at, requested_at: now, listed });
         }
         Ok(devices.iter().all(|(ifindex, name)| self.devices.get(ifindex) == Some(name)))
     }
@@ -589,18 +628,52 @@ impl Fence {
         let guards: Vec<_> = known.iter().map(|addr| (*addr, GUARD_TTL)).collect();
         let with_common_end: Vec<_> =
             guards.iter().copied().filter(|(addr, _)| self.with_common_end.contains(addr)).collect();
+        let those = |is_so: &dyn Fn(&Guarded) -> bool| -> Vec<IpAddr> {
+            known.iter().copied().filter(|addr| self.guarded.get(addr).is_some_and(is_so)).collect()
+        };
+        let mut old_guards = those(&|guarded| !guarded.has_recent_guard(now));
+        if old_guards.is_empty() {
+            // `commit` counts a generation for each transaction, but the kernel only for those that change something.
+            old_guards.extend(known.first());
+        }
+        let may_pass = those(&|guarded| matches!(guarded.listed, Listed::Served | Listed::Anywhere));
+        let may_finish = those(&|guarded| matches!(guarded.listed, Listed::Finishing | Listed::Anywhere));
+        self.forget_listing(known);
         self.commit(|fence, batch, now| {
             let remaining = |addr: &IpAddr| Some((*addr, fence.remaining(*addr, now)?));
             let open: Vec<_> = known.iter().filter_map(remaining).collect();
-            elements::put(batch, Set::Kept, known, &with_common_end);
-            elements::put(batch, Set::Guard, known, &guards);
-            elements::put(batch, Set::Lease, known, &open);
-            fence.put_finishing(batch, known, now);
+            // Another program may have added addresses to the sets.
+            let [old_guards, may_pass, may_finish] = if fence.generation.is_some() {
+                [&old_guards[..], &may_pass, &may_finish]
+            } else {
+                [known; 3]
+            };
+            elements::put(batch, Set::Kept, may_pass, &with_common_end);
+            elements::put(batch, Set::Guard, old_guards, &guards);
+            elements::put(batch, Set::Lease, may_pass, &open);
+            fence.put_finishing(batch, may_finish, known, now);
         })?;
         for addr in known {
-            self.guarded.entry(*addr).and_modify(|guarded| guarded.guard_sent_at = now);
+            let Some(guarded) = self.guarded.get_mut(addr) else { continue };
+            if !guarded.has_recent_guard(now) {
+                guarded.guard_sent_at = Some(now);
+            }
+            let passes = guarded.until.is_some() || self.with_common_end.contains(addr);
+            guarded.listed = match (passes, self.finishing.contains(addr)) {
+                (false, false) => Listed::Blocked,
+                (true, false) => Listed::Served,
+                (false, true) => Listed::Finishing,
+                (true, true) => Listed::Anywhere,
+            };
         }
         Ok(())
+    }
+
+    /// Call this before a transaction that may add these addresses to a set. It can take effect although its answer is lost.
+    fn forget_listing(&mut self, addrs: &[IpAddr]) {
+        for addr in addrs {
+            self.guarded.entry(*addr).and_modify(|guarded| guarded.listed = Listed::Anywhere);
+        }
     }
 
     /// Makes a transaction, on the condition that nobody has changed the ruleset. If somebody has, repeats it without
@@ -614,7 +687,7 @@ impl Fence {
                 return Ok(());
             }
             match self.socket.commit(batch) {
-                Err(Refusal { errno: Errno::RESTART, .. }) if generation.is_some() => {}
+                Err(Refusal { errno: Errno::RESTART, .. }) if generation.is_some() => self.generation = None,
                 outcome => {
                     self.generation = outcome.is_ok().then_some(generation).flatten().map(next);
                     return outcome;
@@ -629,6 +702,8 @@ impl Fence {
         if self.generation.is_some() {
             return Ok(true);
         }
+        // The fingerprint does not show whether the other program has changed the sets.
+        self.guarded.values_mut().for_each(|guarded| guarded.listed = Listed::Anywhere);
         for _ in 0..MAX_ATTEMPTS {
             let generation = self.socket.generation()?;
             let fingerprint = table::fingerprint(&mut self.socket)?;
@@ -648,6 +723,8 @@ impl Fence {
         // If this fails, the next renewal builds the table again.
         (self.generation, self.built_table) = (None, Fingerprint::new());
         self.forget_expired(clock::now());
+        let all: Vec<_> = self.guarded.keys().copied().collect();
+        self.forget_listing(&all);
         let before = self.socket.generation()?;
         self.replace()?;
         let fingerprint = table::fingerprint(&mut self.socket)?;
@@ -661,7 +738,6 @@ impl Fence {
             self.common_end = None;
             self.send_common_end(&[])?;
         }
-        let all: Vec<_> = self.guarded.keys().copied().collect();
         self.write(&all)
     }
 
@@ -713,7 +789,7 @@ impl Fence {
         elements::set_end(&mut batch, &rules::ETHERTYPES, self.common_remaining(now));
         elements::put(&mut batch, Set::Lease, &[], &open);
         let all: Vec<_> = self.guarded.keys().copied().collect();
-        self.put_finishing(&mut batch, &all, now);
+        self.put_finishing(&mut batch, &[], &all, now);
         let awaited = self.awaited.iter().map(|(addr, end)| (*addr, end.since(now)));
         let awaited: Vec<_> = awaited.filter(|(_, remaining)| *remaining >= MAX_JIFFY).collect();
         elements::put(&mut batch, Set::Await, &[], &awaited);

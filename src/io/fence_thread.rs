@@ -5,17 +5,20 @@
 //! commands, which this thread carries out in order. A command that comes late keeps no entry for too long, because it
 //! names the time until which the entry is valid.
 //!
+//! The usual renewal needs no transaction. While the queue is empty, the core thread does it itself, which saves a wake-up.
+//!
 //! If there is no fence, only the lifetimes of the addresses, in whole seconds, end a VIP when the daemon cannot.
 
 use super::fence::{EventSocket, Fence, FenceEntry, FenceError};
+use super::locked;
 use super::sockets::Ports;
 use super::{clock, realtime};
 use crate::engine::time::Instant;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -39,13 +42,16 @@ pub struct FenceThread {
 #[derive(Debug)]
 struct Thread {
     commands: SyncSender<Command>,
-    handle: JoinHandle<Fence>,
+    handle: JoinHandle<()>,
+    fence: Arc<Mutex<Fence>>,
 }
 
 #[derive(Debug, Default)]
 struct Counters {
     /// When the present command was started, in microseconds of [`clock`]. 0: the thread has nothing to do.
     started_at: AtomicU64,
+    /// Number of commands of the core thread that are in the queue. A renewal must not overtake them.
+    pending: AtomicU64,
     repairs: AtomicU64,
     failures: AtomicU64,
 }
@@ -80,8 +86,10 @@ impl FenceThread {
             let counters = counters.clone();
             watch(commands.clone());
             let thread = std::thread::Builder::new().name("fence".into());
-            let handle = thread.spawn(move || run(fence, &inbox, &counters));
-            handle.map(|handle| Thread { commands, handle }).map_err(|error| error.to_string())
+            let fence = Arc::new(Mutex::new(fence));
+            let shared = fence.clone();
+            let handle = thread.spawn(move || run(&shared, &inbox, &counters));
+            handle.map(|handle| Thread { commands, handle, fence }).map_err(|error| error.to_string())
         });
         if let Err(reason) = &thread {
             tracing::warn!("no fence: {reason}");
@@ -117,24 +125,28 @@ impl FenceThread {
         self.counters.failures.load(Ordering::Relaxed)
     }
 
-    /// Adds entries for these addresses or extends them, and waits for the result. Must be called before an address is
+    /// Adds entries for these addresses or extends them. That begins at once, and must be awaited before an address is
     /// added, and with each renewal of its lifetime. `Ok(false)`: it takes too long, and will be done later.
-    pub async fn open(&self, fence_entries: Vec<FenceEntry>) -> Result<bool, String> {
+    pub fn open(&self, fence_entries: Vec<FenceEntry>) -> impl Future<Output = Result<bool, String>> + use<> {
         let (sender, answer) = oneshot::channel();
         let max_wait = timeout_for(&fence_entries);
-        if !self.queue(Command::Open(fence_entries, Some(sender))) {
-            return Ok(true);
-        }
-        match tokio::time::timeout(max_wait, answer).await {
-            Ok(Ok(outcome)) => outcome.map(|()| true).map_err(|error| error.to_string()),
-            _ => {
-                self.counters.failures.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(
-                    "the fence was not updated within {} ms: another program may keep the nftables ruleset \
+        let is_queued = self.queue(Command::Open(fence_entries, Some(sender)));
+        let counters = self.counters.clone();
+        async move {
+            if !is_queued {
+                return Ok(true);
+            }
+            match tokio::time::timeout(max_wait, answer).await {
+                Ok(Ok(outcome)) => outcome.map(|()| true).map_err(|error| error.to_string()),
+                _ => {
+                    counters.failures.fetch_add(1, Ordering::Relaxed);
+                    tracing::warn!(
+                        "the fence was not updated within {} ms: another program may keep the nftables ruleset \
                      locked",
-                    max_wait.as_millis()
-                );
-                Ok(false)
+                        max_wait.as_millis()
+                    );
+                    Ok(false)
+                }
             }
         }
     }
@@ -146,7 +158,11 @@ impl FenceThread {
 
     /// Extends all entries that are open, without waiting.
     pub fn extend_all(&self, until: Instant) {
-        self.queue(Command::ExtendAll(until));
+        let Ok(thread) = &self.thread else { return };
+        let is_idle = self.counters.pending.load(Ordering::Relaxed) == 0;
+        if !(is_idle && thread.fence.try_lock().is_ok_and(|mut fence| fence.try_keep(until))) {
+            self.queue(Command::ExtendAll(until));
+        }
     }
 
     /// See [`Fence::guard`].
@@ -210,9 +226,11 @@ impl FenceThread {
     /// Queues a command. Returns false if there is no fence, or no room in the queue.
     fn queue(&self, command: Command) -> bool {
         let Ok(thread) = &self.thread else { return false };
+        self.counters.pending.fetch_add(1, Ordering::Relaxed);
         match thread.commands.try_send(command) {
             Ok(()) => true,
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
+                self.counters.pending.fetch_sub(1, Ordering::Relaxed);
                 self.counters.failures.fetch_add(1, Ordering::Relaxed);
                 false
             }
@@ -221,9 +239,11 @@ impl FenceThread {
 
     /// Ends the thread and removes the fence.
     pub fn remove(self) {
-        let Ok(Thread { commands, handle }) = self.thread else { return };
+        let Ok(Thread { commands, handle, fence }) = self.thread else { return };
         let _ = commands.send(Command::End);
-        if let Ok(Err(error)) = handle.join().map(Fence::remove) {
+        let _ = handle.join();
+        let fence = Arc::into_inner(fence).and_then(|fence| fence.into_inner().ok());
+        if let Some(Err(error)) = fence.map(Fence::remove) {
             tracing::warn!("cannot remove the fence: {error}; by hand: nft delete table netdev haclusterd");
         }
     }
@@ -252,10 +272,14 @@ fn watch(commands: SyncSender<Command>) {
 }
 
 /// Carries out commands until the queue is closed.
-fn run(mut fence: Fence, inbox: &Receiver<Command>, counters: &Counters) -> Fence {
+fn run(fence: &Mutex<Fence>, inbox: &Receiver<Command>, counters: &Counters) {
     realtime::raise();
     while let Ok(command) = inbox.recv() {
         counters.started_at.store(clock::now().micros(), Ordering::Relaxed);
+        let mut fence = locked(fence);
+        if !matches!(command, Command::Repair | Command::End) {
+            counters.pending.fetch_sub(1, Ordering::Relaxed);
+        }
         let mut waiting_caller = None;
         let outcome = match command {
             Command::Open(fence_entries, answer) => {
@@ -297,7 +321,6 @@ fn run(mut fence: Fence, inbox: &Receiver<Command>, counters: &Counters) -> Fenc
             tracing::warn!("fence: {error}");
         }
     }
-    fence
 }
 
 fn count_repair(repaired: bool, counters: &Counters) {

@@ -8,7 +8,6 @@
 
 use super::watch_descriptor;
 use crate::engine::acks::Question;
-use arc_swap::ArcSwap;
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::arp::{self, Operation};
 use haclusterd_proto::ethernet::BadFrame;
@@ -31,6 +30,12 @@ use tokio::time::timeout;
 /// Maximum length of a frame, which leaves room for some NDP options. The kernel cuts off the rest of a longer frame,
 /// which makes it malformed.
 const MAX_FRAME: usize = 512;
+/// Room in a socket's receive buffer for each watched address, in bytes. The kernel counts about 1 KiB for a frame.
+const BUFFER_PER_ADDRESS: usize = 2048;
+/// Positions of the sender's and the target's IP address in an ARP frame (RFC 826).
+const ARP_ADDRESSES_AT: [u32; 2] = [28, 38];
+/// The kernel limits the length of a filter. So more watched addresses than this are combined to ranges.
+const MAX_FILTER_RANGES: usize = 16;
 
 /// Another host says that `addr` is at `mac`. Or, if `kind` is `Probe`, it asks whether another host uses `addr`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +91,6 @@ pub struct Neighbor {
     mac: MacAddr,
     arp: Arc<AsyncFd<Socket>>,
     ndp: Arc<AsyncFd<Socket>>,
-    watched: Arc<ArcSwap<BTreeSet<IpAddr>>>,
     malformed: Arc<AtomicU64>,
     readers: JoinSet<()>,
 }
@@ -101,14 +105,14 @@ impl Neighbor {
         ears: Arc<dyn Ears>,
     ) -> Result<Neighbor, NeighborError> {
         let failed = |verb| move |source| NeighborError::of(verb, ifindex, source);
-        let arp = open_socket(ifindex, arp::ETHERTYPE).map_err(failed("open an ARP socket"))?;
-        let ndp = open_socket(ifindex, ndp::ETHERTYPE).map_err(failed("open an NDP socket"))?;
+        let arp = open_socket(ifindex, arp::ETHERTYPE, &watch).map_err(failed("open an ARP socket"))?;
+        let ndp = open_socket(ifindex, ndp::ETHERTYPE, &watch).map_err(failed("open an NDP socket"))?;
+        let watched = Arc::new(watch);
         let mut neighbor = Neighbor {
             ifindex,
             mac,
             arp: Arc::new(arp),
             ndp: Arc::new(ndp),
-            watched: Arc::new(ArcSwap::from_pointee(watch)),
             malformed: Arc::default(),
             readers: JoinSet::new(),
         };
@@ -120,18 +124,13 @@ impl Neighbor {
                 mac,
                 socket: socket.clone(),
                 decode,
-                watched: neighbor.watched.clone(),
+                watched: watched.clone(),
                 malformed: neighbor.malformed.clone(),
                 ears: ears.clone(),
             };
             neighbor.readers.spawn(reader.run());
         }
         Ok(neighbor)
-    }
-
-    /// Replaces the watched addresses.
-    pub fn watch(&self, addresses: BTreeSet<IpAddr>) {
-        self.watched.store(Arc::new(addresses));
     }
 
     /// Copies of the sockets.
@@ -249,7 +248,7 @@ struct Reader {
     mac: MacAddr,
     socket: Arc<AsyncFd<Socket>>,
     decode: Decoder,
-    watched: Arc<ArcSwap<BTreeSet<IpAddr>>>,
+    watched: Arc<BTreeSet<IpAddr>>,
     malformed: Arc<AtomicU64>,
     ears: Arc<dyn Ears>,
 }
@@ -278,7 +277,7 @@ impl Reader {
         if mac == self.mac {
             return;
         }
-        let watched = self.watched.load();
+        let watched = &self.watched;
         if watched.contains(&addr) {
             self.ears.claim(Claim { addr, mac, ifindex: self.ifindex, kind });
         }
@@ -343,17 +342,23 @@ fn send_all(socket: &AsyncFd<Socket>, frames: &[Vec<u8>]) -> usize {
 
 /// A socket that receives the frames of one protocol on one interface. Because it is bound to the protocol, the kernel
 /// does not copy nginx's traffic to it. It does not receive frames that this host sends.
-fn open_socket(ifindex: u32, ethertype: u16) -> io::Result<AsyncFd<Socket>> {
+fn open_socket(ifindex: u32, ethertype: u16, watched: &BTreeSet<IpAddr>) -> io::Result<AsyncFd<Socket>> {
     // With protocol 0, it receives nothing until the filter is set.
     let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking().cloexec(), Some(Protocol::from(0)))?;
-    socket.attach_filter(&filter(ifindex, ethertype))?;
+    socket.attach_filter(&filter(ifindex, ethertype, watched))?;
+    // All VIPs are probed or announced at once. A lost answer would delay the next takeover by more probes.
+    let room = watched.len() * BUFFER_PER_ADDRESS;
+    if room > socket.recv_buffer_size()? {
+        let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, room);
+    }
     socket.bind(&link_address(ifindex, ethertype)?)?;
     watch_descriptor(socket)
 }
 
 /// A classic BPF program. It accepts frames of this interface, but not of a VLAN on top of it. Of IPv6, it only accepts
-/// neighbor solicitations and advertisements.
-fn filter(ifindex: u32, ethertype: u16) -> Vec<SockFilter> {
+/// neighbor solicitations and advertisements. Of ARP, it only accepts what may concern a watched address, because each frame
+/// wakes the core thread, and a large network has many.
+fn filter(ifindex: u32, ethertype: u16, watched: &BTreeSet<IpAddr>) -> Vec<SockFilter> {
     const META: u32 = libc::SKF_AD_OFF as u32;
     let mut program = require(libc::BPF_W, META + libc::SKF_AD_IFINDEX as u32, &[ifindex]);
     program.extend(require(libc::BPF_W, META + libc::SKF_AD_VLAN_TAG_PRESENT as u32, &[0]));
@@ -364,9 +369,29 @@ fn filter(ifindex: u32, ethertype: u16) -> Vec<SockFilter> {
             ndp::TYPE_AT,
             &[ndp::SOLICITATION.into(), ndp::ADVERTISEMENT.into()],
         ));
+        program.push(accept());
+        return program;
     }
-    program.push(instruction(libc::BPF_RET, MAX_FRAME as u32, 0));
+    let watched: Vec<u32> = watched
+        .iter()
+        .filter_map(|addr| if let IpAddr::V4(addr) = addr { Some(addr.to_bits()) } else { None })
+        .collect();
+    for offset in ARP_ADDRESSES_AT {
+        program.push(instruction(libc::BPF_LD | libc::BPF_ABS | libc::BPF_W, offset, 0));
+        for range in watched.chunks(watched.len().div_ceil(MAX_FILTER_RANGES).max(1)) {
+            program.extend([
+                instruction(libc::BPF_JMP | libc::BPF_JGT, range[range.len() - 1], 2),
+                SockFilter::new((libc::BPF_JMP | libc::BPF_JGE) as u16, 0, 1, range[0]),
+                accept(),
+            ]);
+        }
+    }
+    program.push(instruction(libc::BPF_RET, 0, 0));
     program
+}
+
+fn accept() -> SockFilter {
+    instruction(libc::BPF_RET, MAX_FRAME as u32, 0)
 }
 
 /// Loads the value at `offset`, and drops the frame unless it is one of `values`.

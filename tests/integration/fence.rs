@@ -202,6 +202,22 @@ fn closed_entry_drops_packets_at_once_until_it_is_forgotten() {
     });
 }
 
+/// The fence leaves out what the kernel has already, unless another program has changed the ruleset.
+#[test]
+fn guard_undoes_changes_of_the_sets_by_other_programs() {
+    wired(|| async {
+        let entries = fence_entries(host(), clock::now());
+        let mut fence = Fence::start(&entries, &[]).unwrap();
+        let has_vip = |set| run(&format!("nft list set netdev haclusterd {set}")).contains(V4);
+        for (verb, set) in [("add", "lease4"), ("add", "kept4"), ("add", "finish4"), ("delete", "guard4")] {
+            (0..2).for_each(|_| fence.close(&vips()).unwrap());
+            run(&format!("nft {verb} element netdev haclusterd {set} {{ {V4} }}"));
+            fence.guard(entries.to_vec(), &vips()).unwrap();
+            assert_eq!(has_vip(set), verb == "delete", "{verb} {set}");
+        }
+    });
+}
+
 #[test]
 fn entries_are_renewed_together_and_closed_separately() {
     wired(|| async { keep_open_together(&[]) });

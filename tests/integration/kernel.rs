@@ -412,10 +412,25 @@ fn probe_reports_which_host_has_an_address() {
             neighbor.probe(ip(address)).unwrap();
             claims.soon(Claim { addr: ip(address), mac: PEERS, ifindex: index("v0"), kind }).await;
         }
-        neighbor.watch(BTreeSet::new());
-        neighbor.probe(ip("10.9.0.100")).unwrap();
-        assert_eq!(claims.all_within(SOON).await, [], "no address is watched");
+        run("ip -n peer addr add 10.9.0.101/24 dev v1");
+        neighbor.probe(ip("10.9.0.101")).unwrap();
+        assert_eq!(claims.all_within(SOON).await, [], "this address is not watched");
         assert_eq!(neighbor.malformed(), 0);
+    });
+}
+
+#[test]
+fn answers_for_a_thousand_addresses_are_all_reported() {
+    wired(|| async {
+        let all: Vec<String> = (0..1000).map(|n| format!("10.{}.0.{}", n / 100, 1 + n % 100 * 2)).collect();
+        run("ip -n peer link set lo up");
+        run("ip -n peer route add local 10.0.0.0/8 dev lo");
+        let (neighbor, mut claims) = neighbor(&all.iter().map(String::as_str).collect::<Vec<_>>());
+        all.iter().for_each(|address| neighbor.probe(ip(address)).unwrap());
+        let mut missing: BTreeSet<_> = all.iter().map(|address| ip(address)).collect();
+        while !missing.is_empty() {
+            missing.remove(&claims.within(crate::netns::EVENT_TIMEOUT, |_| true).await.addr);
+        }
     });
 }
 

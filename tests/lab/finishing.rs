@@ -255,6 +255,25 @@ fn connections_survive_several_moves() {
     });
 }
 
+/// The addresses of so many VIPs move to the loopback interface a little later.
+#[test]
+fn connections_survive_if_many_vips_are_handed_over_together() {
+    in_parallel(|| {
+        let mut lab = form();
+        let more: String = (1..70).map(|n| format!("\n[[vip]]\naddresses = [\"10.2.0.{n}/32\"]\n")).collect();
+        for node in &lab.nodes {
+            node.set_config(&(node.config() + &more));
+            node.must(&["reload"]);
+        }
+        lab.until("lb1 owns all VIPs, and lb2 is next", |lab| {
+            let status = lab.nodes[0].ask("status").unwrap_or_default();
+            (0..70)
+                .all(|at| status["vips"][at]["owner"] == "lb1" && status["vips"][at]["next_owner"] == "lb2")
+        });
+        switch_over(&mut lab, "standby with 70 VIPs", 1, |lab| drop(lab.nodes[0].must(&["standby"])));
+    });
+}
+
 /// Every host can then bind its nginx to the VIP before it owns it.
 #[test]
 fn connections_survive_if_nginx_listens_only_on_the_vip() {

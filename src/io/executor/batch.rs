@@ -28,7 +28,8 @@ impl Batch {
         }
         match action {
             Action::Install { vip, until, slack, term } => {
-                self.installs.push(InstallRequest { vip, until, slack, term })
+                let awaits = self.awaited.pop_if(|awaited| *awaited == vip).is_some();
+                self.installs.push(InstallRequest { vip, until, slack, term, awaits })
             }
             Action::Quiesce(vip) => self.quiesced.push(vip),
             Action::AwaitConnections(vip) => self.awaited.push(vip),

@@ -31,14 +31,32 @@ pub(super) struct InstallRequest {
     /// The addresses may stay this much longer than the lease.
     pub slack: Duration,
     pub term: Term,
+    /// First call [`Installer::expect_connections`].
+    pub awaits: bool,
 }
 
+/// VIPs whose addresses the kernel gets together. Meanwhile, the fence opens for the next part.
+#[derive(Default)]
+struct Part {
+    ids: Vec<VipId>,
+    terms: Vec<Term>,
+    requests: Vec<AddressRequest>,
+}
+
+/// Smaller parts would take longer in all, because the host's addresses are listed for each.
+const VIPS_PER_PART: usize = 200;
 /// Maximum time for which a VIP stays on this host until all its connections are reset.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lifetime in seconds of addresses on the loopback interface, with which this host finishes connections or is a real server.
 const FINISH_LIFETIME: u32 = 3;
 /// Interval at which this lifetime is renewed.
 const FINISH_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// If more VIPs than this are handed over together, their addresses move to the loopback interface after [`MOVE_DELAY`].
+const MAX_MOVED_AT_ONCE: usize = 64;
+/// A thousand addresses keep the core thread busy for 50 ms, just when the next owner needs its vote. After this time, most are gone
+/// anyway, because they have no connections. With so many VIPs, addresses outlast their lease by half a second or more.
+const MOVE_DELAY: Duration = Duration::from_millis(200);
 
 /// The addresses of a VIP that are on this host.
 pub(super) struct InstalledVip {
@@ -61,9 +79,10 @@ pub(super) struct Installer {
     /// Addresses that were removed to be added again. The kernel reports their removal only afterwards.
     withdrawn: Vec<(u32, IpNet)>,
     loopback_arp: LoopbackArp,
-    /// VIPs whose connections this host finishes, and whose addresses are not on the loopback interface yet. With their fence entries, and
-    /// this host's own addresses.
-    to_move: Vec<(VipId, Vec<FenceEntry>, Vec<IpAddr>)>,
+    /// VIPs whose connections this host finishes, and whose addresses are not on the loopback interface yet. With their fence entries.
+    to_move: BTreeMap<VipId, Vec<FenceEntry>>,
+    /// They are not moved before this time.
+    move_at: Instant,
     /// VIPs whose many connections are being reset, and since when.
     resetting: BTreeMap<VipId, Instant>,
     /// The addresses that the daemon keeps on the loopback interface, because this host is a real server.
@@ -82,7 +101,8 @@ impl Installer {
             installed_vips: BTreeMap::new(),
             withdrawn: Vec::new(),
             loopback_arp: LoopbackArp::default(),
-            to_move: Vec::new(),
+            to_move: BTreeMap::new(),
+            move_at: Instant::default(),
             resetting: BTreeMap::new(),
             copies: BTreeSet::new(),
         }
@@ -123,23 +143,54 @@ impl Installer {
         interfaces: &mut Interfaces,
         announcer: &mut Announcer,
     ) -> Vec<(VipId, Result<(), String>)> {
-        self.to_move.retain(|(id, ..)| installs.iter().all(|install| install.vip != *id));
-        let (mut results, mut fence_entries) = (Vec::new(), Vec::new());
-        let (mut ids, mut terms, mut requests) = (Vec::new(), Vec::new(), Vec::new());
-        for install in installs {
-            match self.prepare(install, interfaces) {
-                Ok(Some((request, entries))) => {
-                    fence_entries.extend(entries);
-                    ids.push(install.vip);
-                    terms.push(install.term);
-                    requests.push(request);
-                }
-                Ok(None) => {}
-                Err(reason) => results.push((install.vip, Err(reason))),
-            }
+        for install in installs.iter().filter(|install| self.to_move.remove(&install.vip).is_some()) {
+            self.connections.end(install.vip);
         }
-        // The fence comes first, because it must be able to block an address from the moment when it is added.
-        let opened = self.fence.open(fence_entries).instrument(tracing::debug_span!("fence")).await;
+        let (mut results, mut parts) = (Vec::new(), Vec::new());
+        for installs in installs.chunks(VIPS_PER_PART) {
+            let awaited = installs.iter().filter(|install| install.awaits);
+            self.expect_connections(awaited.map(|install| install.vip), interfaces);
+            let (mut part, mut fence_entries) = (Part::default(), Vec::new());
+            for install in installs {
+                match self.prepare(install, interfaces) {
+                    Ok(Some((request, entries))) => {
+                        fence_entries.extend(entries);
+                        part.ids.push(install.vip);
+                        part.terms.push(install.term);
+                        part.requests.push(request);
+                    }
+                    Ok(None) => {}
+                    Err(reason) => results.push((install.vip, Err(reason))),
+                }
+            }
+            parts.push((part, self.fence.open(fence_entries)));
+        }
+        let are_many = parts.len() > 1;
+        for (part, opening) in parts {
+            // The fence comes first, because it must be able to block an address from the moment when it is added.
+            let opened = opening.instrument(tracing::debug_span!("fence")).await;
+            let new: Vec<VipId> = part.ids.iter().copied().filter(|id| !self.is_complete(*id)).collect();
+            // The engine only learns the results after the last part. Clients need not wait for that, because the fence
+            // drops the announcement if the lease has ended.
+            let announces = are_many && opened == Ok(true) && self.fence.missing().is_none();
+            results.extend(self.add_part(part, opened, interfaces, announcer).await);
+            let added = new.into_iter().filter(|id| announces && self.is_complete(*id));
+            added
+                .filter_map(|id| interfaces.vip(id))
+                .for_each(|vip| announcer.announce(vip, interfaces, |_| true));
+        }
+        results
+    }
+
+    /// Adds or renews addresses and their routes. `opened`: the result of [`FenceThread::open`] for them.
+    async fn add_part(
+        &mut self,
+        Part { ids, terms, requests }: Part,
+        opened: Result<bool, String>,
+        interfaces: &Interfaces,
+        announcer: &mut Announcer,
+    ) -> Vec<(VipId, Result<(), String>)> {
+        let mut results = Vec::new();
         let fence_renewed = match opened {
             Ok(fence_renewed) => fence_renewed,
             Err(reason) => {
@@ -199,6 +250,17 @@ impl Installer {
             self.routing.sync(&self.kernel, vip, term, is_new).await;
         }
         results
+    }
+
+    /// For a moment, resets no unknown connections of these VIPs, because another host may finish them.
+    pub fn expect_connections(&self, ids: impl Iterator<Item = VipId>, interfaces: &Interfaces) {
+        let addrs: Vec<_> = ids
+            .filter_map(|id| interfaces.vip(id))
+            .flat_map(|vip| vip.all().map(|address| address.ip()))
+            .collect();
+        if !addrs.is_empty() {
+            self.fence.expect_connections(addrs);
+        }
     }
 
     /// Extends the fence entries of these VIPs until the given times.
@@ -269,7 +331,14 @@ impl Installer {
         let mut inputs = Vec::new();
         if !finished.is_empty() {
             inputs.push(Input::Removed(finished.iter().map(|(id, ..)| (*id, Ok(()))).collect()));
-            self.to_move.extend(finished);
+            if self.to_move.is_empty() {
+                let delay = if finished.len() > MAX_MOVED_AT_ONCE { MOVE_DELAY } else { Duration::ZERO };
+                self.move_at = clock::now() + delay;
+            }
+            for (id, entries, next_hops) in finished {
+                self.connections.finish(id, entries.iter().map(|entry| entry.addr).collect(), next_hops);
+                self.to_move.insert(id, entries);
+            }
         }
         if !others.is_empty() {
             match self.reset_connections(&others, interfaces).is_empty() {
@@ -286,6 +355,11 @@ impl Installer {
         inputs
     }
 
+    /// Whether it is time for [`Installer::move_finished`]. The engine renews the fence several times per lease, so this needs no timer.
+    pub fn is_move_due(&self) -> bool {
+        !self.to_move.is_empty() && self.move_at <= clock::now()
+    }
+
     /// Moves the addresses of VIPs whose connections this host finishes to the loopback interface, where it does not answer for them.
     /// Their next owner need not wait for that, because the fence already drops everything else. Returns the engine's inputs that result.
     pub async fn move_finished(&mut self, interfaces: &mut Interfaces) -> Vec<Input> {
@@ -297,8 +371,8 @@ impl Installer {
         tokio::task::yield_now().await;
         self.loopback_arp.silence(interfaces.fenced_links());
         let requests: Vec<AddressRequest> = to_move
-            .iter()
-            .map(|(_, entries, _)| AddressRequest {
+            .values()
+            .map(|entries| AddressRequest {
                 addresses: loopback_addresses(
                     entries.iter().map(|entry| entry.addr),
                     &interfaces.operator_copies,
@@ -308,7 +382,7 @@ impl Installer {
             .collect();
         let mut added = self.kernel.install(&requests).await.unwrap_or_default().into_iter();
         let (mut moves, mut old_places, mut others) = (Vec::new(), Vec::new(), Vec::new());
-        for (id, entries, next_hops) in to_move {
+        for (id, entries) in to_move {
             let is_added = added.next().is_some_and(|result| result.is_ok());
             let finished = InstalledVip {
                 places: entries.iter().map(|entry| (LOOPBACK, entry.addr.into())).collect(),
@@ -318,16 +392,14 @@ impl Installer {
             let old = self.installed_vips.insert(id, finished).map(|old| old.places).unwrap_or_default();
             self.routing.remove_sources(&self.kernel, id).await;
             old_places.extend(old.iter().filter(|_| is_added));
-            moves.push((id, entries, next_hops, old, is_added));
+            moves.push((id, old, is_added));
         }
         self.subnets.changed = true;
         let left = self.kernel.delete(&old_places).await;
-        for (id, entries, next_hops, old, is_added) in moves {
-            if is_added && left.as_ref().is_ok_and(|left| left.iter().all(|(place, _)| !old.contains(place)))
-            {
-                let addrs = entries.iter().map(|entry| entry.addr).collect();
-                self.connections.finish(id, addrs, next_hops);
-            } else {
+        for (id, old, is_added) in moves {
+            let is_removed =
+                left.as_ref().is_ok_and(|left| left.iter().all(|(place, _)| !old.contains(place)));
+            if !(is_added && is_removed) {
                 if let Some(installed) = self.installed_vips.get_mut(&id) {
                     installed.places.extend(old);
                 }
@@ -419,7 +491,7 @@ impl Installer {
         ids: &[VipId],
         interfaces: &mut Interfaces,
     ) -> (Vec<(VipId, Result<(), String>)>, Vec<VipId>) {
-        self.to_move.retain(|(id, ..)| !ids.contains(id));
+        ids.iter().for_each(|id| drop(self.to_move.remove(id)));
         ids.iter().for_each(|id| self.adopt_leftover(*id, interfaces));
         let addrs: Vec<IpAddr> = ids.iter().flat_map(|id| self.addresses_of(*id)).collect();
         self.fence.close(&addrs);
@@ -510,7 +582,7 @@ impl Installer {
         install: &InstallRequest,
         interfaces: &mut Interfaces,
     ) -> Result<Option<(AddressRequest, Vec<FenceEntry>)>, String> {
-        let InstallRequest { vip: id, until, slack, term } = *install;
+        let InstallRequest { vip: id, until, slack, term, .. } = *install;
         if !interfaces.request_virtual_mac(id, until)? {
             return Ok(None);
         }

@@ -24,7 +24,7 @@ pub fn write(all: &[Figures], whole: bool) {
 fn table(all: &[Figures]) -> String {
     let mut text = "# Clusters of different sizes\n\nWritten by `make bench-scale`: one cluster at a time on two processors, at rest for 20 s.\n\n\
         - *voter*: a voter that owns no VIP. *member*: a member that does not vote.\n\
-        - Nodes send adverts every 50 ms (`lan`), and with 100 nodes every 200 ms (`wan`).\n\
+        - All nodes have the default timers (`lan`).\n\
         - The packets are adverts, answers, QUIC acknowledgments, gossip and ARP.\n\n\
         ![CPU by nodes and by VIPs](growth.svg)\n\n"
         .to_owned();

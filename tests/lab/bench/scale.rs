@@ -3,7 +3,7 @@
 
 use super::growth;
 use super::system::System;
-use crate::lab::{JOINS_LATER, Lab};
+use crate::lab::Lab;
 use crate::nemesis::packet::{Capture, Frame};
 use crate::nemesis::question::Condition;
 use crate::net::{CLIENT, Net};
@@ -110,14 +110,7 @@ fn print(of: &Figures) {
 
 fn measure(nodes: usize, vips: usize) {
     println!();
-    let mut roles = vec!["member"; nodes.min(10)];
-    roles.resize(nodes, JOINS_LATER);
-    let mut lab = Lab::create(&roles, "10.2.0.0/32", |_| ());
-    for host in 11..=nodes {
-        lab.join(host, 5);
-        // Each new node causes work on all others, and they share this machine's processors.
-        sleep(Duration::from_millis(host as u64 * 12));
-    }
+    let mut lab = Lab::create(&vec!["member"; nodes], "10.2.0.0/32", |_| ());
     lab.net.ip(CLIENT, "route add 10.2.0.0/16 dev eth0");
     wait_for_one_owner(&lab, 1);
     add_vips(&lab, vips);
