@@ -19,7 +19,7 @@ use crate::io::hooks::Hooks;
 use crate::io::join::{JoinServer, Offer};
 use crate::io::quic::Transport;
 use crate::io::signals::{DaemonSignal, Signals};
-use crate::io::{clock, cloud, control, local, locked, saved_state, state, systemd, web};
+use crate::io::{clock, cloud, control, local, locked, memory, saved_state, state, systemd, web};
 use futures::FutureExt;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::SettingsRequest;
@@ -43,8 +43,10 @@ const SOCKETS_INTERVAL: Duration = Duration::from_secs(2);
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the daemon looks for problems. It also does that a second after each event.
 const PROBLEMS_INTERVAL: Duration = Duration::from_secs(30);
-/// The rounds repeat lost records. Until a node has the owner's record, it takes the owner for a host outside the cluster.
-const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+/// Time until all parts of the daemon have applied a configuration.
+const RELEASE_DELAY: Duration = Duration::from_secs(5);
+/// Interval of gossip's rounds, which only repeat what was lost.
+const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of gossip messages that wait. Each can have 64 KiB. chitchat repeats what is lost.
 const GOSSIP_QUEUE: usize = 64;
 /// How long final messages get to reach their receiver: the answer to `haclusterd leave`, and the cluster
@@ -68,6 +70,8 @@ pub(super) struct Background {
     pub refused_settings: Option<Settings>,
     /// When [`Background::note_problems`] is due.
     problems_due: Instant,
+    /// When the memory is released that the start or a new configuration has needed.
+    release_due: Option<Instant>,
     checks: Running,
     hooks: Hooks,
     web: web::Running,
@@ -198,6 +202,7 @@ impl Background {
             document,
             refused_settings: None,
             problems_due: Instant::now(),
+            release_due: Some(Instant::now() + RELEASE_DELAY),
             checks,
             hooks,
             web: web::Running::default(),
@@ -230,6 +235,10 @@ impl Background {
                     }
                 }
                 () = tokio::time::sleep_until(self.problems_due) => self.note_problems(),
+                () = tokio::time::sleep_until(self.release_due.unwrap_or(self.problems_due)), if self.release_due.is_some() => {
+                    self.release_due = None;
+                    memory::release_unused(&self.start.config);
+                }
                 Some(job) = work.recv() => self.perform(job),
                 result = &mut core_end => {
                     result.map_err(|_| DaemonError::CoreEnded)?;
@@ -470,6 +479,7 @@ impl Background {
         update_checks(&mut self.checks, &config, &self.core);
         self.hooks.reconfigure(&config);
         self.start.config = config;
+        self.release_due = Some(Instant::now() + RELEASE_DELAY);
         *locked(&self.join_settings) = shared_settings(&self.start);
         self.update_web_server();
         self.detect_cloud();

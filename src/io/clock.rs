@@ -2,9 +2,9 @@
 
 use super::watch_descriptor;
 use crate::engine::time::Instant;
+use nix::time::ClockId;
 use rustix::time::{
-    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
-    timerfd_create, timerfd_settime,
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 use std::future::poll_fn;
 use std::io;
@@ -16,9 +16,8 @@ use tokio::io::unix::AsyncFd;
 /// The present time of CLOCK_BOOTTIME.
 #[must_use]
 pub fn now() -> Instant {
-    let time = clock_gettime(ClockId::Boottime);
-    let micros = time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_nsec.unsigned_abs() / 1000;
-    Instant::from_micros(micros)
+    // Through the C library, where tests/vm/virtual_time.c can replace it.
+    Instant::default() + ClockId::CLOCK_BOOTTIME.now().expect("Linux has this clock").into()
 }
 
 /// The core thread's timer. tokio's timers only count milliseconds: at the shortest advert interval, each advert would

@@ -81,7 +81,8 @@ enum Command {
 /// only be restarting.
 #[derive(Debug)]
 pub struct ConnectionThread {
-    commands: SyncSender<Command>,
+    /// With boxes, because the queue allocates all its places at the start.
+    commands: SyncSender<Box<Command>>,
     /// The addresses whose connections are reset, and the ports that are spared.
     resets: SyncSender<(BTreeSet<IpAddr>, Ports)>,
     balanced: Arc<ArcSwap<Balanced>>,
@@ -194,7 +195,7 @@ impl ConnectionThread {
 
     fn send(&self, command: Command) {
         // If the queue is full, the clients that the command concerns are reset.
-        let _ = self.commands.try_send(command);
+        let _ = self.commands.try_send(Box::new(command));
     }
 }
 
@@ -268,7 +269,7 @@ impl State {
         }
     }
 
-    fn run(mut self, commands: &Receiver<Command>) {
+    fn run(mut self, commands: &Receiver<Box<Command>>) {
         loop {
             let lists = self.reported.values().map(|vip| vip.list_at);
             let challenges = self.challenges.iter().map(|(at, _)| *at);
@@ -279,12 +280,12 @@ impl State {
                     None => commands.recv().map_err(|_| RecvTimeoutError::Disconnected),
                 };
             match command {
-                Ok(command) => self.carry_out(command),
+                Ok(command) => self.carry_out(*command),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             // One list is enough for all VIPs that move together.
-            commands.try_iter().take(MAX_QUEUED_COMMANDS).for_each(|command| self.carry_out(command));
+            commands.try_iter().take(MAX_QUEUED_COMMANDS).for_each(|command| self.carry_out(*command));
             self.list_connections();
             let now = Instant::now();
             self.importer.take_if(|(_, end)| *end <= now);

@@ -33,7 +33,8 @@ const MAX_QUEUED: usize = 4096;
 pub struct Events {
     /// The oldest event first.
     kept: Mutex<VecDeque<LoggedEvent>>,
-    writer: SyncSender<LoggedEvent>,
+    /// With boxes, because the queue allocates all its places at the start.
+    writer: SyncSender<Box<LoggedEvent>>,
     unwritten: AtomicU64,
 }
 
@@ -64,7 +65,7 @@ impl Events {
         let event = LoggedEvent { id, unix_ms, warning, text };
         keep(&mut kept, event.clone());
         drop(kept);
-        if self.writer.try_send(event).is_err() {
+        if self.writer.try_send(Box::new(event)).is_err() {
             self.unwritten.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -97,7 +98,7 @@ fn read(path: &Path) -> Vec<LoggedEvent> {
     lines.filter_map(|line| serde_json::from_str(&line).ok()).collect()
 }
 
-fn write(dir: &Path, queue: &Receiver<LoggedEvent>) {
+fn write(dir: &Path, queue: &Receiver<Box<LoggedEvent>>) {
     let mut file = None;
     while let Ok(event) = queue.recv() {
         if let Err(error) = append(dir, &mut file, &event) {

@@ -8,7 +8,7 @@
 //!
 //! Each node sends its own record to all peers directly: when the record changes, and to each peer that connects.
 //! This uses chitchat's ACK message, the only one that needs no earlier message. chitchat's own rounds repeat what
-//! was lost.
+//! was lost. A node does not wait for them if it has no record of a connected peer.
 //!
 //! `filter` reads everything that arrives, verifies each record, and writes each message anew for chitchat. It
 //! reports a new record before chitchat gets it.
@@ -44,6 +44,9 @@ use wire::{Id, Message, Update};
 const MIN_PUSH_INTERVAL: Duration = Duration::from_millis(50);
 /// Time that a record needs to reach the peers.
 const DELIVERY_TIME: Duration = Duration::from_millis(100);
+/// Interval at which a missing record of a connected peer is requested. Until a node has the owner's record, it takes the owner for a host
+/// outside the cluster.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of new connections that wait for this node's record.
 const MAX_GREETINGS: usize = MAX_MEMBERS;
 /// Minimum time between two changes of this node's generation. Two hosts with one key would otherwise change it all the time.
@@ -164,6 +167,8 @@ impl Gossip {
             record_changed: false,
             pushed_at: None,
             push_at: None,
+            request_at: None,
+            last_requested: None,
             raised_at: None,
             restart_at: None,
             end_at: None,
@@ -223,6 +228,9 @@ struct GossipTask {
     record_changed: bool,
     pushed_at: Option<Instant>,
     push_at: Option<Instant>,
+    /// When a missing record is requested next, and which peer was asked last.
+    request_at: Option<Instant>,
+    last_requested: Option<SocketAddr>,
     /// When this node's generation was last raised.
     raised_at: Option<Instant>,
     restart_at: Option<Instant>,
@@ -235,7 +243,8 @@ struct GossipTask {
 impl GossipTask {
     async fn run(mut self) {
         loop {
-            let deadline = [self.push_at, self.restart_at, self.end_at].into_iter().flatten().min();
+            let deadline =
+                [self.push_at, self.request_at, self.restart_at, self.end_at].into_iter().flatten().min();
             tokio::select! {
                 received = self.inbox.recv() => match received {
                     Some((node, addr, bytes)) => self.receive(node, addr, &bytes).await,
@@ -257,6 +266,9 @@ impl GossipTask {
                     }
                     if due(&mut self.push_at, now) {
                         self.push(now).await;
+                    }
+                    if due(&mut self.request_at, now) {
+                        self.request_missing_record(now);
                     }
                     if due(&mut self.end_at, now) {
                         break;
@@ -325,8 +337,19 @@ impl GossipTask {
         self.pushed_at = Some(now);
     }
 
+    /// Asks the next one of the connected peers whose record is missing. For example, it came before this node knew its author as a member.
+    fn request_missing_record(&mut self, now: Instant) {
+        let missing = self.outbox.peers().into_iter().filter(|peer| !self.filter.has_record_at(*peer));
+        self.last_requested = missing.min_by_key(|peer| (Some(*peer) <= self.last_requested, *peer));
+        if let (Some(peer), Some(chat)) = (self.last_requested, &self.chat) {
+            chat.exchange(peer);
+            self.request_at = Some(now + REQUEST_INTERVAL);
+        }
+    }
+
     /// Sends this node's record to one peer.
     fn greet(&mut self, peer: SocketAddr) {
+        self.request_at.get_or_insert_with(|| Instant::now() + REQUEST_INTERVAL);
         // Any peer will do, because each has the records of all members.
         if let Some(chat) = self.chat.as_ref().filter(|_| self.exchange_due) {
             chat.exchange(peer);

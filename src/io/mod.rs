@@ -21,6 +21,7 @@ pub mod ipvs;
 pub mod join;
 pub mod list_cache;
 pub mod local;
+pub mod memory;
 pub mod name_service;
 pub mod neighbor;
 pub mod netlink;

@@ -290,6 +290,19 @@ async fn greeting_exchanges_the_records_of_both_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lost_record_of_a_connected_peer_is_requested_before_the_next_round() {
+    let network = Arc::new(Network::default());
+    network.cut(1, 2);
+    let first = Node::start(&network, 1, Arc::new(PlainKeys::new()), 1).await;
+    let second = Node::start(&network, 2, Arc::new(PlainKeys::new()), 1).await;
+    first.publish("lost");
+    second.gossip.greet(first.addr);
+    sleep(INTERVAL / 10).await;
+    network.cut.lock().unwrap().clear();
+    until(INTERVAL / 2, "requested", || second.knows(first.keys.node(), "lost")).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn restarted_chitchat_still_exchanges_records() {
     let network = Arc::new(Network::default());
     let nodes = cluster(&network, 3).await;

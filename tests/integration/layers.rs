@@ -9,7 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layer of each source file. The first matching prefix counts.
-const LAYERS: [(&str, u8); 27] = [
+const LAYERS: [(&str, u8); 28] = [
+    ("src/link", 5),
     ("src/main.rs", 5),
     ("src/lib.rs", 5),
     ("src/cli", 5),

@@ -25,6 +25,7 @@ use crate::engine::peers::MAX_PEERS;
 use haclusterd_proto::member::{MemberRecord, SignedRecord};
 use haclusterd_proto::{ClusterId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -99,6 +100,11 @@ impl GossipFilter {
     /// Continues with another generation of this node.
     pub fn set_generation(&mut self, generation: u64) {
         self.me.generation = generation;
+    }
+
+    /// Returns true if a verified record has this address.
+    pub fn has_record_at(&self, addr: SocketAddr) -> bool {
+        self.incarnations.keys().any(|id| (id.addr.ip(), id.addr.port()) == (addr.ip(), addr.port()))
     }
 
     /// Encodes those parts of a message again that chitchat may have.

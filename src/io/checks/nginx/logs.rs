@@ -2,12 +2,14 @@
 //!
 //! Everything here can block, forever if the disk hangs, so a `BlockingWorker` runs it.
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{AtFlags, Mode, OFlags, openat, statvfs, unlinkat};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The contents of the test file. Some file systems store less than a page without using free space.
 const PAGE: [u8; 4096] = [0; 4096];
@@ -32,11 +34,40 @@ pub(super) struct LogDisk {
     mount_points: Vec<Option<PathBuf>>,
     /// Too little space was free. Until the check passes, a quarter more than the minimum must be free.
     was_full: bool,
+    mounts: Mounts,
+}
+
+/// The mount points of this host. They are only read after a change, because a host with containers has hundreds.
+#[derive(Default)]
+struct Mounts {
+    /// `/proc/self/mountinfo`, and what was read from it.
+    known: Option<(File, Arc<[PathBuf]>)>,
+}
+
+impl Mounts {
+    fn get(&mut self) -> io::Result<Arc<[PathBuf]>> {
+        // The kernel reports a change as urgent data (proc_pid_mounts(5)).
+        self.known.take_if(|(file, _)| {
+            poll(&mut [PollFd::new(file, PollFlags::PRI)], Some(&Timespec::default())) != Ok(0)
+        });
+        if let Some((_, points)) = &self.known {
+            return Ok(points.clone());
+        }
+        let file = File::open("/proc/self/mountinfo")?;
+        let points: Arc<[PathBuf]> = mount_points(&io::read_to_string(&file)?).into();
+        self.known = Some((file, points.clone()));
+        Ok(points)
+    }
 }
 
 impl LogDisk {
     pub fn new(required: Requirements) -> LogDisk {
-        LogDisk { mount_points: vec![None; required.dirs.len()], required, was_full: false }
+        LogDisk {
+            mount_points: vec![None; required.dirs.len()],
+            required,
+            was_full: false,
+            mounts: Mounts::default(),
+        }
     }
 
     /// Checks all directories and mounts.
@@ -44,7 +75,7 @@ impl LogDisk {
     /// # Errors
     /// If nginx cannot write its logs. This is certain, because the daemon has tried the same.
     pub fn check(&mut self) -> Result<(), String> {
-        let mounted = mount_points(&std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
+        let mounted = self.mounts.get().unwrap_or_default();
         if let Some(missing) = self.required.mounts.iter().find(|mount| !mounted.contains(mount)) {
             return Err(format!("{} is not mounted", missing.display()));
         }
