@@ -14,7 +14,7 @@ export LC_ALL=C.UTF-8
 # A backtrace would hide the message of a failed test.
 export RUST_BACKTRACE=0
 
-export verbose= limit=900
+export verbose= limit=1500
 if [ "${1:-}" = -v ]; then
     verbose=yes limit=0
     shift
@@ -77,9 +77,10 @@ done | awk -v pattern="${1:-.}" '$2 " " $3 ~ pattern' >"$logs/queue"
 
 run() {
     local program=$1 suite=$2 test=$3 log="$logs/$2 $3" start=$EPOCHREALTIME verdict=ok
-    case $suite in
+    case "$suite $test" in
         # They need processor time, and give way to tests that measure time. jemalloc halves the run time of the model.
-        model | sim) set -- 3 nice -n 10 env LD_PRELOAD=libjemalloc.so.2 ;;
+        model\ * | sim\ *) set -- 3 nice -n 10 env LD_PRELOAD=libjemalloc.so.2 ;;
+        lab\ nemesis::*in_virtual_time) set -- 5 ;;
         *) set -- 0 ;;
     esac
     # Linux first shares the processors between sessions (autogroup). In a session of its own, a test gets its share however many
@@ -109,16 +110,15 @@ run_parallel() { TEST_RUN=$$ xargs -r -P "$1" -L 1 bash -c 'set -o pipefail; run
 if [ $verbose ]; then
     run_parallel 1 <"$logs/queue"
 else
-    # Tests with long computations run beside the others, at low priority, and the longest ones first.
-    computes='/ (model|sim) |in_virtual_time$/' attack='/ lab hostile::/'
-    case="/ lab / && !/ nemesis::/ && !($attack)"
-    awk "$computes" "$logs/queue" | tac | run_parallel "$(nproc)" &
-    awk "!($computes) && !($case) && !($attack)" "$logs/queue" | run_parallel $((3 * $(nproc)))
+    # Tests with long computations run beside the others, at low priority.
+    computes='/ (model|sim) |in_virtual_time$/' needs_machine='/ lab (hostile::|.*three_hundred_vips)/'
+    case="/ lab / && !($computes) && !($needs_machine)"
+    awk "$computes" "$logs/queue" | run_parallel "$(nproc)" &
+    awk "!($computes) && !/ lab /" "$logs/queue" | run_parallel $((3 * $(nproc)))
     # The slowest cases are at the end of the alphabet, so the order is reversed.
-    awk "$case" "$logs/queue" | tac | run_parallel $((3 * $(nproc)))
+    awk "$case" "$logs/queue" | tac | run_parallel $((4 * $(nproc)))
+    awk "$needs_machine" "$logs/queue" | run_parallel 1
     wait
-    # Attacks need the whole machine.
-    awk "$attack" "$logs/queue" | run_parallel 1
 fi
 list_resources | diff "$logs/before" - | grep '^>' >"$logs/left" || true
 

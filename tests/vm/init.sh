@@ -20,7 +20,12 @@ mount -t tmpfs -o mode=755 memory /run
 mkdir -p /run/lock /run/netns
 while read -r folder; do [ -z "$folder" ] || mount -t hostfs -o "$folder" host "$folder"; done <"$job/writable"
 mount -t hostfs -o "$job" host "$job"
-[ ! -e "$job/yield.so" ] || echo "$job/yield.so" >/etc/ld.so.preload
+if [ -e "$job/virtual_time" ]; then
+    truncate --size 4096 /dev/clock-reading
+    chrt --fifo 99 "$job/virtual_time" &
+    sleep 0.1
+    echo "$job/virtual_time.so" >/etc/ld.so.preload
+fi
 ip link set lo up
 stty -F /dev/tty1 raw
 stty -F /dev/tty2 raw

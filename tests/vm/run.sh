@@ -38,16 +38,24 @@ trap 'rm -rf "$job"' EXIT
     printf 'exec'; printf ' %q' "$@"; echo
 } >"$job/command"
 printf '%s\n' ${writable[@]+"${writable[@]}"} >"$job/writable"
-[ ${#clock[@]} = 0 ] || cc -shared -fPIC -O1 -Wall -o "$job/yield.so" "$here/yield.c"
+if [ ${#clock[@]} != 0 ]; then
+    cc -O1 -Wall -shared -fPIC -o "$job/virtual_time.so" "$here/virtual_time.c"
+    cc -O1 -Wall -DPROGRAM -o "$job/virtual_time" "$here/virtual_time.c"
+fi
 
 # The kernel ends itself by a signal, which the first process of a namespace would ignore.
 as_child='"$@"; exit $?'
 # All processes of the virtual machine end with this script, even if it is killed.
 together=()
 [ "$(id -u)" != 0 ] || together=(setpriv --pdeathsig KILL unshare --pid --fork --kill-child --mount-proc)
+# Each system call switches between two processes, which is faster on one processor: the one that runs this script now.
+together+=(taskset --cpu-list "$(cut -d' ' -f39 /proc/self/stat)")
+# setsid would otherwise drop the niceness that tests/run.sh has given to this session.
+niceness=$(cut -d' ' -f3 /proc/self/autogroup 2>/dev/null || true)
+as_child="{ echo $niceness >/proc/self/autogroup; } 2>/dev/null; $as_child"
 # The kernel can only write to pipes. TMPDIR places the file that holds its memory.
 exec 3> >(exec cat) 4> >(exec cat >&2) 5> >(exec cat >&2)
-TMPDIR=/dev/shm HOME=$job ${together[@]+"${together[@]}"} setsid --wait bash -c "$as_child" vm "$VM_KERNEL" mem="$memory" root=/dev/root rootfstype=hostfs rootflags=/ ro \
+TMPDIR=/dev/shm HOME=$job "${together[@]}" setsid --wait bash -c "$as_child" vm "$VM_KERNEL" mem="$memory" root=/dev/root rootfstype=hostfs rootflags=/ ro \
     ${clock[@]+"${clock[@]}"} con=null "${messages[@]}" con1=null,fd:3 con2=null,fd:4 \
     init="$here/init.sh" -- "$job" </dev/null >"$job/log" 2>&1 &
 trap 'kill -TERM $! 2>/dev/null; exit 130' INT TERM

@@ -36,8 +36,8 @@ const VIP: &str = "10.0.0.100/24";
 const MEMBERS: [&str; 5] = ["member"; 5];
 /// Duration in `make test`, where other cases run at the same time.
 const SECONDS: u64 = 60;
-/// Duration in a virtual machine, which uses a whole processor all the time.
-const VIRTUAL_SECONDS: u64 = 60;
+/// Duration in a virtual machine, which uses a whole processor all the time. `make test` runs two of them.
+const VIRTUAL_SECONDS: u64 = 300;
 /// Time of observation before the first fault and after the last one.
 const MARGIN: Duration = Duration::from_millis(500);
 
@@ -103,8 +103,19 @@ fn random_faults_cause_no_second_owner_with_two_strict_nodes() {
 /// The kernel of the virtual machine can delay, duplicate and reorder packets. Not every host's kernel can.
 #[test]
 fn random_faults_cause_no_second_owner_in_virtual_time() {
-    let options = Options::read(3, VIRTUAL_SECONDS);
+    let options = Options::read(3, seconds_for_timing());
     in_parallel_with_output(Machine::for_timing(), || run_and_check(&options));
+}
+
+/// A virtual machine has one processor, so two of them take half as long as one.
+#[test]
+fn more_random_faults_in_virtual_time() {
+    let options = Options::read(3, seconds_for_timing());
+    in_parallel_with_output(Machine::for_timing(), || run_and_check(&options));
+}
+
+fn seconds_for_timing() -> u64 {
+    if Machine::for_timing() == Machine::Virtual { VIRTUAL_SECONDS } else { SECONDS }
 }
 
 fn run_and_check(options: &Options) {

@@ -1,11 +1,11 @@
 /* A wall clock that is stepped while a program runs, for LD_PRELOAD. WALL_CLOCK names a file of eight bytes: the
    seconds by which the clock is off. The clocks that only count are the kernel's. */
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <fcntl.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
-#include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -19,7 +19,9 @@ __attribute__((constructor)) static void map_shift(void) {
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
-    int failed = (int)syscall(SYS_clock_gettime, clock, time);
+    static int (*next)(clockid_t, struct timespec *);
+    if (!next) next = dlsym(RTLD_NEXT, "clock_gettime");
+    int failed = next(clock, time);
     if (!failed && clock == CLOCK_REALTIME && shift) time->tv_sec += *shift;
     return failed;
 }
