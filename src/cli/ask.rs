@@ -100,7 +100,9 @@ pub(super) fn wait_until(
                 repeated_at = Instant::now();
                 repeat();
             }
-            let snapshot = control::snapshot(socket, ANSWER_TIMEOUT).map_err(|error| no_daemon(&error))?;
+            // The change itself can keep the daemon busy.
+            let timeout = deadline.saturating_duration_since(Instant::now()).max(ANSWER_TIMEOUT);
+            let snapshot = control::snapshot(socket, timeout).map_err(|error| no_daemon(&error))?;
             if is_done(&snapshot) {
                 return Ok(Some(snapshot));
             }

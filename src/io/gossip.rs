@@ -8,7 +8,7 @@
 //!
 //! Each node sends its own record to all peers directly: when the record changes, and to each peer that connects.
 //! This uses chitchat's ACK message, the only one that needs no earlier message. chitchat's own rounds repeat what
-//! was lost. A node does not wait for them if it has no record of a connected peer.
+//! was lost. A node does not wait for them if it has a reason to think that it lacks records.
 //!
 //! `filter` reads everything that arrives, verifies each record, and writes each message anew for chitchat. It
 //! reports a new record before chitchat gets it.
@@ -169,6 +169,7 @@ impl Gossip {
             push_at: None,
             request_at: None,
             last_requested: None,
+            may_lack_records: false,
             raised_at: None,
             restart_at: None,
             end_at: None,
@@ -231,6 +232,8 @@ struct GossipTask {
     /// When a missing record is requested next, and which peer was asked last.
     request_at: Option<Instant>,
     last_requested: Option<SocketAddr>,
+    /// A peer must be asked even if the records of all connected ones are known.
+    may_lack_records: bool,
     /// When this node's generation was last raised.
     raised_at: Option<Instant>,
     restart_at: Option<Instant>,
@@ -268,7 +271,7 @@ impl GossipTask {
                         self.push(now).await;
                     }
                     if due(&mut self.request_at, now) {
-                        self.request_missing_record(now);
+                        self.request_missing_record();
                     }
                     if due(&mut self.end_at, now) {
                         break;
@@ -283,7 +286,13 @@ impl GossipTask {
 
     /// Filters a received message and passes the rest to chitchat.
     async fn receive(&mut self, node: NodeId, addr: SocketAddr, bytes: &[u8]) {
+        let reported = self.filter.reported;
         let Filtered { passed, answer } = self.filter.pass(node, bytes, Instant::now());
+        // One message does not hold all records of a large cluster, and a full inbox drops messages.
+        if self.filter.reported > reported + 1 || self.inbox.capacity() <= 1 {
+            self.may_lack_records = true;
+            self.schedule_request();
+        }
         if answer.is_some_and(|answer| !self.outbox.send(addr, answer)) {
             self.tally.add(Fault::Unsent);
         }
@@ -337,19 +346,24 @@ impl GossipTask {
         self.pushed_at = Some(now);
     }
 
+    fn schedule_request(&mut self) {
+        self.request_at.get_or_insert_with(|| Instant::now() + REQUEST_INTERVAL);
+    }
+
     /// Asks the next one of the connected peers whose record is missing. For example, it came before this node knew its author as a member.
-    fn request_missing_record(&mut self, now: Instant) {
-        let missing = self.outbox.peers().into_iter().filter(|peer| !self.filter.has_record_at(*peer));
+    fn request_missing_record(&mut self) {
+        let any = std::mem::take(&mut self.may_lack_records);
+        let missing = self.outbox.peers().into_iter().filter(|peer| any || !self.filter.has_record_at(*peer));
         self.last_requested = missing.min_by_key(|peer| (Some(*peer) <= self.last_requested, *peer));
         if let (Some(peer), Some(chat)) = (self.last_requested, &self.chat) {
             chat.exchange(peer);
-            self.request_at = Some(now + REQUEST_INTERVAL);
+            self.schedule_request();
         }
     }
 
     /// Sends this node's record to one peer.
     fn greet(&mut self, peer: SocketAddr) {
-        self.request_at.get_or_insert_with(|| Instant::now() + REQUEST_INTERVAL);
+        self.schedule_request();
         // Any peer will do, because each has the records of all members.
         if let Some(chat) = self.chat.as_ref().filter(|_| self.exchange_due) {
             chat.exchange(peer);

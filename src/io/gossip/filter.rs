@@ -39,8 +39,8 @@ const MAX_INCARNATIONS: usize = 32;
 /// 65,507 bytes, where a subtraction in chitchat would underflow.
 const MAX_ALL_INCARNATIONS: usize = 512;
 /// Time after which a silent incarnation may be forgotten. chitchat must have forgotten it before: it does so after
-/// its grace period of 15 minutes, which begins up to 80 s after the last sign of life.
-const FORGET_AFTER: Duration = Duration::from_secs(20 * 60);
+/// its grace period of 15 minutes, which begins up to 14 minutes after the last sign of life in a small cluster.
+const FORGET_AFTER: Duration = Duration::from_secs(30 * 60);
 /// Maximum number of invalid signatures in a message, after which the rest is ignored. Each takes about 200 us to
 /// check. An honest member may send a few whose authors were just added or removed.
 const MAX_BAD_SIGNATURES: usize = 8;
@@ -59,6 +59,8 @@ pub struct GossipFilter {
     incarnations: BTreeMap<Id, KnownRecord>,
     /// Generation and number of the newest record that another start of this node has signed.
     pub other_start: Option<(u64, u64)>,
+    /// Number of new records so far.
+    pub reported: u64,
 }
 
 /// The last verified record of one incarnation of a node.
@@ -94,6 +96,7 @@ impl GossipFilter {
             tally,
             incarnations: BTreeMap::new(),
             other_start: None,
+            reported: 0,
         }
     }
 
@@ -220,6 +223,7 @@ impl GossipFilter {
         let known = KnownRecord { seq: record.seq, text: update.text.clone(), heard: now };
         self.incarnations.insert(update.id, known);
         if is_news {
+            self.reported += 1;
             (self.report)(record);
         } else {
             // A record of an earlier incarnation passes, because peers would otherwise send it again and again.

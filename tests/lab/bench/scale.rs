@@ -126,7 +126,11 @@ fn measure(nodes: usize, vips: usize) {
     let began = Instant::now();
     lab.nodes[0].must(&["vip", "add", "10.3.0.1/32", "--name", "extra", "--force"]);
     let vip_added = began.elapsed().as_secs_f64() * 1000.0;
+    // Each node tells all others of each change, and here they share the processors.
+    let news_time = Duration::from_millis((nodes * nodes) as u64);
+    sleep(news_time);
     lab.nodes[0].must(&["vip", "remove", "extra"]);
+    sleep(news_time);
     let stopped = measure_takeover(&mut lab, vips, |lab| lab.stop(first));
     lab.start(first);
     wait_for_one_owner(&lab, vips);
