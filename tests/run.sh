@@ -14,7 +14,7 @@ export LC_ALL=C.UTF-8
 # A backtrace would hide the message of a failed test.
 export RUST_BACKTRACE=0
 
-export verbose= limit=1500
+export verbose= limit=900
 if [ "${1:-}" = -v ]; then
     verbose=yes limit=0
     shift
