@@ -372,7 +372,7 @@ impl Lease {
     }
 
     /// Time after which a request without a majority is given up (H6): three round trips to the slowest voter, 20 ms
-    /// to 1 s, and the time to decide on so many VIPs.
+    /// to 1 s, plus 0.2 ms for each VIP beyond the first one. `vips`: the number of configured VIPs.
     #[must_use]
     pub fn request_timeout(&self, vips: usize) -> Duration {
         let slowest = self.voters.values().map(|v| v.rtt).max().unwrap_or_default();

@@ -156,7 +156,7 @@ impl FenceThread {
         self.queue(Command::Open(fence_entries, None));
     }
 
-    /// Extends all entries that are open, without waiting.
+    /// Extends all entries that are open. Only waits if an end that would be too late must be removed.
     pub fn extend_all(&self, until: Instant) {
         let Ok(thread) = &self.thread else { return };
         let is_idle = self.counters.pending.load(Ordering::Relaxed) == 0;

@@ -55,7 +55,7 @@ const FINISH_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// If more VIPs than this are handed over together, their addresses move to the loopback interface after [`MOVE_DELAY`].
 const MAX_MOVED_AT_ONCE: usize = 64;
 /// A thousand addresses keep the core thread busy for 50 ms, just when the next owner needs its vote. After this time, most are gone
-/// anyway, because they have no connections. With so many VIPs, addresses outlast their lease by half a second or more.
+/// anyway, because they have no connections. With this number of VIPs, addresses outlast their lease by half a second or more.
 const MOVE_DELAY: Duration = Duration::from_millis(200);
 
 /// The addresses of a VIP that are on this host.
