@@ -119,8 +119,35 @@ fn limit_message(line: &str) -> Option<String> {
 /// Returns the process IDs of the master's children. After a reload, these include old workers until their last connection ends.
 pub(super) fn worker_pids(master: &Source) -> Vec<u32> {
     let Some(master) = master.pid() else { return Vec::new() };
-    let children = fs::read_to_string(format!("/proc/{master}/task/{master}/children")).unwrap_or_default();
-    children.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).take(MAX_WORKERS).collect()
+    match fs::read_to_string(format!("/proc/{master}/task/{master}/children")) {
+        Ok(list) => {
+            list.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).take(MAX_WORKERS).collect()
+        }
+        // A kernel without CONFIG_PROC_CHILDREN has no such file.
+        Err(_) if stat_field(master, STATE).is_some() => search_children(master),
+        Err(_) => Vec::new(),
+    }
+}
+
+/// Finds the children of a process among all processes.
+fn search_children(parent: u32) -> Vec<u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let parent = Some(parent.to_string());
+    pids.filter(|pid| stat_field(*pid, PARENT) == parent).take(MAX_WORKERS).collect()
+}
+
+/// Positions of fields after the name in `/proc/PID/stat` (proc(5)).
+const STATE: usize = 0;
+const PARENT: usize = 1;
+
+/// Reads one of the first fields. `None`: there is no such process.
+fn stat_field(pid: u32, position: usize) -> Option<String> {
+    let mut start = [0; 128];
+    let length = File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut start).ok()?;
+    let stat = String::from_utf8_lossy(&start[..length]);
+    // The name may contain any character.
+    Some(stat.rsplit_once(") ")?.1.split(' ').nth(position)?.to_owned())
 }
 
 /// Returns the CPU time of a process in nanoseconds: the first number in `/proc/PID/schedstat`.
@@ -128,10 +155,9 @@ fn cpu_time(pid: u32) -> Option<u64> {
     fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?.split(' ').next()?.parse().ok()
 }
 
-/// Whether a process is stopped or waits for a disk (proc(5), `stat`).
+/// Whether a process is stopped or waits for a disk.
 fn is_blocked(pid: u32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['T', 't', 'D']))
+    stat_field(pid, STATE).is_some_and(|state| state.starts_with(['T', 't', 'D']))
 }
 
 /// Returns the number of open sockets, and of all open files including sockets. `None`: the daemon may not see them.
@@ -170,6 +196,14 @@ fn tail(path: &Path, from: u64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn children_are_found_without_the_kernels_list() {
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let (children, grandchildren) = (search_children(std::process::id()), search_children(child.id()));
+        child.kill().and_then(|()| child.wait()).unwrap();
+        assert!(children.contains(&child.id()) && grandchildren.is_empty());
+    }
 
     #[test]
     fn only_messages_of_nginx_itself_count() {
