@@ -77,11 +77,11 @@ done | awk -v pattern="${1:-.}" '$2 " " $3 ~ pattern' >"$logs/queue"
 
 run() {
     local program=$1 suite=$2 test=$3 log="$logs/$2 $3" start=$EPOCHREALTIME verdict=ok
-    case "$suite $test" in
-        # They need processor time, and give way to tests that measure time. jemalloc halves the run time of the model.
-        model\ * | sim\ *) set -- 3 nice -n 10 env LD_PRELOAD=libjemalloc.so.2 ;;
-        lab\ nemesis::*in_virtual_time) set -- 5 ;;
-        *) set -- 0 ;;
+    case $suite in
+        # jemalloc halves the run time of the model.
+        model | sim) set -- 0 nice env LD_PRELOAD=libjemalloc.so.2 ;;
+        # These mostly wait, and must not be late. So they come before computations, virtual machines and other programs.
+        *) set -- -10 ;;
     esac
     # Linux first shares the processors between sessions (autogroup). In a session of its own, a test gets its share however many
     # threads other tests and programs have. The first argument is the session's niceness.
@@ -110,13 +110,16 @@ run_parallel() { TEST_RUN=$$ xargs -r -P "$1" -L 1 bash -c 'set -o pipefail; run
 if [ $verbose ]; then
     run_parallel 1 <"$logs/queue"
 else
-    # Tests with long computations run beside the others, at low priority.
-    computes='/ (model|sim) |in_virtual_time$/' needs_machine='/ lab (hostile::|.*three_hundred_vips)/'
-    case="/ lab / && !($computes) && !($needs_machine)"
-    awk "$computes" "$logs/queue" | run_parallel "$(nproc)" &
-    awk "!($computes) && !/ lab /" "$logs/queue" | run_parallel $((3 * $(nproc)))
+    # Tests with long computations run beside the others. The longest ones are the last in the queue.
+    computes='/ (model|sim) |in_virtual_time$/' needs_machine='/ lab hostile::|three_hundred_vips|large_set_can_be_loaded/'
+    # One of the random faults can keep a processor in the kernel for half a second, which only these tests expect.
+    stalls_machine="/ lab nemesis::random_faults/ && !($computes)"
+    case="/ lab / && !($computes) && !($needs_machine) && !($stalls_machine)"
+    awk "$computes" "$logs/queue" | tac | run_parallel "$(nproc)" &
+    awk "!($computes) && !($needs_machine) && !/ lab /" "$logs/queue" | run_parallel $((3 * $(nproc)))
     # The slowest cases are at the end of the alphabet, so the order is reversed.
-    awk "$case" "$logs/queue" | tac | run_parallel $((4 * $(nproc)))
+    awk "$case" "$logs/queue" | tac | run_parallel $((5 * $(nproc)))
+    awk "$stalls_machine" "$logs/queue" | run_parallel 0
     awk "$needs_machine" "$logs/queue" | run_parallel 1
     wait
 fi

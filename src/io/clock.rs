@@ -49,8 +49,9 @@ impl Alarm {
                 return tokio::time::sleep(deadline.since(now())).await;
             }
             poll_fn(|cx| self.poll(cx)).await;
+            // In virtual time, the clock's reading can be older than the timer's expiry. The timer must then be set again.
+            self.set = None;
         }
-        self.set = None;
     }
 
     /// Ready once the timer has expired since it was last set.

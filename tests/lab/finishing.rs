@@ -76,11 +76,20 @@ const UPGRADE: &str = "Upgrade: websocket";
 /// What a client receives: the name of the host that has answered, or why none has.
 pub type Answer = Result<String, String>;
 
-/// Sends a request to a slow page, with `lines` lines of body, and then waits for the whole answer.
-pub fn request(to: SocketAddr, path: &str, lines: u32, timeout: Duration) -> Answer {
-    let exchange = || {
-        let mut stream = TcpStream::connect_timeout(&to, timeout)?;
-        stream.set_read_timeout(Some(timeout))?;
+fn connect(to: SocketAddr, timeout: Duration) -> std::io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&to, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    Ok(stream)
+}
+
+/// Sends a request to a slow page, and waits for the whole answer.
+pub fn request(to: SocketAddr, path: &str, timeout: Duration) -> Answer {
+    post(connect(to, timeout).map_err(|error| error.to_string())?, path, 0)
+}
+
+/// Like [`request`], on an open connection and with `lines` lines of body.
+fn post(mut stream: TcpStream, path: &str, lines: u32) -> Answer {
+    let mut exchange = || {
         let length = lines * 10_000;
         write!(stream, "POST {path} HTTP/1.0\r\nLines: {lines}\r\nContent-Length: {length}\r\n\r\n")?;
         for _ in 0..lines {
@@ -100,8 +109,10 @@ pub struct WebSocket(BufReader<TcpStream>);
 
 impl WebSocket {
     pub fn connect(to: SocketAddr) -> std::io::Result<WebSocket> {
-        let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
+        WebSocket::upgrade(connect(to, TIMEOUT)?)
+    }
+
+    fn upgrade(mut stream: TcpStream) -> std::io::Result<WebSocket> {
         write!(stream, "GET /socket HTTP/1.1\r\nHost: vip\r\n{UPGRADE}\r\nConnection: Upgrade\r\n\r\n")?;
         let mut socket = WebSocket(BufReader::new(stream));
         while !socket.read()?.is_empty() {}
@@ -121,10 +132,10 @@ impl WebSocket {
 }
 
 /// Exchanges lines over a WebSocket for the time [`LONG`].
-fn converse(to: SocketAddr) -> Answer {
+fn converse(stream: TcpStream) -> Answer {
     const LINES: u32 = 20;
     let exchange = || {
-        let (mut socket, mut answer) = (WebSocket::connect(to)?, String::new());
+        let (mut socket, mut answer) = (WebSocket::upgrade(stream)?, String::new());
         for _ in 0..LINES {
             sleep(LONG / LINES);
             answer = socket.ask()?;
@@ -136,12 +147,7 @@ fn converse(to: SocketAddr) -> Answer {
 
 /// Starts a client that waits for longer than any test takes.
 fn start_waiting_clients(lab: &Lab) -> Vec<Client> {
-    let waiting = |to: &IpAddr| {
-        let socket = SocketAddr::new(*to, BACKEND);
-        let thread = lab.net.inside(CLIENT, move || request(socket, "/60000", 0, TIMEOUT));
-        Client { what: "a client that waits", to: *to, thread }
-    };
-    lab.vip.iter().map(waiting).collect()
+    start(lab, &[("a client that waits", BACKEND, |stream| post(stream, "/60000", 0))])
 }
 
 /// Moves the VIP from the first node to the second one, while a client waits for its answer.
@@ -168,43 +174,47 @@ struct Client {
     thread: JoinHandle<Answer>,
 }
 
-/// Starts clients with connections of each kind, to each address of the VIP.
-fn start_clients(lab: &Lab) -> Vec<Client> {
-    let short = format!("/slow/{}", SHORT.as_millis());
-    let long = format!("/slow/{}", LONG.as_millis());
-    let download = format!("{long}/100");
-    // The last one bypasses nginx, as a client that waits for an event.
-    let kinds = [
-        ("a slow page", 80, short, 0, 10),
-        ("a very slow page", 80, long.clone(), 0, 2),
-        ("a download", 80, download, 0, 1),
-        ("an upload", 80, "/slow/1".into(), 20, 1),
-        ("a client that waits", BACKEND, long.replace("/slow", ""), 0, 1),
-    ];
-    let mut clients = Vec::new();
-    for to in &lab.vip {
-        for (what, port, path, lines, count) in &kinds {
-            for _ in 0..*count {
-                let (socket, path, lines) = (SocketAddr::new(*to, *port), path.clone(), *lines);
-                let thread = lab.net.inside(CLIENT, move || request(socket, &path, lines, TIMEOUT));
-                clients.push(Client { what, to: *to, thread });
-            }
-        }
-        let web = SocketAddr::new(*to, 80);
-        clients.push(Client {
-            what: "a WebSocket",
-            to: *to,
-            thread: lab.net.inside(CLIENT, move || converse(web)),
-        });
-    }
+/// A client's name, the port to which it connects, and what it does there.
+type ClientKind = (&'static str, u16, fn(TcpStream) -> Answer);
+
+const SLOW_PAGES: [ClientKind; 10] =
+    [("a slow page", 80, |stream| post(stream, &format!("/slow/{}", SHORT.as_millis()), 0)); 10];
+const LONG_CONNECTIONS: [ClientKind; 5] = [
+    ("a very slow page", 80, |stream| post(stream, &format!("/slow/{}", LONG.as_millis()), 0)),
+    ("a download", 80, |stream| post(stream, &format!("/slow/{}/100", LONG.as_millis()), 0)),
+    ("an upload", 80, |stream| post(stream, "/slow/1", 20)),
+    ("a client that waits", BACKEND, |stream| post(stream, &format!("/{}", LONG.as_millis()), 0)),
+    ("a WebSocket", 80, converse),
+];
+
+/// Starts these clients for each address of the VIP, and returns when all are connected. That takes a second longer if a client
+/// gets the port of a connection that a previous owner has just finished.
+fn start(lab: &Lab, kinds: &[ClientKind]) -> Vec<Client> {
+    let all: Vec<_> = lab.vip.iter().flat_map(|to| kinds.iter().map(|kind| (*to, *kind))).collect();
+    let sockets: Vec<_> = all.iter().map(|(to, (_, port, _))| SocketAddr::new(*to, *port)).collect();
+    let connect_all = move || sockets.iter().map(|to| connect(*to, TIMEOUT).unwrap()).collect::<Vec<_>>();
+    let streams = lab.net.inside(CLIENT, connect_all).join().unwrap();
+    let clients = all.into_iter().zip(streams);
     clients
+        .map(|((to, (what, _, run)), stream)| Client { what, to, thread: spawn(move || run(stream)) })
+        .collect()
+}
+
+/// Starts clients with connections of each kind.
+fn start_clients(lab: &Lab) -> Vec<Client> {
+    start(lab, &[&SLOW_PAGES[..], &LONG_CONNECTIONS].concat())
 }
 
 /// Checks that `host`, the owner before the switchover, completes all connections, and that another one takes new ones.
 fn switch_over(lab: &mut Lab, case: &str, host: usize, switch_over: impl FnOnce(&mut Lab)) {
-    let clients = start_clients(lab);
-    sleep(SHORT / 2);
-    let seen = lab.observe(case, Duration::from_millis(500), switch_over);
+    let mut clients = start(lab, &LONG_CONNECTIONS);
+    // A daemon that stops only waits for 5 s.
+    sleep(SHORT);
+    let seen = lab.observe(case, Duration::from_millis(500), |lab| {
+        clients.extend(start(lab, &SLOW_PAGES));
+        switch_over(lab);
+        lab.until("the VIP has moved", |lab| !lab.net.has_address(host, lab.vip[0]));
+    });
     assert_eq!(lost(clients, host), [], "{case}");
     assert_ne!(seen.clients[0].answered.last(), Some(&format!("lb{host}")), "{seen:?}");
     assert_eq!(seen.failed(), 0, "{seen:?}");
@@ -530,7 +540,7 @@ fn download_survives_a_path_with_a_lower_mtu() {
             lab.net.nft(host, rules);
         }
         let web = SocketAddr::new(lab.vip[0], 80);
-        let client = net::run_in_namespace("far", move || request(web, "/slow/2000/100", 0, TIMEOUT));
+        let client = net::run_in_namespace("far", move || request(web, "/slow/2000/100", TIMEOUT));
         sleep(SHORT);
         lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
         sleep(SHORT);

@@ -189,6 +189,8 @@ fn vote_of_a_restored_node_counts_again_once_a_majority_is_back() {
         lab.until_in_contact(2, 3);
         lab.node(2).kill();
         lab.node(3).kill();
+        // Nodes tell the starts of a daemon apart by the wall clock, in whole seconds.
+        thread::sleep(SECOND);
         lab.nodes[1].restore("old");
         lab.node(2).start();
         lab.until("lb2 knows that it was restored", |lab| {

@@ -74,7 +74,7 @@ impl Hosts {
                 "not on lb{host} alone\n{}",
                 logs().collect::<Vec<_>>().join("\n")
             );
-            sleep(Duration::from_millis(20));
+            sleep(Duration::from_millis(100));
         }
     }
 

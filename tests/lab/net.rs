@@ -96,11 +96,11 @@ impl Net {
     /// Adds nftables rules to the switch, in a table of this name. No host can see or flush them.
     pub fn add_switch_rules(self, name: &str, hook: &str, rules: &str) {
         let chain = format!("type filter hook {hook} priority 0; {rules};");
-        self.in_switch(&["nft", &format!("table bridge {name} {{ chain f {{ {chain} }}; }}")]);
+        run_in(SWITCH, Command::new("nft").arg(format!("table bridge {name} {{ chain f {{ {chain} }}; }}")));
     }
 
     pub fn remove_switch_rules(self, name: &str) {
-        self.in_switch(&["nft", &format!("delete table bridge {name}")]);
+        run_in(SWITCH, Command::new("nft").arg(format!("delete table bridge {name}")));
     }
 
     /// Delays, duplicates or reorders packets to these hosts. `options` are those of netem(8). Packets from the hosts
@@ -135,17 +135,13 @@ impl Net {
         String::from_utf8_lossy(&listed).split(':').next().unwrap().parse().unwrap()
     }
 
-    fn in_switch(self, command: &[&str]) {
-        run(Command::new("ip").args(["netns", "exec", SWITCH]).args(command));
-    }
-
     /// Sets the switch's end of the host's cable up or down, so the host gains or loses its carrier.
     pub fn set_carrier(self, host: usize, up: bool) {
         ip(&format!("-n {SWITCH} link set p{host} {}", if up { "up" } else { "down" }));
     }
 
     pub fn ip(self, host: usize, command: &str) -> Output {
-        ip(&format!("-n {} {command}", self.host(host)))
+        run_in(&self.host(host), Command::new("ip").args(command.split(' ')))
     }
 
     /// Runs a program that must succeed on the host. Returns its output.
@@ -156,7 +152,7 @@ impl Net {
 
     /// Runs an nft command on the host, as an administrator would. Returns its output.
     pub fn nft(self, host: usize, command: &str) -> String {
-        let done = run(self.command(host, "nft").arg(command));
+        let done = run_in(&self.host(host), Command::new("nft").arg(command));
         String::from_utf8(done.stdout).unwrap()
     }
 
@@ -242,13 +238,28 @@ pub fn run_in_namespace<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    let path = format!("/run/netns/{name}");
+    let name = name.to_owned();
     std::thread::spawn(move || {
-        let namespace = std::fs::File::open(path).unwrap();
-        let kind = rustix::thread::LinkNameSpaceType::Network;
-        rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&namespace), Some(kind)).unwrap();
+        enter(&name);
         body()
     })
+}
+
+/// Moves this thread into the network namespace of this name.
+fn enter(name: &str) {
+    let namespace = std::fs::File::open(format!("/run/netns/{name}")).unwrap();
+    let kind = rustix::thread::LinkNameSpaceType::Network;
+    rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&namespace), Some(kind)).unwrap();
+}
+
+/// Runs a program that needs no /sys in a network namespace. `ip netns exec` would mount it, which takes long on a busy machine.
+fn run_in(namespace: &str, command: &mut Command) -> Output {
+    let run = || {
+        enter(namespace);
+        run(command)
+    };
+    std::thread::scope(|scope| scope.spawn(run).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn ip(command: &str) -> Output {

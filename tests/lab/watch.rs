@@ -11,10 +11,11 @@ use haclusterd::io::realtime;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Change {
@@ -29,7 +30,8 @@ pub struct AddressMonitor {
     addresses: Vec<IpAddr>,
     hosts: Vec<usize>,
     changes: Arc<Mutex<Vec<Change>>>,
-    stop: Arc<AtomicBool>,
+    /// The threads end when this is dropped.
+    stop: watch::Sender<()>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -51,10 +53,10 @@ const LOOPBACK: u32 = 1;
 impl AddressMonitor {
     pub fn new(net: Net, hosts: &[usize], addresses: &[IpAddr]) -> AddressMonitor {
         let changes: Arc<Mutex<Vec<Change>>> = Arc::default();
-        let stop: Arc<AtomicBool> = Arc::default();
+        let stop = watch::Sender::new(());
         let threads = hosts.iter().map(|&host| {
-            let (addresses, changes, stop) = (addresses.to_vec(), changes.clone(), stop.clone());
-            net.inside(host, move || monitor(host, addresses, changes, &stop))
+            let (addresses, changes, stop) = (addresses.to_vec(), changes.clone(), stop.subscribe());
+            net.inside(host, move || monitor(host, addresses, changes, stop))
         });
         let threads = threads.collect();
         AddressMonitor { addresses: addresses.to_vec(), hosts: hosts.to_vec(), changes, stop, threads }
@@ -68,7 +70,7 @@ impl AddressMonitor {
     pub fn finish(self, net: Net) -> (Holding, Vec<Change>) {
         // The last events may still be on their way.
         std::thread::sleep(Duration::from_millis(50));
-        self.stop.store(true, Ordering::Relaxed);
+        drop(self.stop);
         self.threads.into_iter().for_each(|thread| thread.join().unwrap());
         let mut changes = std::mem::take(&mut *self.changes.lock().unwrap());
         changes.sort_by_key(|change| change.at);
@@ -106,7 +108,12 @@ fn holding(changes: &[Change], end: Instant) -> Holding {
     seen
 }
 
-fn monitor(host: usize, addresses: Vec<IpAddr>, changes: Arc<Mutex<Vec<Change>>>, stop: &AtomicBool) {
+fn monitor(
+    host: usize,
+    addresses: Vec<IpAddr>,
+    changes: Arc<Mutex<Vec<Change>>>,
+    mut stop: watch::Receiver<()>,
+) {
     // The watched daemons have real-time priority. With a lower one, the monitor would see both changes together, in any
     // order.
     realtime::raise();
@@ -134,9 +141,7 @@ fn monitor(host: usize, addresses: Vec<IpAddr>, changes: Arc<Mutex<Vec<Change>>>
             }
         };
         let kernel = Kernel::start(Arc::new(record)).await.unwrap();
-        while !stop.load(Ordering::Relaxed) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let _ = stop.changed().await;
         assert_eq!(kernel.resyncs(), 0, "the monitor of lb{host} lost events, so its record is incomplete");
     });
 }

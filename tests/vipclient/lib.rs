@@ -60,7 +60,7 @@ pub async fn send_request(vip: SocketAddr) -> Request {
 async fn exchange(vip: SocketAddr) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(vip).await?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
-    let mut text = String::new();
+    let mut text = String::with_capacity(1024);
     stream.read_to_string(&mut text).await?;
     let body = text.split_once("\r\n\r\n").map(|(_, body)| body.trim().to_owned());
     body.filter(|_| text.contains(" 200 ")).ok_or_else(|| std::io::Error::other(format!("answered {text:?}")))

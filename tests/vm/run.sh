@@ -50,9 +50,8 @@ together=()
 [ "$(id -u)" != 0 ] || together=(setpriv --pdeathsig KILL unshare --pid --fork --kill-child --mount-proc)
 # Each system call switches between two processes, which is faster on one processor: the one that runs this script now.
 together+=(taskset --cpu-list "$(cut -d' ' -f39 /proc/self/stat)")
-# setsid would otherwise drop the niceness that tests/run.sh has given to this session.
-niceness=$(cut -d' ' -f3 /proc/self/autogroup 2>/dev/null || true)
-as_child="{ echo $niceness >/proc/self/autogroup; } 2>/dev/null; $as_child"
+# A delay does no harm in virtual time.
+[ ${#clock[@]} = 0 ] || together+=(nice)
 # The kernel can only write to pipes. TMPDIR places the file that holds its memory.
 exec 3> >(exec cat) 4> >(exec cat >&2) 5> >(exec cat >&2)
 TMPDIR=/dev/shm HOME=$job "${together[@]}" setsid --wait bash -c "$as_child" vm "$VM_KERNEL" mem="$memory" root=/dev/root rootfstype=hostfs rootflags=/ ro \

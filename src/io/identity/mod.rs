@@ -103,7 +103,7 @@ impl Identity {
         let spki =
             signing_key.public_key().ok_or_else(|| IdentityError::ours("the key has no public part"))?;
         let public = PublicKey::new(&spki).ok_or_else(|| IdentityError::ours("not an ECDSA P-256 key"))?;
-        debug_assert!(spki.ends_with(key.public_key().as_ref()));
+        assert!(spki.ends_with(key.public_key().as_ref()), "both come from the same private key");
         // With raw public keys (RFC 7250), the key takes the place of the certificate.
         let tls_key = CertifiedKey::new(vec![CertificateDer::from(spki.to_vec())], signing_key);
         Ok(Identity {

@@ -188,7 +188,7 @@ fn inject(
     probe: &OwnerProbe,
     owner: usize,
 ) -> Measurement {
-    let slow_page = || finishing::request(SocketAddr::new(VIP, 80), "/slow/300", 0, SLOW_TIMEOUT);
+    let slow_page = || finishing::request(SocketAddr::new(VIP, 80), "/slow/300", SLOW_TIMEOUT);
     let slow_pages = if fault.is_planned { SLOW_PAGES } else { 0 };
     let slow: Vec<_> = (0..slow_pages).map(|_| system.net().inside(CLIENT, slow_page)).collect();
     // Starting them keeps the processors busy for longer than a switchover takes, which must not count as a gap.

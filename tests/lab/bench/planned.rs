@@ -154,7 +154,7 @@ fn start_client(net: Net, is_over: Arc<AtomicBool>) -> JoinHandle<Result<(), Str
     net.inside(CLIENT, move || {
         let path = format!("/slow/{}", PAGE_TIME.as_millis());
         while !is_over.load(Ordering::Relaxed) {
-            request(SocketAddr::new(VIP, 80), &path, 0, PAGE_TIMEOUT)?;
+            request(SocketAddr::new(VIP, 80), &path, PAGE_TIMEOUT)?;
         }
         Ok(())
     })

@@ -2,7 +2,7 @@
 
 use super::checker::Takeover;
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{BufRead, BufReader, Seek, SeekFrom};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,16 +42,15 @@ fn follow(stop: &AtomicBool, files: Vec<PathBuf>) -> Vec<LogLine> {
     let open = |path| {
         let mut file = File::open(path).unwrap();
         file.seek(SeekFrom::End(0)).unwrap();
-        (file, String::new())
+        (BufReader::new(file), String::new())
     };
-    let mut files: Vec<(File, String)> = files.into_iter().map(open).collect();
+    let mut files: Vec<_> = files.into_iter().map(open).collect();
     let mut lines = Vec::new();
     while !stop.load(Ordering::Relaxed) {
-        for (at, (file, unread)) in files.iter_mut().enumerate() {
-            file.read_to_string(unread).unwrap();
-            while let Some((line, after)) = unread.split_once('\n') {
-                lines.push(LogLine { at: Instant::now(), host: at + 1, text: line.to_owned() });
-                *unread = after.to_owned();
+        for (at, (file, line)) in files.iter_mut().enumerate() {
+            while file.read_line(line).unwrap() > 0 && line.ends_with('\n') {
+                lines.push(LogLine { at: Instant::now(), host: at + 1, text: line.trim_end().to_owned() });
+                line.clear();
             }
         }
         std::thread::sleep(READ_INTERVAL);

@@ -240,6 +240,8 @@ impl Run<'_> {
         let is_possible = |kind: Kind| match kind {
             // Busy processors would stop the virtual clock forever.
             Kind::Busy => Machine::here() == Machine::Host,
+            // Loading takes no virtual time, so nothing would wait for the ruleset.
+            Kind::RulesLoaded => Machine::here() == Machine::Host,
             // Without the kernel module nft_fib_netdev, the fence cannot guard an address before the host has it.
             Kind::VipAddedByHand => Machine::here() == Machine::Host,
             kind => has_netem || !kind.needs_netem(),

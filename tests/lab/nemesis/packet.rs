@@ -13,6 +13,8 @@ use std::time::{Duration, Instant, SystemTime};
 const MAX_FRAME: usize = 64;
 /// Receive buffer: holds about ten seconds of frames while the machine stands still.
 const RECEIVE_BUFFER: usize = 16 << 20;
+/// How often the wall clock is compared with the monotonic one, because it may have been set.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 /// The two clocks are only compared if reading both took less than this.
 const MAX_CLOCK_READ_TIME: Duration = Duration::from_micros(20);
 
@@ -51,7 +53,9 @@ impl Capture {
         let mut buffer = [MaybeUninit::uninit(); MAX_FRAME];
         let (length, from) = self.socket.recv_from(&mut buffer).ok()?;
         let at = self.last_timestamp();
-        self.compare_clocks();
+        if !at.duration_since(self.clock_pair.0).is_ok_and(|age| age < COMPARE_INTERVAL) {
+            self.compare_clocks();
+        }
         // SAFETY: the sender address of a packet socket is a sockaddr_ll, and the kernel has initialized the bytes that
         // it counted.
         let (ifindex, bytes) = unsafe {

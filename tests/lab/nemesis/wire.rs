@@ -89,12 +89,13 @@ fn send_questions(stop: &AtomicBool, bridge: u32, vip: Ipv4Addr) -> Vec<Instant>
     let (interval, mut next) = (probe_interval(), Instant::now());
     while !stop.load(Ordering::Relaxed) {
         let number = u32::try_from(sent.len()).unwrap();
-        sent.push(Instant::now());
+        let now = Instant::now();
+        sent.push(now);
         socket.send(&question::arp_probe(number, vip)).unwrap();
         socket.send(&question::echo_request(number, vip)).unwrap();
         // Questions that a busy machine has delayed are not made up for.
-        next = (next + interval).max(Instant::now());
-        std::thread::sleep(next.saturating_duration_since(Instant::now()));
+        next = (next + interval).max(now);
+        std::thread::sleep(next - now);
     }
     sent
 }
