@@ -117,10 +117,11 @@ else
     case="/ lab / && !($computes) && !($needs_machine) && !($stalls_machine)"
     awk "$computes" "$logs/queue" | tac | run_parallel "$(nproc)" &
     awk "!($computes) && !($needs_machine) && !/ lab /" "$logs/queue" | run_parallel $((3 * $(nproc)))
-    # The slowest cases are at the end of the alphabet, so the order is reversed.
-    awk "$case" "$logs/queue" | tac | run_parallel $((5 * $(nproc)))
+    # These leave processor time over, so they come while the computations can still use it.
     awk "$stalls_machine" "$logs/queue" | run_parallel 0
     awk "$needs_machine" "$logs/queue" | run_parallel 1
+    # The slowest cases are at the end of the alphabet, so the order is reversed.
+    awk "$case" "$logs/queue" | tac | run_parallel $((5 * $(nproc)))
     wait
 fi
 list_resources | diff "$logs/before" - | grep '^>' >"$logs/left" || true

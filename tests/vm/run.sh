@@ -38,6 +38,7 @@ trap 'rm -rf "$job"' EXIT
     printf 'exec'; printf ' %q' "$@"; echo
 } >"$job/command"
 printf '%s\n' ${writable[@]+"${writable[@]}"} >"$job/writable"
+cc -O1 -Wall -shared -fPIC -o "$job/registers.so" "$here/registers.c"
 if [ ${#clock[@]} != 0 ]; then
     cc -O1 -Wall -shared -fPIC -o "$job/virtual_time.so" "$here/virtual_time.c"
     cc -O1 -Wall -DPROGRAM -o "$job/virtual_time" "$here/virtual_time.c"
@@ -54,7 +55,8 @@ together+=(taskset --cpu-list "$(cut -d' ' -f39 /proc/self/stat)")
 [ ${#clock[@]} = 0 ] || together+=(nice)
 # The kernel can only write to pipes. TMPDIR places the file that holds its memory.
 exec 3> >(exec cat) 4> >(exec cat >&2) 5> >(exec cat >&2)
-TMPDIR=/dev/shm HOME=$job "${together[@]}" setsid --wait bash -c "$as_child" vm "$VM_KERNEL" mem="$memory" root=/dev/root rootfstype=hostfs rootflags=/ ro \
+TMPDIR=/dev/shm HOME=$job LD_PRELOAD=$job/registers.so "${together[@]}" setsid --wait bash -c "$as_child" vm \
+    "$VM_KERNEL" mem="$memory" root=/dev/root rootfstype=hostfs rootflags=/ ro \
     ${clock[@]+"${clock[@]}"} con=null "${messages[@]}" con1=null,fd:3 con2=null,fd:4 \
     init="$here/init.sh" -- "$job" </dev/null >"$job/log" 2>&1 &
 trap 'kill -TERM $! 2>/dev/null; exit 130' INT TERM

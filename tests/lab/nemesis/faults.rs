@@ -210,6 +210,16 @@ impl Faults<'_> {
         (1..=self.lab.nodes.len()).collect()
     }
 
+    /// A daemon cannot start while its host lacks its own address. This starts it again, as systemd does.
+    pub fn repeat_failed_starts(&mut self) {
+        let lacked_address = |line: &str| line.contains("cannot listen") && line.contains("os error 99");
+        for node in &mut self.lab.nodes {
+            if node.has_exited() && node.log().lines().last().is_some_and(lacked_address) {
+                node.start();
+            }
+        }
+    }
+
     /// Returns the nodes whose daemon has exited without being told to.
     pub fn unexpected_exits(&mut self) -> Vec<usize> {
         self.lab.nodes.iter_mut().filter_map(|node| node.has_exited().then_some(node.host)).collect()

@@ -252,6 +252,7 @@ impl Run<'_> {
         {
             self.run_round(&round);
             sleep(round.pause);
+            self.faults.repeat_failed_starts();
             let ended = self.faults.unexpected_exits();
             assert!(ended.is_empty(), "the daemons of these hosts have exited unexpectedly: {ended:?}");
             if round.wait_for_owner {

@@ -115,7 +115,7 @@ impl Pair {
                 self.haclusterd.log(),
                 self.other.log()
             );
-            sleep(Duration::from_millis(20));
+            sleep(Duration::from_millis(50));
         }
     }
 
