@@ -287,7 +287,7 @@ impl GossipTask {
     /// Filters a received message and passes the rest to chitchat.
     async fn receive(&mut self, node: NodeId, addr: SocketAddr, bytes: &[u8]) {
         let reported = self.filter.reported;
-        let Filtered { passed, answer } = self.filter.pass(node, bytes, Instant::now());
+        let Filtered { passed, pushed, answer } = self.filter.pass(node, bytes, Instant::now());
         // One message does not hold all records of a large cluster, and a full inbox drops messages.
         if self.filter.reported > reported + 1 || self.inbox.capacity() <= 1 {
             self.may_lack_records = true;
@@ -303,6 +303,9 @@ impl GossipTask {
             self.raise_generation(other.0.saturating_add(1)).await;
         }
         let (Some(passed), Some(chat)) = (passed, &self.chat) else { return };
+        for record in &pushed {
+            chat.introduce(record).await;
+        }
         if let Err(fault) = chat.feed(addr, &passed) {
             self.tally.add(fault);
         }
@@ -368,6 +371,8 @@ impl GossipTask {
         if let Some(chat) = self.chat.as_ref().filter(|_| self.exchange_due) {
             chat.exchange(peer);
             self.exchange_due = false;
+            // Another node may be starting right now.
+            self.may_lack_records = true;
         }
         let Some(record_message) = &self.record_message else { return };
         if !self.outbox.send(peer, record_message.clone()) {

@@ -198,6 +198,23 @@ async fn wait_for_count(node: &Node, what: &str, count: impl Fn(Counters) -> u64
     until(Duration::from_secs(3), what, || count(node.gossip.counters()) > 0).await;
 }
 
+/// Each of them only knows the node through which it has joined, and asks it before the other one's record is there.
+#[tokio::test(start_paused = true)]
+async fn nodes_that_join_at_the_same_time_learn_of_each_other_before_the_next_round() {
+    let network = Arc::new(Network::default());
+    network.cut(2, 3);
+    let mut nodes = cluster(&network, 1).await;
+    for n in [2, 3] {
+        let node = Node::start(&network, n, Arc::new(PlainKeys::new()), 1).await;
+        node.gossip.greet(address(1));
+        nodes.push(node);
+    }
+    sleep(Duration::from_millis(10)).await;
+    nodes[1..].iter().for_each(|node| node.publish("joined"));
+    let knows = |node: usize, other: usize| nodes[node].knows(nodes[other].keys.node(), "joined");
+    until(INTERVAL * 3 / 4, "both know each other", || knows(1, 2) && knows(2, 1)).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn change_reaches_all_nodes_within_100_ms() {
     let network = Arc::new(Network::default());

@@ -1,14 +1,14 @@
 //! Runs one chitchat task over this node's own transport.
 
 use super::counters::{Fault, Tally};
-use super::wire::{Id, KEY};
+use super::wire::{Id, KEY, Update};
 use super::{GossipError, Outbox, Settings};
 use anyhow::Context;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{
-    ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable, FailureDetectorConfig,
-    Heartbeat, Serializable, spawn_chitchat,
+    ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, DeletionStatus, Deserializable,
+    FailureDetectorConfig, Heartbeat, Serializable, VersionedValue, spawn_chitchat,
 };
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -47,7 +47,7 @@ impl ChitchatTask {
             QuicSocket { inbox, outbox: outbox.clone(), tally: tally.clone(), next_round: Instant::now() };
         let transport = SingleSocket(Mutex::new(Some(socket)));
         let config = ChitchatConfig {
-            chitchat_id: ChitchatId::new(me.node.to_string(), me.generation, me.addr),
+            chitchat_id: chitchat_id(me),
             cluster_id: settings.cluster.to_string(),
             gossip_interval: settings.interval,
             listen_addr: me.addr,
@@ -86,6 +86,20 @@ impl ChitchatTask {
         self.feed.try_send((from, message)).map_err(|_| Fault::Overflow)
     }
 
+    /// Stores a verified record if chitchat does not know its ID. In a message, chitchat ignores such a record until a digest has
+    /// named the ID, so it could not pass the record on.
+    pub async fn introduce(&self, record: &Update) {
+        let (id, version) = (chitchat_id(record.id), record.version);
+        let store = |chitchat: &mut chitchat::Chitchat| {
+            if chitchat.node_state(&id).is_none() {
+                let value =
+                    VersionedValue { value: record.text.clone(), version, status: DeletionStatus::Set };
+                chitchat.reset_node_state_if_update(&id, [(KEY.into(), value)].into_iter(), version, 0);
+            }
+        };
+        self.handle.with_chitchat(store).await;
+    }
+
     /// Sets this node's record. chitchat numbers versions itself, but the version must be the signed `seq` of the
     /// record, also after a restart of chitchat.
     pub async fn set(&self, seq: u64, text: &str) {
@@ -120,6 +134,10 @@ impl ChitchatTask {
         // It only fails if chitchat has ended already.
         let _ = self.handle.shutdown().await;
     }
+}
+
+fn chitchat_id(id: Id) -> ChitchatId {
+    ChitchatId::new(id.node.to_string(), id.generation, id.addr)
 }
 
 /// chitchat asks its transport to open a socket. This one returns the socket that was made for the task.

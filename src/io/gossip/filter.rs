@@ -76,6 +76,8 @@ struct KnownRecord {
 pub struct Filtered {
     /// The message for chitchat. `None`: nothing may pass.
     pub passed: Option<Vec<u8>>,
+    /// The records in it that have come without a digest.
+    pub pushed: Vec<Update>,
     /// The message for the sender. `None`: there is nothing to tell it.
     pub answer: Option<Vec<u8>>,
 }
@@ -124,6 +126,7 @@ impl GossipFilter {
         match message {
             Ok((message, newer)) => Filtered {
                 passed: Some(wire::encode(&message)),
+                pushed: if let Message::Ack { delta } = message { delta } else { Vec::new() },
                 answer: newer.map(|update| wire::encode(&Message::Ack { delta: vec![update] })),
             },
             Err(fault) => {
