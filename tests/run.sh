@@ -111,9 +111,10 @@ if [ $verbose ]; then
     run_parallel 1 <"$logs/queue"
 else
     # Tests with long computations run beside the others. The longest ones are the last in the queue.
-    computes='/ (model|sim) |in_virtual_time$/' needs_machine='/ lab hostile::|three_hundred_vips|large_set_can_be_loaded/'
+    computes="/ (model|sim) ${VM_KERNEL:+|in_virtual_time$}/"
+    needs_machine='/ lab hostile::|three_hundred_vips|large_set_can_be_loaded/'
     # One of the random faults can keep a processor in the kernel for half a second, which only these tests expect.
-    stalls_machine="/ lab nemesis::random_faults/ && !($computes)"
+    stalls_machine="/ lab nemesis::(more_)?random_faults/ && !($computes)"
     case="/ lab / && !($computes) && !($needs_machine) && !($stalls_machine)"
     awk "$computes" "$logs/queue" | tac | run_parallel "$(nproc)" &
     awk "!($computes) && !($needs_machine) && !/ lab /" "$logs/queue" | run_parallel $((3 * $(nproc)))

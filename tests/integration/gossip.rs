@@ -269,8 +269,6 @@ async fn burst_of_changes_is_pushed_at_its_start_and_end() {
 async fn restarted_node_is_known_at_once() {
     let network = Arc::new(Network::default());
     let mut nodes = cluster(&network, 3).await;
-    // chitchat only passes on the records of nodes that it has met in a round.
-    sleep(INTERVAL * 10).await;
     let Node { gossip, keys, .. } = nodes.pop().unwrap();
     gossip.stop().await;
     let again = Node::start(&network, 3, keys, 2).await;

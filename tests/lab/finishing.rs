@@ -214,6 +214,7 @@ fn switch_over(lab: &mut Lab, case: &str, host: usize, switch_over: impl FnOnce(
         clients.extend(start(lab, &SLOW_PAGES));
         switch_over(lab);
         lab.until("the VIP has moved", |lab| !lab.net.has_address(host, lab.vip[0]));
+        assert!(!clients[0].thread.is_finished(), "{case}: the VIP must move while connections are open");
     });
     assert_eq!(lost(clients, host), [], "{case}");
     assert_ne!(seen.clients[0].answered.last(), Some(&format!("lb{host}")), "{seen:?}");

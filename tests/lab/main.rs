@@ -97,7 +97,7 @@ fn alone_with_output<Case: FnOnce()>(case: Case) {
 
 /// Runs a case at the same time as other cases, and prints its output immediately.
 fn in_parallel_with_output<Case: FnOnce()>(machine: Machine, case: Case) {
-    // A virtual machine gives way to all other cases (tests/run.sh), so none has to wait for it.
+    // A virtual machine gives way to the cases on this machine (tests/run.sh), so none has to wait for it.
     let _lock = (machine == Machine::Host).then(|| lock(FlockOperation::LockShared));
     run_with_output(machine, case);
 }

@@ -190,7 +190,7 @@ fn vote_of_a_restored_node_counts_again_once_a_majority_is_back() {
         lab.node(2).kill();
         lab.node(3).kill();
         // Nodes tell the starts of a daemon apart by the wall clock, in whole seconds.
-        thread::sleep(SECOND);
+        thread::sleep(SECOND * 2);
         lab.nodes[1].restore("old");
         lab.node(2).start();
         lab.until("lb2 knows that it was restored", |lab| {

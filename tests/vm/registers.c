@@ -1,5 +1,6 @@
 /* A library that the kernel loads. At each system call, the kernel reads the caller's floating-point registers with ptrace(2), and
    usually writes the same values back. Leaving that out saves a twelfth of the virtual machine's processor time. */
+#include <errno.h>
 #include <linux/ptrace.h>
 #include <string.h>
 #include <sys/syscall.h>
@@ -17,8 +18,10 @@ static struct {
 long ptrace(int request, pid_t process, void *address, void *data) {
     struct iovec *registers = data;
     long word;
-    if (request == PTRACE_PEEKTEXT || request == PTRACE_PEEKDATA || request == PTRACE_PEEKUSR)
+    if (request == PTRACE_PEEKTEXT || request == PTRACE_PEEKDATA || request == PTRACE_PEEKUSR) {
+        errno = 0;
         return syscall(SYS_ptrace, request, process, address, &word) < 0 ? -1 : word;
+    }
     if (request == PTRACE_SETREGSET && process == known.process && address == known.set && registers->iov_len >= known.length &&
         memcmp(known.values, registers->iov_base, known.length) == 0)
         return 0;

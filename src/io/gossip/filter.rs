@@ -45,7 +45,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(30 * 60);
 /// check. An honest member may send a few whose authors were just added or removed.
 const MAX_BAD_SIGNATURES: usize = 8;
 
-/// Heartbeat that chitchat gets for a node if another node has sent the entry. It is the lowest one, so it never
+/// Heartbeat that chitchat gets for a node if another node has sent the entry. It never rises, so it never
 /// counts as a sign of life.
 const RELAYED_HEARTBEAT: u64 = 1;
 

@@ -38,6 +38,8 @@ const MEMBERS: [&str; 5] = ["member"; 5];
 const SECONDS: u64 = 60;
 /// Duration in a virtual machine, which uses a whole processor all the time. `make test` runs two of them.
 const VIRTUAL_SECONDS: u64 = 300;
+/// A daemon that cannot start has exited after this time.
+const FAILED_START_TIME: Duration = Duration::from_millis(200);
 /// Time of observation before the first fault and after the last one.
 const MARGIN: Duration = Duration::from_millis(500);
 
@@ -251,8 +253,9 @@ impl Run<'_> {
             && let Some(round) = rounds.next()
         {
             self.run_round(&round);
-            sleep(round.pause);
+            sleep(FAILED_START_TIME);
             self.faults.repeat_failed_starts();
+            sleep(round.pause.saturating_sub(FAILED_START_TIME));
             let ended = self.faults.unexpected_exits();
             assert!(ended.is_empty(), "the daemons of these hosts have exited unexpectedly: {ended:?}");
             if round.wait_for_owner {

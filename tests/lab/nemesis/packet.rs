@@ -41,7 +41,8 @@ impl Capture {
         // A port of a bridge only passes its frames to sockets that receive all protocols.
         socket.bind(&address(0, libc::ETH_P_ALL as u16)).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
-        let capture = Capture { socket, clock_pair: (SystemTime::now(), Instant::now()) };
+        let mut capture = Capture { socket, clock_pair: (SystemTime::now(), Instant::now()) };
+        capture.compare_clocks();
         // The first request for a timestamp makes the kernel record them.
         let _ = capture.last_timestamp();
         capture
