@@ -84,9 +84,13 @@ pub(super) async fn keep(shared: Arc<Shared>, peer: Peer) {
     }
 }
 
+/// A connection to another address does not count. It may lead to a copy of the node that has ended, and only times out after a minute.
 fn connected(shared: &Shared, peer: Peer) -> bool {
+    // Records have no IPv6 scope.
+    let has_address =
+        |link: &link::Link| (link.addr.ip(), link.addr.port()) == (peer.addr.ip(), peer.addr.port());
     match peer.node {
-        Some(node) => shared.links.to_node(node).is_some(),
+        Some(node) => shared.links.to_every_host(node).iter().any(has_address),
         None => shared.links.to_addr(peer.addr).is_some(),
     }
 }

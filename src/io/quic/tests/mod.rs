@@ -153,6 +153,17 @@ async fn two_hosts_with_the_same_key_report_each_other() {
 }
 
 #[tokio::test]
+async fn node_is_dialed_although_its_copy_is_connected() {
+    let ca = Ca::new();
+    let (mut node, credentials) = (ca.node(), ca.credentials());
+    let [mut original, copy] = [1, 2].map(|host| credentials.start(([127, 0, 0, host], 0).into()));
+    copy.connect_to(&[&node]);
+    node.wait_until_connected(copy.id).await;
+    node.connect_to(&[&original]);
+    original.wait_until_connected(node.id).await;
+}
+
+#[tokio::test]
 async fn unexpected_node_at_an_address_is_not_connected() {
     let ca = Ca::new();
     let (a, b) = (ca.node(), ca.node());
