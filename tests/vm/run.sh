@@ -49,8 +49,16 @@ as_child='"$@"; exit $?'
 # All processes of the virtual machine end with this script, even if it is killed.
 together=()
 [ "$(id -u)" != 0 ] || together=(setpriv --pdeathsig KILL unshare --pid --fork --kill-child --mount-proc)
-# Each system call switches between two processes, which is faster on one processor: the one that runs this script now.
-together+=(taskset --cpu-list "$(cut -d' ' -f39 /proc/self/stat)")
+# Each system call switches between two processes, which is faster on one processor: one that no other virtual machine has locked, or
+# else the one that runs this script now.
+processor=$(cut -d' ' -f39 /proc/self/stat)
+for folder in /sys/devices/system/cpu/cpu[0-9]*; do
+    if taskset --cpu-list "${folder##*cpu}" true 2>/dev/null && exec 6<"$folder" && flock --nonblock 6; then
+        processor=${folder##*cpu}
+        break
+    fi
+done
+together+=(taskset --cpu-list "$processor")
 # A delay does no harm in virtual time.
 [ ${#clock[@]} = 0 ] || together+=(nice)
 # The kernel can only write to pipes. TMPDIR places the file that holds its memory.
