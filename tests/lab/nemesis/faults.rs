@@ -210,6 +210,11 @@ impl Faults<'_> {
         (1..=self.lab.nodes.len()).collect()
     }
 
+    /// Makes the nodes' kernels look up the MAC addresses of their neighbors again. The client's kernel keeps its entries.
+    pub fn forget_neighbors(&self) {
+        self.hosts().into_iter().for_each(|host| drop(self.lab.net.ip(host, "neighbour flush dev eth0")));
+    }
+
     /// A daemon cannot start while its host lacks its own address. This starts it again, as systemd does.
     pub fn repeat_failed_starts(&mut self) {
         let lacked_address = |line: &str| line.contains("cannot listen") && line.contains("os error 99");

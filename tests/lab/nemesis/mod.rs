@@ -321,6 +321,10 @@ impl Run<'_> {
                 Step::Heal(id) => self.faults.heal(id),
             }
         }
+        // A kernel that has missed a new MAC address because of another fault uses the old one for up to a minute.
+        if round.faults.len() > 1 && round.faults.iter().any(|fault| fault.kind == Kind::NewMac) {
+            self.faults.forget_neighbors();
+        }
     }
 
     /// Waits until one node owns the VIP and all nodes agree on it. After repeated failures, this may not be the
