@@ -67,6 +67,11 @@ impl Faults<'_> {
         if self.active.iter().any(|other| every(kind, other.kind) || every(other.kind, kind)) {
             return host; // its nginx is already dead
         }
+        let splits_copy = |one: Kind, other: Kind| one == Kind::Copied && other.isolates();
+        if self.active.iter().any(|other| splits_copy(kind, other.kind) || splits_copy(other.kind, kind)) {
+            println!("the next fault is left out: see \"Copied machines\" in docs/protocol.md");
+            return host;
+        }
         while self.active.iter().any(|other| other.host == host && other.kind.excludes(kind)) {
             host = host % self.lab.nodes.len() + 1;
         }
