@@ -67,6 +67,9 @@ impl Faults<'_> {
         if self.active.iter().any(|other| every(kind, other.kind) || every(other.kind, kind)) {
             return host; // its nginx is already dead
         }
+        if kind == Kind::Copied && self.active.iter().any(|other| other.copy.is_some()) {
+            return host; // there is only one host for copies
+        }
         let splits_copy = |one: Kind, other: Kind| one == Kind::Copied && other.isolates();
         if self.active.iter().any(|other| splits_copy(kind, other.kind) || splits_copy(other.kind, kind)) {
             println!("the next fault is left out: see \"Copied machines\" in docs/protocol.md");
