@@ -122,7 +122,7 @@ else
     awk "$stalls_machine" "$logs/queue" | run_parallel 0
     awk "$needs_machine" "$logs/queue" | run_parallel 1
     # The slowest cases are at the end of the alphabet, so the order is reversed.
-    awk "$case" "$logs/queue" | tac | run_parallel $((5 * $(nproc)))
+    awk "$case" "$logs/queue" | tac | run_parallel $((4 * $(nproc)))
     wait
 fi
 list_resources | diff "$logs/before" - | grep '^>' >"$logs/left" || true
