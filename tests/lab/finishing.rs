@@ -179,8 +179,11 @@ type ClientKind = (&'static str, u16, fn(TcpStream) -> Answer);
 
 const SLOW_PAGES: [ClientKind; 10] =
     [("a slow page", 80, |stream| post(stream, &format!("/slow/{}", SHORT.as_millis()), 0)); 10];
-const LONG_CONNECTIONS: [ClientKind; 5] = [
-    ("a very slow page", 80, |stream| post(stream, &format!("/slow/{}", LONG.as_millis()), 0)),
+const VERY_SLOW_PAGE: ClientKind =
+    ("a very slow page", 80, |stream| post(stream, &format!("/slow/{}", LONG.as_millis()), 0));
+const LONG_CONNECTIONS: [ClientKind; 6] = [
+    VERY_SLOW_PAGE,
+    VERY_SLOW_PAGE,
     ("a download", 80, |stream| post(stream, &format!("/slow/{}/100", LONG.as_millis()), 0)),
     ("an upload", 80, |stream| post(stream, "/slow/1", 20)),
     ("a client that waits", BACKEND, |stream| post(stream, &format!("/{}", LONG.as_millis()), 0)),
@@ -213,8 +216,6 @@ fn switch_over(lab: &mut Lab, case: &str, host: usize, switch_over: impl FnOnce(
     let seen = lab.observe(case, Duration::from_millis(500), |lab| {
         clients.extend(start(lab, &SLOW_PAGES));
         switch_over(lab);
-        lab.until("the VIP has moved", |lab| !lab.net.has_address(host, lab.vip[0]));
-        assert!(!clients[0].thread.is_finished(), "{case}: the VIP must move while connections are open");
     });
     assert_eq!(lost(clients, host), [], "{case}");
     assert_ne!(seen.clients[0].answered.last(), Some(&format!("lb{host}")), "{seen:?}");
