@@ -63,16 +63,8 @@ impl Faults<'_> {
             Target::Owner => owner,
             Target::Host(host) => host,
         };
-        let every = |one: Kind, other: Kind| one == Kind::EveryNginxKilled && other.stops_nginx();
-        if self.active.iter().any(|other| every(kind, other.kind) || every(other.kind, kind)) {
-            return host; // its nginx is already dead
-        }
-        if kind == Kind::Copied && self.active.iter().any(|other| other.copy.is_some()) {
-            return host; // there is only one host for copies
-        }
-        let splits_copy = |one: Kind, other: Kind| one == Kind::Copied && other.isolates();
-        if self.active.iter().any(|other| splits_copy(kind, other.kind) || splits_copy(other.kind, kind)) {
-            println!("the next fault is left out: see \"Copied machines\" in docs/protocol.md");
+        if self.active.iter().any(|other| kind.rules_out(other.kind) || other.kind.rules_out(kind)) {
+            println!("the next fault is left out, because an active one rules it out");
             return host;
         }
         while self.active.iter().any(|other| other.host == host && other.kind.excludes(kind)) {

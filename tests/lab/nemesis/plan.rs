@@ -186,6 +186,16 @@ impl Kind {
             || (self.stops_nginx() && other.stops_nginx())
     }
 
+    /// Returns true if no host may have the other fault at the same time.
+    pub fn rules_out(self, other: Kind) -> bool {
+        match self {
+            Kind::EveryNginxKilled => other.stops_nginx(),
+            // There is only one host for copies. For isolated hosts, see "Copied machines" in docs/protocol.md.
+            Kind::Copied => other == Kind::Copied || other.isolates(),
+            _ => false,
+        }
+    }
+
     /// Duration in milliseconds.
     fn duration(self, rng: &mut fastrand::Rng) -> u64 {
         match self {
