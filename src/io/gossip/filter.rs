@@ -32,8 +32,8 @@ use tokio::time::Instant;
 
 /// Maximum number of members: those that the engine can track, and this node. A digest of so many is 10 kB.
 pub const MAX_MEMBERS: usize = MAX_PEERS + 1;
-/// Maximum number of incarnations of one node. A node that restarts more often is ignored until old ones are
-/// forgotten.
+/// Maximum number of incarnations of one node. If it restarts more often, its records are still reported, but not
+/// passed on, until old ones are forgotten.
 const MAX_INCARNATIONS: usize = 32;
 /// Maximum number of incarnations of all nodes, 85 bytes each in a digest. chitchat's digest must stay well below its limit of
 /// 65,507 bytes, where a subtraction in chitchat would underflow.
@@ -57,6 +57,8 @@ pub struct GossipFilter {
     report: Report,
     tally: Arc<Tally>,
     incarnations: BTreeMap<Id, KnownRecord>,
+    /// The newest record of each node for which `incarnations` had no room. chitchat does not get it.
+    overflow: BTreeMap<NodeId, (Id, KnownRecord)>,
     /// Generation and number of the newest record that another start of this node has signed.
     pub other_start: Option<(u64, u64)>,
     /// Number of new records so far.
@@ -97,6 +99,7 @@ impl GossipFilter {
             report,
             tally,
             incarnations: BTreeMap::new(),
+            overflow: BTreeMap::new(),
             other_start: None,
             reported: 0,
         }
@@ -109,7 +112,8 @@ impl GossipFilter {
 
     /// Returns true if a verified record has this address.
     pub fn has_record_at(&self, addr: SocketAddr) -> bool {
-        self.incarnations.keys().any(|id| (id.addr.ip(), id.addr.port()) == (addr.ip(), addr.port()))
+        let mut ids = self.incarnations.keys().chain(self.overflow.values().map(|(id, _)| id));
+        ids.any(|id| (id.addr.ip(), id.addr.port()) == (addr.ip(), addr.port()))
     }
 
     /// Encodes those parts of a message again that chitchat may have.
@@ -138,7 +142,7 @@ impl GossipFilter {
 
     /// The record of a later start with the sender's key, if the sender's digest shows that it does not know this start.
     fn newer_start(&self, sender: NodeId, digest: &[DigestEntry]) -> Option<Update> {
-        let (id, known) = self.incarnations_of(sender).last()?;
+        let (id, known) = self.newest_record(sender)?;
         let mut generations =
             digest.iter().filter(|entry| entry.id.node == sender).map(|entry| entry.id.generation);
         let knows_it = generations.any(|generation| generation >= id.generation);
@@ -215,16 +219,27 @@ impl GossipFilter {
 
     /// Returns `Ok` if a record may pass. Reports it if it is new.
     fn check_record(&mut self, update: &Update, now: Instant) -> Result<(), Fault> {
-        match self.incarnations.get(&update.id) {
+        let node = update.id.node;
+        let has_room = match self.incarnations.get(&update.id) {
             Some(known) if known.seq == update.version && known.text == update.text => return Ok(()),
             Some(known) if known.seq >= update.version => return Err(Fault::Stale),
-            Some(_) => {}
-            None => self.make_room(update.id.node, now)?,
+            Some(_) => true,
+            None => self.make_room(node, now),
+        };
+        let newest = self.newest_record(node).map(|(id, known)| (id.generation, known.seq));
+        let is_news = newest < Some((update.id.generation, update.version));
+        let may_overflow =
+            is_news && (self.overflow.len() < MAX_MEMBERS || self.overflow.contains_key(&node));
+        if !has_room && !may_overflow {
+            return Err(Fault::Full);
         }
         let record = self.verify(update)?;
-        let is_news = self.newest_record(record.node) < Some((record.generation, record.seq));
         let known = KnownRecord { seq: record.seq, text: update.text.clone(), heard: now };
-        self.incarnations.insert(update.id, known);
+        if has_room {
+            self.incarnations.insert(update.id, known);
+        } else {
+            self.overflow.insert(node, (update.id, known));
+        }
         if is_news {
             self.reported += 1;
             (self.report)(record);
@@ -232,7 +247,7 @@ impl GossipFilter {
             // A record of an earlier incarnation passes, because peers would otherwise send it again and again.
             self.tally.add(Fault::Stale);
         }
-        Ok(())
+        if has_room { Ok(()) } else { Err(Fault::Full) }
     }
 
     /// Returns the record if its ID, version and signature are correct.
@@ -260,17 +275,22 @@ impl GossipFilter {
         self.incarnations_of(node).last().map(|(id, _)| id.generation)
     }
 
-    /// Generation and number of a node's newest record.
-    fn newest_record(&self, node: NodeId) -> Option<(u64, u64)> {
-        self.incarnations_of(node).map(|(id, known)| (id.generation, known.seq)).max()
+    /// A node's newest record.
+    fn newest_record(&self, node: NodeId) -> Option<(&Id, &KnownRecord)> {
+        let overflow = self.overflow.get(&node).map(|(id, known)| (id, known));
+        self.incarnations_of(node).chain(overflow).max_by_key(|(id, known)| (id.generation, known.seq))
     }
 
-    /// Forgets silent incarnations if the table is full.
-    fn make_room(&mut self, node: NodeId, now: Instant) -> Result<(), Fault> {
+    /// Forgets silent incarnations if the table is full. Returns true if it then has room for one of this node.
+    fn make_room(&mut self, node: NodeId, now: Instant) -> bool {
+        let is_recent = |known: &KnownRecord| now.saturating_duration_since(known.heard) < FORGET_AFTER;
         if !self.fits(node) {
-            self.incarnations.retain(|_, known| now.saturating_duration_since(known.heard) < FORGET_AFTER);
+            self.incarnations.retain(|_, known| is_recent(known));
         }
-        if self.fits(node) { Ok(()) } else { Err(Fault::Full) }
+        if self.overflow.len() == MAX_MEMBERS {
+            self.overflow.retain(|_, (_, known)| is_recent(known));
+        }
+        self.fits(node)
     }
 
     /// Returns true if the table has room for another incarnation of this node.

@@ -228,6 +228,17 @@ fn members_and_incarnations_are_limited_until_silent_ones_are_forgotten() {
     assert_eq!(test.pass_records(vec![update(&keys, 1000, 1)]), 1);
 }
 
+/// Without its record, this node would not know the other one's new address or MAC address.
+#[test]
+fn records_of_a_node_that_restarts_very_often_are_reported_once() {
+    let (mut test, keys) = (TestFilter::new(), PlainKeys::new());
+    let all: Vec<_> = (1..=2 * MAX_INCARNATIONS as u64).flat_map(|start| [(start, 1), (start, 2)]).collect();
+    for (generation, seq) in all.iter().chain(&all) {
+        test.pass_records(vec![update(&keys, *generation, *seq)]);
+    }
+    assert_eq!(test.seqs(), all);
+}
+
 #[test]
 fn message_with_many_invalid_signatures_is_abandoned() {
     let (mut test, keys) = (TestFilter::new(), PlainKeys::new());
