@@ -222,7 +222,8 @@ pub struct Answer {
 /// Why a voter does not accept an advert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The voter has just started. It may have granted leases that it does not remember.
+    /// The voter has just started. It may have granted leases that it does not remember. A voter also answers
+    /// this after a recovery, and while another host uses its key.
     Booting {
         /// Time until the voter can grant VIPs, in milliseconds.
         left_ms: u32,
@@ -230,7 +231,7 @@ pub enum Refusal {
     /// Another incarnation of the node still has a session. After a restart, the node must wait for its end. If two
     /// hosts use one key, the second one is refused.
     DuplicateId {
-        /// Time until that session expires, in milliseconds. 0: there is no session, but two hosts use one key.
+        /// Time until that session expires, in milliseconds. 0: see [`Refusal::TWO_HOSTS`].
         left_ms: u32,
     },
     /// The voter acts by another voter set.
@@ -241,6 +242,11 @@ pub enum Refusal {
     Unsettled,
     /// The sender of the advert is a witness, but still keeps a VIP.
     Witness,
+}
+
+impl Refusal {
+    /// Two hosts send adverts with this key at the same time, and the receiver does not count as the node.
+    pub const TWO_HOSTS: Refusal = Refusal::DuplicateId { left_ms: 0 };
 }
 
 /// A voter's reply to one bid.

@@ -13,7 +13,7 @@ use super::time::Instant;
 use super::vips::{Broken, RecordedTakeover, VipState};
 use super::{Action, Config, Engine, Input};
 use haclusterd_proto::cluster::{Advert, Answer, Message, Takeover, is_same};
-use haclusterd_proto::control::Health;
+use haclusterd_proto::control::{Health, Mode};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{MacAddr, NodeId, Role, Term, VipId};
 use std::collections::BTreeMap;
@@ -144,6 +144,11 @@ impl Engine {
         match self.election.peers.advert(from, advert, &self.election.timers, now) {
             Receipt::Stale => return,
             Receipt::Duplicate => {
+                // V9: other voters take the sender for the node. In two-node mode, a host is ready without them.
+                let is_ready = advert.bids.iter().any(|bid| bid.ready || bid.holds.is_some());
+                if is_ready && self.election.voters.mode() != Mode::TwoNode {
+                    self.election.peers.doubt(from, now);
+                }
                 let name = self.name_of(from);
                 self.outbox.warn_once(
                     format!(
@@ -198,13 +203,15 @@ impl Engine {
             return;
         }
         let known_since = match self.election.peers.get(from) {
-            Some(peer) => peer.known_since(answer.incarnation),
+            Some(peer) => peer.known_since(answer.incarnation, now),
             None => Some(self.started), // this node itself
         };
         let news = self.election.lease.answer(from, answer, known_since, &self.election.timers, now);
         if news.fresh {
             self.election.peers.answered(from, answer.incarnation, now);
         }
+        // Also after this node's own answers, so that a copy that is cut off does not begin to vote.
+        self.abstain_as_copy(now);
         if news.ask && self.pacing.pace == Pace::Spare {
             self.pacing.await_answers(&self.election.timers, now);
             self.send_advert(from, now);

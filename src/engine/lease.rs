@@ -6,8 +6,8 @@
 //! - H3: its lease ends with the oldest grant of that majority.
 //! - H4: a voter that has restarted has forgotten its grants.
 //! - H6: if no majority grants the VIP in time, the request is given up.
-//! - H7: two hosts may use a voter's key. A new incarnation of a voter counts once no other one has answered for a
-//!   lease.
+//! - H7: two hosts may use a voter's key. A new incarnation of a voter counts once this node has known it for a
+//!   lease, and no other one has answered for a lease.
 //! - M5: once an advert has released a VIP, answers to older adverts do not grant it.
 //! - M6: an answer counts only for the incarnation that sent the advert.
 
@@ -216,7 +216,7 @@ impl Lease {
     /// Processes a voter's answer to an advert.
     ///
     /// `known_since`: when the first advert of the voter's incarnation that answers was received. `None`: no advert
-    /// of it has been received, or another incarnation counts.
+    /// of it has been received.
     pub fn answer(
         &mut self,
         from: NodeId,
@@ -398,6 +398,12 @@ impl Lease {
         matches!(refusal, Some(Refusal::DuplicateId { .. }))
     }
 
+    /// A voter whose last answer was [`Refusal::TWO_HOSTS`], however long ago.
+    #[must_use]
+    pub fn copy_reporter(&self) -> Option<NodeId> {
+        self.voters.iter().find(|(_, voter)| voter.refusal == Some(Refusal::TWO_HOSTS)).map(|(node, _)| *node)
+    }
+
     /// The voters that refuse this node's adverts, and why.
     #[must_use]
     pub fn refusals(&self) -> Vec<(NodeId, Refusal)> {
@@ -450,10 +456,11 @@ impl VoterState {
             return false;
         }
         let silence = timers.silence();
+        // If this node was cut off, the last incarnation may only seem to have ended.
+        let observed = known_since.unwrap_or(now) + silence;
         self.counts_from = match (self.incarnation, self.contact_until()) {
             (None, _) if self.resumes => now, // this node's previous incarnation knew the voter
-            (_, never) if never == Instant::default() => known_since.unwrap_or(now) + silence,
-            (_, ended) => ended + silence.saturating_sub(timers.holder()),
+            (_, ended) => observed.max(ended + silence.saturating_sub(timers.holder())),
         };
         self.incarnation = Some(incarnation);
         self.end_session(); // H4

@@ -53,15 +53,24 @@ pub struct Peer {
     since: Instant,
     #[serde(skip)] // follows from the voter set
     expected: Expected,
-    /// Another incarnation that also sends adverts, and since when. It is the next one, a copy on another host, or
+    /// Another incarnation that also sends adverts. It is the next one, a copy on another host, or
     /// the one before, whose last packets were late. It counts once no adverts come from the one in `last_advert`.
-    other_incarnation: Option<(Incarnation, Instant)>,
+    other_incarnation: Option<OtherIncarnation>,
     /// When two incarnations were last known to run at the same time.
     cloned_at: Option<Instant>,
     /// Its state in the last call of [`Peers::transitions`].
     was_alive: bool,
     /// When that state or its health last changed.
     changed_at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+struct OtherIncarnation {
+    incarnation: Incarnation,
+    /// When its first advert was received.
+    first_at: Instant,
+    /// When it is forgotten, unless another advert of it arrives.
+    expires: Instant,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -174,26 +183,16 @@ impl Peers {
         let mut receipt = if peer.alive(timers, now) { Receipt::Unchanged } else { Receipt::Returned };
         let mut first_at = now;
         if let Some(old) = &peer.last_advert {
-            let waits = peer.suspect_after(timers);
-            let other = peer.other_incarnation.filter(|(incarnation, _)| *incarnation == advert.incarnation);
             if old.incarnation == advert.incarnation {
                 if old.seq >= advert.seq {
                     return Receipt::Stale;
                 }
                 first_at = old.first_at;
-            } else if now.since(old.at) >= waits {
-                (first_at, peer.other_incarnation, receipt) =
-                    (other.map_or(now, |(_, first_at)| first_at), None, Receipt::Returned);
-            } else if let Some((_, first_at)) = other {
-                // If the node had only restarted, no more adverts of its last incarnation would arrive by now.
-                if now.since(first_at) < waits {
-                    return Receipt::OtherIncarnation;
-                }
-                peer.cloned_at = Some(now);
-                return Receipt::Duplicate;
+            } else if now.since(old.at) >= peer.suspect_after(timers) {
+                first_at = peer.known_since(advert.incarnation, now).unwrap_or(now);
+                (peer.other_incarnation, receipt) = (None, Receipt::Returned);
             } else {
-                peer.other_incarnation = Some((advert.incarnation, now));
-                return Receipt::OtherIncarnationBegins;
+                return peer.other_advert(advert, timers, now);
             }
         }
         let before = peer.last_advert.as_ref().filter(|old| is_same(&old.bids, &advert.bids));
@@ -220,6 +219,13 @@ impl Peers {
             is_spare: advert.is_spare(),
         });
         receipt
+    }
+
+    /// Treats the known one of two hosts with the node's key as new, so that neither counts. See [`Peer::speaks`].
+    pub fn doubt(&mut self, node: NodeId, now: Instant) {
+        if let Some(last_advert) = self.peers.get_mut(&node).and_then(|peer| peer.last_advert.as_mut()) {
+            last_advert.first_at = now;
+        }
     }
 
     /// Processes a voter's message that it no longer receives adverts from some nodes. It only counts for nodes that
@@ -279,7 +285,7 @@ impl Peers {
             if was_alive
                 && peer.rare_interval() < was_rare
                 && let Some(last_advert) = &mut peer.last_advert
-                && peer.other_incarnation.is_none_or(|(_, began)| began < last_advert.at)
+                && peer.other_incarnation.is_none_or(|other| other.first_at < last_advert.at)
             {
                 last_advert.renew(now);
             }
@@ -342,6 +348,28 @@ impl Peers {
 }
 
 impl Peer {
+    /// Processes an advert of another incarnation, while the known one still sends adverts.
+    fn other_advert(&mut self, advert: &Advert, timers: &Timers, now: Instant) -> Receipt {
+        let incarnation = advert.incarnation;
+        let expires = now + timers.silence().max(Duration::from_secs(advert.pause_s.into())) * 2;
+        let Some(other) = self.other_incarnation.as_mut().filter(|other| now < other.expires) else {
+            self.other_incarnation = Some(OtherIncarnation { incarnation, first_at: now, expires });
+            return Receipt::OtherIncarnationBegins;
+        };
+        // If a third one replaced it, several copies would hide each other.
+        if other.incarnation != incarnation {
+            return Receipt::OtherIncarnation;
+        }
+        other.expires = expires;
+        // If the node had only restarted, no adverts of its last incarnation would arrive this late.
+        let late = other.first_at + self.suspect_after(timers);
+        if self.last_advert_at() < Some(late) {
+            return Receipt::OtherIncarnation;
+        }
+        self.cloned_at = Some(now);
+        Receipt::Duplicate
+    }
+
     /// When the last advert or answer was received. `None`: none yet.
     #[must_use]
     pub fn last_advert_at(&self) -> Option<Instant> {
@@ -403,13 +431,19 @@ impl Peer {
         self.last_advert.as_ref().map_or(Duration::ZERO, |h| h.held_down.saturating_sub(now.since(h.at)))
     }
 
-    /// When the first advert of this incarnation was received. `None`: another incarnation counts.
+    /// When the first advert of this incarnation was received. `None`: it is not known.
     #[must_use]
-    pub fn known_since(&self, incarnation: Incarnation) -> Option<Instant> {
-        self.last_advert
-            .as_ref()
-            .filter(|last_advert| last_advert.incarnation == incarnation)
-            .map(|last_advert| last_advert.first_at)
+    pub fn known_since(&self, incarnation: Incarnation, now: Instant) -> Option<Instant> {
+        let known = self.last_advert.as_ref().filter(|known| known.incarnation == incarnation);
+        let other =
+            self.other_incarnation.filter(|other| other.incarnation == incarnation && now < other.expires);
+        known.map(|known| known.first_at).or(other.map(|other| other.first_at))
+    }
+
+    /// Time since the first advert of the incarnation that counts. Zero: there was none yet.
+    #[must_use]
+    pub fn known_for(&self, now: Instant) -> Duration {
+        self.last_advert.as_ref().map_or(Duration::ZERO, |known| now.since(known.first_at))
     }
 
     /// Returns true if this incarnation counts as the node.
@@ -417,8 +451,9 @@ impl Peer {
     /// If two hosts use the node's key, only the one counts that was known for a lease before the other one appeared.
     #[must_use]
     pub fn speaks(&self, incarnation: Incarnation, timers: &Timers, now: Instant) -> bool {
-        let first_at = || self.known_since(incarnation).zip(self.other_incarnation.map(|(_, began)| began));
-        !self.cloned(now)
+        let first_at =
+            || self.known_since(incarnation, now).zip(self.other_incarnation.map(|other| other.first_at));
+        self.cloned_at.is_none_or(|at| now.since(at) >= timers.copy_timeout())
             || first_at().is_some_and(|(first_at, other)| other.since(first_at) >= timers.silence())
     }
 
@@ -526,16 +561,17 @@ mod tests {
             [Receipt::OtherIncarnationBegins, Receipt::Unchanged],
             "a late packet"
         );
+        (300..=3000).step_by(50).for_each(|ms| assert_eq!(receive(2, ms), Receipt::Unchanged));
         assert_eq!(
-            [receive(3, 300), receive(2, 350), receive(3, 400), receive(2, 450)].last(),
+            [receive(3, 3000), receive(2, 3050), receive(3, 3100), receive(4, 3110), receive(2, 3150)].last(),
             Some(&Receipt::Unchanged)
         );
         assert_eq!(
-            [receive(3, 460), receive(2, 500)],
+            [receive(3, 3160), receive(2, 3200)],
             [Receipt::Duplicate, Receipt::Unchanged],
-            "the known one counts"
+            "the known one counts, and a second copy does not hide the first one"
         );
-        assert!(peers.get(NODE).unwrap().cloned(at(510)));
+        assert!(peers.get(NODE).unwrap().cloned(at(3210)));
     }
 
     #[test]

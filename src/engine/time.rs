@@ -126,6 +126,13 @@ impl Timers {
         Duration::from_micros(fast) + LEASE_MARGIN
     }
 
+    /// Time for which a host does not count after it was last taken for a copy (V1, V8): 5 s, or [`Timers::silence`] if
+    /// that is longer. After a network failure, nodes need up to 4 s to connect to both hosts again.
+    #[must_use]
+    pub fn copy_timeout(&self) -> Duration {
+        self.silence().max(Duration::from_secs(5))
+    }
+
     /// Longest delay with which a host may wake a thread, 999 times out of 1,000: a quarter of the lease.
     ///
     /// With a lease of 200 ms or less, the daemon does not start on a host that is slower. If a host becomes slower

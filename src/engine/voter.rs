@@ -7,6 +7,7 @@
 //! - V3: a VIP is granted if it is free.
 //! - V4: when a session expires, all its grants end.
 //! - V5: a VIP that the advert does not request is released.
+//! - V8: a host that another voter takes for a copy grants nothing.
 
 use super::time::{Instant, SPARE_SESSION, Timers};
 use haclusterd_proto::cluster::{Advert, Answer, Bid, Grant, Refusal, Step, Verdict, VoterSetId, is_same};
@@ -28,7 +29,7 @@ pub struct Voter {
     /// Term of a VIP that this incarnation has not granted yet.
     first_term: Term,
     timers: Timers,
-    /// Until then, nothing is granted: after a start (V0) or a recovery (S5).
+    /// Until then, nothing is granted: after a start (V0) or a recovery (S5), or because this host may be a copy (V8).
     silent_until: Instant,
     /// [`Voter::begins_to_grant`] has reported the end of `silent_until`.
     awake: bool,
@@ -102,7 +103,7 @@ pub struct Rules {
     pub is_voter: bool,
     /// The step of that voter set.
     pub step: Step,
-    /// Two hosts use the sender's key, and it is not known which of them is the node.
+    /// Two hosts use the sender's key, and the sender does not count as the node.
     pub sender_cloned: bool,
     /// The sender is a witness: it is granted nothing (V6).
     pub sender_is_witness: bool,
@@ -147,7 +148,12 @@ impl Voter {
     /// S5: grants nothing until everything that the lost voters have granted has ended. `lease`: the longest lease of
     /// all nodes.
     pub fn recover(&mut self, lease: Duration, now: Instant) {
-        (self.silent_until, self.awake) = (now + Timers::silence_of(lease), false);
+        self.grant_nothing_until(now + Timers::silence_of(lease));
+    }
+
+    /// Refuses all adverts at least until then. Earlier grants last until they expire.
+    pub fn grant_nothing_until(&mut self, until: Instant) {
+        (self.silent_until, self.awake) = (self.silent_until.max(until), false);
     }
 
     /// When the next session expires, or the next restriction of grants ends.
@@ -176,6 +182,12 @@ impl Voter {
             freed.extend(self.release(*node, |_| false));
         }
         Expired { sessions: ended, freed }
+    }
+
+    /// Returns true if any incarnation of the node has a session.
+    #[must_use]
+    pub fn has_session(&self, node: NodeId) -> bool {
+        self.sessions.contains_key(&node)
     }
 
     /// The last verdicts that this voter sent to the node.
@@ -258,6 +270,9 @@ impl Voter {
         if !rules.is_voter {
             return refuse(Refusal::NotAVoter);
         }
+        if rules.sender_cloned {
+            return refuse(Refusal::TWO_HOSTS);
+        }
         if advert.voters != rules.stamp {
             return refuse(Refusal::OtherVoters);
         }
@@ -269,9 +284,6 @@ impl Voter {
         }
         let expires = now + self.timers.lease;
         let Some(session) = self.sessions.get_mut(&from) else {
-            if rules.sender_cloned {
-                return refuse(Refusal::DuplicateId { left_ms: 0 });
-            }
             let id = self.next_session;
             self.next_session += 1;
             let (incarnation, last_seq) = (advert.incarnation, advert.seq);
@@ -284,7 +296,7 @@ impl Voter {
             return Err((session.id, None));
         }
         if session.incarnation != advert.incarnation {
-            return refuse(Refusal::DuplicateId { left_ms: left_ms(session.expires, now) });
+            return refuse(Refusal::DuplicateId { left_ms: left_ms(session.expires, now).max(1) });
         }
         if advert.seq <= session.last_seq {
             return Ok(None);

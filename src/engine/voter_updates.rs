@@ -66,13 +66,45 @@ impl Engine {
             && !matches!(self.shutdown, Some(ShutdownPhase::Leaving { .. } | ShutdownPhase::Done))
     }
 
+    /// V8: stops granting for a while if a voter's last answer takes this host for a copy. If both hosts voted, there could be two
+    /// majorities.
+    pub(super) fn abstain_as_copy(&mut self, now: Instant) {
+        let Some(reporter) = self.election.lease.copy_reporter() else { return };
+        let (election, timers) = (&self.election, self.election.timers);
+        // A voter that this host has only just met may not have met the other host yet.
+        let is_known = |node| {
+            election.alive_peer(node, now).is_some_and(|peer| peer.known_for(now) >= timers.silence() * 2)
+        };
+        let accepts = |node: &&NodeId| {
+            **node == self.me() || (is_known(**node) && !election.lease.is_duplicate(**node))
+        };
+        // A report cannot be verified, and one dishonest voter must not be able to stop all others.
+        let is_outvoted = election
+            .voters
+            .set()
+            .is_some_and(|set| set.voters.iter().filter(accepts).count() >= set.quorum());
+        if is_outvoted || !self.votes() {
+            return;
+        }
+        self.election.voter.grant_nothing_until(now + timers.copy_timeout());
+        let text = format!(
+            "{} reports that this node runs on two hosts with one key, so this host does not vote; stop the \
+             daemon on one of them, and join that host again under its own name",
+            self.name_of(reporter)
+        );
+        self.outbox.warn_once(text, now);
+    }
+
     /// What the voter must know to answer an advert of this sender and incarnation.
     pub(super) fn rules(&self, sender: NodeId, incarnation: Incarnation, now: Instant) -> Rules {
+        // P3: in two-node mode, only the owner's session keeps a copy from taking over.
+        let keeps_session =
+            || self.election.voters.mode() == Mode::TwoNode && self.election.voter.has_session(sender);
         Rules {
             stamp: self.election.voters.stamp(),
             is_voter: self.votes(),
             step: self.election.voters.step(),
-            sender_cloned: !self.election.speaks(sender, incarnation, now),
+            sender_cloned: !self.election.speaks(sender, incarnation, now) && !keeps_session(),
             sender_is_witness: self.is_witness_node(sender),
             latest_term: self.latest_term(now),
         }

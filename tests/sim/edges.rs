@@ -1,5 +1,5 @@
-//! Single sequences of events for edge cases: a third voter is added to two, kernels refuse an address, machines are
-//! copied, clocks are slewed, and removed nodes return.
+//! Single sequences of events for edge cases: a third voter is added to two, kernels refuse an address, clocks are
+//! slewed, and removed nodes return.
 
 use super::*;
 use haclusterd_engine::owner::Owner;
@@ -51,7 +51,7 @@ pub fn running(plan: Plan, started: usize) -> World {
     world
 }
 
-fn isolate(world: &mut World, at: usize) {
+pub fn isolate(world: &mut World, at: usize) {
     for other in (0..world.hosts.len()).filter(|other| *other != at) {
         world.cut.insert((at, other));
         world.cut.insert((other, at));
@@ -105,36 +105,6 @@ fn removed_owner_stops_before_another_node_takes_over() {
         let seen = watch(&mut world, 15 * SECOND);
         assert_eq!(seen.two, 0, "seed {seed}: {}", world.log.join("\n"));
         assert_eq!(world.holders(world.vips()[0]), [0], "seed {seed}: {}", world.log.join("\n"));
-    }
-}
-
-#[test]
-fn copied_voter_owns_nothing_and_disturbs_no_node() {
-    for seed in 0..40 {
-        let mut world = running(one_vip(seed, 4), 3);
-        world.copy(seed as usize % 3, 3);
-        world.start(3);
-        let seen = watch(&mut world, 5 * SECOND);
-        assert_eq!((seen.two, seen.gap, seen.moves), (0, 0, 0), "seed {seed}: {}", world.log.join("\n"));
-        for at in [2, 1, 0, 2] {
-            world.kill(at);
-            let seen = watch(&mut world, 700 * MS);
-            assert_eq!(seen.two, 0, "seed {seed}: {}", world.log.join("\n"));
-            world.start(at);
-            let seen = watch(&mut world, 3 * SECOND);
-            assert_eq!(seen.two, 0, "seed {seed}: {}", world.log.join("\n"));
-        }
-    }
-}
-
-#[test]
-fn copy_of_one_of_two_nodes_does_not_take_over_the_vip() {
-    for seed in 0..20 {
-        let mut world = running(one_vip(seed, 3), 2);
-        world.copy(seed as usize % 2, 2);
-        world.start(2);
-        let seen = watch(&mut world, 10 * SECOND);
-        assert_eq!((seen.two, seen.gap), (0, 0), "seed {seed}: {}", world.log.join("\n"));
     }
 }
 

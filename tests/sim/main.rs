@@ -9,6 +9,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod copies;
 mod edges;
 mod hostile;
 mod pace;

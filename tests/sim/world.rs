@@ -13,7 +13,7 @@ use haclusterd_engine::restart::{ResumeState, SavedState};
 use haclusterd_engine::time::{Instant, Timers};
 use haclusterd_engine::{Action, Config, Engine, Input, VipConfig};
 use haclusterd_journal::Header;
-use haclusterd_proto::cluster::{Connections, Message, Step, VoterSet, VoterSetId};
+use haclusterd_proto::cluster::{Connections, Message, Refusal, Step, VoterSet, VoterSetId};
 use haclusterd_proto::control::{Mode, VoterRequest};
 use haclusterd_proto::document::Stamp;
 use haclusterd_proto::member::MemberRecord;
@@ -110,8 +110,12 @@ pub struct Host {
     pub blocks_clients: bool,
     /// It cannot connect to any VIP, because of a local fault.
     pub cannot_reach_vips: bool,
+    /// It has joined as a witness.
+    pub is_witness: bool,
     /// It acts as a member although its certificate names a witness.
     pub claims_membership: bool,
+    /// In each answer, it falsely reports that two hosts use the receiver's key.
+    pub reports_copies: bool,
     pub left: bool,
     wake: u64,
     /// The current second, and the number of the engine's calls in it.
@@ -240,7 +244,9 @@ impl World {
                 link: true,
                 blocks_clients: false,
                 cannot_reach_vips: false,
+                is_witness: plan.witness && at + 1 == plan.nodes,
                 claims_membership: false,
+                reports_copies: false,
                 left: false,
                 wake: 0,
                 calls: (0, 0),
@@ -343,12 +349,11 @@ impl World {
 
     fn config(&self, at: usize) -> Config {
         let host = &self.hosts[at];
-        let witness = self.plan.witness && at + 1 == self.plan.nodes;
         let addr = ([10, 0, 0, u8::try_from(at).unwrap()], 7946).into();
         let incarnation = Incarnation(u128::from(host.incarnation) << 64 | at as u128);
         let record = MemberRecord {
-            role: if witness && !host.claims_membership { Role::Witness } else { Role::Member },
-            base_priority: [150, 100, 100, 90, 80, 70, 60][at.min(6)],
+            role: if host.is_witness && !host.claims_membership { Role::Witness } else { Role::Member },
+            base_priority: [150, 100, 100, 90, 80, 70, 60][host.identity.min(6)],
             config_digest: 1,
             generation: host.generation,
             ..MemberRecord::new(self.id(at), format!("n{at}"), addr, incarnation)
@@ -496,6 +501,7 @@ impl World {
     pub fn copy(&mut self, from: usize, to: usize) {
         self.note(&format!("n{to} is a copy of n{from}"));
         self.hosts[to].identity = from;
+        self.hosts[to].is_witness = self.hosts[from].is_witness;
         self.hosts[to].disk = self.hosts[from].disk.clone();
     }
 
@@ -786,7 +792,12 @@ impl World {
         self.at(when, Event::Expire(at));
     }
 
-    fn send(&mut self, from: usize, to: NodeId, message: Message) {
+    fn send(&mut self, from: usize, to: NodeId, mut message: Message) {
+        if let Message::Answer(answer) = &mut message
+            && self.hosts[from].reports_copies
+        {
+            answer.refusal = Some(Refusal::TWO_HOSTS);
+        }
         let same = |at: &usize| self.id(*at) == to && self.id(*at) != self.id(from);
         for to in (0..self.hosts.len()).filter(same).collect::<Vec<_>>() {
             self.send_to_host(from, to, &message);
@@ -914,7 +925,7 @@ impl World {
     /// Returns true if the node may not own VIPs, by its role or by an operator's decision.
     pub fn is_witness(&self, at: usize) -> bool {
         let named = |set: &VoterSet| set.witnesses.contains(&node(at));
-        (self.plan.witness && at + 1 == self.hosts.len()) || self.newest_voters().is_some_and(named)
+        self.hosts[at].is_witness || self.newest_voters().is_some_and(named)
     }
 
     /// Returns true if the node is a voter in the issuer's newest voter set.
