@@ -121,8 +121,9 @@ else
     # These leave processor time over, so they come while the computations can still use it.
     awk "$stalls_machine" "$logs/queue" | run_parallel 0
     awk "$needs_machine" "$logs/queue" | run_parallel 1
-    # The slowest cases are at the end of the alphabet, so the order is reversed.
-    awk "$case" "$logs/queue" | tac | run_parallel $((4 * $(nproc)))
+    # The order by the ends of the names mixes the modules, so that cases with much load do not all run at the same time.
+    long='/takes_back|random_faults| services::|takes_too_long|added_by_hand/'
+    { awk "$case && $long" "$logs/queue"; awk "$case && !$long" "$logs/queue" | rev | sort | rev; } | run_parallel $((5 * $(nproc)))
     wait
 fi
 list_resources | diff "$logs/before" - | grep '^>' >"$logs/left" || true
