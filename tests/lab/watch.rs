@@ -6,6 +6,7 @@
 
 use crate::frr::MACVLAN;
 use crate::net::Net;
+use crate::netns::Machine;
 use haclusterd::io::netlink::{Event, Kernel};
 use haclusterd::io::realtime;
 use ipnet::IpNet;
@@ -20,6 +21,8 @@ use tokio::sync::watch;
 #[derive(Debug, Clone, Copy)]
 pub struct Change {
     pub at: Instant,
+    /// How long the monitor had to wait for a processor just before. The change may have happened this much earlier.
+    pub delay: Duration,
     pub host: usize,
     /// With its prefix length, because a host may have the same address twice with different lengths.
     address: IpNet,
@@ -49,6 +52,8 @@ pub struct Holding {
 
 /// Index of the loopback interface. A host that only finishes connections has the VIP there.
 const LOOPBACK: u32 = 1;
+/// Interval at which a monitor measures its own delay.
+const TICK: Duration = Duration::from_millis(100);
 
 impl AddressMonitor {
     pub fn new(net: Net, hosts: &[usize], addresses: &[IpAddr]) -> AddressMonitor {
@@ -120,6 +125,7 @@ fn monitor(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let macvlan = AtomicU32::new(0);
+        let recorded = changes.clone();
         let record = move |event| {
             let at = Instant::now();
             let (address, has) = match event {
@@ -137,11 +143,23 @@ fn monitor(
                 Event::Link { .. } | Event::LinkGone { .. } => return,
             };
             if addresses.contains(&address.addr()) {
-                changes.lock().unwrap().push(Change { at, host, address, has });
+                recorded.lock().unwrap().push(Change { at, delay: Duration::ZERO, host, address, has });
             }
         };
         let kernel = Kernel::start(Arc::new(record)).await.unwrap();
-        let _ = stop.changed().await;
+        // One processor can be stuck in the kernel while daemons run on another one. In virtual time, nothing is late.
+        let tick = if Machine::here() == Machine::Host { TICK } else { Duration::from_secs(3600) };
+        let mut due = Instant::now() + tick;
+        let mut stalls = Vec::new();
+        while tokio::time::timeout_at(due.into(), stop.changed()).await.is_err() {
+            let now = Instant::now();
+            stalls.extend((now > due + TICK).then_some(due..now + TICK));
+            due = now + tick;
+        }
+        for change in changes.lock().unwrap().iter_mut().filter(|change| change.host == host) {
+            let stall = stalls.iter().find(|stall| stall.contains(&change.at));
+            change.delay = stall.map_or(Duration::ZERO, |stall| change.at - stall.start);
+        }
         assert_eq!(kernel.resyncs(), 0, "the monitor of lb{host} lost events, so its record is incomplete");
     });
 }
@@ -155,7 +173,7 @@ mod tests {
         let at = |ms| begin + Duration::from_millis(ms);
         let change = |&(ms, host, address, has): &(u64, usize, &str, bool)| {
             let address: IpAddr = address.parse().unwrap();
-            Change { at: at(ms), host, address: address.into(), has }
+            Change { at: at(ms), delay: Duration::ZERO, host, address: address.into(), has }
         };
         holding(&changes.iter().map(change).collect::<Vec<_>>(), at(end))
     }
@@ -182,8 +200,13 @@ mod tests {
     #[test]
     fn a_host_that_had_an_address_twice_still_has_it_once() {
         let begin = Instant::now();
-        let change =
-            |address: &str, has| Change { at: begin, host: 1, address: address.parse().unwrap(), has };
+        let change = |address: &str, has| Change {
+            at: begin,
+            delay: Duration::ZERO,
+            host: 1,
+            address: address.parse().unwrap(),
+            has,
+        };
         let changes =
             [change("10.0.0.100/32", true), change("10.0.0.100/24", true), change("10.0.0.100/24", false)];
         assert_eq!(holding(&changes, begin).holders, vec![1]);

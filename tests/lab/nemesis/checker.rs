@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 /// Two answers within this time are simultaneous: an address cannot move from one host to another so quickly.
 const SAME_MOMENT: Duration = Duration::from_micros(100);
-/// On a busy machine, the monitor of a host may record a new address this late.
+/// On a busy machine, the monitor of a host may record a new address this late without noticing it.
 const MAX_MONITOR_DELAY: Duration = Duration::from_millis(250);
 /// If the prober sleeps longer than this, the whole machine stood still, and the daemons too.
 const MIN_STANDSTILL: Duration = Duration::from_millis(200);
@@ -29,15 +29,23 @@ pub struct Takeover {
     pub term: u64,
 }
 
+/// A host got the VIP's address.
+#[derive(Debug, Clone, Copy)]
+pub struct Gain {
+    /// When its monitor recorded that.
+    pub at: Instant,
+    /// How long the monitor stood still before.
+    pub delay: Duration,
+    pub host: usize,
+}
+
 /// Which hosts answered ARP, echo and HTTP requests, and when each host got the address. All lists are in order of
 /// time.
 #[derive(Debug)]
 pub struct Answers<'a> {
     pub sightings: &'a [Sighting],
     pub requests: &'a [Request],
-    pub gained: &'a [(Instant, usize)],
-    /// See [`standstills`]. A monitor may stand still while a daemon runs on another processor.
-    pub standstills: &'a [(Instant, Instant)],
+    pub gained: &'a [Gain],
 }
 
 impl Answers<'_> {
@@ -93,12 +101,9 @@ impl Answers<'_> {
         let last = self.sightings.partition_point(|sighting| sighting.at < from).checked_sub(1)?;
         let same = self.sightings[last].host == host;
         let other = self.sightings[if same { last_of_other_host[last]? } else { last }];
-        let first = self.gained.partition_point(|(at, _)| *at < other.at);
-        let standstill =
-            self.standstills.iter().find(|(from, until)| *from < to + MAX_MONITOR_DELAY && to < *until);
-        let awake = standstill.map_or(to, |(_, until)| *until);
-        let mut since = self.gained[first..].iter().take_while(|(at, _)| *at < awake + MAX_MONITOR_DELAY);
-        let explained = since.any(|(_, by)| *by == host);
+        let first = self.gained.partition_point(|gain| gain.at < other.at);
+        let gain = self.gained[first..].iter().find(|gain| gain.host == host);
+        let explained = gain.is_some_and(|gain| gain.at < to + gain.delay + MAX_MONITOR_DELAY);
         (!explained).then(|| overlap(other, host, other.at))
     }
 }
@@ -218,7 +223,8 @@ mod tests {
             .iter()
             .map(|&(at, host)| Sighting { at: begin + ms(at), host, question: None })
             .collect();
-        let gained: Vec<_> = gained.iter().map(|&(at, host)| (begin + ms(at), host)).collect();
+        let gained: Vec<_> =
+            gained.iter().map(|&(at, host)| Gain { at: begin + ms(at), delay: ms(0), host }).collect();
         let requests: Vec<Request> = requests
             .iter()
             .map(|&(sent, done, host)| Request {
@@ -228,8 +234,7 @@ mod tests {
             })
             .collect();
         let since = |at: Instant| u64::try_from((at - begin).as_millis()).unwrap();
-        let found = Answers { sightings: &sightings, requests: &requests, gained: &gained, standstills: &[] }
-            .overlaps();
+        let found = Answers { sightings: &sightings, requests: &requests, gained: &gained }.overlaps();
         found.iter().map(|overlap| (since(overlap.from), since(overlap.to))).collect()
     }
 
@@ -243,6 +248,18 @@ mod tests {
     fn answer_without_a_takeover_is_an_overlap() {
         let sightings = [(0, 1), (5, 1), (10, 2), (15, 2), (20, 1), (25, 2)];
         assert_eq!(overlaps(&sightings, &[(0, 1), (9, 2)], &[]), [(15, 20)]);
+    }
+
+    #[test]
+    fn late_record_of_a_takeover_only_counts_if_the_monitor_stood_still() {
+        let begin = Instant::now();
+        let sightings =
+            [(0, 1), (10, 2)].map(|(at, host)| Sighting { at: begin + ms(at), host, question: None });
+        let count = |delay| {
+            let gained = [Gain { at: begin + ms(400), delay: ms(delay), host: 2 }];
+            Answers { sightings: &sightings, requests: &[], gained: &gained }.overlaps().len()
+        };
+        assert_eq!((count(0), count(300)), (1, 0));
     }
 
     #[test]
@@ -265,12 +282,10 @@ mod tests {
         let begin = Instant::now();
         let answer =
             |after: u64, host| Sighting { at: begin + Duration::from_micros(after), host, question: Some(0) };
-        let gained = [(begin, 1), (begin, 2)];
+        let gained = [1, 2].map(|host| Gain { at: begin, delay: ms(0), host });
         let count = |later| {
             let sightings = [answer(0, 1), answer(later, 2)];
-            Answers { sightings: &sightings, requests: &[], gained: &gained, standstills: &[] }
-                .overlaps()
-                .len()
+            Answers { sightings: &sightings, requests: &[], gained: &gained }.overlaps().len()
         };
         assert_eq!((count(30), count(3000)), (1, 0));
     }

@@ -19,11 +19,13 @@ use crate::net::STRANGER;
 use crate::netns::Machine;
 use crate::node::Node;
 use crate::watch::AddressMonitor;
+use checker::Gain;
 use faults::Faults;
 use journal::{LogLine, LogReader};
 use plan::{Kind, Plan, Round};
 use report::Report;
 use serde_json::Value;
+use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -50,6 +52,8 @@ pub struct Options {
     nodes: usize,
     /// Instead of faults, this condition lasts for the whole run.
     quiet: Option<Quiet>,
+    /// Only faults whose names contain one of these comma-separated texts. `None`: all faults.
+    faults: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +81,7 @@ pub struct RunRecord {
     /// Number of frames that were lost before they could be read.
     lost_frames: u32,
     requests: Vec<Request>,
-    gained: Vec<(Instant, usize)>,
+    gained: Vec<Gain>,
     log_lines: Vec<LogLine>,
     /// An error of the test itself, or a failed condition, while faults were injected.
     error: Option<String>,
@@ -120,6 +124,11 @@ fn seconds_for_timing() -> u64 {
     if Machine::for_timing() == Machine::Virtual { VIRTUAL_SECONDS } else { SECONDS }
 }
 
+/// The kernel's random numbers differ in each virtual machine. Those of fastrand depend on the clock, and are the same.
+fn random_seed() -> u64 {
+    RandomState::new().hash_one(()) % 1_000_000
+}
+
 fn run_and_check(options: &Options) {
     println!("\nnemesis: {}", options.text());
     let seen = run(options);
@@ -142,10 +151,15 @@ impl Options {
         assert!((2..=5).contains(&nodes), "NEMESIS_NODES={nodes}: write 2, 3, 4 or 5");
         Options {
             seconds: number("NEMESIS_SECONDS").unwrap_or(seconds),
-            seed: number("NEMESIS_SEED").unwrap_or_else(|| fastrand::u64(0..1_000_000)),
+            seed: number("NEMESIS_SEED").unwrap_or_else(random_seed),
             nodes,
             quiet,
+            faults: std::env::var("NEMESIS_FAULTS").ok(),
         }
+    }
+
+    fn includes(&self, kind: Kind) -> bool {
+        self.faults.as_ref().is_none_or(|faults| faults.split(',').any(|text| kind.name().contains(text)))
     }
 
     /// Returns the command that repeats the run.
@@ -155,12 +169,16 @@ impl Options {
             Some(Quiet::Loss(percent)) => format!(" NEMESIS_QUIET=loss{percent}"),
             Some(Quiet::Load) => " NEMESIS_QUIET=load".to_owned(),
         };
+        let faults =
+            self.faults.as_ref().map_or(String::new(), |faults| format!(" NEMESIS_FAULTS='{faults}'"));
         let Options { seconds, seed, nodes, .. } = self;
         let command = match Machine::here() {
             Machine::Host => "make lab-nemesis",
             Machine::Virtual => "tests/run.sh -v no_second_owner_in_virtual_time",
         };
-        format!("NEMESIS_SECONDS={seconds} NEMESIS_SEED={seed} NEMESIS_NODES={nodes}{quiet} {command}")
+        format!(
+            "NEMESIS_SECONDS={seconds} NEMESIS_SEED={seed} NEMESIS_NODES={nodes}{quiet}{faults} {command}"
+        )
     }
 }
 
@@ -179,7 +197,7 @@ fn run(options: &Options) -> RunRecord {
     let net = lab.net;
     let monitor = AddressMonitor::new(net, &hosts, &lab.vip);
     let log_reader = LogReader::new(lab.nodes.iter().map(|node| node.log_file()).collect());
-    let probe = OwnerProbe::new(net, options.nodes, vip);
+    let probe = OwnerProbe::of(net, &hosts, vip);
     let client = ClientThread::start(net, vip.into(), wire::probe_interval());
     sleep(MARGIN);
     assert_eq!(probe.owner(), 1, "the probe must see that lb1 answers");
@@ -200,7 +218,11 @@ fn run(options: &Options) -> RunRecord {
     let requests = client.end();
     let (questions, sightings, lost_frames) = probe.end();
     let (_, changes) = monitor.finish(net);
-    let gained = changes.iter().filter(|change| change.has).map(|change| (change.at, change.host)).collect();
+    let gained = changes
+        .iter()
+        .filter(|change| change.has)
+        .map(|change| Gain { at: change.at, delay: change.delay, host: change.host })
+        .collect();
     let log_lines = log_reader.end();
     RunRecord {
         began,
@@ -248,7 +270,8 @@ impl Run<'_> {
             Kind::VipAddedByHand => Machine::here() == Machine::Host,
             kind => has_netem || !kind.needs_netem(),
         };
-        let mut rounds = Plan::new(options.seed, options.nodes, is_possible);
+        let mut rounds =
+            Plan::new(options.seed, options.nodes, |kind| is_possible(kind) && options.includes(kind));
         while Instant::now() < end
             && let Some(round) = rounds.next()
         {
@@ -308,7 +331,8 @@ impl Run<'_> {
             match step {
                 Step::Inject(id) => {
                     let fault = &round.faults[id];
-                    let owner = self.probe.owner().max(1);
+                    // Faults do not affect the host of a copy.
+                    let owner = self.probe.owner().clamp(1, self.faults.lab.nodes.len());
                     let host = self.faults.inject(id, fault.kind, fault.target, owner);
                     let (name, duration) = (fault.kind.name(), fault.duration.as_millis());
                     let target = match host == owner {

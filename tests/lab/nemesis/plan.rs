@@ -190,8 +190,8 @@ impl Kind {
     pub fn rules_out(self, other: Kind) -> bool {
         match self {
             Kind::EveryNginxKilled => other.stops_nginx(),
-            // There is only one host for copies. For isolated hosts, see "Copied machines" in docs/protocol.md.
-            Kind::Copied => other == Kind::Copied || other.isolates(),
+            // There is only one host for copies.
+            Kind::Copied => other == Kind::Copied,
             _ => false,
         }
     }
@@ -238,7 +238,7 @@ impl Plan {
             self.left.extend(&self.kinds);
             self.rng.shuffle(&mut self.left);
         }
-        let kind = self.left.pop().unwrap();
+        let kind = self.left.pop().expect("NEMESIS_FAULTS must name a fault that is possible here");
         let at = self.rng.usize(1..=self.hosts);
         let target = if self.rng.bool() { Target::Owner } else { Target::Host(at) };
         let duration = Duration::from_millis(kind.duration(&mut self.rng));

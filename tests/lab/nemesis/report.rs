@@ -1,6 +1,6 @@
 //! The report of a run.
 
-use super::checker::{self, Answers, Overlap};
+use super::checker::{self, Answers, Gain, Overlap};
 use super::journal::{self, LogLine};
 use super::wire::probe_interval;
 use super::{Options, RunRecord, StartedRound};
@@ -49,7 +49,7 @@ impl Report {
     pub fn of(options: &Options, run: &RunRecord) -> Report {
         let RunRecord { sightings, requests, gained, .. } = run;
         let standstills = checker::standstills(&run.questions);
-        let overlaps = Answers { sightings, requests, gained, standstills: &standstills }.overlaps();
+        let overlaps = Answers { sightings, requests, gained }.overlaps();
         let servable = checker::without_standstills(&run.servable, &standstills);
         let takeovers = journal::takeovers(&run.log_lines);
         let terms = checker::terms_that_did_not_rise(&takeovers, &run.exits);
@@ -87,7 +87,7 @@ impl Report {
 
     /// Appends the results to the lab's file of measurements.
     pub fn record(&self) {
-        let Options { seconds, seed, nodes, quiet } = &self.options;
+        let Options { seconds, seed, nodes, quiet, .. } = &self.options;
         let rows = self.rows.iter().map(|(name, row)| {
             let row = json!({
                 "rounds": row.rounds, "lost": row.lost, "unowned_ms": ms(row.unowned), "gap_ms": ms(row.gap),
@@ -194,8 +194,8 @@ impl RunRecord {
         {
             text += &format!("\n    {} to {}  HTTP request: {answer:?}", self.time(*sent), self.time(*done));
         }
-        for (at, host) in
-            self.gained.iter().filter(|(at, _)| (from - LOG_MARGIN..to + LOG_MARGIN).contains(at))
+        for Gain { at, host, .. } in
+            self.gained.iter().filter(|gain| (from - LOG_MARGIN..to + LOG_MARGIN).contains(&gain.at))
         {
             text += &format!("\n    {}  lb{host} gets the VIP's address", self.time(*at));
         }

@@ -6,7 +6,7 @@
 
 use super::packet::{self, Capture};
 use super::question::{self, ECHO_SENDER, PROBE_MAC_PREFIX};
-use crate::net::Net;
+use crate::net::{Net, STRANGER};
 use crate::netns::Machine;
 use haclusterd::io::realtime;
 use std::net::Ipv4Addr;
@@ -40,17 +40,22 @@ pub struct OwnerProbe {
 }
 
 impl OwnerProbe {
+    /// Observes the hosts from 1 to `hosts`.
     pub fn new(net: Net, hosts: usize, vip: Ipv4Addr) -> OwnerProbe {
+        OwnerProbe::of(net, &Vec::from_iter(1..=hosts), vip)
+    }
+
+    pub fn of(net: Net, hosts: &[usize], vip: Ipv4Addr) -> OwnerProbe {
         let [a, b] = PROBE_MAC_PREFIX;
         let answers = format!("ether daddr & ff:ff:00:00:00:00 == {a:02x}:{b:02x}:00:00:00:00 drop");
         net.add_switch_rules("questions", "prerouting", &answers);
         let (sender, mac) = ECHO_SENDER;
-        for host in 1..=hosts {
+        for &host in hosts {
             net.ip(host, &format!("neighbour add {sender} lladdr {mac} dev eth0 nud permanent"));
         }
         let stop: Arc<AtomicBool> = Arc::default();
-        let last_answers = Arc::new(Mutex::new(vec![None; hosts]));
-        let ports: Vec<u32> = (1..=hosts).map(|host| net.port_index(Some(host))).collect();
+        let last_answers = Arc::new(Mutex::new(vec![None; STRANGER]));
+        let ports: Vec<_> = hosts.iter().map(|&host| (net.port_index(Some(host)), host)).collect();
         let (end, answers) = (stop.clone(), last_answers.clone());
         let recorder = net.inside_switch(move || record_answers(&end, &ports, vip, &answers));
         let (end, bridge) = (stop.clone(), net.port_index(None));
@@ -102,7 +107,7 @@ fn send_questions(stop: &AtomicBool, bridge: u32, vip: Ipv4Addr) -> Vec<Instant>
 
 fn record_answers(
     stop: &AtomicBool,
-    ports: &[u32],
+    ports: &[(u32, usize)],
     vip: Ipv4Addr,
     last_answers: &Mutex<Vec<Option<Instant>>>,
 ) -> (Vec<Sighting>, u32) {
@@ -111,10 +116,10 @@ fn record_answers(
     let mut sightings = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         let Some(frame) = capture.read() else { continue };
-        let Some(port) = ports.iter().position(|port| *port == frame.ifindex) else { continue };
+        let Some(&(_, host)) = ports.iter().find(|(port, _)| *port == frame.ifindex) else { continue };
         let question = question::answered_question(&frame.bytes).map(|number| number as usize);
-        last_answers.lock().unwrap()[port] = Some(frame.at);
-        sightings.push(Sighting { at: frame.at, host: port + 1, question });
+        last_answers.lock().unwrap()[host - 1] = Some(frame.at);
+        sightings.push(Sighting { at: frame.at, host, question });
     }
     sightings.sort_by_key(|sighting: &Sighting| sighting.at);
     (sightings, capture.lost())
