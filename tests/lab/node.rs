@@ -7,6 +7,7 @@ use haclusterd::io::control;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
@@ -274,7 +275,11 @@ impl Node {
 fn copy_files(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap().flatten() {
-        fs::copy(file.path(), to.join(file.file_name())).unwrap();
+        match fs::copy(file.path(), to.join(file.file_name())) {
+            // A daemon that runs writes a temporary file, and then renames it.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            result => _ = result.unwrap(),
+        }
     }
 }
 
