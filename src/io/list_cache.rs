@@ -1,4 +1,4 @@
-//! Sends each long list of bids or verdicts only once, and its name from then on: see [`haclusterd_proto::packet`].
+//! Sends each long list of bids or verdicts only once, and its name or its changes from then on: see [`haclusterd_proto::packet`].
 //!
 //! For each peer, the cache keeps the lists that the peer has sent last, and which of this node's lists the peer says
 //! it has.
@@ -7,18 +7,20 @@
 //! has, and the sender then sends the whole list again.
 
 use bytes::Bytes;
-use haclusterd_proto::NodeId;
-use haclusterd_proto::cluster::{Bid, MAX_MESSAGE, Message, Verdict};
+use haclusterd_proto::cluster::{Advert, Answer, Bid, MAX_MESSAGE, MAX_VIPS, Message, Verdict};
 use haclusterd_proto::codec::{self, DecodeError, EncodeError};
-use haclusterd_proto::packet::{Have, LONG, ListName, Packet};
+use haclusterd_proto::packet::{Have, LONG, List, ListName, Packet};
+use haclusterd_proto::{NodeId, VipId};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Maximum size of a datagram in bytes. It fits into one packet on every path that can carry QUIC.
 const MAX_DATAGRAM: usize = 1162;
 /// Maximum number of peers to remember. No cluster is this large.
 const MAX_PEERS: usize = 256;
+/// Maximum number of lists in a [`History`]. In a handover, a node sends several before it learns that the first has arrived.
+const MAX_LISTS: usize = 8;
 
 /// A list and its name. Short lists have no name.
 type NamedList<T> = Option<(Option<ListName>, Arc<[T]>)>;
@@ -27,9 +29,10 @@ type NamedList<T> = Option<(Option<ListName>, Arc<[T]>)>;
 struct Peer {
     /// The lists of this node that the peer says it has.
     has: Have,
-    /// The lists that the peer has sent last.
-    bids: NamedList<Bid>,
-    verdicts: NamedList<Verdict>,
+    sent_bids: History<Bid>,
+    sent_verdicts: History<Verdict>,
+    received_bids: History<Bid>,
+    received_verdicts: History<Verdict>,
     /// The list of verdicts that was last sent to the peer.
     answered: NamedList<Verdict>,
 }
@@ -60,17 +63,21 @@ pub enum Unread {
 }
 
 impl ListCache {
-    /// Encodes a message for a peer. Leaves out its list if the peer has it.
+    /// Encodes a message for a peer. Leaves out of its list what the peer has.
     pub fn pack(&mut self, to: NodeId, mut message: Message) -> Result<Parcel, EncodeError> {
         let peer = peer(&mut self.peers, to);
         // The next message does not make up for a lost one.
         let must_arrive = matches!(message, Message::Connections(_));
         let list = match &mut message {
-            Message::Advert(advert) => leave_out(&mut advert.bids, &mut self.advertised, peer.has.bids)?,
-            Message::Answer(answer) => {
-                leave_out(&mut answer.verdicts, &mut peer.answered, peer.has.verdicts)?
+            Message::Advert(Advert { bids, .. }) => {
+                let name = name_of(bids, &mut self.advertised)?;
+                peer.sent_bids.leave_out(bids, name, peer.has.bids)
             }
-            _ => None,
+            Message::Answer(Answer { verdicts, .. }) => {
+                let name = name_of(verdicts, &mut peer.answered)?;
+                peer.sent_verdicts.leave_out(verdicts, name, peer.has.verdicts)
+            }
+            _ => List::Whole,
         };
         let bytes = codec::encode(&Packet { have: peer.have(), list, message }, MAX_MESSAGE)?;
         Ok(match bytes.len() <= MAX_DATAGRAM && !must_arrive {
@@ -79,7 +86,7 @@ impl ListCache {
         })
     }
 
-    /// Decodes a message of a peer, and fills in its list if it was left out.
+    /// Decodes a message of a peer, and fills in what was left out of its list.
     ///
     /// # Errors
     /// If the message cannot be decoded, or if this node does not have the list.
@@ -87,10 +94,10 @@ impl ListCache {
         let Packet { have, list, mut message } = codec::decode(bytes)?;
         let peer = peer(&mut self.peers, from);
         peer.has = have;
-        if list.is_some() || bytes.len() > LONG {
+        if list != List::Whole || bytes.len() > LONG {
             match &mut message {
-                Message::Advert(advert) => fill_in(&mut advert.bids, list, &mut peer.bids)?,
-                Message::Answer(answer) => fill_in(&mut answer.verdicts, list, &mut peer.verdicts)?,
+                Message::Advert(advert) => peer.received_bids.fill_in(&mut advert.bids, list)?,
+                Message::Answer(answer) => peer.received_verdicts.fill_in(&mut answer.verdicts, list)?,
                 _ => {}
             }
         }
@@ -113,60 +120,137 @@ fn peer(peers: &mut BTreeMap<NodeId, Peer>, node: NodeId) -> &mut Peer {
 }
 
 impl Peer {
-    /// The names of the peer's lists that this node has.
+    /// The names of the peer's newest lists that this node has.
     fn have(&self) -> Have {
-        Have {
-            bids: self.bids.as_ref().and_then(|(name, _)| *name),
-            verdicts: self.verdicts.as_ref().and_then(|(name, _)| *name),
-        }
+        Have { bids: self.received_bids.newest(), verdicts: self.received_verdicts.newest() }
     }
 }
 
-/// Replaces a list by its name if the receiver `has` it. The name is only computed when the list has changed.
-fn leave_out<T: Serialize>(
-    list: &mut Arc<[T]>,
-    sent: &mut NamedList<T>,
-    has: Option<ListName>,
-) -> Result<Option<ListName>, EncodeError> {
-    let name = match sent {
-        Some((name, last)) if Arc::ptr_eq(last, list) => *name,
-        _ => {
-            let name = ListName::of(list)?;
-            *sent = Some((name, list.clone()));
-            name
-        }
-    };
-    let name = name.filter(|name| has == Some(*name));
-    if name.is_some() {
-        *list = Arc::new([]);
-    }
-    Ok(name)
+/// An entry of a list. Lists are ordered by VIP.
+trait Entry: Clone + PartialEq + Serialize {
+    fn vip(&self) -> VipId;
 }
 
-/// Fills in a list that was left out, or remembers a new one. An unchanged list keeps its `Arc`, so that others can
-/// compare pointers instead of contents.
-fn fill_in<T: Serialize>(
-    list: &mut Arc<[T]>,
-    left_out: Option<ListName>,
-    known: &mut NamedList<T>,
-) -> Result<(), Unread> {
-    let name = match left_out {
-        Some(name) => Some(name),
-        None => ListName::of(list).map_err(|_| Unread::Unknown)?,
-    };
-    match known {
-        Some((last, kept)) if *last == name && name.is_some() => *list = kept.clone(),
-        _ if left_out.is_some() => return Err(Unread::Unknown),
-        _ => *known = Some((name, list.clone())),
+impl Entry for Bid {
+    fn vip(&self) -> VipId {
+        self.vip
     }
-    Ok(())
+}
+
+impl Entry for Verdict {
+    fn vip(&self) -> VipId {
+        self.vip
+    }
+}
+
+/// The long lists that one node has sent to another one, the oldest first. At rest, there is only one.
+#[derive(Debug)]
+struct History<T>(VecDeque<(ListName, Arc<[T]>)>);
+
+impl<T> Default for History<T> {
+    fn default() -> History<T> {
+        History(VecDeque::new())
+    }
+}
+
+impl<T: Entry> History<T> {
+    /// Removes from a list what the receiver already `has`. `name`: that of the list.
+    fn leave_out(&mut self, list: &mut Arc<[T]>, name: Option<ListName>, has: Option<ListName>) -> List {
+        let Some(name) = name else { return List::Whole };
+        // If the receiver could not use the changes, it gets the whole list next.
+        let is_new = self.newest() != Some(name);
+        let base = has.and_then(|has| self.confirm(has));
+        self.add(name, list.clone());
+        let Some(has) = has else { return List::Whole };
+        if has == name {
+            *list = Arc::new([]);
+            return List::Same(has);
+        }
+        let Some(changes) = base.filter(|_| is_new).and_then(|base| changes(&base, list)) else {
+            return List::Whole;
+        };
+        *list = changes;
+        List::Changes(has)
+    }
+
+    /// Completes a received list, and remembers it. An unchanged list keeps its `Arc`, so that others can compare
+    /// pointers instead of contents.
+    fn fill_in(&mut self, list: &mut Arc<[T]>, content: List) -> Result<(), Unread> {
+        match content {
+            List::Whole => {}
+            List::Same(name) => {
+                *list = self.confirm(name).ok_or(Unread::Unknown)?;
+                return Ok(());
+            }
+            List::Changes(base) => {
+                *list =
+                    self.confirm(base).and_then(|base| with_changes(&base, list)).ok_or(Unread::Unknown)?;
+            }
+        }
+        // The engine refuses longer lists.
+        if list.len() <= MAX_VIPS
+            && let Some(name) = ListName::of(list).map_err(|_| Unread::Unknown)?
+        {
+            *list = self.add(name, list.clone());
+        }
+        Ok(())
+    }
+
+    fn newest(&self) -> Option<ListName> {
+        self.0.back().map(|(name, _)| *name)
+    }
+
+    /// Returns the list with this name, which both nodes have. Forgets older ones.
+    fn confirm(&mut self, name: ListName) -> Option<Arc<[T]>> {
+        self.0.drain(..self.position(name)?);
+        self.0.front().map(|(_, list)| list.clone())
+    }
+
+    /// Makes this list the newest one. If an equal one is known, keeps and returns that.
+    fn add(&mut self, name: ListName, list: Arc<[T]>) -> Arc<[T]> {
+        let list = self.position(name).and_then(|at| self.0.remove(at)).map_or(list, |(_, known)| known);
+        if self.0.len() == MAX_LISTS {
+            self.0.pop_front();
+        }
+        self.0.push_back((name, list.clone()));
+        list
+    }
+
+    fn position(&self, name: ListName) -> Option<usize> {
+        self.0.iter().position(|(known, _)| *known == name)
+    }
+}
+
+/// The name of a list. It is only computed if the list is not the `last` one.
+fn name_of<T: Entry>(list: &Arc<[T]>, last: &mut NamedList<T>) -> Result<Option<ListName>, EncodeError> {
+    match last {
+        Some((name, last)) if Arc::ptr_eq(last, list) => Ok(*name),
+        _ => Ok(last.insert((ListName::of(list)?, list.clone())).0),
+    }
+}
+
+/// The entries of `list` that differ from `base`. `None`: the two have different VIPs, or all entries differ.
+fn changes<T: Entry>(base: &[T], list: &[T]) -> Option<Arc<[T]>> {
+    if !base.iter().map(T::vip).eq(list.iter().map(T::vip)) {
+        return None;
+    }
+    let changed = list.iter().zip(base).filter(|(new, old)| new != old).map(|(new, _)| new.clone());
+    Some(changed.collect::<Arc<[T]>>()).filter(|changes| changes.len() < list.len())
+}
+
+/// Undoes [`changes`]. `None`: a changed VIP is not in `base`, or not in its order.
+fn with_changes<T: Entry>(base: &[T], changes: &[T]) -> Option<Arc<[T]>> {
+    let mut changes = changes.iter().peekable();
+    let list =
+        base.iter().map(|old| changes.next_if(|new| new.vip() == old.vip()).unwrap_or(old).clone()).collect();
+    changes.next().is_none().then_some(list)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use haclusterd_proto::cluster::{Advert, Grant, VoterSetId};
-    use haclusterd_proto::{AddrId, Incarnation, Term, VipId};
+    use haclusterd_proto::cluster::{Grant, VoterSetId};
+    use haclusterd_proto::{AddrId, Incarnation, Term};
 
     const A: NodeId = NodeId([1; 16]);
     const B: NodeId = NodeId([2; 16]);
@@ -236,19 +320,73 @@ mod tests {
         assert!(!length(&a.pack(B, advert(&bids(1024, 7))).unwrap()).0, "the list has changed");
     }
 
-    /// A's cache after B has said that it has this list.
-    fn cache_after_confirmation(long: &Arc<[Bid]>) -> ListCache {
+    /// The caches of A and B after B has said that it has this list.
+    fn caches_after_confirmation(long: &Arc<[Bid]>) -> (ListCache, ListCache) {
         let (mut a, mut b) = (ListCache::default(), ListCache::default());
         let whole = a.pack(B, advert(long)).unwrap();
         b.unpack(A, &bytes(whole)).unwrap();
         a.unpack(B, &bytes(b.pack(A, advert(long)).unwrap())).unwrap();
-        a
+        (a, b)
+    }
+
+    /// Returns the list with another term for this VIP.
+    fn changed(list: &[Bid], at: usize) -> Arc<[Bid]> {
+        let mut list = list.to_vec();
+        list[at].term = list[at].term.next();
+        list.into()
+    }
+
+    #[test]
+    fn changes_fit_into_a_datagram_and_are_followed_by_the_whole_list_if_they_are_not_confirmed() {
+        let old = bids(1000, 7);
+        let (mut a, mut b) = caches_after_confirmation(&old);
+        let new = changed(&old, 3);
+        let newer = changed(&new, 999);
+        assert!(length(&a.pack(B, advert(&new)).unwrap()).0, "this one is lost");
+        let changes = a.pack(B, advert(&newer)).unwrap();
+        assert!(length(&changes).0);
+        assert_eq!(list(b.unpack(A, &bytes(changes)).unwrap()), newer);
+        assert!(!length(&a.pack(B, advert(&newer)).unwrap()).0);
+    }
+
+    #[test]
+    fn changes_for_unknown_vips_are_refused() {
+        let all = bids(100, 7);
+        assert_eq!(with_changes(&all[..50], &all[49..51]), None);
+        assert_eq!(with_changes(&all, &[all[2].clone(), all[1].clone()]), None);
+    }
+
+    #[test]
+    fn lost_late_and_repeated_packets_never_cause_a_wrong_list_and_the_caches_recover() {
+        for seed in 0..50 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut sent = bids(20, 7);
+            let (mut a, mut b) = caches_after_confirmation(&sent);
+            let (mut to_b, mut to_a) = (Vec::new(), Vec::new());
+            let reply = |b: &mut ListCache| bytes(b.pack(A, advert(&bids(1, 1))).unwrap());
+            for _ in 0..60 {
+                sent = match rng.u8(..8) {
+                    0 => bids(rng.u64(1..30), 7),
+                    1..4 => sent,
+                    _ => changed(&sent, rng.usize(..sent.len())),
+                };
+                to_b.push((bytes(a.pack(B, advert(&sent)).unwrap()), sent.clone()));
+                to_a.push(reply(&mut b));
+                let recent = rng.usize(to_b.len().saturating_sub(4)..to_b.len());
+                if let Ok(message) = b.unpack(A, &to_b[recent].0) {
+                    assert_eq!(list(message), to_b[recent].1, "seed {seed}");
+                }
+                a.unpack(B, &to_a[recent]).unwrap();
+            }
+            a.unpack(B, &reply(&mut b)).unwrap();
+            assert_eq!(list(b.unpack(A, &bytes(a.pack(B, advert(&sent)).unwrap())).unwrap()), sent);
+        }
     }
 
     #[test]
     fn restarted_node_loses_one_message_and_then_gets_the_whole_list() {
         let long = bids(100, 7);
-        let mut a = cache_after_confirmation(&long);
+        let (mut a, _) = caches_after_confirmation(&long);
         let mut restarted = ListCache::default();
         let short = a.pack(B, advert(&long)).unwrap();
         assert!(matches!(restarted.unpack(A, &bytes(short)), Err(Unread::Unknown)));
@@ -261,7 +399,7 @@ mod tests {
     #[test]
     fn missing_list_is_an_error_even_if_the_cache_is_full() {
         let long = bids(100, 7);
-        let short = bytes(cache_after_confirmation(&long).pack(B, advert(&long)).unwrap());
+        let short = bytes(caches_after_confirmation(&long).0.pack(B, advert(&long)).unwrap());
         let mut full = ListCache::default();
         for other in 0..MAX_PEERS as u128 {
             full.pack(NodeId((u128::MAX - other).to_be_bytes()), advert(&long)).unwrap();

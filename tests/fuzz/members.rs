@@ -164,7 +164,7 @@ pub mod seeds {
     use haclusterd_proto::document::Member;
     use haclusterd_proto::join::{JoinRefusal, Welcome};
     use haclusterd_proto::member::CheckState;
-    use haclusterd_proto::packet::Have;
+    use haclusterd_proto::packet::{Have, List};
     use haclusterd_proto::token::TokenId;
     use haclusterd_proto::{Incarnation, MacAddr, Role, Term, VipId};
     use wire::{DigestEntry, Id, Update};
@@ -204,7 +204,7 @@ pub mod seeds {
     }
 
     pub fn message() -> Vec<Vec<u8>> {
-        let packet = |message| encoded(&Packet { have: Have::default(), list: None, message });
+        let packet = |message| encoded(&Packet { have: Have::default(), list: List::Whole, message });
         messages().into_iter().map(packet).collect()
     }
 
