@@ -278,8 +278,8 @@ mod tests {
     fn a_line_has_the_input_the_actions_and_the_new_owner() {
         let (_dir, path, inputs) = sample();
         let (lines, code) = shown(&path, "");
-        let taken = "     691.111  deadline | install web until 1090.201, log \"web: taken over, term 1001: priority 150, the only candidate\" | \
-                     web: nobody -> lb1 (term 1001) | next 741.111";
+        let taken = "     641.111  deadline | install web until 1040.201, log \"web: taken over, term 1001: priority 150, the only candidate\" | \
+                     web: nobody -> lb1 (term 1001) | next 691.111";
         assert!(lines.contains(&taken.to_owned()), "{lines:#?}");
         let summary = |line: &&String| {
             line.starts_with(&format!("lb1: {inputs} inputs in 3"))
@@ -311,8 +311,8 @@ mod tests {
         assert!(lines.iter().any(|line| line.contains("log \"web: taken")));
         let (lines, code) = shown(&path, "--vip other");
         assert!(!lines.iter().any(|line| line.contains("| next ")) && code == 1, "{lines:#?}");
-        let (lines, _) = shown(&path, "--until 691.000");
-        assert!(lines.iter().any(|line| line.contains("in 671.111 ms")), "{lines:#?}");
+        let (lines, _) = shown(&path, "--until 641.000");
+        assert!(lines.iter().any(|line| line.contains("in 621.111 ms")), "{lines:#?}");
     }
 
     #[test]

@@ -36,7 +36,7 @@ impl Engine {
     /// The sequence number of a new advert, which must be sent at `now`: its grants count from then on (H1). Also updates the bids.
     fn next_seq(&mut self, now: Instant) -> u64 {
         if self.due.take_outdated_bids() {
-            let bids = self.vips.by_id().iter().map(|at| self.bid(&self.vips[*at], now)).collect();
+            let bids = self.vips.by_id().iter().map(|at| self.next_bid(*at, now)).collect();
             if self.election.set_bids(bids) {
                 self.due.members_must_know_soon();
             }
@@ -46,7 +46,14 @@ impl Engine {
 
     /// Whether the last bid for this VIP is still correct.
     pub(super) fn is_advertised(&self, vip: &VipState, now: Instant) -> bool {
-        self.election.has_bid(&self.bid(vip, now))
+        vip.bid_in(self.election.bids()) == Some(&self.bid(vip, now))
+    }
+
+    /// The last bid for this VIP, or a new one if that is outdated.
+    fn next_bid(&mut self, at: usize, now: Instant) -> Bid {
+        let is_outdated = std::mem::take(&mut self.vips[at].is_bid_outdated);
+        let last = self.vips[at].bid_in(self.election.bids()).filter(|_| !is_outdated);
+        last.cloned().unwrap_or_else(|| self.bid(&self.vips[at], now))
     }
 
     fn bid(&self, vip: &VipState, now: Instant) -> Bid {
@@ -74,7 +81,7 @@ impl Engine {
         let advert = self.advert_for(me, seq, now);
         let (answer, freed) =
             self.election.voter.advert(me, &advert, &self.rules(me, advert.incarnation, now), now);
-        self.send_freed(freed, None);
+        self.send_freed(freed, None, now);
         if let Some(answer) = answer {
             self.receive_answer(me, &answer, now);
         }
@@ -107,7 +114,8 @@ impl Engine {
         let mut macs: Vec<MacAddr> = vip_macs.chain(self.host.macs.iter().copied()).collect();
         macs.sort_unstable();
         macs.dedup();
-        let is_candidate = self.vips.iter().any(|vip| self.advertised_priority(vip, now).is_some());
+        let is_candidate =
+            self.vips.iter().any(|vip| vip.is_owned_here() || self.advertised_priority(vip, now).is_some());
         self.outbox.publish(MemberRecord {
             priority: self.vips.shared.effective_priority.filter(|_| is_candidate).map(|priority| priority.0),
             health: self.health.checks.health(),

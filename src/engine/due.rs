@@ -77,7 +77,8 @@ impl Due {
     /// VIPs were checked: `all`, or only those that were due. `next`: when the next one must be checked.
     pub fn vips_checked(&mut self, all: bool, next: Option<Instant>) {
         self.next_check = next;
-        self.report |= all || self.bids_outdated;
+        self.bids_outdated |= all;
+        self.report |= self.bids_outdated;
     }
 
     /// The leases were renewed, and nothing else has changed. `next`: when the next VIP must be checked.
@@ -85,9 +86,9 @@ impl Due {
         self.next_check = next;
     }
 
-    /// The last advert no longer has the right bid for a VIP.
-    pub fn bids_changed(&mut self) {
-        self.bids_outdated = true;
+    /// The last advert no longer has the right bid for this VIP.
+    pub fn bid_changed(&mut self, vip: &mut VipState) {
+        (self.bids_outdated, vip.is_bid_outdated) = (true, true);
     }
 
     /// All members must learn of a change in this call.
@@ -164,6 +165,11 @@ impl Due {
     /// Whether the bids must be made again. Clears the mark, because the caller makes them now.
     pub fn take_outdated_bids(&mut self) -> bool {
         std::mem::take(&mut self.bids_outdated)
+    }
+
+    /// Whether the kernel serves a VIP for longer than the present voter set allows (S8).
+    pub fn fence_outlasts_lease(&self) -> bool {
+        self.fence_outlasts_lease
     }
 
     /// Whether the next regular advert has news for all members.

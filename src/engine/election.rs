@@ -187,7 +187,7 @@ impl Election {
     /// The peer's last bid for the VIP. In two-node mode, if there is none, its bid for another VIP with a common address: the two nodes may
     /// have different configurations (P2). With a majority, this is not needed, because voters grant no address twice.
     pub fn bid_of<'a>(&self, peer: &'a Peer, vip: &VipState) -> Option<&'a Bid> {
-        let bid = peer.bid(vip.id());
+        let bid = vip.bid_in(peer.bids());
         if bid.is_some() || self.voters.mode() != Mode::TwoNode {
             return bid;
         }
@@ -205,7 +205,7 @@ impl Election {
 
     /// The node to which an operator moved the VIP. `None`: there is no move in force.
     pub fn moved_to(&self, vip: &VipState, now: Instant) -> Option<NodeId> {
-        let pinned = |peer: &Peer| peer.bid(vip.id()).is_some_and(|bid| bid.pinned);
+        let pinned = |peer: &Peer| vip.bid_in(peer.bids()).is_some_and(|bid| bid.pinned);
         let peer = || self.peers.iter().find(|(_, peer)| pinned(peer)).map(|(node, _)| node);
         if vip.is_pinned(now) { Some(self.me) } else { peer() }
     }
@@ -218,11 +218,6 @@ impl Election {
     /// This node's bids in its next advert.
     pub fn bids(&self) -> &Arc<[Bid]> {
         &self.bids
-    }
-
-    /// Whether the next advert has exactly this bid.
-    pub fn has_bid(&self, bid: &Bid) -> bool {
-        self.bids.binary_search_by_key(&bid.vip, |bid| bid.vip).is_ok_and(|at| self.bids[at] == *bid)
     }
 
     /// Sets this node's bids. Returns true if all members need them, because a part that decides about the ranking or the owner has changed.

@@ -432,7 +432,7 @@ impl Engine {
 
     /// The highest term of the VIP that this node knows, from adverts, answers and its own ownership.
     pub(super) fn highest_term(&self, vip: &VipState, now: Instant) -> Term {
-        let bids = self.election.peers.iter().filter_map(|(_, peer)| peer.bid(vip.id()));
+        let bids = self.election.peers.iter().filter_map(|(_, peer)| vip.bid_in(peer.bids()));
         let advertised = bids.flat_map(|bid| [Some(bid.term), bid.holds]).flatten();
         let latest = self.latest_term(now);
         let valid = advertised.chain(self.election.lease.terms(vip.id())).filter(|term| *term <= latest);

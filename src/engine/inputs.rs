@@ -115,12 +115,7 @@ impl Engine {
         match message {
             Message::Advert(advert) => self.receive_advert(from, &advert, now),
             Message::Answer(answer) => self.receive_answer(from, &answer, now),
-            Message::Freed(freed) => {
-                self.due.all_vips_changed();
-                for (vip, term) in freed.vips {
-                    self.election.lease.freed(from, vip, term);
-                }
-            }
+            Message::Freed(freed) => self.note_freed(from, &freed.vips, now),
             Message::Move(command) => self.move_vip(&command, Some(from), now),
             Message::Observation(observation) => self.observation(from, &observation, now),
             Message::Takeover(Takeover { vip, term, why }) => {
@@ -167,7 +162,7 @@ impl Engine {
                     false => self.send_advert(from, now),
                 }
             }
-            Receipt::BidsChanged => self.due.all_vips_changed(),
+            Receipt::BidsChanged(vips) => vips.into_iter().for_each(|vip| self.schedule_vip(vip, now)),
             Receipt::Unchanged | Receipt::OtherIncarnation => {}
         }
         if self.election.voters.is_newer_than(advert.voters) {
@@ -188,7 +183,7 @@ impl Engine {
                     false => self.outbox.answer_later(from, answer, now),
                 }
             }
-            self.send_freed(freed, Some(from));
+            self.send_freed(freed, Some(from), now);
             if requests_vip && self.election.voters.is_voter(from) {
                 let (has_own_pace, interval) =
                     (self.election.lease.needs_any_vip(), self.pacing.interval(&self.election.timers));
@@ -222,6 +217,9 @@ impl Engine {
         }
         if news.moved {
             self.due.all_vips_changed();
+        } else if !news.verdicts.is_empty() || self.election.lease.common_expiry(now).is_none() {
+            news.verdicts.into_iter().for_each(|vip| self.schedule_vip(vip, now));
+            self.schedule_renewals(now);
         }
     }
 

@@ -92,17 +92,19 @@ struct VoterState {
 }
 
 /// What an answer has changed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct News {
     /// It answers a later advert than all earlier answers of this voter.
     pub fresh: bool,
     /// Another advert must follow at once: a session was opened, or voters have granted a VIP in different terms.
     pub ask: bool,
-    /// More has changed than the ends of leases, so VIPs must be checked.
+    /// The session or the refusal has changed, so all VIPs must be checked.
     pub moved: bool,
+    /// The VIPs whose verdicts have changed.
+    pub verdicts: Vec<VipId>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 struct VipVerdict {
     term: Term,
     grant: Grant,
@@ -241,24 +243,24 @@ impl Lease {
         let moved = voter.refusal != answer.refusal;
         voter.refusal = answer.refusal;
         if answer.refusal.is_some() {
-            return News { fresh: true, ask: false, moved }; // its earlier grants last until they expire
+            return News { fresh: true, moved, ..News::default() }; // its earlier grants last until they expire
         }
         if answer.session != voter.session {
             voter.end_session();
             voter.session = answer.session;
-            return News { fresh: true, ask: true, moved: true };
+            return News { fresh: true, ask: true, moved: true, ..News::default() };
         }
         if answer.voters != self.stamp || now < voter.counts_from {
-            return News { fresh: true, ask: false, moved };
+            return News { fresh: true, moved, ..News::default() };
         }
         // If the voter's lease and this node's differ, the shorter one counts.
         voter.until = voter.until.max(sent + timers.holder_of(voter.lease));
         voter.spare_until = if self.is_spare { sent + SPARE_SESSION } else { Instant::default() };
         if voter.last_verdicts.as_ref().is_some_and(|last_verdicts| is_same(last_verdicts, &answer.verdicts))
         {
-            return News { fresh: true, ask: false, moved };
+            return News { fresh: true, moved, ..News::default() };
         }
-        let before = std::mem::take(&mut voter.vips);
+        let mut before = std::mem::take(&mut voter.vips);
         for verdict in answer.verdicts.iter() {
             let stale = match self.wanted.contains(&verdict.vip) {
                 true => self.omitted.get(&verdict.vip).is_some_and(|omitted| answer.seq <= *omitted),
@@ -271,11 +273,16 @@ impl Lease {
         }
         voter.granted = voter.vips.values().filter(|seen| seen.grant == Grant::Granted).count();
         voter.last_verdicts = (voter.vips.len() == answer.verdicts.len()).then(|| answer.verdicts.clone());
-        let news =
-            voter.vips.iter().any(|(vip, seen)| before.get(vip).map(|old| old.term) != Some(seen.term));
+        let (mut verdicts, mut has_new_term) = (Vec::new(), false);
+        for (vip, seen) in &voter.vips {
+            let old = before.remove(vip);
+            has_new_term |= old.map(|old| old.term) != Some(seen.term);
+            verdicts.extend((old != Some(*seen)).then_some(*vip));
+        }
+        verdicts.extend(before.into_keys());
         // If no term has changed, another advert would only get the same answer, again and again, as fast as the
         // network allows.
-        News { fresh: true, ask: news && self.terms_differ(now), moved: true }
+        News { fresh: true, ask: has_new_term && self.terms_differ(now), moved, verdicts }
     }
 
     /// Until when this node may serve the VIP (H3). `None`: it may not.

@@ -19,6 +19,7 @@
 //! | [`voters`], [`voter_requests`], `voter_updates` | which nodes vote, and how that changes |
 //! | `eligibility`, `nodes`, [`rank`], [`hold_down`], [`health`] | whether this node may own a VIP, and whether it is the best candidate |
 //! | [`candidacy`], `reconcile`, `shared_conditions` | request, own and release each VIP |
+//! | `head_start` | which VIPs of a large handover move first |
 //! | [`addresses`], [`address_probe`], [`observers`] | a VIP's addresses on this host, conflicts, and whether clients reach it |
 //! | [`vrrp`], [`vrrp_receive`] | the state of a virtual router (VRRP), and the adverts that it accepts |
 //! | `inputs`, `operator`, `advertise`, [`peers`] | inputs, operators' commands, adverts, and which nodes are alive |
@@ -46,6 +47,7 @@ mod due;
 mod election;
 mod eligibility;
 mod finishing;
+mod head_start;
 pub mod health;
 pub mod hold_down;
 pub mod hooks;
@@ -87,6 +89,7 @@ use due::Due;
 use election::Election;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::{NodeId, Term, VipId};
+use head_start::HeadStart;
 use host::Host;
 use local_health::LocalHealth;
 use outbox::Outbox;
@@ -171,6 +174,9 @@ pub struct Engine {
     /// How often adverts are due.
     #[serde(skip)] // the model loses adverts anyway
     pacing: pace::Pacing,
+    /// Whether further VIPs must wait until they are handed over.
+    #[serde(skip)] // the model has one VIP
+    head_start: HeadStart,
     /// The actions that the current call of `handle` will return, and what was passed on before.
     outbox: Outbox,
 }
@@ -199,6 +205,7 @@ impl Engine {
             routers: VirtualRouters::new(&config.routers, now),
             due: Due::new(now),
             pacing: pace::Pacing::new(now),
+            head_start: HeadStart::default(),
             outbox: Outbox::default(),
             config,
         };
@@ -214,7 +221,7 @@ impl Engine {
     /// them out. [`Engine`] describes the steps.
     pub fn handle(&mut self, input: Input, now: Instant) -> Vec<Action> {
         let expired = self.election.voter.expire(now);
-        self.send_freed(expired.freed, None);
+        self.send_freed(expired.freed, None, now);
         self.send_silent(expired.sessions);
         if self.election.voter.begins_to_grant(now) {
             self.due.members_must_know();

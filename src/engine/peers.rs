@@ -115,12 +115,12 @@ pub struct Peers {
 }
 
 /// How a received advert relates to earlier ones of its sender.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Receipt {
     /// A new advert that changes nothing.
     Unchanged,
-    /// Its bids have changed.
-    BidsChanged,
+    /// Its bids for these VIPs have changed.
+    BidsChanged(Vec<VipId>),
     /// The first one after the node was silent, or the first one of its next incarnation.
     Returned,
     /// Dropped: it is not newer than the last one, or there are too many nodes.
@@ -197,7 +197,7 @@ impl Peers {
         }
         let before = peer.last_advert.as_ref().filter(|old| is_same(&old.bids, &advert.bids));
         if receipt == Receipt::Unchanged && before.is_none() {
-            receipt = Receipt::BidsChanged;
+            receipt = Receipt::BidsChanged(changed_bids(peer.bids(), &advert.bids));
         }
         let (bids, wants) = match before {
             Some(old) => (old.bids.clone(), old.wants),
@@ -345,6 +345,14 @@ impl Peers {
     pub fn get(&self, node: NodeId) -> Option<&Peer> {
         self.peers.get(&node)
     }
+}
+
+/// The VIPs whose bids differ between two lists. If VIPs were added or removed, this includes others too.
+fn changed_bids(old: &[Bid], new: &[Bid]) -> Vec<VipId> {
+    if !old.iter().map(|bid| bid.vip).eq(new.iter().map(|bid| bid.vip)) {
+        return old.iter().chain(new).map(|bid| bid.vip).collect();
+    }
+    old.iter().zip(new).filter(|(old, new)| old != new).map(|(_, new)| new.vip).collect()
 }
 
 impl Peer {

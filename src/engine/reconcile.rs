@@ -6,7 +6,7 @@ use super::interface::Action;
 use super::observers;
 use super::owner::Owner;
 use super::time::Instant;
-use super::vips::{Broken, RecordedTakeover, spread};
+use super::vips::{Broken, RecordedTakeover, VipState, spread};
 use super::{Engine, SELF_LEASE};
 use haclusterd_proto::VipId;
 use haclusterd_proto::cluster::{Message, Takeover};
@@ -28,15 +28,30 @@ impl Engine {
             return self.renew_all(now);
         }
         for &at in self.vips.by_id().iter() {
-            if all || self.vips[at].next_due().is_some_and(|due| due <= now) {
-                self.reconcile_vip(at, now);
-                if all || !self.is_advertised(&self.vips[at], now) {
-                    self.due.bids_changed();
-                }
+            if !all && self.vips[at].next_due().is_none_or(|due| due > now) {
+                continue;
+            }
+            if let Some(end) = self.waits_until(&self.vips[at], now) {
+                self.vips[at].deadline = Some(end);
+                continue;
+            }
+            self.reconcile_vip(at, now);
+            if all || !self.is_advertised(&self.vips[at], now) {
+                self.due.bid_changed(&mut self.vips[at]);
             }
         }
         self.outbox.extend_fence();
         self.due.vips_checked(all, self.vips.next_check());
+    }
+
+    /// Until when the check of this VIP waits because other VIPs have a head start. `None`: it must be checked now.
+    ///
+    /// Meanwhile, its bid stays as it is, so this node still owns it and renews its lease.
+    fn waits_until(&self, vip: &VipState, now: Instant) -> Option<Instant> {
+        let end = self.head_start.end(now)?;
+        // A reload relies on the immediate removal of VIPs whose interface has changed.
+        let is_served = vip.is_owned_here() && vip.interface.is_ok() && vip.until > Some(end);
+        (is_served && self.uses_shared_conditions() && !self.due.fence_outlasts_lease()).then_some(end)
     }
 
     /// Extends the fence for all owned VIPs at once, if the leases now last longer. Called if nothing else has changed.
@@ -116,9 +131,9 @@ impl Engine {
         let free = self.is_free(vip, now);
         let owns = vip.is_owned_here();
         let better = if owns { self.better_candidate(vip, now) } else { None };
-        let need = self.probe_need(vip, now);
+        self.vips[at].free_since = if free { vip.free_since.or(Some(now)) } else { None };
+        let need = self.probe_need(&self.vips[at], now);
         let vip = &mut self.vips[at];
-        vip.free_since = if free { vip.free_since.or(Some(now)) } else { None };
         vip.better_candidate = match (vip.better_candidate, better) {
             (Some((old, since)), Some(new)) if old == new => Some((old, since)),
             (_, new) => new.map(|node| (node, now)),
@@ -205,6 +220,7 @@ impl Engine {
                 self.outbox.send_to_all(self.election.listeners(), &message);
             }
             Transition::Releases { why, lapsed: false } => {
+                self.head_start.count(now);
                 if self.unreachable_handover_reason(&self.vips[at], now).is_some() {
                     let broken = &mut self.vips[at].broken;
                     Broken::note(broken, why.clone(), observers::HANDOVER_INTERVAL, now);

@@ -86,6 +86,16 @@ impl Engine {
         }
     }
 
+    /// Makes `reconcile` check the owned VIPs whose leases were last extended more than an advert interval ago. While requests or verdicts
+    /// change, one action cannot extend them all.
+    pub(super) fn schedule_renewals(&mut self, now: Instant) {
+        let timers = self.election.timers;
+        let is_old = |until: Instant| until + timers.advert < now + timers.holder();
+        for vip in self.vips.iter_mut().filter(|vip| vip.lease_deadline.is_some_and(is_old)) {
+            self.due.vip_changed(vip, now);
+        }
+    }
+
     /// Sets when the VIP must be checked again although nothing has changed.
     pub(super) fn schedule_next_check(&mut self, at: usize, conditions: &Conditions, now: Instant) {
         let vip = &self.vips[at];

@@ -13,6 +13,7 @@ use super::operator::Pin;
 use super::owner::Owner;
 use super::shared_conditions::SharedConditions;
 use super::time::Instant;
+use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::{MacAddr, NodeId, Term, VipId};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -76,10 +77,10 @@ impl DerefMut for Vips {
 impl Vips {
     /// `first_term`: the lowest term of this incarnation. See [`Term::first`].
     pub fn new(configs: &[VipConfig], first_term: Term, now: Instant) -> Vips {
-        Vips {
+        let mut vips = Vips {
             list: configs.iter().map(|config| VipState::new(config.clone(), first_term, now)).collect(),
-            positions: positions(configs),
-            by_id: positions(configs).into_values().collect(),
+            positions: BTreeMap::new(),
+            by_id: Arc::default(),
             shared: SharedConditions::default(),
             spare: SharedConditions::default(),
             fence_end: now,
@@ -87,14 +88,14 @@ impl Vips {
             guarded: Vec::new(),
             conflicts: 0,
             unreachable: 0,
-        }
+        };
+        vips.update_positions();
+        vips
     }
 
     /// Changes the configuration. A VIP that stays in it keeps its state.
     pub fn reconfigure(&mut self, configs: &[VipConfig], first_term: Term, now: Instant) {
         let mut old = std::mem::take(&mut self.list);
-        self.positions = positions(configs);
-        self.by_id = self.positions.values().copied().collect();
         for config in configs {
             let known = old.iter().position(|vip| vip.id() == config.id).map(|at| old.swap_remove(at));
             let state = match known {
@@ -108,6 +109,15 @@ impl Vips {
                 None => VipState::new(config.clone(), first_term, now),
             };
             self.list.push(state);
+        }
+        self.update_positions();
+    }
+
+    fn update_positions(&mut self) {
+        self.positions = self.list.iter().map(VipState::id).zip(0..).collect();
+        self.by_id = self.positions.values().copied().collect();
+        for (position_by_id, at) in self.by_id.iter().enumerate() {
+            self.list[*at].position_by_id = position_by_id;
         }
     }
 
@@ -221,10 +231,6 @@ impl Vips {
     }
 }
 
-fn positions(configs: &[VipConfig]) -> BTreeMap<VipId, usize> {
-    configs.iter().map(|config| config.id).zip(0..).collect()
-}
-
 /// What this node knows about one VIP, and where its own candidacy stands.
 #[derive(Clone, Serialize)]
 pub(crate) struct VipState {
@@ -287,6 +293,11 @@ pub(crate) struct VipState {
     pub lease_deadline: Option<Instant>,
     #[serde(skip)] // no decision depends on it
     pub last_notified: LastNotified,
+    /// The next advert needs a new bid for this VIP.
+    #[serde(skip)] // with the model's one VIP, `Due` says the same
+    pub is_bid_outdated: bool,
+    #[serde(skip)] // follows from the other VIPs
+    position_by_id: usize,
 }
 
 impl VipState {
@@ -324,12 +335,21 @@ impl VipState {
             deadline: None,
             lease_deadline: None,
             last_notified: LastNotified::default(),
+            is_bid_outdated: true,
+            position_by_id: 0,
             config,
         }
     }
 
     pub fn id(&self) -> VipId {
         self.config.id
+    }
+
+    /// The bid for this VIP in a list that is ordered by ID.
+    pub fn bid_in<'a>(&self, bids: &'a [Bid]) -> Option<&'a Bid> {
+        // Usually, all nodes have the same VIPs.
+        let usual = bids.get(self.position_by_id).filter(|bid| bid.vip == self.id());
+        usual.or_else(|| bids.get(bids.binary_search_by_key(&self.id(), |bid| bid.vip).ok()?))
     }
 
     /// When the VIP must be checked again although nothing has changed.

@@ -111,19 +111,23 @@ impl Engine {
     }
 
     /// V4: tells all nodes `except` one which leases have ended, so that candidates can request these VIPs at once.
-    pub(super) fn send_freed(&mut self, freed: Vec<(VipId, Term)>, except: Option<NodeId>) {
+    pub(super) fn send_freed(&mut self, freed: Vec<(VipId, Term)>, except: Option<NodeId>, now: Instant) {
         if freed.is_empty() {
             return;
         }
         self.outbox.drop_delayed_answers(); // they contain the old verdicts
-        let me = self.me();
-        self.due.all_vips_changed();
-        for (vip, term) in &freed {
-            self.election.lease.freed(me, *vip, *term);
-        }
+        self.note_freed(self.me(), &freed, now);
         let message = Message::Freed(Freed { vips: freed });
         for to in self.election.listeners().into_iter().filter(|to| Some(*to) != except) {
             self.outbox.send(to, message.clone());
+        }
+    }
+
+    /// Notes that this voter's grants for these VIPs have ended.
+    pub(super) fn note_freed(&mut self, voter: NodeId, freed: &[(VipId, Term)], now: Instant) {
+        for (vip, term) in freed {
+            self.election.lease.freed(voter, *vip, *term);
+            self.schedule_vip(*vip, now);
         }
     }
 

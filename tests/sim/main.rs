@@ -12,6 +12,7 @@
 mod copies;
 mod edges;
 mod hostile;
+mod many_vips;
 mod pace;
 mod traces;
 
@@ -163,7 +164,9 @@ fn request_voters(world: &mut World) {
 }
 
 fn run_world(seed: u64, journals: Option<&Path>) -> World {
-    let mut world = World::new(plan(seed));
+    // With this many VIPs, some get a head start, and decisions can wait. Such runs take long.
+    let more_vips = if seed % 50 == 49 { 31 } else { 0 };
+    let mut world = World::new(Plan { vips: plan(seed).vips + more_vips, ..plan(seed) });
     world.journals = journals.map(Journals::new);
     for at in 0..world.hosts.len() {
         let pause = world.rng.u64(0..2 * SECOND);

@@ -107,15 +107,3 @@ fn new_cluster_document_with_the_same_voters_causes_no_advert() {
     world.feed(0, haclusterd_engine::Input::Voters(set));
     assert_eq!(world.hosts[0].messages, before);
 }
-
-/// The delay stands for the time that hosts need for such long lists, once they change.
-#[test]
-fn many_vips_go_straight_to_the_next_owner_although_their_answers_are_slow() {
-    let mut world = running(Plan { vips: 400, ..one_vip(0, 3) }, 3);
-    world.log.clear();
-    world.stop(0, false);
-    world.plan.delay = 30 * MS;
-    world.run_until(world.now + 200 * MS);
-    assert!(world.vips().into_iter().all(|vip| world.holders(vip).len() == 1));
-    assert_eq!(world.log.iter().filter(|line| line.contains(": taken over")).count(), 400);
-}

@@ -52,7 +52,7 @@ const FINISH_LIFETIME: u32 = 3;
 /// Interval at which this lifetime is renewed.
 const FINISH_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// If more VIPs than this are handed over together, their addresses move to the loopback interface after [`MOVE_DELAY`].
+/// If a host with more VIPs than this hands several of them over, their addresses move to the loopback interface after [`MOVE_DELAY`].
 const MAX_MOVED_AT_ONCE: usize = 64;
 /// A thousand addresses keep the core thread busy for 50 ms, just when the next owner needs its vote. After this time, most are gone
 /// anyway, because they have no connections. With this number of VIPs, addresses outlast their lease by half a second or more.
@@ -332,7 +332,8 @@ impl Installer {
         if !finished.is_empty() {
             inputs.push(Input::Removed(finished.iter().map(|(id, ..)| (*id, Ok(()))).collect()));
             if self.to_move.is_empty() {
-                let delay = if finished.len() > MAX_MOVED_AT_ONCE { MOVE_DELAY } else { Duration::ZERO };
+                let are_many = finished.len() > 1 && self.installed_vips.len() > MAX_MOVED_AT_ONCE;
+                let delay = if are_many { MOVE_DELAY } else { Duration::ZERO };
                 self.move_at = clock::now() + delay;
             }
             for (id, entries, next_hops) in finished {

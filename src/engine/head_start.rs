@@ -1,0 +1,37 @@
+//! Gives the first VIPs of a large handover a head start.
+//!
+//! Each step of a handover takes some time for each VIP. If a thousand VIPs took each step together, none would have its next owner
+//! before most of the work is done.
+
+use super::time::Instant;
+use std::time::Duration;
+
+/// Number of VIPs that are handed over first. Their bids fit into one packet.
+const FIRST_VIPS: usize = 16;
+/// Time for which the others wait. Further parts would take longer in all, because each needs adverts and answers of its own.
+const HEAD_START: Duration = Duration::from_millis(8);
+/// VIPs that are handed over within this time belong to the same handover.
+const HANDOVER_DURATION: Duration = Duration::from_secs(1);
+
+/// The latest handover of this node.
+#[derive(Clone, Default)]
+pub(crate) struct HeadStart {
+    began: Instant,
+    /// Number of VIPs since then.
+    vips: usize,
+}
+
+impl HeadStart {
+    /// Counts a VIP that this node begins to hand over.
+    pub fn count(&mut self, now: Instant) {
+        if now.since(self.began) >= HANDOVER_DURATION {
+            *self = HeadStart { began: now, vips: 0 };
+        }
+        self.vips += 1;
+    }
+
+    /// Until when further VIPs must wait. `None`: they need not.
+    pub fn end(&self, now: Instant) -> Option<Instant> {
+        Some(self.began + HEAD_START).filter(|end| self.vips >= FIRST_VIPS && now < *end)
+    }
+}

@@ -1,0 +1,68 @@
+//! Handovers of many VIPs at once.
+
+use super::edges::{isolate, one_vip, running};
+use super::*;
+
+/// More than get a head start.
+const VIPS: usize = 40;
+
+fn cluster(vips: usize) -> World {
+    running(Plan { vips: vips as u64, ..one_vip(0, 3) }, 3)
+}
+
+fn owned_by(world: &World, at: usize) -> usize {
+    world.vips().into_iter().filter(|vip| world.holders(*vip) == [at]).count()
+}
+
+#[test]
+fn old_owner_serves_most_vips_until_the_next_one_has_the_first() {
+    let mut world = cluster(VIPS);
+    world.plan.delay = MS / 5;
+    world.stop(0, false);
+    world.run_until(world.now + 3 * MS);
+    assert_eq!((owned_by(&world, 0), owned_by(&world, 1) + owned_by(&world, 2)), (VIPS - 16, 16));
+    world.run_until(world.now + 15 * MS);
+    assert_eq!(owned_by(&world, 1) + owned_by(&world, 2), VIPS);
+}
+
+#[test]
+fn owner_that_fails_during_the_head_start_causes_no_second_owner() {
+    let faults: [fn(&mut World, usize); 3] = [World::pause, World::kill, isolate];
+    for fault in faults {
+        let mut world = cluster(VIPS);
+        world.stop(0, false);
+        world.run_until(world.now + 2 * MS);
+        fault(&mut world, 0);
+        world.run_until(world.now + 600 * MS);
+        assert_eq!(owned_by(&world, 1) + owned_by(&world, 2), VIPS);
+        assert!(world.violations.is_empty(), "{:?}", world.violations);
+    }
+}
+
+/// The delay stands for the time that hosts need for such long lists, once they change.
+#[test]
+fn many_vips_go_straight_to_the_next_owner_although_their_answers_are_slow() {
+    let mut world = cluster(400);
+    world.log.clear();
+    world.stop(0, false);
+    world.plan.delay = 30 * MS;
+    world.run_until(world.now + 200 * MS);
+    assert!(world.vips().into_iter().all(|vip| world.holders(vip).len() == 1));
+    assert_eq!(world.log.iter().filter(|line| line.contains(": taken over")).count(), 400);
+}
+
+/// With so many VIPs, the next regular probe is seconds away.
+#[test]
+fn free_vips_are_probed_at_once_if_their_last_probe_was_lost() {
+    let mut world = cluster(200);
+    world.set_health(2, false);
+    world.kill(1);
+    world.cut.insert((1, 0));
+    world.start(1);
+    world.run_until(world.now + 100 * MS);
+    world.cut.clear();
+    world.run_until(world.now + 2 * SECOND);
+    world.power_off(0);
+    world.run_until(world.now + 600 * MS);
+    assert_eq!(owned_by(&world, 1), 200);
+}
