@@ -362,6 +362,11 @@ impl Fence {
         Ok(!is_intact)
     }
 
+    /// Whether another program may have changed the ruleset since the last transaction.
+    pub fn may_be_changed(&mut self) -> bool {
+        self.socket.generation().map_or(true, |generation| Some(generation) != self.generation)
+    }
+
     /// From the next renewal on, the fence also covers these interfaces, because packets for a VIP can arrive there as
     /// well.
     pub fn set_extra_interfaces(&mut self, interfaces: BTreeSet<u32>) {

@@ -41,7 +41,8 @@ pub struct FenceThread {
 
 #[derive(Debug)]
 struct Thread {
-    commands: SyncSender<Command>,
+    /// With boxes, because the queue allocates all its places at the start.
+    commands: SyncSender<Box<Command>>,
     handle: JoinHandle<()>,
     fence: Arc<Mutex<Fence>>,
 }
@@ -75,6 +76,18 @@ enum Command {
     End,
 }
 
+impl Command {
+    /// Whether the kernel would need milliseconds to report each changed address to [`watch`].
+    fn is_large(&self) -> bool {
+        const MANY: usize = 100;
+        match self {
+            Command::Open(entries, _) | Command::Finish(entries, _) => entries.len() >= MANY,
+            Command::ExpectConnections(addrs) | Command::Close(addrs, _) => addrs.len() >= MANY,
+            _ => false,
+        }
+    }
+}
+
 impl FenceThread {
     /// Starts the fence and its thread. If there can be no fence, logs the reason. For the arguments, see
     /// [`Fence::start`].
@@ -84,11 +97,11 @@ impl FenceThread {
         let thread = Fence::start(keep, leases).map_err(|error| error.to_string()).and_then(|fence| {
             let (commands, inbox) = sync_channel(MAX_QUEUED_COMMANDS);
             let counters = counters.clone();
-            watch(commands.clone());
+            let events = watch(commands.clone());
             let thread = std::thread::Builder::new().name("fence".into());
             let fence = Arc::new(Mutex::new(fence));
             let shared = fence.clone();
-            let handle = thread.spawn(move || run(&shared, &inbox, &counters));
+            let handle = thread.spawn(move || run(&shared, &inbox, events.as_deref(), &counters));
             handle.map(|handle| Thread { commands, handle, fence }).map_err(|error| error.to_string())
         });
         if let Err(reason) = &thread {
@@ -227,7 +240,7 @@ impl FenceThread {
     fn queue(&self, command: Command) -> bool {
         let Ok(thread) = &self.thread else { return false };
         self.counters.pending.fetch_add(1, Ordering::Relaxed);
-        match thread.commands.try_send(command) {
+        match thread.commands.try_send(Box::new(command)) {
             Ok(()) => true,
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
                 self.counters.pending.fetch_sub(1, Ordering::Relaxed);
@@ -240,7 +253,7 @@ impl FenceThread {
     /// Ends the thread and removes the fence.
     pub fn remove(self) {
         let Ok(Thread { commands, handle, fence }) = self.thread else { return };
-        let _ = commands.send(Command::End);
+        let _ = commands.send(Box::new(Command::End));
         let _ = handle.join();
         let fence = Arc::into_inner(fence).and_then(|fence| fence.into_inner().ok());
         if let Some(Err(error)) = fence.map(Fence::remove) {
@@ -254,34 +267,45 @@ fn timeout_for(fence_entries: &[FenceEntry]) -> Duration {
 }
 
 /// Starts a thread that has the fence repaired as soon as a table was deleted. Without it, that happens at the next renewal.
-/// The thread ends with the first deletion after the fence's thread.
-fn watch(commands: SyncSender<Command>) {
+/// The thread ends with the first deletion after the fence's thread. Returns its socket. `None`: it does not run.
+fn watch(commands: SyncSender<Box<Command>>) -> Option<Arc<EventSocket>> {
     let thread = std::thread::Builder::new().name("fence-events".into());
-    let outcome = EventSocket::open().and_then(|events| {
+    let outcome = EventSocket::open().map(Arc::new).and_then(|socket| {
+        let events = socket.clone();
         thread.spawn(move || {
             realtime::raise();
             while events.wait_for_deletion().is_ok()
-                && !matches!(commands.try_send(Command::Repair), Err(TrySendError::Disconnected(_)))
+                && !matches!(commands.try_send(Box::new(Command::Repair)), Err(TrySendError::Disconnected(_)))
             {
             }
-        })
+        })?;
+        Ok(socket)
     });
-    if let Err(error) = outcome {
-        tracing::warn!("the fence is repaired later if another program removes it: {error}");
-    }
+    outcome
+        .inspect_err(|error| {
+            tracing::warn!("the fence is repaired later if another program removes it: {error}")
+        })
+        .ok()
 }
 
 /// Carries out commands until the queue is closed.
-fn run(fence: &Mutex<Fence>, inbox: &Receiver<Command>, counters: &Counters) {
+fn run(
+    fence: &Mutex<Fence>,
+    inbox: &Receiver<Box<Command>>,
+    events: Option<&EventSocket>,
+    counters: &Counters,
+) {
     realtime::raise();
     while let Ok(command) = inbox.recv() {
         counters.started_at.store(clock::now().micros(), Ordering::Relaxed);
         let mut fence = locked(fence);
-        if !matches!(command, Command::Repair | Command::End) {
+        if !matches!(*command, Command::Repair | Command::End) {
             counters.pending.fetch_sub(1, Ordering::Relaxed);
         }
+        let paused = events.filter(|_| command.is_large());
+        paused.inspect(|events| events.pause());
         let mut waiting_caller = None;
-        let outcome = match command {
+        let mut outcome = match *command {
             Command::Open(fence_entries, answer) => {
                 waiting_caller = answer;
                 fence.open(&fence_entries).map(|opened| count_repair(opened.repaired, counters))
@@ -308,6 +332,12 @@ fn run(fence: &Mutex<Fence>, inbox: &Receiver<Command>, counters: &Counters) {
             Command::Repair => fence.repair().map(|repaired| count_repair(repaired, counters)),
             Command::End => break,
         };
+        if let Some(events) = paused {
+            events.resume();
+            if fence.may_be_changed() {
+                outcome = outcome.and(fence.repair().map(|repaired| count_repair(repaired, counters)));
+            }
+        }
         counters.started_at.store(0, Ordering::Relaxed);
         if outcome.is_err() {
             counters.failures.fetch_add(1, Ordering::Relaxed);

@@ -445,6 +445,25 @@ fn failed_commands_are_counted_once() {
     });
 }
 
+/// The thread receives no events while it changes many addresses.
+#[test]
+fn deleted_table_is_noticed_after_a_change_of_many_addresses() {
+    wired(|| async {
+        let fence = FenceThread::start(&[], &[LONG]);
+        let until = clock::now() + LONG;
+        let entry = |addr: u32| FenceEntry { ifindex: 1, addr: Ipv4Addr::from_bits(addr).into(), until };
+        // A busy machine may be too slow for some of these entries.
+        let _ = fence.open((1..=100).map(entry).collect()).await;
+        while fence.open(Vec::new()).await != Ok(true) {}
+        let repairs = fence.repairs();
+        run("nft delete table netdev haclusterd");
+        while fence.repairs() == repairs {
+            tokio::time::sleep(PACE).await;
+        }
+        fence.remove();
+    });
+}
+
 #[test]
 fn missing_capability_is_named() {
     let without = ["setpriv", "--bounding-set=-net_admin", "--"];

@@ -27,6 +27,7 @@ pub const GENERATION_STEP: &str = "report the generation of its nftables ruleset
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
 const NFT_MSG_GETGEN: u8 = 16;
 const NFTA_GEN_ID: u16 = 1;
+const NFNLGRP_NFTABLES: u32 = 7;
 
 #[derive(Debug)]
 pub struct Socket {
@@ -41,11 +42,21 @@ pub struct EventSocket(Netlink);
 
 impl EventSocket {
     pub fn open() -> io::Result<EventSocket> {
-        const NFNLGRP_NFTABLES: u32 = 7;
         let mut netlink = Netlink::new(NETLINK_NETFILTER)?;
         netlink.bind_auto()?;
         netlink.add_membership(NFNLGRP_NFTABLES)?;
         Ok(EventSocket(netlink))
+    }
+
+    /// Receives no events until [`EventSocket::resume`].
+    pub fn pause(&self) {
+        // This and `add_membership` only fail for an unknown group.
+        let _ = self.0.drop_membership(NFNLGRP_NFTABLES);
+    }
+
+    /// Receives events again.
+    pub fn resume(&self) {
+        let _ = self.0.add_membership(NFNLGRP_NFTABLES);
     }
 
     /// Returns once a table was deleted, or events were lost.
