@@ -16,7 +16,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 /// Maximum number of lines that wait to be written: a few for each VIP, because all VIPs can move at once. Their memory is
 /// allocated at the start.
-const MAX_QUEUED_LINES: usize = 8192;
+const MAX_QUEUED_LINES: usize = 4096;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
