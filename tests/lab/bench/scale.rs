@@ -259,16 +259,13 @@ impl Meter {
 
 fn usage(lab: &Lab, host: usize) -> Usage {
     let pid = lab.nodes[host - 1].pid().as_raw_nonzero();
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let words: Vec<f64> =
-        stat.rsplit(')').next().unwrap().split_whitespace().map(|w| w.parse().unwrap_or(0.0)).collect();
     let [packets_in, bytes, packets_out] = counters(lab.net, host);
     Usage {
-        // utime and stime of the process, in hundredths of a second.
-        cpu: (words[11] + words[12]) / 100.0,
+        // In nanoseconds. The hundredths of a second in `stat` are too coarse for a daemon at rest.
+        cpu: sum_of_threads(pid.get(), "schedstat", "") / 1e9,
         packets: [packets_out, packets_in],
         bytes,
-        wakeups: wakeups(pid.get()),
+        wakeups: sum_of_threads(pid.get(), "status", "voluntary_ctxt_switches:"),
     }
 }
 
@@ -280,11 +277,11 @@ fn counters(net: Net, host: usize) -> [f64; 3] {
     [numbers[1], numbers[8], numbers[9]]
 }
 
-/// Returns how often the threads of the process have waited voluntarily.
-fn wakeups(pid: i32) -> f64 {
+/// Adds up the number after `name` in this file of each thread of the process.
+fn sum_of_threads(pid: i32, file: &str, name: &str) -> f64 {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
-    let status = tasks.filter_map(|task| fs::read_to_string(task.path().join("status")).ok());
-    status.map(|text| field(&text, "voluntary_ctxt_switches:")).sum()
+    let texts = tasks.filter_map(|task| fs::read_to_string(task.path().join(file)).ok());
+    texts.map(|text| field(&text, name)).sum()
 }
 
 fn resident_mb(pid: Pid) -> f64 {
