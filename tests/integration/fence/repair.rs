@@ -189,7 +189,10 @@ fn large_set_can_be_loaded_during_renewals() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, format!("{table}\ndelete {table}\n{table} {{\n{set}\n}}\n")).unwrap();
         let clients = clients(PACE);
+        let mut renew = || drop(fence.open(&fence_entries(v0, clock::now() + lease)).unwrap());
         for _ in 0..2 {
+            // The first renewals need transactions, also after a change by another program. Those would wait for nft, however long it takes.
+            (0..3).for_each(|_| renew());
             let mut nft = Command::new("nft").arg("-f").arg(file.path()).spawn().unwrap();
             let began = clock::now();
             let status = loop {
@@ -197,7 +200,7 @@ fn large_set_can_be_loaded_during_renewals() {
                     break status;
                 }
                 assert!(clock::now().since(began) < LEASE * 50, "nft does not end");
-                let _ = fence.open(&fence_entries(v0, clock::now() + lease)).unwrap();
+                renew();
                 sleep(LEASE / 10);
             };
             assert!(status.success());
