@@ -114,6 +114,7 @@ impl Engine {
         let mut macs: Vec<MacAddr> = vip_macs.chain(self.host.macs.iter().copied()).collect();
         macs.sort_unstable();
         macs.dedup();
+        // While the first VIPs have a head start, the record stays the same: a new one would make all nodes check all VIPs.
         let is_candidate =
             self.vips.iter().any(|vip| vip.is_owned_here() || self.advertised_priority(vip, now).is_some());
         self.outbox.publish(MemberRecord {

@@ -77,6 +77,7 @@ impl Due {
     /// VIPs were checked: `all`, or only those that were due. `next`: when the next one must be checked.
     pub fn vips_checked(&mut self, all: bool, next: Option<Instant>) {
         self.next_check = next;
+        // VIPs may have been removed from the configuration.
         self.bids_outdated |= all;
         self.report |= self.bids_outdated;
     }

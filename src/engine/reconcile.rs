@@ -132,6 +132,7 @@ impl Engine {
         let owns = vip.is_owned_here();
         let better = if owns { self.better_candidate(vip, now) } else { None };
         self.vips[at].free_since = if free { vip.free_since.or(Some(now)) } else { None };
+        // After `free_since`, because a free VIP may have to be probed at once.
         let need = self.probe_need(&self.vips[at], now);
         let vip = &mut self.vips[at];
         vip.better_candidate = match (vip.better_candidate, better) {

@@ -267,7 +267,7 @@ fn timeout_for(fence_entries: &[FenceEntry]) -> Duration {
 }
 
 /// Starts a thread that has the fence repaired as soon as a table was deleted. Without it, that happens at the next renewal.
-/// The thread ends with the first deletion after the fence's thread. Returns its socket. `None`: it does not run.
+/// The thread ends with the first deletion after the fence's thread. Returns the socket for events. `None`: the thread did not start.
 fn watch(commands: SyncSender<Box<Command>>) -> Option<Arc<EventSocket>> {
     let thread = std::thread::Builder::new().name("fence-events".into());
     let outcome = EventSocket::open().map(Arc::new).and_then(|socket| {

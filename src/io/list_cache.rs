@@ -154,7 +154,7 @@ impl<T> Default for History<T> {
 }
 
 impl<T: Entry> History<T> {
-    /// Removes from a list what the receiver already `has`. `name`: that of the list.
+    /// Removes from a list what the receiver already `has`. `name`: the name of the whole list.
     fn leave_out(&mut self, list: &mut Arc<[T]>, name: Option<ListName>, has: Option<ListName>) -> List {
         let Some(name) = name else { return List::Whole };
         // If the receiver could not use the changes, it gets the whole list next.

@@ -29,7 +29,7 @@ pub fn release_unused(config: &Config) {
         || !config.services.is_empty()
         || config.vips.iter().any(|vip| vip.announce.cloud().is_some() || !vip.balance.is_empty());
     release_code(needs_optional_code);
-    // SAFETY: the callback reads no more than the C library passes to it.
+    // SAFETY: the callback only reads the description that the C library passes to it.
     unsafe { libc::dl_iterate_phdr(Some(release_library), std::ptr::null_mut()) };
 }
 

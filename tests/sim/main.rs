@@ -164,7 +164,7 @@ fn request_voters(world: &mut World) {
 }
 
 fn run_world(seed: u64, journals: Option<&Path>) -> World {
-    // With this many VIPs, some get a head start, and decisions can wait. Such runs take long.
+    // With 32 VIPs or more, some get a head start, and decisions can wait. Such runs take long.
     let more_vips = if seed % 50 == 49 { 31 } else { 0 };
     let mut world = World::new(Plan { vips: plan(seed).vips + more_vips, ..plan(seed) });
     world.journals = journals.map(Journals::new);

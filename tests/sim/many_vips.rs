@@ -3,7 +3,7 @@
 use super::edges::{isolate, one_vip, running};
 use super::*;
 
-/// More than get a head start.
+/// Enough VIPs that some of them wait during the head start.
 const VIPS: usize = 40;
 
 fn cluster(vips: usize) -> World {
@@ -51,7 +51,7 @@ fn many_vips_go_straight_to_the_next_owner_although_their_answers_are_slow() {
     assert_eq!(world.log.iter().filter(|line| line.contains(": taken over")).count(), 400);
 }
 
-/// With so many VIPs, the next regular probe is seconds away.
+/// With 200 VIPs, the next regular probe is seconds away.
 #[test]
 fn free_vips_are_probed_at_once_if_their_last_probe_was_lost() {
     let mut world = cluster(200);
