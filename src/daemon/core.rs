@@ -95,7 +95,7 @@ pub(super) fn run(
     let wants_realtime = args.config.node.realtime;
     let (realtime, resident) =
         (wants_realtime && realtime::raise(), wants_realtime && realtime::stay_resident());
-    let packet_sockets = runtime.block_on(async {
+    let packet_sockets = runtime.block_on(Box::pin(async {
         match open(args, realtime, resident).await {
             Ok((core, transport, end_sender)) => {
                 let _ = ready.send(Ok(transport.clone()));
@@ -121,7 +121,7 @@ pub(super) fn run(
                 Vec::new()
             }
         }
-    });
+    }));
     drop(runtime);
     // The kernel takes about 10 ms for each, but can close them at the same time. The next incarnation has to wait for that.
     std::thread::scope(|scope| {

@@ -244,10 +244,12 @@ impl Start {
 /// # Errors
 /// If it cannot start, for example because of the configuration, a missing capability or a second daemon; or if one of
 /// its threads fails.
+#[inline(never)] // the code of its caller is released after the start
 pub fn run(options: Options) -> Result<(), DaemonError> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(2).build()?;
-    let result = runtime.block_on(async {
+    // With a box, because the stack would get several copies of this large future.
+    let result = runtime.block_on(Box::pin(async {
         let signals = Signals::listen()?;
         let start = prepare(options)?;
         if start.saved_state.is_none() {
@@ -285,7 +287,7 @@ pub fn run(options: Options) -> Result<(), DaemonError> {
         }
         core.map_err(|_| DaemonError::CoreEnded)?;
         result
-    });
+    }));
     // Do not wait longer for a write to a disk that hangs.
     runtime.shutdown_timeout(FINAL_WRITE_TIMEOUT);
     result

@@ -18,8 +18,9 @@ SECTIONS {
         *(.text.*10haclusterd3cli[24-9]* .text.*10haclusterd3cli1[0-9]* .text.*10haclusterd3cli3[!l]* .text.*2io4join*)
         *(.text.*clap_* .text.*ratatui* .text.*crossterm* .text.*kasuari* .text.*7similar* .text.*4roff*)
         *(.text.*6checks4once* .text.*13prepare_nginx* .text.*6daemon8settings* .text.*2io6survey* .text.*12interface_to*)
+        *(.text._RNCNv*15answering_hosts*)
         /* Configuration and state files. */
-        *(.text.*keepalived* .text.*6config5parse* .text.*6config5write* .text.*6config5error*)
+        *(.text.*keepalived* .text.*6config5parse* .text.*6config5write* .text.*6config5error* .text._RNv*6config7routing5route)
         *(.text.*[0-9]toml* .text.*10serde_json2de* .text.*10serde_json5value* .text.*9SliceRead*)
         *(.text.*6checks4conf* .text._RNCNv*4Core6reload* .text._RNv*4glob* .text._RNv*13engine_config)
         /* The start. */
@@ -27,7 +28,7 @@ SECTIONS {
         *(.text._RNv*3cli3log5start .text._RNv*5state12load_cluster .text._RNv*11saved_state4load .text._RNv*6events4read)
         *(.text._RNv*6Header6engine .text._RNv*8recorder6record .text._RNv*10Dispatcher4open)
         /* Mail and the web page. */
-        *(.text.*6lettre* .text.*4idna* .text.*icu_* .text.*2io3web* .text.*prometheus_client* .text._RI*6Mailer4open* .text.*4role6Server*)
+        *(.text.*6lettre* .text.*4idna* .text.*icu_* .text.*2io3web* .text.*prometheus_client* .text.*5hooks4mail* .text.*4role6Server*)
         /* Reports of bugs. */
         *(.text.*netlink_packet*5Debug3fmt* .text.*rustls*5Debug3fmt* .text.*quinn_proto*5Debug3fmt* .text.*haclusterd*5Debug3fmt*)
         *(.text.*5gimli* .text.*addr2line* .text.*backtrace_rs* .text.*rustc_demangle* .text.*miniz_oxide*)

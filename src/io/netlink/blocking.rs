@@ -2,6 +2,7 @@
 
 use super::attributes::octets;
 pub use netlink_sys::protocols::{NETLINK_GENERIC, NETLINK_SOCK_DIAG};
+use rustix::buffer::spare_capacity;
 use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{RecvFlags, recv};
@@ -28,7 +29,7 @@ impl BlockingSocket {
     pub fn open(protocol: isize) -> io::Result<BlockingSocket> {
         let socket = netlink_sys::Socket::new(protocol)?;
         set_socket_timeout(&socket, Timeout::Recv, Some(super::ANSWER_TIMEOUT))?;
-        Ok(BlockingSocket { socket, buffer: vec![0; 64 * 1024] })
+        Ok(BlockingSocket { socket, buffer: Vec::with_capacity(64 * 1024) })
     }
 
     /// Sends a request with [`NLM_F_ACK`] or [`NLM_F_DUMP`], and passes the content of each answer to `found`. If that breaks, the socket
@@ -46,11 +47,12 @@ impl BlockingSocket {
             [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], request];
         self.socket.send(&message.concat(), 0)?;
         loop {
-            let length = match recv(&self.socket, &mut self.buffer[..], RecvFlags::empty()) {
+            self.buffer.clear();
+            match recv(&self.socket, spare_capacity(&mut self.buffer), RecvFlags::empty()) {
                 Err(Errno::INTR) => continue,
-                result => result?.0,
+                result => result?,
             };
-            let mut rest = &self.buffer[..length];
+            let mut rest = &self.buffer[..];
             while let Some(length) = octets(rest, 0).map(u32::from_ne_bytes) {
                 let Some(message) =
                     rest.get(..length as usize).filter(|message| message.len() >= HEADER_LENGTH)
