@@ -69,6 +69,8 @@ const MAX_JIFFY: Duration = Duration::from_millis(10);
 /// sent again. The kernel gets a relative time, so an entry can end too late by this much. That is safe, because it is
 /// half of `LEASE_MARGIN` in `src/engine/time.rs`, by which an owner's lease ends earlier than its voters' grants.
 const MAX_SEND_TIME: Duration = Duration::from_millis(5);
+/// An entry is gone for certain this long after its end, even if the kernel's ticks are late.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(1);
 /// How often something is tried again that took too long or was disturbed by another program.
 const MAX_ATTEMPTS: u32 = 3;
 /// Maximum number of addresses in one transaction, which takes up to 2 ms.
@@ -141,6 +143,8 @@ struct Guarded {
     ifindex: u32,
     /// When the address's entry ends. `None`: it has no entry.
     until: Option<Instant>,
+    /// The latest end that the kernel may know for its own entry. The common end cannot shorten that.
+    sent_until: Option<Instant>,
     /// When the kernel was last told to guard this address for [`GUARD_TTL`].
     guard_sent_at: Option<Instant>,
     /// When the daemon last opened, closed or guarded this address.
@@ -154,8 +158,9 @@ struct Guarded {
 enum Listed {
     /// In none that lets packets pass.
     Blocked,
-    /// Not in [`Set::Finish`].
-    Served,
+    /// Not in [`Set::Finish`]. With the time after which it is not in [`Set::Lease`] either, on a clock that stands still while the host is
+    /// suspended, as the kernel's timeouts do.
+    Served(std::time::Instant),
     /// Only in [`Set::Finish`].
     Finishing,
     Anywhere,
@@ -217,19 +222,14 @@ impl Fence {
     /// If these addresses and those with the common end can all end at about the same time, lets all of them have the
     /// common end. Returns true if it was extended without a transaction, so that nothing is left to do.
     fn renew_with_common_end(&mut self, addrs: &[IpAddr], now: Instant) -> Result<bool, FenceError> {
-        let until = |addr: &IpAddr| self.guarded.get(addr)?.until;
-        let ends = || self.with_common_end.iter().chain(addrs).filter_map(until);
-        let Some((first, last)) = ends().min().zip(ends().max()) else { return Ok(false) };
-        let alike = first.since(now) * 10 >= last.since(now) * 9;
-        let has_recent_guard = |addr: &IpAddr| {
-            self.with_common_end.contains(addr)
-                && self.guarded.get(addr).is_some_and(|guarded| guarded.has_recent_guard(now))
-        };
-        if alike && addrs.iter().all(has_recent_guard) && self.extend_common_end(first)? {
+        let end = self.possible_common_end(addrs, now);
+        if let Some(end) = end.filter(|_| self.have_common_end(addrs, now))
+            && self.extend_common_end(end)?
+        {
             return Ok(true);
         }
         // The new addresses need a transaction. They can only have the common end if it is not later than their own.
-        let together = alike && self.common_end.is_none_or(|common_end| common_end <= first);
+        let together = end.is_some_and(|end| self.common_end.is_none_or(|common_end| common_end <= end));
         for addr in addrs {
             if together {
                 self.with_common_end.insert(*addr)
@@ -238,6 +238,39 @@ impl Fence {
             };
         }
         Ok(false)
+    }
+
+    /// Like [`Fence::open`], but without a transaction, as [`Fence::try_keep`]. If this returns false, call [`Fence::open`].
+    pub fn try_open(&mut self, fence_entries: &[FenceEntry]) -> bool {
+        let addrs: Vec<IpAddr> = fence_entries.iter().map(|entry| entry.addr).collect();
+        let now = clock::now();
+        if !(self.record_entries(fence_entries).unwrap_or(false) && self.have_common_end(&addrs, now)) {
+            return false;
+        }
+        match self.possible_common_end(&addrs, now) {
+            // Only the lifetime of the addresses is renewed.
+            Some(end) if Some(end) == self.common_end => !self.may_be_changed(),
+            Some(end) => self.extend_common_end(end).unwrap_or(false),
+            None => false,
+        }
+    }
+
+    /// The earliest end of these addresses and of those with the common end. `None`: that would shorten some of them by more than a tenth.
+    fn possible_common_end(&self, addrs: &[IpAddr], now: Instant) -> Option<Instant> {
+        let until = |addr: &IpAddr| self.guarded.get(addr)?.until;
+        let ends = || self.with_common_end.iter().chain(addrs).filter_map(until);
+        let (first, last) = ends().min().zip(ends().max())?;
+        (first.since(now) * 10 >= last.since(now) * 9).then_some(first)
+    }
+
+    /// Whether all these addresses have the common end, keep it for long enough without a transaction, and have no own entry that lasts
+    /// longer than their lease (S8).
+    fn have_common_end(&self, addrs: &[IpAddr], now: Instant) -> bool {
+        let suffices =
+            |guarded: &Guarded| guarded.has_recent_guard(now) && guarded.sent_until <= guarded.until;
+        addrs
+            .iter()
+            .all(|addr| self.with_common_end.contains(addr) && self.guarded.get(addr).is_some_and(suffices))
     }
 
     /// Extends all entries that are open now, at the cost of one. On an error, they end as before. Returns true if
@@ -525,11 +558,17 @@ impl Fence {
         let devices = present(&self.socket, wanted);
         for FenceEntry { ifindex, addr, until } in fence_entries.iter().copied() {
             let until = devices.contains_key(&ifindex).then_some(until);
-            let (guard_sent_at, listed) = self
-                .guarded
-                .get(&addr)
-                .map_or((None, Listed::Anywhere), |old| (old.guard_sent_at, old.listed));
-            self.guarded.insert(addr, Guarded { ifindex, until, guard_sent_at, requested_at: now, listed });
+            let new = Guarded {
+                ifindex,
+                until,
+                sent_until: None,
+                guard_sent_at: None,
+                requested_at: now,
+                listed: Listed::Anywhere,
+            };
+            let update =
+                |old: &mut Guarded| (old.ifindex, old.until, old.requested_at) = (ifindex, until, now);
+            self.guarded.entry(addr).and_modify(update).or_insert(new);
         }
         Ok(devices.iter().all(|(ifindex, name)| self.devices.get(ifindex) == Some(name)))
     }
@@ -641,32 +680,44 @@ impl Fence {
             // `commit` counts a generation for each transaction, but the kernel only for those that change something.
             old_guards.extend(known.first());
         }
-        let may_pass = those(&|guarded| matches!(guarded.listed, Listed::Served | Listed::Anywhere));
+        let may_lack_guard = those(&|guarded| guarded.listed == Listed::Anywhere);
+        let new_guards: BTreeSet<IpAddr> = old_guards.iter().copied().chain(may_lack_guard).collect();
+        let new_guards: Vec<_> = new_guards.into_iter().map(|addr| (addr, GUARD_TTL)).collect();
+        let may_pass = those(&|guarded| matches!(guarded.listed, Listed::Served(_) | Listed::Anywhere));
+        let began = std::time::Instant::now();
+        let may_have_entry = those(&|guarded| match guarded.listed {
+            Listed::Served(entry_gone_at) => began < entry_gone_at,
+            listed => listed == Listed::Anywhere,
+        });
         let may_finish = those(&|guarded| matches!(guarded.listed, Listed::Finishing | Listed::Anywhere));
         self.forget_listing(known);
         self.commit(|fence, batch, now| {
             let remaining = |addr: &IpAddr| Some((*addr, fence.remaining(*addr, now)?));
             let open: Vec<_> = known.iter().filter_map(remaining).collect();
             // Another program may have added addresses to the sets.
-            let [old_guards, may_pass, may_finish] = if fence.generation.is_some() {
-                [&old_guards[..], &may_pass, &may_finish]
-            } else {
-                [known; 3]
+            let (new_guards, [old_guards, may_pass, may_have_entry, may_finish]) = match fence.generation {
+                Some(_) => (&new_guards, [&old_guards[..], &may_pass, &may_have_entry, &may_finish]),
+                None => (&guards, [known; 4]),
             };
             elements::put(batch, Set::Kept, may_pass, &with_common_end);
-            elements::put(batch, Set::Guard, old_guards, &guards);
-            elements::put(batch, Set::Lease, may_pass, &open);
+            elements::put(batch, Set::Guard, old_guards, new_guards);
+            elements::put(batch, Set::Lease, may_have_entry, &open);
             fence.put_finishing(batch, may_finish, known, now);
         })?;
+        let committed_at = std::time::Instant::now();
         for addr in known {
             let Some(guarded) = self.guarded.get_mut(addr) else { continue };
             if !guarded.has_recent_guard(now) {
                 guarded.guard_sent_at = Some(now);
             }
+            guarded.sent_until = guarded.until;
             let passes = guarded.until.is_some() || self.with_common_end.contains(addr);
             guarded.listed = match (passes, self.finishing.contains(addr)) {
                 (false, false) => Listed::Blocked,
-                (true, false) => Listed::Served,
+                (true, false) => {
+                    let remaining = guarded.until.map_or(Duration::ZERO, |until| until.since(now));
+                    Listed::Served(committed_at + remaining + EXPIRY_MARGIN)
+                }
                 (false, true) => Listed::Finishing,
                 (true, true) => Listed::Anywhere,
             };
@@ -677,7 +728,8 @@ impl Fence {
     /// Call this before a transaction that may add these addresses to a set. It can take effect although its answer is lost.
     fn forget_listing(&mut self, addrs: &[IpAddr]) {
         for addr in addrs {
-            self.guarded.entry(*addr).and_modify(|guarded| guarded.listed = Listed::Anywhere);
+            let Some(guarded) = self.guarded.get_mut(addr) else { continue };
+            (guarded.listed, guarded.sent_until) = (Listed::Anywhere, guarded.sent_until.max(guarded.until));
         }
     }
 

@@ -143,7 +143,8 @@ impl FenceThread {
     pub fn open(&self, fence_entries: Vec<FenceEntry>) -> impl Future<Output = Result<bool, String>> + use<> {
         let (sender, answer) = oneshot::channel();
         let max_wait = timeout_for(&fence_entries);
-        let is_queued = self.queue(Command::Open(fence_entries, Some(sender)));
+        let is_queued = !self.try_directly(|fence| fence.try_open(&fence_entries))
+            && self.queue(Command::Open(fence_entries, Some(sender)));
         let counters = self.counters.clone();
         async move {
             if !is_queued {
@@ -171,11 +172,16 @@ impl FenceThread {
 
     /// Extends all entries that are open. Only waits if an end that would be too late must be removed.
     pub fn extend_all(&self, until: Instant) {
-        let Ok(thread) = &self.thread else { return };
-        let is_idle = self.counters.pending.load(Ordering::Relaxed) == 0;
-        if !(is_idle && thread.fence.try_lock().is_ok_and(|mut fence| fence.try_keep(until))) {
+        if !self.try_directly(|fence| fence.try_keep(until)) {
             self.queue(Command::ExtendAll(until));
         }
+    }
+
+    /// Calls `renew` in this thread if the fence's thread has nothing to do. Returns true if that has renewed the fence.
+    fn try_directly(&self, renew: impl FnOnce(&mut Fence) -> bool) -> bool {
+        let Ok(thread) = &self.thread else { return false };
+        let is_idle = self.counters.pending.load(Ordering::Relaxed) == 0;
+        is_idle && thread.fence.try_lock().is_ok_and(|mut fence| renew(&mut fence))
     }
 
     /// See [`Fence::guard`].

@@ -6,7 +6,7 @@
 //! - They have a short lifetime, so that the kernel removes them if the daemon no longer renews them.
 //!
 //! Each command opens a new socket, which takes about 30 µs. So no command has to reconnect, none gets another one's
-//! answer, and no flood of events can displace an answer.
+//! answer, and no flood of events can displace an answer. Only renewals, which are frequent, keep their socket as long as they succeed.
 
 pub(super) mod attributes;
 pub(super) mod blocking;
@@ -15,6 +15,7 @@ mod monitor;
 mod neighbors;
 pub mod routing;
 
+use super::locked;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use haclusterd_proto::MacAddr;
@@ -29,8 +30,8 @@ use std::future::Future;
 use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -180,6 +181,8 @@ pub struct Kernel {
     _monitor: Arc<JoinSet<()>>,
     /// An open connection for times when no file descriptor is left, so that a VIP can still be removed.
     spare: rtnetlink::Handle,
+    /// The connection of the last renewal. `None`: there was none yet, or it has failed.
+    renewals: Arc<Mutex<Option<rtnetlink::Handle>>>,
     resyncs: Arc<AtomicU64>,
 }
 
@@ -189,7 +192,7 @@ impl Kernel {
     pub async fn start(events: Events) -> Result<Kernel, KernelError> {
         let resyncs = Arc::new(AtomicU64::new(0));
         let monitor = monitor::start(events, resyncs.clone()).await?;
-        Ok(Kernel { _monitor: Arc::new(monitor), spare: connect()?, resyncs })
+        Ok(Kernel { _monitor: Arc::new(monitor), spare: connect()?, renewals: Arc::default(), resyncs })
     }
 
     /// How often events were lost, so that a new list was needed.
@@ -203,8 +206,10 @@ impl Kernel {
         &self,
         requests: &[AddressRequest],
     ) -> Result<Vec<Result<(), KernelError>>, KernelError> {
-        let handle = &self.connect();
-        let host_addresses = &match requests.iter().all(|request| request.present) {
+        let are_renewals = requests.iter().all(|request| request.present);
+        let last = locked(&self.renewals).take_if(|_| are_renewals);
+        let handle = &last.unwrap_or_else(|| self.connect());
+        let host_addresses = &match are_renewals {
             true => HostAddresses::default(),
             false => HostAddresses::new(list(handle).await?),
         };
@@ -215,7 +220,11 @@ impl Kernel {
             }
             false => add(handle, host_addresses, addresses).await,
         });
-        Ok(stream::iter(each).buffered(MAX_CONCURRENT_REQUESTS).collect().await)
+        let results: Vec<_> = stream::iter(each).buffered(MAX_CONCURRENT_REQUESTS).collect().await;
+        if are_renewals && results.iter().all(Result::is_ok) {
+            *locked(&self.renewals) = Some(handle.clone());
+        }
+        Ok(results)
     }
 
     /// Adds all of these addresses or none. Renews those that the daemon has added before.

@@ -228,6 +228,58 @@ fn entries_are_renewed_without_transactions() {
     wired(|| async { keep_open_together(&[LEASE * 3, LEASE]) });
 }
 
+/// S8: a third voter shortens the leases of a two-node cluster.
+#[test]
+fn shorter_lease_replaces_a_longer_entry() {
+    wired(|| async {
+        let v0 = host();
+        let fence = FenceThread::start(&[], &[LONG, LEASE]);
+        // The first call builds the table, and the second one gives the addresses the common end.
+        for lease in [LONG, LONG, LEASE] {
+            while fence.open(fence_entries(v0, clock::now() + lease).into()).await != Ok(true) {}
+        }
+        sleep(LEASE * 2);
+        none_answered();
+    });
+}
+
+/// The fence does not remove entries that have expired long ago.
+#[test]
+fn address_is_closed_and_opened_again_whatever_the_age_of_its_own_entry() {
+    wired(|| async {
+        let v0 = host();
+        let mut fence = Fence::start(&[], &[LONG]).unwrap();
+        for (own_entry, age) in [(LONG, Duration::ZERO), (LEASE, LEASE * 5), (LONG, Duration::ZERO)] {
+            let _ = fence.open(&fence_entries(v0, clock::now() + own_entry)).unwrap();
+            fence.keep(clock::now() + LONG).unwrap();
+            let clients = clients(PACE);
+            sleep(age.max(LEASE / 3));
+            all_answered(clients);
+            fence.close(&vips()).unwrap();
+            none_answered();
+        }
+    });
+}
+
+#[test]
+fn only_renewals_can_do_without_a_transaction() {
+    wired(|| async {
+        let v0 = host();
+        let entries = || fence_entries(v0, clock::now() + LONG);
+        let mut fence = Fence::start(&[], &[LONG]).unwrap();
+        assert!(!fence.try_open(&entries()));
+        (0..2).for_each(|_| drop(fence.open(&entries()).unwrap()));
+        // A busy machine may be too slow for an attempt.
+        assert!((0..10).any(|_| fence.try_open(&entries())));
+        fence.close(&vips()).unwrap();
+        assert!(!fence.try_open(&entries()));
+        none_answered();
+        let _ = fence.open(&entries()).unwrap();
+        run("nft flush set netdev haclusterd guard4");
+        assert!(!fence.try_open(&entries()));
+    });
+}
+
 fn keep_open_together(leases: &[Duration]) {
     let v0 = host();
     let mut fence = Fence::start(&[], leases).unwrap();

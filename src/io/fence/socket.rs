@@ -3,6 +3,7 @@
 
 use super::wire::{self, Batch, Bytes, Reply};
 use netlink_sys::{Socket as Netlink, SocketAddr};
+use rustix::buffer::spare_capacity;
 use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_send_buffer_size_force, set_socket_timeout};
 use rustix::net::{RecvFlags, netdevice, recv};
@@ -33,7 +34,7 @@ const NFNLGRP_NFTABLES: u32 = 7;
 pub struct Socket {
     netlink: Netlink,
     sequence: u32,
-    buffer: Box<[u8]>,
+    buffer: Vec<u8>,
 }
 
 /// Receives an event whenever any program changes the nftables ruleset.
@@ -61,10 +62,11 @@ impl EventSocket {
 
     /// Returns once a table was deleted, or events were lost.
     pub fn wait_for_deletion(&self) -> io::Result<()> {
-        let mut buffer = vec![0; RECEIVE_BUFFER_SIZE];
+        let mut buffer = Vec::with_capacity(RECEIVE_BUFFER_SIZE);
         loop {
-            match recv(&self.0, &mut buffer[..], RecvFlags::empty()) {
-                Ok((length, _)) if wire::has_deleted_table(&buffer[..length]) => return Ok(()),
+            buffer.clear();
+            match recv(&self.0, spare_capacity(&mut buffer), RecvFlags::empty()) {
+                Ok(_) if wire::has_deleted_table(&buffer) => return Ok(()),
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(Errno::NOBUFS) => return Ok(()),
                 Err(error) => return Err(error.into()),
@@ -101,7 +103,7 @@ impl Socket {
         set_socket_timeout(&netlink, Timeout::Recv, Some(ANSWER_TIMEOUT))?;
         // If this is not allowed, the default size has room for some hundred addresses.
         let _ = set_socket_send_buffer_size_force(&netlink, SEND_BUFFER_SIZE);
-        Ok(Socket { netlink, sequence: 1, buffer: vec![0; RECEIVE_BUFFER_SIZE].into() })
+        Ok(Socket { netlink, sequence: 1, buffer: Vec::with_capacity(RECEIVE_BUFFER_SIZE) })
     }
 
     /// The name of an interface. `None`: it does not exist.
@@ -146,13 +148,12 @@ impl Socket {
 
     /// The generation of the ruleset. Each transaction of any program raises it by one.
     pub fn generation(&mut self) -> Result<u32, Refusal> {
-        let answer =
-            self.request(NFT_MSG_GETGEN, wire::NLM_F_ACK, GENERATION_STEP, |_| ())?.unwrap_or_default();
+        let answer = self.request(NFT_MSG_GETGEN, 0, GENERATION_STEP, |_| ())?.unwrap_or_default();
         let number = answer.iter().find_map(|answer| wire::octets(wire::attribute(answer, NFTA_GEN_ID)?, 0));
         number.map(u32::from_be_bytes).ok_or(Refusal::of(Errno::BADMSG, GENERATION_STEP))
     }
 
-    /// Sends a request and collects the answers. `None`: the list changed while it was read.
+    /// Sends a request and collects the answers: one, unless it requests a list. `None`: the list changed while it was read.
     fn request(
         &mut self,
         kind: u8,
@@ -173,6 +174,9 @@ impl Socket {
                     Reply::Answer { attributes, consistent: answer_consistent } => {
                         consistent &= answer_consistent;
                         answers.push(attributes.to_vec());
+                        if flags & wire::NLM_F_DUMP == 0 {
+                            return Ok(Some(answers));
+                        }
                     }
                     Reply::Refused { errno, text } => {
                         return Err(Refusal { errno, step, text: text.map(str::to_owned) });
@@ -191,8 +195,9 @@ impl Socket {
     /// Waits for a datagram. Returns [`Errno::AGAIN`] after [`ANSWER_TIMEOUT`].
     fn receive(&mut self) -> Result<&[u8], Refusal> {
         loop {
-            match recv(&self.netlink, &mut self.buffer[..], RecvFlags::empty()) {
-                Ok((len, _)) => return Ok(&self.buffer[..len]),
+            self.buffer.clear();
+            match recv(&self.netlink, spare_capacity(&mut self.buffer), RecvFlags::empty()) {
+                Ok(_) => return Ok(&self.buffer),
                 Err(Errno::INTR) => {}
                 Err(errno) => return Err(Refusal::of(errno, ANSWER_STEP)),
             }

@@ -20,7 +20,7 @@ const NLM_F_REQUEST: u16 = 0x1;
 pub const NLM_F_DUMP: u16 = 0x300;
 pub const NLM_F_CREATE: u16 = 0x400;
 pub const NLM_F_APPEND: u16 = 0x800;
-pub const NLM_F_ACK: u16 = 0x4;
+const NLM_F_ACK: u16 = 0x4;
 /// In an answer: the list changed while it was read.
 const NLM_F_DUMP_INTR: u16 = 0x10;
 
