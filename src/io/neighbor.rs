@@ -148,11 +148,17 @@ impl Neighbor {
     /// Tells all hosts on the link that `addr` is here. For IPv4, sends both an ARP request and an ARP reply, because
     /// some hosts only accept one of them.
     pub fn announce(&self, addr: IpAddr) -> Result<(), NeighborError> {
+        self.announce_briefly(addr)?;
         match addr {
-            IpAddr::V4(addr) => {
-                self.send(&self.arp, &arp::Repr::gratuitous_request(self.mac, addr).emit())?;
-                self.send(&self.arp, &arp::Repr::gratuitous_reply(self.mac, addr).emit())
-            }
+            IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::gratuitous_reply(self.mac, addr).emit()),
+            IpAddr::V6(_) => Ok(()),
+        }
+    }
+
+    /// Like [`Neighbor::announce`], but with one frame: for IPv4, only the request (RFC 5227 2.3).
+    pub fn announce_briefly(&self, addr: IpAddr) -> Result<(), NeighborError> {
+        match addr {
+            IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::gratuitous_request(self.mac, addr).emit()),
             IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::unsolicited(self.mac, addr).emit()),
         }
     }

@@ -4,7 +4,9 @@
 use super::interfaces::Interfaces;
 use super::verify::Verifier;
 use crate::config::{Address, Vip};
+use crate::io::neighbor::{Neighbor, NeighborError};
 use haclusterd_proto::VipId;
+use std::net::IpAddr;
 
 /// Sends packets, and counts those that could not be sent.
 pub(super) struct Announcer {
@@ -16,18 +18,29 @@ pub(super) struct Announcer {
 impl Announcer {
     /// Announces those of the VIP's addresses that `filter` selects.
     pub fn announce(&mut self, vip: &Vip, interfaces: &Interfaces, filter: impl Fn(&Address) -> bool) {
-        for address in vip.all().filter(|address| filter(address)) {
-            if let Some(neighbor) = interfaces.neighbor_for(vip, address) {
-                self.unsent += u64::from(neighbor.announce(address.ip()).is_err());
-            }
-        }
+        self.send_for_each(vip, interfaces, filter, Neighbor::announce);
+    }
+
+    /// Announces each of the VIP's addresses with a single frame. A full announcement must follow.
+    pub fn announce_briefly(&mut self, vip: &Vip, interfaces: &Interfaces) {
+        self.send_for_each(vip, interfaces, |_| true, Neighbor::announce_briefly);
     }
 
     /// Asks whether another host has one of the VIP's addresses.
     pub fn probe(&mut self, vip: &Vip, interfaces: &Interfaces) {
-        for address in vip.all() {
+        self.send_for_each(vip, interfaces, |_| true, Neighbor::probe);
+    }
+
+    fn send_for_each(
+        &mut self,
+        vip: &Vip,
+        interfaces: &Interfaces,
+        filter: impl Fn(&Address) -> bool,
+        send: fn(&Neighbor, IpAddr) -> Result<(), NeighborError>,
+    ) {
+        for address in vip.all().filter(|address| filter(address)) {
             if let Some(neighbor) = interfaces.neighbor_for(vip, address) {
-                self.unsent += u64::from(neighbor.probe(address.ip()).is_err());
+                self.unsent += u64::from(send(neighbor, address.ip()).is_err());
             }
         }
     }

@@ -177,7 +177,7 @@ impl Installer {
             let added = new.into_iter().filter(|id| announces && self.is_complete(*id));
             added
                 .filter_map(|id| interfaces.vip(id))
-                .for_each(|vip| announcer.announce(vip, interfaces, |_| true));
+                .for_each(|vip| announcer.announce_briefly(vip, interfaces));
         }
         results
     }
