@@ -108,13 +108,11 @@ impl Connections {
     }
 }
 
-/// The sender has taken over a VIP, and why. Only operators need this: if the message is lost, nothing else changes.
+/// The sender has taken over VIPs, and why. Only operators need this: if the message is lost, nothing else changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Takeover {
-    /// The VIP that was taken over.
-    pub vip: VipId,
-    /// The term in which the sender owns the VIP.
-    pub term: Term,
+    /// Each VIP with the term in which the sender owns it.
+    pub vips: Vec<(VipId, Term)>,
     /// The reason, for operators: at most [`Takeover::MAX_WHY`] bytes, without control characters.
     pub why: String,
 }

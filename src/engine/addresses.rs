@@ -90,6 +90,9 @@ pub struct VipAddresses {
     fence_until: Instant,
     /// The lease has become shorter, so the kernel must get the new end of the addresses at once.
     shortened: bool,
+    /// The kernel's last answer was an error, so the next renewal is urgent.
+    #[serde(skip)] // only the time of that renewal depends on it
+    has_failed: bool,
 }
 
 /// What must be done with the addresses.
@@ -136,7 +139,13 @@ impl VipAddresses {
     /// `refresh`: interval between two announcements while the addresses are on this host. Zero turns them off.
     #[must_use]
     pub fn new(refresh: Duration) -> VipAddresses {
-        VipAddresses { state: State::Absent, refresh, fence_until: Instant::default(), shortened: false }
+        VipAddresses {
+            state: State::Absent,
+            refresh,
+            fence_until: Instant::default(),
+            shortened: false,
+            has_failed: false,
+        }
     }
 
     /// Changes the interval between two announcements.
@@ -244,6 +253,7 @@ impl VipAddresses {
     /// Processes the kernel's answer to [`AddressAction::Install`]. Returns true if the addresses have just been
     /// added.
     pub fn installed(&mut self, ok: bool, renew: Duration, now: Instant) -> bool {
+        self.has_failed = !ok;
         match (&self.state, ok) {
             (State::Adding, true) => {
                 let (first, refresh_at) = (Schedule::begin(now), now + renew);
@@ -321,10 +331,28 @@ impl VipAddresses {
     /// When [`VipAddresses::follow`] must be called again, if nothing changes.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
+        self.next_step().into_iter().chain(self.next_renewal()).min()
+    }
+
+    /// When the lifetime of the addresses must be extended. `None`: they are not on this host.
+    #[must_use]
+    pub fn next_renewal(&self) -> Option<Instant> {
         match self.state {
-            State::Held { announcing, verifying, refresh_at, .. } => {
-                announcing.next.into_iter().chain(verifying.next).chain([refresh_at]).min()
-            }
+            State::Held { refresh_at, .. } => Some(refresh_at),
+            _ => None,
+        }
+    }
+
+    /// Like [`VipAddresses::deadline`], but without regular renewals.
+    #[must_use]
+    pub fn next_step(&self) -> Option<Instant> {
+        match self.state {
+            State::Held { announcing, verifying, refresh_at, .. } => announcing
+                .next
+                .into_iter()
+                .chain(verifying.next)
+                .chain(self.has_failed.then_some(refresh_at))
+                .min(),
             State::Removing { retry_at, .. } => retry_at,
             State::Lost { readd_at } => Some(readd_at),
             State::Quiesce { remove_at } => Some(remove_at),

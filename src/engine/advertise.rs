@@ -56,7 +56,8 @@ impl Engine {
         last.cloned().unwrap_or_else(|| self.bid(&self.vips[at], now))
     }
 
-    fn bid(&self, vip: &VipState, now: Instant) -> Bid {
+    /// The bid for this VIP, as it must be now.
+    pub(super) fn bid(&self, vip: &VipState, now: Instant) -> Bid {
         let want = vip.candidacy.needs_lease();
         Bid {
             vip: vip.id(),

@@ -3,7 +3,7 @@
 use super::Config;
 use super::lease::Lease;
 use super::owner::Owner;
-use super::peers::{Expected, Peer, Peers};
+use super::peers::{Expected, Peer, Peers, public_parts};
 use super::time::{Instant, Timers};
 use super::vips::VipState;
 use super::voter::Voter;
@@ -226,8 +226,7 @@ impl Election {
         if *self.bids == *bids {
             return false; // the old list stays in use, because the same list is cheap to compare and to send
         }
-        let relevant = |bid: &Bid| (bid.vip, bid.priority, bid.ready, bid.holds, bid.pinned);
-        let concerns_all = !self.bids.iter().map(relevant).eq(bids.iter().map(relevant));
+        let concerns_all = !self.bids.iter().map(public_parts).eq(bids.iter().map(public_parts));
         self.bids = bids.into();
         self.lease.set_bids(&self.bids);
         concerns_all

@@ -2,6 +2,7 @@
 //!
 //! Nothing is decided here. `reconcile` does that afterwards, for the VIPs that these functions mark.
 
+use super::address_probe::Need;
 use super::addresses::VipAddresses;
 use super::health::Outcome;
 use super::local_health::FENCE_LATE;
@@ -12,7 +13,7 @@ use super::routers::RouterState;
 use super::time::Instant;
 use super::vips::{Broken, RecordedTakeover, VipState};
 use super::{Action, Config, Engine, Input};
-use haclusterd_proto::cluster::{Advert, Answer, Message, Takeover, is_same};
+use haclusterd_proto::cluster::{Advert, Answer, MAX_VIPS, Message, Takeover, is_same};
 use haclusterd_proto::control::{Health, Mode};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{MacAddr, NodeId, Role, Term, VipId};
@@ -24,7 +25,10 @@ impl Engine {
     pub(super) fn apply_input(&mut self, input: Input, now: Instant) {
         match &input {
             // The functions below mark the VIPs if there is anything new.
-            Input::Deadline | Input::Message { .. } | Input::Connected(..) => {}
+            Input::Deadline
+            | Input::Message { .. }
+            | Input::Connected(..)
+            | Input::AddressAnswered { .. } => {}
             // Many VIPs wait for their next deadline, so that the kernel removes their addresses together.
             Input::Connections(_) if self.vips.are_many() => {}
             Input::Connections(connections) => self.schedule_vip(connections.vip, now),
@@ -34,10 +38,15 @@ impl Engine {
                 if all.iter().all(|(_, result)| result.is_ok()) {
                     self.due.fence_updated();
                 }
-                all.iter().for_each(|(vip, _)| self.schedule_vip(*vip, now));
+                for (vip, result) in all {
+                    let is_held = |vip: &VipState| vip.addresses.is_held() && vip.broken.is_none();
+                    // A renewal that has succeeded changes nothing.
+                    if result.is_err() || !self.vips.get(*vip).is_some_and(is_held) {
+                        self.schedule_vip(*vip, now);
+                    }
+                }
             }
             Input::AddressLost(vip)
-            | Input::AddressAnswered { vip, .. }
             | Input::UnmanagedAddress { vip, .. }
             | Input::CloudAnswered { vip, .. }
             | Input::Tried { vip, .. } => self.schedule_vip(*vip, now),
@@ -94,13 +103,8 @@ impl Engine {
     /// Whether the decisions after this input can be left to a later call. With many VIPs, such inputs come by the
     /// thousand, and each decision looks at all VIPs.
     pub(super) fn can_wait(&self, input: &Input, now: Instant) -> bool {
-        let concerns_one_vip = matches!(
-            input,
-            Input::AddressAnswered { .. }
-                | Input::AddressLost(_)
-                | Input::Connections(_)
-                | Input::Message { message: Message::Takeover(_), .. }
-        );
+        let concerns_one_vip =
+            matches!(input, Input::AddressAnswered { .. } | Input::AddressLost(_) | Input::Connections(_));
         concerns_one_vip
             && self.vips.are_many()
             && self.routers.is_empty()
@@ -118,15 +122,22 @@ impl Engine {
             Message::Freed(freed) => self.note_freed(from, &freed.vips, now),
             Message::Move(command) => self.move_vip(&command, Some(from), now),
             Message::Observation(observation) => self.observation(from, &observation, now),
-            Message::Takeover(Takeover { vip, term, why }) => {
-                let is_valid = why.len() <= Takeover::MAX_WHY && !why.contains(char::is_control);
-                if let Some(vip) = self.vips.get_mut(vip).filter(|_| is_valid) {
-                    vip.takeover = Some(RecordedTakeover { node: from, term, why });
-                }
-            }
+            Message::Takeover(takeover) => self.receive_takeover(from, takeover),
             Message::Connections(connections) => self.receive_connections(from, connections, now),
             Message::Cloud(report) => self.receive_cloud_report(from, report, now),
             Message::Silent(silent) => self.election.receive_silent(from, &silent),
+        }
+    }
+
+    /// Notes why the sender has taken over these VIPs.
+    fn receive_takeover(&mut self, from: NodeId, Takeover { vips, why }: Takeover) {
+        if vips.len() > MAX_VIPS || why.len() > Takeover::MAX_WHY || why.contains(char::is_control) {
+            return;
+        }
+        for (vip, term) in vips {
+            if let Some(vip) = self.vips.get_mut(vip) {
+                vip.takeover = Some(RecordedTakeover { node: from, term, why: why.clone() });
+            }
         }
     }
 
@@ -218,7 +229,7 @@ impl Engine {
         if news.moved {
             self.due.all_vips_changed();
         } else if !news.verdicts.is_empty() || self.election.lease.common_expiry(now).is_none() {
-            news.verdicts.into_iter().for_each(|vip| self.schedule_vip(vip, now));
+            news.verdicts.into_iter().for_each(|vip| self.verdict_changed(vip, now));
             self.schedule_renewals(now);
         }
     }
@@ -391,6 +402,10 @@ impl Engine {
         let member = self.election.member_of(mac, now);
         let rival = member.is_some() && member == self.election.voters.other();
         let Some(at) = self.vips.position_of(vip) else { return };
+        // A member's answer only matters to a node that waits for it. In two-node mode, all VIPs are checked anyway.
+        if member.is_none() || self.probe_need(&self.vips[at], now) == Need::Take {
+            self.due.vip_changed(&mut self.vips[at], now);
+        }
         let vip = &mut self.vips[at];
         vip.prober.heard(mac, now);
         if rival && vip.addresses.is_held() {
@@ -401,6 +416,7 @@ impl Engine {
         let vip = &mut self.vips[at];
         vip.conflict_reported_at = Some(now);
         vip.addresses.announce_again(now); // RFC 5227 2.4 (c): an owner defends its address
+        self.due.vip_changed(vip, now);
         self.vips.conflicts += 1;
         let text = format!("{}: {text}", self.vips[at].config.name);
         self.outbox.warn(text, now);

@@ -248,6 +248,9 @@ impl Engine {
         if self.due.must_check_all() || self.due.is_regular_advert_due(now) {
             self.propose_voters(now);
         }
+        if self.due.is_regular_advert_due(now) {
+            self.schedule_routine_work(now);
+        }
         self.reconcile(now);
         self.keep_pace(now);
         // The answer of this node's own voter can change VIPs, and that can require another advert. After four rounds, the rest is left to

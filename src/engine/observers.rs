@@ -90,6 +90,11 @@ impl Observations {
         self.next
     }
 
+    /// Whether this node's last attempt has failed.
+    pub fn has_failed(&self) -> bool {
+        self.failures > 0
+    }
+
     /// The observers that miss the VIP, with their reports.
     fn missed(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Report)> {
         let reports = self.reports.iter().filter(move |(_, report)| self.is_fresh(report, now));

@@ -4,7 +4,7 @@ use super::addresses::AddressAction;
 use super::interface::{Action, Event};
 use super::restart::SavedState;
 use super::time::Instant;
-use haclusterd_proto::cluster::{Answer, Message};
+use haclusterd_proto::cluster::{Answer, Message, Takeover};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{NodeId, Term, VipId};
 use serde::Serialize;
@@ -24,6 +24,9 @@ pub(crate) struct Outbox {
     /// The VIPs whose fence only needs a later end. They become one action, which costs a single kernel call.
     #[serde(skip)] // empty between two calls
     extended: Vec<(VipId, Instant)>,
+    /// The VIPs that were taken over, by reason. A message for each of a thousand VIPs could displace adverts from the queues.
+    #[serde(skip)] // empty between two calls
+    takeovers: BTreeMap<String, Vec<(VipId, Term)>>,
     /// Answers to voters that need no immediate one, and when each was made. They go out with the next advert.
     delayed_answers: BTreeMap<NodeId, (Answer, Instant)>,
     /// The newest event comes first.
@@ -70,6 +73,18 @@ impl Outbox {
         if !self.extended.is_empty() {
             let extended = std::mem::take(&mut self.extended);
             self.push(Action::Extend(extended));
+        }
+    }
+
+    /// Notes why this node has taken over a VIP. Call [`Outbox::send_takeovers`] after the last VIP.
+    pub fn note_takeover(&mut self, vip: VipId, term: Term, why: String) {
+        self.takeovers.entry(why).or_default().push((vip, term));
+    }
+
+    /// Sends one message for all VIPs that were taken over for the same reason.
+    pub fn send_takeovers(&mut self, listeners: impl Fn() -> Vec<NodeId>) {
+        for (why, vips) in std::mem::take(&mut self.takeovers) {
+            self.send_to_all(listeners(), &Message::Takeover(Takeover { vips, why }));
         }
     }
 

@@ -3,6 +3,7 @@
 //! No rule of the ownership protocol depends on that: an advert that is not sent has the same effect as one that is lost.
 
 use super::Engine;
+use super::peers::public_parts;
 use super::time::{Instant, SPARE_INTERVAL, Timers};
 use super::vips::VipState;
 use haclusterd_proto::cluster::Step;
@@ -17,6 +18,8 @@ const NEXT_IN_LINE: usize = 3;
 /// The rate of a node's regular adverts to the voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pace {
+    /// Half the configured interval, because this node is about to lose its lease.
+    Urgent,
     /// The configured interval: after a start or a missing answer, and in two-node mode, where missed adverts cause the failover.
     Fast,
     /// All answers arrive.
@@ -41,6 +44,7 @@ impl Pacing {
 
     pub fn interval(&self, timers: &Timers) -> Duration {
         match self.pace {
+            Pace::Urgent => timers.advert / 2,
             Pace::Fast => timers.advert,
             Pace::Steady => timers.steady_advert(),
             Pace::Spare => SPARE_INTERVAL,
@@ -69,6 +73,8 @@ impl Engine {
         }
         let pace = if self.can_be_spare(now) {
             Pace::Spare
+        } else if self.is_losing_lease(now) {
+            Pace::Urgent
         } else if now < self.pacing.fast_until || self.election.voters.mode() == Mode::TwoNode {
             Pace::Fast
         } else {
@@ -77,7 +83,8 @@ impl Engine {
         // Once the voters know that this node is a spare member, there is no hurry. They may only be busy.
         let patience =
             if [self.pacing.pace, pace] == [Pace::Spare; 2] { SPARE_INTERVAL / 4 } else { timers.advert };
-        self.pacing.awaited = (pace != Pace::Fast && !answers_wait).then_some((now, now + patience));
+        self.pacing.awaited =
+            (matches!(pace, Pace::Steady | Pace::Spare) && !answers_wait).then_some((now, now + patience));
         if std::mem::replace(&mut self.pacing.pace, pace) != pace {
             self.election.set_paces(pace == Pace::Spare, now);
         }
@@ -86,8 +93,11 @@ impl Engine {
     /// Sends an advert early if an answer is missing, or if a spare member has news or is needed.
     pub(super) fn keep_pace(&mut self, now: Instant) {
         let is_spare = self.pacing.pace == Pace::Spare;
-        let has_news =
-            || self.due.must_members_know() || !self.vips.iter().all(|vip| self.is_advertised(vip, now));
+        let is_new = |vip: &VipState| {
+            vip.bid_in(self.election.bids())
+                .is_none_or(|last| public_parts(last) != public_parts(&self.bid(vip, now)))
+        };
+        let has_news = || self.due.must_members_know() || self.vips.iter().any(is_new);
         if is_spare && self.due.must_report() && (has_news() || !self.can_be_spare(now)) {
             return self.due.voters_must_know(now);
         }
@@ -105,6 +115,14 @@ impl Engine {
             (self.pacing.awaited, self.pacing.fast_until) = (None, now + FAST_DURATION);
             self.due.voters_must_know(now);
         }
+    }
+
+    /// Whether this node has a lease, of which less than half is left.
+    fn is_losing_lease(&self, now: Instant) -> bool {
+        let (lease, timers) = (&self.election.lease, &self.election.timers);
+        self.election.voters.mode() == Mode::Quorum
+            && lease.needs_any_vip()
+            && lease.contact_expiry(now).is_some_and(|end| end.since(now) < timers.holder() / 2)
     }
 
     fn can_be_spare(&self, now: Instant) -> bool {

@@ -119,7 +119,7 @@ pub struct Peers {
 pub enum Receipt {
     /// A new advert that changes nothing.
     Unchanged,
-    /// Its bids for these VIPs have changed.
+    /// The ranking or the owner of these VIPs may have changed.
     BidsChanged(Vec<VipId>),
     /// The first one after the node was silent, or the first one of its next incarnation.
     Returned,
@@ -347,12 +347,21 @@ impl Peers {
     }
 }
 
-/// The VIPs whose bids differ between two lists. If VIPs were added or removed, this includes others too.
+/// The parts of a bid that decide about the ranking and the owner. The others only concern voters.
+pub(super) fn public_parts(bid: &Bid) -> impl PartialEq + use<> {
+    (bid.vip, bid.priority, bid.ready, bid.holds, bid.pinned)
+}
+
+/// The VIPs whose bids differ between two lists in their [`public_parts`]. If VIPs were added or removed, this includes others too.
 fn changed_bids(old: &[Bid], new: &[Bid]) -> Vec<VipId> {
     if !old.iter().map(|bid| bid.vip).eq(new.iter().map(|bid| bid.vip)) {
         return old.iter().chain(new).map(|bid| bid.vip).collect();
     }
-    old.iter().zip(new).filter(|(old, new)| old != new).map(|(_, new)| new.vip).collect()
+    old.iter()
+        .zip(new)
+        .filter(|(old, new)| public_parts(old) != public_parts(new))
+        .map(|(_, new)| new.vip)
+        .collect()
 }
 
 impl Peer {

@@ -9,7 +9,6 @@ use super::time::Instant;
 use super::vips::{Broken, RecordedTakeover, VipState, spread};
 use super::{Engine, SELF_LEASE};
 use haclusterd_proto::VipId;
-use haclusterd_proto::cluster::{Message, Takeover};
 use haclusterd_proto::control::Mode;
 use std::time::Duration;
 
@@ -41,6 +40,7 @@ impl Engine {
             }
         }
         self.outbox.extend_fence();
+        self.outbox.send_takeovers(|| self.election.listeners());
         self.due.vips_checked(all, self.vips.next_check());
     }
 
@@ -217,8 +217,7 @@ impl Engine {
                 self.vips[at].takeover =
                     Some(RecordedTakeover { node: self.me(), term: *term, why: why.clone() });
                 self.outbox.info(format!("{name}: taken over, term {term}: {why}"), now);
-                let message = Message::Takeover(Takeover { vip: self.vips[at].id(), term: *term, why });
-                self.outbox.send_to_all(self.election.listeners(), &message);
+                self.outbox.note_takeover(self.vips[at].id(), *term, why);
             }
             Transition::Releases { why, lapsed: false } => {
                 self.head_start.count(now);

@@ -4,6 +4,7 @@
 //! it, or at its own deadline. If only leases were renewed, one action extends the fence for all VIPs.
 
 use super::Engine;
+use super::address_probe::Need;
 use super::candidacy::Conditions;
 use super::eligibility::STARTUP_TIMEOUT;
 use super::notify::STARTUP_GRACE_PERIOD;
@@ -15,6 +16,10 @@ use haclusterd_proto::cluster::{Step, VoterSetId};
 use haclusterd_proto::control::Mode;
 use haclusterd_proto::{Priority, VipId};
 use serde::Serialize;
+use std::time::Duration;
+
+/// Routine work waits at most this long for the next regular advert: a little more than the interval of the default profile.
+const MAX_ROUTINE_DELAY: Duration = Duration::from_millis(110);
 
 /// Everything on which all VIPs depend, in a form that is quick to compare.
 #[derive(Clone, Default, PartialEq, Eq, Serialize)]
@@ -86,6 +91,16 @@ impl Engine {
         }
     }
 
+    /// Makes `reconcile` check this VIP if a voter's new verdict matters: this node needs the lease, or the majority says something else now.
+    pub(super) fn verdict_changed(&mut self, id: VipId, now: Instant) {
+        let matters = |vip: &VipState| {
+            vip.candidacy.needs_lease() || self.is_free(vip, now) != vip.free_since.is_some()
+        };
+        if self.vips.get(id).is_some_and(matters) {
+            self.schedule_vip(id, now);
+        }
+    }
+
     /// Makes `reconcile` check the owned VIPs whose leases were last extended more than an advert interval ago. While requests or verdicts
     /// change, one action cannot extend them all.
     pub(super) fn schedule_renewals(&mut self, now: Instant) {
@@ -96,27 +111,47 @@ impl Engine {
         }
     }
 
+    /// Makes `reconcile` check the VIPs that have routine work. Called before each regular advert, so that the host wakes up once for both.
+    pub(super) fn schedule_routine_work(&mut self, now: Instant) {
+        for vip in self.vips.iter_mut().filter(|vip| vip.routine_at.is_some_and(|at| at <= now)) {
+            self.due.vip_changed(vip, now);
+        }
+    }
+
     /// Sets when the VIP must be checked again although nothing has changed.
     pub(super) fn schedule_next_check(&mut self, at: usize, conditions: &Conditions, now: Instant) {
         let vip = &self.vips[at];
         let need = self.probe_need(vip, now);
         let owns = vip.is_owned_here();
-        let deadlines = [
-            vip.candidacy.deadline(conditions).filter(|_| !owns),
+        let calls_cloud = vip.config.cloud.is_some() && (owns || !self.is_witness());
+        // When each kind of work is due, and whether it is urgent.
+        let work = [
+            (vip.candidacy.deadline(conditions).filter(|_| !owns), true),
+            (vip.addresses.next_step(), true),
+            (vip.addresses.next_renewal(), false),
+            (vip.prober.next_probe(need), need == Need::Take),
+            (Some(vip.observations.deadline()), vip.observations.has_failed()),
+            (self.finishing_deadline(vip), true),
+            (calls_cloud.then(|| vip.cloud.calls.deadline(self.election.timers.advert, now)), true),
+        ];
+        // Work that has become due during this check is routine work too, so that it is not forgotten.
+        let routine = work.iter().filter_map(|(at, is_urgent)| at.filter(|at| !is_urgent || *at <= now));
+        let routine_at = routine.min();
+        let urgent = work.iter().filter_map(|(at, is_urgent)| at.filter(|_| *is_urgent));
+        // The conditions change at these times. Those in the past have had their effect.
+        let changes = [
             vip.candidacy.postponed_until(),
-            vip.addresses.deadline(),
-            vip.prober.next_probe(need),
             vip.prober.forgets(),
-            Some(vip.observations.deadline()),
             vip.broken.as_ref().map(Broken::retry_at),
             vip.broken.as_ref().map(Broken::ready_at),
             vip.better_candidate.map(|(node, since)| since + self.preempt_delay(vip, node, now)),
             vip.pin.and_then(Pin::end),
-            self.finishing_deadline(vip),
-            vip.config.cloud.map(|_| vip.cloud.calls.deadline(self.election.timers.advert, now)),
         ];
-        let soonest = deadlines.into_iter().flatten().filter(|at| *at > now).min();
+        let routine_limit = routine_at.map(|at| at.max(now) + MAX_ROUTINE_DELAY);
+        let deadlines = urgent.chain(changes.into_iter().flatten()).chain(routine_limit);
+        let soonest = deadlines.filter(|at| *at > now).min();
         let vip = &mut self.vips[at];
-        (vip.deadline, vip.lease_deadline) = (soonest, conditions.until.filter(|until| owns && *until > now));
+        (vip.deadline, vip.routine_at) = (soonest, routine_at);
+        vip.lease_deadline = conditions.until.filter(|until| owns && *until > now);
     }
 }

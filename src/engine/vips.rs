@@ -289,6 +289,8 @@ pub(crate) struct VipState {
     pub move_ended_at: Option<Instant>,
     /// When the VIP must be checked again although nothing has changed. `lease_deadline` is separate because each renewal changes it.
     pub deadline: Option<Instant>,
+    /// From then on, the VIP has work that is not urgent. It is checked with the next regular advert, or at `deadline`.
+    pub routine_at: Option<Instant>,
     /// While this node owns the VIP: when its lease ends.
     pub lease_deadline: Option<Instant>,
     #[serde(skip)] // no decision depends on it
@@ -333,6 +335,7 @@ impl VipState {
             pin: None,
             move_ended_at: None,
             deadline: None,
+            routine_at: None,
             lease_deadline: None,
             last_notified: LastNotified::default(),
             is_bid_outdated: true,

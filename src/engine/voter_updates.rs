@@ -127,7 +127,7 @@ impl Engine {
     pub(super) fn note_freed(&mut self, voter: NodeId, freed: &[(VipId, Term)], now: Instant) {
         for (vip, term) in freed {
             self.election.lease.freed(voter, *vip, *term);
-            self.schedule_vip(*vip, now);
+            self.verdict_changed(*vip, now);
         }
     }
 

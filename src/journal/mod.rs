@@ -38,7 +38,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 /// Version of the format. Raise it when a line changes its meaning.
-pub const SCHEMA: u32 = 6;
+pub const SCHEMA: u32 = 7;
 /// Version of this program. Other versions may decide differently.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Maximum size of a journal in bytes. With three nodes, that is about half an hour.

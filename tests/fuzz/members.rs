@@ -189,7 +189,7 @@ pub mod seeds {
             Message::Move(Move { vip, to: Some(RECEIVER), for_s: Some(60) }),
             Message::Silent(Silent { members: vec![(SENDER, Incarnation(1))] }),
             Message::Observation(Observation { vip, owner, missed_ms: Some(5000), reaches: vec![RECEIVER] }),
-            Message::Takeover(Takeover { vip, term, why: "priority 150 > 100".into() }),
+            Message::Takeover(Takeover { vips: vec![(vip, term)], why: "priority 150 > 100".into() }),
             Message::Cloud(haclusterd_proto::cloud::CloudReport {
                 vip,
                 incarnation: Default::default(),

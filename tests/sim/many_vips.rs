@@ -39,6 +39,17 @@ fn owner_that_fails_during_the_head_start_causes_no_second_owner() {
     }
 }
 
+/// A thousand messages could displace adverts from the queues.
+#[test]
+fn takeover_needs_no_message_for_each_vip() {
+    let mut world = cluster(400);
+    let before = world.hosts[1].messages;
+    world.power_off(0);
+    world.run_until(world.now + 600 * MS);
+    assert!(owned_by(&world, 1) > 150);
+    assert!(world.hosts[1].messages - before < 100, "{}", world.hosts[1].messages - before);
+}
+
 /// The delay stands for the time that hosts need for such long lists, once they change.
 #[test]
 fn many_vips_go_straight_to_the_next_owner_although_their_answers_are_slow() {

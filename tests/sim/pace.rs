@@ -36,10 +36,25 @@ fn three_voters_send_half_as_many_adverts_until_an_answer_is_missing() {
     assert!(messages_per_second(&mut world, 0) <= 41);
 }
 
-/// By the odds in docs/protocol.md, one seed of 26 fails at 20 %.
+/// The other voters follow the owner's adverts, and need no timer at all.
+#[test]
+fn renewals_and_probes_need_no_wakeups_of_their_own() {
+    for vips in [1, 100] {
+        let mut world = running(Plan { vips, ..one_vip(0, 3) }, 3);
+        // Between two regular announcements.
+        world.run_until(45 * SECOND);
+        world.hosts.iter_mut().for_each(|host| host.alarms = 0);
+        world.run_until(55 * SECOND);
+        let alarms: Vec<u64> = world.hosts.iter().map(|host| host.alarms).collect();
+        assert!(alarms.iter().sum::<u64>() <= 104, "{vips} VIPs: {alarms:?}");
+        assert_eq!(check_owners(&world), [""; 0]);
+    }
+}
+
+/// By the odds in docs/protocol.md, one seed of 50 fails at 30 %.
 #[test]
 fn an_hour_of_packet_loss_causes_no_failover() {
-    for loss in [5, 20] {
+    for loss in [5, 20, 30] {
         let mut world = at_rest(number("SIM_SEED").unwrap_or(0), 3);
         world.plan.loss = loss;
         let seen = watch(&mut world, 3600 * SECOND);

@@ -105,6 +105,8 @@ pub struct Host {
     pub healthy: bool,
     /// Number of messages that it has sent.
     pub messages: u64,
+    /// How often its timer has woken it up.
+    pub alarms: u64,
     pub link: bool,
     /// Its firewall drops the requests of clients.
     pub blocks_clients: bool,
@@ -241,6 +243,7 @@ impl World {
                 dismissed: Vec::new(),
                 healthy: true,
                 messages: 0,
+                alarms: 0,
                 link: true,
                 blocks_clients: false,
                 cannot_reach_vips: false,
@@ -564,6 +567,7 @@ impl World {
                     self.feed(host, *input)
                 }
                 Some(Event::Wake(host, wake)) if self.hosts[host].wake == wake => {
+                    self.hosts[host].alarms += 1;
                     self.feed(host, Input::Deadline)
                 }
                 Some(Event::Links(host, incarnation)) if self.hosts[host].incarnation == incarnation => {

@@ -4,6 +4,7 @@ use super::installer::InstallRequest;
 use crate::engine::Action;
 use crate::engine::time::Instant;
 use haclusterd_proto::VipId;
+use std::collections::BTreeMap;
 
 /// The actions by their kind. Addresses are added last.
 #[derive(Default)]
@@ -25,6 +26,17 @@ impl Batch {
         // A node can take a VIP over and hand it over in one decision. Its addresses must not be added after they were removed (H5).
         if let Action::Remove(vip) | Action::Finish { vip, .. } = action {
             self.installs.retain(|install| install.vip != vip);
+        }
+        // An extension is carried out at once, and an earlier request must not undo it afterwards.
+        match &action {
+            Action::ExtendAll(until) => self.installs.iter_mut().for_each(|install| install.until = *until),
+            Action::Extend(ends) if !self.installs.is_empty() => {
+                let ends: BTreeMap<VipId, Instant> = ends.iter().copied().collect();
+                for install in &mut self.installs {
+                    install.until = ends.get(&install.vip).copied().unwrap_or(install.until);
+                }
+            }
+            _ => {}
         }
         match action {
             Action::Install { vip, until, slack, term } => {
@@ -50,6 +62,21 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn renewal_does_not_undo_a_later_extension() {
+        let (vip, until, later) = (VipId(1), Instant::from_micros(1), Instant::from_micros(2));
+        for (extension, end) in [
+            (Action::ExtendAll(later), later),
+            (Action::Extend(vec![(vip, later)]), later),
+            (Action::Extend(vec![(VipId(2), later)]), until),
+        ] {
+            let mut batch = Batch::default();
+            batch.add(Action::Install { vip, until, slack: Default::default(), term: Default::default() });
+            assert!(batch.add(extension).is_some());
+            assert_eq!(batch.installs[0].until, end);
+        }
+    }
 
     #[test]
     fn last_action_for_a_vip_decides_whether_it_is_added() {
