@@ -237,7 +237,7 @@ impl Background {
                 () = tokio::time::sleep_until(self.problems_due) => self.note_problems(),
                 () = tokio::time::sleep_until(self.release_due.unwrap_or(self.problems_due)), if self.release_due.is_some() => {
                     self.release_due = None;
-                    memory::release_unused(&self.start.config);
+                    memory::release_unused(&self.start.config, self.start.options.journal.is_some());
                 }
                 Some(job) = work.recv() => self.perform(job),
                 result = &mut core_end => {

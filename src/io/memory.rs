@@ -16,8 +16,9 @@ const RARE_LIBRARIES: [&str; 5] = ["/ld-linux", "/libnss_", "/libcap.so", "/libm
 /// Bytes of the stack that stay for the functions which [`release_stack`] calls.
 const STACK_MARGIN: usize = 8 * 1024;
 
-/// Releases free parts of the heap and the stack, and code that no failover needs with this configuration.
-pub fn release_unused(config: &Config) {
+/// Releases free parts of the heap and the stack, and code that no failover needs with this configuration. `has_journal`: the
+/// daemon records a journal.
+pub fn release_unused(config: &Config, has_journal: bool) {
     // The C library cannot release locked memory.
     let _ = munlockall();
     // SAFETY: this only affects memory that is free.
@@ -29,7 +30,8 @@ pub fn release_unused(config: &Config) {
     if config.node.realtime {
         realtime::stay_resident();
     }
-    let needs_optional_code = !config.routers.is_empty()
+    let needs_optional_code = has_journal
+        || !config.routers.is_empty()
         || !config.services.is_empty()
         || config.vips.iter().any(|vip| vip.announce.cloud().is_some() || !vip.balance.is_empty());
     release_code(needs_optional_code);

@@ -18,9 +18,9 @@ SECTIONS {
         *(.text.*10haclusterd3cli[24-9]* .text.*10haclusterd3cli1[0-9]* .text.*10haclusterd3cli3[!l]* .text.*2io4join*)
         *(.text.*clap_* .text.*ratatui* .text.*crossterm* .text.*kasuari* .text.*7similar* .text.*4roff*)
         *(.text.*6checks4once* .text.*13prepare_nginx* .text.*6daemon8settings* .text.*2io6survey* .text.*12interface_to*)
-        *(.text._RNCNv*15answering_hosts*)
+        *(.text._RNCNv*15answering_hosts* .text._RN*6daemon6remote* .text._RNv*6Config6advice)
         /* Configuration and state files. */
-        *(.text.*keepalived* .text.*6config5parse* .text.*6config5write* .text.*6config5error* .text._RNv*6config7routing5route)
+        *(.text.*keepalived* .text.*6config5parse* .text.*6config5write* .text.*6config5error* .text._RNv*6config7routing5route .text._RNv*6config7routing4rule)
         *(.text.*[0-9]toml* .text.*10serde_json2de* .text.*10serde_json5value* .text.*9SliceRead*)
         *(.text.*6checks4conf* .text._RNCNv*4Core6reload* .text._RNv*4glob* .text._RNv*13engine_config)
         /* The start. */
@@ -44,6 +44,8 @@ SECTIONS {
           .text.*6webpki11verify_cert* .text.*6webpki3crl* .text.*6rustls6client5tls12* .text.*6rustls6server5tls12*)
         *(.text.*10parse_crls* .text.*RevocationList* .text.*rustls_native_certs* .text.*4ring3rsa* .text.*9RsaSigner*)
         *(.text.*2io8services[0-9]* .text.*2io4ipvs* .text.*2io4vrrp* .text.*7netlink7macvlan* .text.*12virtual_macs3run*)
+        *(.text._RI*haclusterd_engine*9Serialize9serialize*10serde_json* .text.*11collect_seq*haclusterd_engine9interface*)
+        *(.text.*18haclusterd_journal8recorder6record0* .text._RNv*8Recorder4send .text._RI*18haclusterd_journal*9Serialize9serialize*)
         . = ALIGN(65536);
         optional_code_end = .;
     }
