@@ -19,19 +19,43 @@ pub(crate) struct HeadStart {
     began: Instant,
     /// Number of VIPs since then.
     vips: usize,
+    /// Until when further VIPs wait. It counts from the last of the first VIPs, because a single VIP may have moved shortly before.
+    end: Instant,
 }
 
 impl HeadStart {
     /// Counts a VIP that this node begins to hand over.
     pub fn count(&mut self, now: Instant) {
         if now.since(self.began) >= HANDOVER_DURATION {
-            *self = HeadStart { began: now, vips: 0 };
+            *self = HeadStart { began: now, ..HeadStart::default() };
         }
         self.vips += 1;
+        if self.vips == FIRST_VIPS {
+            self.end = now + HEAD_START;
+        }
     }
 
     /// Until when further VIPs must wait. `None`: they need not.
     pub fn end(&self, now: Instant) -> Option<Instant> {
-        Some(self.began + HEAD_START).filter(|end| self.vips >= FIRST_VIPS && now < *end)
+        Some(self.end).filter(|end| now < *end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn single_vip_shortly_before_does_not_use_up_the_head_start() {
+        let (earlier, now) = (Instant::from_micros(5_000_000), Instant::from_micros(5_100_000));
+        let mut head_start = HeadStart::default();
+        head_start.count(earlier);
+        for _ in 1..FIRST_VIPS {
+            assert_eq!(head_start.end(now), None);
+            head_start.count(now);
+        }
+        assert_eq!(head_start.end(now), Some(now + HEAD_START));
+        head_start.count(now + HEAD_START);
+        assert_eq!(head_start.end(now + HEAD_START), None);
     }
 }
