@@ -243,6 +243,10 @@ impl Fence {
     /// Like [`Fence::open`], but without a transaction, as [`Fence::try_keep`]. If this returns false, call [`Fence::open`].
     pub fn try_open(&mut self, fence_entries: &[FenceEntry]) -> bool {
         let addrs: Vec<IpAddr> = fence_entries.iter().map(|entry| entry.addr).collect();
+        // In a takeover, the fence's thread would have to record the entries a second time.
+        if !addrs.iter().all(|addr| self.with_common_end.contains(addr)) {
+            return false;
+        }
         let now = clock::now();
         if !(self.record_entries(fence_entries).unwrap_or(false) && self.have_common_end(&addrs, now)) {
             return false;
@@ -681,8 +685,8 @@ impl Fence {
             old_guards.extend(known.first());
         }
         let may_lack_guard = those(&|guarded| guarded.listed == Listed::Anywhere);
-        let new_guards: BTreeSet<IpAddr> = old_guards.iter().copied().chain(may_lack_guard).collect();
-        let new_guards: Vec<_> = new_guards.into_iter().map(|addr| (addr, GUARD_TTL)).collect();
+        let needs_guard = |addr: &IpAddr| old_guards.contains(addr) || may_lack_guard.contains(addr);
+        let new_guards: Vec<_> = guards.iter().copied().filter(|(addr, _)| needs_guard(addr)).collect();
         let may_pass = those(&|guarded| matches!(guarded.listed, Listed::Served(_) | Listed::Anywhere));
         let began = std::time::Instant::now();
         let may_have_entry = those(&|guarded| match guarded.listed {
