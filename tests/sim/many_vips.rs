@@ -46,6 +46,7 @@ fn takeover_needs_no_message_for_each_vip() {
     let before = world.hosts[1].messages;
     world.power_off(0);
     world.run_until(world.now + 600 * MS);
+    assert_eq!(owned_by(&world, 1) + owned_by(&world, 2), 400);
     assert!(owned_by(&world, 1) > 150);
     assert!(world.hosts[1].messages - before < 100, "{}", world.hosts[1].messages - before);
 }
