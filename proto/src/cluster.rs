@@ -190,7 +190,7 @@ pub struct Bid {
     pub term: Term,
     /// The VIP's addresses, if the lease is requested. Two VIPs with a common address are never granted at the same
     /// time.
-    pub addresses: Vec<AddrId>,
+    pub addresses: Arc<[AddrId]>,
 }
 
 /// A voter's answer to an advert.

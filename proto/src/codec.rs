@@ -11,7 +11,8 @@ use serde::de::DeserializeOwned;
 /// Maximum length of a received message in bytes. The longest message that is sent, an accepted join, is much
 /// shorter.
 pub const MAX: usize = 256 * 1024;
-/// First byte of each message. It must change with the encoding or with the messages.
+/// First byte of each message. It must change with the encoding or with the messages, unless earlier releases only drop a message that
+/// they can do without.
 pub const VERSION: u8 = 2;
 
 const FORMAT: Configuration<LittleEndian, Varint, Limit<MAX>> = standard().with_limit::<MAX>();
@@ -110,7 +111,7 @@ mod tests {
             holds: None,
             pinned: false,
             term: Term(7),
-            addresses: vec![AddrId(1)],
+            addresses: vec![AddrId(1)].into(),
         };
         Message::Advert(Advert {
             incarnation: Incarnation(5),
@@ -144,7 +145,7 @@ mod tests {
             holds: Some(Term(many)),
             pinned: false,
             term: Term(many),
-            addresses: vec![AddrId(u64::MAX); MAX_ADDRESSES / MAX_VIPS],
+            addresses: vec![AddrId(u64::MAX); MAX_ADDRESSES / MAX_VIPS].into(),
         };
         let advert = Message::Advert(Advert {
             incarnation: Incarnation(u128::MAX),

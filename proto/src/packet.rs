@@ -3,10 +3,11 @@
 //!
 //! The bids and verdicts for a thousand VIPs rarely change. So a long list is sent once, and after that only its
 //! digest. An advert for a thousand VIPs then costs as much as one for a single VIP. If a few entries change, only
-//! those are sent.
+//! those are sent. If many change in the same way, as in a handover, only the first of them is sent.
 
-use crate::cluster::{MAX_MESSAGE, Message};
-use crate::codec::{self, EncodeError};
+use crate::VipId;
+use crate::cluster::{Bid, MAX_MESSAGE, Message, Verdict};
+use crate::codec::{self, DecodeError, EncodeError};
 use serde::{Deserialize, Serialize};
 
 /// Length in bytes up to which a list is always sent whole.
@@ -37,7 +38,7 @@ pub struct Packet {
 }
 
 /// What a message contains of its list.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum List {
     /// All entries, or the message has no list.
     Whole,
@@ -45,14 +46,72 @@ pub enum List {
     Same(ListName),
     /// The entries that differ from this list, which has the same VIPs.
     Changes(ListName),
+    /// Like `Changes`, and for each entry the number of following VIPs that have the same content.
+    Runs(ListName, Vec<u16>),
 }
 
-impl ListName {
+/// An entry of a list. Lists are ordered by VIP.
+pub trait Entry: Clone + PartialEq {
+    /// The VIP to which the entry applies.
+    fn vip(&self) -> VipId;
+
+    /// An entry for the same VIP that says what `other` says about its own.
+    #[must_use]
+    fn with_content_of(&self, other: &Self) -> Self;
+
     /// The digest of a list. `None`: the list is so short that it is always sent whole.
     ///
     /// # Errors
     /// The list does not fit into a message.
-    pub fn of<T: Serialize>(list: &[T]) -> Result<Option<ListName>, EncodeError> {
+    fn name_of(list: &[Self]) -> Result<Option<ListName>, EncodeError>;
+}
+
+// The functions that encode and decode lists are not generic. So they are compiled with this crate, for speed.
+
+impl Entry for Bid {
+    fn vip(&self) -> VipId {
+        self.vip
+    }
+
+    fn with_content_of(&self, other: &Bid) -> Bid {
+        Bid { vip: self.vip, addresses: self.addresses.clone(), ..*other }
+    }
+
+    fn name_of(list: &[Bid]) -> Result<Option<ListName>, EncodeError> {
+        ListName::of(list)
+    }
+}
+
+impl Entry for Verdict {
+    fn vip(&self) -> VipId {
+        self.vip
+    }
+
+    fn with_content_of(&self, other: &Verdict) -> Verdict {
+        Verdict { vip: self.vip, ..*other }
+    }
+
+    fn name_of(list: &[Verdict]) -> Result<Option<ListName>, EncodeError> {
+        ListName::of(list)
+    }
+}
+
+impl Packet {
+    /// # Errors
+    /// The packet is longer than [`MAX_MESSAGE`].
+    pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
+        codec::encode(self, MAX_MESSAGE)
+    }
+
+    /// # Errors
+    /// See [`codec::decode`].
+    pub fn decode(bytes: &[u8]) -> Result<Packet, DecodeError> {
+        codec::decode(bytes)
+    }
+}
+
+impl ListName {
+    fn of<T: Serialize>(list: &[T]) -> Result<Option<ListName>, EncodeError> {
         let bytes = codec::encode(&list, MAX_MESSAGE)?;
         let digest = ring::digest::digest(&ring::digest::SHA256, &bytes);
         let mut head = [0; 8];

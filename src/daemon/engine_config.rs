@@ -29,7 +29,7 @@ pub(super) fn engine_config(
     let vips = config.vips.iter().map(|vip| VipConfig {
         id: vip.id,
         name: vip.name.clone(),
-        addresses: vip.addr_ids(),
+        addresses: vip.addr_ids().into(),
         preempt: vip.preempt,
         preempt_delay: vip.preempt_delay,
         announce_refresh: vip.announce_refresh.unwrap_or_default(),

@@ -71,7 +71,7 @@ impl Engine {
             .vips
             .iter()
             .filter(|vip| vip.config.cloud.is_some())
-            .flat_map(|vip| &vip.config.addresses)
+            .flat_map(|vip| vip.config.addresses.iter())
             .count()
             * self.election.peers.len();
         let interval = CHECK_INTERVAL.max(MIN_CHECK_SPACING * u32::try_from(checks).unwrap_or(u32::MAX));

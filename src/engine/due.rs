@@ -69,6 +69,18 @@ impl Due {
         (self.next_check, self.report) = (Some(now), true);
     }
 
+    /// Like [`Due::vip_changed`], but the check may wait until then.
+    pub fn check_vip_by(&mut self, vip: &mut VipState, at: Instant) {
+        vip.deadline = Some(vip.deadline.map_or(at, |deadline| deadline.min(at)));
+        self.next_check = Some(self.next_check.map_or(at, |next| next.min(at)));
+        self.report = true;
+    }
+
+    /// A check has found that a VIP's owner has changed.
+    pub fn owner_changed(&mut self) {
+        self.report = true;
+    }
+
     /// A health check has reported a result. If it also concerns the VIPs, call [`Due::all_vips_changed`] too.
     pub fn health_check_reported(&mut self) {
         self.report = true;

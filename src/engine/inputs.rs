@@ -173,7 +173,7 @@ impl Engine {
                     false => self.send_advert(from, now),
                 }
             }
-            Receipt::BidsChanged(vips) => vips.into_iter().for_each(|vip| self.schedule_vip(vip, now)),
+            Receipt::BidsChanged(vips) => self.bids_changed(vips, now),
             Receipt::Unchanged | Receipt::OtherIncarnation => {}
         }
         if self.election.voters.is_newer_than(advert.voters) {

@@ -16,6 +16,7 @@ use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{AddrId, ClusterId, MacAddr, NodeId, Priority, Role, Term, VipId};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// One VIP, as configured.
@@ -26,7 +27,7 @@ pub struct VipConfig {
     /// The name in logs and commands.
     pub name: String,
     /// The addresses, which move together.
-    pub addresses: Vec<AddrId>,
+    pub addresses: Arc<[AddrId]>,
     /// A node with a higher priority takes the VIP over from a healthy owner.
     pub preempt: bool,
     /// Time for which a better node must have been better before it takes the VIP over.
@@ -59,7 +60,7 @@ impl VipConfig {
         VipConfig {
             id,
             name: name.into(),
-            addresses,
+            addresses: addresses.into(),
             preempt: true,
             preempt_delay: Duration::ZERO,
             announce_refresh: Duration::from_secs(30),

@@ -17,7 +17,7 @@ use haclusterd_proto::cluster::{
 };
 use haclusterd_proto::{Incarnation, NodeId, Term, VipId};
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,10 +39,8 @@ pub struct Lease {
     /// Numbers of the last adverts, and when each was sent.
     sent: VecDeque<(u64, Instant)>,
     voters: BTreeMap<NodeId, VoterState>,
-    /// The VIPs that the last advert requested or kept.
-    wanted: BTreeSet<VipId>,
-    /// For each VIP in `wanted`, the last advert that did not want it (M5).
-    omitted: BTreeMap<VipId, u64>,
+    /// The VIPs that the last advert requested or kept, ordered by ID.
+    wanted: Vec<Wanted>,
     /// Until when a VIP may be served without grants of this voter set: by grants of the set before, or because the
     /// previous incarnation had the lease.
     earlier_expiry: BTreeMap<VipId, Instant>,
@@ -55,6 +53,13 @@ pub struct Lease {
     /// This node is a spare member, so its sessions last longer than grants would.
     #[serde(skip)] // the model has too few nodes
     is_spare: bool,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct Wanted {
+    vip: VipId,
+    /// The last advert that did not want the VIP (M5).
+    omitted: u64,
 }
 
 /// What this node knows of one voter, by its answers.
@@ -82,7 +87,8 @@ struct VoterState {
     /// Time for which it keeps a grant.
     lease: Duration,
     refusal: Option<Refusal>,
-    vips: BTreeMap<VipId, VipVerdict>,
+    /// Its verdicts, ordered by VIP. Each answer with news replaces all of them, which is much quicker in a list than in a map.
+    vips: Vec<Verdict>,
     /// The last verdicts, if `vips` contains all of them.
     #[serde(skip)] // decisions do not depend on it
     last_verdicts: Option<Arc<[Verdict]>>,
@@ -104,12 +110,6 @@ pub struct News {
     pub verdicts: Vec<VipId>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-struct VipVerdict {
-    term: Term,
-    grant: Grant,
-}
-
 impl Lease {
     /// No voter has granted anything to this incarnation yet.
     #[must_use]
@@ -123,7 +123,7 @@ impl Lease {
         let vips: Vec<VipId> = self
             .voters
             .values()
-            .flat_map(|v| v.vips.keys().copied())
+            .flat_map(|v| v.vips.iter().map(|seen| seen.vip))
             .chain(self.earlier_expiry.keys().copied())
             .collect();
         let expiries: Vec<_> =
@@ -165,14 +165,17 @@ impl Lease {
 
     /// Sets the VIPs that this node requests or keeps, from the next advert on.
     pub fn set_bids(&mut self, bids: &[Bid]) {
-        let wanted: BTreeSet<VipId> = bids.iter().filter(|bid| bid.want).map(|bid| bid.vip).collect();
-        self.omitted.extend(wanted.difference(&self.wanted).map(|vip| (*vip, self.seq)));
+        let with_omission =
+            |vip| Wanted { vip, omitted: last_omission(&self.wanted, vip).unwrap_or(self.seq) };
+        let mut wanted: Vec<_> =
+            bids.iter().filter(|bid| bid.want).map(|bid| with_omission(bid.vip)).collect();
+        wanted.sort_unstable_by_key(|wanted| wanted.vip);
         // A VIP that the adverts no longer want is released, so its earlier grants must not count any more.
-        self.omitted.retain(|vip, _| wanted.contains(vip));
-        self.earlier_expiry.retain(|vip, _| wanted.contains(vip));
+        let is_wanted = |vip| last_omission(&wanted, vip).is_some();
+        self.earlier_expiry.retain(|vip, _| is_wanted(*vip));
         for voter in self.voters.values_mut() {
             let before = voter.vips.len();
-            voter.vips.retain(|vip, seen| wanted.contains(vip) || seen.grant != Grant::Granted);
+            voter.vips.retain(|seen| seen.grant != Grant::Granted || is_wanted(seen.vip));
             if voter.vips.len() != before {
                 voter.last_verdicts = None;
             }
@@ -260,26 +263,11 @@ impl Lease {
         {
             return News { fresh: true, moved, ..News::default() };
         }
-        let mut before = std::mem::take(&mut voter.vips);
-        for verdict in answer.verdicts.iter() {
-            let stale = match self.wanted.contains(&verdict.vip) {
-                true => self.omitted.get(&verdict.vip).is_some_and(|omitted| answer.seq <= *omitted),
-                false => true,
-            };
-            // M5
-            if verdict.grant != Grant::Granted || !stale {
-                voter.vips.insert(verdict.vip, VipVerdict { term: verdict.term, grant: verdict.grant });
-            }
-        }
-        voter.granted = voter.vips.values().filter(|seen| seen.grant == Grant::Granted).count();
+        // M5
+        let is_stale = |vip| last_omission(&self.wanted, vip).is_none_or(|omitted| answer.seq <= omitted);
+        let counts = |verdict: &&Verdict| verdict.grant != Grant::Granted || !is_stale(verdict.vip);
+        let (verdicts, has_new_term) = voter.replace_verdicts(answer.verdicts.iter().filter(counts));
         voter.last_verdicts = (voter.vips.len() == answer.verdicts.len()).then(|| answer.verdicts.clone());
-        let (mut verdicts, mut has_new_term) = (Vec::new(), false);
-        for (vip, seen) in &voter.vips {
-            let old = before.remove(vip);
-            has_new_term |= old.map(|old| old.term) != Some(seen.term);
-            verdicts.extend((old != Some(*seen)).then_some(*vip));
-        }
-        verdicts.extend(before.into_keys());
         // If no term has changed, another advert would only get the same answer, again and again, as fast as the
         // network allows.
         News { fresh: true, ask: has_new_term && self.terms_differ(now), moved, verdicts }
@@ -320,8 +308,17 @@ impl Lease {
     /// `None`: there is none.
     #[must_use]
     pub fn opening_term(&self, vip: VipId, now: Instant) -> Option<Term> {
-        let granted = |term: Term| self.grants(vip, now).filter(|(other, _)| *other == term).count();
-        self.grants(vip, now).map(|(term, _)| term).filter(|term| granted(*term) >= self.quorum.max(1)).max()
+        self.majority_term(&self.granted_terms(vip, now))
+    }
+
+    /// The terms of the VIP's grants that count now.
+    fn granted_terms(&self, vip: VipId, now: Instant) -> Vec<Term> {
+        self.grants(vip, now).map(|(term, _)| term).collect()
+    }
+
+    fn majority_term(&self, terms: &[Term]) -> Option<Term> {
+        let granted = |term: Term| terms.iter().filter(|other| **other == term).count();
+        terms.iter().copied().filter(|term| granted(*term) >= self.quorum.max(1)).max()
     }
 
     /// Returns true if a majority of the voters accepts this node's adverts.
@@ -355,11 +352,10 @@ impl Lease {
     pub fn free(&self, vip: VipId, now: Instant) -> Result<(), Option<NodeId>> {
         let mut free = 0;
         let mut holder = None;
-        for voter in self.voters.values().filter(|v| v.contact_until() > now) {
-            match voter.vips.get(&vip).map(|seen| seen.grant) {
-                Some(Grant::Held { by } | Grant::Overlaps { by }) => holder = Some(by),
-                Some(Grant::Granted | Grant::Free) => free += 1,
-                None => {}
+        for (_, seen) in self.verdicts(vip).filter(|(voter, _)| voter.contact_until() > now) {
+            match seen.grant {
+                Grant::Held { by } | Grant::Overlaps { by } => holder = Some(by),
+                Grant::Granted | Grant::Free => free += 1,
             }
         }
         if free >= self.quorum.max(1) { Ok(()) } else { Err(holder) }
@@ -369,11 +365,11 @@ impl Lease {
     pub fn freed(&mut self, from: NodeId, vip: VipId, term: Term) {
         let Some(voter) = self.voters.get_mut(&from) else { return };
         // Without an earlier verdict, this node has not asked this voter for the VIP.
-        if let Some(seen) = voter.vips.get_mut(&vip)
+        if let Some(seen) = voter.position_of(vip).map(|at| &mut voter.vips[at])
             && !matches!(seen.grant, Grant::Granted)
             && seen.term <= term
         {
-            *seen = VipVerdict { term, grant: Grant::Free };
+            *seen = Verdict { vip, term, grant: Grant::Free };
             voter.last_verdicts = None;
         }
     }
@@ -395,7 +391,7 @@ impl Lease {
 
     /// The terms that the voters have reported for the VIP.
     pub fn terms(&self, vip: VipId) -> impl Iterator<Item = Term> {
-        self.voters.values().filter_map(move |voter| voter.vips.get(&vip)).map(|seen| seen.term)
+        self.verdicts(vip).map(|(_, seen)| seen.term)
     }
 
     /// Returns true if the voter refuses this node because another host uses the same key.
@@ -425,22 +421,62 @@ impl Lease {
 
     /// The grants of the VIP that count now: the term and the end of each.
     fn grants(&self, vip: VipId, now: Instant) -> impl Iterator<Item = (Term, Instant)> {
-        self.voters.values().filter(move |v| v.until > now).filter_map(move |voter| {
-            let seen = voter.vips.get(&vip)?;
-            matches!(seen.grant, Grant::Granted).then_some((seen.term, voter.until))
+        let grants =
+            self.verdicts(vip).filter(move |(voter, seen)| voter.until > now && seen.grant == Grant::Granted);
+        grants.map(|(voter, seen)| (seen.term, voter.until))
+    }
+
+    /// The voters that have given a verdict on the VIP, each with that verdict.
+    fn verdicts(&self, vip: VipId) -> impl Iterator<Item = (&VoterState, &Verdict)> {
+        // Usually, the VIP has the same position in all lists.
+        let mut at = 0;
+        self.voters.values().filter_map(move |voter| {
+            if voter.vips.get(at).is_none_or(|seen| seen.vip != vip) {
+                at = voter.position_of(vip)?;
+            }
+            Some((voter, &voter.vips[at]))
         })
     }
 
     /// Returns true if a majority has granted a VIP, but not in the same term.
     fn terms_differ(&self, now: Instant) -> bool {
-        self.wanted.iter().copied().any(|vip| {
-            let enough = self.grants(vip, now).count() >= self.quorum.max(1);
-            enough && self.opening_term(vip, now).is_none()
+        self.wanted.iter().any(|wanted| {
+            let terms = self.granted_terms(wanted.vip, now);
+            terms.len() >= self.quorum.max(1) && self.majority_term(&terms).is_none()
         })
     }
 }
 
+/// The last advert that did not want the VIP. `None`: it is not wanted now.
+fn last_omission(wanted: &[Wanted], vip: VipId) -> Option<u64> {
+    wanted.binary_search_by_key(&vip, |wanted| wanted.vip).ok().map(|at| wanted[at].omitted)
+}
+
 impl VoterState {
+    fn position_of(&self, vip: VipId) -> Option<usize> {
+        self.vips.binary_search_by_key(&vip, |seen| seen.vip).ok()
+    }
+
+    /// Returns the VIPs whose verdicts have changed, and whether any has a new term.
+    fn replace_verdicts<'a>(&mut self, verdicts: impl Iterator<Item = &'a Verdict>) -> (Vec<VipId>, bool) {
+        let mut verdicts: Vec<Verdict> = verdicts.cloned().collect();
+        // An honest voter has done this already.
+        verdicts.sort_by_key(|verdict| verdict.vip);
+        verdicts.dedup_by_key(|verdict| verdict.vip);
+        self.granted = verdicts.iter().filter(|seen| seen.grant == Grant::Granted).count();
+        let mut before = std::mem::replace(&mut self.vips, verdicts).into_iter().peekable();
+        let (mut changed, mut has_new_term) = (Vec::new(), false);
+        for seen in &self.vips {
+            changed
+                .extend(std::iter::from_fn(|| before.next_if(|old| old.vip < seen.vip)).map(|old| old.vip));
+            let old = before.next_if(|old| old.vip == seen.vip);
+            has_new_term |= old.as_ref().map(|old| old.term) != Some(seen.term);
+            changed.extend((old.as_ref() != Some(seen)).then_some(seen.vip));
+        }
+        changed.extend(before.map(|old| old.vip));
+        (changed, has_new_term)
+    }
+
     fn contact_until(&self) -> Instant {
         self.until.max(self.spare_until)
     }
@@ -575,6 +611,23 @@ mod tests {
             lease.answer(node(voter), &answer, None, &TIMERS, at(11));
         }
         assert_eq!(lease.common_expiry(at(11)), None);
+        assert!(lease.expiry(VIP, at(11)).is_some());
+    }
+
+    #[test]
+    fn repeated_or_unordered_verdicts_grant_no_other_vip() {
+        let mut lease = granted(500);
+        lease.set_bids(&[bid(), Bid { vip: VipId(8), ..bid() }]);
+        let seq = lease.send(at(10));
+        let verdict = |vip, grant| Verdict { vip, term: Term(1), grant };
+        let verdicts =
+            [verdict(VIP, Grant::Granted), verdict(VipId(1), Grant::Free), verdict(VIP, Grant::Granted)];
+        for voter in [1, 2] {
+            let answer =
+                Answer { verdicts: verdicts.clone().into(), ..answer(&lease, seq, 500, Grant::Free) };
+            assert_eq!(lease.answer(node(voter), &answer, None, &TIMERS, at(11)).verdicts, [VipId(1)]);
+        }
+        assert_eq!((lease.common_expiry(at(11)), lease.expiry(VipId(8), at(11))), (None, None));
         assert!(lease.expiry(VIP, at(11)).is_some());
     }
 

@@ -167,6 +167,7 @@ impl Engine {
             return self.observe_reachability(at, now);
         }
         (vip.owner, vip.owner_term, vip.owner_since) = (owner, term, now);
+        self.due.owner_changed();
         if owner != Owner::Nobody {
             self.forget_observations(at, now);
         }
@@ -202,6 +203,10 @@ impl Engine {
         // Requests concern only the voters. If all members received each of them, many candidates would cause many adverts.
         match transition {
             Transition::Requests | Transition::GivesUp => self.due.voters_must_know(now),
+            // The advert that releases the VIPs follows in a moment. An earlier one with many changes would keep its receivers busy.
+            Transition::Releases { lapsed: false, .. } if self.vips.are_many() => {
+                self.due.members_must_know_soon()
+            }
             _ => self.due.members_must_know(),
         }
         let vip = &mut self.vips[at];

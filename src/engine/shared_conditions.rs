@@ -5,7 +5,7 @@
 
 use super::Engine;
 use super::address_probe::Need;
-use super::candidacy::Conditions;
+use super::candidacy::{Conditions, Phase};
 use super::eligibility::STARTUP_TIMEOUT;
 use super::notify::STARTUP_GRACE_PERIOD;
 use super::operator::Pin;
@@ -20,6 +20,11 @@ use std::time::Duration;
 
 /// Routine work waits at most this long for the next regular advert: a little more than the interval of the default profile.
 const MAX_ROUTINE_DELAY: Duration = Duration::from_millis(110);
+/// If an advert changes more bids than this, the check of their VIPs waits for [`MANY_BIDS_DELAY`] at most.
+const MANY_BIDS: usize = 256;
+/// In a large handover, the voters report within this time that the VIPs are free. That causes a check anyway, and one check of so many
+/// VIPs takes about as long.
+const MANY_BIDS_DELAY: Duration = Duration::from_millis(3);
 
 /// Everything on which all VIPs depend, in a form that is quick to compare.
 #[derive(Clone, Default, PartialEq, Eq, Serialize)]
@@ -91,14 +96,39 @@ impl Engine {
         }
     }
 
-    /// Makes `reconcile` check this VIP if a voter's new verdict matters: this node needs the lease, or the majority says something else now.
-    pub(super) fn verdict_changed(&mut self, id: VipId, now: Instant) {
-        let matters = |vip: &VipState| {
-            vip.candidacy.needs_lease() || self.is_free(vip, now) != vip.free_since.is_some()
-        };
-        if self.vips.get(id).is_some_and(matters) {
-            self.schedule_vip(id, now);
+    /// Makes `reconcile` check the VIPs for which another node has new bids.
+    pub(super) fn bids_changed(&mut self, ids: Vec<VipId>, now: Instant) {
+        let can_wait = ids.len() > MANY_BIDS;
+        for id in ids {
+            match self.vips.get_mut(id) {
+                Some(vip) if can_wait => self.due.check_vip_by(vip, now + MANY_BIDS_DELAY),
+                Some(vip) => self.due.vip_changed(vip, now),
+                None => {}
+            }
         }
+    }
+
+    /// Makes `reconcile` check this VIP if a voter's new verdict matters: this node owns the VIP, a majority has granted it, or it has become
+    /// free and this node may request it.
+    pub(super) fn verdict_changed(&mut self, id: VipId, now: Instant) {
+        let Some(at) = self.vips.position_of(id) else { return };
+        let vip = &self.vips[at];
+        let concerns_lease = match vip.candidacy.phase() {
+            Phase::Idle => false,
+            Phase::Requesting { .. } => self.election.lease.expiry(id, now).is_some(),
+            Phase::Owner { .. } | Phase::Releasing { .. } => true,
+        };
+        let is_free = self.is_free(vip, now);
+        if concerns_lease || is_free && vip.free_since.is_none() && self.may_own_any() {
+            return self.due.vip_changed(&mut self.vips[at], now);
+        }
+        // No request follows from this change of `free_since`.
+        self.vips[at].free_since = is_free.then(|| vip.free_since.unwrap_or(now));
+    }
+
+    /// False: this node requests no VIP, whether or not it is free.
+    fn may_own_any(&self) -> bool {
+        !(self.is_witness() || self.standby || self.shutdown.is_some())
     }
 
     /// Makes `reconcile` check the owned VIPs whose leases were last extended more than an advert interval ago. While requests or verdicts

@@ -91,7 +91,7 @@ struct GrantRecord {
     term: Term,
     /// The node that has the grant. `None`: the VIP is free.
     holder: Option<NodeId>,
-    addresses: Vec<AddrId>,
+    addresses: Arc<[AddrId]>,
 }
 
 /// What a voter needs to know, beside its own records, to decide on an advert.
@@ -323,8 +323,8 @@ impl Voter {
         let mut freed = Vec::new();
         for (vip, grant) in self.vips.iter_mut().filter(|(vip, s)| s.holder == Some(node) && !keeps(**vip)) {
             grant.holder = None;
-            for address in grant.addresses.drain(..) {
-                self.granted_addresses.remove(&address);
+            for address in std::mem::take(&mut grant.addresses).iter() {
+                self.granted_addresses.remove(address);
             }
             freed.push((*vip, grant.term));
         }
@@ -338,11 +338,11 @@ impl Voter {
         let may_grant =
             scope == GrantScope::AllNodes || (scope == GrantScope::PresentOwner && bid.holds.is_some());
         let known_term = if bid.term <= latest { bid.term } else { Term::default() };
-        if !self.vips.contains_key(&bid.vip) && !self.make_room() {
+        if !self.make_room(bid.vip) {
             return verdict(Term::default(), Grant::Free);
         }
-        let free = self.vips.get(&bid.vip).is_none_or(|grant| grant.holder.is_none());
-        let overlap = if free && bid.want { self.overlap(bid) } else { None };
+        let is_free = || self.vips.get(&bid.vip).is_none_or(|grant| grant.holder.is_none());
+        let overlap = if bid.want && is_free() { self.overlap(bid) } else { None };
         let unknown = GrantRecord { term: self.first_term, ..GrantRecord::default() };
         let grant = self.vips.entry(bid.vip).or_insert(unknown);
         match (grant.holder, overlap) {
@@ -369,11 +369,11 @@ impl Voter {
         }
     }
 
-    /// Makes room for one more VIP. Returns false if all places are taken by granted VIPs.
+    /// Makes room for this VIP, if it is new. Returns false if all places are taken by granted VIPs.
     ///
     /// Of the free VIPs, the one with the lowest term is forgotten, so that invented VIPs cannot displace real ones.
-    fn make_room(&mut self) -> bool {
-        if self.vips.len() < MAX_KNOWN_VIPS {
+    fn make_room(&mut self, vip: VipId) -> bool {
+        if self.vips.len() < MAX_KNOWN_VIPS || self.vips.contains_key(&vip) {
             return true;
         }
         let unheld = self.vips.iter().filter(|(_, grant)| grant.holder.is_none());
@@ -432,7 +432,7 @@ mod tests {
     }
 
     fn advert(incarnation: u128, seq: u64, session: u64) -> Advert {
-        let (vip, term, addresses) = (VipId(1), Term(1), vec![AddrId(1)]);
+        let (vip, term, addresses) = (VipId(1), Term(1), vec![AddrId(1)].into());
         let priority = Some(Priority(100));
         let bid = Bid { vip, priority, ready: true, want: true, holds: None, pinned: false, term, addresses };
         Advert {

@@ -7,11 +7,10 @@
 //! has, and the sender then sends the whole list again.
 
 use bytes::Bytes;
-use haclusterd_proto::cluster::{Advert, Answer, Bid, MAX_MESSAGE, MAX_VIPS, Message, Verdict};
-use haclusterd_proto::codec::{self, DecodeError, EncodeError};
-use haclusterd_proto::packet::{Have, LONG, List, ListName, Packet};
-use haclusterd_proto::{NodeId, VipId};
-use serde::Serialize;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cluster::{Advert, Answer, Bid, MAX_VIPS, Message, Verdict};
+use haclusterd_proto::codec::{DecodeError, EncodeError};
+use haclusterd_proto::packet::{Entry, Have, LONG, List, ListName, Packet};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -79,7 +78,7 @@ impl ListCache {
             }
             _ => List::Whole,
         };
-        let bytes = codec::encode(&Packet { have: peer.have(), list, message }, MAX_MESSAGE)?;
+        let bytes = Packet { have: peer.have(), list, message }.encode()?;
         Ok(match bytes.len() <= MAX_DATAGRAM && !must_arrive {
             true => Parcel::Datagram(bytes.into()),
             false => Parcel::Stream(bytes),
@@ -91,7 +90,7 @@ impl ListCache {
     /// # Errors
     /// If the message cannot be decoded, or if this node does not have the list.
     pub fn unpack(&mut self, from: NodeId, bytes: &[u8]) -> Result<Message, Unread> {
-        let Packet { have, list, mut message } = codec::decode(bytes)?;
+        let Packet { have, list, mut message } = Packet::decode(bytes)?;
         let peer = peer(&mut self.peers, from);
         peer.has = have;
         if list != List::Whole || bytes.len() > LONG {
@@ -126,23 +125,6 @@ impl Peer {
     }
 }
 
-/// An entry of a list. Lists are ordered by VIP.
-trait Entry: Clone + PartialEq + Serialize {
-    fn vip(&self) -> VipId;
-}
-
-impl Entry for Bid {
-    fn vip(&self) -> VipId {
-        self.vip
-    }
-}
-
-impl Entry for Verdict {
-    fn vip(&self) -> VipId {
-        self.vip
-    }
-}
-
 /// The long lists that one node has sent to another one, the oldest first. At rest, there is only one.
 #[derive(Debug)]
 struct History<T>(VecDeque<(ListName, Arc<[T]>)>);
@@ -166,11 +148,11 @@ impl<T: Entry> History<T> {
             *list = Arc::new([]);
             return List::Same(has);
         }
-        let Some(changes) = base.filter(|_| is_new).and_then(|base| changes(&base, list)) else {
+        let Some((changes, repeats)) = base.filter(|_| is_new).and_then(|base| changes(&base, list)) else {
             return List::Whole;
         };
         *list = changes;
-        List::Changes(has)
+        if repeats.iter().all(|count| *count == 0) { List::Changes(has) } else { List::Runs(has, repeats) }
     }
 
     /// Completes a received list, and remembers it. An unchanged list keeps its `Arc`, so that others can compare
@@ -182,14 +164,15 @@ impl<T: Entry> History<T> {
                 *list = self.confirm(name).ok_or(Unread::Unknown)?;
                 return Ok(());
             }
-            List::Changes(base) => {
-                *list =
-                    self.confirm(base).and_then(|base| with_changes(&base, list)).ok_or(Unread::Unknown)?;
+            List::Changes(base) => return self.fill_in(list, List::Runs(base, vec![0; list.len()])),
+            List::Runs(base, repeats) => {
+                let base = self.confirm(base).ok_or(Unread::Unknown)?;
+                *list = with_changes(&base, list, &repeats).ok_or(Unread::Unknown)?;
             }
         }
         // The engine refuses longer lists.
         if list.len() <= MAX_VIPS
-            && let Some(name) = ListName::of(list).map_err(|_| Unread::Unknown)?
+            && let Some(name) = T::name_of(list).map_err(|_| Unread::Unknown)?
         {
             *list = self.add(name, list.clone());
         }
@@ -225,32 +208,45 @@ impl<T: Entry> History<T> {
 fn name_of<T: Entry>(list: &Arc<[T]>, last: &mut NamedList<T>) -> Result<Option<ListName>, EncodeError> {
     match last {
         Some((name, last)) if Arc::ptr_eq(last, list) => Ok(*name),
-        _ => Ok(last.insert((ListName::of(list)?, list.clone())).0),
+        _ => Ok(last.insert((T::name_of(list)?, list.clone())).0),
     }
 }
 
-/// The entries of `list` that differ from `base`. `None`: the two have different VIPs, or all entries differ.
-fn changes<T: Entry>(base: &[T], list: &[T]) -> Option<Arc<[T]>> {
+/// The entries of `list` that differ from `base`, and for each the number of following ones that are left out because they have the same
+/// content. `None`: the two lists have different VIPs, or nothing can be left out.
+fn changes<T: Entry>(base: &[T], list: &[T]) -> Option<(Arc<[T]>, Vec<u16>)> {
     if !base.iter().map(T::vip).eq(list.iter().map(T::vip)) {
         return None;
     }
-    let changed = list.iter().zip(base).filter(|(new, old)| new != old).map(|(new, _)| new.clone());
-    Some(changed.collect::<Arc<[T]>>()).filter(|changes| changes.len() < list.len())
+    let (mut changes, mut repeats) = (Vec::new(), Vec::new());
+    let mut pairs = base.iter().zip(list).peekable();
+    while let Some((_, first)) = pairs.find(|(old, new)| old != new) {
+        let run = std::iter::from_fn(|| pairs.next_if(|(old, new)| old.with_content_of(first) == **new));
+        repeats.push(u16::try_from(run.count()).ok()?);
+        changes.push(first.clone());
+    }
+    (changes.len() < list.len()).then(|| (changes.into(), repeats))
 }
 
-/// Undoes [`changes`]. `None`: a changed VIP is not in `base`, or not in its order.
-fn with_changes<T: Entry>(base: &[T], changes: &[T]) -> Option<Arc<[T]>> {
-    let mut changes = changes.iter().peekable();
-    let list =
-        base.iter().map(|old| changes.next_if(|new| new.vip() == old.vip()).unwrap_or(old).clone()).collect();
-    changes.next().is_none().then_some(list)
+/// Undoes [`changes`]. `None`: a changed VIP is not in `base` or not in its order, or the repeats do not fit.
+fn with_changes<T: Entry>(base: &[T], changes: &[T], repeats: &[u16]) -> Option<Arc<[T]>> {
+    let mut list: Arc<[T]> = base.into();
+    let mut entries = Arc::get_mut(&mut list)?.iter_mut();
+    for (first, count) in changes.iter().zip(repeats) {
+        *entries.find(|entry| entry.vip() == first.vip())? = first.clone();
+        for _ in 0..*count {
+            let entry = entries.next()?;
+            *entry = entry.with_content_of(first);
+        }
+    }
+    (changes.len() == repeats.len()).then_some(list)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use haclusterd_proto::cluster::{Grant, VoterSetId};
-    use haclusterd_proto::{AddrId, Incarnation, Term};
+    use haclusterd_proto::{AddrId, Incarnation, Term, VipId};
 
     const A: NodeId = NodeId([1; 16]);
     const B: NodeId = NodeId([2; 16]);
@@ -264,7 +260,7 @@ mod tests {
             holds: Some(Term(term)),
             pinned: false,
             term: Term(term),
-            addresses: vec![AddrId(u64::MAX), AddrId(u64::MAX)],
+            addresses: vec![AddrId(u64::MAX), AddrId(u64::MAX)].into(),
         };
         (0..count).map(bid).collect()
     }
@@ -317,7 +313,7 @@ mod tests {
         let short = a.pack(B, advert(&long)).unwrap();
         assert!(length(&short).0 && length(&short).1 < 100, "{short:?}");
         assert!(Arc::ptr_eq(&first, &list(b.unpack(A, &bytes(short)).unwrap())));
-        assert!(!length(&a.pack(B, advert(&bids(1024, 7))).unwrap()).0, "the list has changed");
+        assert!(!length(&a.pack(B, advert(&bids(1023, 7))).unwrap()).0, "the list has other VIPs");
     }
 
     /// The caches of A and B after B has said that it has this list.
@@ -352,8 +348,33 @@ mod tests {
     #[test]
     fn changes_for_unknown_vips_are_refused() {
         let all = bids(100, 7);
-        assert_eq!(with_changes(&all[..50], &all[49..51]), None);
-        assert_eq!(with_changes(&all, &[all[2].clone(), all[1].clone()]), None);
+        assert_eq!(with_changes(&all[..50], &all[49..51], &[0, 0]), None);
+        assert_eq!(with_changes(&all, &[all[2].clone(), all[1].clone()], &[0, 0]), None);
+    }
+
+    #[test]
+    fn runs_that_do_not_fit_the_list_are_refused() {
+        let all = bids(100, 7);
+        assert!(with_changes(&all, &all[98..99], &[1]).is_some());
+        for (changes, repeats) in
+            [(&all[98..99], &[2][..]), (&all[1..3], &[1, 0]), (&all[1..3], &[0]), (&[], &[0])]
+        {
+            assert_eq!(with_changes(&all, changes, repeats), None, "{repeats:?}");
+        }
+    }
+
+    #[test]
+    fn handover_of_a_thousand_vips_fits_into_a_datagram() {
+        let with_own_address = |bid: &Bid| Bid { addresses: vec![AddrId(bid.vip.0)].into(), ..bid.clone() };
+        let old: Arc<[Bid]> = bids(1000, 7).iter().map(with_own_address).collect();
+        let (mut a, mut b) = caches_after_confirmation(&old);
+        let mut new = old.to_vec();
+        new[16..].iter_mut().for_each(|bid| (bid.want, bid.holds) = (false, None));
+        new[500].addresses = Arc::default();
+        let new = changed(&new, 700);
+        let parcel = a.pack(B, advert(&new)).unwrap();
+        assert!(length(&parcel).0);
+        assert_eq!(list(b.unpack(A, &bytes(parcel)).unwrap()), new);
     }
 
     #[test]
@@ -367,7 +388,8 @@ mod tests {
             for _ in 0..60 {
                 sent = match rng.u8(..8) {
                     0 => bids(rng.u64(1..30), 7),
-                    1..4 => sent,
+                    1 => bids(sent.len() as u64, rng.u64(7..10)),
+                    2..4 => sent,
                     _ => changed(&sent, rng.usize(..sent.len())),
                 };
                 to_b.push((bytes(a.pack(B, advert(&sent)).unwrap()), sent.clone()));
@@ -412,7 +434,7 @@ mod tests {
         let verdict =
             |vip| Verdict { vip: VipId(u64::MAX - vip), term: Term::MAX, grant: Grant::Held { by: A } };
         let verdicts: Vec<Verdict> = (0..haclusterd_proto::cluster::MAX_VIPS as u64).map(verdict).collect();
-        assert!(ListName::of(&verdicts).is_ok());
+        assert!(Verdict::name_of(&verdicts).is_ok());
         let all: Arc<[Bid]> = bids(haclusterd_proto::cluster::MAX_VIPS as u64, Term::MAX.0);
         ListCache::default().pack(A, advert(&all)).unwrap();
     }

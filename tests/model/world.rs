@@ -189,7 +189,7 @@ fn engine(
         cloud: None,
         id: VIP,
         name: "vip".into(),
-        addresses: vec![AddrId(1)],
+        addresses: vec![AddrId(1)].into(),
         preempt: true,
         // With no delay, the second owner would be gone before the check.
         preempt_delay: TICK,

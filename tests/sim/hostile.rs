@@ -19,7 +19,7 @@ fn send_adverts(world: &mut World, seq: u64, term: Term, requests: bool) {
         holds: None,
         pinned: false,
         term,
-        addresses: vec![AddrId(vip.0)],
+        addresses: vec![AddrId(vip.0)].into(),
     };
     for at in 0..3 {
         for session in 0..10 {

@@ -39,6 +39,22 @@ fn owner_that_fails_during_the_head_start_causes_no_second_owner() {
     }
 }
 
+/// Nodes check so many VIPs a moment after the advert that changes them, unless a voter's message comes first.
+#[test]
+fn all_nodes_learn_the_owner_of_many_vips_at_once() {
+    let mut world = cluster(260);
+    world.set_health(2, false);
+    world.run_until(world.now + 100 * MS);
+    world.log.clear();
+    world.power_off(0);
+    let count = |world: &World, text| world.log.iter().filter(|line| line.contains(text)).count();
+    while count(&world, ": taken over") == 0 {
+        world.run_until(world.now + MS);
+    }
+    world.run_until(world.now + 6 * MS);
+    assert_eq!((count(&world, ": taken over"), count(&world, ": owned by")), (260, 260));
+}
+
 /// A thousand messages could displace adverts from the queues.
 #[test]
 fn takeover_needs_no_message_for_each_vip() {
