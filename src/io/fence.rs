@@ -47,7 +47,7 @@ use crate::engine::time::Instant;
 use renewal::{Renewal, Renewals};
 use rustix::io::Errno;
 use socket::{Refusal, Socket};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use table::{Fingerprint, Set};
@@ -85,7 +85,8 @@ const MAX_GUARDED: usize = 4096;
 pub struct FenceEntry {
     pub ifindex: u32,
     pub addr: IpAddr,
-    /// The kernel drops the address's packets from this time on, or up to two jiffies earlier (8 ms if HZ is 250).
+    /// The kernel drops the address's packets from this time on, or up to two jiffies earlier (8 ms if HZ is 250). With the common end,
+    /// it can be earlier by a tenth of the remaining time, or a little more.
     pub until: Instant,
 }
 
@@ -109,18 +110,18 @@ pub struct Opened {
 pub struct Fence {
     socket: Socket,
     /// What the table must contain for each guarded address.
-    guarded: BTreeMap<IpAddr, Guarded>,
+    guarded: HashMap<IpAddr, Guarded>,
     /// Addresses that may pass until the common end, which is renewed for all of them at once.
-    with_common_end: BTreeSet<IpAddr>,
+    with_common_end: HashSet<IpAddr>,
     /// `None`: there is no common end, so only their own entries let these addresses pass.
     common_end: Option<Instant>,
     /// Addresses whose connections this host only finishes.
-    finishing: BTreeSet<IpAddr>,
+    finishing: HashSet<IpAddr>,
     /// Until when it may do that. `None`: it may not.
     finish_end: Option<Instant>,
     /// Addresses of which another host may finish connections that this one does not know yet, and until when it waits for
     /// the list of them.
-    awaited: BTreeMap<IpAddr, Instant>,
+    awaited: HashMap<IpAddr, Instant>,
     /// Ports that pass without an entry, because this host is their real server.
     balanced: Ports,
     /// Extends the common end without a transaction. `None`: not possible here.
@@ -133,6 +134,8 @@ pub struct Fence {
     can_match_local: bool,
     /// The ruleset's generation after our last transaction. `None`: another program has changed the ruleset since.
     generation: Option<u32>,
+    /// Another program may have changed the sets, so the next renewal must send all addresses that pass or finish connections.
+    must_refill: bool,
     /// The table as it was after it was built.
     built_table: Fingerprint,
 }
@@ -161,15 +164,9 @@ enum Listed {
     /// Not in [`Set::Finish`]. With the time after which it is not in [`Set::Lease`] either, on a clock that stands still while the host is
     /// suspended, as the kernel's timeouts do.
     Served(std::time::Instant),
-    /// Only in [`Set::Finish`].
+    /// In [`Set::Finish`], and not in [`Set::Lease`]. It may still be in [`Set::Kept`].
     Finishing,
     Anywhere,
-}
-
-impl Guarded {
-    fn has_recent_guard(&self, now: Instant) -> bool {
-        self.guard_sent_at.is_some_and(|at| now.since(at) < GUARD_TTL / 3)
-    }
 }
 
 impl Fence {
@@ -185,17 +182,18 @@ impl Fence {
         let mut fence = Fence {
             socket: socket()?,
             renewals: Renewals::open(leases).ok(),
-            guarded: BTreeMap::new(),
-            with_common_end: BTreeSet::new(),
+            guarded: HashMap::new(),
+            with_common_end: HashSet::new(),
             common_end: None,
-            finishing: BTreeSet::new(),
+            finishing: HashSet::new(),
             finish_end: None,
-            awaited: BTreeMap::new(),
+            awaited: HashMap::new(),
             balanced: Ports::default(),
             extra_interfaces: BTreeSet::new(),
             devices: BTreeMap::new(),
             can_match_local: false,
             generation: None,
+            must_refill: false,
             built_table: Fingerprint::new(),
         };
         fence.can_match_local = fence.test_local_match();
@@ -204,10 +202,11 @@ impl Fence {
         Ok(fence)
     }
 
-    /// Adds entries for these addresses, or extends them. On an error, existing entries end as before.
+    /// Adds entries for these addresses, or extends them. That also undoes [`Fence::finish`]. On an error, no entry ends later than its lease.
     pub fn open(&mut self, fence_entries: &[FenceEntry]) -> Result<Opened, FenceError> {
         let has_chains = self.record_entries(fence_entries)?;
         let addrs: Vec<IpAddr> = fence_entries.iter().map(|entry| entry.addr).collect();
+        addrs.iter().for_each(|addr| _ = self.finishing.remove(addr));
         let now = clock::now();
         let is_intact =
             has_chains && (self.renew_with_common_end(&addrs, now)? || self.write_and_check(&addrs)?);
@@ -237,6 +236,12 @@ impl Fence {
                 self.with_common_end.remove(addr)
             };
         }
+        // Many addresses then need no entries of their own, which saves half of the kernel's work.
+        let are_many = addrs.len() > MAX_ADDRESSES_PER_TRANSACTION;
+        if let Some(end) = end.filter(|_| together && are_many && end != self.common_end) {
+            // If this fails, each address gets its own entry.
+            let _ = self.extend_common_end(end);
+        }
         Ok(false)
     }
 
@@ -262,19 +267,29 @@ impl Fence {
     /// The earliest end of these addresses and of those with the common end. `None`: that would shorten some of them by more than a tenth.
     fn possible_common_end(&self, addrs: &[IpAddr], now: Instant) -> Option<Instant> {
         let until = |addr: &IpAddr| self.guarded.get(addr)?.until;
-        let ends = || self.with_common_end.iter().chain(addrs).filter_map(until);
-        let (first, last) = ends().min().zip(ends().max())?;
+        let ends: Vec<Instant> = self.with_common_end.iter().chain(addrs).filter_map(until).collect();
+        let (first, last) = (*ends.iter().min()?, *ends.iter().max()?);
         (first.since(now) * 10 >= last.since(now) * 9).then_some(first)
     }
 
     /// Whether all these addresses have the common end, keep it for long enough without a transaction, and have no own entry that lasts
     /// longer than their lease (S8).
     fn have_common_end(&self, addrs: &[IpAddr], now: Instant) -> bool {
-        let suffices =
-            |guarded: &Guarded| guarded.has_recent_guard(now) && guarded.sent_until <= guarded.until;
-        addrs
-            .iter()
-            .all(|addr| self.with_common_end.contains(addr) && self.guarded.get(addr).is_some_and(suffices))
+        let suffices = |addr: &IpAddr| {
+            self.with_common_end.contains(addr)
+                && self.has_recent_guard(addr, now)
+                && self.guarded.get(addr).is_some_and(|guarded| guarded.sent_until <= guarded.until)
+        };
+        addrs.iter().all(suffices)
+    }
+
+    /// False: the kernel must be told again to guard the address.
+    fn has_recent_guard(&self, addr: &IpAddr, now: Instant) -> bool {
+        // The guard must last longer than the address. A served address is only renewed every 10 s, and then lives for 12 s. For a
+        // finishing address, these times are 5 s and 3 s. So its guard may be older, and a handover need not renew it.
+        let max_age = if self.finishing.contains(addr) { GUARD_TTL * 2 / 3 } else { GUARD_TTL / 3 };
+        let sent_at = self.guarded.get(addr).and_then(|guarded| guarded.guard_sent_at);
+        sent_at.is_some_and(|at| now.since(at) < max_age)
     }
 
     /// Extends all entries that are open now, at the cost of one. On an error, they end as before. Returns true if
@@ -283,17 +298,18 @@ impl Fence {
         let new = self.without_common_end();
         self.forget_listing(&new);
         self.with_common_end.extend(&new);
-        if new.is_empty() && self.extend_common_end(until)? {
+        if new.is_empty() && self.extend_common_end(until)? && !self.must_refill {
             return Ok(false);
         }
         self.common_end = Some(until);
         let outcome = send_in_time(clock::now, |_| self.send_common_end(&new));
         match outcome {
-            Ok(()) if self.generation.is_some() => Ok(false),
+            Ok(()) if self.generation.is_some() && !self.must_refill => Ok(false),
             // The table may exist with empty sets.
             Ok(()) if self.is_intact()? => {
-                let with_common_end: Vec<_> = self.with_common_end.iter().copied().collect();
-                self.write(&with_common_end).map(|()| false)
+                let addrs: Vec<_> = self.with_common_end.iter().chain(&self.finishing).copied().collect();
+                self.must_refill = false;
+                self.write(&addrs).map(|()| false)
             }
             Ok(()) | Err(FenceError::Refused { .. }) => self.build().map(|()| true),
             Err(late) => {
@@ -306,7 +322,9 @@ impl Fence {
     /// Like [`Fence::keep`], but without a transaction, which could wait for another program. Only an end that would be too late is
     /// removed by one. If this returns false, call [`Fence::keep`].
     pub fn try_keep(&mut self, until: Instant) -> bool {
-        self.without_common_end().is_empty() && self.extend_common_end(until).unwrap_or(false)
+        self.without_common_end().is_empty()
+            && self.extend_common_end(until).unwrap_or(false)
+            && !self.must_refill
     }
 
     /// The addresses that only pass because of their own entries.
@@ -376,10 +394,10 @@ impl Fence {
         self.record_closed(&addrs);
         if Some(self.socket.generation()?) == self.generation {
             let now = clock::now();
-            let is_done = |guarded: &Guarded| {
-                matches!(guarded.listed, Listed::Blocked | Listed::Finishing) && guarded.has_recent_guard(now)
-            };
-            addrs.retain(|addr| !self.guarded.get(addr).is_some_and(is_done));
+            let is_closed = |guarded: &Guarded| matches!(guarded.listed, Listed::Blocked | Listed::Finishing);
+            addrs.retain(|addr| {
+                !(self.guarded.get(addr).is_some_and(is_closed) && self.has_recent_guard(addr, now))
+            });
         }
         if has_chains && self.write_and_check(&addrs)? { Ok(()) } else { self.build() }
     }
@@ -472,9 +490,9 @@ impl Fence {
 
     /// Replaces `removed` by those of `addrs` whose connections this host finishes, and sets the end for all of them.
     fn put_finishing(&self, batch: &mut Batch, removed: &[IpAddr], addrs: &[IpAddr], now: Instant) {
-        let is_finishing = |addr: &&IpAddr| self.finishing.contains(addr);
-        let added: Vec<_> = addrs.iter().filter(is_finishing).map(|addr| (*addr, GUARD_TTL)).collect();
-        elements::put(batch, Set::Finish, removed, &added);
+        let added: Vec<_> = addrs.iter().copied().filter(|addr| self.finishing.contains(addr)).collect();
+        elements::remove(batch, Set::Finish, removed);
+        elements::add(batch, Set::Finish, &added);
         if !self.finishing.is_empty() {
             elements::set_end(batch, &[rules::FINISH_KEY], self.finish_remaining(now));
         }
@@ -483,7 +501,10 @@ impl Fence {
     /// Lets these addresses take no new connections, shortly before they are closed.
     pub fn quiet(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
         let quiet: Vec<_> = addrs.iter().map(|addr| (*addr, QUIET_TTL)).collect();
-        Ok(self.commit(|_, batch, _| elements::put(batch, Set::Quiet, addrs, &quiet))?)
+        Ok(self.commit(|_, batch, _| {
+            elements::remove(batch, Set::Quiet, addrs);
+            elements::add_for(batch, Set::Quiet, &quiet);
+        })?)
     }
 
     /// For some time, resets no connections of these addresses that this host does not know.
@@ -494,7 +515,11 @@ impl Fence {
         let listed: Vec<_> = addrs.iter().copied().filter(|addr| self.awaited.contains_key(addr)).collect();
         self.awaited.extend(addrs.iter().map(|addr| (*addr, now + AWAIT_TTL)));
         let awaited: Vec<_> = addrs.iter().map(|addr| (*addr, AWAIT_TTL)).collect();
-        match self.commit(|_, batch, _| elements::put(batch, Set::Await, &listed, &awaited)) {
+        let outcome = self.commit(|_, batch, _| {
+            elements::remove(batch, Set::Await, &listed);
+            elements::add_for(batch, Set::Await, &awaited);
+        });
+        match outcome {
             // There is no table. `open` builds it.
             Err(Refusal { errno: Errno::NOENT, .. }) => Ok(()),
             other => Ok(other?),
@@ -510,12 +535,14 @@ impl Fence {
     pub fn forget(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
         let known: Vec<_> =
             addrs.iter().copied().filter(|addr| self.guarded.remove(addr).is_some()).collect();
-        self.with_common_end.retain(|addr| !known.contains(addr));
+        for addr in &known {
+            self.with_common_end.remove(addr);
+            self.finishing.remove(addr);
+        }
         let gone = self.commit(|_, batch, _| {
-            elements::put(batch, Set::Lease, &known, &[]);
-            elements::put(batch, Set::Guard, &known, &[]);
-            elements::put(batch, Set::Quiet, &known, &[]);
-            elements::put(batch, Set::Kept, &known, &[]);
+            for set in [Set::Lease, Set::Guard, Set::Quiet, Set::Kept, Set::Finish] {
+                elements::remove(batch, set, &known);
+            }
         });
         match gone {
             // There is no table. The next renewal builds it.
@@ -580,10 +607,12 @@ impl Fence {
     /// Forgets addresses that nobody has guarded for [`GUARD_TTL`]. They are no longer VIPs, so an operator may use
     /// them.
     fn forget_expired(&mut self, now: Instant) {
-        self.guarded
-            .retain(|_, guarded| guarded.until.is_some() || now.since(guarded.requested_at) < GUARD_TTL);
-        self.with_common_end.retain(|addr| self.guarded.contains_key(addr));
-        self.finishing.retain(|addr| self.guarded.contains_key(addr));
+        let is_expired =
+            |guarded: &Guarded| guarded.until.is_none() && now.since(guarded.requested_at) >= GUARD_TTL;
+        for (addr, _) in self.guarded.extract_if(|_, guarded| is_expired(guarded)) {
+            self.with_common_end.remove(&addr);
+            self.finishing.remove(&addr);
+        }
     }
 
     /// Records that these addresses have no entry.
@@ -608,6 +637,12 @@ impl Fence {
         (remaining >= MAX_JIFFY).then_some(remaining)
     }
 
+    /// False: the common end lets the address pass for as long as it may.
+    fn needs_own_entry(&self, addr: IpAddr) -> bool {
+        let outlasts_common_end = |guarded: &Guarded| guarded.until > self.common_end;
+        !self.with_common_end.contains(&addr) || self.guarded.get(&addr).is_some_and(outlasts_common_end)
+    }
+
     /// The time until the common end. `None`: it is over, or the rest is too short to be sent.
     fn common_remaining(&self, now: Instant) -> Option<Duration> {
         Some(self.common_end?.since(now)).filter(|remaining| *remaining >= MAX_JIFFY)
@@ -620,9 +655,8 @@ impl Fence {
 
     /// Sends the common end, and `new` addresses that have it.
     fn send_common_end(&mut self, new: &[IpAddr]) -> Result<(), FenceError> {
-        let new: Vec<_> = new.iter().map(|addr| (*addr, GUARD_TTL)).collect();
         Ok(self.commit(|fence, batch, now| {
-            elements::put(batch, Set::Kept, &[], &new);
+            elements::add(batch, Set::Kept, new);
             elements::set_end(batch, &rules::ETHERTYPES, fence.common_remaining(now));
         })?)
     }
@@ -655,12 +689,20 @@ impl Fence {
     /// they would end too late.
     fn write_part(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
         let known: Vec<_> = addrs.iter().copied().filter(|addr| self.guarded.contains_key(addr)).collect();
+        let has_timeout = |addr: &IpAddr| {
+            self.needs_own_entry(*addr)
+                && self.guarded.get(addr).is_some_and(|guarded| guarded.until.is_some())
+        };
+        if self.finishing.is_empty() && !known.iter().any(has_timeout) {
+            // The transaction contains no end of a lease, so it cannot be too late.
+            return self.send_entries(&known, clock::now());
+        }
         let outcome = send_in_time(clock::now, |now| self.send_entries(&known, now));
         if let Err(FenceError::Late { .. }) = outcome {
             if known.len() > ADDRESSES_ON_SLOW_HOST {
                 // The late entries must not stay while the other parts are sent.
                 self.commit(|_, batch, _| {
-                    elements::put(batch, Set::Lease, &known, &[]);
+                    elements::remove(batch, Set::Lease, &known);
                     elements::set_end(batch, &[rules::FINISH_KEY], None);
                 })?;
                 return self.write_in_parts(&known, ADDRESSES_ON_SLOW_HOST);
@@ -675,11 +717,12 @@ impl Fence {
     fn send_entries(&mut self, known: &[IpAddr], now: Instant) -> Result<(), FenceError> {
         let guards: Vec<_> = known.iter().map(|addr| (*addr, GUARD_TTL)).collect();
         let with_common_end: Vec<_> =
-            guards.iter().copied().filter(|(addr, _)| self.with_common_end.contains(addr)).collect();
+            known.iter().copied().filter(|addr| self.with_common_end.contains(addr)).collect();
         let those = |is_so: &dyn Fn(&Guarded) -> bool| -> Vec<IpAddr> {
             known.iter().copied().filter(|addr| self.guarded.get(addr).is_some_and(is_so)).collect()
         };
-        let mut old_guards = those(&|guarded| !guarded.has_recent_guard(now));
+        let mut old_guards: Vec<_> =
+            known.iter().copied().filter(|addr| !self.has_recent_guard(addr, now)).collect();
         if old_guards.is_empty() {
             // `commit` counts a generation for each transaction, but the kernel only for those that change something.
             old_guards.extend(known.first());
@@ -687,7 +730,8 @@ impl Fence {
         let may_lack_guard = those(&|guarded| guarded.listed == Listed::Anywhere);
         let needs_guard = |addr: &IpAddr| old_guards.contains(addr) || may_lack_guard.contains(addr);
         let new_guards: Vec<_> = guards.iter().copied().filter(|(addr, _)| needs_guard(addr)).collect();
-        let may_pass = those(&|guarded| matches!(guarded.listed, Listed::Served(_) | Listed::Anywhere));
+        let mut may_pass = those(&|guarded| guarded.listed != Listed::Blocked);
+        may_pass.retain(|addr| !self.finishing.contains(addr));
         let began = std::time::Instant::now();
         let may_have_entry = those(&|guarded| match guarded.listed {
             Listed::Served(entry_gone_at) => began < entry_gone_at,
@@ -697,33 +741,38 @@ impl Fence {
         self.forget_listing(known);
         self.commit(|fence, batch, now| {
             let remaining = |addr: &IpAddr| Some((*addr, fence.remaining(*addr, now)?));
-            let open: Vec<_> = known.iter().filter_map(remaining).collect();
+            let open: Vec<_> =
+                known.iter().filter(|addr| fence.needs_own_entry(**addr)).filter_map(remaining).collect();
             // Another program may have added addresses to the sets.
             let (new_guards, [old_guards, may_pass, may_have_entry, may_finish]) = match fence.generation {
                 Some(_) => (&new_guards, [&old_guards[..], &may_pass, &may_have_entry, &may_finish]),
                 None => (&guards, [known; 4]),
             };
-            elements::put(batch, Set::Kept, may_pass, &with_common_end);
-            elements::put(batch, Set::Guard, old_guards, new_guards);
-            elements::put(batch, Set::Lease, may_have_entry, &open);
+            elements::remove(batch, Set::Kept, may_pass);
+            elements::add(batch, Set::Kept, &with_common_end);
+            elements::remove(batch, Set::Guard, old_guards);
+            elements::add_for(batch, Set::Guard, new_guards);
+            elements::remove(batch, Set::Lease, may_have_entry);
+            elements::add_for(batch, Set::Lease, &open);
             fence.put_finishing(batch, may_finish, known, now);
         })?;
         let committed_at = std::time::Instant::now();
         for addr in known {
+            let has_own_entry = self.needs_own_entry(*addr);
             let Some(guarded) = self.guarded.get_mut(addr) else { continue };
-            if !guarded.has_recent_guard(now) {
+            if old_guards.contains(addr) {
                 guarded.guard_sent_at = Some(now);
             }
             guarded.sent_until = guarded.until;
             let passes = guarded.until.is_some() || self.with_common_end.contains(addr);
-            guarded.listed = match (passes, self.finishing.contains(addr)) {
-                (false, false) => Listed::Blocked,
-                (true, false) => {
+            guarded.listed = match (passes, has_own_entry) {
+                (false, _) if self.finishing.contains(addr) => Listed::Finishing,
+                (false, _) => Listed::Blocked,
+                (true, false) => Listed::Served(committed_at),
+                (true, true) => {
                     let remaining = guarded.until.map_or(Duration::ZERO, |until| until.since(now));
                     Listed::Served(committed_at + remaining + EXPIRY_MARGIN)
                 }
-                (false, true) => Listed::Finishing,
-                (true, true) => Listed::Anywhere,
             };
         }
         Ok(())
@@ -765,6 +814,7 @@ impl Fence {
         }
         // The fingerprint does not show whether the other program has changed the sets.
         self.guarded.values_mut().for_each(|guarded| guarded.listed = Listed::Anywhere);
+        self.must_refill = true;
         for _ in 0..MAX_ATTEMPTS {
             let generation = self.socket.generation()?;
             let fingerprint = table::fingerprint(&mut self.socket)?;
@@ -799,6 +849,7 @@ impl Fence {
             self.common_end = None;
             self.send_common_end(&[])?;
         }
+        self.must_refill = false;
         self.write(&all)
     }
 
@@ -843,17 +894,16 @@ impl Fence {
         let guards: Vec<_> = self.guarded.keys().map(|addr| (*addr, GUARD_TTL)).collect();
         let open: Vec<_> =
             self.guarded.keys().filter_map(|addr| Some((*addr, self.remaining(*addr, now)?))).collect();
-        let with_common_end: Vec<_> =
-            guards.iter().copied().filter(|(addr, _)| self.with_common_end.contains(addr)).collect();
-        elements::put(&mut batch, Set::Guard, &[], &guards);
-        elements::put(&mut batch, Set::Kept, &[], &with_common_end);
+        let with_common_end: Vec<_> = self.with_common_end.iter().copied().collect();
+        elements::add_for(&mut batch, Set::Guard, &guards);
+        elements::add(&mut batch, Set::Kept, &with_common_end);
         elements::set_end(&mut batch, &rules::ETHERTYPES, self.common_remaining(now));
-        elements::put(&mut batch, Set::Lease, &[], &open);
+        elements::add_for(&mut batch, Set::Lease, &open);
         let all: Vec<_> = self.guarded.keys().copied().collect();
         self.put_finishing(&mut batch, &[], &all, now);
         let awaited = self.awaited.iter().map(|(addr, end)| (*addr, end.since(now)));
         let awaited: Vec<_> = awaited.filter(|(_, remaining)| *remaining >= MAX_JIFFY).collect();
-        elements::put(&mut batch, Set::Await, &[], &awaited);
+        elements::add_for(&mut batch, Set::Await, &awaited);
         batch
     }
 }

@@ -79,7 +79,7 @@ enum Command {
 impl Command {
     /// Whether the kernel would need milliseconds to report each changed address to [`watch`].
     fn is_large(&self) -> bool {
-        const MANY: usize = 100;
+        const MANY: usize = 64;
         match self {
             Command::Open(entries, _) | Command::Finish(entries, _) => entries.len() >= MANY,
             Command::ExpectConnections(addrs) | Command::Close(addrs, _) => addrs.len() >= MANY,

@@ -27,6 +27,8 @@ use tokio::sync::mpsc::unbounded_channel;
 
 const V4: &str = "10.9.0.100";
 const V6: &str = "fd00::100";
+/// An address that no client asks for.
+const THIRD: &str = "10.9.0.101";
 const LEASE: Duration = Duration::from_millis(300);
 /// A lease that does not end during a test, however busy the machine is.
 const LONG: Duration = Duration::from_secs(60);
@@ -258,6 +260,73 @@ fn address_is_closed_and_opened_again_whatever_the_age_of_its_own_entry() {
             fence.close(&vips()).unwrap();
             none_answered();
         }
+    });
+}
+
+/// They get no entries of their own.
+#[test]
+fn many_addresses_pass_until_their_lease_ends() {
+    wired(|| async {
+        let v0 = host();
+        let mut fence = Fence::start(&fence_entries(v0, clock::now()), &[LEASE * 3]).unwrap();
+        let until = clock::now() + LEASE * 3;
+        let others =
+            (1..=100).map(|addr| FenceEntry { ifindex: v0, addr: Ipv4Addr::from_bits(addr).into(), until });
+        let entries: Vec<_> = fence_entries(v0, until).into_iter().chain(others).collect();
+        // A busy machine may be too slow for some of the others.
+        let _ = fence.open(&entries);
+        let clients = clients(PACE);
+        sleep(LEASE * 4);
+        for (method, asked) in finish(clients) {
+            let (last, first) = (last_answered(&asked).unwrap(), first_unanswered(&asked));
+            assert!(last <= until, "{method:?} was answered {} ms after the end", after(last, until));
+            // The common end can be a tenth too early.
+            assert!(
+                first + LEASE / 3 + EARLY >= until,
+                "{method:?} was cut off at {} ms",
+                after(first, until)
+            );
+        }
+    });
+}
+
+/// Serves both VIPs and a third address with the common end, and then hands the VIPs over.
+fn fence_after_handover(v0: u32) -> Fence {
+    let mut fence = Fence::start(&[], &[LONG]).unwrap();
+    let entries = fence_entries(v0, clock::now() + LONG);
+    let _ = fence.open(&[entries[0], entries[1], FenceEntry { addr: ip(THIRD), ..entries[0] }]).unwrap();
+    fence.keep(clock::now() + LONG).unwrap();
+    fence.finish(&entries).unwrap();
+    fence
+}
+
+#[test]
+fn renewals_of_other_addresses_do_not_open_one_that_was_handed_over() {
+    wired(|| async {
+        let v0 = host();
+        let mut fence = fence_after_handover(v0);
+        fence.keep(clock::now() + LONG).unwrap();
+        none_answered();
+        assert_eq!(
+            Fence::left_open().unwrap().iter().map(|(addr, _)| *addr).collect::<Vec<_>>(),
+            [ip(THIRD)]
+        );
+        fence.close(&vips()).unwrap();
+        fence.keep(clock::now() + LONG).unwrap();
+        none_answered();
+    });
+}
+
+#[test]
+fn address_that_returns_after_a_handover_is_served_again() {
+    wired(|| async {
+        let v0 = host();
+        let mut fence = fence_after_handover(v0);
+        let _ = fence.open(&fence_entries(v0, clock::now() + LEASE)).unwrap();
+        fence.keep(clock::now() + LONG).unwrap();
+        let clients = clients(PACE);
+        sleep(LEASE * 2);
+        all_answered(clients);
     });
 }
 

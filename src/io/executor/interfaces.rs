@@ -98,6 +98,7 @@ impl Interfaces {
 
     /// Applies a new configuration.
     pub fn reconfigure(&mut self, config: &Config) {
+        let has_no_accept = self.routers.iter().chain(&config.routers).any(|router| !router.accept);
         self.vips = config.all_vips().cloned().collect();
         self.positions = positions(config);
         self.routers.clone_from(&config.routers);
@@ -110,7 +111,10 @@ impl Interfaces {
             }
             self.open_sockets(&name);
         }
-        self.update_no_accept();
+        // After each change of the ruleset, the fence must send all its addresses again.
+        if has_no_accept {
+            self.update_no_accept();
+        }
     }
 
     pub fn vip(&self, id: VipId) -> Option<&Vip> {

@@ -4,6 +4,7 @@ use super::rules;
 use super::socket::{Refusal, Socket};
 use super::table::{self, ALIVE, Family, NAME, Set};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -25,25 +26,34 @@ const NFTA_DATA_VALUE: u16 = 1;
 /// An attribute can have 64 KiB, and an address takes up to 44 bytes of it.
 const MAX_ADDRESSES_PER_MESSAGE: usize = 1024;
 
-/// Removes the addresses `removed` from the set, and then adds `added`, each with the time after which it leaves the
-/// set.
-///
-/// To change the timeout of an element, it must be removed and added again: before Linux 6.12, adding an existing
-/// element leaves its timeout as it is. An element that does not exist cannot be removed, so each is added first.
-/// Packets only see the result of the whole transaction.
-pub fn put(batch: &mut Batch, set: Set, removed: &[IpAddr], added: &[(IpAddr, Duration)]) {
+/// Adds addresses to a set whose elements time out, each with the time after which it leaves the set. That does not change the timeout of
+/// an existing element before Linux 6.12, so [`remove`] it first. Packets only see the result of the whole transaction.
+pub fn add_for(batch: &mut Batch, set: Set, addrs: &[(IpAddr, Duration)]) {
+    add_messages(batch, NFT_MSG_NEWSETELEM, set, addrs.iter().map(|(addr, timeout)| (*addr, Some(*timeout))));
+}
+
+/// Adds addresses to a set, without a timeout.
+pub fn add(batch: &mut Batch, set: Set, addrs: &[IpAddr]) {
+    add_messages(batch, NFT_MSG_NEWSETELEM, set, addrs.iter().map(|addr| (*addr, None)));
+}
+
+/// Removes addresses from a set. An element that does not exist cannot be removed, so each is added first.
+pub fn remove(batch: &mut Batch, set: Set, addrs: &[IpAddr]) {
+    add(batch, set, addrs);
+    add_messages(batch, NFT_MSG_DELSETELEM, set, addrs.iter().map(|addr| (*addr, None)));
+}
+
+fn add_messages(
+    batch: &mut Batch,
+    kind: u8,
+    set: Set,
+    elements: impl Iterator<Item = (IpAddr, Option<Duration>)> + Clone,
+) {
     for family in Family::BOTH {
-        let removed: Vec<_> = removed.iter().copied().filter(|addr| Family::of(*addr) == family).collect();
-        let added: Vec<_> = added.iter().copied().filter(|(addr, _)| Family::of(*addr) == family).collect();
-        for removed in removed.chunks(MAX_ADDRESSES_PER_MESSAGE) {
-            let without_timeout =
-                |list: &mut Bytes| removed.iter().for_each(|addr| add_address(list, *addr, None));
-            add_message(batch, NFT_MSG_NEWSETELEM, (NAME, set.name(family)), without_timeout);
-            add_message(batch, NFT_MSG_DELSETELEM, (NAME, set.name(family)), without_timeout);
-        }
-        for added in added.chunks(MAX_ADDRESSES_PER_MESSAGE) {
-            add_message(batch, NFT_MSG_NEWSETELEM, (NAME, set.name(family)), |list| {
-                added.iter().for_each(|(addr, timeout)| add_address(list, *addr, Some(*timeout)));
+        let of_family: Vec<_> = elements.clone().filter(|(addr, _)| Family::of(*addr) == family).collect();
+        for part in of_family.chunks(MAX_ADDRESSES_PER_MESSAGE) {
+            add_message(batch, kind, (NAME, set.name(family)), |list| {
+                part.iter().for_each(|(addr, timeout)| add_address(list, *addr, *timeout));
             });
         }
     }
@@ -114,8 +124,13 @@ pub fn open_addresses(socket: &mut Socket) -> Result<Option<Vec<(IpAddr, Duratio
         alive.iter().filter(|(key, _)| is_common(key)).filter_map(|(_, remaining)| *remaining).min();
     let mut open = Vec::new();
     for family in Family::BOTH {
-        let [leases, kept] = [Set::Lease, Set::Kept].map(|set| elements(socket, set.name(family)));
-        let (Some(leases), Some(kept)) = (leases?, kept?) else { return Ok(None) };
+        let sets = [Set::Lease, Set::Kept, Set::Finish].map(|set| elements(socket, set.name(family)));
+        let [leases, kept, finishing] = sets;
+        let (Some(leases), Some(mut kept), Some(finishing)) = (leases?, kept?, finishing?) else {
+            return Ok(None);
+        };
+        let finishing: BTreeSet<_> = finishing.into_iter().map(|(key, _)| key).collect();
+        kept.retain(|(key, _)| !finishing.contains(key));
         open.extend(leases.iter().filter_map(|(key, remaining)| Some((address(key)?, (*remaining)?))));
         open.extend(kept.iter().filter_map(|(key, _)| Some((address(key)?, common_end?))));
     }

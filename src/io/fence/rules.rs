@@ -224,6 +224,8 @@ impl AddressField {
             load_ethertype(list);
             require_in_set(list, ALIVE);
             load(list, self.address_offset, self.family.length());
+            // In the reverse order, a packet could pass if the address is removed from both sets between the two lookups.
+            require_not_in_set(list, Set::Finish.name(self.family));
             require_in_set(list, Set::Kept.name(self.family));
             set_verdict(list, NFT_RETURN, None);
         });

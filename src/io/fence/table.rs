@@ -3,21 +3,22 @@
 //! ```text
 //! table netdev haclusterd {
 //!     set guard4 { type ipv4_addr; flags timeout; }       (and the others of `Set`)
+//!     set kept4 { type ipv4_addr; size 4096; }            (and finish4)
 //!     set alive { type ether_type; size 8; flags timeout,dynamic; }
 //!     chain to4 {
-//!         meta protocol @alive ip daddr @kept4 return
+//!         meta protocol @alive ip daddr != @finish4 ip daddr @kept4 return
 //!         0x88b5 @alive ip daddr @finish4 tcp flags & syn == 0 return       (and ICMP)
 //!         ip daddr 10.0.0.100 th dport 80 return          (if the host is a real server; and ICMP errors)
 //!         fib daddr type local drop                       (packets that the host only forwards pass)
 //!     }                                                   (and to6)
 //!     chain from4 {
-//!         meta protocol @alive ip saddr @kept4 return
+//!         meta protocol @alive ip saddr != @finish4 ip saddr @kept4 return
 //!         0x88b5 @alive ip saddr @finish4 tcp flags & ack == ack return
 //!         ip saddr 10.0.0.100 th sport 80 return
 //!         fib saddr type local drop
 //!     }                                                   (and from6)
 //!     chain arp {
-//!         meta protocol @alive arp saddr ip @kept4 return
+//!         meta protocol @alive arp saddr ip != @finish4 arp saddr ip @kept4 return
 //!         0x88b5 @alive arp saddr ip @finish4 arp operation request arp saddr ip set 0.0.0.0 return
 //!         drop
 //!     }                                                   (and na, without the second rule)
@@ -49,8 +50,8 @@
 //! that no other program rewrites an address in between.
 //!
 //! An address may pass until its element in a lease set times out. Addresses whose leases end at about the same time
-//! are also in a kept set: they pass as long as the set `alive` has elements. So a renewal costs the same for one
-//! address as for a thousand.
+//! are in a kept set: they pass as long as the set `alive` has elements, also without an element in a lease set. So a renewal costs the
+//! same for one address as for a thousand.
 
 use super::rules::{self, AddressField};
 use super::socket::{Refusal, Socket};
@@ -125,7 +126,7 @@ pub enum Set {
     Lease,
     /// Addresses that take no new connections.
     Quiet,
-    /// Addresses that pass as long as [`ALIVE`] has elements.
+    /// Addresses that pass as long as [`ALIVE`] has elements, unless they are in [`Set::Finish`]. So a handover changes only one set.
     Kept,
     /// Addresses whose existing connections may continue while [`ALIVE`] has the element [`rules::FINISH_KEY`].
     Finish,
@@ -142,6 +143,14 @@ const RENEWALS: &str = "renewals";
 pub const ALIVE: &str = "alive";
 
 impl Set {
+    fn kind(self) -> SetKind {
+        match self {
+            // Their time is in `ALIVE`.
+            Set::Kept | Set::Finish => SetKind::Fixed(super::MAX_GUARDED as u32),
+            Set::Guard | Set::Lease | Set::Quiet | Set::Await => SetKind::TimesOut,
+        }
+    }
+
     pub fn name(self, family: Family) -> &'static str {
         match (self, family) {
             (Set::Guard, Family::V4) => "guard4",
@@ -246,7 +255,7 @@ pub fn make(
     for set in [Set::Guard, Set::Lease, Set::Quiet, Set::Kept, Set::Finish, Set::Await] {
         for family in Family::BOTH {
             let id = 1 + set as u32 * 2 + family as u32;
-            new_set(batch, NAME, set.name(family), id, family.address_type(), SetKind::TimesOut);
+            new_set(batch, NAME, set.name(family), id, family.address_type(), set.kind());
         }
     }
     const ETHER_TYPE: u32 = 10;
@@ -317,6 +326,8 @@ fn new_table(batch: &mut Batch) {
 pub enum SetKind {
     /// Elements that time out.
     TimesOut,
+    /// At most this many elements, without timeouts. The kernel never resizes such a set, which halves the time for many changes.
+    Fixed(u32),
     /// Elements that time out, and that rules may change.
     Dynamic,
     /// A value for each element. With the type of the values and their length in bytes.
@@ -337,6 +348,7 @@ pub fn new_set(
     const MAX_DYNAMIC_ELEMENTS: u32 = 8;
     let flags = match kind {
         SetKind::TimesOut => NFT_SET_TIMEOUT,
+        SetKind::Fixed(_) => 0,
         SetKind::Dynamic => NFT_SET_TIMEOUT | NFT_SET_EVAL,
         SetKind::Map(..) => NFT_SET_MAP,
     };
@@ -347,11 +359,15 @@ pub fn new_set(
             .number(NFTA_SET_KEY_TYPE, key_type)
             .number(NFTA_SET_KEY_LEN, key_length)
             .number(NFTA_SET_ID, id);
+        let mut limit = |size| {
+            set.nest(NFTA_SET_DESC, |description| {
+                description.number(NFTA_SET_DESC_SIZE, size);
+            });
+        };
         match kind {
             SetKind::TimesOut => {}
-            SetKind::Dynamic => drop(set.nest(NFTA_SET_DESC, |description| {
-                description.number(NFTA_SET_DESC_SIZE, MAX_DYNAMIC_ELEMENTS);
-            })),
+            SetKind::Fixed(size) => limit(size),
+            SetKind::Dynamic => limit(MAX_DYNAMIC_ELEMENTS),
             SetKind::Map(value_type, length) => {
                 set.number(NFTA_SET_DATA_TYPE, value_type).number(NFTA_SET_DATA_LEN, length);
             }

@@ -1,7 +1,8 @@
 //! Tests that the fence works while other programs change the ruleset.
 
 use super::{
-    FLOOD, LEASE, LONG, PACE, V4, all_answered, clients, fence_entries, host, none_answered, run, vips, wired,
+    FLOOD, LEASE, LONG, PACE, V4, all_answered, clients, fence_after_handover, fence_entries, host,
+    none_answered, run, vips, wired,
 };
 use haclusterd::io::clock;
 use haclusterd::io::fence::{Fence, FenceError};
@@ -117,6 +118,30 @@ fn flushed_sets_are_filled_by_the_next_renewal() {
         keep();
         nft("flush set netdev haclusterd kept4");
         assert!(!keep());
+        assert!(run("nft list set netdev haclusterd kept4").contains(V4));
+    });
+}
+
+#[test]
+fn next_renewal_blocks_a_handed_over_address_again() {
+    wired(|| async {
+        let mut fence = fence_after_handover(host());
+        nft("flush set netdev haclusterd finish4");
+        fence.keep(clock::now() + LONG).unwrap();
+        none_answered();
+    });
+}
+
+#[test]
+fn flushed_set_is_filled_even_if_another_command_notices_the_change_first() {
+    wired(|| async {
+        let mut fence = Fence::start(&[], &[LONG]).unwrap();
+        let _ = fence.open(&fence_entries(host(), clock::now() + LONG)).unwrap();
+        fence.keep(clock::now() + LONG).unwrap();
+        nft("flush set netdev haclusterd kept4");
+        assert!(!fence.repair().unwrap());
+        assert!(!fence.try_keep(clock::now() + LONG));
+        fence.keep(clock::now() + LONG).unwrap();
         assert!(run("nft list set netdev haclusterd kept4").contains(V4));
     });
 }
