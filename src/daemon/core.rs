@@ -32,6 +32,8 @@ use tokio::sync::oneshot;
 
 /// Interval at which sockets that could not be opened are tried again.
 const SOCKET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// After a step that has taken this long, its messages are sent before the next step begins.
+const LONG_STEP: Duration = Duration::from_micros(300);
 /// Before the transport closes, gossip gets this long to send this node's last record.
 const FINAL_GOSSIP_TIME: Duration = Duration::from_millis(200);
 /// Enough for the messages of a switchover to leave the host. A peer that needs longer is lost anyway.
@@ -280,6 +282,10 @@ impl Core {
             }
             last_step_at = now;
             self.process(message).await;
+            if clock::now().since(now) >= LONG_STEP {
+                // The transport runs on this thread too.
+                tokio::task::yield_now().await;
+            }
             if !self.executor.is_resetting()
                 && let Some(config) = self.next_config.take()
             {

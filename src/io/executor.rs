@@ -55,6 +55,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// If a decision has more actions than this, its log messages and hooks wait for [`Executor::complete`]. Those of a thousand VIPs would
+/// delay their handover by some milliseconds.
+const MANY_ACTIONS: usize = 256;
+
 /// What the background thread must do.
 #[derive(Debug)]
 pub enum Work {
@@ -90,6 +94,8 @@ pub struct Executor {
     lists: ListCache,
     /// Number of messages to other nodes that were too long to send.
     oversize: u64,
+    /// See [`MANY_ACTIONS`].
+    postponed: Vec<Action>,
     /// Sends work to the background thread.
     work: Box<dyn Fn(Work) + Send>,
 }
@@ -123,15 +129,22 @@ impl Executor {
             transport,
             lists: ListCache::default(),
             oversize: 0,
+            postponed: Vec::new(),
             work,
         }
     }
 
     /// Performs the engine's actions, and returns the inputs that result from them. Addresses are removed and added
-    /// last, each with one request for all VIPs.
+    /// last, each with one request for all VIPs. Call [`Executor::complete`] once the engine has processed those inputs.
     pub async fn perform(&mut self, actions: Vec<Action>) -> Vec<Input> {
         let mut batch = Batch::default();
-        actions.into_iter().filter_map(|action| batch.add(action)).for_each(|other| self.perform_now(other));
+        let postpones = actions.len() > MANY_ACTIONS || !self.postponed.is_empty();
+        for action in actions.into_iter().filter_map(|action| batch.add(action)) {
+            match action {
+                Action::Log(_) | Action::Notify(_) if postpones => self.postponed.push(action),
+                _ => self.perform_now(action),
+            }
+        }
         let Batch {
             installs,
             mut removals,
@@ -189,6 +202,11 @@ impl Executor {
 
     /// Completes what [`Executor::perform`] has begun and other nodes need not wait for. Returns the engine's inputs that result.
     pub async fn complete(&mut self) -> Vec<Input> {
+        if !self.postponed.is_empty() {
+            // The transport runs on this thread too, and must send the adverts first.
+            tokio::task::yield_now().await;
+            std::mem::take(&mut self.postponed).into_iter().for_each(|action| self.perform_now(action));
+        }
         let mut inputs = Vec::new();
         if self.installer.is_move_due() {
             inputs = self.installer.move_finished(&mut self.interfaces).await;

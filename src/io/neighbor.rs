@@ -95,6 +95,19 @@ pub struct Neighbor {
     readers: JoinSet<()>,
 }
 
+/// A frame that any thread can send.
+#[derive(Debug)]
+pub struct Frame {
+    socket: Arc<AsyncFd<Socket>>,
+    bytes: Vec<u8>,
+}
+
+impl Frame {
+    pub fn send(&self) -> io::Result<()> {
+        self.socket.get_ref().send(&self.bytes).map(drop)
+    }
+}
+
 impl Neighbor {
     /// Opens the sockets. `mac`: the interface's own MAC address; claims with this MAC are not reported. `watch`: the
     /// addresses about which claims are reported.
@@ -148,19 +161,21 @@ impl Neighbor {
     /// Tells all hosts on the link that `addr` is here. For IPv4, sends both an ARP request and an ARP reply, because
     /// some hosts only accept one of them.
     pub fn announce(&self, addr: IpAddr) -> Result<(), NeighborError> {
-        self.announce_briefly(addr)?;
+        self.announcement(addr).send().map_err(|source| NeighborError::of("send", self.ifindex, source))?;
         match addr {
             IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::gratuitous_reply(self.mac, addr).emit()),
             IpAddr::V6(_) => Ok(()),
         }
     }
 
-    /// Like [`Neighbor::announce`], but with one frame: for IPv4, only the request (RFC 5227 2.3).
-    pub fn announce_briefly(&self, addr: IpAddr) -> Result<(), NeighborError> {
-        match addr {
-            IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::gratuitous_request(self.mac, addr).emit()),
-            IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::unsolicited(self.mac, addr).emit()),
-        }
+    /// The first frame of [`Neighbor::announce`]: for IPv4, the request (RFC 5227 2.3).
+    #[must_use]
+    pub fn announcement(&self, addr: IpAddr) -> Frame {
+        let (socket, bytes) = match addr {
+            IpAddr::V4(addr) => (&self.arp, arp::Repr::gratuitous_request(self.mac, addr).emit().to_vec()),
+            IpAddr::V6(addr) => (&self.ndp, ndp::Repr::unsolicited(self.mac, addr).emit()),
+        };
+        Frame { socket: socket.clone(), bytes }
     }
 
     /// Sends these questions, each to one neighbor. Returns how many were sent. The neighbor learns where the asking

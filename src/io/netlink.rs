@@ -6,8 +6,10 @@
 //! - They have a short lifetime, so that the kernel removes them if the daemon no longer renews them.
 //!
 //! Each command opens a new socket, which takes about 30 µs. So no command has to reconnect, none gets another one's
-//! answer, and no flood of events can displace an answer. Only renewals, which are frequent, keep their socket as long as they succeed.
+//! answer, and no flood of events can displace an answer. Only adding and renewing addresses, which is frequent and must be quick, has a
+//! socket that stays open.
 
+mod adder;
 pub(super) mod attributes;
 pub(super) mod blocking;
 pub mod macvlan;
@@ -16,7 +18,7 @@ mod neighbors;
 pub mod routing;
 
 use super::locked;
-use futures::future::join_all;
+use adder::Adder;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use haclusterd_proto::MacAddr;
 use ipnet::IpNet;
@@ -181,8 +183,7 @@ pub struct Kernel {
     _monitor: Arc<JoinSet<()>>,
     /// An open connection for times when no file descriptor is left, so that a VIP can still be removed.
     spare: rtnetlink::Handle,
-    /// The connection of the last renewal. `None`: there was none yet, or it has failed.
-    renewals: Arc<Mutex<Option<rtnetlink::Handle>>>,
+    adder: Arc<Mutex<Adder>>,
     resyncs: Arc<AtomicU64>,
 }
 
@@ -192,7 +193,8 @@ impl Kernel {
     pub async fn start(events: Events) -> Result<Kernel, KernelError> {
         let resyncs = Arc::new(AtomicU64::new(0));
         let monitor = monitor::start(events, resyncs.clone()).await?;
-        Ok(Kernel { _monitor: Arc::new(monitor), spare: connect()?, renewals: Arc::default(), resyncs })
+        let adder = Arc::new(Mutex::new(Adder::open()?));
+        Ok(Kernel { _monitor: Arc::new(monitor), spare: connect()?, adder, resyncs })
     }
 
     /// How often events were lost, so that a new list was needed.
@@ -206,25 +208,53 @@ impl Kernel {
         &self,
         requests: &[AddressRequest],
     ) -> Result<Vec<Result<(), KernelError>>, KernelError> {
-        let are_renewals = requests.iter().all(|request| request.present);
-        let last = locked(&self.renewals).take_if(|_| are_renewals);
-        let handle = &last.unwrap_or_else(|| self.connect());
-        let host_addresses = &match are_renewals {
-            true => HostAddresses::default(),
-            false => HostAddresses::new(list(handle).await?),
-        };
-        let each = requests.iter().map(async |AddressRequest { addresses, present }| match present {
-            true => {
-                let renewals = addresses.iter().map(|address| install(handle, address, true));
-                join_all(renewals).await.into_iter().collect()
-            }
-            false => add(handle, host_addresses, addresses).await,
-        });
-        let results: Vec<_> = stream::iter(each).buffered(MAX_CONCURRENT_REQUESTS).collect().await;
-        if are_renewals && results.iter().all(Result::is_ok) {
-            *locked(&self.renewals) = Some(handle.clone());
+        let host_addresses = self.host_addresses_for(requests).await?;
+        Ok(self.install_beside(&host_addresses, requests).await)
+    }
+
+    /// The first step of [`Kernel::install`]: lists the host's addresses, unless these requests are only renewals.
+    pub async fn host_addresses_for(
+        &self,
+        requests: impl IntoIterator<Item = &AddressRequest>,
+    ) -> Result<HostAddresses, KernelError> {
+        if requests.into_iter().all(|request| request.present) {
+            // The transport runs on this thread too. Its adverts must not wait while another program keeps the kernel busy.
+            tokio::task::yield_now().await;
+            return Ok(HostAddresses::default());
         }
-        Ok(results)
+        Ok(HostAddresses::new(list(&self.connect()).await?))
+    }
+
+    /// The second step of [`Kernel::install`], for all requests of the first one or for a part of them.
+    pub async fn install_beside(
+        &self,
+        host_addresses: &HostAddresses,
+        requests: &[AddressRequest],
+    ) -> Vec<Result<(), KernelError>> {
+        let is_present = |request: &AddressRequest, address| request.present || host_addresses.has(address);
+        let mut results: Vec<_> = requests.iter().map(|request| host_addresses.allow(request)).collect();
+        let allowed = requests.iter().enumerate().filter(|(at, _)| results[*at].is_ok());
+        let (positions, additions): (Vec<usize>, Vec<(&Address, bool)>) = allowed
+            .flat_map(|(at, request)| {
+                request.addresses.iter().map(move |address| (at, (address, is_present(request, address))))
+            })
+            .unzip();
+        let outcomes = locked(&self.adder).add(&additions);
+        let mut added = Vec::new();
+        for ((at, (address, present)), outcome) in positions.into_iter().zip(additions).zip(outcomes) {
+            match outcome {
+                Ok(()) if !present => added.push((at, (address.ifindex, address.net))),
+                Err(error) if results[at].is_ok() => results[at] = Err(error),
+                _ => {}
+            }
+        }
+        let undo: Vec<_> =
+            added.iter().filter(|(at, _)| results[*at].is_err()).map(|(_, place)| *place).collect();
+        if !undo.is_empty() {
+            // If this fails too, the kernel removes the addresses when their lifetime ends.
+            let _ = remove(&self.connect(), &undo).await;
+        }
+        results
     }
 
     /// Adds all of these addresses or none. Renews those that the daemon has added before.
@@ -233,9 +263,8 @@ impl Kernel {
     /// If this host has one of the addresses from another program, which then stays as it is; if an interface does not
     /// exist; or if the kernel refuses.
     pub async fn add(&self, addresses: &[Address]) -> Result<(), KernelError> {
-        let handle = self.connect();
-        let host_addresses = HostAddresses::new(list(&handle).await?);
-        add(&handle, &host_addresses, addresses).await
+        let request = AddressRequest { addresses: addresses.to_vec(), present: false };
+        self.install(&[request]).await?.into_iter().collect()
     }
 
     /// Removes those of these addresses that the daemon has added. Returns those that are still there, each with the
@@ -276,8 +305,8 @@ impl Kernel {
 }
 
 /// All addresses of this host.
-#[derive(Default)]
-struct HostAddresses(BTreeMap<IpAddr, Vec<HostAddress>>);
+#[derive(Debug, Default)]
+pub struct HostAddresses(BTreeMap<IpAddr, Vec<HostAddress>>);
 
 impl HostAddresses {
     fn new(host_addresses: Vec<HostAddress>) -> HostAddresses {
@@ -295,29 +324,18 @@ impl HostAddresses {
     fn has(&self, address: &Address) -> bool {
         self.at(address).iter().any(|other| (other.ifindex, other.net) == (address.ifindex, address.net))
     }
-}
 
-async fn add(
-    handle: &rtnetlink::Handle,
-    host_addresses: &HostAddresses,
-    addresses: &[Address],
-) -> Result<(), KernelError> {
-    for address in addresses {
-        let is_allowed = |other: &HostAddress| other.ours || address.real_server && other.ifindex == LOOPBACK;
-        if let Some(other) = host_addresses.at(address).iter().find(|other| !is_allowed(other)) {
-            return Err(KernelError::Foreign { ifindex: other.ifindex, address: other.net });
+    /// Returns an error if another program has added one of the addresses.
+    fn allow(&self, request: &AddressRequest) -> Result<(), KernelError> {
+        for address in request.addresses.iter().filter(|_| !request.present) {
+            let is_allowed =
+                |other: &HostAddress| other.ours || address.real_server && other.ifindex == LOOPBACK;
+            if let Some(other) = self.at(address).iter().find(|other| !is_allowed(other)) {
+                return Err(KernelError::Foreign { ifindex: other.ifindex, address: other.net });
+            }
         }
+        Ok(())
     }
-    let send_request = |address| install(handle, address, host_addresses.has(address));
-    let outcomes = join_all(addresses.iter().map(send_request)).await;
-    let new = outcomes.iter().zip(addresses).filter(|(done, new)| done.is_ok() && !host_addresses.has(new));
-    let undo: Vec<_> = new.map(|(_, address)| (address.ifindex, address.net)).collect();
-    let outcome = outcomes.into_iter().collect::<Result<(), _>>();
-    if outcome.is_err() {
-        // If this fails too, the kernel removes the addresses when their lifetime ends.
-        let _ = remove(handle, &undo).await;
-    }
-    outcome
 }
 
 /// An address of this host.
@@ -372,18 +390,6 @@ async fn ours(handle: &rtnetlink::Handle) -> Result<Vec<(u32, IpNet)>, KernelErr
         .collect())
 }
 
-/// Adds an address. `present`: the daemon has added it before, so it is renewed.
-async fn install(handle: &rtnetlink::Handle, address: &Address, present: bool) -> Result<(), KernelError> {
-    let (ifindex, net) = (address.ifindex, address.net);
-    let mut request = handle.address().add(ifindex, net.addr(), net.prefix_len());
-    *request.message_mut() = new_address_message(address);
-    // Without `replace`, the kernel refuses if another program has added the address since the list was read.
-    if present {
-        request = request.replace();
-    }
-    answer(request.execute()).await?.map_err(|error| refusal(&error, "add", ifindex, net))
-}
-
 /// Removes these addresses. Returns those that are still there, each with the reason.
 async fn remove(handle: &rtnetlink::Handle, addresses: &[(u32, IpNet)]) -> Vec<((u32, IpNet), KernelError)> {
     let removals = addresses.iter().copied().map(|(ifindex, net)| async move {
@@ -393,7 +399,7 @@ async fn remove(handle: &rtnetlink::Handle, addresses: &[(u32, IpNet)]) -> Vec<(
             Ok(Err(error)) if matches!(errno(&error), Errno::ADDRNOTAVAIL | Errno::NODEV | Errno::NXIO) => {
                 return None;
             }
-            Ok(Err(error)) => refusal(&error, "remove", ifindex, net),
+            Ok(Err(error)) => refusal(errno(&error), "remove", ifindex, net),
             Err(error) => error,
         };
         Some(((ifindex, net), reason))
@@ -461,8 +467,7 @@ fn errno(error: &rtnetlink::Error) -> Errno {
     }
 }
 
-fn refusal(error: &rtnetlink::Error, verb: &'static str, ifindex: u32, address: IpNet) -> KernelError {
-    let errno = errno(error);
+fn refusal(errno: Errno, verb: &'static str, ifindex: u32, address: IpNet) -> KernelError {
     let remedy = match errno {
         Errno::PERM => return KernelError::Capability { missing: "CAP_NET_ADMIN".into() },
         Errno::NODEV => return KernelError::NoInterface { ifindex },

@@ -4,11 +4,14 @@
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
-use std::thread;
+use std::os::unix::thread::JoinHandleExt;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 /// Higher than all ordinary threads, lower than all other real-time threads.
-const PRIORITY: libc::c_int = 1;
+const PARAMETER: libc::sched_param = libc::sched_param { sched_priority: 1 };
+/// Threads and programs that a real-time thread starts get ordinary priority.
+const POLICY: libc::c_int = libc::SCHED_RR | libc::SCHED_RESET_ON_FORK;
 /// Number and length of the waits that are measured. Together, they take a third of a second.
 const WAITS: usize = 1000;
 const WAIT_TIME: Duration = Duration::from_micros(200);
@@ -17,11 +20,19 @@ const WAIT_TIME: Duration = Duration::from_micros(200);
 /// a part of each second for other threads, so a thread that hangs in a loop does not stop the host.
 #[allow(unsafe_code, reason = "neither std nor rustix sets a scheduling policy")]
 pub fn raise() -> bool {
-    let parameter = libc::sched_param { sched_priority: PRIORITY };
-    // Threads and programs that this thread starts get ordinary priority.
-    let policy = libc::SCHED_RR | libc::SCHED_RESET_ON_FORK;
     // SAFETY: 0 is the calling thread, and the parameter outlives the call.
-    unsafe { libc::sched_setscheduler(0, policy, &raw const parameter) == 0 }
+    unsafe { libc::sched_setscheduler(0, POLICY, &PARAMETER) == 0 }
+}
+
+/// Gives a new thread real-time priority if the calling one has it. The new thread might not get a processor to call [`raise`].
+#[allow(unsafe_code, reason = "neither std nor rustix sets a scheduling policy")]
+pub fn share_with(thread: &JoinHandle<()>) {
+    // SAFETY: 0 is the calling thread. The handle keeps the other one's ID valid, and the parameter outlives the call.
+    unsafe {
+        if libc::sched_getscheduler(0) == POLICY {
+            libc::pthread_setschedparam(thread.as_pthread_t(), POLICY, &PARAMETER);
+        }
+    }
 }
 
 /// Keeps the memory that this process has used in RAM, because reading it back from a busy disk can take seconds.

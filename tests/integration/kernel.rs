@@ -196,6 +196,32 @@ fn several_addresses_are_added_together_or_not_at_all() {
     });
 }
 
+#[test]
+fn each_of_many_requests_gets_its_own_result() {
+    wired(|| async {
+        let (kernel, mut events) = kernel().await;
+        run("ip addr add 10.8.0.7/32 dev lo");
+        let model = vip("10.8.0.0/32", 60);
+        // The kernel gets 64 addresses at once, and only confirms the last of them.
+        let refused = [0, 32, 33, 999];
+        let request = |n: usize| {
+            let address = |half| Address {
+                net: net(&format!("10.{half}.{}.{}/32", n / 250, n % 250)),
+                ..model.clone()
+            };
+            let ifindex = if refused.contains(&n) { 4711 } else { model.ifindex };
+            AddressRequest { addresses: vec![address(8), Address { ifindex, ..address(7) }], present: false }
+        };
+        let results = kernel.install(&(0..1000).map(request).collect::<Vec<_>>()).await.unwrap();
+        let failed: Vec<_> = (0..1000).filter(|n| results[*n].is_err()).collect();
+        assert_eq!(failed, [0, 7, 32, 33, 999]);
+        assert!(matches!(results[7], Err(KernelError::Foreign { .. })));
+        assert_eq!(kernel.own_addresses().await.unwrap().len(), 2 * 995);
+        events.all_within(SOON).await;
+        assert_eq!(kernel.resyncs(), 0, "the kernel's messages about them were lost");
+    });
+}
+
 /// The kernel groups the addresses of an IPv4 subnet, and removes a group together with its first address.
 #[test]
 fn vips_do_not_affect_the_hosts_own_addresses_and_routes() {
@@ -299,7 +325,7 @@ fn lost_events_are_recovered() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let batch = |verb: &str| {
             let lines =
-                (0..2000).map(|n| format!("addr {verb} 10.8.{}.{}/32 dev lo\n", n / 200, n % 200 + 1));
+                (0..4000).map(|n| format!("addr {verb} 10.8.{}.{}/32 dev lo\n", n / 200, n % 200 + 1));
             let path = std::env::temp_dir().join(format!("{name}-{}", std::process::id()));
             std::fs::write(&path, lines.collect::<String>()).unwrap();
             run(&format!("ip -batch {}", path.display()));
@@ -312,11 +338,11 @@ fn lost_events_are_recovered() {
             let count =
                 |events: Vec<Event>, wanted: fn(&Event) -> bool| events.iter().filter(|e| wanted(e)).count();
             let added = events.all_within(3 * SOON).await;
-            assert_eq!(count(added, |event| matches!(event, Event::AddressAdded { .. })), 2000);
+            assert_eq!(count(added, |event| matches!(event, Event::AddressAdded { .. })), 4000);
             assert_ne!(kernel.resyncs(), 0, "the changes have not overflowed the socket");
             batch("del");
             let gone = events.all_within(3 * SOON).await;
-            assert_eq!(count(gone, |event| matches!(event, Event::AddressGone { .. })), 2000);
+            assert_eq!(count(gone, |event| matches!(event, Event::AddressGone { .. })), 4000);
         });
     });
 }

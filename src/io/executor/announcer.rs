@@ -4,9 +4,16 @@
 use super::interfaces::Interfaces;
 use super::verify::Verifier;
 use crate::config::{Address, Vip};
-use crate::io::neighbor::{Neighbor, NeighborError};
+use crate::io::neighbor::{Frame, Neighbor, NeighborError};
+use crate::io::realtime;
 use haclusterd_proto::VipId;
 use std::net::IpAddr;
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How long the core thread waits for the rest of the early announcements.
+const EARLY_TIMEOUT: Duration = Duration::from_millis(30);
 
 /// Sends packets, and counts those that could not be sent.
 pub(super) struct Announcer {
@@ -19,11 +26,6 @@ impl Announcer {
     /// Announces those of the VIP's addresses that `filter` selects.
     pub fn announce(&mut self, vip: &Vip, interfaces: &Interfaces, filter: impl Fn(&Address) -> bool) {
         self.send_for_each(vip, interfaces, filter, Neighbor::announce);
-    }
-
-    /// Announces each of the VIP's addresses with a single frame. A full announcement must follow.
-    pub fn announce_briefly(&mut self, vip: &Vip, interfaces: &Interfaces) {
-        self.send_for_each(vip, interfaces, |_| true, Neighbor::announce_briefly);
     }
 
     /// Asks whether another host has one of the VIP's addresses.
@@ -81,5 +83,45 @@ impl Announcer {
             let sent = neighbor.map_or(0, |neighbor| neighbor.ask(questions));
             self.unsent += (questions.len() - sent) as u64;
         }
+    }
+}
+
+/// Announces the first parts of a large takeover while the core thread adds the next ones. It has a thread for that, because the kernel
+/// carries a frame through all bridges and virtual interfaces of this host before the call returns.
+///
+/// Each address gets a single frame. A full announcement must follow, so failures are ignored.
+pub(super) struct EarlyAnnouncer {
+    parts: Sender<Vec<Frame>>,
+    /// Ready when the thread has ended. Once this receiver is dropped, the thread begins no further frame.
+    end: oneshot::Receiver<()>,
+}
+
+impl EarlyAnnouncer {
+    pub fn start() -> EarlyAnnouncer {
+        let (parts, received) = channel::<Vec<Frame>>();
+        let (running, end) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("announcer".into()).spawn(move || {
+            received
+                .iter()
+                .flatten()
+                .take_while(|_| !running.is_closed())
+                .for_each(|frame| drop(frame.send()));
+        });
+        thread.iter().for_each(realtime::share_with);
+        EarlyAnnouncer { parts, end }
+    }
+
+    pub fn announce(&self, ids: impl Iterator<Item = VipId>, interfaces: &Interfaces) {
+        let frames = ids.filter_map(|id| interfaces.vip(id)).flat_map(|vip| {
+            vip.all()
+                .filter_map(|address| Some(interfaces.neighbor_for(vip, address)?.announcement(address.ip())))
+        });
+        let _ = self.parts.send(frames.collect());
+    }
+
+    /// Waits until all frames are sent. Those that are left after [`EARLY_TIMEOUT`] are dropped, because the VIPs may soon be handed over.
+    pub async fn finish(self) {
+        drop(self.parts);
+        let _ = tokio::time::timeout(EARLY_TIMEOUT, self.end).await;
     }
 }

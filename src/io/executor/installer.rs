@@ -1,6 +1,6 @@
 //! Adds, renews and removes the addresses of VIPs, together with their fence entries, routes and rules.
 
-use super::announcer::Announcer;
+use super::announcer::{Announcer, EarlyAnnouncer};
 use super::interfaces::{INTERFACE_GONE, Interfaces};
 use super::loopback_arp::LoopbackArp;
 use super::routing::RoutingEntries;
@@ -11,7 +11,8 @@ use crate::io::clock;
 use crate::io::connections::ConnectionThread;
 use crate::io::fence::FenceEntry;
 use crate::io::fence_thread::FenceThread;
-use crate::io::netlink::{Address, AddressRequest, Kernel, LOOPBACK};
+use crate::io::netlink::{Address, AddressRequest, HostAddresses, Kernel, LOOPBACK};
+use futures::FutureExt;
 use haclusterd_proto::{Term, VipId};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +44,8 @@ struct Part {
     requests: Vec<AddressRequest>,
 }
 
-/// Smaller parts would take longer in all, because the host's addresses are listed for each.
-const VIPS_PER_PART: usize = 200;
+/// A part takes some milliseconds. Smaller ones would take longer in all, because the fence looks at all its addresses for each.
+const VIPS_PER_PART: usize = 96;
 /// Maximum time for which a VIP stays on this host until all its connections are reset.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lifetime in seconds of addresses on the loopback interface, with which this host finishes connections or is a real server.
@@ -165,52 +166,58 @@ impl Installer {
             }
             parts.push((part, self.fence.open(fence_entries)));
         }
-        let are_many = parts.len() > 1;
+        let requests = parts.iter().flat_map(|(part, _)| &part.requests);
+        // The engine only learns the results after the last part. Clients need not wait for that, because the fence
+        // drops the announcement if the lease has ended.
+        let are_many = requests.clone().filter(|request| !request.present).count() > VIPS_PER_PART;
+        let early = (are_many && self.fence.missing().is_none()).then(EarlyAnnouncer::start);
+        let host_addresses =
+            self.kernel.host_addresses_for(requests).await.map_err(|error| error.to_string());
+        let mut is_fence_late = false;
         for (part, opening) in parts {
             // The fence comes first, because it must be able to block an address from the moment when it is added.
-            let opened = opening.instrument(tracing::debug_span!("fence")).await;
+            let opened = match is_fence_late {
+                false => opening.instrument(tracing::debug_span!("fence")).await,
+                // Waiting for each part would hold up the adverts for too long.
+                true => opening.now_or_never().unwrap_or(Ok(false)),
+            };
+            is_fence_late = opened == Ok(false);
+            let (fence_renewed, host_addresses) = match (opened, &host_addresses) {
+                (Ok(fence_renewed), Ok(host_addresses)) => (fence_renewed, host_addresses),
+                (Err(ref reason), _) | (_, &Err(ref reason)) => {
+                    results.extend(part.ids.into_iter().map(|id| (id, Err(reason.clone()))));
+                    continue;
+                }
+            };
             let new: Vec<VipId> = part.ids.iter().copied().filter(|id| !self.is_complete(*id)).collect();
-            // The engine only learns the results after the last part. Clients need not wait for that, because the fence
-            // drops the announcement if the lease has ended.
-            let announces = are_many && opened == Ok(true) && self.fence.missing().is_none();
-            results.extend(self.add_part(part, opened, interfaces, announcer).await);
-            let added = new.into_iter().filter(|id| announces && self.is_complete(*id));
-            added
-                .filter_map(|id| interfaces.vip(id))
-                .for_each(|vip| announcer.announce_briefly(vip, interfaces));
+            results.extend(self.add_part(part, fence_renewed, host_addresses, interfaces, announcer).await);
+            if let Some(early) = early.as_ref().filter(|_| fence_renewed) {
+                early.announce(new.into_iter().filter(|id| self.is_complete(*id)), interfaces);
+            }
+        }
+        if let Some(early) = early {
+            early.finish().await;
         }
         results
     }
 
-    /// Adds or renews addresses and their routes. `opened`: the result of [`FenceThread::open`] for them.
+    /// Adds or renews addresses and their routes. `fence_renewed`: the result of [`FenceThread::open`] for them.
     async fn add_part(
         &mut self,
         Part { ids, terms, requests }: Part,
-        opened: Result<bool, String>,
+        fence_renewed: bool,
+        host_addresses: &HostAddresses,
         interfaces: &Interfaces,
         announcer: &mut Announcer,
     ) -> Vec<(VipId, Result<(), String>)> {
         let mut results = Vec::new();
-        let fence_renewed = match opened {
-            Ok(fence_renewed) => fence_renewed,
-            Err(reason) => {
-                results.extend(ids.into_iter().map(|id| (id, Err(reason.clone()))));
-                return results;
-            }
-        };
         let mut replaced = Vec::new();
         for (id, request) in ids.iter().zip(&requests) {
             let new = InstalledVip { places: places(&request.addresses), complete: false, finishing: None };
             replaced.push(self.installed_vips.insert(*id, new));
         }
-        let outcomes = self.kernel.install(&requests).instrument(tracing::debug_span!("netlink")).await;
-        let outcomes = match outcomes {
-            Ok(outcomes) => outcomes,
-            Err(error) => {
-                results.extend(ids.into_iter().map(|id| (id, Err(error.to_string()))));
-                return results;
-            }
-        };
+        let outcomes = self.kernel.install_beside(host_addresses, &requests);
+        let outcomes = outcomes.instrument(tracing::debug_span!("netlink")).await;
         let mut to_route = Vec::new();
         let vips = ids.into_iter().zip(terms).zip(requests);
         for (((id, term), request), (replaced, outcome)) in vips.zip(replaced.into_iter().zip(outcomes)) {

@@ -78,15 +78,14 @@ fn wanted_routes(
     };
     let mut wanted = BTreeMap::new();
     for vip in &interfaces.vips {
-        let Some(installed) = installed_vips.get(&vip.id) else { continue };
-        for address in vip.all().filter(|address| address.net.prefix_len() < address.net.max_prefix_len()) {
+        let in_subnet = vip.all().filter(|address| address.net.prefix_len() < address.net.max_prefix_len());
+        for address in in_subnet.filter(|address| !has_address_in(address.net.trunc())) {
+            let Some(installed) = installed_vips.get(&vip.id) else { break };
             let subnet = address.net.trunc();
             let at = installed.places.iter().find(|(_, net)| net.addr() == address.ip());
             let link =
                 at.and_then(|(index, _)| interfaces.links.iter().find(|(_, link)| link.index == *index));
-            if let Some((name, _)) = link.filter(|(name, _)| *name != "lo")
-                && !has_address_in(subnet)
-            {
+            if let Some((name, _)) = link.filter(|(name, _)| *name != "lo") {
                 wanted.entry(subnet).or_insert_with(|| route(subnet, name, address.ip()));
             }
         }

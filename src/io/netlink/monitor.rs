@@ -13,6 +13,8 @@ use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::AsyncSocket;
+use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_recv_buffer_size_force};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +24,9 @@ use tokio::task::JoinSet;
 /// Time between a loss of messages and the new list. Until then, the daemon knows of no changes, so it must be short.
 /// But if the kernel sends too many messages, the daemon must not read lists all the time.
 const RESYNC_DELAY: Duration = Duration::from_millis(100);
+/// Size of the receive buffer in bytes, which the kernel doubles. It must have room for the messages about 2,048 new addresses, because
+/// nothing is read while the daemon adds them.
+const RECEIVE_BUFFER_SIZE: usize = 1024 * 1024;
 
 type Messages = UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, rtnetlink::sys::SocketAddr)>;
 
@@ -71,7 +76,11 @@ impl Monitor {
     /// Subscribes to changes, then reads the lists, so that no change is missed.
     async fn open(&mut self) -> Result<Messages, KernelError> {
         let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
-        let (connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
+        let (mut connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
+        let socket = connection.socket_mut().socket_ref();
+        // If neither is allowed, a large takeover is followed by a new list.
+        let _ = set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER_SIZE)
+            .or_else(|_| set_socket_recv_buffer_size(socket, RECEIVE_BUFFER_SIZE));
         // This task ends with the first message after `messages` is dropped.
         tokio::spawn(connection);
         // The lists need a second socket. In its messages about changes, the kernel repeats the sequence number of the
