@@ -131,12 +131,12 @@ fn measure(nodes: usize, vips: usize) {
     sleep(news_time);
     lab.nodes[0].must(&["vip", "remove", "extra"]);
     sleep(news_time);
-    let stopped = measure_takeover(&mut lab, vips, |lab| lab.stop(first));
+    let stopped = measure_takeover(&mut lab, vips, first, |lab| lab.stop(first));
     lab.start(first);
     wait_for_one_owner(&lab, vips);
     sleep(SETTLE_TIME);
     let second = wait_for_one_owner(&lab, vips);
-    let cut_off = measure_takeover(&mut lab, vips, |lab| lab.net.cut(second));
+    let cut_off = measure_takeover(&mut lab, vips, second, |lab| lab.net.cut(second));
     let last = (nodes > 3).then_some(last);
     let figures = Figures { nodes, vips, owner, another: voter, last, vip_added, stopped, cut_off };
     println!("{RESULT_PREFIX}{}", serde_json::to_string(&figures).unwrap());
@@ -184,8 +184,10 @@ fn wait_for_one_owner(lab: &Lab, vips: usize) -> usize {
     }
 }
 
-/// Measures when another host announces each VIP for the first time after the fault.
-fn measure_takeover(lab: &mut Lab, vips: usize, inject: impl FnOnce(&mut Lab)) -> Takeover {
+/// Measures when another host than `owner` announces each VIP for the first time after the fault.
+fn measure_takeover(lab: &mut Lab, vips: usize, owner: usize, inject: impl FnOnce(&mut Lab)) -> Takeover {
+    // The owner repeats its own announcements every 30 s. Each frame also reaches the bridge itself.
+    let ignored_ports = [Some(owner), None].map(|host| lab.net.port_index(host));
     let stop: Arc<AtomicBool> = Arc::default();
     let end = stop.clone();
     let recorder: JoinHandle<Vec<Frame>> = lab.net.inside_switch(move || record_announcements(&end));
@@ -196,7 +198,8 @@ fn measure_takeover(lab: &mut Lab, vips: usize, inject: impl FnOnce(&mut Lab)) -
     sleep(Duration::from_secs(4));
     stop.store(true, Ordering::Relaxed);
     let mut since: BTreeMap<u32, Instant> = BTreeMap::new();
-    for frame in recorder.join().unwrap() {
+    for frame in recorder.join().unwrap().into_iter().filter(|frame| !ignored_ports.contains(&frame.ifindex))
+    {
         let vip = u32::from_be_bytes(frame.bytes[28..32].try_into().unwrap());
         if vip.wrapping_sub(FIRST_VIP) < u32::try_from(vips).unwrap() && frame.at > injected_at {
             since.entry(vip).or_insert(frame.at);
