@@ -637,10 +637,10 @@ impl Fence {
         (remaining >= MAX_JIFFY).then_some(remaining)
     }
 
-    /// False: the common end lets the address pass for as long as it may.
+    /// False: the address must not pass, or the common end lets it pass for as long as it may.
     fn needs_own_entry(&self, addr: IpAddr) -> bool {
-        let outlasts_common_end = |guarded: &Guarded| guarded.until > self.common_end;
-        !self.with_common_end.contains(&addr) || self.guarded.get(&addr).is_some_and(outlasts_common_end)
+        let common_end = self.common_end.filter(|_| self.with_common_end.contains(&addr));
+        self.guarded.get(&addr).is_some_and(|guarded| guarded.until > common_end)
     }
 
     /// The time until the common end. `None`: it is over, or the rest is too short to be sent.
@@ -689,11 +689,7 @@ impl Fence {
     /// they would end too late.
     fn write_part(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
         let known: Vec<_> = addrs.iter().copied().filter(|addr| self.guarded.contains_key(addr)).collect();
-        let has_timeout = |addr: &IpAddr| {
-            self.needs_own_entry(*addr)
-                && self.guarded.get(addr).is_some_and(|guarded| guarded.until.is_some())
-        };
-        if self.finishing.is_empty() && !known.iter().any(has_timeout) {
+        if self.finishing.is_empty() && !known.iter().any(|addr| self.needs_own_entry(*addr)) {
             // The transaction contains no end of a lease, so it cannot be too late.
             return self.send_entries(&known, clock::now());
         }

@@ -326,7 +326,7 @@ fn new_table(batch: &mut Batch) {
 pub enum SetKind {
     /// Elements that time out.
     TimesOut,
-    /// At most this many elements, without timeouts. The kernel never resizes such a set, which halves the time for many changes.
+    /// At most this many elements, without timeouts. The kernel never resizes such a set, which saves time in many changes.
     Fixed(u32),
     /// Elements that time out, and that rules may change.
     Dynamic,
