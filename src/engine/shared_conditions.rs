@@ -98,12 +98,10 @@ impl Engine {
 
     /// Makes `reconcile` check the VIPs for which another node has new bids.
     pub(super) fn bids_changed(&mut self, ids: Vec<VipId>, now: Instant) {
-        let can_wait = ids.len() > MANY_BIDS;
+        let at = if ids.len() > MANY_BIDS { now + MANY_BIDS_DELAY } else { now };
         for id in ids {
-            match self.vips.get_mut(id) {
-                Some(vip) if can_wait => self.due.check_vip_by(vip, now + MANY_BIDS_DELAY),
-                Some(vip) => self.due.vip_changed(vip, now),
-                None => {}
+            if let Some(vip) = self.vips.get_mut(id) {
+                self.due.check_vip_by(vip, at);
             }
         }
     }
