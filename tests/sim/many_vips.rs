@@ -48,7 +48,8 @@ fn all_nodes_learn_the_owner_of_many_vips_at_once() {
     world.log.clear();
     world.power_off(0);
     let count = |world: &World, text| world.log.iter().filter(|line| line.contains(text)).count();
-    while count(&world, ": taken over") == 0 {
+    let limit = world.now + SECOND;
+    while count(&world, ": taken over") == 0 && world.now < limit {
         world.run_until(world.now + MS);
     }
     world.run_until(world.now + 6 * MS);
