@@ -1,5 +1,5 @@
 # All commands for developers. CI runs `make test`. tests/README.md explains them.
-.PHONY: demo test fmt lint unit sim model lab vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-course bench-scale bench-load bench-finish bench-planned bench-routed bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb release test-package test-dashboard test-cloud test-ansible
+.PHONY: demo test fmt shellcheck lint unit sim model lab lab-releases vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-course bench-scale bench-load bench-finish bench-planned bench-routed bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb install release test-package test-dashboard test-cloud test-ansible test-patroni test-kubernetes
 
 CARGO ?= cargo
 # Cargo's target directory.
@@ -8,8 +8,8 @@ TARGET = $$($(CARGO) metadata --format-version 1 --no-deps | sed 's/.*"target_di
 # Starts three hosts with nginx and one VIP, and breaks them. Needs root. Installs missing programs.
 # Records the last failover in target/demo.svg. README shows a copy of it, docs/demo.svg.
 demo:
-	$(CARGO) build --release -p haclusterd -p vipclient
-	tests/demo.sh $(TARGET)/release
+	$(CARGO) build --profile demo -p haclusterd -p vipclient
+	tests/demo.sh $(TARGET)/demo
 
 # Runs all tests, and checks the formatting and clippy. Run `make vm-kernel` once before: then a busy machine cannot break tests that
 # count milliseconds.
@@ -18,6 +18,9 @@ test:
 
 fmt:
 	$(CARGO) fmt --all --check
+
+shellcheck:
+	tests/shellcheck.sh
 
 lint:
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
@@ -37,6 +40,11 @@ model:
 # Tests the whole program on several hosts, also with random faults.
 lab:
 	tests/run.sh '^lab '
+
+# Tests this release together with nodes and files of earlier ones. Builds a03b87d once. After that, `make test` runs these cases too.
+lab-releases:
+	tests/released/build.sh a03b87d
+	tests/run.sh '^lab releases::'
 
 # Builds the kernel for tests in virtual time, once. Takes 15 minutes on two cores.
 vm-kernel:
@@ -123,6 +131,11 @@ test-ansible:
 	$(CARGO) build --release --locked --bin haclusterd
 	tests/ansible/run.sh target/test-ansible $(TARGET)/release/haclusterd
 
+# Tests a recipe of docs/recipes.md with the real programs, which it downloads to target/. Needs root. Kubernetes needs micromamba.
+test-patroni test-kubernetes:
+	$(CARGO) build --locked --bin haclusterd
+	tests/recipes/$(@:test-%=%).sh target/$@ $(TARGET)/debug/haclusterd
+
 # Checks the licenses, vulnerabilities and sources of the dependencies.
 deny:
 	tests/deny.sh
@@ -136,18 +149,25 @@ packaging:
 # Builds the Debian package in target/dist.
 deb: packaging
 	rm -rf target/dist
-	$(CARGO) deb --no-build --output target/dist/
+	$(CARGO) deb --no-build --deb-version "$$(cat target/packaging/version)" --output target/dist/
+
+# Builds the Debian package, and installs it on this host. Needs root.
+install:
+	bash -c '. tests/need.sh python3:python3 git:git'
+	$(MAKE) deb
+	apt-get install --yes --reinstall --allow-downgrades ./target/dist/haclusterd_*.deb
 
 # Builds a release in target/dist: packages, static binaries and an APT repository. The top of the script lists its variables.
 release:
 	deploy/release/build.sh
 	deploy/release/sign.sh
 
-# Follows README on hosts with systemd, and then upgrades and removes the packages while a client sends requests.
+# On hosts with systemd, while a client sends requests: upgrades from the package of a03b87d and rolls back, follows README,
+# and removes the packages.
 test-package: release
 	$(CARGO) build --release --locked -p vipclient
-	$(CARGO) deb --no-build --deb-version 999 --output target/package-test/next.deb
-	tests/package.sh $(TARGET)/release target/dist target/package-test/next.deb
+	tests/released/build.sh --deb a03b87d
+	tests/package.sh $(TARGET)/release target/dist target/released/a03b87d/haclusterd.deb
 
 # Validates the Grafana dashboard. Needs PyPI.
 test-dashboard:

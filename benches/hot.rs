@@ -67,6 +67,8 @@ fn ranking(bench: &mut Criterion) {
         priority: Some(Priority(100 + node % 3)),
         incumbent: node == 7,
         unhealthy: false,
+        severity: haclusterd_engine::rank::Severity::WORST,
+        preference: 0,
         held_down: false,
     };
     let candidates: Vec<Candidate> = (0..100).map(candidate).collect();

@@ -1,11 +1,13 @@
 # haclusterd with nginx:     docker build -f deploy/Dockerfile -t haclusterd-nginx .
 # haclusterd alone:          docker build -f deploy/Dockerfile -t haclusterd --target haclusterd .
 # Of a binary that is there: cargo build --release, and --build-arg BINARY=prebuilt
+# With a commit or tag in --version: --build-arg BUILD_COMMIT=$(git rev-parse HEAD)
 ARG BINARY=build
 
 FROM rust:1-slim-bookworm AS build
 WORKDIR /source
 COPY . .
+ARG BUILD_COMMIT
 RUN cargo build --release --locked --bin haclusterd && cp target/release/haclusterd /
 
 FROM scratch AS prebuilt

@@ -23,8 +23,10 @@ fi
 PATH=$PATH:/usr/sbin:/sbin
 libraries=/usr/lib/$(uname -m)-linux-gnu
 . tests/need.sh nginx:nginx-light keepalived:keepalived /usr/lib/frr/vrrpd:frr ip:iproute2 nft:nftables mkfs.ext4:e2fsprogs \
-    ps:procps unshare:util-linux ping:iputils-ping arping:arping chromedriver:chromium-driver curl:curl cc:gcc \
-    zsh:zsh fish:fish bird:bird2 openssl:openssl ethtool:ethtool ipvsadm:ipvsadm "$libraries/libjemalloc.so.2:libjemalloc2"
+    ps:procps unshare:util-linux ping:iputils-ping arping:arping chromedriver:chromium-driver curl:curl jq:jq cc:gcc \
+    zsh:zsh fish:fish bird:bird2 openssl:openssl ethtool:ethtool ipvsadm:ipvsadm haproxy:haproxy \
+    "$libraries/libjemalloc.so.2:libjemalloc2" /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream \
+    /usr/lib/nginx/modules/ngx_mail_module.so:libnginx-mod-mail
 
 starts() { [ -x "$1" ] && VM_KERNEL=$1 timeout 60 tests/vm/run.sh true 2>/dev/null; }
 kernel=
@@ -55,6 +57,7 @@ mkdir -p "$logs"
 
 if [ $# = 0 ]; then
     cargo fmt --all --check
+    tests/shellcheck.sh
     tests/deny.sh
 fi
 

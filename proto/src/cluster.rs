@@ -7,6 +7,8 @@
 //!    | <--- Answer{seq, verdicts}  |   what the voter grants; the candidate counts it from the time it sent the advert
 //!    | <--- Freed{vips}            |   sent once, when a lease has ended or was released
 //!    | <--- Silent{members}        |   sent once, to nodes that receive few adverts from these members
+//!    | Missing{members}       ---> |   with each advert, while none arrive from these members
+//!    | <--- Relayed{advert}        |   the last advert of one of them
 //!
 //! previous owner               owner
 //!    | Connections{open, ..}  ---> |   the connections that the previous owner still serves
@@ -15,6 +17,8 @@
 //! longer requests a VIP, the VIP is released.
 
 use crate::cloud::CloudReport;
+use crate::findings::Findings;
+use crate::level::Level;
 use crate::service::Protocol;
 use crate::units::{AddrId, ClusterId, Incarnation, NodeId, Priority, Term, VipId};
 use serde::{Deserialize, Serialize};
@@ -53,6 +57,46 @@ pub enum Message {
     Connections(Connections),
     /// Whether a cloud would move a VIP to the sender, or has done so.
     Cloud(CloudReport),
+    /// The sender receives no adverts from these members, and asks a voter for them.
+    Missing(Missing),
+    /// A voter's answer to `Missing`.
+    Relayed(Relayed),
+    /// A voter passes on the [`Move`] of this node, which cannot reach the receiver.
+    RelayedMove(NodeId, Move),
+    /// What the sender's checks have found.
+    Findings(Findings),
+}
+
+impl Message {
+    /// The lowest level that has this message. Nodes of a lower one must not be sent it.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        match self {
+            Message::Missing(_) | Message::Relayed(_) | Message::RelayedMove(..) => Level::RELAYS,
+            Message::Findings(_) => Level::DEGREES,
+            _ => Level::FIRST,
+        }
+    }
+}
+
+/// Members whose adverts do not reach the sender.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Missing {
+    /// Each member, with the incarnation and number of its last advert that the receiver has relayed.
+    pub members: Vec<(NodeId, Option<(Incarnation, u64)>)>,
+}
+
+/// The last advert that a voter has received from a member. It is not a request, and nothing is granted for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Relayed {
+    /// The member that has sent the advert.
+    pub node: NodeId,
+    /// Its advert to the voter.
+    pub advert: Advert,
+    /// False: the bids are left out, because they are those of the advert that [`Missing`] has named.
+    pub has_bids: bool,
+    /// Time after which the member has failed for the voter, unless it sends another advert.
+    pub lasts_ms: u32,
 }
 
 /// Connections of a VIP that the sender has handed over, but still serves. The owner forwards their packets to it.
@@ -142,7 +186,7 @@ pub struct Move {
     pub vip: VipId,
     /// The node that must own the VIP. `None`: the move ends.
     pub to: Option<NodeId>,
-    /// Time after which the move ends. `None`: when the node's daemon stops, or at the next move.
+    /// Time after which the move ends. `None`: at the next move.
     pub for_s: Option<u32>,
 }
 
@@ -337,7 +381,7 @@ pub struct VoterSet {
 pub enum Step {
     /// Voters grant VIPs as usual.
     Plain,
-    /// No voter grants anything and no node takes over a VIP. Owners release theirs within a lease.
+    /// No node takes over a VIP. An owner only keeps its VIP while the two voters that must confirm this grant it.
     Prepare,
     /// Both voters have confirmed `Prepare`. For one lease, VIPs are granted only to their present owners.
     Commit,
@@ -442,7 +486,15 @@ impl VoterSet {
     #[must_use]
     pub fn can_be_replaced_alone(&self, next: &VoterSet, by: NodeId) -> bool {
         let lost_proposer = self.step == Step::Prepare && next.removed.contains(&self.proposer);
-        next.step == Step::Recover || lost_proposer || (self.is_guarded_pair() && self.contains(by))
+        let recovers = next.step == Step::Recover && next.version != self.version;
+        recovers || lost_proposer || (self.is_guarded_pair() && self.contains(by))
+    }
+
+    /// Returns true if an operator vouches with `next` that voters of this set are powered off.
+    #[must_use]
+    pub fn is_recovered_by(&self, next: &VoterSet) -> bool {
+        let removes_voter = self.voters.iter().chain(&self.confirm).any(|node| next.removed.contains(node));
+        next.version != self.version && (next.step == Step::Recover || removes_voter)
     }
 
     /// The nodes that decide the next version: the voters. During a [`Step::Prepare`], only the node that has proposed it.
@@ -452,6 +504,12 @@ impl VoterSet {
             Step::Prepare => std::slice::from_ref(&self.proposer),
             Step::Plain | Step::Commit | Step::Recover => &self.voters,
         }
+    }
+
+    /// Returns true if the next version may need a promise of the node.
+    #[must_use]
+    pub fn needs_promise_of(&self, node: NodeId) -> bool {
+        self.contains(node) || self.deciders().contains(&node) || self.confirm.contains(&node)
     }
 
     /// Returns true if a node may act by the set: it has 1 to 7 voters, each one once, and none of them was removed.

@@ -1,6 +1,9 @@
 //! Encodes messages: one version byte, then bincode. No other file uses bincode, which is finished but unmaintained,
 //! so another encoding would change only this file.
 //!
+//! bincode has no field names and no defaults, so a released type never gets another field. A new level adds a variant at
+//! the end of an enum instead, and only sends it to nodes of that level. `tests/released` has the bytes of all messages.
+//!
 //! Received bytes are not trusted. Lengths are checked against [`MAX`] before memory is allocated, and extra bytes
 //! are an error. Message types must not be recursive, because bincode does not limit the depth.
 
@@ -11,8 +14,8 @@ use serde::de::DeserializeOwned;
 /// Maximum length of a received message in bytes. The longest message that is sent, an accepted join, is much
 /// shorter.
 pub const MAX: usize = 256 * 1024;
-/// First byte of each message. It must change with the encoding or with the messages, unless earlier releases only drop a message that
-/// they can do without.
+/// First byte of each message. It never changes, because stored signatures and digests cover it. Nodes agree on their
+/// [`Level`](crate::Level) in the TLS handshake instead.
 pub const VERSION: u8 = 2;
 
 const FORMAT: Configuration<LittleEndian, Varint, Limit<MAX>> = standard().with_limit::<MAX>();
@@ -40,7 +43,7 @@ pub enum DecodeError {
     #[error("empty message")]
     Empty,
     /// The message has another version than [`VERSION`]. Contains its version.
-    #[error("message has version {0}, this node uses version {VERSION}: run the same release on all nodes")]
+    #[error("message has version {0}, expected {VERSION}")]
     Version(u8),
     /// The message is longer than [`MAX`]. Contains its length in bytes.
     #[error("message has {0} bytes, limit {MAX}")]

@@ -1,9 +1,11 @@
 //! The control socket: each connection carries one request and one answer, each as a line of JSON.
 //!
 //! `members -o json` and `status -o json` print [`Snapshot`], so its field names are public: fields may be added, but
-//! never renamed. A duration has its unit in its name.
+//! never renamed. A new field needs a default, because commands also ask daemons of earlier releases. A duration has its
+//! unit in its name.
 
 use crate::cloud::CloudStatus;
+use crate::level::Level;
 use crate::member::CheckState;
 use crate::service::ServiceState;
 use crate::summary::Summary;
@@ -39,6 +41,10 @@ pub enum Request {
     },
     /// Reload the configuration. If it contains a mistake, nothing changes.
     Reload,
+    /// List the values that are in force on this node.
+    Config,
+    /// Replace this node's key.
+    RotateKey,
     /// Show or change the cluster settings.
     Settings(SettingsRequest),
     /// Check a change of the cluster settings, and show their new text without applying it.
@@ -64,13 +70,23 @@ pub enum Request {
 }
 
 impl Request {
+    /// Whether only root and the daemon's user may send the request. A node's file may have secrets in any value.
+    #[must_use]
+    pub fn needs_root(&self) -> bool {
+        self.command().is_some() || *self == Request::Config
+    }
+
     /// The command that an operator runs for this, for example `remove lb3`. `None` for a request that changes
-    /// nothing: members of the socket's group may send only these.
+    /// nothing.
     #[must_use]
     pub fn command(&self) -> Option<String> {
         let flag = |is_set: bool, flag| if is_set { flag } else { "" };
         Some(match self {
-            Request::Snapshot | Request::Forecast { .. } | Request::Events { .. } | Request::History => {
+            Request::Snapshot
+            | Request::Forecast { .. }
+            | Request::Events { .. }
+            | Request::History
+            | Request::Config => {
                 return None;
             }
             Request::DryRun(request) => Request::Settings(request.clone()).command()? + " --dry-run",
@@ -81,6 +97,7 @@ impl Request {
             },
             Request::Leave => "leave".into(),
             Request::Reload => "reload".into(),
+            Request::RotateKey => "rotate-key".into(),
             Request::Node(order) => match order {
                 NodeCommand::Standby { on: true, force } => format!("standby{}", flag(*force, " --force")),
                 NodeCommand::Standby { on: false, .. } => "unstandby".into(),
@@ -122,11 +139,11 @@ impl Request {
                 SettingsRequest::Show => return None,
                 SettingsRequest::Apply { .. } => "settings apply".into(),
                 SettingsRequest::Undo { to, .. } => format!("settings undo --to {to}"),
-                SettingsRequest::Add { section } => {
-                    // In the section, the addresses are quoted, and only they contain a slash.
-                    let addresses = section.split('"').filter(|part| part.contains('/'));
+                SettingsRequest::Add { .. } => {
+                    let addresses = request.added_addresses().into_iter();
                     format!("vip add{}", addresses.map(|one| format!(" {}", quoted(one))).collect::<String>())
                 }
+                SettingsRequest::Set { name, .. } => format!("vip set {}", quoted(name)),
                 SettingsRequest::Remove { name } => format!("vip remove {}", quoted(name)),
             },
         })
@@ -188,11 +205,30 @@ pub enum SettingsRequest {
         /// The section in TOML, including the line `[[vip]]`.
         section: String,
     },
+    /// Change keys of a VIP.
+    Set {
+        /// Name of the VIP, or one of its addresses.
+        name: String,
+        /// The keys to set, as lines of TOML.
+        keys: String,
+        /// Names of the keys to remove.
+        clear: Vec<String>,
+    },
     /// Remove the VIP with this name.
     Remove {
         /// Name of the VIP, or one of its addresses.
         name: String,
     },
+}
+
+impl SettingsRequest {
+    /// The addresses of the VIP that the request adds, for messages.
+    #[must_use]
+    pub fn added_addresses(&self) -> Vec<&str> {
+        let SettingsRequest::Add { section } = self else { return Vec::new() };
+        // In the section, the addresses are quoted, and only they contain a slash.
+        section.split('"').filter(|part| part.contains('/')).collect()
+    }
 }
 
 /// A present or earlier version of the cluster settings.
@@ -208,6 +244,44 @@ pub struct SettingsVersion {
     pub change: String,
     /// The settings in TOML.
     pub text: String,
+}
+
+/// A table of the configuration that is in force on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigTable {
+    /// Its name, such as `cluster` or `vip`.
+    pub table: String,
+    /// There can be several tables of this name.
+    pub repeats: bool,
+    /// Its keys.
+    pub values: Vec<ConfigValue>,
+}
+
+/// A value that is in force on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigValue {
+    /// Name of the key.
+    pub key: String,
+    /// The value in TOML. Secrets are hidden.
+    pub value: String,
+    /// Where it comes from.
+    pub origin: Origin,
+}
+
+/// Where a value of the configuration comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Origin {
+    /// The node's own file.
+    File,
+    /// The cluster settings.
+    Settings,
+    /// Neither has the key.
+    Default,
+    /// An interface that was chosen by the subnet of its VIP.
+    Subnet,
+    /// A timer that the cluster settings have changed since the daemon started.
+    LastStart,
 }
 
 /// A request about join tokens.
@@ -300,6 +374,8 @@ pub enum Response {
     Events(Vec<LoggedEvent>),
     /// The last versions of the cluster settings, the oldest one first.
     History(Vec<SettingsVersion>),
+    /// The answer to [`Request::Config`].
+    Config(Vec<ConfigTable>),
     /// All join tokens, without their secrets.
     Tokens(Vec<TokenSummary>),
     /// The request was carried out. The text says what has changed.
@@ -341,6 +417,20 @@ pub struct LoggedEvent {
     pub warning: bool,
     /// What happened, for operators.
     pub text: String,
+    /// What happened, for programs. `None`: the event has no kind, or an earlier release has noted it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<EventKind>,
+}
+
+/// The kind of a [`LoggedEvent`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum EventKind {
+    /// A change of the cluster is lost, because nodes had cluster documents that contradict each other.
+    LostChange,
+    /// A kind of a later release.
+    #[serde(other)]
+    Unknown,
 }
 
 /// What one node knows about the cluster at one moment.
@@ -390,6 +480,9 @@ pub struct Cluster {
     pub voters_chosen: bool,
     /// Description of the change of the voter set that is under way, if this node knows of one.
     pub voters_change: Option<String>,
+    /// Why the last change of the voter set that was requested on this node was canceled. `None`: it was not.
+    #[serde(default)]
+    pub voters_change_canceled: Option<String>,
     /// The version of the cluster settings that this node uses. 0: its own configuration.
     pub settings_version: u64,
     /// Number of voters that accept this node's adverts, including itself.
@@ -400,6 +493,18 @@ pub struct Cluster {
     pub members_alive: usize,
     /// The fence works on this node: if the daemon hangs, the kernel stops serving a VIP when its lease expires.
     pub fence: bool,
+    /// The lowest level of a release that can be a member, because of what the cluster uses.
+    #[serde(default)]
+    pub level: Level,
+    /// Names of the checks that are roles of VIPs. If such a check fails, the node only lacks that role.
+    #[serde(default)]
+    pub roles: Vec<String>,
+    /// Names of the checks that fail on all nodes, so that no move would help.
+    #[serde(default)]
+    pub shared_failures: Vec<String>,
+    /// A sentence for each check, hook or mail in which the nodes' own files differ. That may be intended.
+    #[serde(default)]
+    pub differences: Vec<String>,
 }
 
 /// What keeps a VIP from having two owners.
@@ -463,6 +568,21 @@ pub struct Member {
     pub settings_version: u64,
     /// Its VIPs or timers differ from those of the node that answers.
     pub config_differs: bool,
+    /// The highest level that both it and the node that answers have. `None`: it is not connected.
+    #[serde(default)]
+    pub level: Option<Level>,
+    /// The node that answers cannot read its messages or its member record.
+    #[serde(default)]
+    pub unreadable: bool,
+    /// Its address on a second network. `None`: it has none.
+    #[serde(default)]
+    pub second_address: Option<SocketAddr>,
+    /// The one of its two addresses from which nothing reaches the node that answers. `None`: there is no such address.
+    #[serde(default)]
+    pub silent_address: Option<SocketAddr>,
+    /// How badly its checks fail. `None`: none has failed.
+    #[serde(default)]
+    pub failure: Option<Degree>,
 }
 
 /// Whether a member takes part in the cluster.
@@ -497,6 +617,16 @@ pub enum Health {
     Unchecked,
     /// The service works, but has reached its limit of connections.
     Saturated,
+}
+
+/// How badly a check has failed. A node with a greater degree ranks lower.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Degree {
+    /// The service is there, but its page is slow or wrong. An application that all nodes share may be the cause.
+    Page,
+    /// The service is gone or hangs, or the host cannot run it.
+    Down,
 }
 
 /// A VIP, as the node that answers knows it.
@@ -540,6 +670,33 @@ pub struct Vip {
     pub next_owner: Option<String>,
     /// Why the owner owns it, or why no node does.
     pub reason: String,
+    /// Names of the checks that count for it. `None`: all except roles.
+    #[serde(default)]
+    pub checks: Option<Vec<String>>,
+    /// Name of the check that must pass on its owner. `None`: it follows no role.
+    #[serde(default)]
+    pub role: Option<String>,
+    /// Names of the preferred nodes, the best first.
+    #[serde(default)]
+    pub prefer: Vec<String>,
+    /// Names of the only nodes that may own it. Empty: all may.
+    #[serde(default)]
+    pub only: Vec<String>,
+    /// How badly its checks fail on the owner. `None`: they pass, or only lower the priority.
+    #[serde(default)]
+    pub owner_failure: Option<Degree>,
+    /// The nodes whose effective priority for it differs from [`Member::priority`], except those that `only` leaves out.
+    #[serde(default)]
+    pub priorities: Vec<VipPriority>,
+}
+
+/// A node's effective priority for one VIP.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VipPriority {
+    /// Name of the node.
+    pub node: String,
+    /// `None`: it is ineligible.
+    pub priority: Option<u8>,
 }
 
 /// A previous owner still serves connections that it had when it handed a VIP over.

@@ -3,10 +3,14 @@
 //! The nodes that one version names as its deciders decide the next one. Normally, a majority of them must agree. If they cannot be
 //! reached, a part of them may decide alone. The [`Stamp`] then notes this split, so that all nodes choose the same version once they
 //! are in contact again.
+//!
+//! A cluster that is migrated from commit 7d0ca8e begins with a *draft* on each node, which has version 0. That release stored
+//! the voters' IDs, but not their keys. So a document lacks the key of each voter that has not been upgraded yet.
 
 use crate::cluster::VoterSet;
 use crate::codec;
 use crate::key::PublicKey;
+use crate::level::Level;
 use crate::settings::{self, Settings};
 use crate::token::TokenRecord;
 use crate::units::{ClusterId, NodeId, Role, check_name};
@@ -16,6 +20,9 @@ use std::cmp::Ordering;
 
 /// Maximum number of splits in a stamp. After that, the oldest one is forgotten.
 pub const MAX_SPLITS: usize = 16;
+
+/// A recovery adds this to the version. So a stamp counts recoveries, and keeps the format of level 1.
+const RECOVERY_STEP: u64 = 1_000_000_000;
 
 /// Maximum number of members. The engine tracks as many peers.
 pub const MAX_MEMBERS: usize = 128;
@@ -55,7 +62,7 @@ pub struct Document {
 /// A node of the cluster. Its name and role are valid because they are in the document, whatever the node says itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The node's public key. The node's ID is computed from it.
+    /// The node's public key, which also gives its ID.
     pub key: PublicKey,
     /// The node's name in logs and commands. No other member has the same name.
     pub name: String,
@@ -68,7 +75,7 @@ pub struct Member {
 /// One change of the document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// A random number, by which a node recognizes its own changes.
+    /// A random number, by which a node recognizes its own changes. See also [`Change::settings_id`].
     pub id: u64,
     /// The first version with this change.
     pub version: u64,
@@ -135,6 +142,45 @@ impl Document {
         }
     }
 
+    /// Returns true if no node has decided this document: each one completes its own until the first version is decided.
+    #[must_use]
+    pub fn is_draft(&self) -> bool {
+        self.stamp.version == 0
+    }
+
+    /// Returns true if the document has the keys of all voters.
+    #[must_use]
+    pub fn has_all_keys(&self) -> bool {
+        self.voters.voters.iter().all(|node| self.member(*node).is_some())
+    }
+
+    /// Returns true if the node is neither a member nor was removed.
+    #[must_use]
+    pub fn lacks(&self, node: NodeId) -> bool {
+        self.member(node).is_none() && !self.voters.removed.contains(&node)
+    }
+
+    /// The lowest level that can express the document, apart from the text of its settings.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        if self.has_replaced_keys() {
+            return Level::NEW_KEYS;
+        }
+        if self.is_draft() || !self.has_all_keys() { Level::MIGRATION } else { Level::FIRST }
+    }
+
+    /// Returns true if a member has replaced its first key.
+    #[must_use]
+    pub fn has_replaced_keys(&self) -> bool {
+        self.members.iter().any(|member| member.key.generation() > 0)
+    }
+
+    /// Returns true if the key's node was removed, or has replaced the key.
+    fn has_revoked(&self, key: &PublicKey) -> bool {
+        let is_newer = |member: &Member| member.key.generation() > key.generation();
+        self.voters.removed.contains(&key.node()) || self.member(key.node()).is_some_and(is_newer)
+    }
+
     /// The member with this ID. `None`: the node is not a member.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
@@ -198,7 +244,7 @@ impl Document {
         self.changes.drain(..surplus);
     }
 
-    /// Returns true if the document keeps all limits, and if everything that it refers to exists.
+    /// Returns true if the document keeps all limits, and does not contradict itself.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let mut nodes: Vec<NodeId> = self.members.iter().map(Member::node).collect();
@@ -207,6 +253,7 @@ impl Document {
         names.sort_unstable();
         let is_unique = nodes.windows(2).all(|pair| pair[0] != pair[1])
             && names.windows(2).all(|pair| pair[0] != pair[1]);
+        let is_known = |node: &NodeId| nodes.binary_search(node).is_ok() || self.voters.contains(*node);
         let is_line = |text: &str| text.len() <= MAX_CHANGE_TEXT && !text.contains(char::is_control);
         is_unique
             && self.members.len() <= MAX_MEMBERS
@@ -214,7 +261,7 @@ impl Document {
             && self.stamp.splits.len() <= MAX_SPLITS
             && self.voters.is_sound()
             && self.voters.cluster == self.cluster
-            && self.voters.deciders().iter().all(|node| nodes.binary_search(node).is_ok())
+            && self.voters.deciders().iter().all(is_known)
             && self.tokens.len() <= MAX_TOKENS
             && self.settings.text.len() <= settings::MAX_TEXT
             && self.changes.len() <= MAX_CHANGES
@@ -223,34 +270,76 @@ impl Document {
 
     /// Returns true if this version replaces the other one on all nodes.
     ///
-    /// The greater stamp normally decides. But a node that was removed cannot overrule its removal by changes that it has decided alone.
+    /// The greater stamp normally decides. But a node cannot overrule its removal by changes that it has decided alone, and only a
+    /// node that may change the cluster can recover it.
     #[must_use]
     pub fn replaces(&self, other: &Document) -> bool {
-        let overrules = |one: &Document, other: &Document| {
-            other.stamp.splits.last().is_some_and(|split| {
-                one.voters.removed.contains(&split.by) && !one.stamp.splits.contains(split)
-            })
-        };
-        match (overrules(self, other), overrules(other, self)) {
+        match (self.overrules(other), other.overrules(self)) {
             (true, false) => true,
             (false, true) => false,
-            _ => self.stamp > other.stamp,
+            (false, false) => self.stamp > other.stamp,
+            (true, true) => self.stamp.cmp_paths(&other.stamp).is_gt(),
         }
+    }
+
+    /// Returns true if a node has decided a part of the other version's history alone, and had no right to by this document,
+    /// or if this version has removed the majority of the other one.
+    fn overrules(&self, other: &Document) -> bool {
+        let is_by_removed =
+            |split: &Split| self.voters.removed.contains(&split.by) && !self.stamp.splits.contains(split);
+        // At level 1, this is what makes a recovery last: the voters that it has declared lost are removed too.
+        let remaining = other.voters.voters.iter().filter(|node| !self.voters.removed.contains(node));
+        let own_branch = self.stamp.branch_beside(&other.stamp).first();
+        if remaining.count() < other.voters.quorum()
+            && own_branch.is_some_and(|split| other.is_listed(split.by))
+        {
+            return true;
+        }
+        let branch = other.stamp.branch_beside(&self.stamp);
+        let (Some(first), Some(recoverer)) = (branch.first(), other.stamp.first_recoverer(branch)) else {
+            return other.stamp.splits.last().is_some_and(is_by_removed);
+        };
+        // A listed node that has begun the branch may have listed the other one there.
+        !(self.is_listed(recoverer) || self.is_listed(first.by))
+            || other.stamp.splits.iter().any(is_by_removed)
+    }
+
+    /// Returns true unless `managed_from` leaves the node out.
+    fn is_listed(&self, node: NodeId) -> bool {
+        self.managed_from.is_empty() || self.may_manage(node)
     }
 
     /// The proof of this version, to which the deciders of the version before add their signatures.
     #[must_use]
     pub fn proof(&self) -> Proof {
-        let keys = self.voters.deciders().iter().filter_map(|node| self.member(*node));
+        let key = |node: &NodeId| self.member(*node).map_or(PublicKey::UNKNOWN, |member| member.key.clone());
         let bytes = codec::encode(self, codec::MAX).unwrap_or_default();
         let mut hash = [0; 32];
         hash.copy_from_slice(digest(&SHA256, &bytes).as_ref());
         Proof {
             stamp: self.stamp.clone(),
-            deciders: keys.map(|member| member.key.clone()).collect(),
+            deciders: self.voters.deciders().iter().map(key).collect(),
             digest: hash,
             signatures: Vec::new(),
         }
+    }
+}
+
+impl Change {
+    /// The highest three bytes of an ID that [`Change::settings_id`] returns.
+    const SETTINGS: u64 = 0x73_65_74;
+
+    /// The ID for an operator's change of the cluster settings. The format has no field for the kind of a
+    /// change, so the ID has a mark. For a03b87d, it is a random number like any other.
+    #[must_use]
+    pub fn settings_id(random: u64) -> u64 {
+        Change::SETTINGS << 40 | random >> 24
+    }
+
+    /// Returns true if [`Change::settings_id`] has made the ID.
+    #[must_use]
+    pub fn is_of_settings(&self) -> bool {
+        self.id >> 40 == Change::SETTINGS
     }
 }
 
@@ -270,32 +359,42 @@ impl Proof {
         [DOMAIN, &rest.unwrap_or_default()].concat()
     }
 
-    /// Returns true if a majority of `deciders` has signed this version, or if a node may have decided it alone and has signed it. `known` is
-    /// the document of the node that verifies. Nodes that were removed since then cannot decide anything among themselves.
-    fn is_valid(&self, deciders: &[PublicKey], known: &Document) -> bool {
-        let message = self.signed_bytes(known.cluster);
+    /// Returns true if a majority of the deciders of `before` has signed this version, or if a node may have decided it alone and has signed
+    /// it. `known` is the document of the node that verifies. Keys that were removed or replaced since then cannot decide anything among themselves.
+    fn is_valid(&self, before: &Proof, known: &Document) -> bool {
+        let (deciders, message) = (&before.deciders, self.signed_bytes(known.cluster));
         let has_signed = |key: &PublicKey| {
             let node = key.node();
             self.signatures.iter().any(|(by, signature)| *by == node && key.verifies(&message, signature))
         };
+        let is_signed_by = |node: NodeId| {
+            let mut keys = deciders.iter().chain(known.members.iter().map(|member| &member.key));
+            let is_replaced = |key| known.member(node).is_some() && known.has_revoked(key);
+            keys.any(|key| key.node() == node && has_signed(key) && !is_replaced(key))
+        };
+        // The rights of the node that a split names decide between versions. So no single node may name another one.
+        let begins_split = deciders.len() == 1 && self.stamp.splits != before.stamp.splits;
+        if (begins_split || self.stamp.recoveries() > before.stamp.recoveries())
+            && !self.stamp.splits.last().is_some_and(|split| is_signed_by(split.by))
+        {
+            return false;
+        }
         let signers: Vec<&PublicKey> = deciders.iter().filter(|key| has_signed(key)).collect();
         if signers.len() > deciders.len() / 2 {
-            return signers.iter().any(|key| !known.voters.removed.contains(&key.node()));
+            return signers.iter().any(|key| !known.has_revoked(key));
         }
         let Some(alone) = self.stamp.decided_alone_by() else { return false };
-        let keys = deciders.iter().chain(known.members.iter().map(|member| &member.key));
         let may_decide = known.may_manage(alone) || deciders.iter().any(|key| key.node() == alone);
-        may_decide
-            && !known.voters.removed.contains(&alone)
-            && keys.into_iter().any(|key| key.node() == alone && has_signed(key))
+        may_decide && !known.voters.removed.contains(&alone) && is_signed_by(alone)
     }
 }
 
-/// Adds the proof of a newer version. The last one was only needed for its own version, unless it changed the deciders or a split began after
-/// it.
+/// Adds the proof of a newer version. The last one was only needed for its own version, unless it changed the deciders, was a recovery, or
+/// a split began after it.
 fn with_proof(mut proofs: Vec<Proof>, newer: Proof) -> Vec<Proof> {
     if let [.., before, last] = &proofs[..]
         && before.deciders == last.deciders
+        && before.stamp.recoveries() == last.stamp.recoveries()
         && last.stamp.splits == newer.stamp.splits
     {
         proofs.pop();
@@ -335,6 +434,16 @@ impl ProvenDocument {
         if !document.is_sound() || proofs.len() > MAX_PROOFS || !proofs.last().is_some_and(is_its_proof) {
             return Err(InvalidDocument::Unsound);
         }
+        if self.document.has_all_keys() && !document.has_all_keys() {
+            return Err(InvalidDocument::Unsound);
+        }
+        // A lower version only counts by the removals and rights that it claims itself.
+        let first_split = document.stamp.branch_beside(&self.document.stamp).first();
+        if document.stamp < self.document.stamp
+            && first_split.is_some_and(|split| !self.document.is_listed(split.by))
+        {
+            return Err(InvalidDocument::Unproven);
+        }
         // The last version that both nodes have had in common.
         let common = self.proofs.iter().rposition(|proof| proof.stamp.leads_to(&document.stamp));
         let common = common.ok_or(InvalidDocument::TooOld)?;
@@ -342,12 +451,16 @@ impl ProvenDocument {
         let common = &self.proofs[common];
         let mut last = common;
         for proof in proofs.iter().filter(|proof| proof.stamp > common.stamp) {
-            if !last.stamp.can_lead_to(&proof.stamp) || !proof.is_valid(&last.deciders, &self.document) {
+            if !last.stamp.can_lead_to(&proof.stamp) || !proof.is_valid(last, &self.document) {
                 let is_complete = proofs.len() < MAX_PROOFS || proofs[0].stamp <= common.stamp;
                 return Err(if is_complete { InvalidDocument::Unproven } else { InvalidDocument::TooOld });
             }
             last = proof;
             verified = with_proof(verified, proof.clone());
+        }
+        // If the stamp is that of a version that this node has had, no signature was checked so far.
+        if !is_its_proof(last) {
+            return Err(InvalidDocument::Unproven);
         }
         Ok(ProvenDocument { document, proofs: verified })
     }
@@ -362,12 +475,13 @@ impl ProvenDocument {
 /// 11             decided by a majority
 /// 10 | 25        decided alone: replaced by 11, and replaces 10
 /// ```
-/// If both parts have decided alone, the one with more changes since the split is greater.
+/// If both parts have decided alone, the one with more changes since the split is greater. But before all that, the version with more
+/// recoveries in its history is greater (D4).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// The versions after which a part of the deciders went on alone, the oldest one first.
     pub splits: Vec<Split>,
-    /// Rises by one with each change.
+    /// Rises by one with each change, and by a billion more with each recovery.
     pub version: u64,
     /// The node that made the last split has decided this version alone.
     pub alone: bool,
@@ -403,6 +517,35 @@ impl Stamp {
         next
     }
 
+    /// The stamp of the next version, if the node `by` decides it alone because an operator vouches that other voters are off.
+    #[must_use]
+    pub fn next_recovery(&self, by: NodeId) -> Stamp {
+        let next = self.next_alone(by, false);
+        Stamp { version: next.version + RECOVERY_STEP, ..next }
+    }
+
+    /// The number of recoveries in the history of this version.
+    #[must_use]
+    pub fn recoveries(&self) -> u64 {
+        self.version / RECOVERY_STEP
+    }
+
+    /// The splits since this history has branched off from that of `other`. Empty if `other` is older than the branch, and so may not
+    /// know who had which rights then.
+    fn branch_beside(&self, other: &Stamp) -> &[Split] {
+        let (mine, theirs) = (self.splits_since(other), other.splits_since(self));
+        let branch = &mine[mine.iter().zip(theirs).take_while(|(one, other)| one == other).count()..];
+        if branch.first().is_some_and(|first| first.after <= other.version) { branch } else { &[] }
+    }
+
+    /// The node that has made the first recovery in `branch`, the last splits of this stamp.
+    fn first_recoverer(&self, branch: &[Split]) -> Option<NodeId> {
+        let ends = branch.iter().skip(1).map(|split| split.after).chain([self.version]);
+        let recovery =
+            branch.iter().zip(ends).find(|(split, end)| end / RECOVERY_STEP > split.after / RECOVERY_STEP);
+        recovery.map(|(split, _)| split.by)
+    }
+
     /// The node that has decided this version alone. `None`: a majority has decided it.
     #[must_use]
     pub fn decided_alone_by(&self) -> Option<NodeId> {
@@ -414,7 +557,11 @@ impl Stamp {
     fn can_lead_to(&self, next: &Stamp) -> bool {
         let new_split =
             next.splits.last().is_some_and(|split| self.next_alone(split.by, false).splits == next.splits);
-        next.version > self.version && (self.splits == next.splits || new_split)
+        // Only the version that begins a split can be a recovery.
+        let recoveries = self.next().recoveries() + u64::from(new_split);
+        next.version > self.version
+            && (self.splits == next.splits || new_split)
+            && next.recoveries() <= recoveries
     }
 
     /// The last version that both histories have in common.
@@ -444,12 +591,17 @@ impl Stamp {
     fn path(&self) -> impl Iterator<Item = u64> + '_ {
         self.splits.iter().map(|split| split.after).chain([self.version])
     }
+
+    /// The order of level 1, which does not count recoveries.
+    fn cmp_paths(&self, other: &Stamp) -> Ordering {
+        let rest = |stamp: &Stamp| (stamp.splits.clone(), stamp.alone);
+        self.path().cmp(other.path()).then_with(|| rest(self).cmp(&rest(other)))
+    }
 }
 
 impl Ord for Stamp {
     fn cmp(&self, other: &Stamp) -> Ordering {
-        let rest = |stamp: &Stamp| (stamp.splits.clone(), stamp.alone);
-        self.path().cmp(other.path()).then_with(|| rest(self).cmp(&rest(other)))
+        self.recoveries().cmp(&other.recoveries()).then_with(|| self.cmp_paths(other))
     }
 }
 
@@ -588,6 +740,53 @@ mod tests {
     }
 
     #[test]
+    fn replaced_key_decides_nothing() {
+        let ([a, b, _], old) = three();
+        let mut new = Signer::new("lb1");
+        new.1.key = a.1.key.replaced_by(&new.1.key);
+        assert_eq!((new.id(), new.1.key.generation()), (a.id(), 1));
+        let rotated = decide(&old, &[&a, &b], |document| document.members[0] = new.1.clone());
+        assert!(rotated.document.is_sound() && rotated.document.level() == Level::NEW_KEYS);
+        let later = decide(&rotated, &[&new, &b], |document| document.settings.version = 1);
+        assert!(old.verify(later.clone()).is_ok() && rotated.verify(later).is_ok());
+
+        let recover = |from: &ProvenDocument, by: &Signer| {
+            decide(from, &[by], |document| document.stamp = from.document.stamp.next_recovery(a.id()))
+        };
+        assert!(rotated.verify(recover(&rotated, &new)).is_ok());
+        for stolen in [recover(&old, &a), recover(&rotated, &a), decide(&rotated, &[&a, &b], |_| ())] {
+            assert_eq!(rotated.verify(stolen), Err(InvalidDocument::Unproven));
+        }
+    }
+
+    /// Such a document would overrule this node's one, because it names the node of the last split as removed.
+    #[test]
+    fn stamp_of_an_earlier_version_proves_nothing() {
+        let ([a, ..], old) = three();
+        let known = decide(&old, &[&a], |_| ());
+        let mut forged = old.document.clone();
+        remove(&a)(&mut forged);
+        assert!(forged.replaces(&known.document));
+        assert_eq!(known.verify(ProvenDocument::first(forged)), Err(InvalidDocument::Unproven));
+    }
+
+    #[test]
+    fn voter_without_a_key_counts_for_the_size_of_the_majority() {
+        let ([a, b, c], whole) = three();
+        let mut first = whole.document.clone();
+        first.members.pop();
+        assert!(
+            first.is_sound() && (whole.document.level(), first.level()) == (Level::FIRST, Level::MIGRATION)
+        );
+        let old = ProvenDocument::first(first);
+        let complete = |document: &mut Document| document.members.push(c.1.clone());
+        assert_eq!(old.verify(decide(&old, &[&a, &c], complete)), Err(InvalidDocument::Unproven));
+        let newer = old.verify(decide(&old, &[&a, &b], complete)).unwrap();
+        let without_key = decide(&newer, &[&a, &b], |document| drop(document.members.pop()));
+        assert_eq!(newer.verify(without_key), Err(InvalidDocument::Unsound));
+    }
+
+    #[test]
     fn node_that_was_away_follows_a_chain_of_changed_voters() {
         let ([a, b, c], old) = three();
         let d = Signer::new("lb4");
@@ -686,6 +885,86 @@ mod tests {
         assert_eq!(prepare.verify(returned.clone()).unwrap().document, returned.document);
         assert_eq!(returned.verify(removed.clone()).unwrap().document, removed.document);
         let _ = c;
+    }
+
+    /// The next version, with which the node makes itself the only voter.
+    fn recover(known: &ProvenDocument, by: &Signer) -> ProvenDocument {
+        decide(known, &[by], |document| {
+            document.stamp = known.document.stamp.next_recovery(by.id());
+            (document.voters.voters, document.voters.step) = (vec![by.id()], Step::Recover);
+        })
+    }
+
+    #[test]
+    fn recovery_prevails_over_the_voters_that_it_has_declared_lost() {
+        let ([a, b, c], old) = three();
+        let missed = (1..9).fold(old.clone(), |known, version| {
+            decide(&known, &[&b, &c], |document| document.settings.version = version)
+        });
+        let recovered = decide(&recover(&old, &a), &[&a], |document| document.settings.version = 20);
+        assert!(
+            recovered.document.replaces(&missed.document) && !missed.document.replaces(&recovered.document)
+        );
+        assert_eq!(missed.verify(recovered.clone()).unwrap().document, recovered.document);
+        assert_eq!(missed.document.stamp.common_version(&recovered.document.stamp), 1);
+    }
+
+    #[test]
+    fn removed_majority_accepts_its_removal_also_without_a_counted_recovery() {
+        let ([a, b, c], old) = three();
+        let missed = decide(&old, &[&b, &c], |document| document.settings.version = 1);
+        let removed = decide(&decide(&old, &[&a], remove(&b)), &[&a], remove(&c));
+        assert!(removed.document.stamp < missed.document.stamp);
+        assert!(removed.document.replaces(&missed.document) && !missed.document.replaces(&removed.document));
+        assert_eq!(missed.verify(removed.clone()).unwrap().document, removed.document);
+    }
+
+    #[test]
+    fn recovery_by_a_removed_node_or_against_managed_from_is_void() {
+        let ([a, b, c], old) = three();
+        let managed = decide(&old, &[&b, &c], |document| document.managed_from = vec!["lb2".into()]);
+        for (base, honest) in
+            [(&old, &decide(&old, &[&b, &c], remove(&a))), (&managed, &managed), (&old, &managed)]
+        {
+            // It may first decide a version that gives it the right.
+            for base in [base.clone(), decide(base, &[&a], |document| document.managed_from.clear())] {
+                let forged = recover(&base, &a);
+                assert!(
+                    honest.document.replaces(&forged.document) && !forged.document.replaces(&honest.document)
+                );
+                assert_eq!(forged.verify(honest.clone()).unwrap().document, honest.document);
+            }
+        }
+        assert!(recover(&managed, &b).document.replaces(&managed.document));
+    }
+
+    #[test]
+    fn unlisted_voter_cannot_recover_in_the_name_of_a_listed_node() {
+        let ([a, b, c], old) = three();
+        let managed = decide(&old, &[&b, &c], |document| document.managed_from = vec!["lb2".into()]);
+        let alone = decide(&old, &[&a], |document| document.voters.voters = vec![a.id()]);
+        let forged = decide(&alone, &[&a], |document| {
+            document.stamp = Stamp { alone: false, ..alone.document.stamp.next_recovery(b.id()) };
+        });
+        assert_eq!(managed.verify(forged), Err(InvalidDocument::Unproven));
+        let known = decide(&managed, &[&b], |_| ());
+        assert_eq!(known.verify(decide(&old, &[&a], remove(&b))), Err(InvalidDocument::Unproven));
+    }
+
+    #[test]
+    fn node_that_was_listed_after_a_split_may_recover() {
+        let ([a, b, c], old) = three();
+        let managed = decide(&old, &[&b, &c], |document| document.managed_from = vec!["lb2".into()]);
+        let recovered =
+            recover(&decide(&managed, &[&b], |document| document.managed_from.push("lb1".into())), &a);
+        assert!(recovered.document.replaces(&managed.document) && managed.verify(recovered).is_ok());
+    }
+
+    #[test]
+    fn one_version_cannot_count_as_many_recoveries() {
+        let ([a, ..], old) = three();
+        let twice = decide(&old, &[&a], |document| document.stamp.version += 2 * RECOVERY_STEP);
+        assert_eq!(old.verify(twice), Err(InvalidDocument::Unproven));
     }
 
     /// Two nodes were separated, and one has removed the other.

@@ -1,4 +1,13 @@
-//! The public keys of nodes. A node's ID is the hash of its key, so no node can claim another one's ID.
+//! The public keys of nodes. A node's ID is the hash of its first key, so no node that joins can claim another one's ID.
+//!
+//! A key that replaces it carries the ID, and counts the replacements. Only a cluster document can introduce such a key.
+//!
+//! ```text
+//! 0                      91        107          111
+//! +----------------------+---------+------------+
+//! | SubjectPublicKeyInfo | node ID | generation |   a first key ends after 91 bytes
+//! +----------------------+---------+------------+
+//! ```
 
 use crate::units::NodeId;
 use ring::digest::{SHA256, digest};
@@ -12,38 +21,70 @@ const P256_SPKI_HEAD: [u8; 26] = [
 ];
 /// Length of an uncompressed point in bytes.
 const POINT: usize = 65;
+/// Length of a SubjectPublicKeyInfo in bytes.
+const SPKI: usize = P256_SPKI_HEAD.len() + POINT;
 
-/// An ECDSA P-256 public key, as TLS sends it (SubjectPublicKeyInfo, DER).
+/// An ECDSA P-256 public key, as TLS sends it (SubjectPublicKeyInfo, DER), or as a cluster document has it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PublicKey(Vec<u8>);
 
 impl PublicKey {
+    /// Takes the place of a key that is not known yet. No signature is valid for it.
+    pub const UNKNOWN: PublicKey = PublicKey(Vec::new());
+
     /// Returns `None` if this is not an ECDSA P-256 key.
     #[must_use]
     pub fn new(spki: &[u8]) -> Option<PublicKey> {
         let key = PublicKey(spki.to_vec());
-        key.is_sound().then_some(key)
+        (key.is_sound() && spki.len() == SPKI).then_some(key)
+    }
+
+    /// `new` as the next key of this key's node.
+    #[must_use]
+    pub fn replaced_by(&self, new: &PublicKey) -> PublicKey {
+        let generation = self.generation().saturating_add(1);
+        PublicKey([new.spki(), &self.node().0, &generation.to_be_bytes()].concat())
+    }
+
+    /// The number of keys that its node has had before.
+    #[must_use]
+    pub fn generation(&self) -> u32 {
+        self.succession().map_or(0, |(_, generation)| generation)
+    }
+
+    /// Returns true if both have the same private key.
+    #[must_use]
+    pub fn is_same(&self, other: &PublicKey) -> bool {
+        self.spki() == other.spki()
+    }
+
+    fn spki(&self) -> &[u8] {
+        self.0.get(..SPKI).unwrap_or(&self.0)
+    }
+
+    /// `None`: this is a node's first key.
+    fn succession(&self) -> Option<(NodeId, u32)> {
+        let (node, generation) = self.0.get(SPKI..)?.split_first_chunk()?;
+        Some((NodeId(*node), u32::from_be_bytes(generation.try_into().ok()?)))
     }
 
     /// Returns true if this is an ECDSA P-256 key. Received ones may not be.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.point().is_some_and(|point| point.len() == POINT)
+            && (self.0.len() == SPKI || self.generation() > 0)
     }
 
     fn point(&self) -> Option<&[u8]> {
-        self.0.strip_prefix(&P256_SPKI_HEAD)
-    }
-
-    /// The key as TLS sends it.
-    #[must_use]
-    pub fn spki(&self) -> &[u8] {
-        &self.0
+        self.spki().strip_prefix(&P256_SPKI_HEAD)
     }
 
     /// The ID of the node that has this key.
     #[must_use]
     pub fn node(&self) -> NodeId {
+        if let Some((node, _)) = self.succession() {
+            return node;
+        }
         let mut head = [0; 16];
         head.copy_from_slice(&digest(&SHA256, &self.0).as_ref()[..16]);
         NodeId(head)

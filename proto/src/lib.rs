@@ -11,8 +11,10 @@ pub mod codec;
 pub mod control;
 pub mod document;
 pub mod ethernet;
+pub mod findings;
 pub mod join;
 pub mod key;
+pub mod level;
 pub mod member;
 pub mod ndp;
 pub mod packet;
@@ -23,4 +25,5 @@ pub mod token;
 pub mod units;
 pub mod vrrp;
 
+pub use level::Level;
 pub use units::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Priority, Role, Term, VipId};

@@ -35,6 +35,10 @@ pub const MAX_SIGNATURE: usize = 72;
 /// Maximum length of a signed record as text, in bytes: the limits above, with four characters for three bytes.
 pub const MAX_TEXT: usize = 6_144;
 
+/// Begins the reason of a check whose log disk is full, read-only or hangs. A record has no field for the
+/// cause, so these words are part of its format, and never change.
+pub const LOG_DISK: &str = "the log disk";
+
 /// Part of the signed bytes, so that no other signature of the key is valid for a record.
 const DOMAIN: &[u8] = b"haclusterd member v1\0";
 
@@ -198,6 +202,12 @@ impl MemberRecord {
 }
 
 impl CheckState {
+    /// Returns true if the reason, after the check's name, begins with [`LOG_DISK`].
+    #[must_use]
+    pub fn is_about_log_disk(&self) -> bool {
+        self.reason.starts_with(&format!("{}: {LOG_DISK}", self.name))
+    }
+
     fn is_sound(&self) -> bool {
         is_line(&self.name, MAX_CHECK_NAME) && is_line(&self.reason, MAX_CHECK_REASON)
     }

@@ -2,8 +2,7 @@
 //! has.
 //!
 //! The bids and verdicts for a thousand VIPs rarely change. So a long list is sent once, and after that only its
-//! digest. An advert for a thousand VIPs then costs as much as one for a single VIP. If a few entries change, only
-//! those are sent. If many change in the same way, as in a handover, only the first of them is sent.
+//! digest. An advert for a thousand VIPs then costs as much as one for a single VIP.
 
 use crate::VipId;
 use crate::cluster::{Bid, MAX_MESSAGE, Message, Verdict};
@@ -44,7 +43,8 @@ pub enum List {
     Whole,
     /// No entry, because the list is this one.
     Same(ListName),
-    /// The entries that differ from this list, which has the same VIPs.
+    /// The entries that differ from this list, which has the same VIPs. Only a03b87d and earlier builds send
+    /// this and `Runs`.
     Changes(ListName),
     /// Like `Changes`, and for each entry the number of following VIPs that have the same content.
     Runs(ListName, Vec<u16>),

@@ -1,4 +1,4 @@
-//! The cluster settings: the VIPs, the timers and the number of voters, which are the same on all nodes. They are a part of the
+//! The cluster settings: VIPs, timers, checks and alerts, which are the same on all nodes. They are a part of the
 //! cluster document.
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,6 @@ pub const MAX_TEXT: usize = 192 * 1024;
 pub struct Settings {
     /// Version number, from 1. 0: the cluster has no settings.
     pub version: u64,
-    /// TOML: the sections `[cluster]` and `[[vip]]`, as in a configuration file.
+    /// TOML: `[cluster]`, `[[vip]]`, `[[check]]`, `[[hook]]` and `[mail]`, as in a configuration file.
     pub text: String,
 }

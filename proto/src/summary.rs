@@ -1,6 +1,7 @@
 //! The state of a cluster in one word, and what is broken. Commands, metrics and the status page all show this one assessment.
 
-use crate::control::{Health, Member, MemberState, Mode, Snapshot, Vip, VipState};
+use crate::control::{Degree, Health, Member, MemberState, Mode, Snapshot, Vip, VipState};
+use crate::member::CheckState;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -54,7 +55,13 @@ impl Snapshot {
         let mut problems: Vec<Problem> = self.vips.iter().filter_map(|vip| self.vip_problem(vip)).collect();
         let served = self.vips.len() - problems.len();
         problems.extend(self.voters_problem());
-        problems.extend(self.members.iter().filter_map(member_problem));
+        problems.extend(self.cluster.shared_failures.iter().filter_map(|check| self.shared_problem(check)));
+        problems.extend(
+            self.members
+                .iter()
+                .filter(|member| !self.has_only_shared_pages(member))
+                .filter_map(member_problem),
+        );
         problems.extend(self.warnings.iter().map(|text| Problem {
             text: text.clone(),
             age_ms: None,
@@ -96,10 +103,15 @@ impl Snapshot {
         let cloud_error = vip.cloud.as_ref().and_then(|cloud| cloud.error.as_ref());
         let (text, fix) = match vip.state {
             VipState::Active => {
-                // A check with a weight only lowers the priority.
-                let owner = owner.filter(|owner| {
-                    owner.health == Health::Failed && owner.priority.is_none() && vip.term > 0
-                })?;
+                // With a bad page, the owner still serves clients.
+                let is_down = |owner: &&Member| match (vip.owner_failure, owner.failure) {
+                    // The daemons of earlier releases report no degrees.
+                    (None, None) => {
+                        vip.checks.is_none() && owner.health == Health::Failed && owner.priority.is_none()
+                    }
+                    (degree, _) => degree == Some(Degree::Down),
+                };
+                let owner = owner.filter(is_down)?;
                 (format!("{name} is on {}, whose checks fail", owner.name), Some(find_candidate))
             }
             VipState::Moving => {
@@ -112,9 +124,12 @@ impl Snapshot {
             VipState::Conflict => {
                 let address =
                     vip.addresses.first().and_then(|address| address.split('/').next()).unwrap_or(name);
+                let join = "; if the other host runs haclusterd too, join its cluster instead: run `haclusterd reset` \
+                            here, and then the command that `haclusterd token create` prints there";
+                let join = if self.members.len() == 1 { join } else { "" };
                 (
                     format!("{name} is on two hosts: {reason}"),
-                    Some(format!("find them: arping -I {interface} {address}")),
+                    Some(format!("find them: arping -I {interface} {address}{join}")),
                 )
             }
             VipState::Unreachable => (
@@ -123,6 +138,35 @@ impl Snapshot {
             ),
         };
         Some(Problem { text, age_ms: None, fix })
+    }
+
+    /// `None`: the check has failed everywhere lately, but passes at the moment.
+    fn shared_problem(&self, name: &str) -> Option<Problem> {
+        let alive = self.members.iter().filter(|member| member.state == MemberState::Alive);
+        let failed = alive.flat_map(|member| failed_checks(member).map(move |check| (member, check)));
+        let (member, check) = failed
+            .filter(|(_, check)| check.name == name)
+            .min_by_key(|(member, _)| member.failure != Some(Degree::Page))?;
+        let (text, fix) = match member.failure {
+            Some(Degree::Page) => (
+                format!("the application fails on all nodes, so no VIP moves: {}", check.reason),
+                "repair the application behind the nodes; restarting them will not help",
+            ),
+            _ => (
+                format!("the check {name} fails on all nodes, so no VIP moves"),
+                "look for a cause that they share",
+            ),
+        };
+        Some(Problem { text, age_ms: Some(member.unchanged_ms), fix: Some(fix.into()) })
+    }
+
+    /// Whether [`Snapshot::shared_problem`] says all that is wrong with the member.
+    fn has_only_shared_pages(&self, member: &Member) -> bool {
+        let is_explained =
+            |name| self.cluster.shared_failures.contains(name) || self.cluster.roles.contains(name);
+        member.state == MemberState::Alive
+            && member.failure == Some(Degree::Page)
+            && failed_checks(member).all(|check| is_explained(&check.name))
     }
 
     /// `None`: all voters are in contact, or enough are and the others are listed as failed members.
@@ -160,12 +204,21 @@ impl Snapshot {
     }
 }
 
+fn failed_checks(member: &Member) -> impl Iterator<Item = &CheckState> {
+    member.checks.iter().filter(|check| check.health == Health::Failed)
+}
+
 fn is_missing(member: &Member) -> bool {
     matches!(member.state, MemberState::Suspect | MemberState::Failed)
 }
 
 fn member_problem(member: &Member) -> Option<Problem> {
     let Member { name, reason, state, .. } = member;
+    if is_missing(member) && member.unreadable {
+        // Its daemon may run. A warning has the remedy.
+        let text = format!("{name} counts as failed: no readable adverts are received from it");
+        return Some(Problem { text, age_ms: member.last_advert_ms, fix: None });
+    }
     if is_missing(member) {
         let word = if *state == MemberState::Failed { "has failed" } else { "is suspect" };
         return Some(Problem {
@@ -176,11 +229,13 @@ fn member_problem(member: &Member) -> Option<Problem> {
             )),
         });
     }
-    let has_failed =
-        |name: &str| member.checks.iter().any(|check| check.name == name && check.health == Health::Failed);
+    let nginx = failed_checks(member).find(|check| check.name == "nginx");
     let (word, fix) = match member.health {
         _ if *state != MemberState::Alive => return None,
-        Health::Failed if has_failed("nginx") && !reason.contains("disk") => {
+        Health::Failed if member.failure == Some(Degree::Page) => {
+            ("is unhealthy", "repair that page or its application, and test it: haclusterd check --run")
+        }
+        Health::Failed if nginx.is_some_and(|check| !check.is_about_log_disk()) => {
             ("is unhealthy", "systemctl restart nginx")
         }
         Health::Failed => ("is unhealthy", "repair that, and test it: haclusterd check --run"),

@@ -208,11 +208,12 @@ impl FromStr for Token {
     /// Reads a token. Spaces and line ends around it are ignored, because it comes from a file or a terminal.
     fn from_str(text: &str) -> Result<Token, TokenError> {
         let parts: Vec<&str> = text.trim().split('.').collect();
+        let token = |id, secret| Ok(Token { id: TokenId(part("id", id)?), secret: part("secret", secret)? });
         match parts[..] {
             [""] => Err(TokenError::Empty),
-            [PREFIX, id, secret] => {
-                Ok(Token { id: TokenId(part("id", id)?), secret: part("secret", secret)? })
-            }
+            [PREFIX, id, secret] => token(id, secret),
+            // Commit 7d0ca8e also wrote the hash of its CA's key. The secret proves the cluster too.
+            [PREFIX, hash, id, secret] if part::<32>("hash", hash).is_ok() => token(id, secret),
             [PREFIX, ..] => Err(TokenError::Parts(parts.len())),
             [other, _, ..] if is_other_version(other) => Err(TokenError::Version),
             _ => Err(TokenError::NotAToken),
@@ -284,6 +285,14 @@ mod tests {
         let text = token().to_string();
         assert_eq!(text.split('.').map(str::len).collect::<Vec<_>>(), [5, 8, 26]);
         assert!(text.starts_with("hacl1.aebagbaf.") && text.len() == 41, "{text}");
+    }
+
+    #[test]
+    fn token_with_the_hash_of_a_ca_is_read_too() {
+        let with =
+            |hash: &str| token().to_string().replace("hacl1.", &format!("hacl1.{hash}.")).parse::<Token>();
+        assert_eq!(with(&base32(&[7; 32])), Ok(token()));
+        assert_eq!(with("abc"), Err(TokenError::Parts(4)));
     }
 
     #[test]

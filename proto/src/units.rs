@@ -5,7 +5,6 @@ use std::fmt;
 use std::hash::Hasher;
 use std::net::IpAddr;
 use std::str::FromStr;
-use std::time::Duration;
 
 /// Identifies a node: the first 128 bits of the SHA-256 of its public key (SPKI, DER).
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -76,24 +75,12 @@ impl Term {
     /// The highest term. No cluster changes owners often enough to reach it, so higher ones are refused.
     pub const MAX: Term = Term(1 << 48);
 
-    /// The lowest term that a node grants or takes over with.
+    /// The term that stands for a time in seconds since 1970, or for the number of a start, which is at least that time.
     ///
-    /// `generation` rises with each start of the node, and is at least the time in seconds since 1970. So terms also
-    /// rise if all nodes lose their memory at once, unless the owner changes more than a thousand times a second.
-    /// Reaches [`Term::MAX`] in the year 10889.
+    /// Terms begin there, so they also rise if all nodes lose their state. Reaches [`Term::MAX`] in the year 10889.
     #[must_use]
     pub fn first(generation: u64) -> Term {
         Term(generation.saturating_mul(1000)).min(Term::MAX)
-    }
-
-    /// The highest term that an honest node can have reached when this one has run for `uptime`.
-    ///
-    /// Accepts nodes whose clocks are up to two months ahead.
-    /// Without this limit, a single message could use up all terms.
-    #[must_use]
-    pub fn latest(generation: u64, uptime: Duration) -> Term {
-        const MAX_CLOCK_LEAD_S: u64 = 62 * 24 * 3600;
-        Term::first(generation.saturating_add(uptime.as_secs()).saturating_add(MAX_CLOCK_LEAD_S))
     }
 
     /// The metric with which an owner exports its VIP to BGP (MULTI_EXIT_DISC, RFC 4271 5.1.4): an even number below 2^31 that is lower for

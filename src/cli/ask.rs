@@ -1,7 +1,7 @@
 //! Sends requests to the daemon, and waits until the change that they ask for is done.
 
 use super::{ANSWER_TIMEOUT, fail, no_daemon, print, prompt};
-use crate::io::control;
+use crate::io::api::control;
 use haclusterd_proto::control::{Request, Response, Snapshot};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -28,7 +28,8 @@ pub(super) fn request<T>(
 ) -> Result<T, u8> {
     let what = match request {
         Request::On { node, .. } => &format!("for {node}"),
-        Request::Settings(_) | Request::Tokens(_) => "for a majority of the voters",
+        Request::Settings(_) | Request::Tokens(_) | Request::Reload => "for a majority of the voters",
+        Request::RotateKey => "until the other nodes refuse the old key",
         Request::Leave => "until this node has handed over its VIPs and its vote",
         _ => "for the daemon",
     };

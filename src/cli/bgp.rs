@@ -1,7 +1,7 @@
 //! The configuration for FRR and BIRD that `haclusterd init --bgp` prints. It is the same on all nodes.
 
-use crate::io::local::interface_near;
-use crate::io::netlink::routing::PROTOCOL;
+use crate::io::sys::local::interface_near;
+use crate::io::sys::netlink::routing::PROTOCOL;
 use ipnet::IpNet;
 use std::net::IpAddr;
 

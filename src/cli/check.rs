@@ -1,11 +1,22 @@
-//! `haclusterd check`: finds mistakes in the configuration file. With `--run`, it also runs the file's health checks once.
+//! `haclusterd check`: reads all files that the daemon reads at its start, and reports what would stop it. With `--run`, it
+//! also runs the health checks once.
 
-use super::Paths;
+pub(super) mod programs;
+
 use super::table::{self, Cell, Tone};
-use super::{FAILED, fail, human, print};
-use crate::config::Config;
+use super::{FAILED, Paths, SourceArgs, fail, human, print, running};
+use crate::config::edit::Merged;
+use crate::config::{Config, Kind};
+use crate::daemon::start::{Configured, Files};
+use crate::daemon::{DaemonError, Options};
 use crate::engine::health::Outcome;
 use crate::io::checks::{self, First};
+use crate::io::cluster::identity::{Identity, IdentityError, StoreError};
+use crate::io::cluster::state;
+use crate::io::sys::{local, netlink};
+use haclusterd_proto::Role;
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 const HEADER: [&str; 4] = ["CHECK", "RESULT", "TIME", "REASON"];
@@ -14,15 +25,19 @@ const PREPARATION_TIME: Duration = Duration::from_secs(5);
 
 const CHECK_FAILED: u8 = 2;
 
-/// Find mistakes in this node's configuration file.
+/// Find what would keep the daemon from starting, or would hurt at a reload.
 #[derive(Debug, Default, clap::Args)]
 #[command(after_help = "\
+Missing programs, users, interfaces and addresses are warnings, because they may
+be added later.
+
 Example: haclusterd check --run
 
 Exit codes:
-  0  the file is valid
-  1  the file has mistakes
-  2  with --run: a health check fails")]
+  0  the files are valid
+  1  a file has mistakes, belongs to a later release, or has an edit that the
+     cluster settings contradict
+  2  with --run: a health check fails that is not the role of a VIP")]
 pub struct Args {
     /// Also run each health check once; this never moves a VIP
     #[arg(long)]
@@ -30,26 +45,110 @@ pub struct Args {
     /// Run only these health checks
     #[arg(value_name = "CHECK", add = super::complete::checks())]
     names: Vec<String>,
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Check the files with which this running daemon would start again, as its user
+    #[arg(long, value_name = "PID", conflicts_with = "keepalived_conf")]
+    daemon: Option<u32>,
 }
 
 pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
-    let path = &paths.config;
-    let mut config = match paths.load() {
-        Ok(config) => config,
-        Err(error) => return fail(&error),
+    let daemon = |pid| Ok::<_, String>((running::options(pid)?, running::take_user(pid)?));
+    let (options, user) = match args.daemon.map(daemon) {
+        None => (args.source.clone().options(paths), None),
+        Some(Ok(((paths, run), user))) => (run.source.options(&paths), user),
+        Some(Err(error)) => return fail(&error),
     };
+    let (configured, mut warnings) = match read(&options, args.daemon.is_some()) {
+        Ok(found) => found,
+        Err(error) => {
+            let note = user.map(|id| {
+                format!("\nthe files were read as user {id}, because the daemon runs as that user")
+            });
+            return fail(&format!("{error}{}", note.unwrap_or_default()));
+        }
+    };
+    let refusal = configured.refusal_of_cluster(&options.state_dir);
+    let Configured { mut config, mut advice, edited, file, settings, reader, .. } = configured;
+    let mut notes = Vec::new();
+    match refusal.map(Err).or(edited) {
+        // The daemon would start, but without the edit.
+        Some(Err(refusal)) if args.daemon.is_some() || args.run || !args.names.is_empty() => {
+            warnings.push(refusal)
+        }
+        Some(Err(refusal)) => return fail(&refusal),
+        Some(Ok(edited)) => {
+            let Merged { text, changes, kept, .. } = edited.merged;
+            notes.extend(
+                changes.iter().map(|change| format!("a reload changes this for all nodes: {change}")),
+            );
+            let next = text.or(settings.map(|settings| settings.text)).unwrap_or_default();
+            notes.extend(reader.differences(&file, &next));
+            warnings.extend(kept);
+            (config, advice) = (edited.config, edited.advice);
+        }
+        None => notes.extend(settings.iter().flat_map(|settings| reader.differences(&file, &settings.text))),
+    }
     let known: Vec<&str> = config.checks.iter().map(|check| check.name.as_str()).collect();
     if let Some(name) = args.names.iter().find(|name| !known.contains(&name.as_str())) {
         return fail(&format!("there is no check {name}; the checks are: {}", known.join(", ")));
     }
+    let about_checks = config.named_checks_advice();
     config.checks.retain(|check| args.names.is_empty() || args.names.contains(&check.name));
     if args.run || !args.names.is_empty() {
+        for warning in about_checks {
+            print::error(&format!("warning: {warning}"));
+        }
         return run_checks(config);
     }
     let (vips, checks, name) = (config.all_vips().count(), config.checks.len(), &config.node.name);
-    print::text(&format!("{} is valid: node {name}, {vips} VIPs, {checks} checks\n", path.display()));
-    config.advice().iter().for_each(|advice| print::text(&format!("warning: {advice}\n")));
+    let path = options.config.path().display();
+    print::text(&format!("{path} is valid: node {name}, {vips} VIPs, {checks} checks\n"));
+    let of_host = [config.lacks.clone(), missing_on_host(&config), programs::problems(&config)].concat();
+    for warning in advice.iter().chain(&warnings).chain(&of_host) {
+        print::text(&format!("warning: {warning}\n"));
+    }
+    for note in notes {
+        print::text(&format!("note: {note}\n"));
+    }
     0
+}
+
+/// Warnings about addresses and interfaces that this host does not have.
+fn missing_on_host(config: &Config) -> Vec<String> {
+    let of_vips = config.all_vips().flat_map(|vip| vip.all().filter_map(|address| vip.link_of(address)));
+    let of_checks = config.checks.iter().filter_map(|check| match &check.kind {
+        Kind::Interface(name) => Some(name.as_str()),
+        _ => None,
+    });
+    let names: BTreeSet<&str> =
+        of_vips.chain(of_checks).filter(|_| config.node.role == Role::Member).collect();
+    let missing = names.into_iter().filter(|name| netlink::index_of(name).is_none());
+    let missing =
+        missing.map(|name| format!("interface {name} does not exist: create it, or correct `interface`"));
+    missing.chain(local::missing_addresses(&config.node)).collect()
+}
+
+/// Returns the configuration, and the warnings about the state directory. A configuration can also be checked before `init`,
+/// and by a user who may not read the state, unless `needs_state` is set.
+fn read(options: &Options, needs_state: bool) -> Result<(Configured, Vec<String>), DaemonError> {
+    let dir = &options.state_dir;
+    let warnings = match Identity::load(dir) {
+        _ if needs_state => None,
+        Err(IdentityError::Store(StoreError::Io { source, .. }))
+            if source.kind() == ErrorKind::PermissionDenied =>
+        {
+            Some(vec![format!("{} was not checked, because this user may not read it", dir.display())])
+        }
+        Err(IdentityError::Missing(_)) if state::is_unused(dir) => Some(Vec::new()),
+        _ => None,
+    };
+    if let Some(warnings) = warnings {
+        return Ok((Configured::read(&options.config, dir)?, warnings));
+    }
+    let files = Files::read(options)?;
+    let warnings = files.warnings();
+    Ok((files.configured, warnings))
 }
 
 fn run_checks(config: Config) -> u8 {
@@ -63,20 +162,25 @@ fn run_checks(config: Config) -> u8 {
     };
     let longest = config.checks.iter().map(|check| check.timeout).max().unwrap_or_default();
     let results = runtime.block_on(checks::once(&config, longest + PREPARATION_TIME));
-    print::text(&render(&results, print::color()));
+    let lacks_role = |first: &First| has_failed(first) && config.is_role(&first.check);
+    print::text(&render(&results, lacks_role, print::color()));
     // Does not wait for a thread that hangs in a check.
     runtime.shutdown_background();
-    let failed = |first: &First| matches!(first.outcome, None | Some(Outcome::Fail(_) | Outcome::Certain(_)));
-    if results.iter().any(failed) { CHECK_FAILED } else { 0 }
+    if results.iter().any(|first| has_failed(first) && !lacks_role(first)) { CHECK_FAILED } else { 0 }
 }
 
-fn render(results: &[First], color: bool) -> String {
+fn has_failed(first: &First) -> bool {
+    matches!(first.outcome, None | Some(Outcome::Fail(_) | Outcome::Certain(_) | Outcome::BadPage(_)))
+}
+
+/// `lacks_role`: the result only says that this node does not have a role, as on a replica.
+fn render(results: &[First], lacks_role: impl Fn(&First) -> bool, color: bool) -> String {
     let mut rows = vec![HEADER.iter().map(Cell::from).collect()];
-    rows.extend(results.iter().map(row));
+    rows.extend(results.iter().map(|first| row(first, lacks_role(first))));
     table::render(&rows, color)
 }
 
-fn row(first: &First) -> Vec<Cell> {
+fn row(first: &First, lacks_role: bool) -> Vec<Cell> {
     let name = match first.part.as_str() {
         "" => first.check.clone(),
         part => format!("{} {part}", first.check),
@@ -86,13 +190,14 @@ fn row(first: &First) -> Vec<Cell> {
         Some(Outcome::Number(number)) => (number.to_string(), Tone::Plain, ""),
         Some(Outcome::Warn(reason)) => ("warn".to_owned(), Tone::Warn, reason.as_str()),
         Some(Outcome::Saturated(reason)) => ("saturated".to_owned(), Tone::Warn, reason.as_str()),
-        Some(Outcome::Fail(reason) | Outcome::Certain(reason)) => {
+        Some(Outcome::Fail(reason) | Outcome::Certain(reason) | Outcome::BadPage(reason)) => {
             ("failed".to_owned(), Tone::Bad, reason.as_str())
         }
         None => ("failed".to_owned(), Tone::Bad, "no result before the timeout"),
     };
+    let result = if lacks_role { "no role".into() } else { Cell::new(word, tone) };
     let took = human::round_trip(u64::try_from(first.took.as_micros()).unwrap_or(u64::MAX));
-    vec![name.into(), Cell::new(word, tone), took.into(), reason.into()]
+    vec![name.into(), result, took.into(), reason.into()]
 }
 
 const _: () = assert!(CHECK_FAILED != FAILED, "scripts must be able to distinguish them");
@@ -115,7 +220,12 @@ mod tests {
                 first("http", Some(Outcome::Saturated("worker 7 is full".into())), 33),
                 first("logs", Some(Outcome::Certain("the log disk is full".into())), 32),
                 first("", None, 12_000),
+                First {
+                    check: "primary".into(),
+                    ..first("", Some(Outcome::Fail("answered 503".into())), 10)
+                },
             ],
+            |first| first.check == "primary",
             false,
         );
         assert_eq!(
@@ -126,6 +236,7 @@ nginx process  ok         31ms  -
 nginx http     saturated  33ms  worker 7 is full
 nginx logs     failed     32ms  the log disk is full
 nginx          failed     12s   no result before the timeout
+primary        no role    10ms  answered 503
 "
         );
     }

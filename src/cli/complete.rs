@@ -1,7 +1,7 @@
 //! Shell completion. At each press of Tab, the shell runs haclusterd with the variable [`VARIABLE`].
 
 use super::{Cli, Paths};
-use crate::io::control;
+use crate::io::api::control;
 use clap::{Args, Command, CommandFactory, FromArgMatches};
 use clap_complete::{ArgValueCandidates, CompleteEnv};
 use haclusterd_proto::control::{MemberState, Snapshot};

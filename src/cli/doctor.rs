@@ -7,15 +7,16 @@ mod services;
 
 use super::print;
 use super::table::{self, Cell, Tone};
-use super::{ANSWER_TIMEOUT, Paths, fail};
+use super::{ANSWER_TIMEOUT, Paths, absent, check, fail};
 use crate::config::{self, Config, ConfigError, Vrrp};
 use crate::daemon::engine_config::router_config;
-use crate::io::clock;
-use crate::io::control;
-use crate::io::events::LOST_CHANGE;
-use crate::io::survey::{self, Found};
-use crate::io::{adverts, netlink};
-use haclusterd_proto::control::{LoggedEvent, Request, Response};
+use crate::io::api::control;
+use crate::io::sys::clock;
+use crate::io::sys::netlink;
+use crate::io::vrrp::adverts;
+use crate::io::vrrp::survey::{self, Found};
+use crate::old_names;
+use haclusterd_proto::control::{EventKind, LoggedEvent, Request, Response, Snapshot};
 use haclusterd_proto::vrrp::{Auth, Version, VrrpPriority};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -59,33 +60,40 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     if args.vrid {
         return survey(args, config);
     }
+    let snapshot = control::snapshot(&paths.socket, ANSWER_TIMEOUT).map_err(|error| absent::describe(&error));
     let problems = match config {
         Ok(config) => {
-            let of_host = host::problems(&config, &paths.state_dir);
-            let mut of_daemon = daemon_problems(&paths.socket);
-            of_daemon.retain(|problem| !of_host.iter().any(|known| problem.contains(known)));
+            let of_host =
+                [host::problems(&config, &paths.state_dir), check::programs::problems(&config)].concat();
+            let mut of_daemon = daemon_problems(&snapshot, &paths.socket);
+            of_daemon.retain(|problem| !of_host.contains(problem));
             [of_host, of_daemon].concat()
         }
-        // A daemon that runs a keepalived.conf has no configuration file.
-        Err(_) if !paths.config.exists() && paths.socket.exists() => daemon_problems(&paths.socket),
+        // A daemon that runs a keepalived.conf has no configuration file, and neither has a new host.
+        Err(_) if !paths.config.exists() => daemon_problems(&snapshot, &paths.socket),
         Err(error) => vec![error.to_string()],
     };
     if problems.is_empty() {
         print::text("no problems found\n");
-        return OK;
     }
     problems.iter().for_each(|problem| print::text(&format!("{}\n", table::printable(problem))));
-    PROBLEMS_FOUND
+    for note in snapshot.iter().flat_map(|snapshot| &snapshot.cluster.differences) {
+        print::text(&format!("note: {}\n", table::printable(note)));
+    }
+    if let Some(suggestion) = snapshot.as_ref().ok().and_then(daemon::suggestion) {
+        print::text(&format!("suggestion: {suggestion}\n"));
+    }
+    if problems.is_empty() { OK } else { PROBLEMS_FOUND }
 }
 
-fn daemon_problems(socket: &Path) -> Vec<String> {
-    match control::snapshot(socket, ANSWER_TIMEOUT) {
-        Ok(snapshot) => daemon::problems(&snapshot)
+fn daemon_problems(snapshot: &Result<Snapshot, String>, socket: &Path) -> Vec<String> {
+    match snapshot {
+        Ok(snapshot) => daemon::problems(snapshot)
             .into_iter()
             .chain(services::problems(&snapshot.services))
             .chain(lost_changes(socket))
             .collect(),
-        Err(error) => vec![error.to_string()],
+        Err(error) => vec![error.clone()],
     }
 }
 
@@ -94,7 +102,9 @@ fn lost_changes(socket: &Path) -> Vec<String> {
     let answer = control::ask(socket, &Request::Events { after: 0 }, ANSWER_TIMEOUT);
     let Ok(Response::Events(events)) = answer else { return Vec::new() };
     let since = clock::wall().unsigned_abs().saturating_sub(24 * 3600) * 1000;
-    let is_lost = |event: &LoggedEvent| event.unix_ms >= since && event.text.starts_with(LOST_CHANGE);
+    let is_lost = |event: &LoggedEvent| {
+        event.unix_ms >= since && old_names::event_kind(event) == Some(EventKind::LostChange)
+    };
     events.into_iter().filter(is_lost).map(|event| event.text).collect()
 }
 

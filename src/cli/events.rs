@@ -3,7 +3,8 @@
 use super::print::{self, Output};
 use super::table::{Tone, paint, printable};
 use super::{ANSWER_TIMEOUT, FAILED, ask, human};
-use crate::io::{clock, control};
+use crate::io::api::control;
+use crate::io::sys::clock;
 use haclusterd_proto::control::{LoggedEvent, MemberState, Request, Response};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -29,7 +30,7 @@ pub(super) struct Args {
     #[arg(short, long)]
     all: bool,
     /// Only events of this last time span, for example 12h
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = super::config_parser(humantime::parse_duration))]
     since: Option<Duration>,
     /// Number of events to show [default: 50; all with --since]
     #[arg(short = 'n', long, value_name = "N")]
@@ -161,8 +162,13 @@ mod tests {
 
     #[test]
     fn a_line_has_the_time_and_the_text() {
-        let event =
-            LoggedEvent { id: 1, unix_ms: 1_796_140_000_123, warning: true, text: "lb3 has failed".into() };
+        let event = LoggedEvent {
+            id: 1,
+            unix_ms: 1_796_140_000_123,
+            warning: true,
+            text: "lb3 has failed".into(),
+            kind: None,
+        };
         assert_eq!(render(&event, "", false), "2026-12-01T15:46:40.123Z  lb3 has failed\n");
     }
 }

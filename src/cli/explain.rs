@@ -3,14 +3,18 @@
 use super::human::marked;
 use super::print::{self, Output};
 use super::table::{self, Cell, Tone};
-use super::{ANSWER_TIMEOUT, fail, no_daemon};
-use crate::io::control;
+use super::{ANSWER_TIMEOUT, fail, members, no_daemon, status};
+use crate::io::api::control;
+use crate::old_names;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{Health, Member, MemberState, Snapshot, Vip};
+use haclusterd_proto::member::CheckState;
 use serde::Serialize;
 use std::path::Path;
 
 const HEADER: [&str; 5] = ["NODE", "SOURCE", "VALUE", "STATE", "REASON"];
+/// Position of the column STATE.
+const STATE: usize = 3;
 
 /// Show why a VIP has its owner, and how the priority of each node is made up.
 #[derive(Debug, clap::Args)]
@@ -41,7 +45,7 @@ pub fn run(args: &Args, socket: &Path) -> u8 {
     };
     print::text(&match args.output {
         Output::Json => json(vip, &snapshot.members),
-        _ => render(vip, &snapshot.members, print::color()),
+        _ => render(vip, &snapshot, print::color()),
     });
     0
 }
@@ -73,7 +77,8 @@ fn json(vip: &Vip, members: &[Member]) -> String {
         vip: &'a Vip,
         members: Vec<&'a Member>,
     }
-    print::json(&Explanation { vip, members: members.iter().filter(|member| could_own(member)).collect() })
+    let members = members.iter().filter(|member| could_own(member) && is_allowed(vip, member)).collect();
+    print::json(&old_names::json(&Explanation { vip, members }))
 }
 
 /// Whether the node could own a VIP if its checks and its settings allow it.
@@ -81,7 +86,8 @@ fn could_own(member: &Member) -> bool {
     member.role == Role::Member && matches!(member.state, MemberState::Alive | MemberState::Suspect)
 }
 
-pub(super) fn render(vip: &Vip, members: &[Member], color: bool) -> String {
+pub(super) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> String {
+    let members = &snapshot.members;
     let owner = vip.owner.as_deref().map_or("no known owner".into(), |owner| format!("owned by {owner}"));
     let mut text = format!("{}: {owner}: {}\n", vip.name, table::printable(&vip.reason));
     match &vip.next_owner {
@@ -91,62 +97,126 @@ pub(super) fn render(vip: &Vip, members: &[Member], color: bool) -> String {
         }
         None => {}
     }
+    for (key, value) in status::KEYS {
+        text.extend(
+            value(vip).map(|value| format!("{}: {}\n", key.to_lowercase(), table::printable(&value))),
+        );
+    }
     let mut rows = vec![HEADER.iter().map(Cell::from).collect()];
-    members.iter().filter(|member| could_own(member)).for_each(|member| rows.extend(calculation(member)));
-    rows.extend(members.iter().filter(|member| !could_own(member)).map(|member| {
-        let reason =
-            if member.role == Role::Witness { "a witness never owns a VIP" } else { member.state.as_str() };
-        row(&marked(&member.name, member.is_self), "= priority", "out", None, reason)
-    }));
+    let (candidates, others): (Vec<_>, Vec<_>) =
+        members.iter().partition(|member| could_own(member) && is_allowed(vip, member));
+    for member in candidates {
+        rows.extend(calculation(vip, member, &snapshot.cluster.roles));
+    }
+    for member in others {
+        let reason = match member.role {
+            Role::Witness => "a witness never owns a VIP",
+            Role::Member if could_own(member) => "not in only",
+            Role::Member => member.state.as_str(),
+        };
+        rows.push(row(&marked(&member.name, member.is_self), "= priority", "out", None, reason));
+    }
     text + &table::render(&rows, color)
 }
 
 /// When the next owner takes over, as the end of a sentence. Empty if the VIP has no owner.
 fn takeover_condition(vip: &Vip, next: &str, members: &[Member]) -> String {
     let Some(owner) = vip.owner.as_deref() else { return String::new() };
-    let priority = |name: &str| members.iter().find(|member| member.name == name)?.priority;
+    let priority = |name: &str| priority(vip, members.iter().find(|member| member.name == name)?);
+    let priorities_decide = vip.moved_to.is_none() && place(vip, owner) == place(vip, next);
+    let fails = if vip.role.is_some() { "fails or loses the role" } else { "fails" };
     match (priority(owner), priority(next)) {
-        (Some(own), Some(other)) if own >= other && vip.moved_to.is_none() => {
-            format!(", if {owner} fails, goes into standby, or gets a priority below {other}")
+        (Some(own), Some(other)) if own >= other && priorities_decide => {
+            format!(", if {owner} {fails}, goes into standby, or gets a priority below {other}")
         }
-        _ => format!(", if {owner} fails or goes into standby"),
+        _ => format!(", if {owner} {fails} or goes into standby"),
     }
 }
 
-/// The rows of one node: the base priority, the effect of each check, and the resulting priority.
-fn calculation(member: &Member) -> Vec<Vec<Cell>> {
+/// Whether the VIP's `only` lets the node own it.
+fn is_allowed(vip: &Vip, member: &Member) -> bool {
+    vip.only.is_empty() || vip.only.contains(&member.name)
+}
+
+/// The node's effective priority for the VIP. `None`: it is not a candidate.
+fn priority(vip: &Vip, member: &Member) -> Option<u8> {
+    vip.priorities.iter().find(|own| own.node == member.name).map_or(member.priority, |own| own.priority)
+}
+
+/// The node's place in the VIP's `prefer`, from 0. `None`: it is not listed.
+fn place(vip: &Vip, node: &str) -> Option<usize> {
+    vip.prefer.iter().position(|name| name == node)
+}
+
+/// The rows of one node: the base priority, the effect of each check that counts for the VIP, and the resulting priority.
+/// `roles`: the checks that are roles of any VIP.
+fn calculation(vip: &Vip, member: &Member, roles: &[String]) -> Vec<Vec<Cell>> {
     let base = member.base_priority;
     let mut rows =
         vec![row(&marked(&member.name, member.is_self), "base priority", &base.to_string(), None, "")];
-    for check in &member.checks {
+    let counts = |check: &&CheckState| match &vip.checks {
+        Some(names) => names.contains(&check.name),
+        None => vip.role.is_none() && !roles.contains(&check.name),
+    };
+    let checks: Vec<&CheckState> = member.checks.iter().filter(counts).collect();
+    let mut sum = Some(i32::from(base));
+    for check in &checks {
         let value = check.priority_change.map_or("out".to_owned(), |change| format!("{change:+}"));
         rows.push(row("", &check.name, &value, Some(check.health), &check.reason));
+        sum = sum.zip(check.priority_change).map(|(sum, change)| sum + i32::from(change));
     }
-    let result = member.priority.map_or("out".to_owned(), |priority| priority.to_string());
-    rows.push(row("", "= priority", &result, None, &remarks(member)));
+    if let Some(role) = member.checks.iter().find(|check| Some(&check.name) == vip.role.as_ref()) {
+        let has_role = members::passes(role.health);
+        let mut cells = row("", &role.name, if has_role { "+0" } else { "out" }, None, &role.reason);
+        cells[STATE] = if has_role { Cell::new("has role", Tone::Good) } else { "no role".into() };
+        rows.push(cells);
+        sum = sum.filter(|_| has_role);
+    }
+    let result = priority(vip, member);
+    let expected = sum.map(|sum| sum.clamp(1, 254));
+    if let Some(result) = result.map(i32::from).filter(|result| Some(*result) != expected) {
+        let value = expected.map_or("in".to_owned(), |expected| format!("{:+}", result - expected));
+        rows.push(row(
+            "",
+            "this VIP",
+            &value,
+            None,
+            "it has its own priority on this node, or its own weights",
+        ));
+    }
+    let has_failed_check =
+        checks.iter().any(|check| check.health == Health::Failed && !roles.contains(&check.name));
+    let value = result.map_or("out".to_owned(), |priority| priority.to_string());
+    rows.push(row("", "= priority", &value, None, &remarks(vip, member, sum, has_failed_check)));
     rows
 }
 
-/// What affects the rank of a node, but is not visible in its sum.
-fn remarks(member: &Member) -> String {
-    let sum = member.checks.iter().try_fold(i32::from(member.base_priority), |sum, check| {
-        Some(sum + i32::from(check.priority_change?))
-    });
-    let is_limited = sum.is_some_and(|sum| sum != sum.clamp(1, 254));
-    let has_failed_check =
-        member.priority.is_some() && member.checks.iter().any(|check| check.health == Health::Failed);
+/// What affects the rank of a node, but is not visible in the `sum` of its rows.
+fn remarks(vip: &Vip, member: &Member, sum: Option<i32>, has_failed_check: bool) -> String {
+    let is_candidate = priority(vip, member).is_some();
     let mut remarks = Vec::new();
-    if member.priority.is_none() && sum.is_some() {
-        remarks.push(member.reason.as_str());
+    if !is_candidate && sum.is_some() {
+        remarks.push(match member.reason.as_str() {
+            _ if member.standby => "in standby".to_owned(),
+            reason if member.priority.is_none() && !reason.is_empty() => reason.to_owned(),
+            _ => {
+                format!("it cannot own this VIP now; to see why, run `haclusterd status` on {}", member.name)
+            }
+        });
     }
-    if is_limited {
-        remarks.push("limited to the range 1 to 254");
+    if sum.is_some_and(|sum| sum != sum.clamp(1, 254)) {
+        remarks.push("limited to the range 1 to 254".into());
     }
-    if has_failed_check {
-        remarks.push("a check has failed, so it ranks below all healthy nodes (strict_health)");
+    if is_candidate && let Some(at) = place(vip, &member.name) {
+        remarks.push(format!("number {} in prefer, which ranks before priorities", at + 1));
+    }
+    if is_candidate && has_failed_check {
+        remarks.push("a check has failed, so it ranks below all healthy nodes (strict_health)".into());
     }
     if member.hold_down_ms.is_some() {
-        remarks.push("in hold-down, so it ranks below all other healthy nodes");
+        let counts_all = vip.checks.is_none() && vip.role.is_none();
+        let unless = if counts_all { "" } else { ", unless a check of another VIP is the cause" };
+        remarks.push(format!("in hold-down, so it ranks below all other healthy nodes{unless}"));
     }
     remarks.join("; ")
 }
@@ -166,7 +236,6 @@ fn row(node: &str, source: &str, value: &str, health: Option<Health>, reason: &s
 mod tests {
     use super::super::sample;
     use super::*;
-    use haclusterd_proto::member::CheckState;
 
     fn state(name: &str, health: Health, priority_change: Option<i16>, reason: &str) -> CheckState {
         CheckState { name: name.into(), health, priority_change, reason: reason.into() }
@@ -185,7 +254,7 @@ mod tests {
         lb2.priority = None;
         lb3.checks = vec![state("bonus", Health::Ok, Some(200), "")];
         lb3.priority = Some(254);
-        let text = render(&snapshot.vips[0], &snapshot.members, false);
+        let text = render(&snapshot.vips[0], &snapshot, false);
         assert_eq!(
             text,
             "\
@@ -207,14 +276,74 @@ lb3    base priority  100
     }
 
     #[test]
+    fn only_what_counts_for_the_vip_is_shown() {
+        let snapshot = sample::own_checks();
+        let shown = |at: usize| {
+            render(&snapshot.vips[at], &snapshot, false).splitn(3, '\n').last().unwrap().to_owned()
+        };
+        assert_eq!(
+            shown(0),
+            "\
+checks: nginx
+NODE   SOURCE         VALUE  STATE  REASON
+lb1 *  base priority  150
+       nginx          +0     ok
+       = priority     150
+lb2    base priority  100
+       nginx          +0     ok
+       = priority     100
+lb3    base priority  100
+       nginx          +0     ok
+       this VIP       -10           it has its own priority on this node, or its own weights
+       = priority     90
+"
+        );
+        assert_eq!(
+            shown(1),
+            "\
+checks: haproxy
+prefer: lb2,lb1
+only: lb1,lb2
+NODE   SOURCE         VALUE  STATE   REASON
+lb1 *  base priority  150
+       haproxy        +0     ok
+       = priority     150            number 2 in prefer, which ranks before priorities
+lb2    base priority  100
+       haproxy        out    failed  haproxy: answered 503
+       = priority     out
+lb3    = priority     out            not in only
+"
+        );
+        assert_eq!(
+            shown(2),
+            "\
+role: primary
+NODE   SOURCE         VALUE  STATE     REASON
+lb1 *  base priority  150
+       primary        out    no role   primary: answered 503
+       = priority     out
+lb2    base priority  100
+       primary        +0     has role
+       = priority     100
+lb3    base priority  100
+       primary        out    no role   primary: answered 503
+       = priority     out
+"
+        );
+    }
+
+    #[test]
     fn the_second_line_says_when_the_next_owner_takes_over() {
         let mut snapshot = sample::three_nodes();
         let second_line = |snapshot: &Snapshot| {
-            let text = render(&snapshot.vips[0], &snapshot.members, false);
+            let text = render(&snapshot.vips[0], snapshot, false);
             text.lines().nth(1).unwrap_or_default().to_owned()
         };
         let by_priority = "next owner: lb2, if lb1 fails, goes into standby, or gets a priority below 100";
         assert_eq!(second_line(&snapshot), by_priority);
+        snapshot.vips[0].prefer = vec!["lb1".into()];
+        assert_eq!(second_line(&snapshot), "next owner: lb2, if lb1 fails or goes into standby");
+        snapshot.vips[0].prefer.clear();
         snapshot.vips[0].moved_to = Some("lb1".into());
         assert_eq!(second_line(&snapshot), "next owner: lb2, if lb1 fails or goes into standby");
     }

@@ -4,14 +4,17 @@
 use super::init::create_cluster;
 use super::{FAILED, fail, print};
 use crate::config::file::{replace_config, write_config};
-use crate::config::keepalived::{Finding, Findings, Kind, Mode, Node, Read, read, to_toml};
+use crate::config::keepalived::{Findings, Kind, Mode, Node, Read, Tolerated, read, read_stream, to_toml};
 use crate::config::{self, Source};
-use crate::io::command::{Account, trust};
-use crate::io::identity::{self, Identity};
-use crate::io::local::interface_with;
-use crate::io::state::load_cluster;
+use crate::daemon::Options;
+use crate::io::cluster::identity::{self, Identity};
+use crate::io::cluster::state::load_cluster;
+use crate::io::sys::command::{Account, trust};
+use crate::io::sys::local::interface_with;
 use haclusterd_proto::Role;
+use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 /// Listen address of a node that only has virtual routers. No other node needs to reach it.
@@ -19,7 +22,7 @@ pub(super) const LOCAL_ONLY: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), config::DEFAULT_PORT);
 /// Directory below the state directory for the identity of a node that runs a keepalived.conf. So the identity of a
 /// cluster node on the same host stays unchanged.
-const STATE_SUBDIRECTORY: &str = "keepalived";
+pub(super) const STATE_SUBDIRECTORY: &str = "keepalived";
 
 /// Convert a keepalived.conf into a haclusterd.toml.
 #[derive(Debug, clap::Args)]
@@ -41,7 +44,7 @@ Exit codes:
   0  done
   1  nothing was written, because of an error, or with --strict a warning")]
 pub(super) struct Args {
-    /// The keepalived.conf; files that it includes are read too
+    /// The keepalived.conf, or - for standard input; files that it includes are read too
     file: PathBuf,
     /// vrrp, cluster or both, as described below
     #[arg(long, value_enum, default_value = "vrrp", hide_possible_values = true)]
@@ -76,7 +79,7 @@ pub(super) fn run(args: &Args) -> u8 {
         return fail(&"this host's name cannot be used as the name of a node: choose one with --name");
     };
     let node = node(name, args.listen.unwrap_or(LOCAL_ONLY));
-    let mut read = read(&args.file, &id);
+    let mut read = read_input(&args.file, &id);
     let text = to_toml(&mut read, args.mode, &node);
     check_programs(&mut read);
     let warnings = report(&read.findings, args.quiet);
@@ -96,6 +99,20 @@ pub(super) fn run(args: &Args) -> u8 {
     0
 }
 
+/// Reads a file, a pipe or standard input. The daemon only reads files, because it reads them again at each reload.
+fn read_input(path: &Path, id: &str) -> Read {
+    // If standard input is a socket, /dev/stdin cannot be opened.
+    if path == Path::new("-") || path == Path::new("/dev/stdin") {
+        return read_stream(std::io::stdin().lock(), path, id);
+    }
+    if path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo())
+        && let Ok(pipe) = File::open(path)
+    {
+        return read_stream(pipe, path, id);
+    }
+    read(path, id)
+}
+
 /// Adds a finding for each script that is missing on this host, or that the daemon would refuse to run.
 fn check_programs(read: &mut Read) {
     let of_servers = read.model.virtual_servers.iter().flat_map(|server| server.commands());
@@ -111,24 +128,25 @@ fn check_programs(read: &mut Read) {
                 problem,
                 "copy it to the host that runs this configuration",
             );
-        } else if let Err(reason) = trust(&command.words, command.user.as_deref().unwrap_or_default()) {
-            let (problem, remedy) =
-                reason.split_once(": ").unwrap_or((&reason, "fix this, or haclusterd will not run it"));
-            read.findings.add(Kind::Missing, &command.at, problem, remedy);
+        } else if let Err(refusal) = trust(&command.words, command.user.as_deref().unwrap_or_default()) {
+            read.findings.add(Kind::Missing, &command.at, refusal.what, refusal.detail);
         }
     }
 }
 
 /// Prints the findings, and returns the number of warnings.
 fn report(findings: &Findings, quiet: bool) -> usize {
-    let level = |finding: &Finding| match finding.kind {
-        Kind::Refused | Kind::Fatal => Some("error"),
-        Kind::Invalid | Kind::Missing | Kind::Differs => Some("warning"),
-        Kind::Note => (!quiet).then_some("note"),
-    };
     let mut warnings = findings.more;
-    for (finding, level) in findings.all.iter().filter_map(|finding| Some((finding, level(finding)?))) {
-        warnings += usize::from(level == "warning");
+    for finding in &findings.all {
+        let level = match finding.kind {
+            Kind::Refused | Kind::Fatal => "error",
+            Kind::Invalid | Kind::Missing | Kind::Differs => {
+                warnings += 1;
+                "warning"
+            }
+            Kind::Note if quiet => continue,
+            Kind::Note => "note",
+        };
         print::error(&format!("{level}: {finding}"));
     }
     if findings.more > 0 {
@@ -140,28 +158,25 @@ fn report(findings: &Findings, quiet: bool) -> usize {
     warnings
 }
 
-/// Prepares a node that runs a keepalived.conf without a cluster. Returns its configuration source and its state directory,
-/// in which it creates an identity at the first start.
-pub(super) fn without_cluster(
-    path: PathBuf,
-    id: Option<String>,
-    state_dir: &Path,
-) -> Result<(Source, PathBuf), String> {
+/// The configuration source and the state directory of a node that runs a keepalived.conf without a cluster.
+pub(super) fn without_cluster(path: PathBuf, id: Option<String>, state_dir: &Path) -> (Source, PathBuf) {
     let state = state_dir.join(STATE_SUBDIRECTORY);
-    let name = match identity::refuse_existing(&state) {
-        Ok(()) => {
-            let name = node_name().unwrap_or_else(|| "node".into());
-            create_cluster(&state, &name, Role::Member)?;
-            name
+    // If the state cannot be read, the start says why.
+    let stored =
+        || Some(load_cluster(&state).ok()?.newest.document.name_of(Identity::load(&state).ok()?.node));
+    let name = stored().or_else(node_name).unwrap_or_else(|| "node".into());
+    let (id, node) = (id.unwrap_or_else(host_name), node(name, LOCAL_ONLY));
+    (Source::Keepalived { path, id, node, tolerated: Tolerated::default() }, state)
+}
+
+/// Creates the identity of a node that runs a keepalived.conf, at its first start.
+pub(super) fn create_identity(options: &Options) -> Result<(), String> {
+    match &options.config {
+        Source::Keepalived { node, .. } if identity::refuse_existing(&options.state_dir).is_ok() => {
+            create_cluster(&options.state_dir, &node.name, Role::Member, |_| ()).map(drop)
         }
-        Err(_) => {
-            let node = Identity::load(&state).map_err(|error| error.to_string())?.node;
-            let cluster = load_cluster(&state).map_err(|error| error.to_string())?;
-            cluster.newest.document.name_of(node)
-        }
-    };
-    let node = node(name, LOCAL_ONLY);
-    Ok((Source::Keepalived { path, id: id.unwrap_or_else(host_name), node }, state))
+        Source::Keepalived { .. } | Source::Toml(_) => Ok(()),
+    }
 }
 
 /// This host's name, up to the first dot.

@@ -1,15 +1,20 @@
 //! `haclusterd init`: creates a cluster, with this host as its first node.
 
-use super::{NodeArgs, Paths, bgp, fail, print};
+use super::{NodeArgs, Paths, bgp, fail, new_node, new_vip, print};
+use crate::config::edit::Shared;
 use crate::config::file::write_config;
-use crate::config::{Announce, Config, NewNode, Vip};
+use crate::config::{self, Announce, Config, NewNode, Vip};
 use crate::io::cloud;
-use crate::io::identity::store::StateDir;
-use crate::io::identity::{self, Identity, IdentityError, random};
-use crate::io::state::{StateError, StoredCluster, keep_cluster};
-use haclusterd_proto::document::{Document, Member, ProvenDocument};
+use crate::io::cluster::identity::store::StateDir;
+use crate::io::cluster::identity::{self, Identity, IdentityError, random};
+use crate::io::cluster::state::applied::{self, Applied};
+use crate::io::cluster::state::{StateError, StoredCluster, keep_cluster};
+use crate::io::sys::local;
+use haclusterd_proto::document::{Change, Document, Member, ProvenDocument};
+use haclusterd_proto::settings::{MAX_TEXT, Settings};
 use haclusterd_proto::{ClusterId, Role};
 use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
@@ -80,42 +85,95 @@ pub(super) fn init(
     announce: Announce,
     paths: &Paths,
 ) -> Result<String, String> {
-    let text = node
-        .new_node(Vec::new())?
-        .map(|node| NewNode { balance: balance.into(), announce, ..node }.to_toml(None));
-    let config = match &text {
-        Some(text) => Config::parse(text, &paths.config),
-        None => Config::load(&paths.config, None),
+    let new = node.new_node(Vec::new())?.map(|mut new| {
+        new.by_subnet.retain(|_| !announce.is_routed());
+        NewNode { balance: balance.into(), announce, ..new }
+    });
+    let text = match &new {
+        Some(new) => new.to_toml(None),
+        None => config::read(&paths.config).map_err(|error| error.to_string())?,
     };
-    let node = config.map_err(|error| error.to_string())?.node;
-    identity::refuse_existing(&paths.state_dir).map_err(|error| error.to_string())?;
-    if let Some(text) = &text {
-        write_config(&paths.config, text)?;
+    let mut config = Config::parse(&text, &paths.config).map_err(|error| error.to_string())?;
+    config.find_interfaces(&local::networks().unwrap_or_default());
+    new_node::refuse_used_host(paths, new.is_some())?;
+    let settings = config.first_settings(&new.as_ref().map(NewNode::shared_check).unwrap_or_default());
+    if new.is_some() {
+        write_config(&paths.config, &text)?;
     }
-    let created = create_cluster(&paths.state_dir, &node.name, node.role);
-    if created.is_err() && text.is_some() {
+    let Config { node, cluster, .. } = &config;
+    let created = create_cluster(&paths.state_dir, &node.name, node.role, |document| {
+        // Longer ones cannot be sent. Each node then uses its file.
+        if settings.len() <= MAX_TEXT {
+            document.settings = Settings { version: 1, text: settings };
+            document.changes[0].id = Change::settings_id(0);
+        }
+        // The node must be able to let the listed ones join.
+        if cluster.managed_from.contains(&node.name) {
+            document.managed_from.clone_from(&cluster.managed_from);
+        }
+    });
+    if created.is_err() && new.is_some() {
         let _ = fs::remove_file(&paths.config);
     }
     let cluster = created?;
+    note_applied(&text, &paths.state_dir)?;
+    new_node::warn_if_fleeting(node);
+    warn_of_vips(&config);
     Ok(format!(
         "created cluster {cluster} with node {}\n{}\
          Start the daemon: systemctl start haclusterd\n\
          Then create a join token for each further node: haclusterd token create\n",
         node.name,
-        super::new_node::describe(&node, paths)
+        new_node::describe(node, paths)
     ))
 }
 
+/// Notes the file of a new node, so that only later edits are proposed to the cluster.
+pub(super) fn note_applied(file: &str, dir: &Path) -> Result<(), String> {
+    let applied = Applied { shared: Shared::extract(file), ..Applied::default() };
+    applied::store(dir, &applied).map_err(|error| format!("the node was created, but {error}"))
+}
+
+/// Warns of VIPs that are in another subnet, or that a host already has.
+fn warn_of_vips(config: &Config) {
+    let mut probed: BTreeMap<&str, BTreeSet<IpAddr>> = BTreeMap::new();
+    for vip in &config.vips {
+        // keepalived still has the address of a VIP that is also a virtual router.
+        let is_router = config.routers.iter().any(|router| router.vip.id == vip.id);
+        for address in &vip.addresses {
+            let Some(on) = vip.link_of(address).filter(|name| *name != "lo") else { continue };
+            new_vip::warn_of_subnets(&[address.net], on);
+            if !is_router && new_vip::interface(&[address.net], Some(on)).as_deref() == Some(on) {
+                probed.entry(on).or_default().insert(address.ip());
+            }
+        }
+    }
+    for ip in probed.into_iter().flat_map(|(on, addresses)| new_vip::in_use(addresses, on)) {
+        print::error(&format!(
+            "warning: a host already answers for {ip}. If it runs haclusterd, join its cluster instead: run `haclusterd \
+             reset` here, and then the command that `haclusterd token create` prints there. Otherwise remove the address \
+             there, or run `haclusterd reset` and choose a free one"
+        ));
+    }
+}
+
 /// Creates this node's identity, and the first cluster document, in which this node is the only member. Returns the first characters of the
-/// cluster's ID.
-pub(super) fn create_cluster(dir: &Path, name: &str, role: Role) -> Result<String, String> {
+/// cluster's ID. `complete` adds the rest of the document.
+pub(super) fn create_cluster(
+    dir: &Path,
+    name: &str,
+    role: Role,
+    complete: impl FnOnce(&mut Document),
+) -> Result<String, String> {
     let failed = |error: IdentityError| error.to_string();
     identity::refuse_existing(dir).map_err(failed)?;
     let identity = Identity::generate().map_err(failed)?;
     let state_id = u64::from_le_bytes(random());
-    let member = Member { key: identity.public_key().clone(), name: name.into(), role, state_id };
+    let member = Member { key: identity.public_key(), name: name.into(), role, state_id };
     let cluster = ClusterId(random());
-    let document = ProvenDocument::first(Document::first(cluster, member));
+    let mut document = Document::first(cluster, member);
+    complete(&mut document);
+    let document = ProvenDocument::first(document);
     let state = StateDir::lock(dir).map_err(|error| error.to_string())?;
     // The identity comes last: without it, the next attempt begins again.
     let stored = keep_cluster(&state, &StoredCluster::new(document, state_id));

@@ -4,13 +4,15 @@ use super::human::{self, marked, short};
 use super::print::{self, Output, SnapshotArgs};
 use super::table::{self, Cell, Tone};
 use super::{ANSWER_TIMEOUT, status};
-use crate::io::control::{self, ControlError};
+use crate::io::api::control::{self, ControlError};
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{Health, Member, MemberState, Snapshot};
 use serde::Serialize;
 use std::path::Path;
 
-const HEADER: [&str; 9] = ["NODE", "ADDRESS", "STATE", "NGINX", "PRIO", "VIPS", "SEEN", "RTT", "VERSION"];
+const HEADER: [&str; 9] = ["NODE", "ADDRESS", "STATE", "CHECKS", "PRIO", "VIPS", "SEEN", "RTT", "VERSION"];
+/// This column follows CHECKS if a VIP has a role.
+const ROLES: (usize, &str) = (4, "ROLES");
 /// Further columns of `-o wide`.
 const WIDE_HEADER: [&str; 6] = ["ID", "ROLE", "VOTER", "INCARNATION", CONFIG, "REASON"];
 /// This column is also shown without `-o wide` while the configuration of a member differs.
@@ -30,6 +32,9 @@ States:
   left     left the cluster for good
   joining  known, but no advert received yet
   standby  alive, but an operator keeps it from owning VIPs
+
+CHECKS shows the worst result of a node's checks, and which checks have it. If a
+VIP follows a role, ROLES shows the roles that each node has.
 
 Example: haclusterd members -o wide
 
@@ -51,7 +56,7 @@ pub fn run(args: &Args, socket: &Path) -> u8 {
     let snapshot = match ask(args, socket) {
         Ok(snapshot) => snapshot,
         Err(error) => {
-            print::error(&error.to_string());
+            print::error(&super::absent::describe(&error));
             return UNREACHABLE;
         }
     };
@@ -101,21 +106,26 @@ pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
         (false, true) => &[CONFIG],
         (false, false) => &[],
     };
-    let mut rows = vec![HEADER.iter().chain(more).map(Cell::from).collect()];
-    rows.extend(snapshot.members.iter().map(|member| row(member, more)));
+    let roles = &snapshot.cluster.roles;
+    let mut header: Vec<Cell> = HEADER.iter().chain(more).map(Cell::from).collect();
+    if !roles.is_empty() {
+        header.insert(ROLES.0, ROLES.1.into());
+    }
+    let mut rows = vec![header];
+    rows.extend(snapshot.members.iter().map(|member| row(member, roles, more)));
     table::render(&rows, color)
 }
 
-/// `more`: the header of the additional columns.
-fn row(member: &Member, more: &[&str]) -> Vec<Cell> {
+/// `roles`: the checks that are roles of VIPs. `more`: the header of the additional columns.
+fn row(member: &Member, roles: &[String], more: &[&str]) -> Vec<Cell> {
     let mut row = vec![
         marked(&member.name, member.is_self).into(),
-        member.address.to_string().into(),
+        addresses(member),
         match member.standby && is_present(member) {
             true => Cell::new("standby", Tone::Warn),
             false => Cell::new(member.state.as_str(), state_tone(member.state)),
         },
-        nginx(member),
+        checks(member, roles),
         priority(member).into(),
         member.vips.len().to_string().into(),
         member.last_advert_ms.filter(|_| !member.is_self).map(human::duration).unwrap_or_default().into(),
@@ -127,6 +137,11 @@ fn row(member: &Member, more: &[&str]) -> Vec<Cell> {
             .into(),
         (&member.version).into(),
     ];
+    if !roles.is_empty() {
+        let own = member.checks.iter().filter(|check| roles.contains(&check.name) && passes(check.health));
+        let names: Vec<&str> = own.filter(|_| is_present(member)).map(|check| check.name.as_str()).collect();
+        row.insert(ROLES.0, names.join(",").into());
+    }
     if more == [CONFIG] {
         row.push(config(member));
     } else if !more.is_empty() {
@@ -140,6 +155,12 @@ fn row(member: &Member, more: &[&str]) -> Vec<Cell> {
         ]);
     }
     row
+}
+
+fn addresses(member: &Member) -> Cell {
+    let second = member.second_address.map(|second| format!(",{second}")).unwrap_or_default();
+    let tone = if member.silent_address.is_some() { Tone::Warn } else { Tone::Plain };
+    Cell::new(format!("{}{second}", member.address), tone)
 }
 
 /// `same` or `differs`: the member's configuration, compared with that of the node that answers. The version of the member's
@@ -167,7 +188,13 @@ fn state_tone(state: MemberState) -> Tone {
     }
 }
 
-fn nginx(member: &Member) -> Cell {
+/// Whether a check with this result passes.
+pub(super) fn passes(health: Health) -> bool {
+    matches!(health, Health::Ok | Health::Warn | Health::Saturated)
+}
+
+/// The worst result of the member's checks. Unless all is well, also the checks that have it: `failed (app)`.
+fn checks(member: &Member, roles: &[String]) -> Cell {
     let (word, tone) = match member.health {
         _ if member.role == Role::Witness => ("witness", Tone::Plain),
         _ if !is_present(member) => ("-", Tone::Plain),
@@ -178,7 +205,13 @@ fn nginx(member: &Member) -> Cell {
         Health::Unchecked => ("-", Tone::Plain),
         Health::Saturated => ("saturated", Tone::Warn),
     };
-    Cell::new(word, tone)
+    let worst =
+        member.checks.iter().filter(|check| check.health == member.health && !roles.contains(&check.name));
+    let names: Vec<&str> = worst.map(|check| check.name.as_str()).collect();
+    if names.is_empty() || matches!(tone, Tone::Plain | Tone::Good) {
+        return Cell::new(word, tone);
+    }
+    Cell::new(format!("{word} ({})", names.join(",")), tone)
 }
 
 /// The priority: `100`, `90/100` if checks change it from 100 to 90, or `out/100` if the node is not a candidate.
@@ -203,10 +236,10 @@ mod tests {
         assert_eq!(
             render(&snapshot, false, false),
             "\
-NODE   ADDRESS         STATE  NGINX  PRIO  VIPS  SEEN  RTT    VERSION
-lb1 *  10.0.0.11:7946  alive  ok     150   1     -     -      0.1.0
-lb2    10.0.0.12:7946  alive  ok     100   0     0.1s  0.4ms  0.1.0
-lb3    10.0.0.13:7946  alive  ok     100   0     0.1s  0.4ms  0.1.0
+NODE   ADDRESS         STATE  CHECKS  PRIO  VIPS  SEEN  RTT    VERSION
+lb1 *  10.0.0.11:7946  alive  ok      150   1     -     -      0.1.0
+lb2    10.0.0.12:7946  alive  ok      100   0     0.1s  0.4ms  0.1.0
+lb3    10.0.0.13:7946  alive  ok      100   0     0.1s  0.4ms  0.1.0
 "
         );
         assert_eq!(exit_code(&snapshot), OK);
@@ -217,10 +250,10 @@ lb3    10.0.0.13:7946  alive  ok     100   0     0.1s  0.4ms  0.1.0
         assert_eq!(
             render(&sample::lb3_failed(), false, false),
             "\
-NODE   ADDRESS         STATE   NGINX  PRIO  VIPS  SEEN  RTT    VERSION
-lb1 *  10.0.0.11:7946  alive   ok     150   1     -     -      0.1.0
-lb2    10.0.0.12:7946  alive   ok     100   0     0.1s  0.4ms  0.1.0
-lb3    10.0.0.13:7946  failed  -      100   0     41s   -      0.1.0
+NODE   ADDRESS         STATE   CHECKS  PRIO  VIPS  SEEN  RTT    VERSION
+lb1 *  10.0.0.11:7946  alive   ok      150   1     -     -      0.1.0
+lb2    10.0.0.12:7946  alive   ok      100   0     0.1s  0.4ms  0.1.0
+lb3    10.0.0.13:7946  failed  -       100   0     41s   -      0.1.0
 "
         );
     }
@@ -228,7 +261,7 @@ lb3    10.0.0.13:7946  failed  -      100   0     41s   -      0.1.0
     #[test]
     fn the_wide_table_shows_all_kinds_of_members_and_reasons_on_one_line() {
         assert_eq!(render(&sample::all_kinds_of_members(), true, false), "\
-NODE   ADDRESS         STATE    NGINX    PRIO     VIPS  SEEN  RTT    VERSION  ID        ROLE     VOTER  INCARNATION  CONFIG   REASON
+NODE   ADDRESS         STATE    CHECKS   PRIO     VIPS  SEEN  RTT    VERSION  ID        ROLE     VOTER  INCARNATION  CONFIG   REASON
 lb1 *  10.0.0.11:7946  alive    ok       100      1     -     -      0.1.0    01010101  member   yes    a1a1a1a1     same     -
 lb2    10.0.0.12:7946  alive    failed   90/100   0     0.1s  0.4ms  0.1.0    02020202  member   yes    a2a2a2a2     same     slow: no answer within 1s
 lb3    10.0.0.13:7946  alive    failed   out/100  0     0.1s  0.4ms  0.1.0    03030303  member   yes    a3a3a3a3     same     no answer within 1s
@@ -241,13 +274,26 @@ lb8    10.0.0.18:7946  joining  -        100      0     -     -      -        08
     }
 
     #[test]
+    fn failed_check_is_named_and_a_missing_role_is_no_failure() {
+        assert_eq!(
+            render(&sample::own_checks(), false, false),
+            "\
+NODE   ADDRESS         STATE  CHECKS            ROLES    PRIO     VIPS  SEEN  RTT    VERSION
+lb1 *  10.0.0.11:7946  alive  ok                -        150      1     -     -      0.1.0
+lb2    10.0.0.12:7946  alive  failed (haproxy)  primary  out/100  0     0.1s  0.4ms  0.1.0
+lb3    10.0.0.13:7946  alive  ok                -        100      0     0.1s  0.4ms  0.1.0
+"
+        );
+    }
+
+    #[test]
     fn very_long_names_widen_their_column() {
         let mut snapshot = sample::two_nodes();
         snapshot.members[1].name = "n".repeat(63);
         assert_eq!(render(&snapshot, false, false), "\
-NODE                                                             ADDRESS         STATE  NGINX  PRIO  VIPS  SEEN  RTT    VERSION
-lb1 *                                                            10.0.0.11:7946  alive  ok     150   1     -     -      0.1.0
-nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn  10.0.0.12:7946  alive  ok     100   0     0.1s  0.4ms  0.1.0
+NODE                                                             ADDRESS         STATE  CHECKS  PRIO  VIPS  SEEN  RTT    VERSION
+lb1 *                                                            10.0.0.11:7946  alive  ok      150   1     -     -      0.1.0
+nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn  10.0.0.12:7946  alive  ok      100   0     0.1s  0.4ms  0.1.0
 ");
     }
 

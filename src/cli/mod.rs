@@ -3,10 +3,12 @@
 //! Single-paragraph doc comments on commands and options are their `--help`. A second paragraph would make clap print
 //! each option on several lines, so more text belongs in `after_help`, before the example and the exit codes.
 
+mod absent;
 mod ask;
 mod bgp;
 mod check;
 mod complete;
+mod config;
 mod container;
 mod doctor;
 mod events;
@@ -18,12 +20,16 @@ mod join;
 mod log;
 pub mod members;
 mod new_node;
+mod new_vip;
 mod orders;
 mod packaging;
+mod placement;
 pub mod print;
 mod priority;
 mod prompt;
 pub mod replay;
+mod reset;
+mod running;
 pub mod services;
 mod settings;
 mod simulate;
@@ -31,14 +37,18 @@ pub mod status;
 pub mod table;
 mod token;
 mod top;
+mod vip;
 mod voter;
 
 #[cfg(test)]
 mod sample;
 
-use crate::config::{self, Config, ConfigError};
+use crate::config::{Config, ConfigError, Source};
+use crate::daemon::start::Configured;
 use crate::daemon::{self, Options};
-use crate::io::{checks, control, state, web};
+use crate::io::api::{control, web};
+use crate::io::checks;
+use crate::old_names::{self, CommandLine};
 use clap::{Args, Parser, Subcommand};
 use haclusterd_proto::control::{NodeCommand, Request};
 use new_node::NodeArgs;
@@ -62,7 +72,7 @@ const GLOBAL_OPTIONS: &str = "Global options";
 #[derive(Debug, Parser)]
 #[command(
     name = "haclusterd",
-    version,
+    version = crate::release::VERSION,
     max_term_width = 100,
     override_help = include_str!("help.txt"),
     // Only the man page shows this.
@@ -93,10 +103,11 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// Loads the configuration as the daemon does: with the cluster settings, if there are any. A user who cannot read
+    /// Loads the configuration as a reload would: with the cluster settings, if there are any. A user who cannot read
     /// the state directory gets the configuration without them.
     fn load(&self) -> Result<Config, ConfigError> {
-        Config::load(&self.config, state::load_settings(&self.state_dir).as_ref())
+        Configured::read(&Source::Toml(self.config.clone()), &self.state_dir)
+            .map(|read| read.edited.and_then(Result::ok).map_or(read.config, |edited| edited.config))
     }
 }
 
@@ -117,7 +128,8 @@ Exit codes:
     Run(RunArgs),
     /// Create a cluster, with this host as its first node.
     #[command(after_help = "\
-Writes the configuration file, and creates this node's key.
+Run this on the first host only; the others join. It writes the configuration file
+and the cluster settings, and creates this node's key.
 
 Example: haclusterd init --vip 10.0.0.100/24 --nginx
 
@@ -127,10 +139,12 @@ Exit codes:
     Init(init::Args),
     /// Join a cluster with a token from `haclusterd token create`.
     #[command(after_help = "\
+The node gets the cluster's VIPs, timers, checks and alerts.
+
 Without --token-file, the token is read from the variable HACLUSTERD_TOKEN. It
 cannot be an argument, because all users of this host can read those.
 
-Example: haclusterd join 10.0.0.11 --token-file token --nginx
+Example: haclusterd join lb1 --token-file token
 
 Exit codes:
   0         done
@@ -151,6 +165,30 @@ Exit codes:
   1  refused
   3  the daemon does not answer")]
     Leave(prompt::Confirmation),
+    /// Start over: remove this node's configuration and state, and keep a copy.
+    #[command(after_help = "\
+A daemon that runs first leaves its cluster, as with `haclusterd leave`. The copy
+is in the state directory. Afterwards, `init` and `join` work as on a new host.
+
+Example: haclusterd reset
+
+Exit codes:
+  0  done
+  1  failed, or canceled
+  3  the daemon hangs")]
+    Reset(prompt::Confirmation),
+    /// Replace this node's key. No VIP moves.
+    #[command(after_help = "\
+All voters must be in contact. The node keeps its name, its ID and its vote. Backups
+with the old key become useless, and a03b87d can no longer run in this cluster.
+
+Example: haclusterd rotate-key
+
+Exit codes:
+  0  the other nodes refuse the old key
+  1  refused, or too few voters answer
+  3  the daemon does not answer")]
+    RotateKey,
     /// Create, list and revoke join tokens.
     #[command(subcommand, after_help = "Example: haclusterd token create --node lb2")]
     Token(token::Command),
@@ -198,17 +236,21 @@ Exit codes:
   1  refused
   3  the daemon does not answer")]
     ClearFailures(orders::Target),
-    /// List, add or remove VIPs on all nodes.
+    /// List, add, change or remove VIPs on all nodes.
     #[command(subcommand, after_help = "Example: haclusterd vip add 10.0.0.101/24 --name api")]
-    Vip(settings::VipCommand),
-    /// Show or change VIPs and timers of all nodes, or undo a change.
-    #[command(subcommand, after_help = "Example: haclusterd settings show > settings.toml")]
+    Vip(vip::Command),
+    /// Show or change VIPs, timers, checks and alerts of all nodes.
+    #[command(subcommand, after_help = "Example: haclusterd settings edit")]
     Settings(settings::Command),
     /// Change a node's priority.
     #[command(subcommand, after_help = "Example: haclusterd priority set lb2 120")]
     Priority(priority::Command),
     /// Apply this node's configuration file, or nothing if it has a mistake.
     #[command(after_help = "\
+What has changed in [cluster] and [[vip]] since the last reload is changed on all
+nodes. That needs a majority of the voters, and is refused if the cluster settings
+were changed to another value meanwhile. All other tables apply to this node only.
+
 Example: haclusterd check && haclusterd reload
 
 Exit codes:
@@ -224,9 +266,9 @@ Exit codes:
   0  done
   3  the daemon does not answer")]
     Metrics,
-    /// Print an example of the configuration file.
-    #[command(subcommand, after_help = "Example: haclusterd config example")]
-    Config(ConfigCommand),
+    /// Show what is in force on this node, or an example of the file.
+    #[command(subcommand, after_help = "Example: haclusterd config show")]
+    Config(config::Command),
     Check(check::Args),
     Doctor(doctor::Args),
     Replay(replay::Args),
@@ -242,17 +284,6 @@ Exit codes:
     Man(packaging::Man),
 }
 
-#[derive(Debug, Subcommand)]
-enum ConfigCommand {
-    /// Print a configuration file with every table, and comments.
-    #[command(after_help = "\
-Example: haclusterd config example | less
-
-Exit codes:
-  0  done")]
-    Example,
-}
-
 #[derive(Debug, Default, Args)]
 struct RunArgs {
     /// Log format: text or json
@@ -262,7 +293,14 @@ struct RunArgs {
     /// Record this run for `haclusterd replay`, up to 64 MiB
     #[arg(long, value_name = "FILE")]
     journal: Option<PathBuf>,
-    /// Run this keepalived.conf as virtual routers, without a cluster
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+/// Options of `run` and `check` that replace the configuration file.
+#[derive(Debug, Clone, Default, Args)]
+struct SourceArgs {
+    /// Use this keepalived.conf as virtual routers, without a cluster
     #[arg(long, value_name = "FILE")]
     keepalived_conf: Option<PathBuf>,
     /// Apply its `@id` lines for ID [default: host name up to the first dot]
@@ -270,19 +308,33 @@ struct RunArgs {
     config_id: Option<String>,
 }
 
+impl SourceArgs {
+    /// The files with which the daemon starts.
+    fn options(self, paths: &Paths) -> Options {
+        let Paths { config, state_dir, socket } = paths.clone();
+        let (config, state_dir) = match self.keepalived_conf {
+            None => (Source::Toml(config), state_dir),
+            Some(file) => import::without_cluster(file, self.config_id, &state_dir),
+        };
+        Options { config, state_dir, socket, journal: None }
+    }
+}
+
 /// Makes a clap value parser from a parser of the configuration file.
 fn config_parser<T: 'static, E: std::fmt::Display + 'static>(
     parse: fn(&str) -> Result<T, E>,
 ) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static {
-    move |text| parse(text).map_err(|fault| fault.to_string())
+    move |text| crate::config::as_typed(text, parse).map_err(|fault| fault.to_string())
 }
 
 /// Parses the command line, runs the command, and returns the exit code.
 #[must_use]
 pub fn main() -> u8 {
-    crate::io::name_service::limit_if_static();
+    crate::io::sys::name_service::limit_if_static();
     complete::answer_shell();
-    let Cli { paths, command } = Cli::parse();
+    let CommandLine { words, is_release } = old_names::command_line(std::env::args_os());
+    let Cli { paths, command } = Cli::parse_from(words);
+    absent::PATHS.get_or_init(|| paths.clone());
     match command {
         Command::Run(args) => run(args, &paths),
         Command::Init(args) => init::run(&args, &paths),
@@ -292,11 +344,12 @@ pub fn main() -> u8 {
                 ask::request_and_print(&paths.socket, &Request::Leave, LEAVE_TIMEOUT)
             }),
         Command::Top => top::run(&paths.socket),
-        Command::Config(ConfigCommand::Example) => {
-            ask::succeed(include_str!("../../deploy/haclusterd.toml").trim_end())
-        }
+        Command::Config(command) => config::run(&command, &paths),
+        Command::Reset(confirmation) => reset::run(&confirmation, &paths),
+        Command::RotateKey => ask::request_and_print(&paths.socket, &Request::RotateKey, ask::CHANGE_TIMEOUT),
         Command::Token(command) => token::run(&command, &paths),
         Command::Voter(command) => voter::run(&command, &paths.socket),
+        Command::Remove(args) if is_release => voter::release_name(&args, &paths.socket),
         Command::Remove(args) => voter::remove(&args, &paths.socket),
         Command::Members(args) => members::run(&args, &paths.socket),
         Command::Status(args) => status::run(&args, &paths.socket),
@@ -321,22 +374,18 @@ pub fn main() -> u8 {
         Command::Import(args) => import::run(&args),
         Command::Container(args) => container::run(args, &paths),
         Command::Doctor(args) => doctor::run(&args, &paths),
-        Command::Vip(command) => settings::vip(&command, &paths),
+        Command::Vip(command) => vip::run(&command, &paths),
         Command::Settings(command) => settings::run(&command, &paths.socket),
     }
 }
 
 fn run(args: RunArgs, paths: &Paths) -> u8 {
     let _flush = log::start(args.log);
-    let Paths { config, state_dir, socket } = paths.clone();
-    let (config, state_dir) = match args.keepalived_conf {
-        None => (config::Source::Toml(config), state_dir),
-        Some(file) => match import::without_cluster(file, args.config_id, &state_dir) {
-            Ok(found) => found,
-            Err(error) => return fail(&error),
-        },
-    };
-    match daemon::run(Options { config, state_dir, socket, journal: args.journal }) {
+    let options = Options { journal: args.journal, ..args.source.options(paths) };
+    if let Err(error) = import::create_identity(&options) {
+        return fail(&error);
+    }
+    match daemon::run(options) {
         Ok(()) => 0,
         Err(error) => {
             let code = fail(&error);
@@ -373,7 +422,7 @@ fn metrics(paths: &Paths) -> u8 {
 
 /// Prints why the daemon did not answer, and returns the exit code for that.
 fn no_daemon(error: &control::ControlError) -> u8 {
-    print::error(&error.to_string());
+    print::error(&absent::describe(error));
     status::NO_DAEMON
 }
 
@@ -389,7 +438,6 @@ mod tests {
     use clap::{CommandFactory, Parser};
     use serde_json::Value;
     use std::collections::BTreeSet;
-    use std::path::Path;
 
     const JSON_DOCS: &str = include_str!("../../docs/json.md");
 
@@ -452,77 +500,29 @@ mod tests {
         assert_eq!(found, documented_fields());
     }
 
-    /// Adds each command with its options, for example `haclusterd voter add --witness`.
-    fn add_commands(command: &clap::Command, path: &str, found: &mut BTreeSet<String>) {
-        let path = format!("{path}{}", command.get_name());
-        found.insert(path.clone());
-        for option in command.get_arguments().filter_map(|argument| argument.get_long()) {
-            found.insert(format!("{path} --{option}"));
-        }
-        for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
-            add_commands(inner, &format!("{path} "), found);
-        }
-    }
-
-    /// Adds all keys of the configuration file, for example `[vip] name`. The error for an unknown key lists those of its table.
-    fn add_keys(found: &mut BTreeSet<String>) {
-        let kinds = [
-            ("nginx", ""),
-            ("http", "url = 'http://127.0.0.1/'"),
-            ("tcp", "address = '127.0.0.1:80'"),
-            ("udp", "address = '127.0.0.1:53'"),
-            ("script", "command = ['/bin/true']"),
-            ("process", "program = 'nginx'"),
-            ("file", "path = '/file'"),
-            ("interface", "interface = 'eth0'"),
-            ("gateway", "address = '10.0.0.1'"),
-        ];
-        let checks = kinds.map(|(kind, required)| {
-            ("check".to_owned(), format!("[[check]]\nkind = '{kind}'\n{required}\nqqqqqq = 1\n"))
-        });
-        let lists = ["vip", "vrrp", "group", "hook", "service"]
-            .map(|table| (table.into(), format!("[[{table}]]\nqqqqqq = 1\n")));
-        let tables = ["node", "cluster", "web", "notify", "mail", "ipvs"]
-            .map(|table| (table.into(), format!("[{table}]\nqqqqqq = 1\n")));
-        let server = "[[service]]\n[[service.server]]\naddress = '10.0.0.21'\n";
-        let check = "[[service.check]]\nkind = 'script'\ncommand = ['/bin/true']\n";
-        let inner = [("service.server", ""), ("service.check", check)]
-            .map(|(table, more)| (table.into(), format!("{server}{more}qqqqqq = 1\n")));
-        for (table, text) in tables.into_iter().chain(lists).chain(inner).chain(checks) {
-            let error = Config::parse(&text, Path::new("t")).unwrap_err().to_string();
-            let keys =
-                error.lines().find_map(|line| line.split_once("unknown key; remove it, or use one of: "));
-            let (_, keys) = keys.unwrap_or_else(|| panic!("{table}: {error}"));
-            found.extend(keys.split(", ").map(|key| format!("[{table}] {key}")));
-        }
-    }
-
-    /// Users' scripts and files depend on these names.
+    /// Some metrics only exist in a cloud, where tests/released/names.sh cannot record them.
     #[test]
-    fn public_names_are_never_changed() {
-        let mut found = BTreeSet::new();
-        add_commands(&Cli::command(), "", &mut found);
-        add_keys(&mut found);
-        let metrics = crate::io::web::metrics::text(&sample::lb3_failed());
-        let names = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-        found.extend(names.map(str::to_owned));
-        let mut fields = BTreeSet::new();
-        add_fields(&serde_json::to_value(sample::lb3_failed()).unwrap(), "", &mut fields);
-        found.extend(fields.into_iter().map(|field| format!("JSON {field}")));
+    fn each_documented_metric_exists() {
+        let metrics = web::metrics::text(&sample::lb3_failed()) + &web::metrics::text(&sample::own_checks());
+        let rows = include_str!("../../docs/metrics.md").lines();
+        let names = rows.filter_map(|row| Some(row.strip_prefix("| `haclusterd_")?.split_once('`')?.0));
+        let missing: Vec<&str> =
+            names.filter(|name| !metrics.contains(&format!("# TYPE haclusterd_{name} "))).collect();
+        assert_eq!(missing, ["…_total"], "only the row for all counters is not a name");
+    }
 
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/public-names.txt");
-        let text = found.into_iter().map(|name| name + "\n").collect::<String>();
-        if std::env::var_os("ADD_PUBLIC_NAMES").is_some() {
-            std::fs::write(&file, &text).unwrap();
+    #[test]
+    fn metrics_name_a_failed_check_and_count_no_missing_role_as_one() {
+        let metrics = web::metrics::text(&sample::own_checks());
+        for line in [
+            "haclusterd_member_check_failed{member=\"lb2\",check=\"haproxy\"} 1",
+            "haclusterd_member_check_failed{member=\"lb2\",check=\"nginx\"} 0",
+            "haclusterd_member_role{member=\"lb1\",role=\"primary\"} 0",
+            "haclusterd_member_role{member=\"lb2\",role=\"primary\"} 1",
+        ] {
+            assert!(metrics.contains(line), "{line} is not in\n{metrics}");
         }
-        let recorded = std::fs::read_to_string(&file).unwrap();
-        let lost: Vec<&str> =
-            recorded.lines().filter(|name| !text.lines().any(|found| found == *name)).collect();
-        assert!(lost.is_empty(), "these public names are gone, but users depend on them: {lost:#?}");
-        assert!(
-            text == recorded,
-            "there are new public names: run this test with ADD_PUBLIC_NAMES=1, and commit the file"
-        );
+        assert!(!metrics.contains("check=\"primary\""), "{metrics}");
     }
 
     #[test]
@@ -549,7 +549,7 @@ mod tests {
         let mut both = read(status::json(&snapshot));
         both["members"] = read(members::json(&snapshot))["members"].clone();
         both["services"] = read(services::json(&snapshot))["services"].clone();
-        assert_eq!(both, serde_json::to_value(&snapshot).unwrap());
+        assert_eq!(both, serde_json::to_value(old_names::json(&snapshot)).unwrap());
         assert!(members::json(&snapshot).starts_with("{\n  \"schema\": 1,\n"));
     }
 }

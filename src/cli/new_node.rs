@@ -1,8 +1,10 @@
 //! The options of `init` and `join` that describe the new node, and their defaults.
 
-use super::{config_parser, import, print};
+use super::{config_parser, import, new_vip, print};
 use crate::config::{self, NewNode};
-use crate::io::local;
+use crate::io::cluster::{identity, state};
+use crate::io::sys::local;
+use crate::io::sys::netlink::lifetimes::{self, Fleeting};
 use clap::Args;
 use haclusterd_proto::{Priority, Role};
 use ipnet::IpNet;
@@ -11,6 +13,14 @@ use std::path::{Path, PathBuf};
 
 /// Only the default route leads to this address (RFC 5737).
 const ANYWHERE: [u8; 4] = [192, 0, 2, 1];
+
+/// The value of `--second-listen`. `None` stands for `none`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SecondListen(pub Option<SocketAddr>);
+
+fn second_listen(text: &str) -> Result<SecondListen, config::Fault> {
+    Ok(SecondListen(if text == "none" { None } else { Some(config::node_address(text)?) }))
+}
 
 /// Options of `init` and `join` that describe the new node.
 #[derive(Debug, Clone, Args)]
@@ -21,6 +31,9 @@ pub(super) struct NodeArgs {
     /// This host's own address, UDP [default: by the route to the member or VIP, port 7946]
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = config_parser(config::node_address))]
     pub listen: Option<SocketAddr>,
+    /// Its address on a second network, or none [default: on the VIP's network, unless --listen is on it]
+    #[arg(long, value_name = "ADDR[:PORT]", value_parser = config_parser(second_listen))]
+    pub second_listen: Option<SecondListen>,
     /// Network interface for the VIPs [default: the one with their subnet, or with that address]
     #[arg(long, value_name = "IF", value_parser = config_parser(config::interface))]
     pub interface: Option<String>,
@@ -31,7 +44,7 @@ pub(super) struct NodeArgs {
     #[arg(long, value_name = "N", default_value = "100", value_parser = config_parser(config::priority))]
     pub priority: Priority,
     /// member, or witness (votes, but never owns a VIP)
-    #[arg(long, default_value = "member")]
+    #[arg(long, default_value = "member", value_parser = super::config_parser(str::parse::<Role>))]
     pub role: Role,
     /// Check this host's nginx, as `nginx -T` describes it
     #[arg(long)]
@@ -43,7 +56,7 @@ pub(super) struct NodeArgs {
     #[arg(long, value_name = "URL")]
     pub nginx_url: Option<String>,
     /// Use the existing config file, for example from `import`
-    #[arg(long, conflicts_with_all = ["name", "listen", "interface", "vip", "role", "nginx", "nginx_pid", "nginx_url"])]
+    #[arg(long, conflicts_with_all = ["name", "listen", "second_listen", "interface", "vip", "role", "nginx", "nginx_pid", "nginx_url"])]
     pub use_config: bool,
 }
 
@@ -66,9 +79,15 @@ impl NodeArgs {
                 config::DEFAULT_PORT,
             ),
         };
+        // The interface of the node is that of the first VIP.
+        let groups = self.vips()?;
+        let has_several = groups.len() > 1 && self.interface.is_none();
+        let by_subnet = groups.iter().filter(|vip| has_several || new_vip::interface(vip, None).is_none());
         Ok(Some(NewNode {
+            by_subnet: by_subnet.filter(|_| self.interface.as_deref() != Some("lo")).cloned().collect(),
             name,
             listen,
+            second_listen: self.second_for(&vips, listen),
             role: self.role,
             priority: self.priority,
             interface: self.interface_for(vips, listen),
@@ -91,27 +110,46 @@ impl NodeArgs {
                 .clone()
                 .or_else(|| local::interface_near(target))
                 .filter(|_| member.is_none())?;
-            let own = local::networks()
-                .ok()?
-                .into_iter()
-                .filter(|(name, _)| *name == interface)
-                .map(|(_, net)| net);
-            // keepalived may still have the VIP on this host.
-            let is_usable = |ip: &IpAddr| {
-                !vips.contains(ip)
-                    && !ip.is_loopback()
-                    && !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
-            };
-            let usable = own.filter(|net| is_usable(&net.addr()));
-            usable.min_by_key(|net| (net.addr().is_ipv6(), !net.contains(&target))).map(|net| net.addr())
+            address_on(&interface, target, vips).map(|net| net.addr())
         };
-        on_interface().or_else(|| local::source_to(target)).ok_or_else(|| {
+        let own = on_interface().or_else(|| local::source_to(target)).ok_or_else(|| {
             match member.or(vips.first().copied()) {
                 Some(target) => format!(
                     "this host has no route to {target}: add one, or name this host's address with --listen"
                 ),
-                None => "this host has no default route: name its address with --listen".into(),
+                None => "this host has no default route: name its address with --listen".to_owned(),
             }
+        })?;
+        if lifetimes::fleeting().get(&own) != Some(&Fleeting::Temporary) {
+            return Ok(own);
+        }
+        // The kernel prefers a temporary address as the source of packets.
+        let lasting = local::interface_with(own).and_then(|name| {
+            addresses_on(&name, vips)
+                .into_iter()
+                .filter(|net| net.addr().is_ipv6())
+                .min_by_key(|net| !net.contains(&own))
+        });
+        lasting.map(|net| net.addr()).ok_or_else(|| {
+            format!("{own} is a temporary address, and its interface has no other: add a fixed one, and name it with --listen")
+        })
+    }
+
+    /// The second address: that of `--second-listen`, or this host's address on the network of a VIP if `listen` is on
+    /// another one.
+    pub fn second_for(&self, vips: &[IpAddr], listen: SocketAddr) -> Option<SocketAddr> {
+        if let Some(SecondListen(chosen)) = self.second_listen {
+            return chosen;
+        }
+        if listen.ip().is_loopback() {
+            return None;
+        }
+        let first = local::interface_with(listen.ip());
+        vips.iter().find_map(|vip| {
+            let interface = local::interface_near(*vip).or_else(|| self.interface.clone())?;
+            let own = address_on(&interface, *vip, vips)?;
+            let is_other = interface != "lo" && first != Some(interface) && !own.contains(&listen.ip());
+            is_other.then(|| SocketAddr::new(own.addr(), listen.port()))
         })
     }
 
@@ -138,7 +176,7 @@ impl NodeArgs {
     }
 
     /// Returns the interface of `--interface` if this host does not have it.
-    pub fn missing_interface(&self) -> Option<&String> {
+    fn missing_interface(&self) -> Option<&String> {
         self.interface.as_ref().filter(|name| !Path::new("/sys/class/net").join(name.as_str()).exists())
     }
 
@@ -150,20 +188,101 @@ impl NodeArgs {
                 "warning: interface {name} does not exist: create it, or correct `interface` in the configuration"
             ));
         }
-        if let Some(listen) = self.listen.filter(|listen| !local::has_address(listen.ip())) {
-            let ip = listen.ip();
-            print::error(&format!(
-                "warning: {ip} is not assigned to this host: add it, or correct `listen` in the configuration"
-            ));
+        let second = self.second_listen.and_then(|second| second.0);
+        for (key, address) in [("listen", self.listen), ("second_listen", second)] {
+            if let Some(ip) = address.map(|address| address.ip()).filter(|ip| !local::has_address(*ip)) {
+                print::error(&format!(
+                    "warning: {ip} is not assigned to this host: add it, or correct `{key}` in the configuration"
+                ));
+            }
         }
     }
 }
 
+/// This host's own address on the interface. Prefers IPv4, and then the subnet of `target`.
+fn address_on(interface: &str, target: IpAddr, vips: &[IpAddr]) -> Option<IpNet> {
+    addresses_on(interface, vips).into_iter().min_by_key(|net| (net.addr().is_ipv6(), !net.contains(&target)))
+}
+
+/// This host's addresses on the interface at which other nodes can reach it. Those with a lease come last.
+pub(super) fn addresses_on(interface: &str, vips: &[IpAddr]) -> Vec<IpNet> {
+    let own = local::networks()
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|(name, _)| name == interface)
+        .map(|(_, net)| net);
+    let fleeting = lifetimes::fleeting();
+    // keepalived may still have the VIP on this host.
+    let is_usable = |ip: &IpAddr| {
+        !vips.contains(ip) && !ip.is_loopback() && !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+    };
+    let mut own: Vec<IpNet> = own
+        .filter(|net| is_usable(&net.addr()) && fleeting.get(&net.addr()) != Some(&Fleeting::Temporary))
+        .collect();
+    own.sort_by_key(|net| fleeting.contains_key(&net.addr()));
+    own
+}
+
+/// Warns of addresses of the node that may change.
+pub(super) fn warn_if_fleeting(node: &config::Node) {
+    let fleeting = lifetimes::fleeting();
+    for ip in [Some(node.listen), node.second_listen].into_iter().flatten().map(|address| address.ip()) {
+        let (what, remedy) = match fleeting.get(&ip) {
+            None => continue,
+            Some(Fleeting::Leased) => {
+                ("comes from DHCP", "reserve it for this host, or give the host a fixed address")
+            }
+            Some(Fleeting::Temporary) => {
+                ("is a temporary address", "write a fixed address into the configuration")
+            }
+        };
+        print::error(&format!("warning: {ip} {what}; if it changes, this node loses the cluster: {remedy}"));
+    }
+}
+
+/// Refuses a host that has files of a node, and says how to go on. `writes_config`: the command creates the configuration.
+pub(super) fn refuse_used_host(paths: &super::Paths, writes_config: bool) -> Result<(), String> {
+    const RESET: &str = "run `haclusterd reset`, which keeps a copy, and then this command again";
+    let dir = &paths.state_dir;
+    if identity::refuse_existing(dir).is_err() {
+        let members =
+            state::load_cluster(dir).map(|cluster| cluster.newest.document.members).unwrap_or_default();
+        let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+        return Err(match names[..] {
+            [] => format!("this host already has an identity in {}; to start over, {RESET}", dir.display()),
+            [name] => format!(
+                "this host already has an identity: it is {name}, the only node of its own cluster; only the first host \
+                 runs `init`, and the others join it with the command that `haclusterd token create` prints there; to \
+                 start over or to join, {RESET}"
+            ),
+            _ => format!(
+                "this host already has an identity in the cluster of {}; to add a VIP, run `haclusterd vip add`; to leave \
+                 that cluster and start over, {RESET}",
+                names.join(", ")
+            ),
+        });
+    }
+    if writes_config && paths.config.symlink_metadata().is_ok() {
+        return Err(format!(
+            "{} already exists, and was not changed; to start over, {RESET}; to keep the file, replace the options that \
+             describe the node by --use-config",
+            paths.config.display()
+        ));
+    }
+    state::refuse_left(dir).map_err(|error| error.to_string())
+}
+
 /// What `init` and `join` have chosen and written, for the operator to verify.
 pub(super) fn describe(node: &config::Node, paths: &super::Paths) -> String {
+    let second = node.second_listen.map(|second| {
+        format!(
+            "  second address {second} (nodes talk over both networks: open this UDP port for them too)\n"
+        )
+    });
     format!(
-        "  address        {}\n  interface      {}\n  configuration  {}\n  state          {}\n",
+        "  address        {}\n{}  interface      {}\n  configuration  {}\n  state          {}\n",
         node.listen,
+        second.unwrap_or_default(),
         node.interface.as_deref().unwrap_or("-"),
         paths.config.display(),
         paths.state_dir.display()

@@ -1,10 +1,10 @@
 //! `haclusterd standby`, `unstandby`, `move` and `reload`.
 
-use super::{ANSWER_TIMEOUT, ask, complete, explain, fail, no_daemon, print, status};
-use crate::io::control;
+use super::{ANSWER_TIMEOUT, ask, complete, explain, fail, no_daemon, print, settings, status};
+use crate::io::api::control;
 use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot, Vip};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// In place of a node's name: ends a move, so that the priorities decide again.
 const AUTO: &str = "auto";
@@ -46,12 +46,13 @@ pub(super) struct Standby {
     force: bool,
 }
 
-/// Move a VIP to a node, whatever the priorities are.
+/// Move a VIP to a node, whatever the priorities and preferences are.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 If the node fails later, another one takes over. The node gets the VIP back when
-it is healthy, until the move ends: after the time in --for, with the next move,
-or when the node's daemon stops.
+it is healthy, until the move ends: after the time in --for, or with the next
+move. A move outlasts restarts and upgrades. It ranks before the VIP's `prefer`,
+but not before its `only` or `role`.
 
 Example: haclusterd move 10.0.0.100 lb2 --for 1h
 
@@ -63,11 +64,11 @@ pub(super) struct Move {
     /// Name or address of the VIP
     #[arg(add = complete::vips())]
     vip: String,
-    /// Name of the node, or `auto` to let the priorities decide again
+    /// Name of the node, or `auto` to let preferences and priorities decide again
     #[arg(add = complete::nodes())]
     node: String,
     /// End the move after this time, for example 1h
-    #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long = "for", value_name = "TIME", value_parser = super::config_parser(humantime::parse_duration))]
     lasts: Option<Duration>,
 }
 
@@ -131,7 +132,19 @@ fn wait_for_connections(socket: &Path, node: Option<&str>) -> Result<(), u8> {
 }
 
 pub(super) fn reload(socket: &Path) -> u8 {
-    ask::request_and_print(socket, &Request::Reload, ANSWER_TIMEOUT)
+    let version = |snapshot: &Snapshot| snapshot.cluster.settings_version;
+    let before = match ask::snapshot(socket, None) {
+        Ok(snapshot) => version(&snapshot),
+        Err(code) => return code,
+    };
+    let code = ask::request_and_print(socket, &Request::Reload, ask::CHANGE_TIMEOUT);
+    // A node whose file must change too follows later, so this is no reason to fail.
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let is_spreading = |now: Snapshot| version(&now) != before && !settings::is_used_by_all(&now);
+    while Instant::now() < deadline && control::snapshot(socket, ANSWER_TIMEOUT).is_ok_and(is_spreading) {
+        std::thread::sleep(ask::POLL_INTERVAL);
+    }
+    code
 }
 
 pub(super) fn move_vip(args: &Move, socket: &Path) -> u8 {

@@ -1,5 +1,6 @@
 //! Prints results to standard output, and errors and warnings to standard error.
 
+use crate::old_names;
 use haclusterd_proto::control::Snapshot;
 use haclusterd_proto::summary::Summary;
 use serde::Serialize;
@@ -61,7 +62,7 @@ pub fn snapshot_json(snapshot: &Snapshot, part: impl Serialize) -> String {
         part: T,
     }
     let Snapshot { schema, version, node, .. } = snapshot;
-    json(&Whole { schema: *schema, version, node, health: snapshot.summary(), part })
+    json(&old_names::json(&Whole { schema: *schema, version, node, health: snapshot.summary(), part }))
 }
 
 /// Returns `value` as a single line of JSON.

@@ -2,7 +2,7 @@
 
 use super::{ANSWER_TIMEOUT, Paths, ask, complete, fail};
 use crate::config::{self, file};
-use crate::io::control;
+use crate::io::api::control;
 use clap::Subcommand;
 use haclusterd_proto::Priority;
 use haclusterd_proto::control::Request;
@@ -13,6 +13,9 @@ pub(super) enum Command {
     #[command(
         allow_missing_positional = true,
         after_help = "\
+A VIP's `prefer` ranks before this priority. A [[vip]] with its own `priority` in
+the node's file keeps that.
+
 Example: haclusterd priority set lb2 120
 
 Exit codes:
@@ -45,7 +48,7 @@ pub(super) fn run(command: &Command, paths: &Paths) -> u8 {
         );
     }
     // This command may write the file even if the daemon's user may not.
-    let reload = || ask::request_change(&paths.socket, &Request::Reload, ANSWER_TIMEOUT);
+    let reload = || ask::request_change(&paths.socket, &Request::Reload, ask::CHANGE_TIMEOUT);
     match file::set_priority(&paths.config, *priority, reload) {
         Ok(Ok(text)) => ask::succeed(&format!("{own_name} has priority {priority}; {text}")),
         Ok(Err(code)) => code,

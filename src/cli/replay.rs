@@ -1,6 +1,7 @@
 //! `haclusterd replay`: gives the inputs in a journal to the engine again, and prints a line for each input and the actions that
-//! follow.
+//! follow. Records that this engine cannot take are printed without decisions.
 
+mod listing;
 mod words;
 
 use super::table::printable;
@@ -8,8 +9,10 @@ use super::{fail, print, status};
 use crate::engine::owner::Owner;
 use crate::engine::time::Instant;
 use crate::engine::{Action, Input};
-use haclusterd_journal::{Decided, JournalError, Replay, VERSION};
+use crate::release::VERSION;
+use haclusterd_journal::{Decided, Journal, JournalError, Replay};
 use haclusterd_proto::VipId;
+use listing::Listing;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,11 +34,14 @@ Formats:
   wide   all inputs and actions
   json   the same, as an object per line
 
+A journal of another build is printed whole in each format. Records that this
+build cannot repeat are printed as recorded, and the build that can is named.
+
 Example: haclusterd replay /var/lib/haclusterd/journal --vip web --until 90s
 
 Exit codes:
   0  same decisions as the daemon
-  1  the journal is unreadable or incomplete
+  1  the journal is unreadable or incomplete, or needs another build
   2  other decisions than the daemon")]
 pub struct Args {
     /// The journal
@@ -67,11 +73,66 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Returns a time as `replay` prints it.
+fn milliseconds(time: Duration) -> String {
+    format!("{}.{:03}", time.as_millis(), time.as_micros() % 1000)
+}
+
 pub fn run(args: &Args) -> u8 {
-    match Replay::open(&args.file) {
-        Ok(replay) => Printer::new(args, replay).print_all(),
-        Err(error) => fail_printable(&error.to_string()),
+    print_journal(args, print::text)
+}
+
+/// Prints the records and a summary. Returns the exit code.
+fn print_journal(args: &Args, mut print: impl FnMut(&str)) -> u8 {
+    let journal = match Journal::read(&args.file) {
+        Ok(journal) => journal,
+        Err(error) => return fail_printable(&error.to_string()),
+    };
+    let replay = match journal.replay() {
+        Ok(replay) => replay,
+        Err(error) => {
+            list_rest(args, &journal, &error, print);
+            return fail_printable(&error.to_string());
+        }
+    };
+    let is_of_other_build = !["", VERSION].contains(&journal.build());
+    if is_of_other_build {
+        print::error(&format!(
+            "warning: {} wrote this journal and can repeat its decisions; this is {VERSION}, which can decide \
+             differently",
+            printable(&journal.writer())
+        ));
     }
+    // Another engine may not know which inputs mattered, so none is hidden.
+    let shows_every_input = is_of_other_build || journal.has_unknown_lines();
+    let mut printer = Printer::new(args, replay, shows_every_input);
+    let failure = printer.print_inputs(&mut print);
+    if shows_every_input && let Some(error) = &failure {
+        list_rest(args, &journal, error, &mut print);
+    }
+    if args.output != Format::Json {
+        print(&printer.summary());
+    }
+    printer.exit_code(failure)
+}
+
+/// Prints the records from the line of `error` on, without decisions.
+fn list_rest(args: &Args, journal: &Journal, error: &JournalError, mut print: impl FnMut(&str)) {
+    let JournalError::Bad { line, .. } = error else { return };
+    let mut listing = Listing::new(args, journal);
+    listing.print_from(*line, &mut print);
+    if args.output != Format::Json {
+        print(&listing.summary());
+    }
+    if let Some(problem) = unknown_vip(args, &listing.vip_names()) {
+        print::error(&printable(&problem));
+    }
+}
+
+/// Returns a message if `--vip` has a name that is not in `known`.
+fn unknown_vip(args: &Args, known: &[String]) -> Option<String> {
+    let name = args.vip.iter().find(|name| !known.contains(name))?;
+    Some(format!("this journal has no VIP named {name:?}; it has: {}", known.join(", ")))
 }
 
 /// Prints an error that can contain text from the journal, without its control characters. Returns the exit code.
@@ -82,6 +143,8 @@ fn fail_printable(reason: &str) -> u8 {
 struct Printer<'a> {
     args: &'a Args,
     replay: Replay,
+    /// Whether inputs without an effect are printed too.
+    shows_every_input: bool,
     names: Names,
     owners: BTreeMap<VipId, Owner>,
     /// Number of inputs so far.
@@ -91,28 +154,21 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    fn new(args: &Args, replay: Replay) -> Printer<'_> {
+    fn new(args: &Args, replay: Replay, shows_every_input: bool) -> Printer<'_> {
         let header = replay.header();
         let names = Names::new(header);
         let until = args.until.map(|span| header.started + span);
         let replay = replay.until(until);
-        Printer { args, replay, names, owners: BTreeMap::new(), inputs: 0, differences: None }
-    }
-
-    /// Prints everything, and returns the exit code.
-    fn print_all(mut self) -> u8 {
-        let version = &self.replay.header().version;
-        if version != VERSION {
-            let version = printable(version);
-            print::error(&format!(
-                "warning: haclusterd {version} wrote this journal, and this is {VERSION}, which can decide differently"
-            ));
+        let shows_every_input = shows_every_input || args.output != Format::Short;
+        Printer {
+            args,
+            replay,
+            shows_every_input,
+            names,
+            owners: BTreeMap::new(),
+            inputs: 0,
+            differences: None,
         }
-        let failure = self.print_inputs(print::text);
-        if self.args.output != Format::Json {
-            print::text(&self.summary());
-        }
-        self.exit_code(failure)
     }
 
     /// Prints all inputs. Returns the error that ended this, or `None` at the journal's end.
@@ -142,7 +198,7 @@ impl Printer<'_> {
             .into_iter()
             .filter(|action| (all || !action.is_routine) && self.is_selected(&action.text, action.vip));
         let actions: Vec<String> = actions.map(|action| action.text).collect();
-        if actions.is_empty() && moves.is_empty() && !(all && self.args.vip.is_empty()) {
+        if actions.is_empty() && moves.is_empty() && !(self.shows_every_input && self.args.vip.is_empty()) {
             return String::new();
         }
         match self.args.output {
@@ -206,13 +262,9 @@ impl Printer<'_> {
         if let Some(error) = failure {
             return fail_printable(&error.to_string());
         }
-        let is_unknown = |name: &&String| self.names.vips().all(|(_, known)| known != **name);
-        if let Some(name) = self.args.vip.iter().find(is_unknown) {
-            let known: Vec<String> = self.names.vips().map(|(_, name)| name).collect();
-            return fail_printable(&format!(
-                "this journal has no VIP named {name:?}; it has: {}",
-                known.join(", ")
-            ));
+        let known: Vec<String> = self.names.vips().map(|(_, name)| name).collect();
+        if let Some(problem) = unknown_vip(self.args, &known) {
+            return fail_printable(&problem);
         }
         if let Some((count, line)) = self.differences {
             print::error(&format!(
@@ -258,19 +310,16 @@ mod tests {
     fn shown(journal: &Path, words: &str) -> (Vec<String>, u8) {
         let words = ["replay", journal.to_str().unwrap()].into_iter().chain(words.split_whitespace());
         let args = TestCommand::parse_from(words).args;
-        let mut printer = Printer::new(&args, Replay::open(journal).unwrap());
         let mut text = String::new();
-        let failure = printer.print_inputs(|line| text += line);
-        if args.output != Format::Json {
-            text += &printer.summary();
-        }
-        (text.lines().map(str::to_owned).collect(), printer.exit_code(failure))
+        let code = print_journal(&args, |line| text += line);
+        (text.lines().map(str::to_owned).collect(), code)
     }
 
     fn sample() -> (tempfile::TempDir, PathBuf, usize) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let inputs = sample::run(&path);
+        fs::write(&path, fs::read_to_string(&path).unwrap().replacen("0.1.0", VERSION, 1)).unwrap();
         (dir, path, inputs)
     }
 
@@ -325,7 +374,10 @@ mod tests {
             (&first["line"], &first["since_us"], &first["same"]),
             (&2.into(), &0.into(), &true.into())
         );
-        assert!(first["input"]["Interfaces"].is_array() && first["actions"][0]["Log"].is_object());
+        assert!(
+            first["input"]["Interfaces"].is_array()
+                && first["actions"].as_array().unwrap().iter().any(|action| action["Log"].is_object())
+        );
     }
 
     #[test]

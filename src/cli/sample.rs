@@ -1,12 +1,13 @@
 //! Snapshots for tests of the commands' output.
 
-use haclusterd_proto::Role;
 use haclusterd_proto::cloud::{Cloud, CloudStatus};
 use haclusterd_proto::control::{
-    Cluster, Event, Finishing, Health, Member, MemberState, Mode, SCHEMA, Snapshot, Vip, VipState,
+    Cluster, Event, Finishing, Health, Member, MemberState, Mode, SCHEMA, Snapshot, Vip, VipPriority,
+    VipState,
 };
 use haclusterd_proto::member::CheckState;
 use haclusterd_proto::service::{Forwarding, ServerState, ServiceState};
+use haclusterd_proto::{Level, Role};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -28,10 +29,15 @@ pub fn three_nodes() -> Snapshot {
             witnesses: vec![],
             voters_chosen: false,
             voters_change: None,
+            voters_change_canceled: None,
             voters_in_contact: 3,
             quorum: 2,
             members_alive: 3,
             fence: true,
+            roles: vec![],
+            shared_failures: vec![],
+            differences: vec![],
+            level: Level::FIRST,
         },
         members: vec![member(1, 150), member(2, 100), member(3, 100)],
         vips: vec![Vip {
@@ -53,6 +59,12 @@ pub fn three_nodes() -> Snapshot {
             moved_to: None,
             next_owner: Some("lb2".into()),
             reason: "priority 150 > 100".into(),
+            checks: None,
+            role: None,
+            prefer: vec![],
+            only: vec![],
+            owner_failure: None,
+            priorities: vec![],
         }],
         warnings: vec![],
         events: vec![],
@@ -63,6 +75,7 @@ pub fn three_nodes() -> Snapshot {
 pub fn lb3_failed() -> Snapshot {
     let mut snapshot = three_nodes();
     snapshot.vips[0].finishing = vec![Finishing { node: "lb2".into(), connections: Some(3) }];
+    snapshot.vips[0].priorities = vec![priority("lb2", Some(90))];
     snapshot.services = [service()].into();
     snapshot.vips[0].cloud = Some(CloudStatus {
         kind: Cloud::Aws,
@@ -78,6 +91,60 @@ pub fn lb3_failed() -> Snapshot {
     snapshot.events = vec![event(41_000, "lb3 failed"), event(DAY_MS, "lb1 took web: priority 150 > 100")];
     snapshot.health = Some(snapshot.summary());
     snapshot
+}
+
+/// `web` counts nginx, `api` counts haproxy, which has failed on lb2, and `db` follows the primary, which is lb2.
+pub fn own_checks() -> Snapshot {
+    let mut snapshot = three_nodes();
+    snapshot.cluster.roles = vec!["primary".into()];
+    for member in &mut snapshot.members {
+        let is_lb2 = member.name == "lb2";
+        member.checks.extend([check("haproxy", !is_lb2), check("primary", is_lb2)]);
+    }
+    let lb2 = &mut snapshot.members[1];
+    lb2.health = Health::Failed;
+    lb2.priority = None;
+    lb2.reason = lb2.checks[1].reason.clone();
+    let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let web = Vip {
+        checks: Some(names(&["nginx"])),
+        priorities: vec![priority("lb2", Some(100)), priority("lb3", Some(90))],
+        ..snapshot.vips.remove(0)
+    };
+    let api = Vip {
+        name: "api".into(),
+        checks: Some(names(&["haproxy"])),
+        prefer: names(&["lb2", "lb1"]),
+        only: names(&["lb1", "lb2"]),
+        priorities: vec![],
+        next_owner: None,
+        ..web.clone()
+    };
+    let db = Vip {
+        name: "db".into(),
+        checks: None,
+        role: Some("primary".into()),
+        owner: Some("lb2".into()),
+        owned_here: false,
+        priorities: vec![priority("lb1", None), priority("lb2", Some(100)), priority("lb3", None)],
+        next_owner: None,
+        ..web.clone()
+    };
+    snapshot.vips = vec![web, api, db];
+    snapshot
+}
+
+fn priority(node: &str, priority: Option<u8>) -> VipPriority {
+    VipPriority { node: node.into(), priority }
+}
+
+fn check(name: &str, passes: bool) -> CheckState {
+    CheckState {
+        name: name.into(),
+        health: if passes { Health::Ok } else { Health::Failed },
+        priority_change: passes.then_some(0),
+        reason: if passes { String::new() } else { format!("{name}: answered 503") },
+    }
 }
 
 pub fn two_nodes() -> Snapshot {
@@ -136,17 +203,13 @@ fn member(number: u8, base_priority: u8) -> Member {
         voter: number <= 3,
         standby: false,
         health: Health::Ok,
+        failure: None,
         reason: String::new(),
         base_priority,
         priority: Some(base_priority),
         hold_down_ms: None,
         unchanged_ms: 4 * DAY_MS,
-        checks: vec![CheckState {
-            name: "nginx".into(),
-            health: Health::Ok,
-            priority_change: Some(0),
-            reason: String::new(),
-        }],
+        checks: vec![check("nginx", true)],
         vips: if is_self { vec!["web".into()] } else { vec![] },
         last_advert_ms: (!is_self).then_some(120),
         rtt_us: (!is_self).then_some(410),
@@ -154,6 +217,10 @@ fn member(number: u8, base_priority: u8) -> Member {
         incarnation: format!("{:02x}", 0xa0 + number).repeat(16),
         settings_version: 0,
         config_differs: false,
+        level: Some(Level::FIRST),
+        unreadable: false,
+        second_address: None,
+        silent_address: None,
     }
 }
 

@@ -3,7 +3,7 @@
 use super::print::{self, Output, SnapshotArgs};
 use super::table::{self, Cell, Tone};
 use super::{ANSWER_TIMEOUT, no_daemon};
-use crate::io::control;
+use crate::io::api::control;
 use haclusterd_proto::control::{Health, Snapshot};
 use haclusterd_proto::service::{ServerState, ServiceState};
 use serde::Serialize;

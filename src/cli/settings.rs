@@ -1,86 +1,20 @@
-//! `haclusterd vip` and `haclusterd settings`: show and change the cluster settings, which are the same on all nodes.
+//! `haclusterd settings`: shows and changes the cluster settings, which are the same on all nodes.
+
+mod editor;
 
 use super::print::{self, Output};
 use super::prompt::Confirmation;
 use super::table::{self, Cell, printable};
-use super::{ANSWER_TIMEOUT, Paths, ask, complete, config_parser, fail, human, status};
-use crate::config::{self, Announce, vip_section};
-use crate::io::checks::{self, Vicinity};
-use crate::io::{cloud, control};
+use super::{ANSWER_TIMEOUT, ask, fail, human};
+use crate::config;
+use crate::io::api::control;
 use clap::Subcommand;
 use haclusterd_proto::control::{MemberState, Request, Response, SettingsRequest, SettingsVersion, Snapshot};
 use haclusterd_proto::settings::MAX_TEXT;
-use ipnet::IpNet;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-#[derive(Debug, Subcommand)]
-pub(super) enum VipCommand {
-    /// List the VIPs and their owners.
-    #[command(after_help = "\
-Example: haclusterd vip list
-
-Exit codes:
-  0  done
-  3  the daemon does not answer")]
-    List {
-        /// Format: table, wide or json
-        #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT", hide_possible_values = true)]
-        output: Output,
-    },
-    /// Add a VIP on all nodes.
-    #[command(after_help = "\
-Example: haclusterd vip add 10.0.0.101/24 --name api
-
-Exit codes:
-  0  all alive members have the VIP
-  1  refused, or not done within 30 s
-  3  the daemon does not answer")]
-    Add {
-        /// Addresses with prefix length, which move together [default length: 32 or 128]
-        #[arg(required = true, value_name = "IP/LEN", value_parser = config_parser(config::vip_address))]
-        addresses: Vec<IpNet>,
-        /// Name of the VIP [default: its first address]
-        #[arg(long)]
-        name: Option<String>,
-        /// Do not move the VIP to a node with higher priority while its owner is healthy
-        #[arg(long)]
-        no_preempt: bool,
-        /// Delay before a move to a node with higher priority, for example 10s
-        #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "0s")]
-        preempt_delay: Duration,
-        /// Cloud whose API moves the VIP, or none [default: like the first VIP]
-        #[arg(long, value_name = "NAME", value_parser = config_parser(Announce::parse_cloud))]
-        cloud: Option<Announce>,
-        /// arp or bgp [default: like the first VIP]
-        #[arg(long, value_name = "HOW", conflicts_with = "cloud", value_parser = config_parser(Announce::parse))]
-        announce: Option<Announce>,
-        /// Continue even if a host already answers for one of the addresses
-        #[arg(long)]
-        force: bool,
-        /// Only check the change, and show it
-        #[arg(long)]
-        dry_run: bool,
-    },
-    /// Remove a VIP from all nodes.
-    #[command(after_help = "\
-Example: haclusterd vip remove api
-
-Exit codes:
-  0  all alive members have removed the VIP
-  1  refused, or not done within 30 s
-  3  the daemon does not answer")]
-    Remove {
-        /// Name or address, as `haclusterd status` shows it
-        #[arg(add = complete::vips())]
-        name: String,
-        #[command(flatten)]
-        confirmation: Confirmation,
-    },
-}
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -92,10 +26,22 @@ Exit codes:
   0  done
   3  the daemon does not answer")]
     Show,
+    /// Change the cluster settings in an editor.
+    #[command(after_help = "\
+Opens the editor that VISUAL or EDITOR names. Then checks the result, shows the
+changed lines, and applies them on all nodes. If that fails, your text is kept.
+
+Example: haclusterd settings edit
+
+Exit codes:
+  0  all alive members use the new settings, or nothing was changed
+  1  refused, canceled, or not done within 30 s
+  3  the daemon does not answer")]
+    Edit(Confirmation),
     /// Replace the cluster settings on all nodes.
     #[command(after_help = "\
-The file has the sections [cluster] and [[vip]] of the configuration. It replaces
-all VIPs and timers. New timers take effect when a node restarts.
+The file can have [cluster], [[vip]], [[check]], [[hook]] and [mail]. It replaces
+all of them. New timers take effect when a node restarts.
 
 Example: haclusterd settings apply settings.toml
 
@@ -142,75 +88,12 @@ Exit codes:
     },
 }
 
-pub(super) fn vip(command: &VipCommand, paths: &Paths) -> u8 {
-    let socket = &paths.socket;
-    match command {
-        VipCommand::List { output } => {
-            ask::print_or_fail(ask::snapshot(socket, None).map(|snapshot| match output {
-                Output::Json => print::json(&snapshot.vips),
-                _ => status::vips(&snapshot, *output == Output::Wide, print::color()),
-            }))
-        }
-        VipCommand::Add { addresses, name, no_preempt, preempt_delay, cloud, announce, force, dry_run } => {
-            let of_first_vip = || Some(paths.load().ok()?.vips.first()?.announce);
-            let detected = || cloud::detect().map(Announce::Cloud);
-            let announce = cloud.or(*announce).or_else(of_first_vip).or_else(detected).unwrap_or_default();
-            if !announce.is_routed()
-                && let Err(reason) = check_addresses(addresses, paths, *force)
-            {
-                return fail(&reason);
-            }
-            let section =
-                vip_section(name.as_deref(), addresses, !no_preempt, *preempt_delay) + &announce.to_toml();
-            let request = SettingsRequest::Add { section };
-            if *dry_run { ask::print_or_fail(try_change(request, socket)) } else { change(request, socket) }
-        }
-        VipCommand::Remove { name, confirmation } => confirmation
-            .then(&format!("Remove {name} from all nodes, and reset its connections?"), || {
-                change(SettingsRequest::Remove { name: name.clone() }, socket)
-            }),
-    }
-}
-
-/// Refuses an address that another host already uses, unless `force` is set. Warns if this cannot be found out, or if this
-/// host is not in the subnet of the address.
-fn check_addresses(addresses: &[IpNet], paths: &Paths, force: bool) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let (Ok(config), Ok(runtime)) = (paths.load(), runtime) else { return Ok(()) };
-    // On the loopback interface, no other host can answer for the address.
-    let Some(interface) = config.node.interface.filter(|name| name != "lo") else { return Ok(()) };
-    // Addresses of nodes are left to the daemon, which refuses them with a better message.
-    let members =
-        control::snapshot(&paths.socket, ANSWER_TIMEOUT).map(|snapshot| snapshot.members).unwrap_or_default();
-    let is_node = |addr: &IpAddr| members.iter().any(|member| member.address.ip() == *addr);
-    let addrs = addresses.iter().map(IpNet::addr).filter(|addr| !is_node(addr));
-    for addr in addrs {
-        let Vicinity { in_use, near } = match runtime.block_on(checks::vicinity(addr, &interface)) {
-            Ok(found) => found,
-            Err(error) => {
-                print::error(&format!("warning: cannot find out whether another host uses {addr}: {error}"));
-                continue;
-            }
-        };
-        if in_use && !force {
-            return Err(format!(
-                "a host already answers for {addr}: remove the address there, or add the VIP anyway with --force"
-            ));
-        }
-        if !near {
-            print::error(&format!(
-                "warning: this host has no address in the subnet of {addr}: clients in other subnets need a route to it"
-            ));
-        }
-    }
-    Ok(())
-}
-
 pub(super) fn run(command: &Command, socket: &Path) -> u8 {
     match command {
         Command::Show => {
             ask::request_and_print(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)
         }
+        Command::Edit(confirmation) => editor::edit(confirmation, socket).unwrap_or_else(|code| code),
         Command::History { output } => {
             ask::print_or_fail(history(socket).map(|all| render_history(&all, *output)))
         }
@@ -224,7 +107,7 @@ pub(super) fn run(command: &Command, socket: &Path) -> u8 {
 }
 
 /// Has the daemon check a change. Returns the lines that would change.
-fn try_change(request: SettingsRequest, socket: &Path) -> Result<String, u8> {
+pub(super) fn try_change(request: SettingsRequest, socket: &Path) -> Result<String, u8> {
     let old = ask::request_change(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)?;
     let new = ask::request_change(socket, &Request::DryRun(request), ANSWER_TIMEOUT)?;
     Ok(difference(&old, &new) + "dry run: the change is valid on this node, and was not made\n")
@@ -275,7 +158,13 @@ fn render_history(all: &[SettingsVersion], output: Output) -> String {
 fn undo(to: Option<u64>, confirmation: &Confirmation, socket: &Path) -> Result<u8, u8> {
     let all = history(socket)?;
     let present = all.last().ok_or_else(|| fail(&"the cluster settings were never changed"))?;
-    let to = to.unwrap_or(present.version.saturating_sub(1));
+    // Scripts of earlier releases call the settings of `init` version 0.
+    let first =
+        all.first().filter(|first| first.version == 1 && first.text.starts_with(config::SETTINGS_HEADER));
+    let to = to.unwrap_or(present.version.saturating_sub(1)).max(first.map_or(0, |first| first.version));
+    if first == Some(present) {
+        return Err(fail(&"the cluster settings were never changed"));
+    }
     let earlier = all.iter().find(|one| one.version == to);
     let earlier = earlier.ok_or_else(|| {
         fail(&format!("no node that answers has version {to}; see `haclusterd settings history`"))
@@ -286,25 +175,47 @@ fn undo(to: Option<u64>, confirmation: &Confirmation, socket: &Path) -> Result<u
     }))
 }
 
-/// Reads a file. Of a file that is too long, it reads one byte more than the maximum, so that the daemon refuses the text.
+/// Reads a file with cluster settings.
 fn read(file: &Path) -> std::io::Result<String> {
-    let mut text = String::new();
-    File::open(file)?.take(MAX_TEXT as u64 + 1).read_to_string(&mut text)?;
-    Ok(text)
+    let mut bytes = Vec::new();
+    File::open(file)?.take(MAX_TEXT as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > MAX_TEXT {
+        return Err(std::io::Error::other(format!(
+            "longer than {} KiB, the limit for settings",
+            MAX_TEXT >> 10
+        )));
+    }
+    config::decode(bytes).map_err(|_| std::io::Error::other("not a text; save it as UTF-8"))
 }
 
 /// Requests a change of the cluster settings, waits until all alive members use the new version, and returns the exit code.
-fn change(request: SettingsRequest, socket: &Path) -> u8 {
+pub(super) fn change(request: SettingsRequest, socket: &Path) -> u8 {
+    let before =
+        control::snapshot(socket, ANSWER_TIMEOUT).map(|snapshot| remarks(&snapshot)).unwrap_or_default();
+    let checks_before = shared_checks(socket);
     let text = match ask::request_change(socket, &Request::Settings(request), ask::CHANGE_TIMEOUT) {
         Ok(text) => text,
         Err(code) => return code,
     };
-    let is_used_by_all = |snapshot: &Snapshot| {
-        let mut alive = snapshot.members.iter().filter(|member| member.state == MemberState::Alive);
-        alive.all(|member| member.settings_version == snapshot.cluster.settings_version)
-    };
     match ask::wait_until(socket, "all alive members use the new settings", is_used_by_all, || ()) {
-        Ok(Some(_)) => ask::succeed(&text),
+        Ok(Some(snapshot)) => {
+            for remark in remarks(&snapshot).iter().filter(|remark| !before.contains(remark)) {
+                print::error(&printable(remark));
+            }
+            for check in checks_before.difference(&shared_checks(socket)) {
+                let has_it = snapshot.members.iter().filter(|member| {
+                    member.state == MemberState::Alive && member.checks.iter().any(|own| own.name == *check)
+                });
+                let names: Vec<&str> = has_it.map(|member| member.name.as_str()).collect();
+                if !names.is_empty() {
+                    print::error(&format!(
+                        "warning: check {check} stays on {}; remove it from the file there too",
+                        names.join(", ")
+                    ));
+                }
+            }
+            ask::succeed(&text)
+        }
         Ok(None) => fail(&format!(
             "{text} on this node, but not on all alive members after {} s: `haclusterd members` shows which ones, \
              and `haclusterd events` on those nodes shows why",
@@ -312,4 +223,24 @@ fn change(request: SettingsRequest, socket: &Path) -> u8 {
         )),
         Err(code) => code,
     }
+}
+
+/// Whether all alive members use the same version of the cluster settings as this node.
+pub(super) fn is_used_by_all(snapshot: &Snapshot) -> bool {
+    let mut alive = snapshot.members.iter().filter(|member| member.state == MemberState::Alive);
+    alive.all(|member| member.settings_version == snapshot.cluster.settings_version)
+}
+
+/// The names of the checks in the cluster settings.
+fn shared_checks(socket: &Path) -> BTreeSet<String> {
+    match control::ask(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT) {
+        Ok(Response::Done(text)) => config::checks_of(&text).into_iter().map(|(name, _)| name).collect(),
+        _ => BTreeSet::new(),
+    }
+}
+
+/// What a change may cause, such as a program that a node lacks.
+fn remarks(snapshot: &Snapshot) -> Vec<String> {
+    let warnings = snapshot.warnings.iter().map(|text| format!("warning: {text}"));
+    warnings.chain(snapshot.cluster.differences.iter().map(|text| format!("note: {text}"))).collect()
 }

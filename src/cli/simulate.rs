@@ -3,6 +3,7 @@
 use super::print::{self, Output};
 use super::table::{self, Cell, Tone};
 use super::{ANSWER_TIMEOUT, ask};
+use crate::old_names;
 use haclusterd_proto::control::{Forecast, Request, Response};
 use std::path::Path;
 
@@ -41,7 +42,7 @@ pub(super) fn run(args: &Args, socket: &Path) -> u8 {
         Err(code) => return code,
     };
     print::text(&match args.output {
-        Output::Json => print::json(&forecast),
+        Output::Json => print::json(&old_names::json(&forecast)),
         _ => render(&args.down, &forecast, print::color()),
     });
     if forecast.vips.iter().any(|vip| vip.new_owner.is_none()) { UNOWNED } else { 0 }

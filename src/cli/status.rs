@@ -3,8 +3,9 @@
 use super::human::{self, marked, short};
 use super::print::{self, Output, SnapshotArgs};
 use super::table::{self, Cell, Tone, paint, printable};
-use super::{ANSWER_TIMEOUT, no_daemon};
-use crate::io::control;
+use super::{ANSWER_TIMEOUT, absent, no_daemon};
+use crate::io::api::control;
+use haclusterd_proto::Level;
 use haclusterd_proto::control::{
     Cluster, Event, Finishing, Health, Member, MemberState, Mode, Snapshot, Vip, VipState,
 };
@@ -16,6 +17,15 @@ use std::path::Path;
 const HEADER: [&str; 8] = ["VIP", "OWNER", "STATE", "ADDRESSES", "IF", "SINCE", "LEASE", "NEXT"];
 /// Further columns of `-o wide`.
 const WIDE_HEADER: [&str; 2] = ["TERM", "ID"];
+/// A column's header, and the text of its cell. `None`: the VIP does not have the key.
+type Key = (&'static str, fn(&Vip) -> Option<String>);
+/// Further columns, each of which is shown if a VIP has that key.
+pub(super) const KEYS: [Key; 4] = [
+    ("CHECKS", |vip| Some(list(vip.checks.as_ref()?).unwrap_or("none".into()))),
+    ("ROLE", |vip| vip.role.clone()),
+    ("PREFER", |vip| list(&vip.prefer)),
+    ("ONLY", |vip| list(&vip.only)),
+];
 /// Number of recent events in the table. `-o wide` and `-o json` show all events that the daemon has in memory.
 const MAX_EVENTS: usize = 5;
 /// Number of problems that are shown without `-o wide`.
@@ -44,8 +54,10 @@ pub struct Args {
 
 pub fn run(args: &Args, socket: &Path) -> u8 {
     let output = args.snapshot.output;
-    args.snapshot
-        .watch(|| control::snapshot(socket, ANSWER_TIMEOUT).map(|snapshot| formatted(&snapshot, output)));
+    args.snapshot.watch(|| {
+        let snapshot = control::snapshot(socket, ANSWER_TIMEOUT).map_err(|error| absent::describe(&error));
+        snapshot.map(|snapshot| formatted(&snapshot, output))
+    });
     let snapshot = match control::snapshot(socket, ANSWER_TIMEOUT) {
         Ok(snapshot) => snapshot,
         Err(error) => return no_daemon(&error),
@@ -95,7 +107,9 @@ pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
         + &problems(&health, wide)
         + "\n"
         + &summary(snapshot, wide, color)
+        + &releases(snapshot)
         + &vips(snapshot, wide, color);
+    out.extend(snapshot.cluster.differences.iter().map(|text| format!("note: {}\n", printable(text))));
     for vip in &snapshot.vips {
         out.extend(describe_cloud(vip).map(|text| format!("{}: {text}\n", vip.name)));
         for finishing in &vip.finishing {
@@ -171,6 +185,23 @@ fn summary(snapshot: &Snapshot, wide: bool, color: bool) -> String {
     format!("cluster {id}  {members}  {}  mode {}: {protection}\n", voters(cluster, color), cluster.mode)
 }
 
+/// The members' releases and the cluster's level. Empty while there is one release, and a rollback to any other is possible.
+fn releases(snapshot: &Snapshot) -> String {
+    let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for member in &snapshot.members {
+        if !member.version.is_empty() && member.state != MemberState::Left {
+            names.entry(&member.version).or_default().push(&member.name);
+        }
+    }
+    let level = snapshot.cluster.level;
+    if names.len() < 2 && level == Level::FIRST {
+        return String::new();
+    }
+    let all: Vec<String> =
+        names.iter().map(|(version, names)| format!("{version} ({})", names.join(", "))).collect();
+    format!("releases {}  the cluster needs level {level}\n", printable(&all.join(", ")))
+}
+
 fn voters(cluster: &Cluster, color: bool) -> String {
     let (contact, voters, need) = (cluster.voters_in_contact, cluster.voters.len(), cluster.quorum);
     if cluster.mode == Mode::Joining {
@@ -189,12 +220,20 @@ pub(super) fn vips(snapshot: &Snapshot, wide: bool, color: bool) -> String {
         return "no VIP is configured on this node\n".into();
     }
     let more = if wide { WIDE_HEADER.as_slice() } else { &[] };
-    let mut rows = vec![HEADER.iter().chain(more).chain(&["WHY"]).map(Cell::from).collect()];
-    rows.extend(snapshot.vips.iter().map(|vip| row(vip, wide)));
+    let is_used = |(_, text): &Key| snapshot.vips.iter().any(|vip| text(vip).is_some());
+    let keys: Vec<Key> = KEYS.into_iter().filter(is_used).collect();
+    let header = HEADER.iter().chain(more).chain(keys.iter().map(|(header, _)| header)).chain(&["WHY"]);
+    let mut rows = vec![header.map(Cell::from).collect()];
+    rows.extend(snapshot.vips.iter().map(|vip| row(vip, wide, &keys)));
     table::render(&rows, color)
 }
 
-fn row(vip: &Vip, wide: bool) -> Vec<Cell> {
+/// The names with commas. `None`: there are none.
+fn list(names: &[String]) -> Option<String> {
+    (!names.is_empty()).then(|| names.join(","))
+}
+
+fn row(vip: &Vip, wide: bool, keys: &[Key]) -> Vec<Cell> {
     let tone = match vip.state {
         VipState::Active => Tone::Good,
         VipState::Moving => Tone::Warn,
@@ -214,6 +253,7 @@ fn row(vip: &Vip, wide: bool) -> Vec<Cell> {
     if wide {
         row.extend([vip.term.to_string().into(), (&vip.id).into()]);
     }
+    row.extend(keys.iter().map(|(_, text)| Cell::from(text(vip).unwrap_or_default())));
     row.push((&vip.reason).into());
     row
 }
@@ -316,6 +356,16 @@ VIP               OWNER  STATE     ADDRESSES         IF    SINCE  LEASE  NEXT  W
     }
 
     #[test]
+    fn keys_that_choose_the_owner_have_columns() {
+        assert_eq!(vips(&sample::own_checks(), false, false), "\
+VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  CHECKS   ROLE     PREFER   ONLY     WHY
+web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   lb2   nginx    -        -        -        priority 150 > 100
+api  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   -     haproxy  -        lb2,lb1  lb1,lb2  priority 150 > 100
+db   lb2    active  10.0.0.100/24 +1  eth0  4d2h   0.4s   -     -        primary  -        -        priority 150 > 100
+");
+    }
+
+    #[test]
     fn no_vip_and_no_voters_yet() {
         let mut snapshot = sample::three_nodes();
         snapshot.vips.clear();
@@ -391,5 +441,24 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
         let mut snapshot = sample::three_nodes();
         snapshot.members[2].state = MemberState::Left;
         assert_eq!(exit_code(&snapshot), OK);
+    }
+
+    #[test]
+    fn restart_of_nginx_is_suggested_unless_its_log_disk_has_failed() {
+        use haclusterd_proto::control::Health;
+        for (reason, fix) in [
+            ("nginx: the log disk at /var/log is read-only", "haclusterd check --run"),
+            ("nginx: the log disk does not answer within 1s", "haclusterd check --run"),
+            ("nginx: http://127.0.0.1/disk answers with 500", "systemctl restart nginx"),
+        ] {
+            let mut snapshot = Snapshot { health: None, ..sample::three_nodes() };
+            let member = &mut snapshot.members[1];
+            member.health = Health::Failed;
+            member.reason = reason.into();
+            member.checks[0].health = Health::Failed;
+            member.checks[0].reason = reason.into();
+            let suggested = snapshot.summary().problems.remove(0).fix.unwrap();
+            assert!(suggested.ends_with(fix), "{reason}: {suggested}");
+        }
     }
 }

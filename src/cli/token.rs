@@ -1,14 +1,19 @@
 //! `haclusterd token`: join tokens.
 
+mod stopped;
+
 use super::table::{self, Cell};
 use super::{Paths, ask, human, print, voter};
 use crate::config::{self, Kind};
+use crate::io::api::control;
+use crate::io::cluster::state;
 use clap::Subcommand;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{Request, Response, Snapshot, TokenRequest, TokenSummary};
 use haclusterd_proto::token::{Token, TokenId};
 use std::path::Path;
 use std::time::Duration;
+use stopped::Stopped;
 
 const HEADER: [&str; 6] = ["ID", "STATE", "USES", "NODE", "ROLE", "EXPIRES"];
 
@@ -16,6 +21,9 @@ const HEADER: [&str; 6] = ["ID", "STATE", "USES", "NODE", "ROLE", "EXPIRES"];
 pub(super) enum Command {
     /// Create a join token, and print the command that a new node runs with it.
     #[command(after_help = "\
+A node that can decide alone needs no daemon for this: the only voter, or one of
+two. The token can then be used once its daemon runs.
+
 Example: haclusterd token create --node lb2
 
 Exit codes:
@@ -37,6 +45,8 @@ Exit codes:
     },
     /// Revoke a join token. Nodes that joined with it stay members.
     #[command(after_help = "\
+This needs a running daemon if another voter knows the token.
+
 Example: haclusterd token revoke ID
 
 Exit codes:
@@ -52,7 +62,7 @@ Exit codes:
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct Create {
     /// How long the token is valid
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = super::config_parser(humantime::parse_duration))]
     ttl: Duration,
     /// Number of nodes that can join with it
     #[arg(long, value_name = "N", default_value_t = 1)]
@@ -61,7 +71,7 @@ pub(super) struct Create {
     #[arg(long, value_name = "NAME", value_parser = super::config_parser(config::name))]
     node: Option<String>,
     /// Role of the new node: member or witness
-    #[arg(long, default_value = "member")]
+    #[arg(long, default_value = "member", value_parser = super::config_parser(str::parse::<Role>))]
     role: Role,
     /// First remove this lost node, and let a host join with its name and role
     #[arg(long, value_name = "NAME", conflicts_with_all = ["ttl", "node", "uses", "role", "quiet"], add = super::complete::nodes())]
@@ -74,15 +84,23 @@ pub(super) struct Create {
 }
 
 pub(super) fn run(command: &Command, paths: &Paths) -> u8 {
-    let revoke = |id| {
-        ask::request_change(&paths.socket, &Request::Tokens(TokenRequest::Revoke { id }), ask::CHANGE_TIMEOUT)
-    };
     let result = match command {
         Command::Create(args) => create(args, paths),
-        Command::List { output } => tokens(&paths.socket).map(|tokens| list(&tokens, *output)),
-        Command::Revoke { id } => revoke(*id).map(|text| text + "\n"),
+        Command::List { output } => {
+            let tokens = Stopped::find(paths).map_or_else(|| tokens(&paths.socket), |node| Ok(node.list()));
+            tokens.map(|tokens| list(&tokens, *output))
+        }
+        Command::Revoke { id } => change(paths, TokenRequest::Revoke { id: *id }).map(|text| text + "\n"),
     };
     ask::print_or_fail(result)
+}
+
+/// Has the daemon make a change, or makes it in the state directory. Returns the answer.
+fn change(paths: &Paths, request: TokenRequest) -> Result<String, u8> {
+    match Stopped::find(paths) {
+        Some(node) => node.change(request).map_err(|error| super::fail(&error)),
+        None => ask::request_change(&paths.socket, &Request::Tokens(request), ask::CHANGE_TIMEOUT),
+    }
 }
 
 /// Has the cluster create a token.
@@ -115,16 +133,21 @@ fn create(args: &Create, paths: &Paths) -> Result<String, u8> {
     }
     let Create { ttl, uses, node, role, quiet, .. } = args;
     let wanted = TokenRequest::Create { ttl_s: ttl.as_secs(), uses: *uses, node: node.clone(), role: *role };
-    let token = request(&paths.socket, wanted)?;
+    let token: Token = change(paths, wanted)?.parse().map_err(|error| super::fail(&error))?;
     if *quiet {
         return Ok(format!("{token}\n"));
     }
     let config = paths.load().map_err(|error| super::fail(&error))?;
     // This node may be a witness.
-    let members = ask::snapshot(&paths.socket, None)?.members;
+    let members = control::snapshot(&paths.socket, super::ANSWER_TIMEOUT)
+        .map(|snapshot| snapshot.members)
+        .unwrap_or_default();
     let nginx = config.checks.iter().any(|check| matches!(check.kind, Kind::Nginx(_)))
         || members.iter().flat_map(|member| &member.checks).any(|check| check.name == "nginx");
-    Ok(instructions(args, &token, config.node.listen, nginx))
+    // The new node gets the checks of the cluster settings anyway.
+    let shared = state::load_settings(&paths.state_dir)
+        .is_some_and(|settings| config::checks_of(&settings.text).iter().any(|(_, kind)| kind == "nginx"));
+    Ok(instructions(args, &token, config.node.listen, nginx && !shared))
 }
 
 /// The role of a member. A voter is also known if this daemon has never been in contact with it.
@@ -137,14 +160,15 @@ fn role_of(name: &String, snapshot: &Snapshot) -> Option<Role> {
         .then_some(Role::Member))
 }
 
-/// Returns the command that joins with `token`. It includes `--nginx` if other nodes check nginx too.
+/// Returns the command that joins with `token`. `nginx`: it needs `--nginx`.
 fn instructions(args: &Create, token: &Token, member: std::net::SocketAddr, nginx: bool) -> String {
     let name = args.node.as_ref().map(|name| format!(" --name {name}")).unwrap_or_default();
     // The new host is probably set up like this one.
     let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
-    let has_unit = ["/run/systemd/system", "/usr/lib/systemd/system/haclusterd.service"]
-        .iter()
-        .all(|path| Path::new(path).exists());
+    let has_unit = Path::new("/run/systemd/system").exists()
+        && ["/etc", "/usr/local/lib", "/usr/lib", "/lib"]
+            .iter()
+            .any(|root| Path::new(root).join("systemd/system/haclusterd.service").exists());
     let start = if has_unit { format!(" && {sudo}systemctl start haclusterd") } else { String::new() };
     let role = match args.role {
         Role::Member if nginx => " --nginx",

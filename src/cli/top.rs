@@ -2,7 +2,7 @@
 
 use super::table::{Tone, printable};
 use super::{ANSWER_TIMEOUT, ask, explain, fail, human, members, status};
-use crate::io::control;
+use crate::io::api::control;
 use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -179,7 +179,7 @@ impl View {
             .iter()
             .map(|event| format!("{:>5}  {}\n", human::duration(event.age_ms), printable(&event.text)));
         let (title, text) = match snapshot.vips.get(self.vip).filter(|_| self.explains) {
-            Some(vip) => ("Explanation", explain::render(vip, &snapshot.members, false)),
+            Some(vip) => ("Explanation", explain::render(vip, snapshot, false)),
             None => ("Events of this node", events.collect()),
         };
         frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }).block(section(title)), details);

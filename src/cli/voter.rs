@@ -3,9 +3,10 @@
 
 use super::prompt::{self, Confirmation};
 use super::{ANSWER_TIMEOUT, ask, complete, fail, no_daemon, print};
-use crate::io::control;
+use crate::io::api::control;
 use clap::Subcommand;
-use haclusterd_proto::control::{Cluster, Member, MemberState, Mode, Request, VoterRequest};
+use haclusterd_proto::Level;
+use haclusterd_proto::control::{Cluster, Member, MemberState, Mode, Request, Snapshot, VoterRequest};
 use std::path::Path;
 
 #[derive(Debug, Subcommand)]
@@ -160,6 +161,19 @@ pub(super) fn remove(args: &Remove, socket: &Path) -> u8 {
     })
 }
 
+/// Like [`remove`] without `--force`, but fails if the node has left the cluster: its name is already free.
+pub(super) fn release_name(args: &Remove, socket: &Path) -> u8 {
+    let members = match ask::snapshot(socket, None) {
+        Ok(snapshot) => snapshot.members,
+        Err(code) => return code,
+    };
+    let named: Vec<&Member> = members.iter().filter(|member| member.name == args.name).collect();
+    if !named.is_empty() && named.iter().all(|member| member.state == MemberState::Left) {
+        return fail(&format!("the name {} is already free: that node is no longer a member", args.name));
+    }
+    remove(&Remove::named(&args.name, &args.answers), socket)
+}
+
 /// Whether the node is one of two voters and has failed. If only its network has failed, it still owns its VIPs, and no program
 /// can find that out.
 fn needs_confirmation(name: &str, socket: &Path) -> bool {
@@ -199,8 +213,23 @@ fn describe(cluster: &Cluster) -> String {
     text
 }
 
+/// At the first level, a lost voter that returns can undo a recovery. Returns what prevents that.
+fn after_recovery(before: &Cluster, after: &Cluster) -> Option<String> {
+    let lost = before.voters.iter().filter(|name| !after.voters.contains(name));
+    let commands: String = lost.map(|name| format!("  haclusterd remove {name} --powered-off\n")).collect();
+    (after.level < Level::RECOVERIES && !commands.is_empty()).then(|| {
+        format!(
+            "This cluster has level {}, so the lost hosts could undo the recovery if they start again. Remove them now, and \
+             later run `haclusterd reset` on them and join them again:\n{commands}",
+            after.level
+        )
+    })
+}
+
 /// Requests a change, waits until it is done, and returns the exit code.
 fn change(socket: &Path, request: VoterRequest) -> u8 {
+    let is_recovery = matches!(request, VoterRequest::Recover { .. });
+    let before = if is_recovery { control::snapshot(socket, ANSWER_TIMEOUT).ok() } else { None };
     let text = match ask::request_change(socket, &Request::Voters(request), ANSWER_TIMEOUT) {
         Ok(text) => text,
         Err(code) => return code,
@@ -211,8 +240,13 @@ fn change(socket: &Path, request: VoterRequest) -> u8 {
         |snapshot| snapshot.cluster.voters_change.is_none(),
         || (),
     ) {
-        Ok(Some(snapshot)) => {
-            print::text(&format!("{text}\n{}", describe(&snapshot.cluster)));
+        Ok(Some(Snapshot { cluster: Cluster { voters_change_canceled: Some(why), .. }, .. })) => {
+            fail(&format!("{why}; see `haclusterd status`, and then repeat the command"))
+        }
+        Ok(Some(Snapshot { cluster, .. })) => {
+            let advice =
+                before.and_then(|before| after_recovery(&before.cluster, &cluster)).unwrap_or_default();
+            print::text(&format!("{text}\n{}{advice}", describe(&cluster)));
             0
         }
         Ok(None) => fail(&format!(

@@ -1,7 +1,8 @@
 //! How the network learns which host has a VIP: the keys `cloud` and `announce`.
 
 use super::error::Fault;
-use super::{Route, Vip, routing};
+use super::write::text_line;
+use super::{Route, Vip, key, routing};
 use haclusterd_proto::Term;
 use haclusterd_proto::cloud::Cloud;
 use std::net::IpAddr;
@@ -57,9 +58,9 @@ impl Announce {
     pub fn to_toml(self) -> String {
         match self {
             Announce::Arp => String::new(),
-            Announce::NoCloud => "cloud = \"none\"\n".into(),
-            Announce::Cloud(cloud) => format!("cloud = \"{}\"\n", cloud.as_str()),
-            Announce::Bgp => "announce = \"bgp\"\n".into(),
+            Announce::NoCloud => text_line(key::CLOUD, "none"),
+            Announce::Cloud(cloud) => text_line(key::CLOUD, cloud.as_str()),
+            Announce::Bgp => text_line(key::ANNOUNCE, "bgp"),
         }
     }
 }

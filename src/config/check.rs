@@ -182,6 +182,16 @@ impl StatusSet {
 }
 
 impl Kind {
+    /// The configured address that the check connects to, if it has one.
+    pub(super) fn target(&self) -> Option<SocketAddr> {
+        match self {
+            Kind::Http(http) => Some(http.url.address),
+            Kind::Nginx(nginx) => nginx.request.as_ref().map(|http| http.url.address),
+            Kind::Tcp(address) | Kind::Udp(Udp { address, .. }) => Some(*address),
+            _ => None,
+        }
+    }
+
     /// The value of the key `kind`.
     #[must_use]
     pub fn word(&self) -> &'static str {

@@ -1,58 +1,91 @@
 //! A digest of everything that must be the same on all nodes, so that nodes can compare their configurations.
 
-use super::{Config, Vip};
+use super::{Cluster, Config, Vip};
+use crate::engine::time::Timers;
+use haclusterd_proto::Level;
 use ipnet::IpNet;
 use std::fmt::Write;
 
 impl Config {
-    /// Equal on two nodes if they have the same VIP addresses, preemption, timers, number of voters and rules for failed
-    /// checks. Names, interfaces and the gateway are left out, because they may differ between hosts.
+    /// Equal on two nodes if they have the same VIP addresses, preemption, placement, timers, number of voters and rules
+    /// for failed checks. Names, interfaces and the gateway are left out, because they may differ between hosts.
     #[must_use]
     pub fn digest(&self) -> u64 {
         let digest = ring::digest::digest(&ring::digest::SHA256, self.canonical().as_bytes());
         digest.as_ref().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 
+    /// The hashed text. Other releases must get the same one, so a value that is left out stays out, and a new
+    /// key adds nothing while it has its default.
     fn canonical(&self) -> String {
-        let timers = self.cluster.timers;
+        let Cluster {
+            voters_max,
+            strict_pair,
+            timers: Timers { advert, lease },
+            strict_health,
+            release_if_all_failed,
+            level,
+            gateway: _,
+            managed_from: _,
+        } = self.cluster;
+        let (advert, lease) = (advert.as_micros(), lease.as_micros());
         let mut text = format!(
-            "haclusterd configuration v1\nvoters_max {}\nadvert_us {}\nlease_us {}\n",
-            self.cluster.voters_max,
-            timers.advert.as_micros(),
-            timers.lease.as_micros()
+            "haclusterd configuration v1\nvoters_max {voters_max}\nadvert_us {advert}\nlease_us {lease}\n"
         );
-        if self.cluster.strict_pair {
+        if strict_pair {
             text.push_str("on_minority release\n");
         }
-        if !self.cluster.strict_health {
+        if !strict_health {
             text.push_str("strict_health false\n");
         }
-        if self.cluster.release_if_all_failed {
+        if release_if_all_failed {
             text.push_str("all_failed release\n");
+        }
+        if level > Level::FIRST {
+            let _ = writeln!(text, "level {level}");
         }
         let mut vips: Vec<String> = self.vips.iter().map(canonical_vip).collect();
         vips.sort_unstable();
-        vips.iter().for_each(|vip| text.push_str(vip));
-        text
+        text + &vips.concat()
     }
 }
 
 fn canonical_vip(vip: &Vip) -> String {
-    let mut addresses: Vec<IpNet> = vip.addresses.iter().map(|address| address.net).collect();
-    addresses.sort_unstable();
+    let Vip {
+        addresses,
+        preempt,
+        preempt_delay,
+        balance,
+        finish,
+        announce,
+        placement,
+        // Each host has its own.
+        priority: _,
+        // These do not affect which node owns the VIP.
+        name: _,
+        routes: _,
+        rules: _,
+        interface: _,
+        has_own_interface: _,
+        find_interface: _,
+        announce_refresh: _,
+        notify: _,
+        // No key of a `[[vip]]` sets these.
+        id: _,
+        excluded: _,
+        virtual_mac: _,
+    } = vip;
+    let mut nets: Vec<IpNet> = addresses.iter().map(|address| address.net).collect();
+    nets.sort_unstable();
     let mut text = "vip".to_owned();
-    for address in addresses {
-        let _ = write!(text, " {address}");
+    text.extend(nets.iter().map(|net| format!(" {net}")));
+    let _ = write!(text, " preempt {preempt} delay_us {}", preempt_delay.as_micros());
+    text.extend(balance.iter().map(|port| format!(" balance {port}")));
+    let _ = writeln!(text, " finish_us {}", finish.as_micros());
+    if announce.is_routed() {
+        text += &announce.to_toml();
     }
-    let _ = write!(text, " preempt {} delay_us {}", vip.preempt, vip.preempt_delay.as_micros());
-    for port in &vip.balance {
-        let _ = write!(text, " balance {port}");
-    }
-    let _ = writeln!(text, " finish_us {}", vip.finish.as_micros());
-    if vip.announce.is_routed() {
-        text += &vip.announce.to_toml();
-    }
-    text
+    text + &placement.sorted().to_toml()
 }
 
 #[cfg(test)]
@@ -89,6 +122,9 @@ mod tests {
             "[cluster]\nprofile = 'wan'\n[[vip]]\naddresses = ['10.0.0.9']",
             "[cluster]\nstrict_health = false\n[[vip]]\naddresses = ['10.0.0.9']",
             "[cluster]\nvoters_max = 5\n[[vip]]\naddresses = ['10.0.0.9']",
+            "[cluster]\non_minority = 'release'\n[[vip]]\naddresses = ['10.0.0.9']",
+            "[cluster]\nall_failed = 'release'\n[[vip]]\naddresses = ['10.0.0.9']",
+            "[cluster]\nlevel = 2\n[[vip]]\naddresses = ['10.0.0.9']",
             "",
         ] {
             assert_ne!(base, digest(other), "{other}");

@@ -98,6 +98,11 @@ impl<'t> Problems<'t> {
         self.found.push((at, key.into(), fault));
     }
 
+    /// Whether a mistake was added.
+    pub(super) fn exist(&self) -> bool {
+        !self.found.is_empty()
+    }
+
     /// Returns the value if it exists and no mistake was added.
     pub(super) fn into_result<T>(mut self, value: Option<T>) -> Result<T, ConfigError> {
         if let (Some(value), true) = (value, self.found.is_empty()) {
@@ -122,11 +127,28 @@ impl<'t> Problems<'t> {
     }
 }
 
+/// The text of a file as editors save it: UTF-8, or UTF-16 with a byte order mark. The mark is left out.
+///
+/// # Errors
+/// If the bytes are neither.
+pub fn decode(bytes: Vec<u8>) -> Result<String, std::string::FromUtf8Error> {
+    let unit: Option<fn([u8; 2]) -> u16> = match bytes[..] {
+        [0xff, 0xfe, ..] => Some(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => Some(u16::from_be_bytes),
+        _ => None,
+    };
+    let wide = unit.filter(|_| bytes.len().is_multiple_of(2)).and_then(|unit| {
+        String::from_utf16(&bytes.chunks(2).map(|pair| unit([pair[0], pair[1]])).collect::<Vec<_>>()).ok()
+    });
+    let text = wide.map_or_else(|| String::from_utf8(bytes), Ok)?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
 /// Reads the whole file.
 ///
 /// # Errors
 /// The file cannot be read, is larger than [`MAX_BYTES`], or is not UTF-8.
-pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
+pub fn read(path: &Path) -> Result<String, ConfigError> {
     let unreadable = |error| ConfigError::Unreadable { path: path.into(), error };
     let file = std::fs::File::open(path).map_err(unreadable)?;
     let mut bytes = Vec::new();
@@ -135,7 +157,7 @@ pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
         let what = format!("larger than {} MiB, the limit for a configuration", MAX_BYTES >> 20);
         return Err(unreadable(std::io::Error::other(what)));
     }
-    String::from_utf8(bytes).map_err(|error| {
+    decode(bytes).map_err(|error| {
         let valid =
             String::from_utf8_lossy(&error.as_bytes()[..error.utf8_error().valid_up_to()]).into_owned();
         let mut problems = Problems::new(&valid, path);

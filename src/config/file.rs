@@ -59,7 +59,7 @@ pub fn set_priority<T, E>(
     let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
     // A symbolic link is kept, and the file that it points to is replaced.
     let file = path.canonicalize().map_err(|error| failed(&error))?;
-    let before = fs::read_to_string(&file).map_err(|error| failed(&error))?;
+    let before = super::read(&file).map_err(|error| error.to_string())?;
     replace_config(&file, &with_priority(&before, priority).map_err(|error| failed(&error.message()))?)?;
     let result = reload();
     if result.is_err() {

@@ -6,15 +6,21 @@
 mod announce;
 mod check;
 mod digest;
+pub mod edit;
 mod error;
 pub mod file;
 pub mod hooks;
+mod interfaces;
 pub mod keepalived;
+pub mod key;
+pub mod level;
 mod parse;
 mod place;
+mod placement;
 mod routing;
 pub mod service;
 pub mod settle;
+pub mod show;
 mod source;
 mod vrrp;
 mod write;
@@ -24,19 +30,23 @@ pub use check::{
     Check, Counting, Gateway, Http, Kind, Method, Nginx, Process, Programs, Restart, Script, StatusSet, Udp,
     Url,
 };
-pub use error::{ConfigError, Fault, Problem};
-pub use parse::values::{address, interface, name, node_address, priority, url, vip_address};
+pub use error::{ConfigError, Fault, Problem, decode, read};
+pub use interfaces::interface_near;
+pub use parse::settled::{cluster_and_vips, counterparts, is_readable};
+pub use parse::shared::checks_of;
+pub use parse::values::{address, as_typed, interface, name, node_address, priority, url, vip_address};
 pub use place::Address;
+pub use placement::Placement;
 pub use routing::{Action, Hop, Preference, Route, RouteKind, Rule};
 pub use source::Source;
 pub use vrrp::{Hmac, VirtualMac, Vrrp};
-pub use write::{NewNode, vip_section};
+pub use write::{NewNode, SETTINGS_HEADER, vip_section};
 
 use crate::engine::time::Timers;
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::service::{Protocol, Target};
 use haclusterd_proto::settings::Settings;
-use haclusterd_proto::{AddrId, Priority, Role, VipId};
+use haclusterd_proto::{AddrId, Level, Priority, Role, VipId};
 use hooks::{Fifo, Group, Hook, Mail, Notify};
 use service::{Ipvs, Service};
 use std::net::{IpAddr, SocketAddr};
@@ -46,6 +56,12 @@ use std::time::Duration;
 
 /// UDP port of a node whose address names none.
 pub const DEFAULT_PORT: u16 = 7946;
+
+/// The directory of the programs that the cluster settings may name: `programs`, beside the configuration file.
+#[must_use]
+pub fn programs_beside(file: &Path) -> PathBuf {
+    std::path::absolute(file).unwrap_or_else(|_| file.into()).with_file_name("programs")
+}
 
 /// A valid configuration of this node: its file, combined with the cluster settings if there are any.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,8 +84,10 @@ pub struct Config {
     pub web: Option<Web>,
     /// Version of the cluster settings, which replace the file's `[cluster]` and `[[vip]]`. 0: there are none.
     pub settings: u64,
-    /// True if the file's `[cluster]` or `[[vip]]` differ from the cluster settings, and are therefore ignored.
-    pub differs_from_settings: bool,
+    /// A warning for each part of the cluster settings that this host cannot provide, such as a program.
+    pub lacks: Vec<String>,
+    /// Notify programs that the cluster settings name for a VIP. They do not run, because any member could choose them.
+    pub withheld: Vec<(VipId, Notify)>,
     /// New timers of the cluster settings that take effect at the next start. `None`: the timers have not changed.
     pub later: Option<Timers>,
 }
@@ -89,11 +107,13 @@ pub struct Web {
 pub struct Node {
     pub name: String,
     pub listen: SocketAddr,
+    /// This host's address on another network. Nodes that both have one talk over both networks.
+    pub second_listen: Option<SocketAddr>,
     pub role: Role,
     pub priority: Priority,
     /// Interface of VIPs that name none themselves.
     pub interface: Option<String>,
-    /// Nodes to contact at start, besides those already known.
+    /// Addresses to contact, besides those already known.
     pub seeds: Vec<SocketAddr>,
     /// Run the threads that renew leases with real-time priority, before other work on this host.
     pub realtime: bool,
@@ -117,6 +137,8 @@ pub struct Cluster {
     pub release_if_all_failed: bool,
     /// Names of the nodes that may change the cluster. Empty: all.
     pub managed_from: Vec<String>,
+    /// The level whose rules the cluster uses. All members must have it.
+    pub level: Level,
 }
 
 /// Addresses that always move together: a `[[vip]]`, or the addresses of a `[[vrrp]]`.
@@ -133,6 +155,10 @@ pub struct Vip {
     pub rules: Vec<Rule>,
     /// Interface of the addresses that name none themselves. `None` only on a witness, which owns no VIP.
     pub interface: Option<String>,
+    /// The node's file names the interface in the VIP's own table.
+    pub has_own_interface: bool,
+    /// `[[vip]]` only: each node uses its interface with the VIP's subnet, unless its file names one for the VIP.
+    pub find_interface: bool,
     /// Interface with the virtual MAC on top of `interface`, if the addresses are on one.
     pub virtual_mac: Option<VirtualMac>,
     pub preempt: bool,
@@ -145,6 +171,10 @@ pub struct Vip {
     pub balance: Vec<u16>,
     /// `[[vip]]` only.
     pub announce: Announce,
+    /// `[[vip]]` only.
+    pub placement: Placement,
+    /// `[[vip]]` only: this node's base priority for the VIP. `None`: `node.priority`.
+    pub priority: Option<Priority>,
     pub notify: Notify,
 }
 
@@ -181,14 +211,36 @@ impl Config {
                 router.vip.name
             )
         };
-        let differs = self.differs_from_settings.then(|| {
-            format!(
-                "[cluster] or [[vip]] differ from the cluster settings, version {}, and are ignored; remove them from \
-                 this file, or change the cluster settings with `haclusterd vip` or `haclusterd settings`",
-                self.settings
-            )
-        });
-        unencrypted.map(password).chain(self.unused_notifications()).chain(differs).collect()
+        let warnings =
+            unencrypted.map(password).chain(self.checks_of_vips()).chain(self.named_checks_advice());
+        warnings.chain(self.unused_notifications()).chain(self.unknown_vips_of_hooks()).collect()
+    }
+
+    /// Warnings about hooks that name a VIP which does not exist. The cluster settings may add it later.
+    fn unknown_vips_of_hooks(&self) -> Vec<String> {
+        let known: Vec<String> = self.all_vips().map(|vip| vip.name.clone()).collect();
+        let named = self.hooks.iter().flat_map(|hook| hook.vips.iter().flatten().map(move |vip| (hook, vip)));
+        let warning = |(hook, vip): (&Hook, &String)| {
+            let fault = parse::hooks::known_vip(vip, &known).err()?;
+            Some(format!("hook {}: vips: {fault}", hook.name))
+        };
+        named.filter_map(warning).collect()
+    }
+
+    /// Warnings about checks that connect to a VIP.
+    fn checks_of_vips(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for check in &self.checks {
+            let Some(ip) = check.kind.target().map(|target| target.ip()) else { continue };
+            if self.all_vips().flat_map(Vip::all).any(|address| address.ip() == ip) {
+                warnings.push(format!(
+                    "check {}: {ip} is a VIP, so all nodes check its owner, and fail together with it; use an \
+                     address of this host, such as 127.0.0.1; for HTTP, set host to the site's name",
+                    check.name
+                ));
+            }
+        }
+        warnings
     }
 
     /// Warnings about groups without members, and about `smtp_alert` without a mail server.
@@ -222,7 +274,7 @@ impl Config {
                 && vip.notify.master.is_none()
                 && !has_hook(vip)
         };
-        let place = if self.settings > 0 { "with `haclusterd settings`" } else { "on all nodes" };
+        let place = if self.settings > 0 { "with `haclusterd settings edit`" } else { "on all nodes" };
         let warning = |vip: &Vip| {
             format!(
                 "this host runs on {cloud}, where ARP does not move {}: add cloud = \"{}\" to its [[vip]] {place}, or cloud = \"none\" \
@@ -265,6 +317,7 @@ impl Config {
             ("cluster.lease", timers),
             ("node.name", old.name != new.name),
             ("node.listen", old.listen != new.listen),
+            ("node.second_listen", old.second_listen != new.second_listen),
             ("node.role", old.role != new.role),
             ("node.realtime", old.realtime != new.realtime),
         ]

@@ -24,6 +24,12 @@ impl Address {
     pub fn ip(&self) -> IpAddr {
         self.net.addr()
     }
+
+    /// Whether it has `dev` or a label.
+    #[must_use]
+    pub fn is_placed(&self) -> bool {
+        self.interface.is_some() || self.label.is_some()
+    }
 }
 
 /// As in the configuration file.

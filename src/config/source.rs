@@ -1,6 +1,6 @@
 //! The file that the daemon's configuration comes from: a haclusterd.toml or a keepalived.conf.
 
-use super::keepalived::{self, Node};
+use super::keepalived::{self, Node, Tolerated};
 use super::{Config, ConfigError, error};
 use haclusterd_proto::settings::Settings;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ pub enum Source {
         path: PathBuf,
         id: String,
         node: Node,
+        tolerated: Tolerated,
     },
 }
 
@@ -22,6 +23,16 @@ impl Source {
         match self {
             Source::Toml(path) | Source::Keepalived { path, .. } => path,
         }
+    }
+
+    /// The same file as a new process reads it: that one tolerates the refused lines that it finds at its own start.
+    #[must_use]
+    pub fn for_next_start(&self) -> Source {
+        let mut source = self.clone();
+        if let Source::Keepalived { tolerated, .. } = &mut source {
+            *tolerated = Tolerated::default();
+        }
+        source
     }
 
     /// Reads the file. Returns an empty text for a keepalived.conf: [`Source::parse`] reads it each time, because it can
@@ -44,7 +55,7 @@ impl Source {
                 let advice = config.advice();
                 (config, advice)
             }),
-            Source::Keepalived { path, id, node } => keepalived::load(path, id, node),
+            Source::Keepalived { path, id, node, tolerated } => keepalived::load(path, id, node, tolerated),
         }
     }
 }

@@ -1,24 +1,43 @@
 //! Writes the configuration files of `haclusterd init` and `haclusterd join`, with comments for the operator.
 
-use super::parse::values::show;
-use super::{Address, Announce, Config, Vip};
-use haclusterd_proto::{Priority, Role};
+use super::parse::shared::NODE;
+use super::parse::values::{as_typed, show};
+use super::{Address, Announce, Cluster, Config, Vip, key};
+use crate::engine::time::Timers;
+use haclusterd_proto::{Level, Priority, Role};
 use ipnet::IpNet;
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+
+const VIP: &str = "\n[[vip]]\n";
+/// Begins the cluster settings that `init` makes.
+pub const SETTINGS_HEADER: &str = "# The settings of all nodes. To change them: haclusterd settings edit\n";
+/// Comments in a new node's file, with and without the shared tables.
+const WITH_SHARED: &str = "
+# The timers and VIPs of all nodes are in the cluster settings: haclusterd settings edit
+# If you edit them below, a reload makes that change for all nodes. Changes made elsewhere do not
+# appear in this file. To see what is in force: haclusterd config show
+";
+const WITHOUT_SHARED: &str = "
+# VIPs, timers, checks and alerts are in the cluster settings: haclusterd settings edit
+# To see what is in force on this node: haclusterd config show
+";
 
 /// Options of `haclusterd init` and `haclusterd join`.
 #[derive(Debug, Clone)]
 pub struct NewNode {
     pub name: String,
     pub listen: SocketAddr,
+    pub second_listen: Option<SocketAddr>,
     pub role: Role,
     pub priority: Priority,
     pub interface: Option<String>,
     /// Each inner list is one VIP: addresses that move together.
     pub vips: Vec<Vec<IpNet>>,
+    /// Those of them that get `find_interface`.
+    pub by_subnet: Vec<Vec<IpNet>>,
     /// TCP ports of these VIPs whose connections are balanced among the nodes.
     pub balance: Vec<u16>,
     pub announce: Announce,
@@ -40,6 +59,10 @@ impl NewNode {
         );
         let _ = writeln!(text, "name = {}", quoted(&self.name));
         let _ = writeln!(text, "listen = {}", quoted(&self.listen.to_string()));
+        if let Some(second) = self.second_listen {
+            let second = quoted(&second.to_string());
+            let _ = writeln!(text, "second_listen = {second}   # nodes also talk over this network");
+        }
         let _ = writeln!(text, "role = {}", quoted(self.role.as_str()));
         let _ = writeln!(text, "priority = {}         # 1 to 254; the highest owns the VIPs", self.priority);
         if let Some(interface) = &self.interface {
@@ -49,27 +72,48 @@ impl NewNode {
             let seeds: Vec<String> = self.seeds.iter().map(|seed| quoted(&seed.to_string())).collect();
             let _ = writeln!(
                 text,
-                "seeds = [{}]   # nodes to contact at start, besides those already known",
+                "seeds = [{}]   # addresses to contact, besides those already known",
                 seeds.join(", ")
             );
         }
-        let same = "\n# The timers and the VIPs must be the same on every node.\n";
         match shared {
-            Some("") => text.push_str(
-                "\n# Timers and VIPs are in the cluster settings. To see them: haclusterd settings show\n",
-            ),
-            Some(shared) => text = text + same + shared,
+            Some("") => text.push_str(WITHOUT_SHARED),
+            Some(shared) => text = text + WITH_SHARED + shared,
             None => {
-                text.push_str(same);
-                text.push_str("[cluster]\nprofile = \"lan\"         # advert interval 50 ms, lease 500 ms\n");
+                text.push_str(WITH_SHARED);
+                text += "[cluster]\n";
+                text += &line(key::PROFILE, "\"lan\"         # advert interval 50 ms, lease 500 ms");
+                let comment = "# all members need a release with this level";
+                text += &line(key::LEVEL, format!("{}               {comment}", Level::RECOVERIES));
                 for addresses in &self.vips {
-                    text += &(vip_section(None, addresses, true, Duration::ZERO) + &balance(&self.balance));
+                    text += &(vip_section(None, addresses, true, Duration::ZERO) + &balanced(&self.balance));
                     text += &self.announce.to_toml();
+                    if self.by_subnet.contains(addresses) {
+                        text += &line(
+                            key::FIND_INTERFACE,
+                            "true   # each node uses its interface with this subnet",
+                        );
+                    }
                 }
             }
         }
         text.push_str(&self.nginx());
         text
+    }
+
+    /// The `[[check]]` for the cluster settings, or an empty text. It leaves out what only applies to this host.
+    #[must_use]
+    pub fn shared_check(&self) -> String {
+        if !self.nginx {
+            return String::new();
+        }
+        let url = self.nginx_url.as_deref().and_then(|url| as_typed(url, super::url).ok()).and_then(|url| {
+            let ip = url.address.ip();
+            let host = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
+            let own = (ip == self.listen.ip()).then(|| url.text.replacen(&host, NODE, 1));
+            if ip.is_loopback() { Some(url.text) } else { own.filter(|text| text.contains(NODE)) }
+        });
+        format!("\n[[check]]\nkind = \"nginx\"\n{}", url.map(|url| text_line("url", url)).unwrap_or_default())
     }
 
     /// The `[[check]]` for nginx, or an empty text if it is not wanted.
@@ -78,8 +122,8 @@ impl NewNode {
             return String::new();
         }
         let mut text = String::from(
-            "\n# If this check fails, another node takes over the VIPs. haclusterd finds the pid file and the addresses of\n\
-             # nginx with `nginx -T`. To run the check once: haclusterd check --run\n\
+            "\n# If this check fails, another node takes over the VIPs. To run it once: haclusterd check --run\n\
+             # Keys here apply to this host only, and override those in the cluster settings.\n\
              [[check]]\nkind = \"nginx\"\n",
         );
         if let Some(pid) = &self.nginx_pid {
@@ -96,87 +140,137 @@ impl Config {
     /// The text of `[cluster]` and `[[vip]]`, which a joining node gets because they must be the same on every node.
     #[must_use]
     pub fn shared_toml(&self) -> String {
-        let timers = self.cluster.timers;
-        let mut text = String::from("[cluster]\n");
-        let _ = writeln!(text, "voters_max = {}", self.cluster.voters_max);
-        let _ = writeln!(text, "advert_interval = {}", quoted(&show(timers.advert)));
-        let _ = writeln!(text, "lease = {}", quoted(&show(timers.lease)));
-        if self.cluster.strict_pair {
-            text.push_str("on_minority = \"release\"\n");
+        self.cluster.to_toml() + &self.vips.iter().map(shared_vip).collect::<String>()
+    }
+
+    /// The first cluster settings of a cluster that this node creates. `checks`: further tables.
+    #[must_use]
+    pub fn first_settings(&self, checks: &str) -> String {
+        let mut text = SETTINGS_HEADER.to_owned() + &self.cluster.to_toml();
+        for vip in &self.vips {
+            text += &shared_vip(vip);
+            // For nodes that do not find the subnet.
+            if vip.is_placed_by_subnet() && vip.interface != self.node.interface {
+                text.extend(vip.interface.iter().map(|interface| text_line("interface", interface)));
+            }
         }
-        if !self.cluster.strict_health {
-            text.push_str("strict_health = false\n");
+        text + checks
+    }
+}
+
+impl Cluster {
+    /// The table `[cluster]`.
+    pub(super) fn to_toml(&self) -> String {
+        let Cluster {
+            voters_max,
+            strict_pair,
+            timers: Timers { advert, lease },
+            gateway,
+            strict_health,
+            release_if_all_failed,
+            managed_from,
+            level,
+        } = self;
+        let mut text = String::from("[cluster]\n") + &line(key::VOTERS_MAX, voters_max);
+        text += &text_line(key::ADVERT_INTERVAL, show(*advert));
+        text += &text_line(key::LEASE, show(*lease));
+        if *strict_pair {
+            text += &text_line(key::ON_MINORITY, "release");
         }
-        if self.cluster.release_if_all_failed {
-            text.push_str("all_failed = \"release\"\n");
+        if !strict_health {
+            text += &line(key::STRICT_HEALTH, false);
         }
-        if let Some(gateway) = self.cluster.gateway {
-            let _ = writeln!(text, "gateway = {}", quoted(&gateway.to_string()));
+        if *release_if_all_failed {
+            text += &text_line(key::ALL_FAILED, "release");
         }
-        if !self.cluster.managed_from.is_empty() {
-            text.push_str(&list("managed_from", &self.cluster.managed_from));
+        text.extend(gateway.map(|gateway| text_line(key::GATEWAY, gateway)));
+        text += &list(key::MANAGED_FROM, managed_from);
+        if *level > Level::FIRST {
+            text += &line(key::LEVEL, level);
         }
-        self.vips.iter().for_each(|vip| text.push_str(&section(&keys(vip))));
         text
     }
 }
 
-/// The keys of a `[[vip]]` that every node must have.
-fn keys(vip: &Vip) -> String {
-    let mut text = String::new();
-    let _ = writeln!(text, "name = {}", quoted(&vip.name));
-    // The interface of the VIP may differ between hosts, so it is left out, and so are labels that depend on it.
+/// A `[[vip]]` with the keys that every node must have.
+pub(super) fn shared_vip(vip: &Vip) -> String {
+    let Vip {
+        name,
+        addresses,
+        routes,
+        rules,
+        preempt,
+        preempt_delay,
+        announce_refresh,
+        finish,
+        balance,
+        announce,
+        placement,
+        find_interface,
+        // Each host has its own: see `keep_local_keys`.
+        has_own_interface: _,
+        priority: _,
+        interface: _,
+        notify: _,
+        // No key of a `[[vip]]` sets these.
+        id: _,
+        excluded: _,
+        virtual_mac: _,
+    } = vip;
+    // Without `dev`, a label depends on the interface of the VIP.
     let shared = |address: &Address| match address.interface {
         Some(_) => address.to_string(),
         None => address.net.to_string(),
     };
-    text.push_str(&list("addresses", vip.addresses.iter().map(shared)));
-    let routes: Vec<&str> = vip.routes.iter().map(|route| route.text.as_str()).collect();
-    let rules: Vec<&str> = vip.rules.iter().map(|rule| rule.text.as_str()).collect();
-    for (key, entries) in [("routes", routes), ("rules", rules)] {
-        if !entries.is_empty() {
-            text.push_str(&list(key, entries));
-        }
-    }
-    if !vip.preempt {
-        text.push_str("preempt = false\n");
-    }
-    if !vip.preempt_delay.is_zero() {
-        let _ = writeln!(text, "preempt_delay = {}", quoted(&show(vip.preempt_delay)));
-    }
-    let refresh = vip.announce_refresh.unwrap_or_default();
-    let _ = writeln!(text, "announce_refresh = {}", quoted(&show(refresh)));
-    let _ = writeln!(text, "finish = {}", quoted(&show(vip.finish)));
-    text + &balance(&vip.balance) + &vip.announce.to_toml()
-}
-
-fn balance(ports: &[u16]) -> String {
-    if ports.is_empty() { String::new() } else { format!("balance = {ports:?}\n") }
+    [
+        VIP.into(),
+        text_line(key::NAME, name),
+        list(key::ADDRESSES, addresses.iter().map(shared)),
+        list(key::ROUTES, routes.iter().map(|route| &route.text)),
+        list(key::RULES, rules.iter().map(|rule| &rule.text)),
+        preemption(*preempt, *preempt_delay),
+        text_line(key::ANNOUNCE_REFRESH, show(announce_refresh.unwrap_or_default())),
+        text_line(key::FINISH, show(*finish)),
+        balanced(balance),
+        announce.to_toml(),
+        placement.to_toml(),
+        if *find_interface { line(key::FIND_INTERFACE, true) } else { String::new() },
+    ]
+    .concat()
 }
 
 /// The text of a new `[[vip]]`. Without `name`, the VIP is named after its first address.
 #[must_use]
 pub fn vip_section(name: Option<&str>, addresses: &[IpNet], preempt: bool, delay: Duration) -> String {
-    let name = name.map(|name| format!("name = {}\n", quoted(name)));
-    let preempt = if preempt { "" } else { "preempt = false\n" };
-    let delay = (!delay.is_zero()).then(|| format!("preempt_delay = {}\n", quoted(&show(delay))));
-    section(
-        &[name.unwrap_or_default(), list("addresses", addresses), preempt.into(), delay.unwrap_or_default()]
-            .concat(),
-    )
+    let name = name.map(|name| text_line(key::NAME, name)).unwrap_or_default();
+    [VIP, &name, &list(key::ADDRESSES, addresses), &preemption(preempt, delay)].concat()
 }
 
-fn section(keys: &str) -> String {
-    format!("\n[[vip]]\n{keys}")
+fn preemption(preempt: bool, delay: Duration) -> String {
+    let text = if preempt { String::new() } else { line(key::PREEMPT, false) };
+    if delay.is_zero() { text } else { text + &text_line(key::PREEMPT_DELAY, show(delay)) }
 }
 
-/// `key = ["…", "…"]`
-fn list(key: &str, all: impl IntoIterator<Item = impl ToString>) -> String {
+fn balanced(ports: &[u16]) -> String {
+    if ports.is_empty() { String::new() } else { line(key::BALANCE, format!("{ports:?}")) }
+}
+
+/// `key = ["…", "…"]`, or nothing for an empty list.
+pub(super) fn list(key: &str, all: impl IntoIterator<Item = impl ToString>) -> String {
     let all: Vec<String> = all.into_iter().map(|one| quoted(&one.to_string())).collect();
-    format!("{key} = [{}]\n", all.join(", "))
+    if all.is_empty() { String::new() } else { line(key, format!("[{}]", all.join(", "))) }
 }
 
-fn quoted(text: &str) -> String {
+/// `key = "…"`
+pub(super) fn text_line(key: &str, value: impl ToString) -> String {
+    line(key, quoted(&value.to_string()))
+}
+
+pub(super) fn line(key: &str, value: impl Display) -> String {
+    format!("{key} = {value}\n")
+}
+
+pub(super) fn quoted(text: &str) -> String {
     toml::Value::from(text).to_string()
 }
 
@@ -188,8 +282,10 @@ mod tests {
 
     fn new_node() -> NewNode {
         NewNode {
+            by_subnet: Vec::new(),
             name: "lb1".into(),
             listen: "10.0.0.11:7946".parse().unwrap(),
+            second_listen: None,
             role: Role::Member,
             priority: Priority(150),
             interface: Some("eth0".into()),
@@ -240,5 +336,39 @@ mod tests {
         let first = parse(&new_node().to_toml(None));
         let joined = parse(&NewNode { name: "lb2".into(), ..new_node() }.to_toml(Some(&first.shared_toml())));
         assert_eq!((joined.vips, joined.cluster), (first.vips.clone(), first.cluster.clone()));
+    }
+
+    #[test]
+    fn shared_keys_are_written_as_they_were_read() {
+        let shared = r#"[cluster]
+voters_max = 5
+advert_interval = "20ms"
+lease = "1s 500ms"
+on_minority = "release"
+strict_health = false
+all_failed = "release"
+gateway = "10.0.0.1"
+managed_from = ["lb1", "lb2"]
+level = 2
+
+[[vip]]
+name = "web"
+addresses = ["10.0.0.100/24", "fd00::100/64"]
+routes = ["default via 10.0.0.1 table 9"]
+rules = ["from 10.0.0.100 table 9"]
+preempt = false
+preempt_delay = "5s"
+announce_refresh = "0s"
+finish = "1m"
+balance = [80, 443]
+cloud = "none"
+checks = ["haproxy", { check = "link", weight = -20, reverse = true }]
+role = "primary"
+prefer = ["lb2", "lb1"]
+only = ["lb1", "lb2"]
+"#;
+        let config =
+            parse(&format!("[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n{shared}"));
+        assert_eq!(config.shared_toml(), shared);
     }
 }

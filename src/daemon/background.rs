@@ -5,31 +5,36 @@ use super::cluster_document::ClusterDocument;
 use super::commands::CommandLog;
 use super::control_api::{Change, ControlApi};
 use super::directory::Directory;
+use super::reload::Reloads;
 use super::remote::{self, Remote};
+use super::settings::earlier;
+use super::start::Files;
+use super::state_writer::StateWriter;
 use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, Start, ToBackground, ToCore};
-use crate::config::{Config, Source, file};
-use crate::engine::health::Outcome;
+use super::{joins, reports};
+use crate::config::Config;
+use crate::daemon::executor::Work;
+use crate::engine::terms::StoredTerm;
 use crate::engine::time::Timers;
 use crate::engine::{Input, membership};
+use crate::io::api::events::Events;
+use crate::io::api::{control, web};
 use crate::io::checks::{self, Running};
-use crate::io::events::Events;
-use crate::io::executor::Work;
-use crate::io::gossip::{self, Gossip};
+use crate::io::cluster::gossip::{self, Gossip};
+use crate::io::cluster::join::JoinServer;
+use crate::io::cluster::quic::Transport;
+use crate::io::cluster::{saved_state, state};
 use crate::io::hooks::Hooks;
-use crate::io::join::{JoinServer, Offer};
-use crate::io::quic::Transport;
-use crate::io::signals::{DaemonSignal, Signals};
-use crate::io::{clock, cloud, control, local, locked, memory, saved_state, state, systemd, web};
+use crate::io::sys::signals::{DaemonSignal, Signals};
+use crate::io::sys::{clock, local, systemd};
+use crate::io::{cloud, locked};
 use futures::FutureExt;
-use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::SettingsRequest;
-use haclusterd_proto::document::{Document, Member};
-use haclusterd_proto::join::JoinRefusal;
+use haclusterd_proto::key::PublicKey;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::settings::Settings;
-use haclusterd_proto::token::TokenId;
-use haclusterd_proto::{NodeId, Priority};
-use std::collections::BTreeMap;
+use haclusterd_proto::{NodeId, Priority, Role};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -37,14 +42,12 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// Interval at which the daemon looks on which sockets nginx listens.
+/// Interval at which the daemon looks on which sockets nginx listens, and for what the settings need but the host lacks.
 const SOCKETS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a node asks another one whether it has a newer cluster document.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the daemon looks for problems. It also does that a second after each event.
 const PROBLEMS_INTERVAL: Duration = Duration::from_secs(30);
-/// Time until all parts of the daemon have applied a configuration.
-const RELEASE_DELAY: Duration = Duration::from_secs(5);
 /// Interval of gossip's rounds, which only repeat what was lost.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of gossip messages that wait. Each can have 64 KiB. chitchat repeats what is lost.
@@ -58,20 +61,22 @@ pub(super) struct Background {
     pub start: Start,
     pub transport: Transport,
     core: QueueSender<ToCore>,
-    gossip: Arc<Gossip>,
+    pub gossip: Arc<Gossip>,
     /// Gossip messages from other members.
     gossip_sender: mpsc::Sender<(NodeId, SocketAddr, Vec<u8>)>,
     pub directory: Arc<Directory>,
     joins: Arc<JoinServer>,
-    /// What the join server sends to new nodes.
-    join_settings: Arc<Mutex<String>>,
     pub document: ClusterDocument,
     /// The last cluster settings that did not fit this node's configuration file.
     pub refused_settings: Option<Settings>,
+    pub reloads: Reloads,
+    /// The members' keys in the last cluster document.
+    pub member_keys: BTreeSet<PublicKey>,
+    /// What a joining node gets for its file.
+    offer: Arc<Mutex<String>>,
+    pub writer: StateWriter,
     /// When [`Background::note_problems`] is due.
     problems_due: Instant,
-    /// When the memory is released that the start or a new configuration has needed.
-    release_due: Option<Instant>,
     checks: Running,
     hooks: Hooks,
     web: web::Running,
@@ -102,6 +107,8 @@ pub(super) async fn run(
     let mut background = Background::open(start, transport, core, end).await?;
     background.update_web_server();
     background.detect_cloud();
+    background.update_offer();
+    background.update_report();
     let control_api = background.control_api.clone();
     let commands = control_api.commands.clone();
     let control_server = tokio::spawn(server.run(
@@ -146,18 +153,26 @@ impl Background {
             advertise: start.config.node.listen,
             generation: start.engine.record.generation,
             interval: GOSSIP_INTERVAL,
-            seeds: directory.seeds.clone(),
+            seeds: start.config.node.seeds.clone(),
+            unreadable: start.unreadable.clone(),
         };
         let events = Arc::new(Events::open(&start.options.state_dir));
+        for report in &start.reports {
+            events.note(true, report);
+        }
         let known_starts = directory.clone();
+        let shared_files = Arc::new(Mutex::new(shared_settings(&start)));
         let document = ClusterDocument::start(
             &start,
             transport.clone(),
             events.clone(),
             Box::new(move |node, generation, last| known_starts.has_other_start(node, generation, last)),
+            shared_files.clone(),
         );
         let (core_inputs, member_directory) = (core.clone(), directory.clone());
+        let unreadable = start.unreadable.clone();
         let report = Arc::new(move |record: MemberRecord| {
+            unreadable.record_arrived(record.node);
             member_directory.update(&record);
             // The engine does not need the key, and users attach journals of its inputs to bug reports.
             let record = MemberRecord { dial_key: [0; 16], ..record };
@@ -166,8 +181,9 @@ impl Background {
         let keys = start.identity.clone();
         let outbox = Arc::new(transport.clone());
         let gossip = Arc::new(Gossip::start(settings, outbox, keys, gossip_messages, report).await?);
-        let join_settings = Arc::new(Mutex::new(shared_settings(&start)));
-        let joins = join_server(&start, document.clone(), directory.clone(), join_settings.clone());
+        let offer = Arc::<Mutex<String>>::default();
+        let joins =
+            joins::server(&start, document.clone(), directory.clone(), shared_files.clone(), offer.clone());
         let mut checks = Running::default();
         update_checks(&mut checks, &start.config, &core);
         let hooks = Hooks::start(&start.config, &start.options.state_dir);
@@ -185,12 +201,28 @@ impl Background {
             document: document.clone(),
             hooks: hooks.counters(),
             missing_cloud: Default::default(),
+            refused_settings: Default::default(),
+            shared_files,
+            identity: start.identity.clone(),
+            reports: Mutex::default(),
+            unreadable: start.unreadable.clone(),
             commands: Arc::new(CommandLog::new(start.config.node.name.clone(), events.clone())),
             events,
             change_sender,
             end,
         });
         Ok(Background {
+            writer: StateWriter::start(start.options.state_dir.clone()),
+            member_keys: start
+                .cluster
+                .newest
+                .document
+                .members
+                .iter()
+                .map(|member| member.key.clone())
+                .collect(),
+            reloads: Reloads::default(),
+            offer,
             start,
             transport,
             core,
@@ -198,11 +230,9 @@ impl Background {
             gossip_sender,
             directory,
             joins,
-            join_settings,
             document,
             refused_settings: None,
             problems_due: Instant::now(),
-            release_due: Some(Instant::now() + RELEASE_DELAY),
             checks,
             hooks,
             web: web::Running::default(),
@@ -221,24 +251,38 @@ impl Background {
         let mut comparison_tick = tokio::time::interval(COMPARISON_INTERVAL);
         let mut newest_document = self.document.watch();
         newest_document.mark_changed();
+        let mut second_addresses = self.transport.second_addresses();
+        second_addresses.mark_changed();
+        let mut abstaining = self.document.abstaining.clone();
         let mut sockets_tick = tokio::time::interval(SOCKETS_INTERVAL);
+        let mut report_tick = tokio::time::interval(PROBLEMS_INTERVAL);
         let mut sockets = Vec::new();
         loop {
             tokio::select! {
-                _ = comparison_tick.tick() => self.compare_documents(),
+                _ = comparison_tick.tick() => {
+                    self.compare_documents();
+                    self.add_waiting_tokens();
+                    self.propose_waiting_key();
+                }
+                _ = report_tick.tick() => self.send_reports(),
                 Ok(()) = newest_document.changed() => self.document_changed(),
+                Ok(()) = second_addresses.changed() => {
+                    let named = second_addresses.borrow_and_update().clone();
+                    self.directory.update_second_addresses(&named);
+                }
+                Ok(()) = abstaining.changed() => {
+                    self.core.send(ToCore::Input(Input::Abstaining(abstaining.borrow().clone())));
+                }
                 _ = sockets_tick.tick() => {
-                    let now = local::sockets(&self.start.config);
+                    self.propose_found_edit();
+                    self.look_for_missing_parts();
+                    let now = local::sockets(&self.start.config, &self.checks.nginx_endpoints());
                     if now != sockets {
                         sockets.clone_from(&now);
                         self.core.send(ToCore::Input(Input::Sockets(now)));
                     }
                 }
                 () = tokio::time::sleep_until(self.problems_due) => self.note_problems(),
-                () = tokio::time::sleep_until(self.release_due.unwrap_or(self.problems_due)), if self.release_due.is_some() => {
-                    self.release_due = None;
-                    memory::release_unused(&self.start.config, self.start.options.journal.is_some());
-                }
                 Some(job) = work.recv() => self.perform(job),
                 result = &mut core_end => {
                     result.map_err(|_| DaemonError::CoreEnded)?;
@@ -248,18 +292,41 @@ impl Background {
                     DaemonSignal::Terminate => self.handle_sigterm().await,
                     DaemonSignal::Restart => self.restart(),
                     DaemonSignal::Stop => self.stop(),
-                    DaemonSignal::Reload => if let Err(error) = self.reload() {
-                        tracing::error!("{error}");
-                    },
+                    DaemonSignal::Reload => self.reload_and_log(),
                 },
                 Some((change, answer)) = self.changes.recv() => {
                     let result = match change {
-                        Change::Reload => self.reload(),
+                        Change::Reload => {
+                            self.reload(answer);
+                            continue;
+                        }
+                        Change::Proposed(proposed) => {
+                            self.finish_reload(*proposed);
+                            continue;
+                        }
+                        Change::ShowConfig(_) if self.start.file.is_empty() => {
+                            Err("this node runs a keepalived.conf; to see its values, run `haclusterd import`".into())
+                        }
+                        Change::ShowConfig(tables) => {
+                            let _ = tables.send(self.sources().tables());
+                            continue;
+                        }
                         Change::ApplySettings => {
                             self.document_changed();
+                            self.apply_settings();
                             let version = self.start.settings.as_ref().map_or(0, |settings| settings.version);
                             let alone = self.document.decided_alone().map_or_else(String::new, |text| format!("; {text}"));
-                            Ok(format!("version {version} of the cluster settings is in force{alone}"))
+                            let text = format!("version {version} of the cluster settings is in force{alone}");
+                            let writer = self.writer.clone();
+                            tokio::spawn(async move {
+                                writer.flush().await;
+                                answer.send(Ok(text))
+                            });
+                            continue;
+                        }
+                        Change::ClearFailures => {
+                            self.checks.clear_failures();
+                            Ok(String::new())
                         }
                         Change::ShowSettings => self.show_settings(),
                         Change::Priority(priority) => self.set_priority(Priority(priority)),
@@ -283,6 +350,7 @@ impl Background {
             gossip.stop().await;
         }
         self.hooks.stop().await;
+        let _ = tokio::time::timeout(FINAL_MESSAGE_TIME, self.writer.flush()).await;
         Ok(())
     }
 
@@ -295,15 +363,14 @@ impl Background {
     }
 
     /// Ends the daemon so that its next incarnation can resume the leases. If that could not start, because the
-    /// configuration is invalid, the VIPs are handed over instead: otherwise they would have no owner until their
+    /// configuration or the state directory is invalid, the VIPs are handed over instead: otherwise they would have no owner until their
     /// leases expire.
     fn restart(&self) {
-        let file = self.start.options.config.text();
-        match file.and_then(|file| self.start.parse(&file, self.start.settings.as_ref())) {
+        match Files::read(&self.start.options.for_next_start()) {
             Ok(_) => self.core.send(ToCore::Input(Input::Restart)),
             Err(error) => {
                 tracing::error!(
-                    "cannot load the configuration, so a restart would fail; handing the VIPs over \
+                    "cannot load the configuration or the state, so a restart would fail; handing the VIPs over \
                      instead:\n{error}"
                 );
                 self.stop();
@@ -324,7 +391,7 @@ impl Background {
                 let dial_key = self.start.identity.dial_key();
                 self.gossip.publish(MemberRecord { dial_key, ..*record });
             }
-            ToBackground::Work(Work::ProposeVoters(set)) => self.propose_voters(set),
+            ToBackground::Work(Work::ProposeVoters(set)) => self.document.propose_voters(set),
             ToBackground::Work(Work::SendDocument(to)) => self.document.send_to(to),
             ToBackground::Work(Work::Dismiss(nodes)) => self.dismiss(nodes),
             ToBackground::Work(Work::SaveState(saved)) => {
@@ -339,6 +406,14 @@ impl Background {
                     );
                 }
             }
+            ToBackground::Work(Work::StoreTerm(ceiling)) => {
+                let term = StoredTerm { ceiling, generation: self.start.engine.record.generation };
+                self.writer.store("the term", move |dir| state::store_term(dir, term));
+            }
+            ToBackground::Work(Work::StoreMoves(moves)) => {
+                let wall = crate::io::sys::clock::wall();
+                self.writer.store("the moves", move |dir| state::moves::store(dir, &moves, wall));
+            }
             ToBackground::Work(Work::Notify(change)) => self.hooks.changed(change),
             ToBackground::Work(Work::Note(event)) => {
                 self.control_api.events.note(event.warning, &event.text);
@@ -347,6 +422,9 @@ impl Background {
             ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&remote::COMMAND) => {
                 self.control_api.receive_command(from, &bytes, &self.start.config.cluster.managed_from);
             }
+            ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&reports::REPORT) => {
+                self.receive_report(from, &bytes);
+            }
             ToBackground::Stream { from, addr, bytes } => {
                 if let Err(bytes) = self.document.receive(from, bytes) {
                     let _ = self.gossip_sender.try_send((from, addr, bytes));
@@ -354,7 +432,8 @@ impl Background {
             }
             ToBackground::Stranger(bytes) => self.document.receive_from_stranger(bytes),
             ToBackground::Join(connection) => drop(tokio::spawn(self.joins.clone().serve(connection))),
-            ToBackground::Greet(peer) => {
+            ToBackground::Greet(node, peer) => {
+                self.send_report(node, true);
                 self.gossip.greet(peer);
                 self.document.compare_with(peer);
             }
@@ -365,13 +444,29 @@ impl Background {
     fn document_changed(&mut self) {
         let newest = self.document.newest();
         let names = newest.document.members.iter().map(|member| (member.node(), member.name.clone()));
+        let names = names.chain(self.start.identity.members.awaited());
         self.core.send(ToCore::Input(Input::Names(names.collect())));
-        self.core.send(ToCore::Input(Input::Voters(newest.document.voters.clone())));
-        let of_file = self.start.settings.is_none().then(|| self.start.config.shared_toml());
-        if let Err(error) = super::history::record(&self.start.options.state_dir, &newest.document, of_file) {
-            tracing::warn!("cannot store the history of the cluster settings: {error}");
+        // A node of 7d0ca8e connects before its role is known.
+        for witness in newest.document.members.iter().filter(|member| member.role == Role::Witness) {
+            if self.transport.level(witness.node()).is_some() {
+                self.core.send(ToCore::Input(Input::Connected(witness.node(), Role::Witness)));
+            }
         }
-        self.apply_settings();
+        self.core.send(ToCore::Input(Input::Voters(newest.document.voters.clone())));
+        self.follow_new_keys(&newest.document);
+        let of_file = self.start.settings.is_none().then(|| self.start.config.shared_toml());
+        self.writer.store("the history of the cluster settings", move |dir| {
+            super::history::record(dir, &newest.document, of_file.clone())
+        });
+        if !self.reloads.is_proposing {
+            self.apply_settings();
+        }
+        self.add_waiting_tokens();
+    }
+
+    fn add_waiting_tokens(&self) {
+        let control_api = self.control_api.clone();
+        tokio::spawn(async move { control_api.add_waiting_tokens().await });
     }
 
     /// Asks one member whether it has a newer document, and removes members that have left from the document.
@@ -393,25 +488,12 @@ impl Background {
         }
     }
 
-    /// Proposes a voter set. If another change comes first, the engine proposes a new one.
-    fn propose_voters(&self, set: VoterSet) {
-        let newest = self.document.newest();
-        let names: Vec<String> = set.voters.iter().map(|node| newest.document.name_of(*node)).collect();
-        let (document, text) = (self.document.clone(), format!("the voters are {}", names.join(", ")));
-        tokio::spawn(async move {
-            let edit = Box::new(move |document: &_| membership::set_voters(document, &set));
-            if let Err(error) = document.change(text, edit).await {
-                tracing::debug!("the voters were not changed: {error}");
-            }
-        });
-    }
-
     /// Changes the cluster settings for an operator. Answers once this node uses them.
     fn edit(&self, request: SettingsRequest, answer: oneshot::Sender<CommandResult>) {
         let (text, edit) = self.edit_settings(request);
         let (document, changes) = (self.document.clone(), self.control_api.change_sender.clone());
         tokio::spawn(async move {
-            match document.change(text, edit).await {
+            match document.change_settings(text, edit).await {
                 Ok(()) => drop(changes.send((Change::ApplySettings, answer)).await),
                 Err(error) => drop(answer.send(Err(error))),
             }
@@ -429,43 +511,6 @@ impl Background {
         });
     }
 
-    /// Reads the configuration file again and applies all of it, or nothing if it has a mistake.
-    fn reload(&mut self) -> CommandResult {
-        let source = &self.start.options.config;
-        let failed = |error| format!("configuration not reloaded:\n{error}");
-        let file = source.text().map_err(failed)?;
-        let (config, advice) = self.start.parse(&file, self.start.settings.as_ref()).map_err(failed)?;
-        let config = config.after(&self.start.config);
-        if let Some(key) = self.start.config.needs_restart(&config) {
-            return Err(format!(
-                "configuration not reloaded: {}: {key} can only change when the daemon restarts",
-                source.path().display()
-            ));
-        }
-        advice.iter().for_each(|advice| tracing::warn!("{advice}"));
-        self.start.file = file;
-        self.apply_config(config);
-        self.refused_settings = None;
-        self.apply_settings();
-        let advice = advice.iter().map(|advice| format!("\n{advice}")).collect::<String>();
-        Ok(format!("configuration reloaded: {}{advice}", self.start.options.config.path().display()))
-    }
-
-    /// Changes the configuration file for an operator on another node.
-    fn set_priority(&mut self, priority: Priority) -> CommandResult {
-        let name = self.start.config.node.name.clone();
-        let Source::Toml(path) = self.start.options.config.clone() else {
-            return Err(format!("{name} runs a keepalived.conf; change that file"));
-        };
-        let reloaded = file::set_priority(&path, priority, || self.reload())
-            .map_err(|error| format!("{error}; run the command on {name}"))?;
-        // The mistakes could quote a password.
-        let text = reloaded.map_err(|_| {
-            format!("{name} cannot apply its configuration file; to see why, run `haclusterd reload` there")
-        })?;
-        Ok(format!("{name} has priority {priority}; {text}"))
-    }
-
     /// Looks for problems now, so that `status` can say later since when they exist.
     fn note_problems(&mut self) {
         self.problems_due = Instant::now() + PROBLEMS_INTERVAL;
@@ -478,11 +523,18 @@ impl Background {
         self.core.send(ToCore::Reload(Box::new(config.clone())));
         update_checks(&mut self.checks, &config, &self.core);
         self.hooks.reconfigure(&config);
+        self.directory.set_seeds(&config.node.seeds);
         self.start.config = config;
-        self.release_due = Some(Instant::now() + RELEASE_DELAY);
-        *locked(&self.join_settings) = shared_settings(&self.start);
+        *locked(&self.control_api.shared_files) = shared_settings(&self.start);
         self.update_web_server();
         self.detect_cloud();
+        self.update_offer();
+        self.update_report();
+    }
+
+    fn update_offer(&self) {
+        let Start { reader, file, config, settings, .. } = &self.start;
+        *locked(&self.offer) = earlier::offer(reader, file, config, settings.as_ref());
     }
 
     /// Has `status` warn if this host runs in a cloud that the configuration does not name.
@@ -516,69 +568,15 @@ async fn report_ready_after_lease(state_dir: PathBuf, lease: Duration, earlier: 
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }
 
-/// The settings that must be the same on all nodes, for the configuration file of a node that joins. Empty if there are cluster settings.
+/// The shared tables of the file, from which the level of the cluster follows. Empty if there are cluster settings.
 fn shared_settings(start: &Start) -> String {
     if start.settings.is_some() { String::new() } else { start.config.shared_toml() }
 }
 
 fn update_checks(checks: &mut Running, config: &Config, core: &QueueSender<ToCore>) {
     let core = core.clone();
-    // After `rise` passes in a row, further ones change nothing, and need not wake the core thread. The first few may have arrived
-    // before the engine knew the check.
-    let enough =
-        config.checks.iter().map(|check| u64::from(check.counting.rise)).max().unwrap_or_default() + 20;
-    let passes: Mutex<BTreeMap<(String, String), u64>> = Mutex::default();
     let report: checks::Report = Arc::new(move |name: &str, part: &str, outcome| {
-        let mut passes = locked(&passes);
-        let in_a_row = passes.entry((name.to_owned(), part.to_owned())).or_default();
-        *in_a_row = if outcome == Outcome::Pass { *in_a_row + 1 } else { 0 };
-        if *in_a_row > enough {
-            return;
-        }
         core.send(ToCore::Input(Input::Check { name: name.to_owned(), part: part.to_owned(), outcome }));
     });
     checks.update(config, &report);
-}
-
-fn join_server(
-    start: &Start,
-    document: ClusterDocument,
-    directory: Arc<Directory>,
-    join_settings: Arc<Mutex<String>>,
-) -> Arc<JoinServer> {
-    let me = start.config.node.listen;
-    let (key_source, left) = (document.clone(), directory.clone());
-    let admit = move |member: Member, token: TokenId| {
-        let (document, left) = (document.clone(), left.left());
-        async move {
-            document.check_permission().map_err(JoinRefusal::NotAllowed)?;
-            let refusal = Arc::new(Mutex::new(None));
-            let (text, seen) = (format!("{} joined", member.name), refusal.clone());
-            let edit = move |document: &Document| {
-                let now = clock::wall().unsigned_abs();
-                membership::admit(document, &member, token, &left, now).map_err(|why| {
-                    let text = why.to_string();
-                    *locked(&seen) = Some(why);
-                    text
-                })
-            };
-            match document.change(text, Box::new(edit)).await {
-                Ok(()) => Ok((*document.newest()).clone()),
-                Err(why) => {
-                    let refusal = locked(&refusal).take();
-                    Err(refusal.unwrap_or(JoinRefusal::Undecided(why)))
-                }
-            }
-        }
-        .boxed()
-    };
-    let offer = move || Offer {
-        peers: std::iter::once(me).chain(directory.addresses()).collect(),
-        settings: locked(&join_settings).clone(),
-    };
-    let key = move |id| {
-        let newest = key_source.newest();
-        newest.document.tokens.iter().find(|token| token.id == id).map(|token| token.key.clone())
-    };
-    Arc::new(JoinServer::new(Box::new(key), Box::new(admit), Box::new(offer)))
 }

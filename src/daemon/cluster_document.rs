@@ -9,51 +9,61 @@
 //! These are QUIC streams between members. A new version is sent to all connected members at once. Nodes also compare their versions when
 //! they connect, and from time to time.
 
-use super::{DaemonError, Start};
+mod branches;
+mod disk;
+mod drafts;
+
+use super::{DaemonError, Start, releases};
 use crate::engine::consensus::{ChangeQueue, Consensus, Failure, Message, Output};
-use crate::io::clock;
-use crate::io::events::{Events, LOST_CHANGE};
-use crate::io::identity::{Identity, random};
-use crate::io::quic::{STREAM_MAX, Transport};
-use crate::io::state::{self, StoredCluster};
-use haclusterd_proto::document::{Document, ProvenDocument, Stamp};
-use haclusterd_proto::{NodeId, codec};
+use crate::engine::membership;
+use crate::io::api::events::Events;
+use crate::io::cluster::identity::{Identity, random};
+use crate::io::cluster::quic::{STREAM_MAX, Transport};
+use crate::io::cluster::state::{self, StoredCluster};
+use crate::io::cluster::unreadable::{Part, Unreadable};
+use crate::io::locked;
+use crate::io::sys::clock;
+use futures::future::OptionFuture;
+use haclusterd_proto::cluster::VoterSet;
+use haclusterd_proto::document::{Change, Document, Member, ProvenDocument, Stamp};
+use haclusterd_proto::{Level, NodeId, codec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
-const CONSENSUS: u8 = b'P';
-const DOCUMENT: u8 = b'D';
-const QUESTION: u8 = b'Q';
-const RESTORED: u8 = b'R';
+pub(crate) const CONSENSUS: u8 = b'P';
+pub(crate) const DOCUMENT: u8 = b'D';
+pub(crate) const QUESTION: u8 = b'Q';
+pub(crate) const RESTORED: u8 = b'R';
 /// Messages and requests that can wait. Peers repeat theirs.
 const QUEUE: usize = 256;
 /// A node that has an older version gets the same one at most this often.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes the next version from the present one. `None`: it already is as it should be.
-pub(super) type Edit = Box<dyn Fn(&Document) -> Result<Option<Document>, String> + Send + Sync>;
+pub(crate) type Edit = Box<dyn Fn(&Document) -> Result<Option<Document>, String> + Send + Sync>;
 
 /// Compares the versions of two nodes.
 #[derive(Serialize, Deserialize)]
-struct Question {
-    stamp: Stamp,
+pub(crate) struct Question {
+    pub stamp: Stamp,
     /// The number of the sender's present start.
-    generation: u64,
+    pub generation: u64,
     /// The number of its last start before that, as far as it remembers.
-    last_generation: u64,
+    pub last_generation: u64,
 }
 
 /// See [`super::directory::Directory::has_other_start`].
 pub(super) type HasOtherStart = Box<dyn Fn(NodeId, u64, u64) -> bool + Send + Sync>;
 
 enum Job {
-    Change { text: String, edit: Edit, answer: oneshot::Sender<Result<(), String>> },
+    Change { id: u64, text: String, edit: Edit, answer: oneshot::Sender<Result<(), String>> },
+    Voters(Option<VoterSet>),
     Message { from: NodeId, bytes: Vec<u8> },
     SendTo(NodeId),
 }
@@ -63,6 +73,9 @@ enum Job {
 pub(super) struct ClusterDocument {
     jobs: mpsc::Sender<Job>,
     newest: watch::Receiver<Arc<ProvenDocument>>,
+    /// The voters that do not vote about the document (D3).
+    pub abstaining: watch::Receiver<Vec<NodeId>>,
+    write_failure: Arc<Mutex<Option<String>>>,
     transport: Transport,
     node: NodeId,
     /// The numbers of this node's present and its last start.
@@ -70,12 +83,13 @@ pub(super) struct ClusterDocument {
 }
 
 impl ClusterDocument {
-    /// Starts the task that has the document. It ends with the runtime.
+    /// Starts the task that has the document. It ends with the runtime. `shared_files`: see [`releases::need`].
     pub fn start(
         start: &Start,
         transport: Transport,
         events: Arc<Events>,
         has_other_start: HasOtherStart,
+        shared_files: Arc<Mutex<String>>,
     ) -> ClusterDocument {
         let Start { identity, cluster, options, .. } = start;
         let (identity, stored) = (identity.clone(), cluster.clone());
@@ -85,8 +99,16 @@ impl ClusterDocument {
         let (sender, newest) = watch::channel(Arc::new(stored.newest.clone()));
         let proposer = u64::from_le_bytes(random());
         let consensus = Consensus::new(identity.node, stored.newest.document.clone(), stored.votes, proposer);
+        let (abstaining_sender, abstaining) = watch::channel(Vec::new());
+        let write_failure = Arc::<Mutex<_>>::default();
         let keeper = Keeper {
-            changes: ChangeQueue::new(consensus),
+            changes: ChangeQueue::new(consensus, clock::now()),
+            write: None,
+            write_failure: write_failure.clone(),
+            shared_files,
+            abstaining: abstaining_sender,
+            compared: HashMap::new(),
+            unified_at: None,
             message: encode(DOCUMENT, &stored.newest).ok(),
             newest: stored.newest,
             identity,
@@ -95,6 +117,8 @@ impl ClusterDocument {
             has_other_start,
             is_restored: false,
             renewal: None,
+            upgrades: HashMap::new(),
+            unreadable: start.unreadable.clone(),
             transport: transport.clone(),
             events,
             answers: HashMap::new(),
@@ -103,7 +127,7 @@ impl ClusterDocument {
         };
         keeper.update_question();
         tokio::spawn(keeper.run(inbox));
-        ClusterDocument { jobs, newest, transport, node, generations }
+        ClusterDocument { jobs, newest, abstaining, write_failure, transport, node, generations }
     }
 
     /// The newest version that this node has.
@@ -121,10 +145,34 @@ impl ClusterDocument {
     /// # Errors
     /// Why the change was refused, or which voters do not answer.
     pub async fn change(&self, text: String, edit: Edit) -> Result<(), String> {
+        self.request(u64::from_le_bytes(random()), text, edit).await
+    }
+
+    /// Like [`ClusterDocument::change`], for a change that the history of the cluster settings lists.
+    pub async fn change_settings(&self, text: String, edit: Edit) -> Result<(), String> {
+        self.request(Change::settings_id(u64::from_le_bytes(random())), text, edit).await
+    }
+
+    async fn request(&self, id: u64, text: String, edit: Edit) -> Result<(), String> {
         let (answer, result) = oneshot::channel();
         let stopping = || "the daemon is stopping".to_owned();
-        self.jobs.send(Job::Change { text, edit, answer }).await.map_err(|_| stopping())?;
+        self.jobs.send(Job::Change { id, text, edit, answer }).await.map_err(|_| stopping())?;
         result.await.unwrap_or_else(|_| Err(stopping()))
+    }
+
+    /// Proposes a voter set instead of an earlier one, or none. If that fails, the engine proposes it again.
+    pub fn propose_voters(&self, set: Option<VoterSet>) {
+        let _ = self.jobs.try_send(Job::Voters(set));
+    }
+
+    /// Returns true if this node has only joined in a history of the document that was replaced.
+    pub fn is_stray(&self) -> bool {
+        self.newest().document.lacks(self.node)
+    }
+
+    /// Why the last write of the document has failed. `None`: it has succeeded.
+    pub fn write_failure(&self) -> Option<String> {
+        locked(&self.write_failure).clone()
     }
 
     /// If this node has decided the newest version alone, says so.
@@ -200,15 +248,26 @@ struct Keeper {
     message: Option<Vec<u8>>,
     identity: Arc<Identity>,
     state_dir: PathBuf,
+    write: Option<disk::Write>,
+    write_failure: Arc<Mutex<Option<String>>>,
+    shared_files: Arc<Mutex<String>>,
+    abstaining: watch::Sender<Vec<NodeId>>,
+    /// For each voter, the number of its last start after which it was sent the document to compare.
+    compared: HashMap<NodeId, u64>,
+    /// When this node last found another document with its stamp.
+    unified_at: Option<Instant>,
     generations: (u64, u64),
     has_other_start: HasOtherStart,
     /// Another node has noticed that this node's state was restored from a backup or copied.
     is_restored: bool,
     /// The change that notes the new ID of this node's state, while it is under way.
     renewal: Option<u64>,
+    /// The changes under way that add a node of 7d0ca8e, each with that node.
+    upgrades: HashMap<u64, NodeId>,
+    unreadable: Arc<Unreadable>,
     transport: Transport,
     events: Arc<Events>,
-    /// Who waits for each change.
+    /// Where the result of each change is sent.
     answers: HashMap<u64, oneshot::Sender<Result<(), String>>>,
     /// When a node was last sent the newest version.
     sent: HashMap<NodeId, Instant>,
@@ -217,11 +276,17 @@ struct Keeper {
 
 impl Keeper {
     async fn run(mut self, mut inbox: mpsc::Receiver<Job>) {
-        let outputs = self.renew_state_id();
+        self.forget_arrived();
+        let mut outputs = self.renew_state_id();
+        outputs.extend(self.decide_draft());
         self.perform(outputs).await;
         loop {
             let wait = self.changes.deadline().map(|due| due.since(clock::now()));
             let outputs = tokio::select! {
+                Some(is_stored) = OptionFuture::from(self.write.as_mut()) => {
+                    self.write = None;
+                    self.changes.written(is_stored, clock::now())
+                }
                 job = inbox.recv() => match job {
                     Some(job) => self.handle(job).await,
                     None => return,
@@ -229,23 +294,28 @@ impl Keeper {
                 () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => self.changes.advance(clock::now()),
             };
             self.perform(outputs).await;
+            let abstained: Vec<NodeId> = self.changes.abstained().iter().copied().collect();
+            self.abstaining
+                .send_if_modified(|before| std::mem::replace(before, abstained.clone()) != abstained);
         }
+    }
+
+    /// The level whose rules the cluster uses.
+    fn level(&self) -> Level {
+        releases::need(&self.newest.document, &locked(&self.shared_files)).level
     }
 
     async fn handle(&mut self, job: Job) -> Vec<Output<Document>> {
         match job {
-            Job::Change { text, edit, answer } => {
-                let id = u64::from_le_bytes(random());
+            Job::Change { id, text, edit, answer } => {
                 self.answers.insert(id, answer);
-                let by = self.newest.document.name_of(self.identity.node);
-                let change = move |document: &Document| {
-                    let next = edit(document)?;
-                    Ok(next.map(|mut next| {
-                        next.note(id, &by, &text);
-                        next
-                    }))
-                };
-                self.changes.request(id, Box::new(change), clock::now())
+                let change = self.change(id, text, edit);
+                self.changes.request(id, change, clock::now())
+            }
+            Job::Voters(set) => {
+                let request = set.map(|set| self.change_of_voters(set));
+                self.changes.set_level(self.level());
+                self.changes.request_voters(request, clock::now())
             }
             Job::SendTo(node) => {
                 self.send_document(node);
@@ -255,10 +325,39 @@ impl Keeper {
         }
     }
 
+    /// Makes a change of an edit: it is noted in the document, and it waits until all members have the level that it needs.
+    fn change(&self, id: u64, text: String, edit: Edit) -> Edit {
+        let (me, transport, files) = (self.identity.node, self.transport.clone(), self.shared_files.clone());
+        let by = self.newest.document.name_of(me);
+        Box::new(move |document| {
+            let Some(mut next) = edit(document)? else { return Ok(None) };
+            releases::check_document((document, &next), &locked(&files), me, &transport)?;
+            next.note(id, &by, &text);
+            Ok(Some(next))
+        })
+    }
+
+    /// Returns the change with its ID. The same set has the same ID, so that a repetition does not interrupt the change.
+    fn change_of_voters(&self, set: VoterSet) -> (u64, Edit) {
+        let names: Vec<String> = set.voters.iter().map(|node| self.newest.document.name_of(*node)).collect();
+        let (id, text) = (set.stamp().digest, format!("the voters are {}", names.join(", ")));
+        (id, self.change(id, text, Box::new(move |document| membership::set_voters(document, &set))))
+    }
+
+    /// Decodes a message. If that fails, `status` names the sender.
+    fn read<T: DeserializeOwned>(&self, from: NodeId, packed: &[u8]) -> Option<T> {
+        let message = decode(packed);
+        if message.is_none() {
+            self.unreadable.note(from, Part::Messages);
+        }
+        message
+    }
+
     async fn receive(&mut self, from: NodeId, bytes: &[u8]) -> Vec<Output<Document>> {
         match bytes.split_first() {
-            Some((&CONSENSUS, packed)) => {
-                let Some(message) = decode::<Message<Document>>(packed) else { return Vec::new() };
+            // A voter whose key is not known yet could not sign.
+            Some((&CONSENSUS, packed)) if self.newest.document.member(from).is_some() => {
+                let Some(message) = self.read::<Message<Document>>(from, packed) else { return Vec::new() };
                 if let Message::Accepted { signature, .. } = &message
                     && !self.is_acceptance(from, signature)
                 {
@@ -266,23 +365,19 @@ impl Keeper {
                 }
                 self.changes.receive(from, message, clock::now())
             }
-            Some((&DOCUMENT, packed)) => match decode::<ProvenDocument>(packed) {
+            Some((&DOCUMENT, packed)) => match self.read::<ProvenDocument>(from, packed) {
                 Some(newer) => self.receive_document(from, newer).await,
                 None => Vec::new(),
             },
             Some((&QUESTION, packed)) => {
-                let Some(Question { stamp, generation, last_generation }) = decode(packed) else {
+                let Some(Question { stamp, generation, last_generation }) = self.read(from, packed) else {
                     return Vec::new();
                 };
                 if (self.has_other_start)(from, generation, last_generation) {
                     let _ =
                         self.transport.stream_to(from, [&[RESTORED], &generation.to_le_bytes()[..]].concat());
                 }
-                match stamp.cmp(&self.newest.document.stamp) {
-                    std::cmp::Ordering::Less => self.send_document(from),
-                    std::cmp::Ordering::Greater => self.ask(from),
-                    std::cmp::Ordering::Equal => {}
-                }
+                self.compare(from, &stamp, generation);
                 Vec::new()
             }
             Some((&RESTORED, start)) if !self.is_restored && start == self.generations.0.to_le_bytes() => {
@@ -306,7 +401,7 @@ impl Keeper {
         // The next start must have a higher number than the other one, so that nobody reports this again.
         let dir = self.state_dir.clone();
         drop(tokio::task::spawn_blocking(move || state::next_generation(&dir, clock::wall().unsigned_abs())));
-        let mut outputs = self.changes.restored(u64::from_le_bytes(random()));
+        let mut outputs = self.changes.restored(u64::from_le_bytes(random()), clock::now());
         outputs.extend(self.renew_state_id());
         outputs
     }
@@ -314,7 +409,8 @@ impl Keeper {
     /// If this node's vote does not count because its state has a new ID, puts this ID into the document (D3).
     fn renew_state_id(&mut self) -> Vec<Output<Document>> {
         let (consensus, me) = (self.changes.consensus(), self.identity.node);
-        if consensus.may_vote() || self.renewal.is_some() || !self.newest.document.voters.contains(me) {
+        if consensus.may_vote() || self.renewal.is_some() || !self.newest.document.voters.needs_promise_of(me)
+        {
             return Vec::new();
         }
         let state_id = consensus.votes().state_id;
@@ -340,16 +436,37 @@ impl Keeper {
         self.newest.document.member(from).is_some_and(|member| member.key.verifies(&signed, signature))
     }
 
-    async fn receive_document(&mut self, from: NodeId, newer: ProvenDocument) -> Vec<Output<Document>> {
+    async fn receive_document(&mut self, from: NodeId, theirs: ProvenDocument) -> Vec<Output<Document>> {
+        let (members, own) = (&self.identity.members, &self.newest.document);
+        if own.is_draft() {
+            return if members.belongs(from) {
+                self.receive_as_draft(from, theirs).await
+            } else {
+                Vec::new()
+            };
+        }
+        // After an upgrade from 7d0ca8e, each of two voters may also have decided a document without the other one.
+        let is_upgraded = members.belongs(from)
+            && (theirs.document.is_draft() || own.lacks(from))
+            && theirs.document.cluster == own.cluster
+            && theirs.document.is_sound();
+        if is_upgraded {
+            let outputs = self.add_upgraded(from, theirs.document.clone());
+            if self.upgrades.values().any(|node| *node == from) {
+                return outputs;
+            }
+        }
+        self.receive_version(from, theirs).await
+    }
+
+    /// Adopts a decided version if it is newer and proven.
+    async fn receive_version(&mut self, from: NodeId, newer: ProvenDocument) -> Vec<Output<Document>> {
         let version = newer.document.stamp.version;
         if !newer.document.replaces(&self.newest.document) {
-            if newer.document.stamp != self.newest.document.stamp {
-                self.send_document(from);
-            }
-            return Vec::new();
+            return self.receive_replaced(from, newer);
         }
         match self.newest.verify(newer) {
-            Ok(newer) => self.adopt(newer).await.unwrap_or_default(),
+            Ok(newer) => self.adopt(newer, false).await.unwrap_or_default(),
             Err(why) if from == NodeId::default() => {
                 tracing::debug!("the cluster document of an unknown node is rejected: {why}");
                 Vec::new()
@@ -369,15 +486,7 @@ impl Keeper {
         while let Some(output) = outputs.pop_front() {
             let mut more = Vec::new();
             match output {
-                Output::Store => {
-                    let stored = StoredCluster {
-                        newest: self.newest.clone(),
-                        votes: self.changes.consensus().votes().clone(),
-                    };
-                    if !self.store(stored).await {
-                        return;
-                    }
-                }
+                Output::Store => self.begin_write(),
                 Output::Send { to, mut message } => {
                     if let Message::Accepted { signature, .. } = &mut message
                         && let Some((_, accepted)) = &self.changes.consensus().votes().accepted
@@ -394,11 +503,13 @@ impl Keeper {
                 Output::SendDocument(to) => self.send_document(to),
                 Output::RequestDocument(from) => self.ask(from),
                 Output::Decided { document, mut acceptances } => {
-                    if acceptances.is_empty() {
+                    let is_alone = acceptances.is_empty();
+                    if is_alone {
                         let signature = self.identity.sign(&document.proof().signed_bytes(document.cluster));
                         acceptances.push((self.identity.node, signature));
                     }
-                    if let Some(outputs) = self.adopt(self.newest.next(document, acceptances)).await {
+                    if let Some(outputs) = self.adopt(self.newest.next(document, acceptances), is_alone).await
+                    {
                         more = outputs;
                         self.transport.connected().into_iter().for_each(|(node, _)| self.send_document(node));
                     }
@@ -408,6 +519,7 @@ impl Keeper {
                     more = self.renew_state_id();
                 }
                 Output::Finished { change, result } => {
+                    self.upgrades.remove(&change);
                     if let Some(answer) = self.answers.remove(&change) {
                         let _ = answer.send(result.map_err(|failure| self.describe(failure)));
                     }
@@ -417,63 +529,48 @@ impl Keeper {
         }
     }
 
-    /// Stores a newer version and acts by it. Returns `None` if that is not possible.
-    async fn adopt(&mut self, newer: ProvenDocument) -> Option<Vec<Output<Document>>> {
-        let me = self.identity.node;
-        let state_id = self.changes.consensus().votes().state_id;
-        let is_stored = self.store(StoredCluster::new(newer.clone(), state_id)).await;
+    /// Acts by a newer version. `is_alone`: this node has decided it alone. Returns `None` if it must be stored first, and that fails.
+    async fn adopt(&mut self, newer: ProvenDocument, is_alone: bool) -> Option<Vec<Output<Document>>> {
         // A removed node must release its VIPs even if its disk is full.
-        if !is_stored && !newer.document.voters.removed.contains(&me) {
-            return None;
+        let is_removed = newer.document.voters.removed.contains(&self.identity.node);
+        // The old key is deleted next, and only this version proves the new one.
+        let has_new_key = self
+            .identity
+            .next_key()
+            .is_some_and(|next| newer.document.members.iter().any(|member| member.key.is_same(&next)));
+        if is_alone || has_new_key || !(is_removed || self.may_act_at_once(&newer.document)) {
+            let state_id = self.changes.consensus().votes().state_id;
+            self.store(StoredCluster::new(newer.clone(), state_id)).await.then_some(())?;
         }
         let mut outputs = self.changes.adopt(newer.document.clone(), clock::now())?;
+        let old = self.publish(newer);
+        self.report(&old.document);
+        if !old.document.stamp.leads_to(&self.newest.document.stamp) {
+            // The nodes of the replaced history may have no other contact to the rest.
+            self.transport.connected().into_iter().for_each(|(node, _)| self.send_document(node));
+            self.dismiss_members_of(&old.document);
+        }
+        self.forget_arrived();
+        outputs.extend(self.renew_state_id());
+        Some(outputs)
+    }
+
+    /// Passes a document on to the other parts of the daemon. Returns the one before.
+    fn publish(&mut self, newer: ProvenDocument) -> ProvenDocument {
         let old = std::mem::replace(&mut self.newest, newer);
         self.message = encode(DOCUMENT, &self.newest).ok();
-        self.report(&old.document);
         let newest = Arc::new(self.newest.clone());
-        self.identity.members.update(Arc::new(newest.document.clone()));
+        self.identity.follow(&newest);
+        self.transport.allow(&newest.document.members.iter().map(Member::node).collect::<Vec<_>>());
         self.sender.send_replace(newest);
         self.sent.clear();
         self.update_question();
-        outputs.extend(self.renew_state_id());
-        Some(outputs)
+        old
     }
 
     fn update_question(&self) {
         let question = question(self.newest.document.stamp.clone(), self.generations);
         self.transport.set_question(question.into());
-    }
-
-    /// Notes the changes in this node's events, also those that are lost.
-    fn report(&self, old: &Document) {
-        let new = &self.newest.document;
-        let is_new = |known: &Document, id| !known.changes.iter().any(|change| change.id == id);
-        for change in new.changes.iter().filter(|change| is_new(old, change.id)) {
-            self.events.note(false, &format!("{}: {} (version {})", change.by, change.text, change.version));
-        }
-        let common = old.stamp.common_version(&new.stamp);
-        for change in old.changes.iter().filter(|change| change.version > common) {
-            let text = format!(
-                "{LOST_CHANGE}, because other nodes have changed the cluster while they were separated from this one; \
-                 make it again if it is still needed: {}: {}",
-                change.by, change.text
-            );
-            tracing::warn!("{text}");
-            self.events.note(true, &text);
-        }
-    }
-
-    /// Writes the file in a thread of its own, because the disk may be slow. Returns false if that fails.
-    async fn store(&self, stored: StoredCluster) -> bool {
-        let dir = self.state_dir.clone();
-        let result = tokio::task::spawn_blocking(move || state::store_cluster(&dir, &stored)).await;
-        let error = match result {
-            Ok(Ok(())) => return true,
-            Ok(Err(error)) => error.to_string(),
-            Err(error) => error.to_string(),
-        };
-        tracing::warn!("cannot store the cluster document, so this node uses the old one: {error}");
-        false
     }
 
     fn send_document(&mut self, to: NodeId) {
@@ -499,6 +596,9 @@ impl Keeper {
             Failure::Refused(why) => return why,
             Failure::Undecided { silent, abstained } => (silent, abstained),
         };
+        if let Some(error) = locked(&self.write_failure).as_ref() {
+            return error.clone();
+        }
         let document = &self.newest.document;
         let names = |nodes: &[NodeId]| {
             nodes.iter().map(|node| document.name_of(*node)).collect::<Vec<String>>().join(", ")

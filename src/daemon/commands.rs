@@ -1,10 +1,11 @@
 //! Records in this node's events which user ran which command.
 
-use crate::io::control::Command;
-use crate::io::events::Events;
+use crate::io::api::control::Command;
+use crate::io::api::events::Events;
+use crate::io::locked;
 use haclusterd_proto::control::Event;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
@@ -43,7 +44,7 @@ impl CommandLog {
     /// Records a command, unless it repeats the last one or there are too many refused ones.
     pub async fn record(&self, mut command: Command) {
         command.text = command.text.chars().take(MAX_TEXT).collect();
-        if !self.lock().must_record(&command) {
+        if !locked(&self.recorded).must_record(&command) {
             return;
         }
         let user = user_name(command.caller.uid).await;
@@ -56,7 +57,7 @@ impl CommandLog {
             false => tracing::warn!("{text}"),
         }
         self.events.note(!command.caller.may_act(), &text);
-        let latest = &mut self.lock().latest;
+        let latest = &mut locked(&self.recorded).latest;
         latest.truncate(MAX_LATEST - 1);
         latest.push_front((Instant::now(), command, text));
     }
@@ -66,11 +67,7 @@ impl CommandLog {
         let age_ms = |at: &Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let event =
             |(at, _, text): &(Instant, Command, String)| Event { age_ms: age_ms(at), text: text.clone() };
-        self.lock().latest.iter().map(event).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Recorded> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.recorded).latest.iter().map(event).collect()
     }
 }
 
@@ -113,7 +110,7 @@ async fn user_name(uid: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::control::Caller;
+    use crate::io::api::control::Caller;
 
     const NOBODY: u32 = 65534;
 

@@ -1,23 +1,32 @@
 //! Answers the requests that commands send through the control socket. The core thread decides. This part asks it, and
 //! adds what only the background thread knows.
 
-use super::cluster_document::{ClusterDocument, Edit};
+use super::cluster_document::ClusterDocument;
 use super::commands::CommandLog;
 use super::directory::Directory;
 use super::problem_ages::ProblemAges;
+use super::reload::Proposed;
 use super::remote::Remote;
+use super::reports::Report;
 use super::{CommandResult, QueueSender, ToCore};
+use crate::engine::Input;
 use crate::engine::voter_requests::REMOVED;
-use crate::engine::{Input, membership};
-use crate::io::events::Events;
-use crate::io::gossip::Gossip;
-use crate::io::identity::random;
-use crate::io::quic::Transport;
-use crate::io::{clock, hooks, locked, state, web};
-use arc_swap::ArcSwap;
+use crate::io::api::events::Events;
+use crate::io::api::web;
+use crate::io::cluster::gossip::Gossip;
+use crate::io::cluster::identity::Identity;
+use crate::io::cluster::identity::store::StateDir;
+use crate::io::cluster::quic::Transport;
+use crate::io::cluster::state;
+use crate::io::cluster::unreadable::Unreadable;
+use crate::io::{hooks, locked};
+use arc_swap::{ArcSwap, ArcSwapOption};
 use futures::FutureExt;
-use haclusterd_proto::control::{NodeCommand, Request, Response, SettingsRequest, Snapshot, TokenRequest};
-use haclusterd_proto::token::{Token, TokenId, TokenRecord};
+use haclusterd_proto::NodeId;
+use haclusterd_proto::control::{
+    ConfigTable, NodeCommand, Request, Response, SettingsRequest, Snapshot, TokenRequest,
+};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
@@ -45,6 +54,14 @@ pub(super) struct ControlApi {
     pub events: Arc<Events>,
     /// Warnings about VIPs that lack `cloud`.
     pub missing_cloud: ArcSwap<Vec<String>>,
+    /// Why this node does not use the present cluster settings. `None`: it uses them.
+    pub refused_settings: ArcSwapOption<String>,
+    /// The shared part of the configuration file. Empty if there are cluster settings.
+    pub shared_files: Arc<Mutex<String>>,
+    pub identity: Arc<Identity>,
+    /// The last report of each member, and of this node.
+    pub reports: Mutex<BTreeMap<NodeId, Report>>,
+    pub unreadable: Arc<Unreadable>,
     pub commands: Arc<CommandLog>,
     /// Sends changes to the background thread's loop, each with a sender for the result.
     pub change_sender: mpsc::Sender<(Change, oneshot::Sender<CommandResult>)>,
@@ -55,7 +72,12 @@ pub(super) struct ControlApi {
 /// A change of the configuration. The background thread applies one after the other.
 pub(super) enum Change {
     Reload,
+    /// Finish a reload.
+    Proposed(Box<Proposed>),
+    ShowConfig(oneshot::Sender<Vec<ConfigTable>>),
     ShowSettings,
+    /// Make the checks forget the failures that they keep.
+    ClearFailures,
     Priority(u8),
     EditSettings(SettingsRequest),
     DryRun(SettingsRequest),
@@ -95,6 +117,12 @@ impl ControlApi {
                 forecast.map_or_else(Response::Error, Response::Forecast)
             }
             Request::Reload => self.change(Change::Reload).await,
+            Request::Config => {
+                let (sender, tables) = oneshot::channel();
+                let refusal = self.change(Change::ShowConfig(sender)).await;
+                tables.await.map_or(refusal, Response::Config)
+            }
+            Request::RotateKey => self.rotate_key().await.map_or_else(Response::Error, Response::Done),
             Request::Settings(SettingsRequest::Show) => self.change(Change::ShowSettings).await,
             Request::Settings(request) => self.change(Change::EditSettings(request)).await,
             Request::DryRun(request) => self.change(Change::DryRun(request)).await,
@@ -149,29 +177,30 @@ impl ControlApi {
             ("transport_refused", transport.refused),
             ("transport_duplicate_keys", transport.clones),
             ("transport_restarts", transport.restarts),
-            ("gossip_undecodable", gossip.undecodable),
-            ("gossip_foreign_key", gossip.foreign_key),
-            ("gossip_oversize", gossip.oversize),
-            ("gossip_other_cluster", gossip.other_cluster),
-            ("gossip_bad_signature", gossip.bad_signature),
-            ("gossip_wrong_author", gossip.wrong_author),
-            ("gossip_stale", gossip.stale),
-            ("gossip_full", gossip.full),
-            ("gossip_unsent", gossip.unsent),
-            ("gossip_overflow", gossip.overflow),
-            ("gossip_restarts", gossip.restarts),
         ];
-        let counters = counters.into_iter().chain(self.hooks.all());
+        let counters = counters.into_iter().chain(gossip).chain(self.hooks.all());
         snapshot.counters.extend(counters.map(|(name, count)| (name.to_owned(), count)));
         snapshot.counters.insert("events_unwritten".into(), self.events.unwritten());
         snapshot.events.extend(self.commands.latest());
         snapshot.events.sort_by_key(|event| event.age_ms);
         snapshot.warnings.extend(self.hooks.warnings());
         snapshot.warnings.extend(self.missing_cloud.load().iter().cloned());
-        let is_unlisted = || !snapshot.warnings.iter().any(|warning| warning == REMOVED);
-        if transport.expelled > 0
+        snapshot.warnings.extend(self.refused_settings.load().as_deref().cloned());
+        let unwritable = StateDir::check_writable(&self.state_dir).err().map(|error| error.to_string());
+        snapshot.warnings.extend(unwritable.or_else(|| self.document.write_failure()).map(|error| {
+            format!(
+                "{} cannot store its state, so it cannot vote on changes of the cluster: {error}",
+                self.name
+            )
+        }));
+        self.add_releases(&mut snapshot);
+        self.add_paths(&mut snapshot);
+        self.add_reports(&mut snapshot);
+        let is_stray = self.document.is_stray();
+        // If the engine knows of the removal, it has added the warning.
+        if (transport.expelled > 0 || is_stray)
             && snapshot.cluster.voters_in_contact < snapshot.cluster.quorum
-            && is_unlisted()
+            && !self.directory.removed.load(Ordering::Relaxed)
         {
             snapshot.warnings.insert(0, REMOVED.into());
         }
@@ -182,6 +211,9 @@ impl ControlApi {
 
     /// Carries out an operator's command for this node. Standby is also stored, so that it lasts over a restart.
     async fn node_command(&self, node_command: NodeCommand) -> Response {
+        if matches!(node_command, NodeCommand::ClearFailures) {
+            self.change(Change::ClearFailures).await;
+        }
         let standby = match &node_command {
             NodeCommand::Standby { on, .. } => Some(*on),
             NodeCommand::Move { .. } | NodeCommand::ClearFailures => None,
@@ -198,34 +230,6 @@ impl ControlApi {
             }
             Err(error) => Response::Error(error.to_string()),
         }
-    }
-
-    /// Creates, lists or revokes join tokens.
-    async fn tokens(&self, request: TokenRequest) -> Response {
-        let now = clock::wall().unsigned_abs();
-        let (text, edit, done): (_, Edit, _) = match request {
-            TokenRequest::List => {
-                let newest = self.document.newest();
-                return Response::Tokens(
-                    newest.document.tokens.iter().map(|token| token.summary(now)).collect(),
-                );
-            }
-            TokenRequest::Revoke { id } => (
-                format!("join token {id} revoked"),
-                Box::new(move |document| membership::revoke_token(document, id, now)),
-                format!("token {id} is revoked"),
-            ),
-            TokenRequest::Create { ttl_s, uses, node, role } => {
-                let token = Token { id: TokenId(random()), secret: random() };
-                let record = TokenRecord::new(&token, now, ttl_s, uses, node, role);
-                (
-                    format!("join token {} created", token.id),
-                    Box::new(move |document| membership::add_token(document, &record, now)),
-                    token.to_string(),
-                )
-            }
-        };
-        self.document.change(text, edit).await.map_or_else(Response::Error, |()| Response::Done(done))
     }
 
     /// Has the background thread's loop change the configuration.
@@ -253,7 +257,7 @@ impl ControlApi {
         }
         match state::retire(&self.state_dir) {
             Ok(()) => Response::Done(
-                "this node has handed over its VIPs and left the cluster; its daemon has ended".into(),
+                "this node has handed over its VIPs and left the cluster; its daemon has ended; before it joins a cluster again, run `haclusterd reset`".into(),
             ),
             Err(error) => {
                 Response::Error(format!("this node has left, but its identity could not be removed: {error}"))

@@ -4,25 +4,27 @@
 use super::engine_config::engine_config;
 use super::lateness::Lateness;
 use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, ToBackground, ToCore, resume};
-use crate::config::Config;
+use crate::config::{Config, Vip};
+use crate::daemon::executor::{Executor, Work};
 use crate::engine::restart::SavedState;
 use crate::engine::{self, Action, Engine, Input, SELF_LEASE};
-use crate::io::clock::{self, Alarm};
-use crate::io::executor::{Executor, Work};
-use crate::io::fence::no_accept;
-use crate::io::fence_thread::FenceThread;
-use crate::io::identity::Identity;
-use crate::io::list_cache::Unread;
-use crate::io::local;
-use crate::io::netlink::{Kernel, LOOPBACK};
-use crate::io::quic::{self, Transport};
-use crate::io::realtime;
-use crate::io::services::Services;
-use crate::io::virtual_macs::{self, VirtualMacs};
+use crate::io::balance::services::Services;
+use crate::io::cluster::identity::Identity;
+use crate::io::cluster::list_cache::Unread;
+use crate::io::cluster::quic::{self, Transport};
+use crate::io::cluster::unreadable::{Part, Unreadable};
+use crate::io::fence::thread::FenceThread;
+use crate::io::sys::clock::{self, Alarm};
+use crate::io::sys::local;
+use crate::io::sys::netlink::{Kernel, LOOPBACK};
+use crate::io::sys::realtime;
+use crate::io::vrrp::no_accept;
+use crate::io::vrrp::virtual_macs::{self, VirtualMacs};
 use haclusterd_journal::{Header, Recorder};
 use haclusterd_proto::cluster::VoterSet;
-use haclusterd_proto::control::Snapshot;
+use haclusterd_proto::control::{NodeCommand, Snapshot};
 use haclusterd_proto::{VipId, codec};
+use socket2::Socket;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -41,8 +43,6 @@ const TRANSPORT_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// What the core thread needs to start.
 pub(super) struct CoreArgs {
-    /// Sent when the core thread has ended as planned. If the thread fails, this is dropped without a message.
-    pub end_sender: oneshot::Sender<()>,
     pub config: Config,
     pub identity: Arc<Identity>,
     pub engine: engine::Config,
@@ -56,6 +56,7 @@ pub(super) struct CoreArgs {
     /// Sends messages to the core thread itself.
     pub sender: QueueSender<ToCore>,
     pub background: QueueSender<ToBackground>,
+    pub unreadable: Arc<Unreadable>,
 }
 
 struct Core {
@@ -69,6 +70,7 @@ struct Core {
     background: QueueSender<ToBackground>,
     /// Number of messages that could not be decoded.
     malformed: u64,
+    unreadable: Arc<Unreadable>,
     /// Number of messages that referred to a list (see [`haclusterd_proto::packet`]) that this node does not have.
     unknown: u64,
     /// This thread has real-time priority.
@@ -80,50 +82,33 @@ struct Core {
     fence_late: bool,
     /// A new configuration that applies once removed VIPs are gone.
     next_config: Option<Config>,
+    /// The commands that wait for the result of `standby`, each with the message for a success.
+    standby_answers: Vec<(String, oneshot::Sender<CommandResult>)>,
     /// The engine has ended.
     done: bool,
 }
 
 /// Runs the core thread. Sends the transport, or an error, through `ready` once it has started.
+/// `end_sender` only gets a message if the thread ends as planned.
 pub(super) fn run(
     args: CoreArgs,
     inbox: QueueReceiver<ToCore>,
     ready: oneshot::Sender<Result<Transport, DaemonError>>,
+    end_sender: oneshot::Sender<()>,
 ) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return drop(ready.send(Err(error.into()))),
     };
-    let wants_realtime = args.config.node.realtime;
-    let (realtime, resident) =
-        (wants_realtime && realtime::raise(), wants_realtime && realtime::stay_resident());
-    let packet_sockets = runtime.block_on(Box::pin(async {
-        match open(args, realtime, resident).await {
-            Ok((core, transport, end_sender)) => {
-                let _ = ready.send(Ok(transport.clone()));
-                let mut core = core.run(inbox).await;
-                let _ = end_sender.send(());
-                let restarts = !core.engine.is_stopping();
-                if !restarts {
-                    // Gossip still has to send this node's last record.
-                    tokio::time::sleep(FINAL_GOSSIP_TIME).await;
-                    core.executor.remove_copies().await;
-                    core.services.stop().await;
-                }
-                // Only now: it takes the kernel tens of milliseconds, and the next incarnation waits for this one's
-                // last advert.
-                let packet_sockets = core.executor.close();
-                if !restarts {
-                    transport.close(TRANSPORT_CLOSE_TIMEOUT).await;
-                }
-                packet_sockets
-            }
-            Err(error) => {
-                let _ = ready.send(Err(error));
-                Vec::new()
-            }
+    let packet_sockets = match runtime.block_on(open(args)) {
+        Ok((core, transport)) => {
+            let _ = ready.send(Ok(transport.clone()));
+            let core = runtime.block_on(core.run(inbox));
+            let _ = end_sender.send(());
+            runtime.block_on(core.close(&transport))
         }
-    }));
+        Err(error) => return drop(ready.send(Err(error))),
+    };
     drop(runtime);
     // The kernel takes about 10 ms for each, but can close them at the same time. The next incarnation has to wait for that.
     std::thread::scope(|scope| {
@@ -135,29 +120,17 @@ pub(super) fn run(
 
 /// Starts everything that the core thread uses. Removes what earlier incarnations left in the kernel, except what is
 /// resumed.
-async fn open(
-    args: CoreArgs,
-    realtime: bool,
-    resident: bool,
-) -> Result<(Core, Transport, oneshot::Sender<()>), DaemonError> {
-    let CoreArgs {
-        end_sender,
-        config,
-        identity,
-        engine,
-        voters,
-        saved_state,
-        socket,
-        mut journal,
-        sender,
-        background,
-    } = args;
+async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
+    let CoreArgs { config, mut journal, sender, background, .. } = args;
+    let realtime = config.node.realtime && realtime::raise();
+    let resident = config.node.realtime && realtime::stay_resident();
     // First, because it binds the UDP port: a second daemon on this host must fail before it removes the first one's
     // addresses.
-    let transport = start_transport(&config, &identity, &sender, &background)?;
+    let transport = start_transport(&config, &args.identity, &sender, &background)?;
     let kernel_events = sender.clone();
     let kernel = Kernel::start(Arc::new(move |event| kernel_events.send(ToCore::Kernel(event)))).await?;
-    let keep = resume::find(&config, saved_state.unwrap_or_default(), voters.stamp(), &kernel).await;
+    let keep =
+        resume::find(&config, args.saved_state.unwrap_or_default(), args.voters.stamp(), &kernel).await;
     // Routes and rules come first, so that no route points to an address that is gone.
     match kernel.sweep_routing(&keep.routing).await {
         Ok((0, 0)) => {}
@@ -186,8 +159,10 @@ async fn open(
     let has_fence = fence.missing().is_none();
     let (inputs, result_sender) = (sender.clone(), sender.clone());
     let (work, events) = (background.clone(), background.clone());
-    let services =
-        Services::new(&socket, Arc::new(move |event| events.send(ToBackground::Work(Work::Note(event)))));
+    let services = Services::new(
+        &args.socket,
+        Arc::new(move |event| events.send(ToBackground::Work(Work::Note(event)))),
+    );
     let executor = Executor::new(
         &config,
         transport.clone(),
@@ -200,32 +175,30 @@ async fn open(
         Arc::new(move |input| inputs.send_from_network(ToCore::Input(input))),
         Box::new(move |job| work.send(ToBackground::Work(job))),
     );
-    let engine = engine::Config { fenced: has_fence, ..engine };
-    let header = Header::new(engine, Some(voters), keep.resume_state, clock::now());
+    let engine = engine::Config { fenced: has_fence, ..args.engine };
+    let header = Header::new(engine, Some(args.voters), keep.resume_state, clock::now());
     journal.begin(&header);
-    let engine = header.engine();
-    Ok((
-        Core {
-            alarm: Alarm::new()?,
-            engine,
-            journal,
-            executor,
-            services,
-            config,
-            sender,
-            background,
-            malformed: 0,
-            unknown: 0,
-            realtime,
-            resident,
-            lateness: Lateness::new(clock::now()),
-            fence_late: false,
-            next_config: None,
-            done: false,
-        },
-        transport,
-        end_sender,
-    ))
+    let core = Core {
+        alarm: Alarm::new()?,
+        engine: header.engine(),
+        journal,
+        executor,
+        services,
+        config,
+        sender,
+        background,
+        malformed: 0,
+        unreadable: args.unreadable,
+        unknown: 0,
+        realtime,
+        resident,
+        lateness: Lateness::new(clock::now()),
+        fence_late: false,
+        next_config: None,
+        standby_answers: Vec::new(),
+        done: false,
+    };
+    Ok((core, transport))
 }
 
 /// Binds the node's UDP port and passes on what arrives there.
@@ -235,12 +208,13 @@ fn start_transport(
     sender: &QueueSender<ToCore>,
     background: &QueueSender<ToBackground>,
 ) -> Result<Transport, DaemonError> {
-    let settings = quic::Settings::of(identity, config.node.listen)?;
+    let mut settings = quic::Settings::of(identity, config.node.listen)?;
+    settings.second_bind = config.node.second_listen;
     let (core, background) = (sender.clone(), background.clone());
     let events = move |event| match event {
         quic::Event::Up { node, role, addr } => {
             core.send(ToCore::Input(Input::Connected(node, role)));
-            background.send_from_network(ToBackground::Greet(addr));
+            background.send_from_network(ToBackground::Greet(node, addr));
         }
         quic::Event::Down { node, reason } => {
             tracing::debug!("connection to {} closed: {reason}", node.short())
@@ -264,6 +238,10 @@ impl Core {
     /// Runs until the engine has ended.
     async fn run(mut self, mut inbox: QueueReceiver<ToCore>) -> Core {
         self.process_initial_kernel_events(&mut inbox).await;
+        // Only now, because resumed leases could end while the start waits for the disk.
+        if self.resident {
+            realtime::load_program();
+        }
         let mut sockets_retried_at = clock::now();
         let mut last_step_at = sockets_retried_at;
         let watchdog_interval = sd_notify::watchdog_enabled().map(|limit| limit / 3);
@@ -291,6 +269,13 @@ impl Core {
             {
                 self.reload(config).await;
             }
+            if !self.standby_answers.is_empty()
+                && let Some(result) = self.engine.standby_result()
+            {
+                for (text, answer) in self.standby_answers.drain(..) {
+                    let _ = answer.send(result.clone().map(|()| text));
+                }
+            }
             if let Some(plan) = self.executor.new_plan() {
                 self.services.follow(plan);
             }
@@ -312,6 +297,23 @@ impl Core {
             }
         }
         self
+    }
+
+    /// Ends the executor and the transport. Returns the packet sockets, for the caller to close.
+    async fn close(mut self, transport: &Transport) -> Vec<Socket> {
+        let restarts = !self.engine.is_stopping();
+        if !restarts {
+            // Gossip still has to send this node's last record.
+            tokio::time::sleep(FINAL_GOSSIP_TIME).await;
+            self.executor.remove_copies().await;
+            self.services.stop().await;
+        }
+        // Only now: it takes the kernel tens of milliseconds, and the next incarnation waits for this one's last advert.
+        let packet_sockets = self.executor.close();
+        if !restarts {
+            transport.close(TRANSPORT_CLOSE_TIMEOUT).await;
+        }
+        packet_sockets
     }
 
     /// Processes what the kernel has reported about interfaces and addresses so far. This must happen before the
@@ -339,7 +341,10 @@ impl Core {
             ToCore::Message { from, bytes } => match self.executor.read(from, &bytes) {
                 Ok(message) => self.decide(Input::Message { from, message }).await,
                 Err(Unread::Unknown) => self.unknown += 1,
-                Err(Unread::Malformed(_)) => self.malformed += 1,
+                Err(Unread::Malformed(_)) => {
+                    self.malformed += 1;
+                    self.unreadable.note(from, Part::Messages);
+                }
             },
             ToCore::Kernel(event) => {
                 for input in self.executor.kernel_event(event) {
@@ -358,8 +363,13 @@ impl Core {
                 self.answer_and_apply(result, answer, Input::ChangeVoters(request)).await;
             }
             ToCore::NodeCommand(command, answer) => {
-                let result = self.engine.validate_command(&command, clock::now());
-                self.answer_and_apply(result, answer, Input::NodeCommand(command)).await;
+                match self.engine.validate_command(&command, clock::now()) {
+                    Ok(text) if matches!(command, NodeCommand::Standby { on: true, .. }) => {
+                        self.decide(Input::NodeCommand(command)).await;
+                        self.standby_answers.push((text, answer));
+                    }
+                    result => self.answer_and_apply(result, answer, Input::NodeCommand(command)).await,
+                }
             }
             ToCore::Forecast(down, answer) => drop(answer.send(self.engine.forecast(&down, clock::now()))),
             ToCore::Reload(config) => {
@@ -416,30 +426,16 @@ impl Core {
         let (continued, moved) = self.continued_routers(&config, &engine);
         // The addresses of all others whose interface or addresses have changed are removed before the new configuration
         // applies.
-        let places = |config: &Config| -> Vec<_> {
-            config
-                .all_vips()
-                .map(|v| {
-                    (
-                        v.id,
-                        v.interface.clone(),
-                        v.virtual_mac.clone(),
-                        v.addresses.clone(),
-                        v.excluded.clone(),
-                    )
-                })
-                .collect()
-        };
-        let kept: BTreeMap<VipId, _> = places(&config).into_iter().map(|place| (place.0, place)).collect();
-        let gone = places(&self.config)
-            .into_iter()
-            .filter(|old| !continued.contains_key(&old.0) && kept.get(&old.0) != Some(old));
-        let displaced: Vec<_> = gone
-            .map(|place| match kept.contains_key(&place.0) {
-                true => (place.0, "its interface or addresses changed in the configuration".to_owned()),
-                false => (place.0, "it is no longer in the configuration".to_owned()),
-            })
-            .collect();
+        let new_vips: BTreeMap<VipId, _> = config.all_vips().map(|vip| (vip.id, vip)).collect();
+        let mut displaced = Vec::new();
+        for old in self.config.all_vips().filter(|old| !continued.contains_key(&old.id)) {
+            let reason = match new_vips.get(&old.id) {
+                Some(new) if place(new) == place(old) => continue,
+                Some(_) => "its interface or addresses changed in the configuration",
+                None => "it is no longer in the configuration",
+            };
+            displaced.push((old.id, reason.to_owned()));
+        }
         if !displaced.is_empty() {
             self.decide(Input::Displaced(displaced)).await;
         }
@@ -500,10 +496,7 @@ impl Core {
         let status = self.services.status();
         snapshot.services = status.services.clone();
         snapshot.warnings.extend(self.executor.warnings().chain(&status.warnings).cloned());
-        let listen = self.config.node.listen.ip();
-        if !listen.is_unspecified() && !local::has_address(listen) {
-            snapshot.warnings.push(local::not_assigned(listen));
-        }
+        snapshot.warnings.extend(local::missing_addresses(&self.config.node));
         if self.config.later.is_some() {
             snapshot.warnings.push(
                 "new timers take effect when the daemon restarts: restart one node after the other".into(),
@@ -533,6 +526,11 @@ impl Core {
         }
         snapshot
     }
+}
+
+/// What decides where the VIP's addresses are on this host.
+fn place(vip: &Vip) -> impl PartialEq {
+    (&vip.interface, &vip.virtual_mac, &vip.addresses, &vip.excluded)
 }
 
 fn micros(span: Duration) -> u64 {

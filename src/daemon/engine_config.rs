@@ -9,7 +9,7 @@ use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{ClusterId, Incarnation, NodeId};
 use std::time::Duration;
 
-/// The engine's configuration. The caller sets `standby`, `earlier_lease` and `fenced`, which do not depend on the
+/// The engine's configuration. The caller sets `standby`, `moves`, `earlier_lease`, `first_term` and `fenced`, which do not depend on the
 /// configuration file.
 pub(super) fn engine_config(
     config: &Config,
@@ -22,7 +22,7 @@ pub(super) fn engine_config(
         base_priority: config.node.priority.0,
         config_digest: config.digest(),
         settings: config.settings,
-        version: env!("CARGO_PKG_VERSION").into(),
+        version: crate::release::VERSION.into(),
         generation,
         ..MemberRecord::new(node, config.node.name.clone(), config.node.listen, incarnation)
     };
@@ -36,16 +36,24 @@ pub(super) fn engine_config(
         finish: vip.finish,
         balanced: !vip.balance.is_empty(),
         cloud: vip.announce.cloud(),
+        checks: config.checks_of(vip),
+        role: vip.placement.role.clone(),
+        prefer: vip.placement.prefer.clone(),
+        only: vip.placement.only.clone(),
+        priority: vip.priority.map(|priority| priority.0),
+        ignores_nginx: config.ignores_nginx(vip),
     });
     engine::Config {
         cluster,
         record,
         timers: config.cluster.timers,
         earlier_lease: Duration::ZERO,
+        first_term: None,
         voters_max: config.cluster.voters_max,
         strict_pair: config.cluster.strict_pair,
         gateway: config.cluster.gateway.is_some(),
         standby: false,
+        moves: Vec::new(),
         fenced: false,
         strict_health: config.cluster.strict_health,
         release_if_all_failed: config.cluster.release_if_all_failed,

@@ -2,9 +2,9 @@
 //! each node stores those that it has seen.
 
 use super::control_api::ControlApi;
-use super::settings;
-use crate::io::clock;
-use crate::io::state::{self, StateError};
+use crate::io::cluster::state::{self, StateError};
+use crate::io::sys::clock;
+use crate::old_names;
 use futures::future::join_all;
 use haclusterd_proto::control::{Request, Response, SettingsVersion};
 use haclusterd_proto::document::Document;
@@ -33,7 +33,10 @@ pub(super) fn record(dir: &Path, document: &Document, of_file: Option<String>) -
         change: "as in the configuration files".into(),
         text,
     });
-    let change = document.changes.iter().rfind(|change| settings::is_change(&change.text));
+    let change = document
+        .changes
+        .iter()
+        .rfind(|change| change.is_of_settings() || old_names::changes_settings(change));
     let (by, change) = change.map(|change| (change.by.clone(), change.text.clone())).unwrap_or_default();
     let new = SettingsVersion { version, unix_ms: Some(clock::wall_ms()), by, change, text };
     history.extend(first.into_iter().chain([new]).map(|one| (document.stamp.clone(), one)));
@@ -70,5 +73,35 @@ impl ControlApi {
             }
         }
         all.into_values().filter(|one| wanted.contains(&one.version)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haclusterd_proto::document::{Change, Member};
+    use haclusterd_proto::key::PublicKey;
+    use haclusterd_proto::{ClusterId, Role};
+
+    #[test]
+    fn version_names_the_change_that_made_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let member = Member { key: PublicKey::UNKNOWN, name: "lb1".into(), role: Role::Member, state_id: 0 };
+        let mut document = Document::first(ClusterId([1; 16]), member);
+        for (id, by, text) in [
+            (Change::settings_id(0), "lb2", "any wording"),
+            // Changes by a03b87d.
+            (1, "lb3", "VIP added: 10.0.0.9/24"),
+            (2, "lb2", "VIP removed: web"),
+            (3, "lb3", "new cluster settings, as in version 1"),
+            (Change::settings_id(u64::MAX), "lb2", "other wording"),
+        ] {
+            document.settings.version += 1;
+            document.note(id, by, text);
+            document.note(u64::MAX, "lb1", "the voters are lb1");
+            record(dir.path(), &document, None).unwrap();
+            let (_, last) = state::load_history(dir.path()).pop().unwrap();
+            assert_eq!((last.by.as_str(), last.change.as_str()), (by, text));
+        }
     }
 }

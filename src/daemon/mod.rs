@@ -13,33 +13,42 @@ mod control_api;
 mod core;
 mod directory;
 pub(crate) mod engine_config;
+pub mod executor;
+pub mod failure;
 mod history;
+mod joins;
 mod lateness;
+mod new_key;
+mod paths;
 mod problem_ages;
+mod releases;
+mod reload;
 pub(crate) mod remote;
+pub(crate) mod reports;
 mod resume;
-mod settings;
+pub mod settings;
+pub mod start;
+mod state_writer;
+pub(crate) mod tokens;
 
-use self::engine_config::engine_config;
+use self::start::Start;
 use crate::config::{Config, ConfigError, Source};
+use crate::daemon::executor::Work;
 use crate::engine;
-use crate::engine::restart::SavedState;
-use crate::io::control::ControlError;
-use crate::io::executor::Work;
-use crate::io::gossip::GossipError;
-use crate::io::identity::{Identity, IdentityError, random};
-use crate::io::netlink::macvlan::MacvlanError;
-use crate::io::netlink::{self, KernelError};
-use crate::io::quic::{Transport, TransportError};
-use crate::io::signals::Signals;
-use crate::io::state::{self, StateError, StoredCluster};
-use crate::io::virtual_macs::InterfaceResult;
-use crate::io::{clock, realtime, saved_state};
+use crate::io::api::control::ControlError;
+use crate::io::cluster::gossip::GossipError;
+use crate::io::cluster::identity::IdentityError;
+use crate::io::cluster::quic::{Transport, TransportError};
+use crate::io::cluster::state::StateError;
+use crate::io::sys::netlink::macvlan::MacvlanError;
+use crate::io::sys::netlink::{self, KernelError};
+use crate::io::sys::realtime;
+use crate::io::sys::signals::Signals;
+use crate::io::vrrp::virtual_macs::InterfaceResult;
 use bytes::Bytes;
 use haclusterd_journal::{Recorder, Writing};
+use haclusterd_proto::NodeId;
 use haclusterd_proto::control::{Forecast, NodeCommand, Snapshot, VoterRequest};
-use haclusterd_proto::settings::Settings;
-use haclusterd_proto::{Incarnation, NodeId};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,6 +82,13 @@ pub struct Options {
     pub journal: Option<PathBuf>,
 }
 
+impl Options {
+    /// The options as the process after a restart has them.
+    fn for_next_start(&self) -> Options {
+        Options { config: self.config.for_next_start(), ..self.clone() }
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
     #[error(transparent)]
@@ -92,8 +108,8 @@ pub enum DaemonError {
     #[error(transparent)]
     Gossip(#[from] GossipError),
     #[error(
-        "{}: node.{key} is {file:?}, but this node joined its cluster with {document:?}: correct the file, or join \
-         again with the new {key}",
+        "{}: node.{key} is {file:?}, but this node joined its cluster with {document:?}: correct the file; to change \
+         the {key}, then run `haclusterd reset` while the daemon runs, and join again",
         path.display()
     )]
     OtherNode { path: PathBuf, key: &'static str, file: String, document: String },
@@ -141,7 +157,7 @@ enum ToBackground {
     /// A new node wants to join.
     Join(quinn::Connection),
     /// A connection to this member came up. Gossip with it at once, because it may have newer records.
-    Greet(SocketAddr),
+    Greet(NodeId, SocketAddr),
 }
 
 /// The sending half of a queue that never blocks: messages that do not fit are dropped and counted. Messages from peers
@@ -180,18 +196,12 @@ impl<T> QueueSender<T> {
 
     /// Queues a message from this host.
     fn send(&self, message: T) {
-        self.count_if_dropped(self.local.try_send(message).is_ok());
+        self.dropped.fetch_add(self.local.try_send(message).is_err().into(), Ordering::Relaxed);
     }
 
     /// Queues a message from a peer. Peers repeat what matters.
     fn send_from_network(&self, message: T) {
-        self.count_if_dropped(self.network.try_send(message).is_ok());
-    }
-
-    fn count_if_dropped(&self, queued: bool) {
-        if !queued {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
-        }
+        self.dropped.fetch_add(self.network.try_send(message).is_err().into(), Ordering::Relaxed);
     }
 }
 
@@ -212,46 +222,18 @@ impl<T> QueueReceiver<T> {
     }
 }
 
-/// What the daemon has read and checked before it starts its threads.
-struct Start {
-    options: Options,
-    /// Text of the configuration file when it was last loaded. The file itself may have been edited since.
-    file: String,
-    /// The cluster settings that this node uses. `None`: it uses only its own file.
-    settings: Option<Settings>,
-    config: Config,
-    identity: Arc<Identity>,
-    cluster: StoredCluster,
-    /// The number of this node's last start, as far as it remembers.
-    last_generation: u64,
-    engine: engine::Config,
-    /// What the previous incarnation left, if it can be resumed.
-    saved_state: Option<SavedState>,
-}
-
-impl Start {
-    fn parse(
-        &self,
-        file: &str,
-        cluster_settings: Option<&Settings>,
-    ) -> Result<(Config, Vec<String>), ConfigError> {
-        self.options.config.parse(file, cluster_settings)
-    }
-}
-
 /// Runs the daemon until a signal or `haclusterd leave` ends it.
 ///
 /// # Errors
 /// If it cannot start, for example because of the configuration, a missing capability or a second daemon; or if one of
 /// its threads fails.
-#[inline(never)] // the code of its caller is released after the start
 pub fn run(options: Options) -> Result<(), DaemonError> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(2).build()?;
-    // With a box, because the stack would get several copies of this large future.
-    let result = runtime.block_on(Box::pin(async {
+    let socket = options.socket.clone();
+    let result = runtime.block_on(async {
         let signals = Signals::listen()?;
-        let start = prepare(options)?;
+        let start = Start::prepare(options)?;
         if start.saved_state.is_none() {
             check_wakeup_delay(&start.config)?;
         }
@@ -259,12 +241,11 @@ pub fn run(options: Options) -> Result<(), DaemonError> {
         let (background, work) = QueueSender::new(BACKGROUND_LOCAL_QUEUE_SIZE, BACKGROUND_NETWORK_QUEUE_SIZE);
         // Before the core thread starts: a second daemon with this socket must fail before it removes the first one's
         // addresses.
-        let server = crate::io::control::Server::bind(&start.options.socket)?;
+        let server = crate::io::api::control::Server::bind(&start.options.socket)?;
         let (ready, started) = oneshot::channel::<Result<Transport, DaemonError>>();
         let (end_sender, ended) = oneshot::channel();
         let (journal, writing) = start_journal(start.options.journal.as_deref());
         let args = core::CoreArgs {
-            end_sender,
             config: start.config.clone(),
             identity: start.identity.clone(),
             engine: start.engine.clone(),
@@ -274,10 +255,13 @@ pub fn run(options: Options) -> Result<(), DaemonError> {
             journal,
             sender: core.clone(),
             background,
+            unreadable: start.unreadable.clone(),
         };
-        let thread =
-            std::thread::Builder::new().name("core".into()).spawn(move || core::run(args, inbox, ready))?;
+        let thread = std::thread::Builder::new()
+            .name("core".into())
+            .spawn(move || core::run(args, inbox, ready, end_sender))?;
         let transport = started.await.map_err(|_| DaemonError::CoreEnded)??;
+        failure::forget(&socket);
         let result =
             background::run(start, transport, background::CoreHandle { core, work, ended, signals }, server)
                 .await;
@@ -287,66 +271,10 @@ pub fn run(options: Options) -> Result<(), DaemonError> {
         }
         core.map_err(|_| DaemonError::CoreEnded)?;
         result
-    }));
+    });
     // Do not wait longer for a write to a disk that hangs.
     runtime.shutdown_timeout(FINAL_WRITE_TIMEOUT);
-    result
-}
-
-/// Reads and checks the configuration, the identity and the state files.
-fn prepare(options: Options) -> Result<Start, DaemonError> {
-    let file = options.config.text()?;
-    state::refuse_left(&options.state_dir)?;
-    let identity = Identity::load(&options.state_dir)?;
-    let cluster = state::load_cluster(&options.state_dir)?;
-    let document = &cluster.newest.document;
-    identity.members.update(Arc::new(document.clone()));
-    let settings = state::load_settings(&options.state_dir);
-    let (config, advice) = options.config.parse(&file, settings.as_ref())?;
-    advice.iter().for_each(|advice| tracing::warn!("{advice}"));
-    let other = |key, file: &str, document: &str| {
-        (file != document).then(|| DaemonError::OtherNode {
-            path: options.config.path().to_owned(),
-            key,
-            file: file.to_owned(),
-            document: document.to_owned(),
-        })
-    };
-    // A removed node starts too, and says that it was removed.
-    let member = document.member(identity.node);
-    let mismatch = member.and_then(|member| {
-        other("name", &config.node.name, &member.name)
-            .or_else(|| other("role", config.node.role.as_str(), member.role.as_str()))
-    });
-    if let Some(error) = mismatch {
-        return Err(error);
-    }
-    netlink::check_capabilities()?;
-    let last_generation = state::last_generation(&options.state_dir);
-    let generation = generation(&options);
-    let mut engine = engine_config(
-        &config,
-        (document.cluster, identity.node),
-        Incarnation(u128::from_le_bytes(random())),
-        generation,
-    );
-    engine.standby = state::stands_by(&options.state_dir);
-    engine.earlier_lease = state::begin_lease(&options.state_dir, config.cluster.timers.lease)?;
-    let saved_state = saved_state::load(&saved_state::path_for(&options.socket)).unwrap_or_else(|error| {
-        tracing::warn!("cannot resume the leases of the previous daemon process, so VIPs may move: {error}");
-        None
-    });
-    Ok(Start {
-        file,
-        settings,
-        config,
-        identity: Arc::new(identity),
-        cluster,
-        last_generation,
-        engine,
-        saved_state,
-        options,
-    })
+    result.inspect_err(|error| failure::store(&socket, error))
 }
 
 /// Returns an error if the lease is short and this host wakes threads too late for it. Not called if leases can be
@@ -396,16 +324,4 @@ fn start_journal(path: Option<&Path>) -> (Recorder, Option<Writing>) {
             (Recorder::default(), None)
         }
     }
-}
-
-/// Returns a number that is higher than at any earlier start. It tells other nodes which gossip of this node is newer.
-/// If it cannot be stored, for example on a full disk, the clock is used.
-fn generation(options: &Options) -> u64 {
-    let wall = clock::wall().unsigned_abs();
-    state::next_generation(&options.state_dir, wall).unwrap_or_else(|error| {
-        tracing::warn!(
-            "{error}; the node continues, but cannot store a new cluster document until this is fixed"
-        );
-        wall
-    })
 }

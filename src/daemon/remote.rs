@@ -5,9 +5,10 @@
 
 use super::control_api::ControlApi;
 use crate::engine::time::Instant;
-use crate::io::identity::random;
-use crate::io::quic::STREAM_MAX;
-use crate::io::{clock, locked};
+use crate::io::cluster::identity::random;
+use crate::io::cluster::quic::STREAM_MAX;
+use crate::io::locked;
+use crate::io::sys::clock;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::{NodeCommand, Request, Response};
 use haclusterd_proto::member::line;

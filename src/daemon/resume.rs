@@ -4,11 +4,12 @@
 use crate::config::{Config, Vip};
 use crate::engine::restart::{ResumeState, SavedState};
 use crate::engine::time::Instant;
-use crate::io::executor::{interface_request, routing_entries_of};
 use crate::io::fence::{Fence, FenceEntry};
-use crate::io::netlink::routing::RoutingEntry;
-use crate::io::netlink::{self, Kernel};
-use crate::io::virtual_macs::InterfaceRequest;
+use crate::io::host::routing_entries_of;
+use crate::io::sys::netlink::routing::RoutingEntry;
+use crate::io::sys::netlink::{self, Kernel};
+use crate::io::vrrp::interface_request;
+use crate::io::vrrp::virtual_macs::InterfaceRequest;
 use haclusterd_proto::cluster::VoterSetId;
 use std::net::IpAddr;
 
@@ -62,10 +63,13 @@ pub(super) async fn find(
         keep.resume_state.open_until.push((vip.id, until));
         keep.virtual_macs.extend(vip.virtual_mac.as_ref().map(|own| interface_request(vip, own, ifindex)));
         keep.routing.extend(routing_entries_of(vip, *term));
+        let follows_router =
+            !config.vips.is_empty() && config.routers.iter().any(|router| router.vip.id == vip.id);
         keep.fence_entries.extend(places.into_iter().map(|(ifindex, addr)| FenceEntry {
             ifindex,
             addr,
             until,
+            follows_router,
         }));
     }
     keep.resume_state.memory = saved;

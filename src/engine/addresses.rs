@@ -4,7 +4,7 @@
 //! the kernel's answer. So an address is never announced before it is there, and a lease is never released while the
 //! address is still there.
 
-use super::time::Instant;
+use crate::time::Instant;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const VERIFY_TIMES: [Duration; 11] =
 /// Delay before a failed kernel request is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum time by which the fence is extended. It counts in jiffies of the kernel, so less would have no effect.
-pub(super) const FENCE_STEP: Duration = Duration::from_millis(4);
+pub(crate) const FENCE_STEP: Duration = Duration::from_millis(4);
 /// Time between refusing new connections and removing the address, in which requests can finish. Most take less. If
 /// it were longer, more new connections would fail, and each client only tries again after a second.
 const QUIESCE_DURATION: Duration = Duration::from_micros(500);
@@ -42,7 +42,6 @@ enum State {
     Adding,
     /// The addresses are on this host.
     Held {
-        since: Instant,
         announcing: Schedule,
         verifying: Schedule,
         refresh_at: Instant,
@@ -148,6 +147,12 @@ impl VipAddresses {
         }
     }
 
+    /// The interval between two announcements.
+    #[must_use]
+    pub fn refresh(&self) -> Duration {
+        self.refresh
+    }
+
     /// Changes the interval between two announcements.
     pub fn set_refresh(&mut self, refresh: Duration) {
         self.refresh = refresh;
@@ -177,6 +182,12 @@ impl VipAddresses {
         matches!(self.state, State::Held { .. })
     }
 
+    /// Returns true if the kernel has not confirmed the addresses yet.
+    #[must_use]
+    pub fn is_adding(&self) -> bool {
+        self.state == State::Adding
+    }
+
     /// Returns what must be done now to reach the target state. `renew`: interval at which the end of the addresses
     /// is extended.
     pub fn follow(&mut self, target: Target, renew: Duration, now: Instant) -> Vec<AddressAction> {
@@ -188,7 +199,7 @@ impl VipAddresses {
                 self.fence_until = until;
                 vec![AddressAction::Extend { until }]
             }
-            (State::Held { announcing, verifying, refresh_at, .. }, Target::Held(until)) => {
+            (State::Held { announcing, verifying, refresh_at }, Target::Held(until)) => {
                 let mut actions = Vec::new();
                 if *refresh_at <= now || std::mem::take(&mut self.shortened) {
                     *refresh_at = now + renew;
@@ -257,7 +268,7 @@ impl VipAddresses {
         match (&self.state, ok) {
             (State::Adding, true) => {
                 let (first, refresh_at) = (Schedule::begin(now), now + renew);
-                self.state = State::Held { since: now, announcing: first, verifying: first, refresh_at };
+                self.state = State::Held { announcing: first, verifying: first, refresh_at };
                 true
             }
             // Some of the addresses may have been added.
@@ -319,15 +330,6 @@ impl VipAddresses {
         self.announce_again(now + ANNOUNCEMENT_TIMES[0]);
     }
 
-    /// Since when the addresses are on this host. `None`: they are not.
-    #[must_use]
-    pub fn held_since(&self) -> Option<Instant> {
-        match self.state {
-            State::Held { since, .. } => Some(since),
-            _ => None,
-        }
-    }
-
     /// When [`VipAddresses::follow`] must be called again, if nothing changes.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
@@ -347,7 +349,7 @@ impl VipAddresses {
     #[must_use]
     pub fn next_step(&self) -> Option<Instant> {
         match self.state {
-            State::Held { announcing, verifying, refresh_at, .. } => announcing
+            State::Held { announcing, verifying, refresh_at } => announcing
                 .next
                 .into_iter()
                 .chain(verifying.next)

@@ -1,22 +1,16 @@
-//! What the engine must do next, and when.
+//! Which adverts and reports are due.
 
-use super::time::{self, Instant};
-use super::vips::VipState;
+use crate::time::{self, Instant};
 use serde::Serialize;
 use std::time::Duration;
 
-/// The VIPs to check, the adverts to send, and whether there is anything to report. *Checking* a VIP means to decide again what this node
-/// does about it (`Engine::reconcile_vip`). It is not a health check.
+/// The adverts to send, and whether there is anything to report.
 ///
-/// Code that changes the engine's state calls the method that names the change. Each of them marks all the work that follows, so no
-/// caller can forget a part of it. [`Engine::handle`](super::Engine::handle) then asks what must be done.
+/// Code that changes the engine's state calls the method that names the change. Each of them marks all the work that
+/// follows, so no caller can forget a part of it. [`Engine::handle`](crate::Engine::handle) then asks what must be done.
 #[derive(Clone, Serialize)]
 pub(crate) struct Due {
-    /// All VIPs must be checked in this call.
-    recheck_all: bool,
-    /// The earliest time at which a VIP must be checked although nothing has changed.
-    next_check: Option<Instant>,
-    /// The published record, the hooks and the saved state may have to be updated.
+    /// The published record, the guarded VIPs and the saved state may have to be updated.
     report: bool,
 
     /// The bids may have changed and must be made again before the next advert.
@@ -41,11 +35,9 @@ pub(crate) struct Due {
 
 /// For code that changes the engine's state: each method names what has happened.
 impl Due {
-    /// A new incarnation checks all VIPs, advertises and reports at once.
+    /// A new incarnation advertises and reports at once.
     pub fn new(now: Instant) -> Due {
         Due {
-            recheck_all: true,
-            next_check: None,
             report: true,
             bids_outdated: true,
             advertise_now: true,
@@ -58,50 +50,15 @@ impl Due {
         }
     }
 
-    /// Something has changed that may concern all VIPs.
-    pub fn all_vips_changed(&mut self) {
-        self.recheck_all = true;
-    }
-
-    /// Something has changed that only concerns this VIP.
-    pub fn vip_changed(&mut self, vip: &mut VipState, now: Instant) {
-        vip.deadline = Some(now);
-        (self.next_check, self.report) = (Some(now), true);
-    }
-
-    /// Like [`Due::vip_changed`], but the check may wait until then.
-    pub fn check_vip_by(&mut self, vip: &mut VipState, at: Instant) {
-        vip.deadline = Some(vip.deadline.map_or(at, |deadline| deadline.min(at)));
-        self.next_check = Some(self.next_check.map_or(at, |next| next.min(at)));
+    /// A bid, an owner, a check or the addresses on this host have changed.
+    pub fn state_changed(&mut self) {
         self.report = true;
     }
 
-    /// A check has found that a VIP's owner has changed.
-    pub fn owner_changed(&mut self) {
+    /// The last advert no longer has the right bids.
+    pub fn bids_changed(&mut self) {
+        self.bids_outdated = true;
         self.report = true;
-    }
-
-    /// A health check has reported a result. If it also concerns the VIPs, call [`Due::all_vips_changed`] too.
-    pub fn health_check_reported(&mut self) {
-        self.report = true;
-    }
-
-    /// VIPs were checked: `all`, or only those that were due. `next`: when the next one must be checked.
-    pub fn vips_checked(&mut self, all: bool, next: Option<Instant>) {
-        self.next_check = next;
-        // VIPs may have been removed from the configuration.
-        self.bids_outdated |= all;
-        self.report |= self.bids_outdated;
-    }
-
-    /// The leases were renewed, and nothing else has changed. `next`: when the next VIP must be checked.
-    pub fn leases_renewed(&mut self, next: Option<Instant>) {
-        self.next_check = next;
-    }
-
-    /// The last advert no longer has the right bid for this VIP.
-    pub fn bid_changed(&mut self, vip: &mut VipState) {
-        (self.bids_outdated, vip.is_bid_outdated) = (true, true);
     }
 
     /// All members must learn of a change in this call.
@@ -144,6 +101,10 @@ impl Due {
 
     /// An advert goes out now. Returns true if it must go to all `members`, not only to the voters.
     pub fn advertised(&mut self, members: usize, interval: Duration, now: Instant) -> bool {
+        assert!(
+            !self.fence_outlasts_lease,
+            "S8: an advert is sent before the kernel knows the shorter lease"
+        );
         let news = std::mem::take(&mut self.advertise_now) | std::mem::take(&mut self.advertise_to_all);
         let to_all = news || self.next_idle_advert <= now;
         if to_all {
@@ -160,29 +121,9 @@ impl Due {
 
 /// For the code that does the work: each method returns whether, or when, something must be done.
 impl Due {
-    /// Whether all VIPs must be checked.
-    pub fn must_check_all(&self) -> bool {
-        self.recheck_all
-    }
-
-    /// Whether all VIPs must be checked. Clears the mark, because the caller checks them now.
-    pub fn take_check_of_all(&mut self) -> bool {
-        std::mem::take(&mut self.recheck_all)
-    }
-
-    /// Whether any single VIP must be checked.
-    pub fn must_check_any(&self, now: Instant) -> bool {
-        self.next_check.is_some_and(|at| at <= now)
-    }
-
     /// Whether the bids must be made again. Clears the mark, because the caller makes them now.
     pub fn take_outdated_bids(&mut self) -> bool {
         std::mem::take(&mut self.bids_outdated)
-    }
-
-    /// Whether the kernel serves a VIP for longer than the present voter set allows (S8).
-    pub fn fence_outlasts_lease(&self) -> bool {
-        self.fence_outlasts_lease
     }
 
     /// Whether the next regular advert has news for all members.
@@ -219,7 +160,7 @@ impl Due {
         self.idle_pause > 1
     }
 
-    /// Whether the published record, the hooks or the saved state may have to be updated.
+    /// Whether the published record, the guarded VIPs or the saved state may have to be updated.
     pub fn must_report(&self) -> bool {
         self.report
     }
@@ -229,8 +170,8 @@ impl Due {
         std::mem::take(&mut self.report)
     }
 
-    /// When the next VIP must be checked or the next regular advert is due.
+    /// When the next regular advert is due.
     pub fn deadline(&self) -> Instant {
-        self.next_check.map_or(self.next_advert, |at| at.min(self.next_advert))
+        self.next_advert
     }
 }

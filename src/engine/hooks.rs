@@ -8,7 +8,7 @@
 //! ```
 //! For each key, one run at a time. How a hook is run, and what it receives, is decided in io/hooks.
 
-use super::time::Instant;
+use crate::time::Instant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,99 +7,71 @@
 //! A timer is a field with the time at which something is due. Each call of `handle` first does what is due, so a flood of inputs
 //! delays no timer. If the daemon is late, `now` is simply a later time.
 //!
-//! Each part of the state has a module that owns its fields and the methods that need only them. Methods that combine parts belong to
-//! [`Engine`], and are in the module of their topic.
+//! Each part of the state owns its fields and the methods that need only them. Methods that combine parts belong to
+//! [`Engine`]. A module only imports from the rows above it:
 //!
 //! | Modules | Task |
 //! |---|---|
-//! | `interface` | configuration, inputs and actions |
-//! | `election`, `local_health`, `host`, `vips`, [`routers`], `due`, `outbox` | the parts of the state |
-//! | [`voter`], [`lease`] | grant VIPs to other nodes; count the grants that this node has |
-//! | `pace` | how often adverts are sent |
-//! | [`voters`], [`voter_requests`], `voter_updates` | which nodes vote, and how that changes |
-//! | `eligibility`, `nodes`, [`rank`], [`hold_down`], [`health`] | whether this node may own a VIP, and whether it is the best candidate |
-//! | [`candidacy`], `reconcile`, `shared_conditions` | request, own and release each VIP |
-//! | `head_start` | which VIPs of a large handover move first |
-//! | [`addresses`], [`address_probe`], [`observers`] | a VIP's addresses on this host, conflicts, and whether clients reach it |
-//! | [`vrrp`], [`vrrp_receive`] | the state of a virtual router (VRRP), and the adverts that it accepts |
-//! | `inputs`, `operator`, `advertise`, [`peers`] | inputs, operators' commands, adverts, and which nodes are alive |
-//! | `finishing`, `balancing` | connections that outlast a switchover; which nodes are real servers of a VIP |
-//! | [`cloud_calls`], `clouds` | when a cloud's API is called, and which nodes can move a VIP there |
-//! | [`restart`], `shutdown` | graceful restart, and the end of the daemon |
-//! | `status`, `notify`, [`hooks`] | what operators, metrics and hooks are shown |
-//! | [`time`], [`owner`] | the engine's clock and timers; the owner of a VIP |
-//! | [`consensus`], [`membership`] | the next version of the cluster document; independent of [`Engine`] |
-//! | [`pool`] | which real servers of a service get connections; independent of [`Engine`] |
-//! | [`acks`] | which neighbors know where a VIP is; only used by the daemon |
+//! | [`time`], `reason`, `event`, [`addresses`], [`hooks`], `schedule`, `due` | basic types and state machines |
+//! | `interface`, `outbox` | configuration, inputs and actions |
+//! | `election/` | which nodes are alive and vote; grants as a voter and as a candidate |
+//! | `node/` | this node's configuration, checks and host |
+//! | `view` | what a VIP may read of these two |
+//! | `vip/` | all that concerns one VIP, and the steps of those that are due |
+//! | [`vrrp`]`/` | virtual routers |
+//! | `inputs`, `advertise`, `findings`, `pace`, `relays`, `voter_updates`, `command/`, `report/` | the methods of [`Engine`] |
+//! | `document/`, [`pool`], [`acks`] | the cluster document, real servers and neighbors; independent of [`Engine`] |
 
 #![warn(missing_docs)]
 
 pub mod acks;
-pub mod address_probe;
 pub mod addresses;
 mod advertise;
-mod balancing;
-pub mod candidacy;
-pub mod cloud_calls;
-mod clouds;
-pub mod consensus;
+mod command;
+mod document;
 mod due;
 mod election;
-mod eligibility;
-mod finishing;
-mod head_start;
-pub mod health;
-pub mod hold_down;
+mod event;
+mod findings;
 pub mod hooks;
-mod host;
 mod inputs;
 mod interface;
-pub mod lease;
-mod local_health;
-pub mod membership;
-mod nodes;
-mod notify;
-pub mod observers;
-mod operator;
+mod node;
 mod outbox;
-pub mod owner;
 mod pace;
-pub mod peers;
 pub mod pool;
-pub mod rank;
-mod reconcile;
-pub mod restart;
-pub mod routers;
-mod shared_conditions;
-mod shutdown;
-mod status;
+pub mod reason;
+mod relays;
+mod report;
+mod schedule;
 pub mod time;
-mod vips;
-pub mod voter;
-pub mod voter_requests;
+mod view;
+mod vip;
 mod voter_updates;
-pub mod voters;
 pub mod vrrp;
-pub mod vrrp_receive;
 
-pub use eligibility::SELF_LEASE;
-pub use interface::{Action, Config, Event, Input, NodeServer, VipConfig};
+pub use command::{restart, voter_requests};
+pub use document::{consensus, membership};
+pub use election::{lease, owner, peers, rank, terms, voter, voters};
+pub use interface::{Action, Config, Event, Input, NodeServer, StoredMove, VipConfig};
+pub use node::{health, hold_down};
+pub use vip::SELF_LEASE;
+pub use vip::{address_probe, candidacy, cloud_calls, reachability as observers};
+pub use vrrp::{receive as vrrp_receive, routers};
 
-use due::Due;
 use election::Election;
+use event::Notice;
 use haclusterd_proto::cluster::VoterSet;
-use haclusterd_proto::{NodeId, Term, VipId};
-use head_start::HeadStart;
-use host::Host;
-use local_health::LocalHealth;
-use outbox::Outbox;
+use haclusterd_proto::{NodeId, VipId};
+use node::Node;
+use outbox::{Effect, Outbox};
 use owner::Owner;
 use routers::VirtualRouters;
 use serde::Serialize;
-use shutdown::ShutdownPhase;
 use std::collections::BTreeMap;
 use time::Instant;
-use vips::Vips;
+use view::View;
+use vip::{Vip, Vips};
 
 /// Decides for one node which VIPs it owns: as a candidate, it requests VIPs from voters; as a voter, it grants them to candidates.
 ///
@@ -140,76 +112,69 @@ use vips::Vips;
 /// # What `handle` does
 /// 1. It ends the sessions of nodes whose adverts no longer arrive, and so the grants of this voter to them.
 /// 2. It applies the input to the state.
-/// 3. It decides for each VIP on which the input or the time has an effect (`reconcile`).
-/// 4. If an advert is due or news must go out, it advertises. The answer of this node's own voter is there at once, so it decides again.
+/// 3. It steps each VIP that is due, because the input or the time has an effect on it.
+/// 4. If an advert is due or news must go out, it advertises. The answer of this node's own voter is there at once, so it steps again.
 /// 5. It runs the virtual routers, and updates the fence, the published record, the hooks and the saved state.
 ///
 /// The state is plain data, so the model check (`tests/model`) can copy an engine and compare two of them.
 #[derive(Clone, Serialize)]
 pub struct Engine {
-    /// What this node reads from its files.
-    config: Config,
-    /// When this incarnation began.
-    started: Instant,
-    /// This incarnation has resumed VIPs or virtual routers from the previous one.
-    resumed: bool,
-    /// An operator has put this node in standby.
-    standby: bool,
-    /// `None`: this node is not stopping.
-    shutdown: Option<ShutdownPhase>,
-
+    /// This node's configuration, health and host.
+    node: Node,
     /// The other nodes, the voters, and what they grant.
     election: Election,
-    /// Whether this host can serve VIPs: checks, fence and earlier failures.
-    health: LocalHealth,
-    /// This host's MAC addresses and sockets, and its gateway.
-    host: Host,
     /// Each VIP: this node's candidacy, the addresses on this host, and the owner.
     vips: Vips,
     /// The virtual routers (VRRP).
     routers: VirtualRouters,
-
-    /// What must be done next. Code that changes the fields above says so here.
-    due: Due,
+    /// `None`: standby is certain, or this node is not in standby.
+    standby_trial: Option<command::standby::Trial>,
+    /// The last advert to all members came with findings about a problem.
+    #[serde(skip)] // only the order of candidates depends on it
+    has_sent_findings: bool,
+    /// The moves that the daemon has stored.
+    #[serde(skip)] // follows from the VIPs
+    stored_moves: Vec<(haclusterd_proto::VipId, vip::pin::Pin)>,
     /// How often adverts are due.
     #[serde(skip)] // the model loses adverts anyway
     pacing: pace::Pacing,
-    /// Whether further VIPs must wait until they are handed over.
-    #[serde(skip)] // the model has one VIP
-    head_start: HeadStart,
     /// The actions that the current call of `handle` will return, and what was passed on before.
     outbox: Outbox,
 }
 
+/// The parts of the engine that VIPs and virtual routers change, beside what they read.
+struct Parts<'a> {
+    view: View<'a>,
+    vips: &'a mut Vips,
+    routers: &'a mut VirtualRouters,
+    outbox: &'a mut Outbox,
+}
+
 impl std::fmt::Debug for Engine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Engine").field("node", &self.config.record.name).finish_non_exhaustive()
+        f.debug_struct("Engine").field("node", &self.node.config.record.name).finish_non_exhaustive()
     }
 }
 
 impl Engine {
-    /// Creates the engine of a new incarnation. `voters`: the voter set that this node has stored. `None`: it has never received one, and
-    /// owns nothing until it does.
+    /// Creates the engine of a new incarnation. `voters`: the voter set that this node has stored. `None`: it has never
+    /// received one, and owns nothing until it does.
     #[must_use]
     pub fn new(config: Config, voters: Option<VoterSet>, now: Instant) -> Engine {
-        let first_term = Term::first(config.record.generation);
+        let election = Election::new(&config, voters, now);
         let mut engine = Engine {
-            started: now,
-            resumed: false,
-            standby: config.standby,
-            shutdown: None,
-            election: Election::new(&config, voters, now),
-            health: LocalHealth::new(&config.checks, now),
-            host: Host::default(),
-            vips: Vips::new(&config.vips, first_term, now),
+            vips: Vips::new(&config.vips, election.ceiling.first, now),
             routers: VirtualRouters::new(&config.routers, now),
-            due: Due::new(now),
+            node: Node::new(config, now),
+            election,
+            standby_trial: None,
+            has_sent_findings: false,
+            stored_moves: Vec::new(),
             pacing: pace::Pacing::new(now),
-            head_start: HeadStart::default(),
-            outbox: Outbox::default(),
-            config,
+            outbox: Outbox::new(now),
         };
-        engine.vips.set_probe_intervals(0);
+        engine.routers.link(&mut engine.vips);
+        engine.resume_moves(now);
         if let Some(set) = engine.election.voters.set().cloned() {
             engine.election.lease.adopt(&set, &[], now);
             engine.dismiss(now);
@@ -217,62 +182,51 @@ impl Engine {
         engine
     }
 
-    /// Does all that is due at `now`, applies the input, and returns the actions that follow, in the order in which the daemon must carry
-    /// them out. [`Engine`] describes the steps.
+    /// Does all that is due at `now`, applies the input, and returns the actions that follow, in the order in which the
+    /// daemon must carry them out. [`Engine`] describes the steps.
     pub fn handle(&mut self, input: Input, now: Instant) -> Vec<Action> {
         let expired = self.election.voter.expire(now);
-        self.send_freed(expired.freed, None, now);
+        self.send_freed(expired.freed, None);
         self.send_silent(expired.sessions);
         if self.election.voter.begins_to_grant(now) {
-            self.due.members_must_know();
+            self.outbox.due.members_must_know();
         }
         // If a graceful restart is not possible, `apply_input` handles `Restart` like `Shutdown`.
-        if matches!(input, Input::Restart) && self.shutdown.is_none() && self.can_restart_gracefully(now) {
-            self.outbox.info(
-                "restarting; the kernel keeps this node's VIPs until the daemon runs again".into(),
-                now,
-            );
-            self.abort_finishing();
-            self.outbox.push(Action::Exit);
+        if matches!(input, Input::Restart) && self.can_restart_gracefully(now) {
+            self.exit_for_restart(now);
             return self.outbox.take();
         }
-        let can_wait = self.can_wait(&input, now);
         self.apply_input(input, now);
-        if can_wait {
-            return self.outbox.take();
-        }
-        self.refresh_conditions(now);
-        if self.health.update_hold_down(now) {
-            self.due.members_must_know();
-        }
-        if self.due.must_check_all() || self.due.is_regular_advert_due(now) {
+        self.review_standby(now);
+        self.refresh(now);
+        if self.vips.are_all_due() || self.outbox.due.is_regular_advert_due(now) {
             self.propose_voters(now);
         }
-        if self.due.is_regular_advert_due(now) {
-            self.schedule_routine_work(now);
+        if self.outbox.due.is_regular_advert_due(now) {
+            self.vips.mark_routine(now);
         }
-        self.reconcile(now);
+        self.step_vips(now);
         self.keep_pace(now);
-        // The answer of this node's own voter can change VIPs, and that can require another advert. After four rounds, the rest is left to
-        // the next call.
+        // The answer of this node's own voter can change VIPs, and that can require another advert. After four rounds,
+        // the rest is left to the next call.
         for _ in 0..4 {
-            if !self.due.may_advertise(now) {
+            if !self.outbox.due.may_advertise(now) {
                 break;
             }
             self.advertise(now);
-            self.reconcile(now);
+            self.refresh(now);
+            self.step_vips(now);
         }
-        self.run_routers(now);
-        // Has the fence block the VIPs that other nodes own.
-        let has_router = |vip| self.routers.get(vip).is_some();
-        let guard = self.vips.guard(has_router, self.due.must_report(), now);
-        guard.into_iter().for_each(|action| self.outbox.push(action));
+        let Parts { view, vips, routers, outbox } = self.parts(now);
+        routers.step(&view, vips, outbox);
+        routers.notify(&view, vips, outbox);
+        vips.guard(outbox, now);
         self.do_housekeeping(now);
-        if self.due.take_report() || self.shutdown.is_some() || !self.routers.is_empty() {
+        if self.outbox.due.take_report() || self.node.is_stopping() {
             self.publish(now);
             self.continue_shutdown(now);
-            self.notify(now);
             self.save_state();
+            self.store_moves(now);
         }
         self.outbox.take()
     }
@@ -280,7 +234,7 @@ impl Engine {
     /// The present owner of the VIP, as far as this node knows.
     #[must_use]
     pub fn owner(&self, vip: VipId, now: Instant) -> Owner {
-        self.vips.get(vip).map_or(Owner::Nobody, |vip| self.election.owner_of(vip, now))
+        self.vips.get(vip).map_or(Owner::Nobody, |vip| vip.owner(&self.view(now)))
     }
 
     /// The old and new IDs of the virtual routers that stay master with this configuration.
@@ -289,37 +243,89 @@ impl Engine {
         self.routers.continued(&config.routers)
     }
 
-    /// When [`Engine::handle`] must be called with [`Input::Deadline`] if no other input comes before. Each call of `handle` can change
-    /// this time.
+    /// When [`Engine::handle`] must be called with [`Input::Deadline`] if no other input comes before. Each call of
+    /// `handle` can change this time.
     #[must_use]
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
-        [self.due.deadline()]
-            .into_iter()
-            .chain(self.election.voter.deadline(now))
-            .chain(self.health.hold_down.deadline())
-            .chain(self.pacing.deadline())
-            .chain(self.routers.deadline())
-            .chain(self.shutdown_deadline(now))
-            .min()
+        let deadlines = [
+            Some(self.outbox.due.deadline()),
+            self.vips.deadline().map(|at| at.max(now)),
+            self.election.voter.deadline(now),
+            self.node.health.deadline(),
+            self.pacing.deadline(),
+            self.standby_trial.as_ref().map(|trial| trial.review_at),
+            self.routers.deadline(&self.vips),
+            self.shutdown_deadline(now),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
-    /// Probes the gateway if the other one of two voters may have failed, logs which nodes are alive, and forgets those that are long gone.
+    /// Updates what follows from the input and the time for the whole node, and makes the VIPs due that this affects.
+    fn refresh(&mut self, now: Instant) {
+        self.expect_adverts(now);
+        let Parts { view, vips, outbox, .. } = self.parts(now);
+        vips.compare(&view, outbox);
+        if vips.are_all_due() {
+            let has_links = !vips.iter().any(Vip::has_interface_failed);
+            self.node.health.set_links(has_links);
+        }
+        self.update_hold_downs(now);
+    }
+
+    fn step_vips(&mut self, now: Instant) {
+        let Parts { view, vips, outbox, .. } = self.parts(now);
+        vips.step(&view, outbox);
+        for effect in self.outbox.effects.drain(..) {
+            match effect {
+                Effect::TookOver => self.node.health.hold_down.took_over(),
+                Effect::LeaseExpired => self.node.health.hold_down.lease_expired(now),
+            }
+        }
+    }
+
+    /// Probes the gateway if the other one of two voters may have failed, logs which nodes are alive, forgets those that
+    /// are long gone, and keeps the stored term ahead.
     fn do_housekeeping(&mut self, now: Instant) {
-        if self.config.gateway && self.election.other_voter_is_suspect(now) && self.host.probe_gateway(now) {
+        if self.node.config.gateway
+            && self.view(now).other_voter_is_suspect()
+            && self.node.host.probe_gateway(now)
+        {
             self.outbox.push(Action::ProbeGateway);
         }
-        for (node, alive) in self.election.peers.transitions(&self.election.timers, now) {
-            let name = self.name_of(node);
-            match alive {
-                true => self.outbox.info(format!("{name} is alive"), now),
-                false => self.outbox.warn(format!("{name} has failed: no adverts are received from it"), now),
+        for (node, is_alive) in self.election.peers.transitions(&self.election.timers, now) {
+            let name = self.election.name_of(node);
+            if is_alive {
+                self.outbox.info(Notice::Alive(name), now);
+            } else {
+                self.outbox.warn(Notice::Failed(name), now);
             }
         }
         self.election.forget_members(now);
+        self.election.ceiling.note(self.election.voter.highest_term());
+        if let Some(ceiling) = self.election.ceiling.take_new() {
+            self.outbox.push(Action::StoreTerm(ceiling));
+        }
+    }
+
+    fn view(&self, now: Instant) -> View<'_> {
+        View::new(&self.election, &self.node, self.vips.len(), now)
+    }
+
+    fn parts(&mut self, now: Instant) -> Parts<'_> {
+        let view = View::new(&self.election, &self.node, self.vips.len(), now);
+        Parts { view, vips: &mut self.vips, routers: &mut self.routers, outbox: &mut self.outbox }
+    }
+
+    /// Changes a VIP and makes it due. Does nothing if there is no such VIP.
+    fn change_vip(&mut self, id: VipId, now: Instant, change: impl FnOnce(&mut Vip, &View, &mut Outbox)) {
+        let Parts { view, vips, outbox, .. } = self.parts(now);
+        if let Some(vip) = vips.change(id) {
+            change(vip, &view, outbox);
+        }
     }
 
     /// The ID of this node.
     fn me(&self) -> NodeId {
-        self.config.record.node
+        self.election.me
     }
 }

@@ -1,9 +1,11 @@
 //! What the engine passes on: actions for the daemon, answers that wait for the next advert, and log messages.
 
-use super::addresses::AddressAction;
-use super::interface::{Action, Event};
-use super::restart::SavedState;
-use super::time::Instant;
+use crate::addresses::AddressAction;
+use crate::due::Due;
+use crate::event::Notice;
+use crate::interface::{Action, Event, SavedState};
+use crate::reason::OwnerReason;
+use crate::time::Instant;
 use haclusterd_proto::cluster::{Answer, Message, Takeover};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{NodeId, Term, VipId};
@@ -14,13 +16,22 @@ use std::time::Duration;
 /// Maximum number of events that `haclusterd status` shows.
 const MAX_EVENTS: usize = 100;
 /// Minimum interval between two equal warnings, and between two defenses of a VIP against a conflict.
-pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Collects the actions of one call of [`Engine::handle`](super::Engine::handle), and knows what was passed on last.
-#[derive(Clone, Default, Serialize)]
+/// Collects the actions of one call of [`Engine::handle`](crate::Engine::handle), and knows what was passed on last.
+#[derive(Clone, Serialize)]
 pub(crate) struct Outbox {
+    /// The adverts and reports that must follow.
+    pub due: Due,
+    #[serde(skip)] // empty between two calls
+    pub effects: Vec<Effect>,
+    #[serde(skip)] // no decision depends on them
+    pub counters: Counters,
     #[serde(skip)] // empty between two calls
     actions: Vec<Action>,
+    /// Log messages, hooks and the end of the daemon. They come last, so that they delay no VIP.
+    #[serde(skip)] // empty between two calls
+    reports: Vec<Action>,
     /// The VIPs whose fence only needs a later end. They become one action, which costs a single kernel call.
     #[serde(skip)] // empty between two calls
     extended: Vec<(VipId, Instant)>,
@@ -30,20 +41,55 @@ pub(crate) struct Outbox {
     /// Answers to voters that need no immediate one, and when each was made. They go out with the next advert.
     delayed_answers: BTreeMap<NodeId, (Answer, Instant)>,
     /// The newest event comes first.
-    events: VecDeque<(Instant, Event)>,
+    #[serde(skip)] // no decision depends on them
+    events: VecDeque<(Instant, Notice)>,
     /// The last published record of this node. `None`: none yet.
     published: Option<MemberRecord>,
     /// What the next incarnation finds if this one ends now.
     saved_state: SavedState,
 }
 
+/// What a VIP's step means for the whole node. The engine applies it after the steps.
+#[derive(Clone, Copy)]
+pub(crate) enum Effect {
+    TookOver,
+    LeaseExpired,
+}
+
+/// How often a conflict and an unreachable VIP were reported.
+#[derive(Clone, Default)]
+pub(crate) struct Counters {
+    pub conflicts: u64,
+    pub unreachable: u64,
+}
+
 impl Outbox {
+    pub fn new(now: Instant) -> Outbox {
+        Outbox {
+            due: Due::new(now),
+            effects: Vec::new(),
+            counters: Counters::default(),
+            actions: Vec::new(),
+            reports: Vec::new(),
+            extended: Vec::new(),
+            takeovers: BTreeMap::new(),
+            delayed_answers: BTreeMap::new(),
+            events: VecDeque::new(),
+            published: None,
+            saved_state: SavedState::default(),
+        }
+    }
+
     pub fn push(&mut self, action: Action) {
-        self.actions.push(action);
+        match action {
+            Action::Log(_) | Action::Notify(_) | Action::Exit => self.reports.push(action),
+            _ => self.actions.push(action),
+        }
     }
 
     /// Returns all actions since the last call, in the order in which the daemon must carry them out.
     pub fn take(&mut self) -> Vec<Action> {
+        self.actions.append(&mut self.reports);
         std::mem::take(&mut self.actions)
     }
 
@@ -77,8 +123,8 @@ impl Outbox {
     }
 
     /// Notes why this node has taken over a VIP. Call [`Outbox::send_takeovers`] after the last VIP.
-    pub fn note_takeover(&mut self, vip: VipId, term: Term, why: String) {
-        self.takeovers.entry(why).or_default().push((vip, term));
+    pub fn note_takeover(&mut self, vip: VipId, term: Term, why: &OwnerReason) {
+        self.takeovers.entry(why.to_string()).or_default().push((vip, term));
     }
 
     /// Sends one message for all VIPs that were taken over for the same reason.
@@ -142,31 +188,28 @@ impl Outbox {
     }
 
     /// The last events and their times, the newest first.
-    pub fn events(&self) -> impl Iterator<Item = &(Instant, Event)> {
+    pub fn events(&self) -> impl Iterator<Item = &(Instant, Notice)> {
         self.events.iter()
     }
 
-    pub fn info(&mut self, text: String, now: Instant) {
-        self.log(Event { warning: false, text }, now);
+    pub fn info(&mut self, notice: Notice, now: Instant) {
+        self.log(notice, false, now);
     }
 
-    pub fn warn(&mut self, text: String, now: Instant) {
-        self.log(Event { warning: true, text }, now);
+    pub fn warn(&mut self, notice: Notice, now: Instant) {
+        self.log(notice, true, now);
     }
 
-    /// Logs a warning unless the same text was logged within [`WARNING_INTERVAL`].
-    pub fn warn_once(&mut self, text: String, now: Instant) {
-        let recent = |(at, event): &(Instant, Event)| event.text == text && now.since(*at) < WARNING_INTERVAL;
-        if !self.events.iter().any(recent) {
-            self.warn(text, now);
+    /// Logs a warning unless the same one was logged within [`WARNING_INTERVAL`].
+    pub fn warn_once(&mut self, notice: Notice, now: Instant) {
+        if !self.events.iter().any(|(at, earlier)| now.since(*at) < WARNING_INTERVAL && *earlier == notice) {
+            self.warn(notice, now);
         }
     }
 
-    fn log(&mut self, event: Event, now: Instant) {
-        if self.events.len() == MAX_EVENTS {
-            self.events.pop_back();
-        }
-        self.events.push_front((now, event.clone()));
-        self.push(Action::Log(event));
+    fn log(&mut self, notice: Notice, warning: bool, now: Instant) {
+        self.push(Action::Log(Event { warning, text: notice.to_string() }));
+        self.events.truncate(MAX_EVENTS - 1);
+        self.events.push_front((now, notice));
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! No rule of the ownership protocol depends on that: an advert that is not sent has the same effect as one that is lost.
 
-use super::Engine;
-use super::peers::public_parts;
-use super::time::{Instant, SPARE_INTERVAL, Timers};
-use super::vips::VipState;
-use haclusterd_proto::cluster::Step;
+use crate::Engine;
+use crate::election::peers::public_parts;
+use crate::time::{Instant, SPARE_INTERVAL, Timers};
+use crate::vip::Vip;
+use haclusterd_proto::cluster::{Step, VoterSetId};
 use haclusterd_proto::control::Mode;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ pub(crate) enum Pace {
 #[derive(Clone)]
 pub(crate) struct Pacing {
     pub pace: Pace,
+    /// The voter set and the number of peers for which [`Engine::expect_adverts`] was last called.
+    members: (VoterSetId, usize),
     fast_until: Instant,
     /// When the last regular advert was sent, and when its answers are overdue. `None`: this node does not wait for them.
     awaited: Option<(Instant, Instant)>,
@@ -39,7 +41,12 @@ pub(crate) struct Pacing {
 
 impl Pacing {
     pub fn new(now: Instant) -> Pacing {
-        Pacing { pace: Pace::Fast, fast_until: now + FAST_DURATION, awaited: None }
+        Pacing {
+            pace: Pace::Fast,
+            members: Default::default(),
+            fast_until: now + FAST_DURATION,
+            awaited: None,
+        }
     }
 
     pub fn interval(&self, timers: &Timers) -> Duration {
@@ -62,8 +69,16 @@ impl Pacing {
 }
 
 impl Engine {
+    /// Updates how often messages of each node are expected, if the voters or the members have changed.
+    pub(crate) fn expect_adverts(&mut self, now: Instant) {
+        let members = (self.election.voters.stamp(), self.election.peers.len());
+        if std::mem::replace(&mut self.pacing.members, members) != members {
+            self.election.set_paces(self.pacing.pace == Pace::Spare, now);
+        }
+    }
+
     /// Chooses the pace for the advert that is sent now.
-    pub(super) fn choose_pace(&mut self, now: Instant) {
+    pub(crate) fn choose_pace(&mut self, now: Instant) {
         let timers = self.election.timers;
         // A voter without VIPs gets each answer with the other voter's next advert, so its last two adverts can be unanswered.
         let answers_wait = self.votes() && !self.election.lease.needs_any_vip();
@@ -91,15 +106,15 @@ impl Engine {
     }
 
     /// Sends an advert early if an answer is missing, or if a spare member has news or is needed.
-    pub(super) fn keep_pace(&mut self, now: Instant) {
+    pub(crate) fn keep_pace(&mut self, now: Instant) {
         let is_spare = self.pacing.pace == Pace::Spare;
-        let is_new = |vip: &VipState| {
+        let is_new = |vip: &Vip| {
             vip.bid_in(self.election.bids())
-                .is_none_or(|last| public_parts(last) != public_parts(&self.bid(vip, now)))
+                .is_none_or(|last| public_parts(last) != public_parts(&vip.make_bid(&self.view(now))))
         };
-        let has_news = || self.due.must_members_know() || self.vips.iter().any(is_new);
-        if is_spare && self.due.must_report() && (has_news() || !self.can_be_spare(now)) {
-            return self.due.voters_must_know(now);
+        let has_news = || self.outbox.due.must_members_know() || self.vips.iter().any(is_new);
+        if is_spare && self.outbox.due.must_report() && (has_news() || !self.can_be_spare(now)) {
+            return self.outbox.due.voters_must_know(now);
         }
         let Some((sent, overdue)) = self.pacing.awaited else { return };
         let silent = self.election.lease.last_answered().filter(|(_, at)| *at < sent).map(|(voter, _)| voter);
@@ -113,7 +128,7 @@ impl Engine {
             missing.into_iter().for_each(|voter| self.send_advert(voter, now));
         } else if overdue <= now {
             (self.pacing.awaited, self.pacing.fast_until) = (None, now + FAST_DURATION);
-            self.due.voters_must_know(now);
+            self.outbox.due.voters_must_know(now);
         }
     }
 
@@ -127,18 +142,14 @@ impl Engine {
 
     fn can_be_spare(&self, now: Instant) -> bool {
         let (me, election) = (self.me(), &self.election);
-        let is_needed = |vip: &VipState| {
-            vip.config.balanced
-                || vip.finishing.is_some()
-                || self.ranking(vip, false, now).iter().take(NEXT_IN_LINE).any(|node| *node == me)
-        };
-        self.due.is_large_cluster()
+        let is_needed = |vip: &Vip| vip.needs_attention(NEXT_IN_LINE, &self.view(now));
+        self.outbox.due.is_large_cluster()
             && election.timers.steady_advert() < SPARE_INTERVAL
             && election.voters.mode() == Mode::Quorum
             && election.voters.step() != Step::Prepare
             && !election.voters.is_voter(me)
             && !election.lease.needs_any_vip()
-            && self.shutdown.is_none()
+            && !self.node.is_stopping()
             && !self.vips.iter().any(is_needed)
     }
 }

@@ -1,6 +1,6 @@
 //! The real servers of one service: which of them get connections, by their checks and the service's quorum.
 
-use super::health::{CheckConfig, CheckSet, Outcome};
+use crate::node::health::{CheckConfig, CheckSet, Outcome};
 use haclusterd_proto::control::Health;
 
 /// The real servers of a service. They are identified by their position, from 0.
@@ -97,7 +97,7 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::Initial;
+    use crate::node::health::Initial;
 
     const SERVER: Share = Share { weight: 1, inhibit_on_failure: false, sorry: false };
 

@@ -51,10 +51,15 @@ const LEASE_MARGIN: Duration = Duration::from_millis(10);
 /// Number of missed adverts after which a peer has failed. After half as many, it is suspect.
 const FAILED_AFTER_ADVERTS: u32 = 6;
 
+/// Interval between two ARP probes before a takeover, of a VIP or of the gateway.
+pub const FAST_PROBE: Duration = Duration::from_millis(20);
+/// Time for which an answer to an ARP probe counts.
+pub(crate) const ANSWER_TTL: Duration = Duration::from_secs(10);
+
 /// Interval between two adverts of a spare member to each voter.
-pub(super) const SPARE_INTERVAL: Duration = Duration::from_secs(Advert::SPARE_PAUSE_S as u64);
+pub(crate) const SPARE_INTERVAL: Duration = Duration::from_secs(Advert::SPARE_PAUSE_S as u64);
 /// Time for which a voter keeps the session of a spare member, which has no grants.
-pub(super) const SPARE_SESSION: Duration = SPARE_INTERVAL.saturating_mul(3);
+pub(crate) const SPARE_SESSION: Duration = SPARE_INTERVAL.saturating_mul(3);
 
 /// Maximum number of adverts per second to members with which this node renews no lease, because neither of the two
 /// votes. These adverts only report the node's state, and changes are sent at once.
@@ -154,6 +159,11 @@ impl Timers {
     pub fn suspect_after(&self) -> Duration {
         self.advert * (FAILED_AFTER_ADVERTS / 2)
     }
+}
+
+/// The duration in whole milliseconds.
+pub(crate) fn ms(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn micros(span: Duration) -> u64 {

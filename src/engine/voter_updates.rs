@@ -2,58 +2,71 @@
 //!
 //! [`voters`] decides how the voter set changes, and [`voter`] which bids are granted.
 
-use super::shutdown::ShutdownPhase;
-use super::time::Instant;
-use super::voter::Rules;
-use super::voters::Plan;
-use super::{Action, Engine};
+use crate::election::voter::Rules;
+use crate::election::voters::Plan;
+use crate::event::Notice;
+use crate::node::ShutdownPhase;
+use crate::time::Instant;
+use crate::{Action, Engine};
 use haclusterd_proto::cluster::{Freed, Message, Silent, Step, VoterSet};
 use haclusterd_proto::control::Mode;
 use haclusterd_proto::{Incarnation, NodeId, Term, VipId};
 
 impl Engine {
-    /// Acts by a voter set that was decided and stored, unless this node must wait until others have confirmed it (S3).
-    pub(super) fn adopt_voters(&mut self, set: VoterSet, now: Instant) {
-        // In two-node mode, VIPs are owned without grants. They may be kept for one more lease, to get grants by the new set.
-        let is_two_node =
-            self.election.voters.mode() == Mode::TwoNode && self.election.voters.step() != Step::Prepare;
-        let held = self.vips.iter().filter(|v| is_two_node && v.candidacy.held_term().is_some());
-        let held: Vec<_> = held.map(|v| (v.id(), now + self.election.timers.holder())).collect();
+    /// Acts by a voter set that was decided, unless this node must wait until others have confirmed it (S3).
+    pub(crate) fn adopt_voters(&mut self, set: VoterSet, now: Instant) {
+        let was_two_node = self.view(now).needs_no_grants();
         // Each version of the cluster document has a voter set, usually the same one.
-        if !self.election.voters.adopt(set, now) {
-            return;
+        if self.election.voters.adopt(set, now) {
+            self.voters_changed(was_two_node, now);
         }
-        self.due.members_must_know();
+    }
+
+    /// Applies a new voter set to the leases. `was_two_node`: VIPs were owned without grants. They may be kept for one more lease, to get
+    /// grants by the new set.
+    fn voters_changed(&mut self, was_two_node: bool, now: Instant) {
+        let held = self.vips.iter().filter(|v| was_two_node && v.held_term().is_some());
+        let held: Vec<_> = held.map(|v| (v.id(), now + self.election.timers.holder())).collect();
+        self.outbox.due.members_must_know();
         let Some(set) = self.election.voters.set().cloned() else { return };
         self.election.lease.adopt(&set, &held, now);
-        self.vips.iter_mut().for_each(|vip| vip.addresses.shorten());
-        self.due.lease_shortened(self.vips.iter().any(|vip| vip.addresses.is_held()));
+        for vip in self.vips.change_all() {
+            vip.local_mut().addresses.shorten();
+        }
+        self.outbox.due.lease_shortened(self.vips.iter().any(|vip| vip.local().addresses.is_held()));
         let lease = self.election.voters.longest_lease(self.election.timers.lease);
         match set.step {
             Step::Commit => self.election.voter.commit(lease, now),
             Step::Recover => self.election.voter.recover(lease, now),
             Step::Plain | Step::Prepare => {}
         }
-        let names: Vec<String> = set.voters.iter().map(|node| self.name_of(*node)).collect();
-        let text =
-            format!("new voter set: {} (version {}); {}", names.join(", "), set.version, self.protection());
-        self.outbox.info(text, now);
+        let names: Vec<String> = set.voters.iter().map(|node| self.election.name_of(*node)).collect();
+        self.outbox
+            .info(Notice::NewVoters { names, version: set.version, protection: self.protection() }, now);
         self.dismiss(now);
     }
 
     /// Proposes the next voter set if the voters must change.
-    pub(super) fn propose_voters(&mut self, now: Instant) {
-        let is_leaving = matches!(self.shutdown, Some(ShutdownPhase::Leaving { .. }));
-        if self.shutdown.is_some() && !is_leaving {
+    pub(crate) fn propose_voters(&mut self, now: Instant) {
+        let is_leaving = matches!(self.node.shutdown, Some(ShutdownPhase::Leaving { .. }));
+        if self.node.is_stopping() && !is_leaving {
             return;
         }
-        let plan =
-            Plan { voters_max: self.config.voters_max, leaves: is_leaving, strict: self.config.strict_pair };
-        if let Some((text, reason)) = self.election.voters.give_up(&plan, now) {
-            self.outbox.warn(format!("change of the voters canceled, because {reason}: {text}"), now);
-        }
-        let candidates = self.election.voter_candidates(now);
+        let plan = Plan {
+            voters_max: self.node.config.voters_max,
+            leaves: is_leaving,
+            strict: self.node.config.strict_pair,
+        };
         let lease = self.election.lease.longest().max(self.election.timers.lease);
+        let (candidates, was_two_node) =
+            (self.election.voter_candidates(now), self.view(now).needs_no_grants());
+        if let Some(text) = self.election.voters.give_up(&plan, &candidates, lease, now).map(str::to_owned) {
+            self.outbox.push(Action::WithdrawVoters);
+            self.outbox.warn(Notice::ChangeCanceled(text), now);
+        }
+        if self.election.voters.follow_prepare(&candidates, now) {
+            self.voters_changed(was_two_node, now);
+        }
         if let Some(set) = self.election.voters.next(&plan, &candidates, lease, now) {
             self.outbox.push(Action::ProposeVoters(set));
         }
@@ -61,14 +74,13 @@ impl Engine {
 
     /// Whether this node grants VIPs. A node that leaves the cluster stops granting before it says that it leaves, because the voter set without it
     /// relies on that (S7).
-    pub(super) fn votes(&self) -> bool {
-        self.election.voters.is_voter(self.me())
-            && !matches!(self.shutdown, Some(ShutdownPhase::Leaving { .. } | ShutdownPhase::Done))
+    pub(crate) fn votes(&self) -> bool {
+        self.election.voters.is_voter(self.me()) && !self.node.has_stopped()
     }
 
     /// V8: stops granting for a while if a voter's last answer takes this host for a copy. If both hosts voted, there could be two
     /// majorities.
-    pub(super) fn abstain_as_copy(&mut self, now: Instant) {
+    pub(crate) fn abstain_as_copy(&mut self, now: Instant) {
         let Some(reporter) = self.election.lease.copy_reporter() else { return };
         let (election, timers) = (&self.election, self.election.timers);
         // A voter that this host has only just met may not have met the other host yet.
@@ -87,16 +99,11 @@ impl Engine {
             return;
         }
         self.election.voter.grant_nothing_until(now + timers.copy_timeout());
-        let text = format!(
-            "{} reports that this node runs on two hosts with one key, so this host does not vote; stop the \
-             daemon on one of them, and join that host again under its own name",
-            self.name_of(reporter)
-        );
-        self.outbox.warn_once(text, now);
+        self.outbox.warn_once(Notice::TakenForCopy(self.election.name_of(reporter)), now);
     }
 
     /// What the voter must know to answer an advert of this sender and incarnation.
-    pub(super) fn rules(&self, sender: NodeId, incarnation: Incarnation, now: Instant) -> Rules {
+    pub(crate) fn rules(&self, sender: NodeId, incarnation: Incarnation, now: Instant) -> Rules {
         // P3: in two-node mode, only the owner's session keeps a copy from taking over.
         let keeps_session =
             || self.election.voters.mode() == Mode::TwoNode && self.election.voter.has_session(sender);
@@ -104,19 +111,19 @@ impl Engine {
             stamp: self.election.voters.stamp(),
             is_voter: self.votes(),
             step: self.election.voters.step(),
+            confirms: self.election.voters.confirms(),
             sender_cloned: !self.election.speaks(sender, incarnation, now) && !keeps_session(),
-            sender_is_witness: self.is_witness_node(sender),
-            latest_term: self.latest_term(now),
+            sender_is_witness: self.election.is_witness(sender),
         }
     }
 
     /// V4: tells all nodes `except` one which leases have ended, so that candidates can request these VIPs at once.
-    pub(super) fn send_freed(&mut self, freed: Vec<(VipId, Term)>, except: Option<NodeId>, now: Instant) {
+    pub(crate) fn send_freed(&mut self, freed: Vec<(VipId, Term)>, except: Option<NodeId>) {
         if freed.is_empty() {
             return;
         }
         self.outbox.drop_delayed_answers(); // they contain the old verdicts
-        self.note_freed(self.me(), &freed, now);
+        self.note_freed(self.me(), &freed);
         let message = Message::Freed(Freed { vips: freed });
         for to in self.election.listeners().into_iter().filter(|to| Some(*to) != except) {
             self.outbox.send(to, message.clone());
@@ -124,17 +131,18 @@ impl Engine {
     }
 
     /// Notes that this voter's grants for these VIPs have ended.
-    pub(super) fn note_freed(&mut self, voter: NodeId, freed: &[(VipId, Term)], now: Instant) {
+    pub(crate) fn note_freed(&mut self, voter: NodeId, freed: &[(VipId, Term)]) {
         for (vip, term) in freed {
             self.election.lease.freed(voter, *vip, *term);
-            self.verdict_changed(*vip, now);
+            self.vips.mark([*vip]);
         }
     }
 
     /// Tells the members that are not voters which other such members no longer send adverts to this voter. They send each other adverts too
     /// rarely to notice that in time themselves. Spare members must also be told of voters.
-    pub(super) fn send_silent(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
-        members.retain(|(node, _)| self.due.is_large_cluster() || !self.election.voters.is_voter(*node));
+    pub(crate) fn send_silent(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
+        members
+            .retain(|(node, _)| self.outbox.due.is_large_cluster() || !self.election.voters.is_voter(*node));
         if members.is_empty() || !self.votes() {
             return;
         }

@@ -1,49 +1,30 @@
 //! Access to the kernel, the network, programs and files. These modules carry out the engine's decisions and report
 //! events to it, but decide nothing themselves.
 
-pub mod adverts;
+pub mod api;
+pub mod balance;
 pub mod checks;
-pub mod clock;
 pub mod cloud;
-pub mod command;
-pub mod connection_limit;
-pub mod connections;
-pub mod control;
-pub mod events;
-pub mod executor;
+pub mod cluster;
 pub mod fence;
-pub mod fence_thread;
-pub mod gossip;
+pub mod finishing;
 pub mod hooks;
-mod http;
-pub mod identity;
-pub mod ipvs;
-pub mod join;
-pub mod list_cache;
-pub mod local;
-pub mod memory;
-pub mod name_service;
-pub mod neighbor;
-pub mod netlink;
-pub mod quic;
-pub mod realtime;
-pub mod saved_state;
-pub mod services;
-pub mod signals;
-pub mod sockets;
-pub mod state;
-pub mod survey;
-pub mod sysctl;
-pub mod systemd;
-pub mod virtual_macs;
+pub mod host;
+mod old_paths;
+pub mod sys;
 pub mod vrrp;
-pub mod web;
 
+pub use old_paths::io::*;
+
+use crate::engine::Input;
 use std::io::Result;
 use std::os::fd::{AsFd, AsRawFd};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+
+/// Receives an input for the engine. It must not block.
+pub type Inputs = Arc<dyn Fn(Input) + Send + Sync>;
 
 /// A type whose values keep the same open descriptor until they are dropped.
 pub(crate) trait StableDescriptor: AsFd + AsRawFd {}

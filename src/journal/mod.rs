@@ -4,7 +4,7 @@
 //! and the start time) and of its inputs. A journal contains exactly these, as lines of JSON:
 //!
 //! ```text
-//! {"schema":1,"version":"0.1.0","started":81234567,"config":{..},"voters":{..},"resume_state":{..}}
+//! {"schema":7,"version":"0.1.0+1a2b3c4","exact_version":true,"started":81234567,"config":{..},..}
 //! {"step":{"at":81234600,"input":{..},"actions":"9f86d081884c7d65"}}
 //! {"gap":{"lost":17}}     17 inputs are missing because the disk was too slow; the rest cannot be replayed
 //! "full"                  the journal has reached its maximum size
@@ -13,11 +13,13 @@
 //! engine panicked. A journal contains names, addresses and the messages of checks, but no keys or tokens, because these never
 //! reach the engine.
 //!
-//! `recorder` writes a journal while the daemon runs, `replay` runs an engine with its inputs.
+//! `recorder` writes a journal while the daemon runs, `replay` runs an engine with its inputs. `records`
+//! reads the lines of any schema, for journals that this engine cannot take.
 
 #![warn(missing_docs)]
 
 mod recorder;
+mod records;
 mod replay;
 #[doc(hidden)] // for tests, also of other crates
 pub mod sample;
@@ -25,6 +27,7 @@ pub mod sample;
 mod tests;
 
 pub use recorder::{Recorder, Writing, record};
+pub use records::{Content, Journal, Record};
 pub use replay::{Decided, Replay};
 
 use haclusterd_engine::restart::ResumeState;
@@ -32,14 +35,14 @@ use haclusterd_engine::time::Instant;
 use haclusterd_engine::{Action, Config, Engine, Input};
 use haclusterd_proto::cluster::VoterSet;
 use serde::{Deserialize, Serialize};
-use std::fs::File;
 use std::hash::Hasher;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufRead, Cursor, ErrorKind, Read, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
 
-/// Version of the format. Raise it when a line changes its meaning.
+/// Version of the format. Raise it when a line changes its meaning. `records.rs` says what must stay.
 pub const SCHEMA: u32 = 7;
-/// Version of this program. Other versions may decide differently.
+/// Version of this crate. The version of the program also names its commit.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Maximum size of a journal in bytes. With three nodes, that is about half an hour.
 const MAX_BYTES: u64 = 64 * 1024 * 1024;
@@ -53,8 +56,11 @@ const MAX_LINES: usize = 1_000_000;
 pub struct Header {
     /// [`SCHEMA`] of the program that has written the journal.
     pub schema: u32,
-    /// [`VERSION`] of this program.
+    /// The version of that program, as in its member record. Empty in the simulation.
     pub version: String,
+    /// Whether `version` identifies the build. False up to a03b87d, whose version does not name its commit.
+    #[serde(default)]
+    pub exact_version: bool,
     /// When the engine was created.
     pub started: Instant,
     /// The engine's configuration.
@@ -116,7 +122,8 @@ impl Header {
         resume_state: ResumeState,
         started: Instant,
     ) -> Header {
-        Header { schema: SCHEMA, version: VERSION.into(), started, config, voters, resume_state }
+        let version = config.record.version.clone();
+        Header { schema: SCHEMA, version, exact_version: true, started, config, voters, resume_state }
     }
 
     /// An engine in this initial state.
@@ -215,7 +222,9 @@ impl<W: Write> Writer<W> {
 #[derive(Debug)]
 struct Reader {
     path: PathBuf,
-    lines: BufReader<File>,
+    lines: Cursor<Arc<[u8]>>,
+    /// See [`Journal::writer`].
+    writer: String,
     /// Number of the last line read.
     line: usize,
     header: Header,
@@ -224,17 +233,19 @@ struct Reader {
 }
 
 impl Reader {
-    fn open(path: &Path) -> Result<Reader, JournalError> {
-        let file = File::open(path).map_err(unreadable(path))?;
-        let mut lines = BufReader::new(file);
-        let text = next_line(&mut lines).map_err(unreadable(path))?;
-        let header = header(&text).map_err(|what| JournalError::Bad { path: path.into(), line: 1, what })?;
-        Ok(Reader { path: path.into(), lines, line: 1, header, end: None })
+    fn new(journal: &Journal) -> Result<Reader, JournalError> {
+        let (path, writer) = (journal.path.clone(), journal.writer());
+        let mut lines = Cursor::new(journal.bytes.clone());
+        let text = next_line(&mut lines);
+        match header(&text, journal.schema, &writer) {
+            Ok(header) => Ok(Reader { path, lines, writer, line: 1, header, end: None }),
+            Err(what) => Err(JournalError::Bad { path, line: 1, what }),
+        }
     }
 
     /// Returns the next input, or `None` at the end of the journal.
     fn step(&mut self) -> Result<Option<Step>, JournalError> {
-        let text = next_line(&mut self.lines).map_err(unreadable(&self.path))?;
+        let text = next_line(&mut self.lines);
         if text.is_empty() {
             return Ok(None);
         }
@@ -256,7 +267,7 @@ impl Reader {
                 self.end = Some("it reached its maximum size; the daemon continued");
                 Ok(None)
             }
-            Err(error) => Err(self.bad(unreadable_line(&text, &error, &self.header.version))),
+            Err(error) => Err(self.bad(unreadable_line(&text, &error, &self.writer))),
         }
     }
 
@@ -266,44 +277,27 @@ impl Reader {
 }
 
 /// Returns the next line with its line feed, at most [`MAX_LINE`] bytes. Empty at the end of the file.
-fn next_line(lines: &mut BufReader<File>) -> io::Result<Vec<u8>> {
+fn next_line(lines: &mut Cursor<Arc<[u8]>>) -> Vec<u8> {
     let mut text = Vec::new();
-    lines.take(MAX_LINE).read_until(b'\n', &mut text)?;
-    Ok(text)
+    // Reading from memory cannot fail.
+    let _ = lines.take(MAX_LINE).read_until(b'\n', &mut text);
+    text
 }
 
-fn header(text: &[u8]) -> Result<Header, String> {
-    /// The part of the header that every version of the program can read.
-    #[derive(Deserialize)]
-    struct Format {
-        schema: u32,
-        version: String,
-    }
-    let not_a_journal = |error| format!("not a journal of `haclusterd run --journal`: {error}");
-    let Format { schema, version } = serde_json::from_slice(text).map_err(not_a_journal)?;
+fn header(text: &[u8], schema: u32, writer: &str) -> Result<Header, String> {
     if schema != SCHEMA {
         return Err(format!(
-            "the journal has schema {schema}, but this program reads schema {SCHEMA}: replay it with \
-             haclusterd {version:?}, which wrote it"
+            "the journal has schema {schema}, but this program has schema {SCHEMA}: to repeat the decisions, \
+             replay it with {writer}"
         ));
     }
-    serde_json::from_slice(text).map_err(|error| unreadable_line(text, &error, &version))
+    serde_json::from_slice(text).map_err(|error| unreadable_line(text, &error, writer))
 }
 
-/// Says why a line cannot be read. `version`: the version of haclusterd that wrote it.
-fn unreadable_line(text: &[u8], error: &serde_json::Error, version: &str) -> String {
+/// Says why a line cannot be read. `writer`: the program that wrote it.
+fn unreadable_line(text: &[u8], error: &serde_json::Error, writer: &str) -> String {
     if text.len() as u64 >= MAX_LINE {
         return format!("the line is longer than {} KiB, the maximum in a journal", MAX_LINE >> 10);
     }
-    match version == VERSION {
-        true => format!("not a line of a journal: {error}; the file was changed or is damaged"),
-        false => format!(
-            "this program cannot read the line ({error}): replay it with haclusterd {version:?}, which wrote it"
-        ),
-    }
-}
-
-fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> JournalError + use<> {
-    let path = path.to_path_buf();
-    move |error| JournalError::Unreadable { path, error }
+    format!("not a line of a journal for this build: {error}; if the file is intact, replay it with {writer}")
 }

@@ -1,6 +1,6 @@
 //! Replays a journal: a new engine handles the same inputs.
 
-use super::{JournalError, Reader, digest};
+use super::{Journal, JournalError, Reader, digest};
 use haclusterd_engine::time::Instant;
 use haclusterd_engine::{Action, Engine, Input};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -38,7 +38,11 @@ impl Replay {
     /// # Errors
     /// If the file cannot be read or is not a journal, or if the engine panics on the initial state.
     pub fn open(path: &Path) -> Result<Replay, JournalError> {
-        let journal = Reader::open(path)?;
+        Replay::new(&Journal::read(path)?)
+    }
+
+    pub(super) fn new(journal: &Journal) -> Result<Replay, JournalError> {
+        let journal = Reader::new(journal)?;
         let started = journal.header.started;
         let engine = catch_panic(|| journal.header.engine()).ok_or_else(|| journal.bad(PANIC.into()))?;
         Ok(Replay { journal, engine, now: started, until: None, has_ended: false })

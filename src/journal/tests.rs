@@ -3,6 +3,7 @@ use super::*;
 use haclusterd_engine::owner::Owner;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use tempfile::TempDir;
 
 fn dir() -> (TempDir, PathBuf) {
@@ -94,9 +95,12 @@ fn error_names_the_line() {
         (b"\x7fELF".to_vec(), "journal:1: not a journal"),
         (
             other(&format!("\"schema\":{SCHEMA}"), "\"schema\":1"),
-            "journal:1: the journal has schema 1, but this program reads schema ",
+            "journal:1: the journal has schema 1, but this program has schema ",
         ),
-        (other("\"Deadline\"", "\"Dawn\""), "journal:2: not a line of a journal: unknown variant `Dawn`"),
+        (
+            other("\"Deadline\"", "\"Dawn\""),
+            "journal:2: not a line of a journal for this build: unknown variant `Dawn`",
+        ),
         (with(b"nonsense\n"), "journal:3: not a line of a journal"),
         (with(&vec![b' '; 3 * 1024 * 1024]), "journal:3: the line is longer than 2048 KiB"),
     ];
@@ -110,11 +114,23 @@ fn error_names_the_line() {
 
 #[test]
 fn journal_of_another_version_is_replayed_as_far_as_possible() {
-    let version = format!("\"version\":\"{VERSION}\",\"started\"");
-    let other = String::from_utf8(start()).unwrap().replace(&version, "\"version\":\"9.9.9\",\"started\"");
+    let other = String::from_utf8(start()).unwrap().replacen("\"0.1.0\"", "\"9.9.9\"", 1);
     assert_eq!(replay(other.as_bytes()), (1, String::new()));
     let (_, message) = replay(other.replace("\"Deadline\"", "\"Dawn\"").as_bytes());
-    assert!(message.contains("replay it with haclusterd \"9.9.9\""), "{message}");
+    assert!(message.contains("replay it with haclusterd 9.9.9"), "{message}");
+}
+
+#[test]
+fn tagged_release_is_not_taken_for_a03b87d() {
+    let (_dir, path) = dir();
+    fs::write(&path, start()).unwrap();
+    assert_eq!(Journal::read(&path).unwrap().build(), "0.1.0");
+}
+
+#[test]
+fn endless_file_is_refused() {
+    let message = Journal::read(Path::new("/dev/zero")).unwrap_err().to_string();
+    assert!(message.ends_with("the file is larger than 64 MiB"), "{message}");
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub enum Kind {
     Missing,
     /// A mistake that keepalived reports too. keepalived then ignores the line or uses the default.
     Invalid,
-    /// keepalived starts with this file, but haclusterd does not: without the line, there would be two masters, or nothing to run.
+    /// keepalived starts with this file, but it is not imported: without the line, there would be two masters, or nothing to run.
     Refused,
     /// keepalived does not start with this file, or the file cannot be translated. Nothing is written.
     Fatal,
@@ -38,7 +38,7 @@ pub struct Finding {
 }
 
 /// A line of a file. Line 0 is the file as a whole.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct At {
     /// Path of the file, as it was opened.
     pub file: Rc<PathBuf>,
@@ -69,14 +69,14 @@ pub struct Findings {
     pub all: Vec<Finding>,
     /// Number of findings that are not in `all`.
     pub more: usize,
-    /// See [`Findings::is_fatal`].
-    fatal: bool,
+    /// The most serious kind, also of the findings that are not in `all`.
+    worst: Option<Kind>,
 }
 
 impl Findings {
     /// Adds a finding, unless there is an equal one.
     pub fn add(&mut self, kind: Kind, at: &At, what: impl Into<String>, remedy: impl Into<String>) {
-        self.fatal |= kind >= Kind::Refused;
+        self.worst = self.worst.max(Some(kind));
         // A fatal finding is kept even beyond the limit, because it is the reason for the failure.
         if self.all.len() >= MAX_FINDINGS && kind < Kind::Refused {
             self.more += 1;
@@ -88,9 +88,15 @@ impl Findings {
         }
     }
 
-    /// Whether there is a finding of the kind [`Kind::Refused`] or [`Kind::Fatal`], so that the file cannot be used.
+    /// Whether there is a finding of the kind [`Kind::Refused`] or [`Kind::Fatal`], so that the file cannot be imported.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
-        self.fatal
+        self.worst >= Some(Kind::Refused)
+    }
+
+    /// Whether there is a finding of the kind [`Kind::Fatal`], so that no part of the file can be run.
+    #[must_use]
+    pub fn is_unusable(&self) -> bool {
+        self.worst == Some(Kind::Fatal)
     }
 }

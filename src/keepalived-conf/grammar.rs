@@ -516,7 +516,7 @@ pub fn check_block(statement: &Statement, needs_block: bool, findings: &mut Find
         (true, false) => {
             let what = format!("{} has no block", statement.key);
             // keepalived would read the lines up to the next } as this list.
-            let kind = if is_list { Kind::Fatal } else { Kind::Invalid };
+            let kind = if is_list { Kind::Refused } else { Kind::Invalid };
             findings.add(kind, &statement.at, what, "write it as { … }");
             false
         }

@@ -82,6 +82,15 @@ pub fn read(path: &Path, id: &str) -> Read {
     parse(reader, path, id, findings)
 }
 
+/// Reads a stream such as a pipe, as [`read`] reads a file. Its includes are relative to the current directory. `path` only
+/// appears in messages.
+#[must_use]
+pub fn read_stream(stream: impl std::io::Read, path: &Path, id: &str) -> Read {
+    let mut findings = Findings::default();
+    let reader = Reader::for_stream(stream, path, &mut findings);
+    parse(reader, path, id, findings)
+}
+
 /// Like [`read`], but for a text. Its includes are ignored. `path` only appears in messages.
 #[must_use]
 pub fn read_text(text: &str, path: &Path, id: &str) -> Read {

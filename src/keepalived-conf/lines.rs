@@ -11,6 +11,8 @@ use std::rc::Rc;
 
 /// Maximum number of lines after expansion. All VRIDs with all their addresses need a tenth of that.
 const MAX_LINES: usize = 1 << 18;
+/// Maximum number of bytes that pass through the expansion: twice what all files together may have.
+const MAX_TEXT: usize = 16 << 20;
 /// Maximum length of an expanded line. keepalived limits a word to 1,024 bytes.
 const MAX_LINE: usize = 16 * 1024;
 /// Maximum number of definitions replaced in one line. A definition that uses itself would never end; keepalived hangs.
@@ -41,6 +43,8 @@ struct Expansion<'f> {
     lines: Vec<Line>,
     /// Number of steps so far, for [`MAX_LINES`].
     steps: usize,
+    /// Bytes of these steps and of the lines that are waiting, for [`MAX_TEXT`].
+    bytes: usize,
 }
 
 /// Expands the lines of the main file and of all files that it includes.
@@ -48,7 +52,7 @@ pub fn expand((mut reader, raw): (Reader, Vec<RawLine>), id: &str, findings: &mu
     let definitions = HashMap::from([("_INSTANCE", id), ("_HASH", "#"), ("_BANG", "!")]);
     let definitions = definitions.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let mut expansion =
-        Expansion { reader: &mut reader, id, findings, definitions, lines: Vec::new(), steps: 0 };
+        Expansion { reader: &mut reader, id, findings, definitions, lines: Vec::new(), steps: 0, bytes: 0 };
     expansion.file(raw, 0);
     expansion.lines
 }
@@ -140,8 +144,12 @@ impl Expansion<'_> {
         let mut todo = vec![Todo::Text(code.into())];
         while let Some(next) = todo.pop() {
             self.steps += 1;
-            if self.steps + todo.len() > MAX_LINES {
-                let what = format!("more than {MAX_LINES} lines after expansion");
+            if self.steps + todo.len() > MAX_LINES || self.bytes > MAX_TEXT {
+                let what = if self.bytes > MAX_TEXT {
+                    format!("more than {} MiB after expansion", MAX_TEXT >> 20)
+                } else {
+                    format!("more than {MAX_LINES} lines after expansion")
+                };
                 let remedy = "shorten a ~SEQ, or the definitions that this line uses";
                 return self.findings.add(Kind::Fatal, at, what, remedy);
             }
@@ -175,12 +183,14 @@ impl Expansion<'_> {
 
     /// Does one step of the expansion. Returns the text if there is nothing left to expand.
     fn step<'t>(&mut self, text: &'t str, at: &At, todo: &mut Vec<Todo>) -> Option<&'t str> {
+        self.bytes += text.len();
         let text = self.applies(trim(text))?;
         if let Some((name, value)) = definition(text) {
             self.definitions.insert(name.to_owned(), value.to_owned());
         } else if text.starts_with("~SEQ") || text.starts_with("~LST") {
             self.repeat(text, at, todo);
         } else if let Some(expanded) = self.substitute(text, at) {
+            self.bytes += expanded.len();
             // The result can contain conditions, definitions and sequences again.
             match expanded.contains('\n') {
                 true => todo.extend(expanded.split('\n').rev().map(|line| Todo::Text(line.into()))),
@@ -213,6 +223,10 @@ impl Expansion<'_> {
             return self.findings.add(Kind::Invalid, at, what, remedy);
         };
         let rest: Rc<str> = rest.into();
+        self.bytes += rows.len() * names.iter().map(String::len).sum::<usize>();
+        if self.bytes > MAX_TEXT {
+            return todo.push(Todo::Text(rest));
+        }
         for row in rows.into_iter().rev() {
             todo.push(Todo::Text(rest.clone()));
             todo.extend(names.iter().cloned().zip(row).map(|(name, value)| Todo::Define(name, value)));
@@ -414,6 +428,16 @@ mod tests {
         }
         let many = "~SEQ(A,1,60000) ~SEQ(B,1,60000) x";
         assert!(expanded(many).1.is_fatal());
+    }
+
+    #[test]
+    fn long_lines_cannot_be_repeated_without_limit() {
+        let long = "x".repeat(900);
+        for text in [format!("~SEQ(A,1,60000) {long}"), format!("~SEQ({long},1,60000) x")] {
+            let (lines, findings) = expanded(&text);
+            assert!(lines.iter().map(String::len).sum::<usize>() <= MAX_TEXT);
+            assert!(findings.all[0].to_string().contains("more than 16 MiB after expansion"));
+        }
     }
 
     #[test]

@@ -186,7 +186,7 @@ pub struct Notify {
 }
 
 /// A `vrrp_sync_group`, whose instances change their state together.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Group {
     /// The first line of the block.
     pub at: At,
@@ -240,7 +240,7 @@ pub struct Peer {
 }
 
 /// A `vrrp_instance`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Instance {
     /// The first line of the block.
     pub at: At,
@@ -313,7 +313,7 @@ pub struct Instance {
 }
 
 /// `auth_hmac`.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct AuthHmac {
     /// The first line of the block.
     pub at: At,

@@ -56,6 +56,18 @@ impl Reader {
         (reader, lines)
     }
 
+    /// Like [`Reader::open`], for a stream. It has no directory, so includes are relative to the current one.
+    pub fn for_stream(stream: impl Read, path: &Path, findings: &mut Findings) -> (Reader, Vec<RawLine>) {
+        let text = read_limited(stream, MAX_BYTES).unwrap_or_else(|error| {
+            let at = At { file: Rc::new(path.to_owned()), line: 0 };
+            findings.add(Kind::Fatal, &at, format!("{} cannot be read: {error}", path.display()), "");
+            String::new()
+        });
+        let dir = Rc::new(PathBuf::new());
+        let lines = split_lines(&text, path).into_iter().map(|line| RawLine { dir: dir.clone(), ..line });
+        (Reader { includes: true, files: 1, bytes: text.len() as u64 }, lines.collect())
+    }
+
     /// The lines of a text, whose includes are ignored. For tests and fuzzing.
     pub fn for_text(text: &str, path: &Path) -> (Reader, Vec<RawLine>) {
         (Reader { includes: false, files: 0, bytes: 0 }, split_lines(text, path))
@@ -173,8 +185,13 @@ fn load(path: &Path, left: u64) -> Result<String, String> {
     if !file.metadata().is_ok_and(|meta| meta.is_file()) {
         return Err("not a regular file".into()); // Reading a pipe could block forever.
     }
+    read_limited(file, left)
+}
+
+/// Reads a stream of at most `left` bytes to its end.
+fn read_limited(stream: impl Read, left: u64) -> Result<String, String> {
     let mut bytes = Vec::new();
-    file.take(left + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    stream.take(left + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     if bytes.len() as u64 > left {
         return Err(format!("all files together are larger than {} MiB", MAX_BYTES >> 20));
     }

@@ -24,7 +24,8 @@ pub fn run(name: &str) {
 
     let set = |name: &str| env::var(name).ok().map(|value| value.parse().unwrap());
     let seconds = Duration::from_secs(set("FUZZ_SECONDS").unwrap_or(SECONDS));
-    let seed = set("FUZZ_SEED").unwrap_or_else(|| fastrand::u64(..));
+    // Only `make fuzz` searches for new faults. A failure of `make test` must come from a change of the code.
+    let seed = set("FUZZ_SEED").or(set("FUZZ_SECONDS").map(|_| fastrand::u64(..))).unwrap_or(1);
     let mut random = Rng::with_seed(seed);
     let start = Instant::now();
     let mut count = 0;

@@ -1,8 +1,10 @@
 //! Parsers of configuration files, including those of keepalived and nginx.
 
+use crate::config::edit::Edit;
 use crate::config::keepalived::{Mode, Node, read_text, to_toml};
+use crate::config::show::Sources;
 use crate::config::{Config, settle};
-use crate::io::checks::conf;
+use crate::io::checks::nginx::conf;
 use haclusterd_proto::settings::Settings;
 use std::path::Path;
 
@@ -19,7 +21,17 @@ pub fn configuration(bytes: &[u8]) {
             let again = Config::parse_with(&text, path, Some(&settings));
             let again = again.unwrap_or_else(|error| panic!("{error}\n{shared}\nof\n{text}"));
             assert_eq!((&again.vips, &again.cluster), (&config.vips, &config.cluster), "{shared}");
+            let _ = Sources::new(&again, &text, &shared).tables();
+            let edit = Edit::new("", &[], &text, path).unwrap();
+            assert_eq!(edit.merge(&shared).unwrap().text, None, "what is in force is no change");
+            let _ = edit.merge("");
         }
+    }
+    // The same text as another member's settings.
+    let node = "[node]\nname = 'a'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n";
+    let settings = Settings { version: 1, text: settle::in_plain_spelling(&text) };
+    if let Ok(config) = Config::parse_with(node, path, Some(&settings)) {
+        let _ = Sources::new(&config, node, &settings.text).tables();
     }
     if let Ok(versioned) = settle::with_version(&text, 7) {
         assert_eq!(settle::without_version(&versioned).unwrap().0, Some(7));

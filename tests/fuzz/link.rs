@@ -1,8 +1,9 @@
 //! Parsers of packets that any host on the same network can send.
 
 use crate::config::Config;
-use crate::io::adverts::{heard, read};
-use crate::io::quic::first_packets::{Filter, KeyedIds};
+use crate::io::cluster::quic::first_packets::{Filter, KeyedIds};
+use crate::io::cluster::quic::paths::{Addresses, Frame, Number, Numbers};
+use crate::io::vrrp::adverts::{heard, read};
 use crate::io::vrrp::{VrrpPacket, Wire, packet::split};
 use bytes::Bytes;
 use haclusterd_proto::checksum::Sum;
@@ -29,6 +30,18 @@ fn config(router: &str) -> Config {
         "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n[[vrrp]]\nvrid = 51\n{router}\n"
     );
     Config::parse(&text, Path::new("test.toml")).unwrap()
+}
+
+/// Reads the frames of a member with two addresses. The first byte of the input is the length of each one.
+pub fn frames(bytes: &[u8]) {
+    let Some((len, frames)) = bytes.split_first() else { return };
+    let mut numbers = Numbers::default();
+    for frame in frames.chunks(usize::from(*len).max(1)) {
+        if let Frame::Numbered(number) = Frame::of(frame) {
+            numbers.is_new(number);
+            assert!(!numbers.is_new(number));
+        }
+    }
 }
 
 /// Filters packets that the kernel delivers together. The first byte of the input is the length of each packet; the
@@ -130,6 +143,13 @@ pub mod seeds {
     use std::net::Ipv4Addr;
 
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
+
+    pub fn frames() -> Vec<Vec<u8>> {
+        let addresses =
+            Addresses { first: ([10, 0, 0, 1], 7946).into(), second: "[fd00::1]:7946".parse().ok() };
+        let frames = [addresses.encode(), Number { series: 1, count: 2 }.encode(b"C")];
+        frames.iter().map(|frame| [&[frame.len() as u8][..], &frame.repeat(3)].concat()).collect()
+    }
 
     pub fn first_packets() -> Vec<Vec<u8>> {
         let first = |id: &[u8]| [&[0xc0, 0, 0, 0, 1, id.len() as u8][..], id, &[0; 8]].concat();

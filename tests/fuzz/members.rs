@@ -7,9 +7,9 @@ mod cluster;
 use crate::daemon::cluster_document;
 use crate::engine::time::Instant;
 use crate::engine::{Engine, Input, consensus};
-use crate::io::gossip::filter::GossipFilter;
-use crate::io::gossip::{Keys, wire};
-use crate::io::list_cache::ListCache;
+use crate::io::cluster::gossip::filter::GossipFilter;
+use crate::io::cluster::gossip::{Keys, wire};
+use crate::io::cluster::list_cache::ListCache;
 use chitchat::{ChitchatMessage, Deserializable};
 use cluster::Cluster;
 use data_encoding::BASE64_NOPAD;
@@ -161,7 +161,9 @@ pub mod seeds {
     use super::*;
     use crate::engine::Action;
     use haclusterd_proto::cluster::{Freed, Move, Observation, Silent, Takeover};
+    use haclusterd_proto::control::Degree;
     use haclusterd_proto::document::Member;
+    use haclusterd_proto::findings::{Finding, Findings, Standing};
     use haclusterd_proto::join::{JoinRefusal, Welcome};
     use haclusterd_proto::member::CheckState;
     use haclusterd_proto::packet::{Have, List};
@@ -177,14 +179,44 @@ pub mod seeds {
     fn messages() -> Vec<Message> {
         let (vip, term, owner) = (VipId(1), Term(9), SENDER);
         let mut cluster = Cluster::at_rest(3, 20);
-        let advert = cluster.adverts(0).into_iter().find(|(to, _)| *to == 1).unwrap().1;
+        let advert = cluster
+            .adverts(0)
+            .into_iter()
+            .find(|(to, message)| *to == 1 && matches!(message, Message::Advert(_)))
+            .unwrap()
+            .1;
         let input = Input::Message { from: SENDER, message: advert.clone() };
         let answers =
             cluster.engines[1].handle(input, cluster.now).into_iter().filter_map(|action| match action {
                 Action::Send { message, .. } => Some(message),
                 _ => None,
             });
+        let Message::Advert(relayed) = advert.clone() else { panic!("{advert:?}") };
         let others = [
+            Message::Missing(haclusterd_proto::cluster::Missing {
+                members: vec![(RECEIVER, Some((Incarnation(1), 2)))],
+            }),
+            Message::Relayed(haclusterd_proto::cluster::Relayed {
+                node: SENDER,
+                advert: relayed,
+                has_bids: true,
+                lasts_ms: 350,
+            }),
+            Message::Findings(Findings {
+                incarnation: Incarnation(1),
+                standing: Standing { failure: Some(Degree::Page), is_last_resort: true, is_held_down: false },
+                vips: vec![(
+                    vip,
+                    Standing { failure: Some(Degree::Down), is_last_resort: false, is_held_down: true },
+                )],
+                checks: vec![Finding {
+                    check: "nginx".into(),
+                    failure: Some(Degree::Page),
+                    last_failure: Some((Degree::Page, 20)),
+                    passed_ms: vec![("page".into(), 2020)],
+                }],
+            }),
+            Message::RelayedMove(SENDER, Move { vip, to: Some(RECEIVER), for_s: None }),
             Message::Freed(Freed { vips: vec![(vip, term)] }),
             Message::Move(Move { vip, to: Some(RECEIVER), for_s: Some(60) }),
             Message::Silent(Silent { members: vec![(SENDER, Incarnation(1))] }),

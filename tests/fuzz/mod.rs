@@ -1,8 +1,8 @@
 //! Tests all parsers of untrusted data. Each target is a function that accepts any bytes, and panics if it finds a
 //! bug.
 //!
-//! `make test` tests each target for two seconds with its seeds and random changes of them. `make fuzz` does the same
-//! for 10 minutes, and `make fuzz-guided` is guided by code coverage (`guided.rs`). All of them save an input that
+//! `make test` tests each target for two seconds with its seeds and always the same changes of them. `make fuzz` tries
+//! random changes for 10 minutes, and `make fuzz-guided` is guided by code coverage (`guided.rs`). All of them save an input that
 //! causes a failure in `corpus/TARGET/`. From then on, it is a seed.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "these are tests")]
@@ -23,6 +23,9 @@ use std::{env, fs};
 pub const MAX_INPUT: usize = 8192;
 /// Maximum memory of a parser in bytes: a fixed part, and a part for each byte of the input.
 const MEMORY: (usize, usize) = (4 << 20, 1024);
+/// Maximum memory for a `keepalived.conf` with sequences or definitions. Only the parser's limits bound their
+/// expansion, not the length of the input.
+const EXPANDED_MEMORY: usize = 256 << 20;
 /// Maximum time for one input. Parsers need much less, also on a busy machine and without optimization.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -61,6 +64,7 @@ targets! {
     members::record,
     members::key,
     members::join,
+    link::frames,
     link::first_packets,
     link::vrrp,
     link::arp,
@@ -94,7 +98,8 @@ impl Target {
     pub fn run(&self, input: &[u8]) {
         let start = Instant::now();
         let used = memory::peak(|| (self.parse)(input));
-        let limit = MEMORY.0 + MEMORY.1 * input.len();
+        let expands = self.name == "keepalived_conf" && input.iter().any(|byte| b"~$".contains(byte));
+        let limit = if expands { EXPANDED_MEMORY } else { MEMORY.0 + MEMORY.1 * input.len() };
         assert!(
             used <= limit,
             "an input of {} bytes uses {used} bytes of memory, limit {limit}",

@@ -1,7 +1,8 @@
 //! Parsers of data from operators and their programs.
 
 use crate::daemon::remote;
-use crate::io::control::{client, server};
+use crate::daemon::reports::Report;
+use crate::io::api::control::{client, server};
 use haclusterd_proto::token::Token;
 
 /// Parses a line as a request of a command, and as an answer of the daemon.
@@ -14,9 +15,10 @@ pub fn control(line: &[u8]) {
     }
 }
 
-/// Parses a command of another node, or its response.
+/// Parses a command of another node, its response, or its report.
 pub fn remote(bytes: &[u8]) {
     let _ = remote::decode(bytes, 1 << 16);
+    let _ = Report::decode(bytes);
 }
 
 /// Parses a join token. The parser only corrects capital letters and surrounding spaces.
@@ -54,8 +56,13 @@ pub mod seeds {
             Request::On { node: name(), request: Box::new(Request::Priority(120)) },
         ];
         let then = VipForecast { name: "web".into(), owner: Some(name()), new_owner: None };
-        let event =
-            LoggedEvent { id: 1, unix_ms: 1_800_000_000_000, warning: true, text: "lb2 has failed".into() };
+        let event = LoggedEvent {
+            id: 1,
+            unix_ms: 1_800_000_000_000,
+            warning: true,
+            text: "lb2 has failed".into(),
+            kind: None,
+        };
         let responses = [
             Response::Snapshot(Box::new(members::snapshot())),
             Response::Forecast(Forecast { voters: 2, needed: 2, vips: vec![then] }),
@@ -74,6 +81,7 @@ pub mod seeds {
                 request: Box::new(Request::Priority(120)),
             })
             .unwrap(),
+            Report { problems: vec!["a program is missing".into()], ..Report::default() }.encode().unwrap(),
         ]
     }
 

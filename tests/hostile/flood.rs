@@ -1,7 +1,7 @@
 //! Simulates an outsider that sends first packets of QUIC connections from forged addresses. The packets themselves
 //! are valid.
 
-use haclusterd::io::identity::{Identity, tls};
+use haclusterd::io::cluster::identity::{Identity, tls};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,6 +1,6 @@
 //! Simulates an outsider that begins connections from its own address, answers for a moment, and then never again.
 
-use haclusterd::io::identity::{Identity, tls};
+use haclusterd::io::cluster::identity::{Identity, tls};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

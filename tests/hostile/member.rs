@@ -5,11 +5,11 @@
 //! would win the VIP by the rules: a higher priority, or an operator's command to move the VIP.
 
 use fastrand::Rng;
-use haclusterd::io::gossip::{self, Gossip};
-use haclusterd::io::identity::Identity;
-use haclusterd::io::list_cache::{ListCache, Parcel};
-use haclusterd::io::quic::{self, Event, Peer, Transport};
-use haclusterd::io::state::load_cluster;
+use haclusterd::io::cluster::gossip::{self, Gossip};
+use haclusterd::io::cluster::identity::Identity;
+use haclusterd::io::cluster::list_cache::{ListCache, Parcel};
+use haclusterd::io::cluster::quic::{self, Event, Peer, Transport};
+use haclusterd::io::cluster::state::load_cluster;
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{ClusterId, Incarnation, NodeId, Priority};
@@ -111,7 +111,7 @@ pub fn lie(state: &Path, listen: SocketAddr, others: &[SocketAddr], stop: &Atomi
         let received = Arc::new(Mutex::new(Received::default()));
         let (gossip_in, mut gossip_out) = mpsc::channel(64);
         let transport = connect(&identity, listen, received.clone(), gossip_in);
-        let peers = others.iter().map(|addr| Peer { node: None, addr: *addr, dial_key: None });
+        let peers = others.iter().map(|addr| Peer::at(*addr));
         transport.set_peers(&peers.collect::<Vec<_>>());
         let mut random = Rng::new();
         println!("FUZZ_SEED={}", random.get_seed());
@@ -223,6 +223,7 @@ async fn gossip(
         generation,
         interval: Duration::from_millis(100),
         seeds: transport.connected().into_iter().map(|(_, addr)| addr).collect(),
+        unreadable: Arc::default(),
     };
     let own = MemberRecord::new(identity.node, "liar".into(), advertise, Incarnation(1));
     received.lock().unwrap().note(&own, true);

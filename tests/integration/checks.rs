@@ -38,14 +38,18 @@ impl Nginx {
     }
 
     fn with(server: impl Fn(u16) -> String, directives: &str) -> Nginx {
+        Nginx::with_blocks(|port| format!("http {{ access_log off; {} }}", server(port)), directives)
+    }
+
+    fn with_blocks(blocks: impl Fn(u16) -> String, directives: &str) -> Nginx {
         let port = free_port();
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
+        certificate(root, 30);
         let config = format!(
-            "user root; pid {0}/nginx.pid; error_log {0}/error.log; worker_processes 1;\n\
-             events {{ worker_connections 64; }} http {{ access_log off; {1} }}\n",
+            "user root; pid {0}/nginx.pid; error_log {0}/error.log; events {{ worker_connections 64; }} {1}\n",
             root.display(),
-            server(port)
+            blocks(port)
         );
         std::fs::write(root.join("nginx.conf"), config).unwrap();
         let mut nginx = Nginx { master: Nginx::spawn(root, directives), dir, port, groups: Vec::new() };
@@ -67,14 +71,14 @@ impl Nginx {
         self.wait();
     }
 
-    /// Waits until nginx listens, has written its pid file, and has workers.
+    /// Waits until nginx has written its pid file and has workers. It listens before that.
     fn wait(&mut self) {
         let until = Instant::now() + Duration::from_secs(5);
         let is_ready = |nginx: &Nginx| {
             let written = std::fs::read_to_string(nginx.pid_file()).is_ok_and(|pid| !pid.trim().is_empty());
             written && !nginx.workers().is_empty()
         };
-        while TcpStream::connect(("127.0.0.1", self.port)).is_err() || !is_ready(self) {
+        while !is_ready(self) {
             assert!(Instant::now() < until, "nginx does not start: {:?}", self.master.try_wait());
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -185,7 +189,19 @@ impl Watch {
             Outcome::Warn(reason)
             | Outcome::Saturated(reason)
             | Outcome::Fail(reason)
+            | Outcome::BadPage(reason)
             | Outcome::Certain(reason) => reason,
+        }
+    }
+
+    fn until(&self, is_expected: impl Fn(&Outcome) -> bool) {
+        let limit = Instant::now() + Duration::from_secs(10);
+        loop {
+            let outcome = self.next().1;
+            if is_expected(&outcome) {
+                return;
+            }
+            assert!(Instant::now() < limit, "still {outcome:?}");
         }
     }
 
@@ -345,14 +361,99 @@ fn watch_nginx(nginx: &Nginx, part: &'static str, settings: &str) -> Watch {
 }
 
 #[test]
-fn url_and_logs_are_found_in_the_configuration_of_nginx() {
+fn address_and_logs_are_found_in_the_configuration_of_nginx() {
     let nginx = Nginx::start();
     assert_eq!(watch_nginx(&nginx, "http", "").reason(), "pass");
     assert_eq!(watch_nginx(&nginx, "logs", "").reason(), "pass");
     nginx.signal_workers("STOP");
     let text = watch_nginx(&nginx, "http", "").reason();
-    assert!(text.starts_with(&format!("http://127.0.0.1:{}/: no answer", nginx.port)), "{text}");
+    assert!(text.starts_with(&format!("127.0.0.1:{}: no answer", nginx.port)), "{text}");
     nginx.signal_workers("CONT");
+}
+
+/// Each entry is a block of nginx's configuration, with PORT for a free port and BACKEND for a server.
+const UNUSUAL_BLOCKS: [&str; 11] = [
+    "http { server { listen 127.0.0.1:PORT ssl; ssl_reject_handshake on; } }",
+    "http { server { listen 127.0.0.1:PORT ssl; TLS ssl_verify_client on; ssl_client_certificate cert.pem; } }",
+    "http { server { listen 127.0.0.1:PORT ssl http2; TLS ssl_protocols TLSv1.3; } }",
+    "http { server { listen 127.0.0.1:PORT ssl proxy_protocol; TLS } }",
+    "http { server { listen 127.0.0.1:PORT http2 proxy_protocol; } }",
+    "http { server { listen [::1]:PORT deferred reuseport; deny all; auth_basic a; auth_basic_user_file b; } }",
+    "http { limit_req_zone $host zone=a:1m rate=1r/m; limit_conn_zone $host zone=b:1m; \
+     server { listen 127.0.0.1:PORT; limit_req zone=a; limit_conn b 1; location / { proxy_pass http://BACKEND; } } }",
+    "http { server { listen unix:DIR/socket; } }",
+    "stream { server { listen 127.0.0.1:PORT; proxy_pass BACKEND; } }",
+    "stream { server { listen 127.0.0.1:PORT udp; proxy_pass BACKEND; } }",
+    "mail { auth_http BACKEND; server { listen 127.0.0.1:PORT; protocol smtp; } }",
+];
+
+#[test]
+fn check_without_url_touches_no_backend_or_log_and_finds_a_hang() {
+    let test = |block: &str| {
+        let (backend, dir) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+        let block = block
+            .replace("http { ", "http { access_log access.log; ")
+            .replace("TLS ", "ssl_certificate cert.pem; ssl_certificate_key key.pem; ")
+            .replace("BACKEND", &backend.local_addr().unwrap().to_string())
+            .replace("DIR", dir.path().to_str().unwrap());
+        let modules = "load_module /usr/lib/nginx/modules/ngx_stream_module.so; \
+                       load_module /usr/lib/nginx/modules/ngx_mail_module.so; daemon off;";
+        let nginx = Nginx::with_blocks(|port| block.replace("PORT", &port.to_string()), modules);
+        let watch = watch_nginx(&nginx, "http", "");
+        for _ in 0..3 {
+            assert_eq!(watch.next().1, Outcome::Pass, "{block}");
+        }
+        for log in ["access.log", "error.log"] {
+            assert_eq!(
+                std::fs::read_to_string(nginx.dir.path().join(log)).unwrap_or_default(),
+                "",
+                "{block}"
+            );
+        }
+        backend.set_nonblocking(true).unwrap();
+        assert!(backend.accept().is_err(), "{block}");
+        nginx.signal_workers("STOP");
+        watch.until(|outcome| matches!(outcome, Outcome::Fail(_)));
+    };
+    std::thread::scope(|scope| {
+        for blocks in UNUSUAL_BLOCKS.chunks(4) {
+            scope.spawn(|| blocks.iter().copied().for_each(test));
+        }
+    });
+}
+
+#[test]
+fn one_stopped_process_is_a_failure() {
+    let nginx = Nginx::start_with("daemon off; worker_processes 2;");
+    let watch = watch_nginx(&nginx, "http", "");
+    assert_eq!(watch.next().1, Outcome::Pass);
+    for pid in [*nginx.workers().last().unwrap(), nginx.pid()] {
+        Nginx::signal(pid, "STOP");
+        watch.until(|outcome| matches!(outcome, Outcome::Fail(_)));
+        Nginx::signal(pid, "CONT");
+        watch.until(|outcome| *outcome == Outcome::Pass);
+    }
+}
+
+#[test]
+fn slow_or_wrong_page_is_a_lesser_failure_than_a_hang() {
+    let backend = TcpListener::bind("127.0.0.1:0").unwrap();
+    let slow = format!("location /slow {{ proxy_pass http://{}; }}", backend.local_addr().unwrap());
+    let server =
+        |port| format!("server {{ listen 127.0.0.1:{port}; {slow} location /wrong {{ return 502; }} }}");
+    let nginx = Nginx::with(server, "daemon off;");
+    let page =
+        |port, path| watch_nginx(&nginx, "http", &format!("url = 'http://127.0.0.1:{port}{path}'")).next().1;
+    for path in ["/slow", "/wrong"] {
+        for outcome in [page(nginx.port, path), Watch::http(nginx.port, path).next().1] {
+            assert!(matches!(outcome, Outcome::BadPage(_)), "{path}: {outcome:?}");
+        }
+    }
+    nginx.signal_workers("STOP");
+    for outcome in [page(nginx.port, "/slow"), page(free_port(), "/"), Watch::http(free_port(), "/").next().1]
+    {
+        assert!(matches!(outcome, Outcome::Fail(_)), "{outcome:?}");
+    }
 }
 
 #[test]
@@ -436,11 +537,10 @@ fn invalid_configuration_file_is_no_failure() {
     std::fs::write(nginx.dir.path().join("nginx.conf"), "nonsense").unwrap();
     let watch = |part| watch_nginx(&nginx, part, "");
     assert_eq!(watch("process").reason(), "pass");
-    let reason = watch("http").reason();
-    assert!(
-        reason.contains("cannot find out where nginx listens") && reason.ends_with("set `url`"),
-        "{reason}"
-    );
+    assert_eq!(watch("logs").reason(), "pass");
+    assert_eq!(watch("http").reason(), "pass");
+    nginx.signal_workers("STOP");
+    assert_eq!(watch("http").next().1, Outcome::Fail(format!("worker {} is stopped", nginx.workers()[0])));
 }
 
 #[test]

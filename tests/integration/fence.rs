@@ -5,17 +5,18 @@
 //! ```
 
 mod client;
+mod random;
 mod repair;
 mod stopped;
 
 use crate::netns::{OURS, PEERS, Seen, isolated, run, wired};
 use client::{ALL_METHODS, Asked, Client, Method};
 use haclusterd::engine::time::Instant;
-use haclusterd::io::clock;
+use haclusterd::io::fence::thread::FenceThread;
 use haclusterd::io::fence::{Fence, FenceEntry, FenceError};
-use haclusterd::io::fence_thread::FenceThread;
-use haclusterd::io::neighbor::{Claim, ClaimKind, Neighbor};
-use haclusterd::io::realtime;
+use haclusterd::io::sys::clock;
+use haclusterd::io::sys::neighbor::{Claim, ClaimKind, Neighbor};
+use haclusterd::io::sys::realtime;
 use haclusterd_proto::ndp;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{Read, Write};
@@ -61,7 +62,12 @@ fn number(line: &str) -> u32 {
 }
 
 fn fence_entries(ifindex: u32, until: Instant) -> [FenceEntry; 2] {
-    vips().map(|addr| FenceEntry { ifindex, addr, until })
+    vips().map(|addr| FenceEntry { ifindex, addr, until, follows_router: false })
+}
+
+/// The addresses that the kernel lets pass, sorted.
+fn open_addresses() -> Vec<IpAddr> {
+    Fence::left_open().unwrap().into_iter().map(|(addr, _)| addr).collect()
 }
 
 /// Gives this host both VIPs on `v0`, and returns the interface's index. This host and its peer have permanent
@@ -144,8 +150,8 @@ fn fence_entry_lets_packets_pass_until_its_lease_ends() {
         let v0 = host();
         let mut fence = Fence::start(&[], &[]).unwrap();
         let until = clock::now() + LEASE;
-        let opened = fence.open(&fence_entries(v0, until)).unwrap();
-        assert_eq!((opened.repaired, opened.closed), (false, vec![]));
+        assert!(!fence.open(&fence_entries(v0, until)).unwrap());
+        assert_eq!(open_addresses(), vips());
         let clients = clients(PACE);
         sleep(LEASE + LEASE / 3);
         for (method, asked) in finish(clients) {
@@ -197,7 +203,8 @@ fn closed_entry_drops_packets_at_once_until_it_is_forgotten() {
             assert!(last <= closed, "{method:?}");
         }
         fence.forget(&vips()).unwrap();
-        assert!(!run("nft list table netdev haclusterd").contains("elements"));
+        let table = run("nft list table netdev haclusterd");
+        assert!(!table.contains(V4) && !table.contains(V6), "{table}");
         let free = self::clients(PACE);
         sleep(LEASE / 3);
         all_answered(free);
@@ -236,7 +243,6 @@ fn shorter_lease_replaces_a_longer_entry() {
     wired(|| async {
         let v0 = host();
         let fence = FenceThread::start(&[], &[LONG, LEASE]);
-        // The first call builds the table, and the second one gives the addresses the common end.
         for lease in [LONG, LONG, LEASE] {
             while fence.open(fence_entries(v0, clock::now() + lease).into()).await != Ok(true) {}
         }
@@ -245,7 +251,6 @@ fn shorter_lease_replaces_a_longer_entry() {
     });
 }
 
-/// The fence does not remove entries that have expired long ago.
 #[test]
 fn address_is_closed_and_opened_again_whatever_the_age_of_its_own_entry() {
     wired(|| async {
@@ -263,15 +268,18 @@ fn address_is_closed_and_opened_again_whatever_the_age_of_its_own_entry() {
     });
 }
 
-/// They get no entries of their own.
 #[test]
 fn many_addresses_pass_until_their_lease_ends() {
     wired(|| async {
         let v0 = host();
         let mut fence = Fence::start(&fence_entries(v0, clock::now()), &[LEASE * 3]).unwrap();
         let until = clock::now() + LEASE * 3;
-        let others =
-            (1..=100).map(|addr| FenceEntry { ifindex: v0, addr: Ipv4Addr::from_bits(addr).into(), until });
+        let others = (1..=100).map(|addr| FenceEntry {
+            ifindex: v0,
+            addr: Ipv4Addr::from_bits(addr).into(),
+            until,
+            follows_router: false,
+        });
         let entries: Vec<_> = fence_entries(v0, until).into_iter().chain(others).collect();
         // A busy machine may be too slow for some of the others.
         let _ = fence.open(&entries);
@@ -337,7 +345,7 @@ fn only_renewals_can_do_without_a_transaction() {
         let entries = || fence_entries(v0, clock::now() + LONG);
         let mut fence = Fence::start(&[], &[LONG]).unwrap();
         assert!(!fence.try_open(&entries()));
-        (0..2).for_each(|_| drop(fence.open(&entries()).unwrap()));
+        (0..2).for_each(|_| _ = fence.open(&entries()).unwrap());
         // A busy machine may be too slow for an attempt.
         assert!((0..10).any(|_| fence.try_open(&entries())));
         fence.close(&vips()).unwrap();
@@ -423,8 +431,8 @@ fn entry_with_an_expired_time_drops_packets() {
         let mut fence = Fence::start(&fence_entries(v0, Instant::from_micros(0)), &[]).unwrap();
         none_answered();
         for until in [clock::now(), clock::now() + Duration::from_millis(9)] {
-            let opened = fence.open(&fence_entries(v0, until)).unwrap();
-            assert_eq!(opened.closed, vips());
+            fence.open(&fence_entries(v0, until)).unwrap();
+            assert!(open_addresses().is_empty());
             none_answered();
         }
     });
@@ -448,12 +456,13 @@ fn restarted_fence_continues_with_the_kept_entries() {
             for (_, left) in &left {
                 assert!(*left <= until && *left + 2 * EARLY > until, "{:.1} ms", after(*left, until));
             }
-            let keep = left.iter().map(|&(addr, _)| FenceEntry { ifindex: v0, addr, until });
+            let keep =
+                left.iter().map(|&(addr, _)| FenceEntry { ifindex: v0, addr, until, follows_router: false });
             fence = Fence::start(&keep.collect::<Vec<_>>(), &[]).unwrap();
             sleep(Duration::from_millis(20));
         }
         all_answered(clients);
-        assert!(!fence.open(&fence_entries(v0, until)).unwrap().repaired);
+        assert!(!fence.open(&fence_entries(v0, until)).unwrap());
         fence.close(&vips()).unwrap();
         assert_eq!(Fence::left_open().unwrap(), []);
     });
@@ -519,7 +528,12 @@ fn closed_entry_drops_announcements_of_the_vip() {
 fn deleted_interface_only_closes_its_own_entries() {
     wired(|| async {
         let v0 = host();
-        let there = |ifindex| FenceEntry { ifindex, addr: ip("10.8.0.100"), until: clock::now() + LONG };
+        let there = |ifindex| FenceEntry {
+            ifindex,
+            addr: ip("10.8.0.100"),
+            until: clock::now() + LONG,
+            follows_router: false,
+        };
         let other = || {
             run("ip link add w0 type veth peer name w1 netns peer");
             index("w0")
@@ -527,22 +541,21 @@ fn deleted_interface_only_closes_its_own_entries() {
         let mut fence = Fence::start(&[], &[]).unwrap();
         let mut open = |w0: u32| {
             let here = fence_entries(v0, clock::now() + LONG);
-            fence.open(&[here[0], here[1], there(w0)]).unwrap()
+            let is_repaired = fence.open(&[here[0], here[1], there(w0)]).unwrap();
+            (is_repaired, open_addresses())
         };
         let old = other();
-        assert!(open(old).closed.is_empty());
+        let all = vec![ip("10.8.0.100"), ip(V4), ip(V6)];
+        assert_eq!(open(old).1, all);
         let clients = clients(FLOOD);
         run("ip link del w0");
         for _ in 0..2 {
-            let opened = open(old);
-            assert_eq!((opened.repaired, opened.closed), (false, vec![ip("10.8.0.100")]));
+            assert_eq!(open(old), (false, vips().into()));
         }
         let new = other();
-        let opened = open(new);
-        assert_eq!((opened.repaired, opened.closed), (false, vec![]));
+        assert_eq!(open(new), (false, all.clone()));
         run("ip link set w0 name x0");
-        let opened = open(new);
-        assert_eq!((opened.repaired, opened.closed), (false, vec![]));
+        assert_eq!(open(new), (false, all.clone()));
         sleep(LEASE / 3);
         all_answered(clients);
         let table = run("nft list table netdev haclusterd");
@@ -557,7 +570,12 @@ fn failed_commands_are_counted_once() {
         let fence = FenceThread::start(&[], &[LONG]);
         assert_eq!(fence.missing(), None);
         let until = clock::now() + LONG;
-        let entry = |addr: u32| FenceEntry { ifindex: 1, addr: Ipv4Addr::from_bits(addr).into(), until };
+        let entry = |addr: u32| FenceEntry {
+            ifindex: 1,
+            addr: Ipv4Addr::from_bits(addr).into(),
+            until,
+            follows_router: false,
+        };
         let too_many = || (0..5000).map(entry).collect();
         fence.extend(too_many());
         assert!(fence.open(too_many()).await.unwrap_err().contains("the limit is"));
@@ -566,13 +584,18 @@ fn failed_commands_are_counted_once() {
     });
 }
 
-/// The thread receives no events while it changes many addresses.
+/// The kernel reports each changed address, so events can be lost.
 #[test]
 fn deleted_table_is_noticed_after_a_change_of_many_addresses() {
     wired(|| async {
         let fence = FenceThread::start(&[], &[LONG]);
         let until = clock::now() + LONG;
-        let entry = |addr: u32| FenceEntry { ifindex: 1, addr: Ipv4Addr::from_bits(addr).into(), until };
+        let entry = |addr: u32| FenceEntry {
+            ifindex: 1,
+            addr: Ipv4Addr::from_bits(addr).into(),
+            until,
+            follows_router: false,
+        };
         // A busy machine may be too slow for some of these entries.
         let _ = fence.open((1..=100).map(entry).collect()).await;
         while fence.open(Vec::new()).await != Ok(true) {}

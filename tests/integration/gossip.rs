@@ -4,7 +4,7 @@
 //! The clock only advances while all tasks wait, so a busy machine delays nothing.
 
 use chitchat::{ChitchatId, Serializable};
-use haclusterd::io::gossip::{Counters, Gossip, Keys, Outbox, Settings};
+use haclusterd::io::cluster::gossip::{Gossip, Keys, Outbox, Settings};
 use haclusterd_proto::member::{MemberRecord, SignedRecord};
 use haclusterd_proto::{ClusterId, Incarnation, NodeId};
 use std::collections::{HashMap, HashSet};
@@ -99,6 +99,7 @@ impl Node {
             generation,
             interval: INTERVAL,
             seeds: vec![address(1)],
+            unreadable: Arc::default(),
         };
         let inbox = network.attach(addr);
         let report = Arc::new(move |record| sink.lock().unwrap().push(record));
@@ -160,7 +161,7 @@ async fn all_know(nodes: &[Node], author: &Node, reason: &str, limit: Duration) 
 async fn still_gossip(nodes: &[Node]) {
     nodes[0].publish("still here");
     all_know(nodes, &nodes[0], "still here", Duration::from_secs(1)).await;
-    assert!(nodes.iter().all(|node| node.gossip.counters().restarts == 0));
+    assert!(nodes.iter().all(|node| node.gossip.counters()["gossip_restarts"] == 0));
 }
 
 const HOSTILE: (NodeId, u8) = (NodeId([0xee; 16]), 9);
@@ -194,8 +195,8 @@ fn text(keys: &PlainKeys, signed: &MemberRecord, says: &MemberRecord) -> String 
 }
 
 /// Waits until a counter is above 0.
-async fn wait_for_count(node: &Node, what: &str, count: impl Fn(Counters) -> u64) {
-    until(Duration::from_secs(3), what, || count(node.gossip.counters()) > 0).await;
+async fn wait_for_count(node: &Node, what: &str, counter: &str) {
+    until(Duration::from_secs(3), what, || node.gossip.counters()[counter] > 0).await;
 }
 
 /// Each of them only knows the node through which it has joined, and asks it before the other one's record is there.
@@ -232,8 +233,9 @@ async fn change_reaches_all_nodes_within_100_ms() {
     println!("slowest of 20 changes: {slowest:?}");
     for node in &nodes {
         // If a round of chitchat begins just before a change, an older record arrives after the newer one.
-        let faults = Counters { stale: 0, ..node.gossip.counters() };
-        assert_eq!(faults, Counters::default(), "honest members cause no faults");
+        let mut faults = node.gossip.counters();
+        faults.retain(|name, count| *name != "gossip_stale" && *count > 0);
+        assert!(faults.is_empty(), "honest members cause no faults: {faults:?}");
     }
 }
 
@@ -322,7 +324,7 @@ async fn restarted_chitchat_still_exchanges_records() {
     let network = Arc::new(Network::default());
     let nodes = cluster(&network, 3).await;
     nodes[1].link.panics.store(true, Relaxed);
-    wait_for_count(&nodes[1], "a restart", |counters| counters.restarts).await;
+    wait_for_count(&nodes[1], "a restart", "gossip_restarts").await;
     nodes[1].publish("back");
     all_know(&nodes, &nodes[1], "back", Duration::from_millis(500)).await;
     nodes[0].publish("after the restart");
@@ -336,10 +338,10 @@ async fn forged_record_is_dropped() {
     let (keys, honest) = (&nodes[2].keys, nodes[0].last_record_of(nodes[2].keys.node()).unwrap());
     let forged = MemberRecord { priority: Some(254), seq: honest.seq + 1, ..honest.clone() };
     send_record(&network, &nodes[0], &forged, "record", &text(keys, &honest, &forged), forged.seq);
-    wait_for_count(&nodes[0], "a false signature", |counters| counters.bad_signature).await;
+    wait_for_count(&nodes[0], "a false signature", "gossip_bad_signature").await;
     // The genuine record, with such a high version that no later one would be accepted.
     send_record(&network, &nodes[0], &honest, "record", &text(keys, &honest, &honest), u64::MAX);
-    wait_for_count(&nodes[0], "a wrong number", |counters| counters.wrong_author).await;
+    wait_for_count(&nodes[0], "a wrong number", "gossip_wrong_author").await;
     assert_eq!(nodes[0].last_record_of(honest.node), Some(honest));
     nodes[2].publish("goes on");
     all_know(&nodes, &nodes[2], "goes on", Duration::from_millis(500)).await;
@@ -354,7 +356,7 @@ async fn replayed_record_is_dropped() {
     nodes[2].publish("newer");
     all_know(&nodes, &nodes[2], "newer", Duration::from_millis(500)).await;
     send_record(&network, &nodes[0], &old, "record", &text(keys, &old, &old), old.seq);
-    wait_for_count(&nodes[0], "a replay", |counters| counters.stale).await;
+    wait_for_count(&nodes[0], "a replay", "gossip_stale").await;
     assert!(nodes[0].knows(old.node, "newer"));
     still_gossip(&nodes).await;
 }
@@ -365,12 +367,12 @@ async fn messages_that_chitchat_cannot_handle_are_dropped() {
     let nodes = cluster(&network, 3).await;
     let about = nodes[0].last_record_of(nodes[2].keys.node()).unwrap();
     send_record(&network, &nodes[0], &about, "é", "v", 100);
-    wait_for_count(&nodes[0], "a key that is not ASCII", |counters| counters.foreign_key).await;
+    wait_for_count(&nodes[0], "a key that is not ASCII", "gossip_foreign_key").await;
     send_record(&network, &nodes[0], &about, "record", &"v".repeat(65_000), 100);
-    wait_for_count(&nodes[0], "a large value", |counters| counters.oversize).await;
+    wait_for_count(&nodes[0], "a large value", "gossip_oversize").await;
     // chitchat writes the length of this value as 0, so the bytes after it are misread.
     send_record(&network, &nodes[0], &about, "record", &"v".repeat(65_536), 100);
-    until(Duration::from_secs(1), "64 KiB", || nodes[0].gossip.counters().foreign_key > 1).await;
+    until(Duration::from_secs(1), "64 KiB", || nodes[0].gossip.counters()["gossip_foreign_key"] > 1).await;
     still_gossip(&nodes).await;
 }
 
@@ -399,9 +401,10 @@ async fn damaged_messages_and_compression_bombs_are_dropped() {
         bomb.extend(&block);
     }
     bomb.push(0);
-    let before = nodes[0].gossip.counters().undecodable;
+    let before = nodes[0].gossip.counters()["gossip_undecodable"];
     assert!(network.send(from, address(1), bomb));
-    until(Duration::from_secs(1), "the bomb", || nodes[0].gossip.counters().undecodable > before).await;
+    until(Duration::from_secs(1), "the bomb", || nodes[0].gossip.counters()["gossip_undecodable"] > before)
+        .await;
     assert!(before > 100, "{before}");
     still_gossip(&nodes).await;
 }

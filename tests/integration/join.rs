@@ -1,11 +1,11 @@
 //! Tests joins, and who may connect to a member, with real QUIC endpoints on 127.0.0.1.
 
 use haclusterd::engine::membership;
-use haclusterd::io::identity::store::StateDir;
-use haclusterd::io::identity::tls::{self, Protocol, SERVER_NAME};
-use haclusterd::io::identity::{Identity, IdentityError, random};
-use haclusterd::io::join::{JoinError, JoinServer, Joined, NodeRequest, Offer, join};
-use haclusterd::io::state::load_cluster;
+use haclusterd::io::cluster::identity::store::StateDir;
+use haclusterd::io::cluster::identity::tls::{self, Protocol, SERVER_NAME};
+use haclusterd::io::cluster::identity::{Identity, IdentityError, random};
+use haclusterd::io::cluster::join::{JoinError, JoinServer, Joined, NodeRequest, Offer, join};
+use haclusterd::io::cluster::state::load_cluster;
 use haclusterd_proto::codec;
 use haclusterd_proto::document::{Document, Member, ProvenDocument};
 use haclusterd_proto::join::{EXPORTER_LABEL, JoinRefusal, JoinReply, JoinRequest};
@@ -47,12 +47,8 @@ fn now() -> u64 {
 impl Node {
     async fn first() -> Node {
         let identity = Arc::new(Identity::generate().unwrap());
-        let member = Member {
-            key: identity.public_key().clone(),
-            name: "lb1".into(),
-            role: Role::Member,
-            state_id: 1,
-        };
+        let member =
+            Member { key: identity.public_key(), name: "lb1".into(), role: Role::Member, state_id: 1 };
         let document = ProvenDocument::first(Document::first(ClusterId(random()), member));
         identity.members.update(Arc::new(document.document.clone()));
         let document = Arc::new(Mutex::new(document));
@@ -62,7 +58,7 @@ impl Node {
             newest.document.tokens.iter().find(|token| token.id == id).map(|token| token.key.clone())
         };
         let (admitted, members) = (document.clone(), identity.members.clone());
-        let admit = move |member: Member, token| {
+        let admit = move |member: Member, token, _| {
             let mut newest = admitted.lock().unwrap();
             let result = membership::admit(&newest.document, &member, token, &[], now()).map(|next| {
                 if let Some(next) = next {
@@ -74,7 +70,7 @@ impl Node {
             Box::pin(async move { result }) as futures::future::BoxFuture<'static, _>
         };
         let offer =
-            || Offer { peers: vec!["10.0.0.1:7946".parse().unwrap()], settings: "ttl = \"500ms\"".into() };
+            |_| Offer { peers: vec!["10.0.0.1:7946".parse().unwrap()], settings: "ttl = \"500ms\"".into() };
         let server = Arc::new(JoinServer::new(Box::new(key), Box::new(admit), Box::new(offer)));
         let config = tls::server_config(&identity).unwrap();
         let endpoint = quinn::Endpoint::server(config, LOCALHOST.parse().unwrap()).unwrap();
@@ -90,11 +86,12 @@ impl Node {
                     let Ok(connection) = incoming.await else { return };
                     match tls::protocol_of(&connection).unwrap() {
                         Protocol::Join => {
-                            assert!(tls::peer_of(&connection).is_none());
+                            assert!(tls::peer_of(&connection, &known).is_none());
                             server.serve(connection).await;
                         }
                         Protocol::Cluster => {
-                            let Some((name, _)) = tls::peer_of(&connection).and_then(|node| known.get(node))
+                            let Some((name, _)) =
+                                tls::peer_of(&connection, &known).and_then(|node| known.get(node))
                             else {
                                 return connection.close(1u8.into(), b"no member");
                             };
@@ -178,10 +175,9 @@ async fn joined_node_can_connect_as_a_member() {
     let endpoint = quinn::Endpoint::client(LOCALHOST.parse().unwrap()).unwrap();
     let config = tls::client_config(&loaded).unwrap();
     let connection = endpoint.connect_with(config, first.address, SERVER_NAME).unwrap().await.unwrap();
-    assert_eq!(tls::peer_of(&connection), Some(first.identity.node));
+    assert_eq!(tls::peer_of(&connection, &loaded.members), Some(first.identity.node));
     let seen_as = connection.accept_uni().await.unwrap().read_to_end(100).await.unwrap();
     assert_eq!(seen_as, b"lb2");
-    assert_eq!(first.server.counters.accepted.load(Relaxed), 1);
 }
 
 #[tokio::test]
@@ -318,14 +314,15 @@ async fn unreadable_request_is_refused_and_oversized_one_disconnected() {
     let _ = send.write_all(&[1; 20_000]).await;
     let _ = send.finish();
     assert!(receive.read_to_end(codec::MAX).await.is_err());
-    assert_eq!(first.server.counters.broken.load(Relaxed), 1);
+    assert!(connection.closed().await.to_string().contains("too long"));
 }
 
 /// Holds 40 join connections and replaces those that are closed. Each sends its request one byte at a time.
-async fn attack(address: SocketAddr) {
+/// `refused` counts those that were closed because there are too many.
+async fn attack(address: SocketAddr, refused: Arc<AtomicU64>) {
     let endpoint = quinn::Endpoint::client("127.0.0.2:0".parse().unwrap()).unwrap();
     let hold = |_| {
-        let endpoint = endpoint.clone();
+        let (endpoint, refused) = (endpoint.clone(), refused.clone());
         tokio::spawn(async move {
             loop {
                 let config = tls::client_config_for_join(&Identity::generate().unwrap()).unwrap();
@@ -335,6 +332,8 @@ async fn attack(address: SocketAddr) {
                     while send.write_all(b"x").await.is_ok() {
                         tokio::time::sleep(Duration::from_millis(100)).await;
                     }
+                    let is_busy = connection.closed().await.to_string().contains("too many joins");
+                    refused.fetch_add(is_busy.into(), Relaxed);
                 }
                 // Limits the processor time: this process runs both sides of each handshake.
                 tokio::time::sleep(Duration::from_millis(300)).await;
@@ -347,7 +346,8 @@ async fn attack(address: SocketAddr) {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_can_join_during_an_attack_on_the_join_connections() {
     let first = Node::first().await;
-    let attack = tokio::spawn(attack(first.address));
+    let refused: Arc<AtomicU64> = Arc::default();
+    let attack = tokio::spawn(attack(first.address, refused.clone()));
     tokio::time::sleep(Duration::from_secs(1)).await;
     for number in 2..7 {
         let begun = Instant::now();
@@ -355,7 +355,7 @@ async fn nodes_can_join_during_an_attack_on_the_join_connections() {
         println!("joined after {:?}", begun.elapsed());
     }
     attack.abort();
-    let closed = first.server.counters.busy.load(Relaxed);
+    let closed = refused.load(Relaxed);
     println!("{closed} connections were closed");
     assert!(closed > 0);
 }

@@ -4,8 +4,8 @@ mod announce;
 mod routing;
 
 use crate::netns::{EVENT_TIMEOUT, OURS, PEERS, SOON, Seen, cable, isolated, run, wired};
-use haclusterd::io::neighbor::{Claim, ClaimKind, Neighbor, NeighborError};
-use haclusterd::io::netlink::{self, Address, AddressRequest, Event, Kernel, KernelError};
+use haclusterd::io::sys::neighbor::{Claim, ClaimKind, Neighbor, NeighborError};
+use haclusterd::io::sys::netlink::{self, Address, AddressRequest, Event, Kernel, KernelError};
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, TcpListener};

@@ -1,6 +1,7 @@
 //! Checks the structure of the source (docs/architecture.md):
 //!
 //! - A file only imports from its own layer and the layers below it.
+//! - The folders of `src/io` and of the engine import each other without circles.
 //! - The engine uses no clock, socket, file or randomness.
 //! - Some crates, and the start of programs, are limited to one place.
 //! - The rules that `make mutants` breaks are in the engine.
@@ -9,35 +10,46 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layer of each source file. The first matching prefix counts.
-const LAYERS: [(&str, u8); 28] = [
-    ("src/link", 5),
+const LAYERS: [(&str, u8); 13] = [
+    ("src/build.rs", 5),
+    ("src/release.rs", 0),
     ("src/main.rs", 5),
     ("src/lib.rs", 5),
     ("src/cli", 5),
     ("src/daemon", 4),
+    ("src/io/old_paths.rs", 5),
     ("src/io", 3),
     ("src/config", 3),
+    ("src/old_names.rs", 3),
     ("src/journal", 3),
     ("src/keepalived-conf", 0),
-    ("src/engine/acks", 1),
-    ("src/engine/address_probe.rs", 1),
-    ("src/engine/addresses.rs", 1),
-    ("src/engine/candidacy.rs", 1),
-    ("src/engine/cloud_calls.rs", 1),
-    ("src/engine/consensus", 1),
-    ("src/engine/membership.rs", 1),
-    ("src/engine/health", 1),
-    ("src/engine/hold_down.rs", 1),
-    ("src/engine/hooks", 1),
-    ("src/engine/lease.rs", 1),
-    ("src/engine/peers.rs", 1),
-    ("src/engine/voter.rs", 1),
-    ("src/engine/voters.rs", 1),
-    ("src/engine/vrrp.rs", 1),
-    ("src/engine/time.rs", 0),
-    ("src/engine/rank.rs", 0),
-    ("src/engine/owner.rs", 0),
     ("src/engine", 2),
+];
+
+/// The folders of `src/io`. Each only imports from those before it.
+const IO_FOLDERS: [&str; 11] =
+    ["sys", "api", "cluster", "checks", "hooks", "cloud", "fence", "vrrp", "host", "finishing", "balance"];
+
+/// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
+/// `Engine`, and may import all.
+const ENGINE_MODULES: [&str; 17] = [
+    "time",
+    "reason",
+    "event",
+    "addresses",
+    "hooks",
+    "schedule",
+    "due",
+    "interface",
+    "outbox",
+    "election",
+    "node",
+    "view",
+    "vip",
+    "vrrp",
+    "document",
+    "pool",
+    "acks",
 ];
 
 fn layer_of(path: &str) -> u8 {
@@ -74,7 +86,7 @@ fn code(text: &str) -> &str {
 
 #[test]
 fn files_import_only_from_lower_layers() {
-    let targets = [("crate::cli", 5), ("crate::daemon", 4), ("crate::io", 3), ("crate::Engine", 2)];
+    let targets = [("crate::cli", 5), ("crate::daemon", 4), ("crate::io", 3)];
     for (name, text) in read_sources("src") {
         let own = layer_of(&name);
         for (target, layer) in targets {
@@ -84,25 +96,79 @@ fn files_import_only_from_lower_layers() {
 }
 
 #[test]
-fn decision_modules_do_not_import_each_other() {
-    let decisions = [
-        "acks",
-        "voter",
-        "lease",
-        "voters",
-        "candidacy",
-        "address_probe",
-        "addresses",
-        "peers",
-        "health",
-        "hold_down",
-        "vrrp",
-        "hooks",
-    ];
+fn engine_modules_do_not_import_each_other_in_circles() {
+    let rank = |module: &str| ENGINE_MODULES.iter().position(|other| *other == module);
     for (name, text) in read_sources("src/engine") {
-        for other in decisions.iter().filter(|_| layer_of(&name) <= 1) {
-            let import = format!("use super::{other}::");
-            assert!(!code(&text).contains(&import), "{name} imports {other}");
+        let module = name["src/engine/".len()..].split(['/', '.']).next().unwrap();
+        let Some(own) = rank(module) else { continue };
+        // Comments may link to anything.
+        let lines: Vec<&str> =
+            code(&text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+        for other in names_after(&lines.join("\n"), "crate::").into_iter().filter(|other| !other.is_empty()) {
+            assert!(rank(other).is_some_and(|other| other <= own), "{name} imports {other}");
+        }
+    }
+}
+
+/// The names that follow `prefix` in the text: `a` and `c` for `prefix{a::{b}, c}`.
+fn names_after<'a>(text: &'a str, prefix: &str) -> Vec<&'a str> {
+    let first_word =
+        |rest: &'a str| rest.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next();
+    let mut names = Vec::new();
+    for rest in text.split(prefix).skip(1) {
+        names.extend(first_word(rest));
+        let mut depth = 0;
+        for (at, c) in rest.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            if depth == 0 {
+                break;
+            }
+            if depth == 1 && matches!(c, '{' | ',') {
+                names.extend(first_word(&rest[at + 1..]));
+            }
+        }
+    }
+    names
+}
+
+#[test]
+fn io_folders_do_not_import_each_other_in_circles() {
+    assert_eq!(names_after("io::a::b; io::{c::{d, e}, f}", "io::"), ["a", "", "c", "f"]);
+    let rank = |folder: &str| IO_FOLDERS.iter().position(|other| *other == folder);
+    for (name, text) in read_sources("src/io") {
+        let Some((folder, _)) = name["src/io/".len()..].split_once('/') else {
+            assert!(
+                ["src/io/mod.rs", "src/io/old_paths.rs"].contains(&name.as_str()),
+                "{name} is in no folder"
+            );
+            continue;
+        };
+        assert!(rank(folder).is_some(), "{folder} is missing from IO_FOLDERS");
+        let depth = name.trim_end_matches("/mod.rs").matches('/').count() - 1;
+        for prefix in ["crate::io::".to_owned(), "super::".repeat(depth)] {
+            for other in names_after(&text, &prefix) {
+                assert!(rank(other) <= rank(folder), "{name} imports io::{other}");
+            }
+        }
+    }
+}
+
+/// An old path would hide an import from the test above.
+#[test]
+fn old_paths_of_io_are_only_for_other_crates() {
+    let sources = read_sources("src");
+    let (_, old_paths) = sources.iter().find(|(name, _)| name == "src/io/old_paths.rs").unwrap();
+    let mut old = vec!["fence_thread", "executor"];
+    for folder in IO_FOLDERS {
+        old.extend(names_after(old_paths, &format!("pub use crate::io::{folder}::")));
+    }
+    old.retain(|name| !name.is_empty());
+    assert!(old.contains(&"netlink"), "{old:?}");
+    for (name, text) in &sources {
+        for prefix in ["crate::io::", "crate::io::fence::"] {
+            let used =
+                names_after(text, prefix).into_iter().find(|used| old.contains(used) && *used != "thread");
+            assert_eq!(used, None, "{name} uses an old path after {prefix}");
         }
     }
 }
@@ -127,12 +193,12 @@ fn engine_does_no_io() {
     }
 }
 
-/// Before it starts a program, `src/io/command.rs` checks that no other user can change it.
+/// Before it starts a program, `src/io/sys/command.rs` checks that no other user can change it.
 #[test]
 fn only_one_file_starts_programs() {
     for (name, text) in read_sources("src") {
         let starts = ["Command::new(", "posix_spawn", "execve"].iter().any(|word| code(&text).contains(word));
-        let may = name == "src/io/command.rs" || name.contains("tests");
+        let may = name == "src/io/sys/command.rs" || name == "src/build.rs" || name.contains("tests");
         assert!(!starts || may, "{name} starts a program");
     }
 }
@@ -141,9 +207,9 @@ fn only_one_file_starts_programs() {
 fn some_crates_are_used_in_one_place_only() {
     let places = [
         ("bincode::", &["proto/src/codec.rs"][..]),
-        ("rtnetlink::", &["src/io/netlink"]),
-        ("netlink_sys::", &["src/io/fence/socket.rs", "src/io/netlink/blocking.rs"]),
-        ("chitchat::", &["src/io/gossip"]),
+        ("rtnetlink::", &["src/io/sys/netlink"]),
+        ("netlink_sys::", &["src/io/fence/socket.rs", "src/io/sys/netlink/blocking.rs"]),
+        ("chitchat::", &["src/io/cluster/gossip"]),
     ];
     for (name, text) in read_sources("src").into_iter().chain(read_sources("proto/src")) {
         for (word, allowed) in places {

@@ -4,13 +4,17 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod checks;
+mod examples;
 mod fence;
 mod gossip;
 mod join;
+mod journals;
 mod keepalived;
 mod kernel;
 mod layers;
 #[path = "../netns/mod.rs"]
 #[allow(dead_code, reason = "the lab uses the rest")]
 mod netns;
+mod released_names;
+mod versions;
 mod vrrp_io;

@@ -1,11 +1,12 @@
 //! Tests VRRP's sockets and interfaces with the real kernel, in network namespaces: `tests/run.sh vrrp_io::`.
 
 use crate::netns::{EVENT_TIMEOUT, OURS, PEERS, SOON, Seen, run, wired};
-use haclusterd::io::clock;
-use haclusterd::io::fence::source_mac::{self, Mask};
-use haclusterd::io::fence::{Fence, FenceEntry, no_accept};
-use haclusterd::io::netlink::macvlan::{self, MacvlanError};
-use haclusterd::io::netlink::{index_of, name_of};
+use haclusterd::io::fence::{Fence, FenceEntry};
+use haclusterd::io::sys::clock;
+use haclusterd::io::sys::netlink::macvlan::{self, MacvlanError};
+use haclusterd::io::sys::netlink::{index_of, name_of};
+use haclusterd::io::vrrp::no_accept;
+use haclusterd::io::vrrp::source_mac::{self, Mask};
 use haclusterd::io::vrrp::{
     GROUP_V4, GROUP_V6, Listener, Sender, To, VrrpError, VrrpPacket, Wire, ip_header,
 };
@@ -480,10 +481,12 @@ fn fence_on_the_parent_also_guards_virtual_interfaces() {
     wired(|| async {
         add_virtual_addresses().await;
         let (far, past) = (clock::now() + 20 * SOON, clock::now());
-        let fence_entries = |until| VIPS.map(|(addr, _)| FenceEntry { ifindex: v0(), addr: ip(addr), until });
+        let fence_entries = |until| {
+            VIPS.map(|(addr, _)| FenceEntry { ifindex: v0(), addr: ip(addr), until, follows_router: true })
+        };
         let mut fence = Fence::start(&fence_entries(past), &[]).unwrap();
         assert!(ping("10.9.0.1") && !ping(VIPS[0].0) && !ping(VIPS[1].0));
-        assert!(fence.open(&fence_entries(far)).unwrap().closed.is_empty());
+        fence.open(&fence_entries(far)).unwrap();
         assert!(ping(VIPS[0].0) && ping(VIPS[1].0));
         fence.close(&VIPS.map(|(addr, _)| ip(addr))).unwrap();
         assert!(!ping(VIPS[0].0) && !ping(VIPS[1].0));

@@ -256,7 +256,7 @@ fn with_two_nodes_a_paused_owner_keeps_the_vip_until_its_address_expires() {
 /// Two nodes have no majority, so each side of a split network may have an owner until the network is restored.
 #[test]
 fn two_nodes_have_one_owner_again_after_a_network_split() {
-    in_parallel(|| {
+    alone(|| {
         let mut lab = Lab::form(TWO, VIP);
         let cut = |lab: &mut Lab| lab.net.cut(1);
         let apart = lab.observe("two nodes: network split", seconds(3), cut);

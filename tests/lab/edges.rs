@@ -20,12 +20,6 @@ fn said(lab: &Lab, host: usize, words: &[&str]) -> String {
     String::from_utf8(done.stdout).unwrap() + &String::from_utf8(done.stderr).unwrap()
 }
 
-fn until_voters(lab: &Lab, voters: &[&str]) {
-    lab.until(&format!("the voters are {voters:?}"), |lab| {
-        lab.nodes[0].ask("status").unwrap_or_default()["cluster"]["voters"] == serde_json::json!(voters)
-    });
-}
-
 #[test]
 fn removed_node_releases_the_vip_when_it_returns() {
     in_parallel(|| {
@@ -38,11 +32,15 @@ fn removed_node_releases_the_vip_when_it_returns() {
         assert!(said(&lab, 1, &["remove", "lb2"]).contains("--powered-off"), "it may still own the VIP");
         lab.nodes[0].must(&["remove", "lb2", "--powered-off"]);
         (3..=4).for_each(|host| lab.join(host, 50));
-        until_voters(&lab, &["lb1", "lb3", "lb4"]);
+        lab.until_voters(&[1], &["lb1", "lb3", "lb4"]);
         lab.net.reconnect();
         lab.until("lb2 releases the VIP", |lab| lab.vip_status(2)["owned_here"] == false);
         lab.observe("removed node returned", SECOND, |_| ()).never_two().ends_with(1);
         assert!(said(&lab, 2, &["status"]).contains("this node was removed from the cluster"));
+        let status: serde_json::Value =
+            serde_json::from_slice(&lab.nodes[1].run(&["status", "-o", "json"]).stdout).unwrap();
+        let warnings = status["warnings"].to_string();
+        assert_eq!(warnings.matches("this node was removed from the cluster").count(), 1, "{warnings}");
     });
 }
 
@@ -65,7 +63,7 @@ fn survivor_of_two_restarts_while_the_lost_node_is_replaced() {
         let lost =
             voters.as_array().unwrap().iter().filter_map(|name| name.as_str()).find(|name| *name != "lb1");
         lab.nodes[0].must(&["remove", lost.unwrap(), "--powered-off"]);
-        until_voters(&lab, &["lb1", "lb3"]);
+        lab.until_voters(&[1], &["lb1", "lb3"]);
         lab.observe("survivor stopped", SECOND * 2, |lab| lab.node(1).signal(Signal::TERM))
             .never_two()
             .ends_with(3);
@@ -187,8 +185,9 @@ fn terms_rise_after_all_nodes_lose_power() {
             fs::remove_file(node.log_file().with_file_name("socket.memory")).unwrap();
         }
         lab.nodes.iter_mut().for_each(crate::node::Node::start);
-        lab.until_owned_by(1);
-        assert!(term(&lab, 1) > before, "{} after {before}", term(&lab, 1));
+        lab.until("a higher term", |lab| lab.vip_status(1)["term"].as_u64() > Some(before));
+        // The move is still in force.
+        lab.until_owned_by(2);
     });
 }
 
@@ -199,10 +198,10 @@ fn node_restored_from_an_old_backup_causes_no_second_owner() {
         let mut lab = Lab::form_with(&["member", JOINS_LATER, JOINS_LATER], VIP, |_| ());
         lab.nodes[0].back_up("alone");
         lab.join(2, 90);
-        until_voters(&lab, &["lb1", "lb2"]);
+        lab.until_voters(&[1], &["lb1", "lb2"]);
         (1..=2).for_each(|host| lab.nodes[host - 1].back_up("pair"));
         lab.join(3, 80);
-        until_voters(&lab, &["lb1", "lb2", "lb3"]);
+        lab.until_voters(&[1, 2, 3], &["lb1", "lb2", "lb3"]);
         lab.until_in_contact(1, 3);
         for (host, backup) in [(1, "alone"), (1, "pair"), (2, "pair")] {
             let others = if host == 1 { 2 } else { 1 };
@@ -215,7 +214,7 @@ fn node_restored_from_an_old_backup_causes_no_second_owner() {
             let _ = fs::remove_file(lab.nodes[host - 1].log_file().with_file_name("socket.memory"));
             let seen = lab.observe("restored from an old backup", SECOND * 5, |lab| lab.node(host).start());
             seen.never_two().ends_with(1);
-            until_voters(&lab, &["lb1", "lb2", "lb3"]);
+            lab.until_voters(&[1], &["lb1", "lb2", "lb3"]);
             lab.until_in_contact(host, 3);
         }
         // lb1 is restored and reaches no voter, while another host still answers for the VIP.
@@ -227,5 +226,41 @@ fn node_restored_from_an_old_backup_causes_no_second_owner() {
         lab.net.add_switch_rules("cluster", "forward", &format!("{}; {}", udp(rule_from), udp(rule_to)));
         let seen = lab.observe("restored without contact to a voter", SECOND * 5, |lab| lab.node(1).start());
         assert_eq!(seen.never_two().holding.order, [2], "{seen:?}");
+    });
+}
+
+#[test]
+fn token_release_frees_only_the_name_of_a_node_that_is_gone() {
+    in_parallel(|| {
+        let mut lab = Lab::form(TWO, VIP);
+        let join_again = |lab: &mut Lab| {
+            lab.node(2).delete_state();
+            lab.join(2, 50);
+            lab.until_voters(&[1], &["lb1", "lb2"]);
+            lab.until_in_contact(1, 2);
+        };
+        let kill = |lab: &mut Lab| {
+            lab.node(2).kill();
+            lab.until("lb2 has failed", |lab| {
+                // A node of that name that has left may be listed too.
+                lab.nodes[0].run(&["members", "--state", "failed"]).status.success()
+            });
+        };
+        ends(&lab, 1, "token release lb2", 1, "lb2 is alive");
+        ends(&lab, 1, "token release lb9", 1, "there is no member lb9");
+        kill(&mut lab);
+        ends(&lab, 1, "token release lb2", 0, "lb2 is removed");
+        ends(&lab, 1, "token release lb2", 1, "lb2");
+        join_again(&mut lab);
+
+        lab.nodes[1].must(&["leave"]);
+        lab.node(2).reap();
+        ends(&lab, 1, "token release lb2", 1, "the name lb2 is already free");
+        join_again(&mut lab);
+
+        kill(&mut lab);
+        ends(&lab, 1, "voter recover --keep lb1 --the-others-are-off", 0, "the only voters are lb1");
+        ends(&lab, 1, "remove lb2", 0, "lb2 is removed");
+        ends(&lab, 1, "token release lb2", 1, "lb2");
     });
 }

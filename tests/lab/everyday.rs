@@ -52,7 +52,9 @@ fn join_command_works_when_pasted() {
             let text = shell(&lab.nodes[1], &format!("haclusterd token create {options}")).unwrap();
             text.lines().find(|line| line.starts_with("echo")).expect(&text).to_owned()
         };
-        prints(&lab.nodes[3], &join(&lab, ""), "address        10.1.0.14:7946\n  interface      eth0\n");
+        let chosen = "address        10.1.0.14:7946\n  second address 10.0.0.14:7946 (nodes talk over both networks: open \
+                      this UDP port for them too)\n  interface      eth0\n";
+        prints(&lab.nodes[3], &join(&lab, ""), chosen);
         assert!(lab.nodes[3].config().contains("name = \"lb4\""));
         lab.node(3).kill();
         lab.until("lb3 has failed", |lab| {
@@ -138,8 +140,11 @@ fn change_can_be_tried_confirmed_and_undone_on_a_node_that_joined_later() {
         prints(lb4, "haclusterd settings history", "lb1   VIP added: 10.0.0.101/24");
         prints(lb4, "echo y | script -qec 'haclusterd settings undo' /dev/null", "-name = \"api\"");
         assert_eq!(vips(lb4), 1);
-        lb4.must(&["settings", "undo", "--to", "1"]);
+        lb4.must(&["settings", "undo", "--to", "2"]);
         assert_eq!(vips(lb4), 2);
+        // That is what scripts of earlier releases call the settings of `init`.
+        lb4.must(&["settings", "undo", "--to", "0"]);
+        assert_eq!(vips(lb4), 1);
     });
 }
 

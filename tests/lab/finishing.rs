@@ -267,7 +267,6 @@ fn connections_survive_several_moves() {
     });
 }
 
-/// The addresses of more than 64 VIPs move to the loopback interface a little later.
 #[test]
 fn connections_survive_if_many_vips_are_handed_over_together() {
     in_parallel(|| {

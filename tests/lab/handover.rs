@@ -69,10 +69,14 @@ fn vrrp_decides_while_the_vip_is_in_both_configurations() {
         let mut lab = form();
         let bases = [lab.node(1).config(), lab.node(2).config()];
         // One after the other, because the first master keeps the VIP, whatever its priority.
+        reload(&mut lab, 1, &bases[0], &[VRRP_CONFIG]);
+        lab.until("lb1 is the master", |lab| lab.net.has_address(1, ADDRESS));
+        reload(&mut lab, 2, &bases[1], &[VRRP_CONFIG]);
+        lab.until("lb2 has the virtual router", |lab| lab.nodes[1].log().contains(": backup"));
         reload(&mut lab, 1, &bases[0], &[CLUSTER_CONFIG, VRRP_CONFIG]);
         lab.until("the cluster's owner is the master", |lab| owned_by_the_cluster(lab, 1));
         reload(&mut lab, 2, &bases[1], &[CLUSTER_CONFIG, VRRP_CONFIG]);
-        lab.until("lb2 is the backup", |lab| lab.nodes[1].log().contains("-vrrp: backup"));
+        lab.until("lb2 knows the owner", |lab| lab.nodes[1].log().contains("10.0.0.100: owned by lb1"));
         let seen = lab.observe("the master's nginx is killed", Duration::from_secs(2), |lab| {
             lab.node(1).kill_nginx();
         });
@@ -89,5 +93,41 @@ fn vrrp_decides_while_the_vip_is_in_both_configurations() {
         });
         seen.never_two();
         assert!(seen.failed() <= 1, "a request that was under way when lb1 took it back: {seen:?}");
+    });
+}
+
+/// The cluster's lease is much shorter than the three intervals for which a master keeps its addresses.
+#[test]
+fn renewals_of_a_vip_leave_a_virtual_router_its_own_end() {
+    in_parallel(|| {
+        // Only lb1 gets the virtual router, and so only lb1 must get the VIP.
+        let mut lab = Lab::form_with_only_files(&["member", "member", "witness"], "10.0.0.99/24");
+        lab.vip = vec![ADDRESS];
+        let base = lab.nodes[0].config();
+        let router = VRRP_CONFIG.replace("100ms", "1s");
+        let keeps_own_end = |lab: &Lab| {
+            let set = |name: &str| lab.net.nft(1, &format!("list set netdev haclusterd {name}"));
+            lab.until("the router has its own end and the VIP the common one", |_| {
+                set("lease4").contains("10.0.0.100") && set("kept4").contains("10.0.0.99")
+            });
+            for _ in 0..20 {
+                let own = set("lease4");
+                assert!(own.contains("10.0.0.100") && !set("kept4").contains("10.0.0.100"), "{own}");
+                std::thread::sleep(Duration::from_millis(100));
+            }
+        };
+        reload(&mut lab, 1, &base, &[&router]);
+        keeps_own_end(&lab);
+        lab.node(1).restart();
+        keeps_own_end(&lab);
+        // The addresses of a VIP that also has a virtual router follow that router.
+        reload(&mut lab, 1, &base, &[&router, CLUSTER_CONFIG]);
+        keeps_own_end(&lab);
+        lab.until_owned_by(1);
+        let seen = lab.observe("virtual router removed", Duration::from_secs(4), |lab| {
+            reload(lab, 1, &base, &[CLUSTER_CONFIG]);
+        });
+        assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[1][..], 0), "{seen:?}");
+        assert!(lab.net.nft(1, "list set netdev haclusterd kept4").contains("10.0.0.100"));
     });
 }

@@ -234,8 +234,12 @@ fn nginx_that_listens_only_on_the_vip_starts_on_every_host() {
             fs::write(&file, text).unwrap();
             let command: Vec<String> =
                 node.nginx.start_line().split(' ').map(|word| format!("'{word}'")).collect();
-            node.config_changes
-                .push(("url = \"http://127.0.0.1/\"", format!("command = [{}]", command.join(", "))));
+            node.finds_nginx = true;
+            node.extra_config = format!(
+                "pid_file = '{}'\ncommand = [{}]\n",
+                node.nginx.pid_file().display(),
+                command.join(", ")
+            );
         });
         let allowed = |lab: &Lab, host: usize, family: &str| {
             let key = format!("net.{family}.ip_nonlocal_bind");

@@ -85,6 +85,11 @@ impl Lab {
         Lab::form_with(roles, vip, |_| ())
     }
 
+    /// Like `form`, for a cluster without cluster settings, whose nodes use only their files.
+    pub fn form_with_only_files(roles: &[&str], vip: &str) -> Lab {
+        Lab::form_with(roles, vip, |node| node.only_files = true)
+    }
+
     /// Like `form`, but calls `prepare` for each node before the daemons start.
     pub fn form_with(roles: &[&str], vip: &str, prepare: impl Fn(&mut Node)) -> Lab {
         let lab = Lab::create(roles, vip, prepare);
@@ -108,15 +113,20 @@ impl Lab {
         lab
     }
 
-    /// Starts the nodes, but does not wait until they form a cluster. `vip` lists the addresses of the VIP with prefix
-    /// lengths, separated by commas.
-    pub fn create(roles: &[&str], vip: &str, prepare: impl Fn(&mut Node)) -> Lab {
+    /// Creates hosts with nginx, but without haclusterd's files. `vip` lists the addresses of the VIP with prefix lengths,
+    /// separated by commas.
+    pub fn hosts(count: usize, vip: &str) -> Lab {
         let dir = tempfile::tempdir().unwrap();
-        let net = Net::new(roles.len());
-        let nodes = (1..=roles.len()).map(|host| Node::new(net, dir.path().join(format!("lb{host}")), host));
+        let net = Net::new(count);
+        let nodes = (1..=count).map(|host| Node::new(net, dir.path().join(format!("lb{host}")), host));
         let nodes = nodes.collect();
         let address = |text: &str| text.split('/').next().and_then(|ip| ip.parse().ok()).unwrap();
-        let mut lab = Lab { nodes, net, vip: vip.split(',').map(address).collect(), dir };
+        Lab { nodes, net, vip: vip.split(',').map(address).collect(), dir }
+    }
+
+    /// Starts the nodes, but does not wait until they form a cluster.
+    pub fn create(roles: &[&str], vip: &str, prepare: impl Fn(&mut Node)) -> Lab {
+        let mut lab = Lab::hosts(roles.len(), vip);
         lab.nodes.iter_mut().for_each(prepare);
         lab.nodes[0].init(150, vip);
         lab.nodes[0].start();
@@ -186,6 +196,27 @@ impl Lab {
             let status = lab.nodes[host - 1].ask("status").unwrap_or_default();
             status["cluster"]["voters_in_contact"] == voters
         });
+    }
+
+    /// Waits until these hosts have these voters, in the order of their names, and the change is complete. A third voter
+    /// is already listed during Prepare, when no node would take over from its proposer (S3).
+    pub fn until_voters(&self, hosts: &[usize], names: &[&str]) {
+        self.until(&format!("{hosts:?} have the voters {names:?}"), |lab| {
+            hosts.iter().all(|host| {
+                let cluster = &lab.nodes[host - 1].ask("status").unwrap_or_default()["cluster"];
+                cluster["voters"] == serde_json::json!(names)
+                    && (names.len() < 3 || cluster["mode"] == "quorum")
+            })
+        });
+    }
+
+    /// Waits until `haclusterd status` exits with 0 on these hosts.
+    pub fn until_ok(&self, hosts: impl IntoIterator<Item = usize>) {
+        for host in hosts {
+            self.until(&format!("the status of lb{host} is OK"), |lab| {
+                lab.nodes[host - 1].run(&["status"]).status.success()
+            });
+        }
     }
 
     pub fn until_owned_by(&self, host: usize) {

@@ -39,16 +39,6 @@ fn until_vips(lab: &Lab, hosts: &[usize], names: &[&str]) {
     });
 }
 
-fn until_voters(lab: &Lab, hosts: &[usize], names: &[&str]) {
-    lab.until(&format!("{hosts:?} have the voters {names:?}"), |lab| {
-        hosts.iter().all(|host| {
-            let mut all = voters(lab, *host);
-            all.sort_unstable();
-            all == names
-        })
-    });
-}
-
 /// The host and its disk are gone.
 fn destroy(lab: &mut Lab, host: usize) {
     lab.node(host).kill();
@@ -64,11 +54,11 @@ fn first_node_can_be_lost_for_good() {
         lost.ends_with(2);
         ends(&lab, 2, "vip add 10.0.0.101/24 --name api", 0, "in force");
         ends(&lab, 3, "remove lb1", 0, "lb1 is removed");
-        until_voters(&lab, &[2, 3], &["lb2", "lb3"]);
+        lab.until_voters(&[2, 3], &["lb2", "lb3"]);
         // Another host gets the name of the lost one, and joins through any member.
         lab.node(1).start_nginx();
         lab.join_through(3, 1, 150);
-        until_voters(&lab, &[1, 2, 3], &["lb1", "lb2", "lb3"]);
+        lab.until_voters(&[1, 2, 3], &["lb1", "lb2", "lb3"]);
         until_vips(&lab, &[1, 2, 3], &["10.0.0.100", "api"]);
         lab.until_in_contact(1, 3);
         ends(&lab, 1, "voter list", 0, "3 in contact");
@@ -120,7 +110,7 @@ fn one_of_two_nodes_decides_alone_if_the_other_one_is_lost() {
         lab.until("lb1 has failed", |lab| lab.nodes[1].must(&["members"]).contains("failed"));
         ends(&lab, 2, "remove lb1 --powered-off", 0, "lb1 is removed");
         lab.join_through(2, 3, 90);
-        until_voters(&lab, &[2, 3], &["lb2", "lb3"]);
+        lab.until_voters(&[2, 3], &["lb2", "lb3"]);
     });
 }
 
@@ -156,7 +146,7 @@ fn lost_majority_is_recovered_and_follows_when_it_returns() {
         ends(&lab, 3, "vip add 10.0.0.101/24 --name api", 0, "in force");
         (1..=2).for_each(|host| lab.node(host).start());
         until_vips(&lab, &[1, 2, 3], &["10.0.0.100", "api"]);
-        until_voters(&lab, &[1, 2, 3], &["lb1", "lb2", "lb3"]);
+        lab.until_voters(&[1, 2, 3], &["lb1", "lb2", "lb3"]);
         lab.until_owned_by(1);
     });
 }
@@ -231,7 +221,7 @@ fn node_that_was_off_for_a_year_returns() {
         (4..=5).for_each(|host| clocks::step(&lab.nodes[host - 1], YEAR));
         lab.node(3).start();
         lab.until("lb3 is a member again", |lab| alive(lab, 3) == 3);
-        until_voters(&lab, &[3, 4, 5], &["lb3", "lb4", "lb5"]);
+        lab.until_voters(&[3, 4, 5], &["lb3", "lb4", "lb5"]);
         ends(&lab, 3, "vip add 10.0.0.101/24", 0, "in force");
     });
 }
@@ -260,6 +250,6 @@ fn only_some_nodes_may_change_the_cluster_if_configured() {
         lab.node(1).kill();
         lab.nodes[2].must(&["leave"]);
         lab.node(3).reap();
-        until_voters(&lab, &[2, 4], &["lb1", "lb2", "lb4"]);
+        lab.until_voters(&[2, 4], &["lb1", "lb2", "lb4"]);
     });
 }

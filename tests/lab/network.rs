@@ -242,7 +242,7 @@ fn crashed_owner_of_a_vip_on_lo_stops_answering_before_the_next_owner_answers() 
 
 /// Drops the requests of clients to nginx. The nginx check uses the loopback address, so it still passes. `extra` are
 /// more conditions of the nftables rule.
-fn close_port(net: Net, host: usize, extra: &str) {
+pub fn close_port(net: Net, host: usize, extra: &str) {
     net.nft(host, "add table inet firewall");
     net.nft(host, "add chain inet firewall input { type filter hook input priority 0 ; }");
     net.nft(host, &format!("add rule inet firewall input iifname eth0 {extra} tcp dport 80 drop"));

@@ -6,8 +6,9 @@ use crate::net::Net;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, waitpgid};
 use std::fs;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const NGINX_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,6 +27,16 @@ impl Default for Options {
     fn default() -> Options {
         Options { disk: false, connections: 512, only_vip: false }
     }
+}
+
+/// Where nginx runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Place {
+    Host,
+    /// With processes and mounts of its own.
+    Container,
+    /// Also with a network of its own. The host forwards port 80 to it, as Docker does.
+    OwnNetwork,
 }
 
 pub struct Nginx {
@@ -53,6 +64,62 @@ impl Nginx {
         self.disk = None;
         self.disk = options.disk.then(|| Disk::new(&self.root.join("logs")));
         self.start();
+    }
+
+    /// An nginx that does not run until [`Nginx::serve`] starts it.
+    pub fn stopped(net: Net, root: PathBuf, host: usize) -> Nginx {
+        fs::create_dir_all(root.join("logs")).unwrap();
+        let mut ended = Command::new("true").process_group(0).spawn().unwrap();
+        ended.wait().unwrap();
+        Nginx { net, host, root, disk: None, idle_clients: None, group: Pid::from_child(&ended) }
+    }
+
+    /// Restarts nginx with this `http` or `stream` block. Relative paths start at [`Nginx::root`].
+    pub fn serve(&mut self, block: &str, place: Place) {
+        self.kill();
+        let text = format!(
+            "load_module /usr/lib/nginx/modules/ngx_stream_module.so;\n\
+             user root; pid nginx.pid; error_log logs/error.log; events {{}}\n{block}\n"
+        );
+        fs::write(self.root.join("nginx.conf"), text).unwrap();
+        if place == Place::Host {
+            return self.start();
+        }
+        let mut command = self.net.command(self.host, "unshare");
+        command
+            .args(["--pid", "--fork", "--mount-proc"])
+            .args((place == Place::OwnNetwork).then_some("--net"));
+        command.args(self.start_line().split(' ')).args(["-g", "daemon off;"]);
+        #[allow(clippy::zombie_processes, reason = "`kill` waits for the whole group")]
+        let container = command.stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn().unwrap();
+        self.group = Pid::from_child(&container);
+        let master =
+            until("nginx runs", || children(self.group).into_iter().find(|pid| !children(*pid).is_empty()));
+        if place == Place::OwnNetwork {
+            self.publish(master);
+        }
+    }
+
+    /// Connects the network of a container with its host.
+    fn publish(&self, master: Pid) {
+        let inside = format!("nsenter --net --target {} ip", master.as_raw_nonzero());
+        for line in [
+            format!("ip link add docker0 type veth peer name eth0 netns {}", master.as_raw_nonzero()),
+            "ip address add 172.17.0.1/16 dev docker0".into(),
+            "ip link set docker0 up".into(),
+            "sysctl -w net.ipv4.ip_forward=1".into(),
+            format!("{inside} address add 172.17.0.2/16 dev eth0"),
+            format!("{inside} link set eth0 up"),
+            format!("{inside} route add default via 172.17.0.1"),
+        ] {
+            self.net.must(self.host, &line);
+        }
+        self.net.nft(
+            self.host,
+            "table ip docker { \
+             chain inward { type nat hook prerouting priority -100; fib daddr type local tcp dport 80 dnat to 172.17.0.2; }; \
+             chain outward { type nat hook postrouting priority 100; ip saddr 172.17.0.2 masquerade; }; }",
+        );
     }
 
     pub fn root(&self) -> &Path {

@@ -3,7 +3,9 @@
 use crate::net::Net;
 use crate::nginx::Nginx;
 use haclusterd::cli::{members, services, status};
-use haclusterd::io::control;
+use haclusterd::io::api::control;
+use haclusterd::io::cluster::state::{self, StoredCluster};
+use haclusterd_proto::document::{Document, ProvenDocument};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
@@ -20,16 +22,29 @@ pub struct Node {
     dir: PathBuf,
     pub nginx: Nginx,
     daemon: Option<Child>,
+    /// The release that this host has installed.
+    pub program: String,
+    /// Environment variables of all commands.
+    pub variables: Vec<(&'static str, &'static str)>,
     /// Command and arguments that start the daemon, for example with a different clock. Empty: it is started directly.
     pub wrapper: Vec<String>,
     /// Text that is appended to the configuration. The last section there is the check of nginx.
     pub extra_config: String,
     /// Replacements in the configuration that `init` or `join` has written: (old text, new text).
     pub config_changes: Vec<(&'static str, String)>,
+    /// `init` and `join` only get `--nginx`, as in the README, and no pid file or URL.
+    pub finds_nginx: bool,
     /// Further options for `haclusterd init`.
     pub init_options: &'static [&'static str],
+    /// The cluster that `init` creates has no cluster settings, as with earlier releases.
+    pub only_files: bool,
     /// First three bytes of the address on which the node listens for other nodes.
     pub listen_network: &'static str,
+}
+
+/// The program under test. `LAB_HACLUSTERD` names the release build for benchmarks.
+pub fn own_program() -> String {
+    std::env::var("LAB_HACLUSTERD").unwrap_or(env!("CARGO_BIN_EXE_haclusterd").into())
 }
 
 impl Node {
@@ -41,10 +56,14 @@ impl Node {
             dir,
             nginx,
             daemon: None,
+            program: own_program(),
+            variables: Vec::new(),
             wrapper: Vec::new(),
             extra_config: String::new(),
             config_changes: Vec::new(),
+            finds_nginx: false,
             init_options: &[],
+            only_files: false,
             listen_network: "10.0.0",
         }
     }
@@ -63,12 +82,11 @@ impl Node {
 
     /// Returns the command that runs haclusterd through `wrapper`.
     pub fn daemon_command(&self, wrapper: &[String], words: &[&str]) -> Command {
-        // `LAB_HACLUSTERD` names the release build for benchmarks.
-        let program = [std::env::var("LAB_HACLUSTERD").unwrap_or(env!("CARGO_BIN_EXE_haclusterd").into())];
-        let mut all = wrapper.iter().chain(&program).map(String::as_str).chain(words.iter().copied());
+        let mut all = wrapper.iter().chain([&self.program]).map(String::as_str).chain(words.iter().copied());
         let mut command = self.net.command(self.host, all.next().unwrap());
         command
             .args(all)
+            .envs(self.variables.iter().copied())
             .env("HACLUSTERD_CONFIG", self.dir.join("haclusterd.toml"))
             .env("HACLUSTERD_STATE_DIR", self.dir.join("state"))
             .env("HACLUSTERD_SOCKET", self.dir.join("socket"));
@@ -94,11 +112,16 @@ impl Node {
     }
 
     fn node_options(&self, priority: u8) -> Vec<String> {
-        let nginx = self.nginx.pid_file();
+        let pid_file = self.nginx.pid_file().display().to_string();
+        let nginx: &[&str] = if self.finds_nginx {
+            &["--nginx"]
+        } else {
+            &["--nginx-url", "http://127.0.0.1/", "--nginx-pid", &pid_file]
+        };
         ["--name", &self.name(), "--listen", &self.address(), "--interface", "eth0"]
             .into_iter()
-            .chain(["--priority", &priority.to_string(), "--nginx-url", "http://127.0.0.1/"])
-            .chain(["--nginx-pid", &nginx.display().to_string()])
+            .chain(["--priority", &priority.to_string()])
+            .chain(nginx.iter().copied())
             .map(str::to_owned)
             .collect()
     }
@@ -108,6 +131,15 @@ impl Node {
         let words: Vec<&str> =
             ["init", "--vip", vip].into_iter().chain(options.iter().map(String::as_str)).collect();
         self.must(&[&words, self.init_options].concat());
+        if self.only_files {
+            let stored = state::load_cluster(&self.state()).unwrap();
+            let document = Document { settings: Default::default(), ..stored.newest.document };
+            state::update_cluster(
+                &self.state(),
+                &StoredCluster { newest: ProvenDocument::first(document), ..stored },
+            )
+            .unwrap();
+        }
         self.apply_config_changes();
     }
 
@@ -120,6 +152,11 @@ impl Node {
         let token = first.must(&["token", "create", "--quiet", "--role", role]);
         let file = self.dir.join("token");
         fs::write(&file, token).unwrap();
+        self.join_with(&file, first, priority, role);
+    }
+
+    /// Joins with the token in this file.
+    pub fn join_with(&self, file: &Path, first: &Node, priority: u8, role: &str) {
         let options = self.node_options(priority);
         let (peer, path) = (first.address(), file.display().to_string());
         let words: Vec<&str> = ["join", &peer, "--token-file", &path, "--role", role]
@@ -143,6 +180,19 @@ impl Node {
 
     pub fn start(&mut self) {
         self.start_with(&[]);
+    }
+
+    /// Restarts the daemon as a package does, so that its VIPs can stay.
+    pub fn restart(&mut self) {
+        self.signal(Signal::USR2);
+        self.reap();
+        self.start();
+    }
+
+    /// Stops the daemon, which hands its VIPs over.
+    pub fn stop(&mut self) {
+        self.signal(Signal::TERM);
+        self.reap();
     }
 
     /// Starts the daemon with `--journal`.
@@ -180,6 +230,12 @@ impl Node {
 
     pub fn set_config(&self, text: &str) {
         fs::write(self.dir.join("haclusterd.toml"), text).unwrap();
+    }
+
+    /// Replaces a text that the configuration has.
+    pub fn edit(&self, old: &str, new: &str) {
+        assert!(self.config().contains(old), "{old:?} is not in\n{}", self.config());
+        self.set_config(&self.config().replacen(old, new, 1));
     }
 
     /// Copies the state directory, as a backup does.

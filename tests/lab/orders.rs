@@ -201,7 +201,8 @@ fn users_in_the_haclusterd_group_have_read_only_access() {
         for (group, words, code, text) in [
             (GROUP, "status", 0, "lb1"),
             (GROUP, "events", 0, ""),
-            (GROUP, "settings show", 0, "version = 0"),
+            (GROUP, "settings show", 0, "version = 1"),
+            (GROUP, "config show", 1, "only root and the daemon's user"),
             (GROUP, "reload", 1, "only root and the daemon's user"),
             (GROUP, "standby --force", 1, "only root and the daemon's user"),
             (GROUP + 1, "status", 3, "this user may not open"),

@@ -72,6 +72,10 @@ fn status_page_shows_the_owner_and_updates_itself() {
             browser.text()
         );
         lab.until("the page begins with OK", |_| browser.text().starts_with("OK"));
+        let check = "\n[[check]]\nname = 'app'\nkind = 'tcp'\naddress = '127.0.0.1:1'\n";
+        lab.nodes[2].set_config(&(lab.nodes[2].config() + check));
+        lab.nodes[2].must(&["reload"]);
+        lab.until("the page names the check that has failed", |_| browser.text().contains("app failed"));
         lab.net.cut(3);
         lab.until("the page shows the fix", |_| {
             browser.text().starts_with("DEGRADED") && browser.text().contains("haclusterd remove lb3")

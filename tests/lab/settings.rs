@@ -29,26 +29,26 @@ fn vip_added_on_one_node_is_added_on_all_nodes() {
         ends(&lab, 1, "vip add 10.0.0.11/24", 1, "is also node.listen");
         ends(&lab, 1, "vip add 10.0.0.12/24", 1, "is a member's own address");
         let seen = lab.observe("a VIP added", SECOND, |lab| {
-            ends(lab, 2, "vip add 10.0.0.101/24 --name api", 0, "version 1");
+            ends(lab, 2, "vip add 10.0.0.101/24 --name api", 0, "version 2");
         });
         assert_eq!(seen.never_two().ends_with(1).failed(), 0);
         assert!(answers(&lab, "10.0.0.101"));
         let both = vec!["10.0.0.100".to_owned(), "api".to_owned()];
-        assert!((1..=3).all(|host| known(&lab, host) == (both.clone(), 1)));
+        assert!((1..=3).all(|host| known(&lab, host) == (both.clone(), 2)));
 
         // A node that was cut off gets the change later, and a restart does not lose it.
         lab.net.cut(3);
         lab.until("lb1 reports lb3 as failed", |lab| lab.nodes[0].must(&["members"]).contains("failed"));
-        ends(&lab, 1, "vip remove 10.0.0.100", 0, "version 2");
+        ends(&lab, 1, "vip remove 10.0.0.100", 0, "version 3");
         lab.until("the VIP is gone", |lab| !answers(lab, "10.0.0.100"));
-        assert_eq!(known(&lab, 3), (both, 1));
+        assert_eq!(known(&lab, 3), (both, 2));
         lab.net.reconnect();
-        lab.until("lb3 has version 2", |lab| known(lab, 3) == (vec!["api".to_owned()], 2));
+        lab.until("lb3 has version 3", |lab| known(lab, 3) == (vec!["api".to_owned()], 3));
         lab.node(3).signal(Signal::TERM);
         lab.node(3).reap();
         lab.node(3).start();
-        lab.until("lb3 knows version 2 after its restart", |lab| {
-            known(lab, 3) == (vec!["api".to_owned()], 2)
+        lab.until("lb3 knows version 3 after its restart", |lab| {
+            known(lab, 3) == (vec!["api".to_owned()], 3)
         });
         ends(&lab, 1, "vip remove web", 1, "the VIPs are: api");
 
@@ -67,13 +67,13 @@ fn settings_can_only_be_replaced_if_based_on_the_current_version() {
         let mut lab = Lab::form(THREE, VIP);
         let file = lab.nodes[0].log_file().with_file_name("settings.toml");
         let text = lab.nodes[2].must(&["settings", "show"]);
-        assert!(text.starts_with("version = 0\n") && text.contains("10.0.0.100/24"), "{text}");
+        assert!(text.starts_with("version = 1\n") && text.contains("10.0.0.100/24"), "{text}");
         let wide = text.replace("\"50ms\"", "\"100ms\"").replace("\"500ms\"", "\"1s\"");
         std::fs::write(&file, &wide).unwrap();
         let apply = format!("settings apply {}", file.display());
-        ends(&lab, 1, &apply, 0, "version 1");
-        ends(&lab, 1, &apply, 1, "made from version 0");
-        std::fs::write(&file, "version = 1\n[cluster]\n").unwrap();
+        ends(&lab, 1, &apply, 0, "version 2");
+        ends(&lab, 1, &apply, 1, "made from version 1");
+        std::fs::write(&file, "version = 2\n[cluster]\n").unwrap();
         ends(&lab, 1, &apply, 1, "without any [[vip]]");
         // New timers take effect after a restart. The nodes restart one by one, and the VIP stays up.
         ends(&lab, 2, "status", 1, "new timers");
@@ -95,7 +95,7 @@ fn settings_can_only_be_replaced_if_based_on_the_current_version() {
         assert!(!others[1].config().contains("10.0.0.100"));
         others[1].start();
         lab.until("lb3 has the settings of the cluster", |lab| {
-            known(lab, 3) == (vec!["10.0.0.100".into()], 1)
+            known(lab, 3) == (vec!["10.0.0.100".into()], 2)
         });
 
         // lb2 cannot apply settings that contradict its own configuration, and keeps the old ones.
@@ -109,11 +109,11 @@ fn settings_can_only_be_replaced_if_based_on_the_current_version() {
         lab.until("lb2 rejects the new settings", |lab| {
             lab.nodes[1].must(&["events"]).contains("does not fit this node")
         });
-        ends(&lab, 1, "members", 0, "1 differs");
+        ends(&lab, 1, "members", 0, "2 differs");
         assert!(add.try_wait().unwrap().is_none(), "the command must wait for lb2");
         lab.nodes[1].set_config(odd.split("[[vrrp]]").next().unwrap());
         ends(&lab, 2, "reload", 0, "configuration reloaded");
         assert!(add.wait().unwrap().success());
-        assert_eq!(known(&lab, 2).1, 2);
+        assert_eq!(known(&lab, 2).1, 3);
     });
 }

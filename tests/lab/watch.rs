@@ -7,8 +7,8 @@
 use crate::frr::MACVLAN;
 use crate::net::Net;
 use crate::netns::Machine;
-use haclusterd::io::netlink::{Event, Kernel};
-use haclusterd::io::realtime;
+use haclusterd::io::sys::netlink::{Event, Kernel};
+use haclusterd::io::sys::realtime;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::IpAddr;

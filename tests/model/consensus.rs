@@ -43,10 +43,6 @@ impl Document for Draft {
     fn contains_change(&self, id: u64) -> bool {
         self.text == id
     }
-
-    fn can_be_replaced_alone(&self, _: &Draft, _: NodeId) -> bool {
-        false
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -54,8 +54,10 @@ impl WalkBias {
             }
             Step::ArrivesTwice => 5,
             Step::Decided(_) => 20,
+            Step::Stores(_) => 3,
             Step::Learns(_) | Step::ConnectionsEnd(_) => 10,
-            Step::Fault(Fault::ChangeVoters(..)) => 2,
+            Step::Fault(Fault::ChangeVoters(..) | Fault::Recover(_)) => 2,
+            Step::Fault(Fault::Return(_)) => 20,
             Step::ArrivesLate(_) => {
                 if self.burst {
                     300

@@ -21,9 +21,10 @@ use std::time::Instant;
 use world::{Budget, Fault, HOSTS, Plan, Start, Step, World};
 
 /// What must always be true.
-const INVARIANTS: [&str; 2] = [ONE_OWNER, IN_CONTACT];
+const INVARIANTS: [&str; 3] = [ONE_OWNER, IN_CONTACT, SPARE_IS_IDLE];
 const ONE_OWNER: &str = "one owner";
 const IN_CONTACT: &str = "a host that finishes connections is in contact with the voters";
+const SPARE_IS_IDLE: &str = "a spare member serves nothing";
 
 /// Number of states to explore unless `MODEL_STATES` says otherwise: some seconds. `make model` explores eighty times as many.
 const STATES: usize = 25_000;
@@ -60,6 +61,9 @@ impl Model for Cluster {
             Property::always(ONE_OWNER, |_, world: &World| world.holders() <= 1),
             Property::always(IN_CONTACT, |_, world: &World| {
                 (0..HOSTS).all(|at| !world.is_finishing(at) || world.is_in_contact(at))
+            }),
+            Property::always(SPARE_IS_IDLE, |_, world: &World| {
+                world.hosts.iter().all(|host| !host.is_spare || host.serves_until.is_none())
             }),
             Property::sometimes("A owns", |_, world: &World| world.hosts[0].serves_until.is_some()),
             Property::sometimes("B owns", |_, world: &World| world.hosts[1].serves_until.is_some()),
@@ -127,12 +131,30 @@ fn plan(start: Start, budget: Budget, mutation: Option<Mutation>, walk: bool) ->
 }
 
 /// More faults than a walk can use.
-const ALL_FAULTS: Budget =
-    Budget { late: 500, twice: 500, cuts: 12, pauses: 3, restarts: 6, deaths: 4, changes: 0 };
+const ALL_FAULTS: Budget = Budget {
+    late: 500,
+    twice: 500,
+    cuts: 12,
+    pauses: 3,
+    restarts: 6,
+    deaths: 4,
+    changes: 0,
+    recoveries: 0,
+    slow_disks: false,
+};
 
 /// One late packet, and no other fault.
-const ONE_LATE_PACKET: Budget =
-    Budget { late: 1, twice: 0, cuts: 0, pauses: 0, restarts: 0, deaths: 0, changes: 0 };
+const ONE_LATE_PACKET: Budget = Budget {
+    late: 1,
+    twice: 0,
+    cuts: 0,
+    pauses: 0,
+    restarts: 0,
+    deaths: 0,
+    changes: 0,
+    recoveries: 0,
+    slow_disks: false,
+};
 
 #[test]
 fn no_sequence_of_events_gives_the_vip_two_owners() {
@@ -177,6 +199,32 @@ fn no_random_walk_gives_the_vip_two_owners() {
     }
 }
 
+/// V2, H7: a spare member sends adverts rarely, and its sessions outlast a lease. Then it is needed, and later it is
+/// spare again.
+#[test]
+fn no_spare_member_gives_the_vip_two_owners() {
+    explore(&[
+        (
+            "B is spare; nginx dies, a packet late",
+            Start::SpareMember,
+            Budget { deaths: 1, ..ONE_LATE_PACKET },
+        ),
+        (
+            "B is spare; a restart, a packet late",
+            Start::SpareMember,
+            Budget { restarts: 1, ..ONE_LATE_PACKET },
+        ),
+    ]);
+    let start = |mutation| World::new(&plan(Start::SpareMember, ALL_FAULTS, mutation, true));
+    assert!(start(None).hosts[1].is_spare && start(None).hosts[0].serves_until.is_some());
+    let (found, seen) = random_walks("walks with a spare member", start(None), states() * 2, &INVARIANTS);
+    assert!(found.is_none(), "{}", describe_path(found.unwrap()));
+    assert!(seen.contains(&"B owns"), "no walk makes the spare member the owner");
+    let (found, _) =
+        random_walks("spare, NoQuorum", start(Some(Mutation::NoQuorum)), MAX_WALK_TOTAL, &[ONE_OWNER]);
+    assert!(found.is_some(), "no two owners found without a rule; the model does not cover spare members");
+}
+
 /// Operators change the voters on any node, also at the same time, between two and three voters.
 #[test]
 fn no_change_of_voters_gives_the_vip_two_owners() {
@@ -188,6 +236,44 @@ fn no_change_of_voters_gives_the_vip_two_owners() {
         let world =
             World::new(&plan(Start::Owned, Budget { changes: 9, ..ALL_FAULTS }, Some(mutation), true));
         let (found, _) = random_walks(&format!("{mutation:?}"), world, MAX_WALK_TOTAL, &INVARIANTS);
+        assert!(found.is_some(), "{mutation:?}: no two owners found; the model does not cover this rule");
+    }
+}
+
+/// Hosts act by voter sets that they have not stored yet, and restart.
+#[test]
+fn no_slow_disk_gives_the_vip_two_owners() {
+    for start in [Start::Owned, Start::WitnessVotes] {
+        let world =
+            World::new(&plan(start, Budget { changes: 9, slow_disks: true, ..ALL_FAULTS }, None, true));
+        let (found, seen) =
+            random_walks(&format!("slow disks from {start:?}"), world, states() * 2, &[ONE_OWNER]);
+        assert!(found.is_none(), "two owners:\n{}", describe_path(found.unwrap()));
+        assert!(seen.contains(&"voters changed"), "no walk changes the voters");
+    }
+}
+
+/// Operators recover the cluster on any node, also while its voters change, and the lost hosts return.
+#[test]
+fn no_recovery_gives_the_vip_two_owners() {
+    let start = |start, changes, mutation| {
+        World::new(&plan(start, Budget { changes, recoveries: 2, ..ALL_FAULTS }, mutation, true))
+    };
+    for (from, changes) in [(Start::Owned, 0), (Start::Owned, 4), (Start::WitnessVotes, 0)] {
+        let what = format!("recoveries from {from:?}, with {changes} changes");
+        let (found, seen) = random_walks(&what, start(from, changes, None), states() * 2, &[ONE_OWNER]);
+        assert!(found.is_none(), "two owners:\n{}", describe_path(found.unwrap()));
+        assert!(seen.contains(&"voters changed"), "no walk recovers the cluster");
+    }
+    for (from, mutation) in
+        [(Start::WitnessVotes, Mutation::NoWaitAfterRecovery), (Start::Owned, Mutation::RecoveryUndone)]
+    {
+        let (found, _) = random_walks(
+            &format!("{mutation:?}"),
+            start(from, 0, Some(mutation)),
+            MAX_WALK_TOTAL,
+            &[ONE_OWNER],
+        );
         assert!(found.is_some(), "{mutation:?}: no two owners found; the model does not cover this rule");
     }
 }

@@ -5,7 +5,7 @@
 use crate::world::{HOSTS, Packet, TICK, TIMERS, WITNESS};
 use haclusterd_engine::time::{Instant, Timers};
 use haclusterd_proto::Term;
-use haclusterd_proto::cluster::{Advert, Answer, Grant, Message, VoterSet};
+use haclusterd_proto::cluster::{Advert, Answer, Grant, Message, Step, VoterSet};
 use std::sync::Arc;
 
 /// What happens without a rule. The rules have their names from docs/protocol.md.
@@ -31,6 +31,10 @@ pub enum Mutation {
     OtherVoters,
     /// S2: a new voter set leaves out all voters but one.
     TwoVotersAtOnce,
+    /// S5: the new voters grant VIPs at once after a recovery.
+    NoWaitAfterRecovery,
+    /// D4: hosts that were declared lost keep their voter set when they return.
+    RecoveryUndone,
 }
 
 const LEASE_US: u64 = TIMERS.lease.as_micros() as u64;
@@ -72,6 +76,14 @@ impl Mutation {
             Some(Mutation::TwoVotersAtOnce) => {
                 VoterSet { voters: set.voters.last().copied().into_iter().collect(), ..set }
             }
+            _ => set,
+        }
+    }
+
+    /// [`Mutation::NoWaitAfterRecovery`]: what the hosts learn instead of the decided voter set.
+    pub fn decided(mutation: Option<Mutation>, set: Arc<VoterSet>) -> Arc<VoterSet> {
+        match mutation {
+            Some(Mutation::NoWaitAfterRecovery) => Arc::new(VoterSet { step: Step::Plain, ..(*set).clone() }),
             _ => set,
         }
     }

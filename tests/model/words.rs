@@ -26,36 +26,20 @@ const LEFT_OUT: [(&str, &[&str]); 15] = [
     ("Check", &["config"]),
     ("VipAddresses", &["refresh", "fence_until"]),
     // They are also the same in all states, or only used for `status` or for the two-node mode.
-    ("Engine", &["config", "started"]),
-    ("Election", &["me", "timers", "voters", "next_housekeeping", "bids"]),
-    ("LocalHealth", &["hold_down", "changed_at", "healthy"]),
+    ("Node", &["config", "started"]),
+    ("Election", &["me", "name", "role", "timers", "voters", "next_housekeeping", "bids"]),
+    ("LocalHealth", &["hold_down", "changed_at", "has_links"]),
     ("Host", &["gateway_at", "gateway_probed"]),
-    ("Outbox", &["events", "published", "saved_state"]),
-    // `next_idle_advert` is only used for peers that do not vote, and all peers vote here. Like `bids` and `healthy` above, the others are
-    // derived from the other fields, or computed again when `recheck_all` or `bids_outdated` is set.
-    ("Due", &["next_check", "next_idle_advert"]),
-    ("Vips", &["shared", "fence_end", "guarded", "guarded_at"]),
-    // No host reports here whether it can reach the VIP.
-    (
-        "VipState",
-        &[
-            "config",
-            "interface",
-            "observations",
-            "had_owner",
-            "owner",
-            "owner_term",
-            "owner_since",
-            "takeover",
-            "until",
-            "deadline",
-            "lease_deadline",
-        ],
-    ),
+    ("Outbox", &["published", "saved_state"]),
+    // `next_idle_advert` is only used for peers that do not vote, and those only listen here. Like `bids` and `has_links`
+    // above, the others are derived from the other fields.
+    ("Due", &["next_idle_advert"]),
+    ("Vip", &["config", "until"]),
+    ("Ownership", &["owner", "since", "had_owner", "earlier_owners", "takeover"]),
     ("Peer", &["record", "since", "was_alive", "changed_at"]),
     ("Owner", &["since"]),
     // Number of announcements.
-    ("Held", &["since", "announcing", "verifying"]),
+    ("Held", &["announcing", "verifying"]),
     // The time of an advert only matters for its answer, and is part of the packet.
     ("Lease", &["sent", "incarnation"]),
 ];

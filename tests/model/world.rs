@@ -10,7 +10,7 @@ use haclusterd_engine::health::{CheckConfig, Outcome};
 use haclusterd_engine::restart::{ResumeState, SavedState};
 use haclusterd_engine::time::{Instant, Timers};
 use haclusterd_engine::{Action, Config, Engine, Input, VipConfig};
-use haclusterd_proto::cluster::{Connections, Grant, Message, VoterSet};
+use haclusterd_proto::cluster::{Connections, Grant, Message, Step as VoterStep, VoterSet};
 use haclusterd_proto::control::VoterRequest;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Role, VipId};
@@ -27,6 +27,8 @@ pub const VIP: VipId = VipId(1000);
 /// Number of hosts. A and B may own the VIP, and W is a witness. All three vote.
 pub const HOSTS: usize = 3;
 pub const WITNESS: usize = 2;
+/// Number of further members in a cluster with a spare member. They are down, and only make the cluster large enough.
+const ABSENT_MEMBERS: usize = 10;
 /// A host finishes connections for at most this long. Longer times only add states that differ in nothing else.
 const FINISH: Duration = TICK.saturating_mul(8);
 /// Maximum number of packets that wait for a paused host, because a socket's buffer is limited.
@@ -47,6 +49,10 @@ pub struct Budget {
     pub deaths: u8,
     /// Requests of operators to change the voters. If there are any, two voters need a majority, which is both.
     pub changes: u8,
+    /// Recoveries. The hosts that they declare lost can return later.
+    pub recoveries: u8,
+    /// Hosts act by a voter set before they have stored it, so a restart can take them back to an earlier one (D5).
+    pub slow_disks: bool,
 }
 
 /// The state in which the search begins.
@@ -56,6 +62,10 @@ pub enum Start {
     Owned,
     /// The VIP has no owner, because nginx does not run anywhere yet.
     Free,
+    /// A owns the VIP, and W is the only voter.
+    WitnessVotes,
+    /// A owns the VIP, and needs the grants of both voters, itself and W. B is a spare member while its nginx is dead.
+    SpareMember,
 }
 
 #[derive(Clone, Debug)]
@@ -85,6 +95,8 @@ pub enum Step {
     Decided(usize),
     /// A host learns the newest voter set.
     Learns(usize),
+    /// A slow disk has stored the voter set that its host acts by.
+    Stores(usize),
     /// The connections that a host finishes have ended.
     ConnectionsEnd(usize),
     Fault(Fault),
@@ -105,6 +117,10 @@ pub enum Fault {
     NginxRuns(usize),
     /// An operator on the first host adds the second one to the voters, or removes it.
     ChangeVoters(usize, usize),
+    /// An operator powers off all other voters, and makes this host the only one.
+    Recover(usize),
+    /// A host that was declared lost starts again, where it reaches the cluster.
+    Return(usize),
 }
 
 #[derive(Clone, Debug)]
@@ -120,6 +136,8 @@ pub struct Packet {
 pub struct Host {
     pub engine: Engine,
     pub paused: bool,
+    /// It is powered off, and so also paused.
+    is_lost: bool,
     waiting: Vec<Packet>,
     /// Until when the kernel passes the VIP's packets. `None`: the host does not serve the VIP.
     pub serves_until: Option<Instant>,
@@ -132,9 +150,14 @@ pub struct Host {
     /// State for the next incarnation.
     saved_state: Option<SavedState>,
     pub nginx: bool,
+    /// Its last advert to a voter was that of a spare member.
+    pub is_spare: bool,
     incarnation: u64,
-    /// The voter set on its disk.
+    /// The voter set that it acts by.
     voters: Arc<VoterSet>,
+    /// With slow disks: the voter set on its disk if it differs from the one in use, and when it may accept the next one.
+    stored_voters: Option<Arc<VoterSet>>,
+    settled_at: Option<Instant>,
     /// Only used to remove rules.
     adverts: AdvertHistory,
 }
@@ -151,10 +174,14 @@ pub struct World {
     pub left: Budget,
     /// How long hosts may finish connections.
     finish: Duration,
+    /// Number of members, including absent ones.
+    members: usize,
     /// The newest voter set that was decided.
     voters: Arc<VoterSet>,
     /// Voter sets that hosts have proposed.
     proposals: Vec<Arc<VoterSet>>,
+    /// The host on which an operator has requested a recovery that is not decided yet.
+    recovering: Option<usize>,
     pub mutation: Option<Mutation>,
     walk_steps: Option<u32>,
     /// Log messages of the last step: (host, text).
@@ -168,11 +195,12 @@ pub fn node(at: usize) -> NodeId {
 fn record(at: usize, incarnation: u64) -> MemberRecord {
     let addr = ([10, 0, 0, 1 + u8::try_from(at).unwrap()], 7946).into();
     let incarnation = Incarnation(u128::from(incarnation) << 64 | at as u128);
+    let name = ["A", "B", "W"].get(at).map_or_else(|| format!("absent{at}"), ToString::to_string);
     MemberRecord {
         role: if at == WITNESS { Role::Witness } else { Role::Member },
-        base_priority: [150, 100, 100][at],
+        base_priority: if at == 0 { 150 } else { 100 },
         config_digest: 1,
-        ..MemberRecord::new(node(at), ["A", "B", "W"][at].into(), addr, incarnation)
+        ..MemberRecord::new(node(at), name, addr, incarnation)
     }
 }
 
@@ -185,16 +213,11 @@ fn engine(
     now: Instant,
 ) -> Engine {
     let vip = VipConfig {
-        balanced: false,
-        cloud: None,
-        id: VIP,
-        name: "vip".into(),
-        addresses: vec![AddrId(1)].into(),
-        preempt: true,
         // With no delay, the second owner would be gone before the check.
         preempt_delay: TICK,
         announce_refresh: Duration::ZERO,
         finish,
+        ..VipConfig::new(VIP, "vip", vec![AddrId(1)])
     };
     let check = CheckConfig::new("nginx", 1, 1, 0);
     let config = Config {
@@ -202,10 +225,12 @@ fn engine(
         record: record(at, incarnation),
         timers,
         earlier_lease: Duration::ZERO,
+        first_term: None,
         voters_max: HOSTS,
         strict_pair: voters.strict,
         gateway: false,
         standby: false,
+        moves: Vec::new(),
         fenced: true,
         strict_health: true,
         // So that a search can begin without an owner: without nginx, no node owns the VIP.
@@ -221,11 +246,17 @@ impl World {
     /// All daemons run and have a session with every voter, and the voters grant VIPs again after their start.
     pub fn new(plan: &Plan) -> World {
         let now = Instant::from_micros(1_000_000_000);
+        let has_spare = plan.start == Start::SpareMember;
+        let voters: &[usize] = match plan.start {
+            Start::Owned | Start::Free => &[0, 1, WITNESS],
+            Start::WitnessVotes => &[WITNESS],
+            Start::SpareMember => &[0, WITNESS],
+        };
         let voters = Arc::new(VoterSet {
-            voters: (0..HOSTS).map(node).collect(),
-            strict: plan.budget.changes > 0,
+            voters: voters.iter().copied().map(node).collect(),
+            strict: plan.budget.changes > 0 || has_spare,
             // Otherwise, a voter that an operator removes would be added again.
-            chosen: plan.budget.changes > 0,
+            chosen: plan.budget.changes > 0 || plan.budget.recoveries > 0 || has_spare,
             ..VoterSet::first(CLUSTER, node(0))
         });
         let finish = if plan.finish { FINISH } else { Duration::ZERO };
@@ -233,15 +264,19 @@ impl World {
             Arc::new(Host {
                 engine: engine(at, 1, Mutation::timers(plan.mutation, at), &voters, finish, now),
                 paused: false,
+                is_lost: false,
                 waiting: Vec::new(),
                 serves_until: None,
                 finishes_until: None,
                 has_connections: false,
                 accepted: [now; HOSTS],
                 saved_state: None,
-                nginx: plan.start == Start::Owned,
+                nginx: plan.start != Start::Free && !(has_spare && at == 1),
+                is_spare: false,
                 incarnation: 1,
                 voters: voters.clone(),
+                stored_voters: None,
+                settled_at: None,
                 adverts: AdvertHistory::default(),
             })
         };
@@ -253,8 +288,10 @@ impl World {
             cut: Default::default(),
             left: plan.budget,
             finish,
+            members: if has_spare { HOSTS + ABSENT_MEMBERS } else { HOSTS },
             voters: voters.clone(),
             proposals: Vec::new(),
+            recovering: None,
             mutation: None,
             walk_steps: plan.walk.then_some(0),
             logged: Vec::new(),
@@ -284,7 +321,8 @@ impl World {
         let acts = |at: usize| self.in_flight.front().is_none_or(|packet| packet.to == at);
         let late = self.held_back.iter().enumerate().filter(|(_, p)| acts(p.to) && !self.hosts[p.to].paused);
         steps.extend(late.map(|(at, _)| Step::ArrivesLate(at)));
-        steps.extend((0..self.proposals.len()).map(Step::Decided));
+        steps.extend((0..self.proposals.len()).filter(|_| self.can_decide()).map(Step::Decided));
+        steps.extend((0..HOSTS).filter(|at| self.hosts[*at].stored_voters.is_some()).map(Step::Stores));
         let learns =
             |at: &usize| acts(*at) && !self.hosts[*at].paused && self.hosts[*at].voters != self.voters;
         steps.extend((0..HOSTS).filter(learns).map(Step::Learns));
@@ -299,6 +337,9 @@ impl World {
 
     fn faults(&self, at: usize, faults: &mut Vec<Fault>) {
         let (host, left) = (&self.hosts[at], &self.left);
+        if host.is_lost {
+            return faults.extend((self.recovering.is_none()).then_some(Fault::Return(at)));
+        }
         faults.extend((left.restarts > 0).then_some(Fault::Restart(at)));
         if host.paused {
             return faults.push(Fault::Continue(at));
@@ -310,6 +351,7 @@ impl World {
                 false => faults.push(Fault::NginxRuns(at)),
             }
         }
+        faults.extend((left.recoveries > 0 && self.recovering.is_none()).then_some(Fault::Recover(at)));
         if left.changes > 0 {
             faults.extend((0..HOSTS).map(|voter| Fault::ChangeVoters(at, voter)));
         }
@@ -342,6 +384,7 @@ impl World {
             }
             Step::Decided(at) => self.decide(*at),
             Step::Learns(at) => self.learn(*at),
+            Step::Stores(at) => self.host(*at).stored_voters = None,
             Step::ConnectionsEnd(at) => {
                 self.host(*at).has_connections = false;
                 self.feed(*at, Input::Connections(self.connections(*at)));
@@ -350,11 +393,22 @@ impl World {
         }
     }
 
-    /// Only the successor of the newest voter set can be decided.
+    /// D1 and D5: with slow disks, a majority must have stored the present voter set, and have had it for a lease.
+    fn can_decide(&self) -> bool {
+        let accepts = |at: &usize| {
+            let host = &self.hosts[*at];
+            let is_settled = host.stored_voters.is_none() && host.settled_at.is_none_or(|at| at <= self.now);
+            self.voters.contains(node(*at)) && host.voters == self.voters && is_settled
+        };
+        !self.left.slow_disks || (0..HOSTS).filter(accepts).count() >= self.voters.quorum()
+    }
+
+    /// Only the successor of the newest voter set can be decided, or a recovery, which replaces any other version (D4).
     fn decide(&mut self, proposal: usize) {
         let set = self.proposals.remove(proposal);
-        if set.version == self.voters.version + 1 {
-            self.voters = set;
+        let is_recovery = set.step == VoterStep::Recover;
+        if is_recovery || (set.version == self.voters.version + 1 && self.recovering.is_none()) {
+            (self.voters, self.recovering) = (Mutation::decided(self.mutation, set), None);
             let newest = self.voters.version;
             self.proposals.retain(|proposal| proposal.version > newest);
         }
@@ -362,7 +416,11 @@ impl World {
 
     fn learn(&mut self, at: usize) {
         let newest = self.voters.clone();
-        self.host(at).voters = newest.clone();
+        let before = std::mem::replace(&mut self.host(at).voters, newest.clone());
+        if self.left.slow_disks {
+            self.host(at).stored_voters.get_or_insert(before);
+            self.host(at).settled_at = Some(self.now + TIMERS.silence());
+        }
         self.feed(at, Input::Voters((*newest).clone()));
     }
 
@@ -394,6 +452,17 @@ impl World {
                 self.left.deaths -= 1;
                 self.set_nginx(at, false);
             }
+            Fault::Recover(at) => self.recover(at),
+            Fault::Return(at) => {
+                let newest = self.voters.clone();
+                let learns = self.mutation != Some(Mutation::RecoveryUndone);
+                let host = self.host(at);
+                host.is_lost = false;
+                if learns {
+                    host.voters = newest;
+                }
+                self.restart(at);
+            }
             Fault::NginxRuns(at) => self.set_nginx(at, true),
             Fault::ChangeVoters(at, voter) => {
                 self.left.changes -= 1;
@@ -407,13 +476,37 @@ impl World {
         }
     }
 
+    fn recover(&mut self, at: usize) {
+        self.left.recoveries -= 1;
+        let votes = |other: usize| {
+            self.hosts.iter().any(|host| host.voters.contains(node(other)))
+                || self.voters.contains(node(other))
+        };
+        for other in (0..HOSTS).filter(|other| *other != at && votes(*other)).collect::<Vec<_>>() {
+            self.in_flight.retain(|packet| packet.to != other);
+            let host = self.host(other);
+            (host.is_lost, host.paused) = (true, true);
+            (host.serves_until, host.finishes_until, host.saved_state) = (None, None, None);
+        }
+        self.proposals.clear();
+        self.recovering = Some(at);
+    }
+
+    fn request_recovery(&mut self, at: usize) {
+        let keep = vec![["A", "B", "W"][at].to_owned()];
+        self.feed(at, Input::ChangeVoters(VoterRequest::Recover { keep }));
+    }
+
     /// A new incarnation resumes the VIP if the kernel still serves it, and removes the address otherwise.
     fn restart(&mut self, at: usize) {
         let incarnation = self.hosts[at].incarnation + 1;
         let since = Mutation::start_time(self.mutation, self.now);
         let timers = Mutation::timers(self.mutation, at);
         let (now, mutation, finish) = (self.now, self.mutation, self.finish);
+        let settled_at = self.left.slow_disks.then(|| now + TIMERS.silence());
         let host = self.host(at);
+        (host.voters, host.settled_at) =
+            (host.stored_voters.take().unwrap_or(host.voters.clone()), settled_at);
         let memory = host.saved_state.take().unwrap_or_default();
         let held = memory.held.iter().any(|(vip, _)| *vip == VIP);
         let fence = host
@@ -436,8 +529,9 @@ impl World {
             self.feed(at, Input::Interfaces(vec![(VIP, state)]));
             self.set_nginx(at, self.hosts[at].nginx);
         }
-        for other in (0..HOSTS).filter(|other| *other != at) {
-            self.feed(at, Input::Member(Box::new(record(other, self.hosts[other].incarnation))));
+        for other in (0..self.members).filter(|other| *other != at) {
+            let incarnation = self.hosts.get(other).map_or(1, |host| host.incarnation);
+            self.feed(at, Input::Member(Box::new(record(other, incarnation))));
         }
         self.in_flight = flight;
     }
@@ -458,6 +552,10 @@ impl World {
             }
             if !self.hosts[at].paused {
                 self.feed(at, Input::Deadline);
+            }
+            // The operator repeats the command until the lost voters count as failed.
+            if self.recovering == Some(at) && !self.hosts[at].paused && self.proposals.is_empty() {
+                self.request_recovery(at);
             }
         }
     }
@@ -569,15 +667,23 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: NodeId, message: Message) {
+        let is_voter = self.hosts[from].voters.contains(to);
         let to = usize::from(to.0[0]) - 1;
+        if to >= HOSTS {
+            return;
+        }
         if let Message::Advert(advert) = &message {
+            if is_voter {
+                self.host(from).is_spare = advert.is_spare();
+            }
             let now = self.now;
             self.host(from).adverts.sent(advert, now);
             if from == WITNESS {
                 return; // it requests nothing, and no host checks here whether it is alive
             }
         }
-        if self.cut[from][to] {
+        // Relays and findings only change the ranking, and the model finds every order of requests without them.
+        if self.cut[from][to] || matches!(message, Message::Missing(_) | Message::Findings(_)) {
             return;
         }
         let packet = Packet { from, to, asked: self.now, message: Arc::new(message) };
@@ -652,6 +758,7 @@ impl World {
             Step::ArrivesLate(at) => format!("late: {}", self.held_back[*at].describe()),
             Step::Decided(at) => format!("decided: {:?}", self.proposals[*at].voters),
             Step::Learns(at) => format!("{} learns the newest voter set", ["A", "B", "W"][*at]),
+            Step::Stores(at) => format!("{} has stored its voter set", ["A", "B", "W"][*at]),
             Step::ConnectionsEnd(at) => format!("the connections of {} end", ["A", "B", "W"][*at]),
             Step::Fault(fault) => format!("{fault:?}"),
         }
@@ -664,14 +771,24 @@ impl World {
             encoder.add(numbering, &host.engine);
             encoder.add(
                 numbering,
-                &(host.paused, &host.saved_state, host.nginx, host.incarnation, host.serves_until),
+                &(
+                    host.paused,
+                    host.is_lost,
+                    &host.saved_state,
+                    host.nginx,
+                    host.is_spare,
+                    host.incarnation,
+                    host.serves_until,
+                ),
             );
             encoder.add(numbering, &(host.finishes_until, host.has_connections, host.accepted));
-            encoder.add(numbering, &host.voters.stamp());
+            let stored = host.stored_voters.as_ref().map(|set| set.stamp());
+            encoder.add(numbering, &(host.voters.stamp(), stored, host.settled_at));
             host.waiting.iter().for_each(|packet| packet.encode(&mut encoder));
         }
         let proposals: Vec<_> = self.proposals.iter().map(|set| set.stamp()).collect();
-        encoder.add(Numbering { adverts: 0, sessions: 0 }, &(self.voters.stamp(), proposals));
+        encoder
+            .add(Numbering { adverts: 0, sessions: 0 }, &(self.voters.stamp(), proposals, self.recovering));
         self.in_flight.iter().chain(&self.held_back).for_each(|packet| packet.encode(&mut encoder));
         encoder.add(
             Numbering { adverts: 0, sessions: 0 },
@@ -724,7 +841,9 @@ impl Packet {
             Message::Observation(_) => "observation".into(),
             Message::Takeover(_) => "takeover".into(),
             Message::Cloud(_) => "cloud".into(),
+            Message::Findings(_) => "findings".into(),
             Message::Connections(_) => "connections".into(),
+            Message::Missing(_) | Message::Relayed(_) | Message::RelayedMove(..) => "relay".into(),
         };
         format!("{} to {}: {what}", name(self.from), name(self.to))
     }

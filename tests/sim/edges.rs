@@ -2,7 +2,6 @@
 //! slewed, and removed nodes return.
 
 use super::*;
-use haclusterd_engine::owner::Owner;
 use haclusterd_engine::restart::ResumeState;
 use haclusterd_engine::{Action, Input};
 use haclusterd_proto::cluster::{Advert, Message};
@@ -476,4 +475,34 @@ fn host_that_finishes_connections_falls_silent_within_a_lease() {
         let silent = world.hosts[0].finishing.values().all(|until| *until <= now);
         assert!(silent, "seed {seed}: {}", world.log.join("\n"));
     }
+}
+
+/// The owner loses its vote, and is cut off before it learns that. Its lease goes on.
+#[test]
+fn two_voters_wait_for_the_lease_of_a_former_voter() {
+    let mut world = running(Plan { timers: WAN, ..one_vip(1, 3) }, 3);
+    world.ask_voters_on(1, VoterRequest::Remove { name: "n0".into() });
+    let end = world.now + 10 * SECOND;
+    while world.hosts[1].disk.as_ref().unwrap().1.accepted.is_none() && world.now < end {
+        world.run_until(world.now + MS / 10);
+    }
+    isolate(&mut world, 0);
+    let seen = watch(&mut world, 10 * SECOND);
+    assert_eq!(
+        (seen.two, seen.moves, world.hosts[1].mode),
+        (0, 1, Mode::TwoNode),
+        "{}",
+        world.log.join("\n")
+    );
+}
+
+#[test]
+fn connections_of_a_removed_node_are_closed_also_after_a_restart() {
+    let mut world = running(one_vip(1, 3), 3);
+    world.power_off(2);
+    world.run_until(world.now + SECOND);
+    world.ask_voters(remove("n2"));
+    world.run_until(world.now + 5 * SECOND);
+    let actions = world.new_engine(0, &ResumeState::default()).handle(Input::Deadline, world.local(0));
+    assert!(actions.contains(&Action::Dismiss(vec![world.id(2)])), "{actions:?}");
 }

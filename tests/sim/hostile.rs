@@ -83,3 +83,20 @@ fn no_member_uses_up_all_terms() {
         }
     }
 }
+
+/// A member raises the term of one voter, step by step. Later, that voter is needed for a majority.
+#[test]
+fn voters_agree_on_a_term_after_a_member_has_raised_one() {
+    let mut world = running(one_vip(5, 4), 3);
+    world.kill(0);
+    world.kill(2);
+    world.run_until(world.now + SECOND);
+    for seq in 1..20 {
+        send_adverts(&mut world, seq, Term(1 << 45), true);
+        world.run_until(world.now + 20 * MS);
+    }
+    world.start(2);
+    world.run_until(world.now + 10 * SECOND);
+    let term = world.term(world.vips()[0]);
+    assert!(term > Some(1 << 44) && term < Some(1 << 45), "{term:?}: {}", world.log.join("\n"));
+}

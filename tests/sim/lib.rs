@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, missing_debug_implementations)]
 
-mod documents;
+mod comparison;
+pub mod documents;
 pub mod journals;
 pub mod world;

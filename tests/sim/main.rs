@@ -1,26 +1,39 @@
 //! Runs the engine through thousands of random sequences of events. `SIM_SEEDS=n` sets their number, and `SIM_SEED=k`
-//! runs a single one and prints its log.
+//! runs a single one and prints its log. `SIM_COMPARE=1` compares the schedule after each call, not after samples.
 //!
 //! The simulation checks for each seed:
 //! - I1: a VIP never has two owners while one of them is protected by a quorum.
 //! - I2: terms rise.
 //! - I5, I7: soon after all faults have ended, each VIP has an owner, and it is the best-ranked node.
+//! - I8: also during faults, a healthy node owns each VIP if one has been in contact with a majority of the voters for a few leases.
+//! - I9: after all faults, all nodes have one document, with all changes that an operator was told of since the last recovery.
+//! - The schedule decides as a step of all VIPs would.
 //! - A second run gives the same log.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod clocks;
 mod copies;
+mod decisions;
+mod degrees;
 mod edges;
 mod hostile;
+mod liveness;
 mod many_vips;
 mod pace;
+mod partitions;
+mod recoveries;
+mod routers;
+mod slow_disks;
 mod traces;
 
+use haclusterd_engine::owner::Owner;
 use haclusterd_engine::time::Timers;
 use haclusterd_journal::{Decided, Replay};
+use haclusterd_proto::VipId;
 use haclusterd_proto::control::{Mode, VoterRequest};
 use haclusterd_sim::journals::Journals;
-use haclusterd_sim::world::{LAN, MS, Plan, SECOND, World};
+use haclusterd_sim::world::{LAN, MS, Plan, SECOND, START_TIME_S, World};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -52,7 +65,7 @@ fn inject_fault(world: &mut World) {
     let nodes = world.hosts.len();
     let at = world.rng.usize(0..nodes);
     let other = world.rng.usize(0..nodes);
-    match world.rng.u8(0..35) {
+    match world.rng.u8(0..45) {
         0 | 1 => world.kill(at),
         2 => world.power_off(at),
         3..=5 => world.start(at),
@@ -111,13 +124,29 @@ fn inject_fault(world: &mut World) {
         }
         30 => {
             world.note(&format!("n{at}: its disk is slow"));
-            world.hosts[at].disk_delay = world.rng.u64(100 * MS..700 * MS);
+            world.hosts[at].disk_delay = world.rng.u64(100 * MS..2 * SECOND);
         }
         31 => {
             // Applies from the next start on.
             let lease = Duration::from_millis(world.rng.u64(300..2000));
             world.note(&format!("n{at}: its next lease is {} ms", lease.as_millis()));
             world.hosts[at].timers = Timers { advert: lease / 10, lease };
+        }
+        32 => {
+            // From 1970 to 2084. It applies from the next start on.
+            world.hosts[at].clock_s = world.rng.u64(0..2 * START_TIME_S);
+            world.note(&format!("n{at}: its clock is set to {} s", world.hosts[at].clock_s));
+        }
+        33 | 34 if at != other => {
+            world.note(&format!("cut n{at} <-> n{other}"));
+            world.cut.extend([(at, other), (other, at)]);
+        }
+        35..=37 => world.request_change(at),
+        38 => (0..nodes).for_each(|at| world.hosts[at].backup = Some(world.backup(at))),
+        39 => restore_some(world),
+        40 | 41 => {
+            world.application_failures = *world.rng.choice(&[0, 50, 100]).unwrap_or(&0);
+            world.note(&format!("the application fails {} % of the requests", world.application_failures));
         }
         _ => {
             world.note("all links restored");
@@ -126,8 +155,21 @@ fn inject_fault(world: &mut World) {
     }
 }
 
+/// Restores any set of hosts. If the voters have changed since the last backup, there is a new one: hosts with older voters must only be
+/// started where they reach the cluster.
+fn restore_some(world: &mut World) {
+    for at in 0..world.hosts.len() {
+        let newest = world.newest_document().map(|document| &document.voters);
+        let backup = world.hosts[at].backup.clone().filter(|backup| backup.voter_set() == newest);
+        let backup = backup.unwrap_or_else(|| world.backup(at));
+        if world.rng.bool() && world.hosts[at].runs() {
+            world.restore(at, backup);
+        }
+    }
+}
+
 /// An operator changes the voters on any node, and sometimes a second one does so at the same time. What the operators confirm is true:
-/// removed nodes and those left out by a recovery are off, and stay off.
+/// removed nodes and those left out by a recovery are off. Some of the latter return when all faults have ended.
 fn change_voters(world: &mut World) {
     request_voters(world);
     if world.rng.u8(0..4) == 0 {
@@ -149,10 +191,12 @@ fn request_voters(world: &mut World) {
             world.run_until(world.now + 400 * MS);
             VoterRequest::Expel { name, force: false, is_off: true }
         }
-        7 if world.rng.u8(0..6) == 0 => {
+        7 if world.rng.bool() => {
+            let returns = world.rng.bool();
             for other in (0..world.hosts.len()).filter(|other| *other != at && *other != by) {
                 world.power_off(other);
-                world.hosts[other].left = true;
+                world.hosts[other].is_lost = true;
+                world.hosts[other].left |= !returns;
             }
             world.run_until(world.now + 400 * MS);
             let keep = [by, at].into_iter().map(|at| format!("n{at}")).take(if at == by { 1 } else { 2 });
@@ -163,11 +207,32 @@ fn request_voters(world: &mut World) {
     world.ask_voters_on(by, request);
 }
 
-fn run_world(seed: u64, journals: Option<&Path>) -> World {
-    // With 32 VIPs or more, some get a head start, and decisions can wait. Such runs take long.
-    let more_vips = if seed % 50 == 49 { 31 } else { 0 };
-    let mut world = World::new(Plan { vips: plan(seed).vips + more_vips, ..plan(seed) });
+/// Draws the numbers of nodes and VIPs, and whether there is a virtual router. Large clusters are rare, because they
+/// take long.
+fn sized_world(seed: u64) -> World {
+    let mut rng = fastrand::Rng::with_seed(seed ^ 0x512e);
+    let mut plan = plan(seed);
+    match rng.u8(0..100) {
+        0 => plan.vips = rng.u64(41..=300),
+        1..=6 => plan.vips = rng.u64(4..=40),
+        7..=9 => plan.nodes = rng.usize(6..=14),
+        _ => {}
+    }
+    let mut world = World::new(plan);
+    if rng.u8(0..8) == 0 {
+        world.routers.push(VipId(1));
+    }
+    world
+}
+
+/// `compares`: also compares the schedule with a step of all VIPs, which must not change the run.
+fn run_world(seed: u64, journals: Option<&Path>, compares: bool) -> World {
+    let mut world = sized_world(seed);
+    world.compare_every = compares.then(|| number("SIM_COMPARE").unwrap_or(23 * world.plan.vips));
     world.journals = journals.map(Journals::new);
+    if seed.is_multiple_of(2) {
+        world.check_pages();
+    }
     for at in 0..world.hosts.len() {
         let pause = world.rng.u64(0..2 * SECOND);
         world.start(at);
@@ -177,14 +242,21 @@ fn run_world(seed: u64, journals: Option<&Path>) -> World {
         let pause = world.rng.u64(MS..1500 * MS);
         world.run_until(world.now + pause);
         inject_fault(&mut world);
+        if world.rng.u8(0..12) == 0 {
+            liveness::check_during_faults(&mut world);
+        }
     }
+    end_faults(&mut world);
+    world
+}
+
+fn end_faults(world: &mut World) {
     world.note("all faults end");
     world.heal();
     world.run_until(world.now + 3 * SECOND);
     world.heal(); // starts nodes that were still stopping before
     world.ask_voters(VoterRequest::Automatic);
     world.run_until(world.now + 12 * SECOND);
-    world
 }
 
 /// Checks I5 and I7 after a time without faults. Returns what is wrong.
@@ -210,14 +282,15 @@ fn check_owners(world: &World) -> Vec<String> {
     wrong
 }
 
-fn run(seed: u64, journals: Option<&Path>) -> World {
-    let mut world = run_world(seed, journals);
+fn run(seed: u64, journals: Option<&Path>, compares: bool) -> World {
+    let mut world = run_world(seed, journals, compares);
     if !check_owners(&world).is_empty() {
         // The end of a hold-down may have caused a switchover just now.
         world.run_until(world.now + SECOND);
         let wrong = check_owners(&world);
         world.violations.extend(wrong);
     }
+    liveness::check_documents(&mut world);
     world
 }
 
@@ -239,7 +312,7 @@ fn seeds() -> u64 {
 fn random_events_cause_no_second_owner() {
     if let Some(seed) = number("SIM_SEED") {
         let journals = journal_directory(seed);
-        let world = run(seed, Some(&journals));
+        let world = run(seed, Some(&journals), true);
         println!("{:?}\n{}\njournals: {}", world.plan, world.log.join("\n"), journals.display());
         assert!(world.violations.is_empty(), "seed {seed}: {:#?}", world.violations);
         return;
@@ -326,7 +399,7 @@ fn priority_does_not_outweigh_a_failed_check_unless_configured() {
 }
 
 fn failure(seed: u64) -> Option<(u64, String)> {
-    let (first, second) = (run(seed, None), run(seed, None));
+    let (first, second) = (run(seed, None, true), run(seed, None, false));
     if first.log != second.log {
         return Some((seed, "two runs of this seed have different logs".into()));
     }
@@ -336,7 +409,7 @@ fn failure(seed: u64) -> Option<(u64, String)> {
 /// A seed always gives the same run, so it can be repeated to write the journals.
 fn describe_failure((seed, violation): &(u64, String)) -> String {
     let journals = journal_directory(*seed);
-    run(*seed, Some(&journals));
+    run(*seed, Some(&journals), false);
     format!("seed {seed}: {violation}; journals: {}", journals.display())
 }
 
@@ -345,7 +418,7 @@ fn replayed_input_leads_to_the_same_decisions() {
     let dir = tempfile::tempdir().unwrap();
     for seed in 0..(seeds() / 30).min(10) {
         let journals = dir.path().join(format!("seed-{seed}"));
-        let world = run(seed, Some(&journals));
+        let world = run(seed, Some(&journals), false);
         drop(world);
         for file in std::fs::read_dir(&journals).unwrap().flatten() {
             let mut replay = Replay::open(&file.path()).unwrap();

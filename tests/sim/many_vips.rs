@@ -3,7 +3,6 @@
 use super::edges::{isolate, one_vip, running};
 use super::*;
 
-/// Enough VIPs that some of them wait during the head start.
 const VIPS: usize = 40;
 
 fn cluster(vips: usize) -> World {
@@ -15,23 +14,21 @@ fn owned_by(world: &World, at: usize) -> usize {
 }
 
 #[test]
-fn old_owner_serves_most_vips_until_the_next_one_has_the_first() {
+fn all_vips_are_handed_over_together() {
     let mut world = cluster(VIPS);
     world.plan.delay = MS / 5;
     world.stop(0, false);
     world.run_until(world.now + 3 * MS);
-    assert_eq!((owned_by(&world, 0), owned_by(&world, 1) + owned_by(&world, 2)), (VIPS - 16, 16));
-    world.run_until(world.now + 15 * MS);
     assert_eq!(owned_by(&world, 1) + owned_by(&world, 2), VIPS);
 }
 
 #[test]
-fn owner_that_fails_during_the_head_start_causes_no_second_owner() {
+fn owner_that_fails_during_a_handover_causes_no_second_owner() {
     let faults: [fn(&mut World, usize); 3] = [World::pause, World::kill, isolate];
     for fault in faults {
         let mut world = cluster(VIPS);
         world.stop(0, false);
-        world.run_until(world.now + 2 * MS);
+        world.run_until(world.now + MS / 5);
         fault(&mut world, 0);
         world.run_until(world.now + 600 * MS);
         assert_eq!(owned_by(&world, 1) + owned_by(&world, 2), VIPS);
@@ -39,7 +36,6 @@ fn owner_that_fails_during_the_head_start_causes_no_second_owner() {
     }
 }
 
-/// Nodes check so many VIPs a moment after the advert that changes them, unless a voter's message comes first.
 #[test]
 fn all_nodes_learn_the_owner_of_many_vips_at_once() {
     let mut world = cluster(260);

@@ -51,7 +51,7 @@ fn renewals_and_probes_need_no_wakeups_of_their_own() {
     }
 }
 
-/// By the odds in docs/protocol.md, one seed of 50 fails at 30 %.
+/// By the odds in docs/development/measurements.md, one seed of 50 fails at 30 %.
 #[test]
 fn an_hour_of_packet_loss_causes_no_failover() {
     for loss in [5, 20, 30] {
@@ -104,11 +104,7 @@ fn random_faults_with_spare_members_cause_no_second_owner() {
             let pause = world.rng.u64(..3 * SECOND);
             world.run_until(world.now + pause);
         }
-        world.heal();
-        world.run_until(world.now + 3 * SECOND);
-        world.heal();
-        world.ask_voters(VoterRequest::Automatic);
-        world.run_until(world.now + 12 * SECOND);
+        end_faults(&mut world);
         assert_eq!(world.violations, [""; 0], "seed {seed}");
         assert_eq!(check_owners(&world), [""; 0], "seed {seed}: {}", world.log.join("\n"));
     }

@@ -3,23 +3,29 @@
 //! The kernel of a host drops the VIP's packets at the time that the engine has set, even if the daemon is paused or
 //! dead. The engine relies on that. The address of a dead daemon stays until its lifetime ends.
 
-use crate::documents::{SimDocument, Stored, stored};
+use crate::comparison;
+use crate::documents::{Backup, DocumentEvent, Keeper, SimDocument, Stored, stored};
 use crate::journals::Journals;
-use haclusterd_engine::consensus::{self, ChangeQueue};
+use haclusterd_engine::consensus::Document;
 use haclusterd_engine::health::{CheckConfig, Outcome};
 use haclusterd_engine::observers::Attempt;
 use haclusterd_engine::owner::Owner;
 use haclusterd_engine::restart::{ResumeState, SavedState};
+use haclusterd_engine::routers::RouterConfig;
+use haclusterd_engine::terms::{self, StoredTerm};
 use haclusterd_engine::time::{Instant, Timers};
+use haclusterd_engine::vrrp::{Settings, Version};
+use haclusterd_engine::vrrp_receive::ReceivedAdvert;
 use haclusterd_engine::{Action, Config, Engine, Input, VipConfig};
 use haclusterd_journal::Header;
 use haclusterd_proto::cluster::{Connections, Message, Refusal, Step, VoterSet, VoterSetId};
 use haclusterd_proto::control::{Mode, VoterRequest};
-use haclusterd_proto::document::Stamp;
+use haclusterd_proto::document::{Split, Stamp};
 use haclusterd_proto::member::MemberRecord;
-use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Role, VipId};
+use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Role, Term, VipId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::net::IpAddr;
 use std::time::Duration;
 
 pub const LAN: Timers = Timers { advert: Duration::from_millis(50), lease: Duration::from_millis(500) };
@@ -32,9 +38,12 @@ const GOSSIP_INTERVAL: Micros = 250 * MS;
 /// Stands for any incarnation. The first one has number 1.
 const ANY_INCARNATION: u64 = 0;
 /// Time at the start of the simulation, in seconds since 1970.
-const START_TIME_S: u64 = 1_800_000_000;
+pub const START_TIME_S: u64 = 1_800_000_000;
 /// Added to the ID of a VIP's address to get the ID of its extra address, and to a VIP's ID if it has that address.
 const EXTRA_ADDRESS: u64 = 10_000;
+/// The address of each virtual router, and the interval of its adverts.
+const ROUTER_ADDRESS: [u8; 4] = [10, 0, 0, 200];
+const ROUTER_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -76,7 +85,7 @@ pub struct Host {
     locked_until: Micros,
     /// Commands for the fence that wait for the ruleset.
     waiting_fence_commands: Vec<FenceCommand>,
-    /// Minimum time for storing a voter set.
+    /// Each write of the cluster document takes from half this time to all of it.
     pub disk_delay: Micros,
     /// The daemon is paused (SIGSTOP). Its input waits.
     pub paused: bool,
@@ -91,18 +100,27 @@ pub struct Host {
     /// Until when the fence lets connections continue that the host finishes, in local time.
     pub finishing: BTreeMap<VipId, Instant>,
     pub disk: Option<Stored>,
-    pub changes: Option<ChangeQueue<SimDocument>>,
-    /// When the last voter set was stored.
-    pub stored_at: Micros,
+    pub(crate) keeper: Option<Keeper>,
     /// State for the next incarnation. It is lost when the host loses power.
     saved_state: Option<SavedState>,
     pub mode: Mode,
-    incarnation: u64,
+    pub(crate) incarnation: u64,
     generation: u64,
+    /// What its wall clock has shown at the start of the simulation, in seconds since 1970.
+    pub clock_s: u64,
+    /// The first term of the running daemon.
+    first_term: Term,
+    /// The term on its disk, and one that is being written, with the time at which that ends.
+    pub stored_term: Option<StoredTerm>,
+    unstored_term: Option<(StoredTerm, Micros)>,
     record: Option<MemberRecord>,
     /// Removed nodes whose messages it drops.
     dismissed: Vec<NodeId>,
     pub healthy: bool,
+    /// The page of its check is wrong, whatever the application does.
+    pub has_bad_page: bool,
+    /// The moves to this host, as stored on its disk.
+    pub moves: Vec<haclusterd_engine::StoredMove>,
     /// Number of messages that it has sent.
     pub messages: u64,
     /// How often its timer has woken it up.
@@ -119,6 +137,9 @@ pub struct Host {
     /// In each answer, it falsely reports that two hosts use the receiver's key.
     pub reports_copies: bool,
     pub left: bool,
+    /// An operator has declared it lost. It stays off until it can reach the cluster.
+    pub is_lost: bool,
+    pub backup: Option<Backup>,
     wake: u64,
     /// The current second, and the number of the engine's calls in it.
     calls: (Micros, u32),
@@ -139,12 +160,10 @@ pub enum Event {
     Links(usize, u64),
     /// A new daemon gets the first result of its health check.
     Checks(usize, u64),
+    /// The host requests a page of the application, as it does every second.
+    Page(usize),
     Gossip,
-    /// A message about the cluster document, and its sender.
-    Consensus(usize, NodeId, Box<consensus::Message<SimDocument>>),
-    Document(usize, Box<SimDocument>),
-    /// A change of the cluster document must be proposed again.
-    Changes(usize),
+    Document(usize, u64, Box<DocumentEvent>),
     Expire(usize),
     /// The fence has not been renewed for half a lease.
     FenceLate(usize, u64),
@@ -154,18 +173,36 @@ pub enum Event {
 }
 
 impl Host {
-    /// The ID of the voter set on its disk.
+    /// The ID of its voter set.
     pub fn voters(&self) -> Option<VoterSetId> {
         self.voter_set().map(VoterSet::stamp)
     }
 
-    fn runs(&self) -> bool {
+    /// Ends the write of the term. If it has not had enough time, it is lost.
+    fn end_write_of_term(&mut self, now: Micros) {
+        if let Some((term, _)) = self.unstored_term.take().filter(|(_, end)| *end <= now) {
+            self.stored_term = Some(term);
+        }
+    }
+
+    pub fn id(&self) -> NodeId {
+        node(self.identity)
+    }
+
+    pub fn runs(&self) -> bool {
         self.engine.is_some() && !self.paused
     }
 
-    /// The voter set on its disk.
+    /// The document of its daemon, or else that on its disk.
+    pub fn document(&self) -> Option<&SimDocument> {
+        let in_memory = self.keeper.as_ref().filter(|_| self.engine.is_some());
+        in_memory
+            .map(|keeper| keeper.changes.consensus().document())
+            .or(self.disk.as_ref().map(|(document, _)| document))
+    }
+
     pub fn voter_set(&self) -> Option<&VoterSet> {
-        self.disk.as_ref().map(|(document, _)| &document.voters)
+        self.document().map(|document| &document.voters)
     }
 
     /// Returns true if this host has proposed a Prepare that is not finished yet.
@@ -183,13 +220,26 @@ pub struct World {
     pub cut: BTreeSet<(usize, usize)>,
     queue: BinaryHeap<Reverse<(Micros, u64)>>,
     events: BTreeMap<u64, Event>,
-    order: u64,
+    pub(crate) order: u64,
     /// Delay of all answers. They reach the daemon that runs when they arrive, because voters answer over the newest
     /// connection.
     pub slow_answers: Option<Micros>,
+    /// Changes the configuration of each host.
+    pub adjust: fn(usize, &mut Config),
+    /// Percentage of the requests that the application behind all hosts does not answer. See [`World::check_pages`].
+    pub application_failures: u8,
+    /// The virtual routers of all hosts. One with the ID of a VIP has that VIP's addresses.
+    pub routers: Vec<VipId>,
+    /// After so many calls of any engine, its schedule is compared with a step of all VIPs. `None`: never.
+    pub compare_every: Option<u64>,
+    calls: u64,
     pub log: Vec<String>,
     pub journals: Option<Journals>,
     pub violations: Vec<String>,
+    /// The changes that operators were told had succeeded, each with a version that has it.
+    pub confirmed_changes: Vec<(u64, Stamp)>,
+    /// The splits with which recoveries have begun.
+    pub recoveries: Vec<Split>,
     /// VIPs with two owners that the two-node mode has permitted. The time is when one of the owners first had a
     /// quorum.
     two_node_overlaps: BTreeMap<VipId, Option<Micros>>,
@@ -204,6 +254,10 @@ pub fn node(at: usize) -> NodeId {
 
 fn mac(at: usize) -> MacAddr {
     MacAddr([2, 0, 0, 0, 0, u8::try_from(at).unwrap() + 1])
+}
+
+fn address(at: usize) -> IpAddr {
+    [10, 0, 0, u8::try_from(at).unwrap()].into()
 }
 
 pub fn vip(n: u64) -> VipId {
@@ -233,15 +287,20 @@ impl World {
                 fence: BTreeMap::new(),
                 finishing: BTreeMap::new(),
                 disk: None,
-                changes: None,
-                stored_at: 0,
+                keeper: None,
                 saved_state: None,
                 mode: Mode::Joining,
                 incarnation: 0,
                 generation: 0,
+                clock_s: START_TIME_S,
+                first_term: Term::default(),
+                stored_term: None,
+                unstored_term: None,
                 record: None,
                 dismissed: Vec::new(),
                 healthy: true,
+                has_bad_page: false,
+                moves: Vec::new(),
                 messages: 0,
                 alarms: 0,
                 link: true,
@@ -251,6 +310,8 @@ impl World {
                 claims_membership: false,
                 reports_copies: false,
                 left: false,
+                is_lost: false,
+                backup: None,
                 wake: 0,
                 calls: (0, 0),
             })
@@ -265,22 +326,33 @@ impl World {
             events: BTreeMap::new(),
             order: 0,
             slow_answers: None,
+            adjust: |_, _| (),
+            application_failures: 0,
+            routers: Vec::new(),
+            compare_every: None,
+            calls: 0,
             log: Vec::new(),
             journals: None,
             violations: Vec::new(),
+            confirmed_changes: Vec::new(),
+            recoveries: Vec::new(),
             two_node_overlaps: BTreeMap::new(),
             highest_term: BTreeMap::new(),
             two_node_terms: BTreeSet::new(),
         };
         let first = VoterSet::first(CLUSTER, node(0));
-        let stamp = Stamp { version: 1, ..Stamp::default() };
-        world.hosts[0].disk = Some(stored(SimDocument { stamp, voters: first }));
+        world.hosts[0].disk = Some(stored(SimDocument::first(first)));
         world.at(GOSSIP_INTERVAL, Event::Gossip);
         world
     }
 
     pub fn vips(&self) -> Vec<VipId> {
         (0..self.plan.vips).map(vip).collect()
+    }
+
+    /// The engine of a host whose daemon runs.
+    pub fn engine(&self, at: usize) -> &Engine {
+        self.hosts[at].engine.as_ref().expect("the daemon runs")
     }
 
     pub fn note(&mut self, text: &str) {
@@ -290,13 +362,16 @@ impl World {
     // ---- faults
 
     pub fn start(&mut self, at: usize) {
-        if self.hosts[at].engine.is_some() || self.hosts[at].left {
+        if self.hosts[at].engine.is_some() || self.hosts[at].left || self.hosts[at].is_lost {
             return;
         }
         self.note(&format!("n{at} starts"));
         self.join(at);
         let host = &mut self.hosts[at];
-        host.generation = (host.generation + 1).max(START_TIME_S + self.now / SECOND);
+        let (last_generation, wall) = (host.generation, host.clock_s + self.now / SECOND);
+        host.generation = wall.max(last_generation + 1);
+        host.end_write_of_term(self.now);
+        host.first_term = terms::first(host.stored_term, (last_generation, host.generation), wall);
         host.incarnation += 1;
         let config = self.config(at);
         let longest = config.earlier_lease.max(config.timers.lease);
@@ -325,10 +400,7 @@ impl World {
     /// Gives a new host the newest cluster document, as a join does.
     fn join(&mut self, at: usize) {
         if self.hosts[at].disk.is_none() {
-            let documents =
-                self.hosts.iter().filter_map(|host| host.disk.as_ref()).map(|(document, _)| document);
-            let newest = documents.max_by_key(|document| document.stamp.clone()).cloned();
-            self.hosts[at].disk = newest.map(stored);
+            self.hosts[at].disk = self.newest_document().cloned().map(stored);
         }
     }
 
@@ -352,7 +424,7 @@ impl World {
 
     fn config(&self, at: usize) -> Config {
         let host = &self.hosts[at];
-        let addr = ([10, 0, 0, u8::try_from(at).unwrap()], 7946).into();
+        let addr = (address(at), 7946).into();
         let incarnation = Incarnation(u128::from(host.incarnation) << 64 | at as u128);
         let record = MemberRecord {
             role: if host.is_witness && !host.claims_membership { Role::Witness } else { Role::Member },
@@ -363,31 +435,53 @@ impl World {
         };
         let more = |vip: VipId| host.has_extra_address.then_some(AddrId(vip.0 + EXTRA_ADDRESS));
         let vips = self.vips().into_iter().map(|vip| VipConfig {
-            id: self.configured_id(at, vip),
-            name: format!("vip{}", vip.0),
-            addresses: [AddrId(vip.0)].into_iter().chain(more(vip)).collect(),
             preempt: self.plan.preempt,
-            preempt_delay: Duration::ZERO,
-            announce_refresh: Duration::from_secs(30),
             finish: Duration::from_secs(4),
-            balanced: false,
-            cloud: None,
+            ..VipConfig::new(
+                self.configured_id(at, vip),
+                &format!("vip{}", vip.0),
+                [AddrId(vip.0)].into_iter().chain(more(vip)).collect(),
+            )
         });
-        let check = CheckConfig::new("nginx", 1, 1, self.plan.weight);
-        Config {
+        let routers = self.routers.iter().zip(1..).map(|(vip, vrid)| RouterConfig {
+            vip: *vip,
+            name: format!("router{vrid}"),
+            vrid,
+            settings: Settings {
+                version: Version::V3,
+                interval: ROUTER_INTERVAL,
+                preempt: true,
+                preempt_delay: Duration::ZERO,
+                eager: false,
+            },
+            priority: record.base_priority,
+            addresses: vec![ROUTER_ADDRESS.into()],
+            peers: Vec::new(),
+            group: None,
+            track: None,
+            announce_refresh: Duration::ZERO,
+        });
+        let check = CheckConfig::new("nginx", 1, 2, self.plan.weight);
+        let mut config = Config {
+            moves: host.moves.clone(),
             earlier_lease: host.granted,
+            first_term: Some(host.first_term),
             strict_pair: self.plan.strict_pair,
             strict_health: self.plan.strict_health,
             vips: vips.collect(),
+            routers: if host.is_witness { Vec::new() } else { routers.collect() },
             checks: vec![check],
             ..Config::new(CLUSTER, record, host.timers)
-        }
+        };
+        (self.adjust)(at, &mut config);
+        config
     }
 
     /// Kills the daemon. Its addresses stay in the kernel.
     pub fn kill(&mut self, at: usize) {
         if self.hosts[at].engine.take().is_some() {
             self.note(&format!("n{at} killed"));
+            self.hosts[at].end_write_of_term(self.now);
             self.hosts[at].incarnation += 1;
             self.hosts[at].paused = false;
             self.hosts[at].waiting.clear();
@@ -456,7 +550,6 @@ impl World {
         }
     }
 
-    /// An operator requests a change of the voters from the issuer, which may refuse it.
     /// An operator requests a change on the first host that runs.
     pub fn ask_voters(&mut self, request: VoterRequest) {
         if let Some(at) = (0..self.hosts.len()).find(|at| self.hosts[*at].runs()) {
@@ -471,10 +564,14 @@ impl World {
         }
     }
 
-    /// The voter set of the newest cluster document.
+    /// The document that replaces those of all other hosts.
+    pub fn newest_document(&self) -> Option<&SimDocument> {
+        let documents = self.hosts.iter().filter_map(Host::document);
+        documents.reduce(|best, other| if other.replaces(best) { other } else { best })
+    }
+
     fn newest_voters(&self) -> Option<&VoterSet> {
-        let documents = self.hosts.iter().filter_map(|host| host.disk.as_ref()).map(|(document, _)| document);
-        documents.max_by_key(|document| document.stamp.clone()).map(|document| &document.voters)
+        self.newest_document().map(|document| &document.voters)
     }
 
     pub fn set_health(&mut self, at: usize, healthy: bool) {
@@ -483,12 +580,31 @@ impl World {
         self.feed(at, Input::Check { name: "nginx".into(), part: String::new(), outcome });
     }
 
+    /// From now on, the check of each host also requests a page every second, each at another moment.
+    pub fn check_pages(&mut self) {
+        for at in 0..self.hosts.len() {
+            let offset = self.rng.u64(..SECOND);
+            self.at(self.now + offset, Event::Page(at));
+        }
+    }
+
+    fn request_page(&mut self, at: usize) {
+        self.at(self.now + SECOND, Event::Page(at));
+        if self.hosts[at].healthy {
+            let fails = self.hosts[at].has_bad_page || self.rng.u8(..100) < self.application_failures;
+            let outcome = if fails { Outcome::BadPage("502".into()) } else { Outcome::Pass };
+            self.feed(at, Input::Check { name: "nginx".into(), part: String::new(), outcome });
+        }
+    }
+
     pub fn set_link(&mut self, at: usize, up: bool) {
         self.hosts[at].link = up;
         let state = if up { Ok(mac(at)) } else { Err("eth0 is down".to_string()) };
-        for vip in self.vips() {
-            let vip = self.configured_id(at, vip);
-            self.feed(at, Input::Interfaces(vec![(vip, state.clone())]));
+        let vips = self.vips().into_iter().map(|vip| self.configured_id(at, vip));
+        let states = vips.chain(self.routers.iter().copied()).map(|vip| (vip, state.clone())).collect();
+        self.feed(at, Input::Interfaces(states));
+        for vip in self.routers.clone() {
+            self.feed(at, Input::Primary { vip, address: Some(address(at)) });
         }
     }
 
@@ -529,10 +645,11 @@ impl World {
     pub fn heal(&mut self) {
         self.cut.clear();
         self.plan.loss = 0;
+        self.application_failures = 0;
         for at in 0..self.hosts.len() {
             self.resume(at);
             let host = &mut self.hosts[at];
-            (host.link, host.healthy, host.disk_delay) = (true, true, 0);
+            (host.link, host.healthy, host.disk_delay, host.is_lost) = (true, true, 0, false);
             if std::mem::take(&mut host.kernel_refuses) {
                 self.run_until(self.now + MS); // answers of the kernel that are still on their way
                 self.reload(at);
@@ -590,13 +707,12 @@ impl World {
                 {
                     self.hosts[host].granted = self.hosts[host].lease;
                 }
-                Some(Event::Consensus(host, from, message)) if self.hosts[host].runs() => {
-                    self.receive_consensus(host, from, *message);
+                Some(Event::Document(host, incarnation, event))
+                    if self.hosts[host].incarnation == incarnation =>
+                {
+                    self.document_event(host, *event);
                 }
-                Some(Event::Document(host, document)) if self.hosts[host].runs() => {
-                    self.adopt_document(host, *document);
-                }
-                Some(Event::Changes(host)) if self.hosts[host].runs() => self.advance_changes(host),
+                Some(Event::Page(host)) => self.request_page(host),
                 Some(Event::Gossip) => self.gossip(),
                 Some(Event::Expire(host)) => self.expire(host),
                 _ => {}
@@ -642,19 +758,29 @@ impl World {
         let second = self.now / SECOND;
         let host = &mut self.hosts[at];
         host.calls = if host.calls.0 == second { (second, host.calls.1 + 1) } else { (second, 1) };
-        let busy = host.calls.1 > 3000;
+        // Each VIP has inputs of its own.
+        let limit = 3000 + 100 * (self.plan.vips - 1);
+        let busy = u64::from(host.calls.1) > limit;
         let Some(engine) = &mut host.engine else { return };
         let fed = self.journals.is_some().then(|| input.clone());
         let actions = engine.handle(input, now);
         if let (Some(journals), Some(input)) = (&mut self.journals, fed) {
             journals.step(at, now, input, &actions);
         }
+        self.calls += 1;
+        if self.compare_every.is_some_and(|calls| self.calls.is_multiple_of(calls))
+            && !actions.contains(&Action::Exit)
+            && let Some(difference) = comparison::difference(engine, now)
+        {
+            self.violations
+                .push(format!("schedule: {:.3} ms: n{at}: {difference}", self.now as f64 / 1000.0));
+        }
         host.mode = engine.mode();
         let deadline = engine.deadline(now);
         host.wake += 1;
         let wake = host.wake;
         if busy {
-            self.violations.push(format!("n{at} is busy: over 3000 calls in second {second}"));
+            self.violations.push(format!("n{at} is busy: over {limit} calls in second {second}"));
         }
         if let Some(deadline) = deadline {
             let when = self.real(at, deadline).max(self.now + 1);
@@ -721,7 +847,8 @@ impl World {
                 self.hosts[at].record = Some(*record);
                 self.gossip_from(at);
             }
-            Action::ProposeVoters(set) => self.propose_voters(at, set),
+            Action::ProposeVoters(set) => self.propose_voters(at, Some(set)),
+            Action::WithdrawVoters => self.propose_voters(at, None),
             Action::SendDocument(to) => self.send_document(at, to),
             Action::Log(event) => self.note(&format!("n{at}: {}", event.text)),
             Action::Exit => {
@@ -729,6 +856,14 @@ impl World {
                 self.hosts[at].engine = None;
                 self.hosts[at].incarnation += 1;
             }
+            Action::StoreTerm(ceiling) => {
+                // Only the time of a quick disk: I2 assumes that no majority fails during this write.
+                let host = &mut self.hosts[at];
+                host.end_write_of_term(Micros::MAX);
+                host.unstored_term =
+                    Some((StoredTerm { ceiling, generation: host.generation }, self.now + MS));
+            }
+            Action::StoreMoves(moves) => self.hosts[at].moves = moves,
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
             Action::Notify(_) | Action::Announce(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
@@ -767,7 +902,27 @@ impl World {
             Action::ResetConnections { .. } | Action::AwaitConnections(_) | Action::ResetClients(_) => {}
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
             Action::Forward { .. } | Action::StopForwarding { .. } => {}
-            Action::ProbeGateway | Action::Vrrp { .. } => {}
+            Action::Vrrp { vip, priority } => self.send_vrrp(at, vip, priority),
+            Action::ProbeGateway => {}
+        }
+    }
+
+    fn send_vrrp(&mut self, from: usize, vip: VipId, priority: u8) {
+        for to in (0..self.hosts.len()).filter(|to| *to != from) {
+            let advert = ReceivedAdvert {
+                vip,
+                source: address(from),
+                hops: u8::MAX,
+                multicast: true,
+                version: Version::V3,
+                priority,
+                interval: ROUTER_INTERVAL,
+                addresses: vec![ROUTER_ADDRESS.into()],
+                authentic: true,
+            };
+            if self.reaches(from, to) {
+                self.schedule_input(to, 120, Input::Vrrp(Box::new(advert)));
+            }
         }
     }
 
@@ -784,6 +939,7 @@ impl World {
             FenceCommand::KeepAll(until) => {
                 let now = self.local(at);
                 let open = self.hosts[at].fence.iter().filter(|(_, end)| now < **end).map(|(vip, _)| *vip);
+                let open = open.filter(|vip| !self.routers.contains(vip));
                 open.collect::<Vec<_>>().into_iter().for_each(|vip| self.open(at, vip, until));
             }
             FenceCommand::Close(vip) => drop(self.hosts[at].fence.remove(&vip)),
@@ -837,7 +993,7 @@ impl World {
     }
 
     pub fn id(&self, at: usize) -> NodeId {
-        node(self.hosts[at].identity)
+        self.hosts[at].id()
     }
 
     /// Returns the ID that the VIP has in the host's configuration.
@@ -862,6 +1018,7 @@ impl World {
         for at in 0..self.hosts.len() {
             self.gossip_from(at);
         }
+        self.compare_documents();
         self.at(self.now + GOSSIP_INTERVAL, Event::Gossip);
     }
 
@@ -879,7 +1036,9 @@ impl World {
         }
         // Gossip passes on the last record of a node even after the node has stopped.
         for to in (0..self.hosts.len()).filter(|to| *to != at) {
-            if self.reaches(at, to) {
+            let passes_on =
+                |other: usize| self.hosts[other].runs() && self.reaches(at, other) && self.reaches(other, to);
+            if self.reaches(at, to) || (0..self.hosts.len()).any(passes_on) {
                 let delay = self.rng.u64(500..30 * MS);
                 self.schedule_input(to, delay, Input::Member(Box::new(record.clone())));
             }
@@ -979,6 +1138,11 @@ impl World {
                 ));
             }
         }
+    }
+
+    /// A majority has lost its state, so I2 does not hold for the terms so far.
+    pub(crate) fn forget_terms(&mut self) {
+        self.highest_term.clear();
     }
 
     /// I2: successive owners that took over with a quorum must have rising terms.

@@ -166,7 +166,9 @@ impl Reader {
     /// Returns the parsed value of a variable, or `None` if it is not set or has a mistake.
     fn take<T, E: Display>(&mut self, name: &str, parse: impl Fn(&str) -> Result<T, E>) -> Option<T> {
         let value = self.values.get(name)?;
-        parse(value.trim()).map_err(|fault| self.mistakes.push(format!("{name}: {fault}"))).ok()
+        config::as_typed(value.trim(), parse)
+            .map_err(|fault| self.mistakes.push(format!("{name}: {fault}")))
+            .ok()
     }
 }
 

@@ -10,10 +10,12 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 /// Name of the health check for `HACLUSTERD_CHECK_URL`.
 const CHECK_NAME: &str = "HACLUSTERD_CHECK_URL";
 
-/// Returns the updated text of the file. `listen` is the node's new address, or `None` if it stays.
+/// Returns the updated text of the file. `listen` is the node's new address, or `None` if it stays. `last_vips`: the VIPs
+/// that the variable had at the last start. `None`: not known.
 pub(super) fn updated(
     text: &str,
     environment: &Environment,
+    last_vips: Option<&[Vec<IpNet>]>,
     listen: Option<SocketAddr>,
 ) -> Result<String, String> {
     let mut file: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| error.to_string())?;
@@ -27,7 +29,7 @@ pub(super) fn updated(
         set_node_key(&mut file, "priority", i64::from(priority.0));
     }
     if !environment.vips.is_empty() {
-        update_vips(tables(&mut file, "vip")?, &environment.vips);
+        update_vips(tables(&mut file, "vip")?, &environment.vips, last_vips);
     }
     if let Some(url) = &environment.check_url {
         let checks = tables(&mut file, "check")?;
@@ -53,9 +55,11 @@ fn tables<'f>(file: &'f mut DocumentMut, key: &str) -> Result<&'f mut ArrayOfTab
         .ok_or_else(|| format!("{key} is not an array of tables: write each {key} as [[{key}]]"))
 }
 
-/// Removes the VIPs that are not in `wanted`, and adds missing ones. The others keep their keys.
-fn update_vips(tables: &mut ArrayOfTables, wanted: &[Vec<IpNet>]) {
-    tables.retain(|table| wanted.contains(&addresses(table)));
+/// Removes the VIPs that are no longer `wanted`, and adds missing ones. Those that an operator has added to the file stay.
+fn update_vips(tables: &mut ArrayOfTables, wanted: &[Vec<IpNet>], last: Option<&[Vec<IpNet>]>) {
+    tables.retain(|table| {
+        wanted.contains(&addresses(table)) || last.is_some_and(|last| !last.contains(&addresses(table)))
+    });
     for vip in wanted {
         if !tables.iter().any(|table| addresses(table) == *vip) {
             tables.push([("addresses", address_list(vip))].into_iter().collect());
@@ -108,15 +112,23 @@ mod tests {
     }
 
     fn config(variables: &[(&str, &str)]) -> Config {
-        let text = updated(FILE, &environment(variables), None).unwrap();
+        let text = updated(FILE, &environment(variables), None, None).unwrap();
         Config::parse(&text, Path::new("t.toml")).unwrap()
+    }
+
+    #[test]
+    fn vip_that_an_operator_has_added_stays() {
+        let environment = environment(&[("HACLUSTERD_VIP", "10.9.0.1/24")]);
+        let file = "[[vip]]\naddresses = ['10.9.0.2/24']\n[[vip]]\naddresses = ['10.9.0.3/24']\n";
+        let text = updated(file, &environment, Some(&[vec!["10.9.0.2/24".parse().unwrap()]]), None).unwrap();
+        assert_eq!(["10.9.0.1", "10.9.0.2", "10.9.0.3"].map(|ip| text.contains(ip)), [true, false, true]);
     }
 
     #[test]
     fn a_file_without_changes_stays_the_same() {
         let same = [("HACLUSTERD_VIP", "10.0.0.100/24"), ("HACLUSTERD_PRIORITY", "150")];
         for variables in [&[][..], &same] {
-            assert_eq!(updated(FILE, &environment(variables), None).unwrap(), FILE);
+            assert_eq!(updated(FILE, &environment(variables), None, None).unwrap(), FILE);
         }
     }
 

@@ -9,14 +9,15 @@ mod start;
 use super::join::Failure;
 use super::{ANSWER_TIMEOUT, FAILED, Paths, RunArgs, fail, print, token};
 use crate::config::Config;
-use crate::io::control;
-use crate::io::identity::store::{StateDir, read_private};
-use crate::io::identity::{self, Identity};
-use crate::io::state::load_cluster;
+use crate::io::api::control;
+use crate::io::cluster::identity::store::{StateDir, read_private};
+use crate::io::cluster::identity::{self, Identity};
+use crate::io::cluster::state::{load_cluster, load_settings};
 use environment::Environment;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{Health, TokenRequest};
 use haclusterd_proto::token::Token;
+use ipnet::IpNet;
 use rustix::thread::CapabilitySet;
 use std::path::Path;
 use std::time::Duration;
@@ -26,6 +27,8 @@ const TOKEN_DIRECTORY: &str = "/tokens";
 /// Lifetime of these tokens. It is long enough for nodes that are started by hand on other hosts.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 const TOKEN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// File in the state directory with the value that `HACLUSTERD_VIP` had at the last start.
+const LAST_VIPS: &str = "container-vips.json";
 
 /// Run the daemon, and nginx if it is installed, as configured by environment variables.
 #[derive(Debug, clap::Args)]
@@ -45,7 +48,7 @@ pub(super) struct Args {
     #[arg(long)]
     healthy: bool,
     #[command(flatten)]
-    run: RunArgs,
+    pub run: RunArgs,
 }
 
 pub(super) fn run(args: Args, paths: &Paths) -> u8 {
@@ -104,11 +107,17 @@ fn prepare(run: &RunArgs, paths: &Paths) -> Result<bool, Failure> {
         nginx::prepare(environment.servers.as_deref()).map_err(failed)?;
     }
     // With a keepalived.conf, the node has no other configuration and no cluster.
-    if run.keepalived_conf.is_none() {
-        if identity::refuse_existing(&paths.state_dir).is_ok() {
+    if run.source.keepalived_conf.is_none() {
+        let is_new = identity::refuse_existing(&paths.state_dir).is_ok();
+        if is_new {
             start::create_or_join_cluster(&environment, nginx, paths)?;
         }
         apply_environment(&environment, paths).map_err(failed)?;
+        // Only a later change of the variables is an edit. The variables of a new node must not remove the cluster's VIPs.
+        if is_new && environment.join.is_some() {
+            let text = crate::config::read(&paths.config).map_err(|error| failed(error.to_string()))?;
+            super::init::note_applied(&text, &paths.state_dir).map_err(failed)?;
+        }
     }
     Ok(nginx)
 }
@@ -137,9 +146,11 @@ fn apply_environment(environment: &Environment, paths: &Paths) -> Result<(), Str
     if let Some(error) = mismatch {
         return Err(error);
     }
-    let failed = |error: std::io::Error| format!("{}: {error}", paths.config.display());
-    let text = std::fs::read_to_string(&paths.config).map_err(failed)?;
-    let old = Config::parse(&text, &paths.config).map_err(|error| error.to_string())?.node.listen;
+    let text = crate::config::read(&paths.config).map_err(|error| error.to_string())?;
+    let settings = load_settings(&paths.state_dir);
+    let parse =
+        |text| Config::parse_with(text, &paths.config, settings.as_ref()).map_err(|error| error.to_string());
+    let old = parse(&text)?.node.listen;
     let listen = match environment.listen {
         // In a Docker network, a container can get another address when it restarts.
         None if !start::addresses()?.iter().any(|(_, ip)| *ip == old.ip()) => {
@@ -147,10 +158,21 @@ fn apply_environment(environment: &Environment, paths: &Paths) -> Result<(), Str
         }
         listen => listen.filter(|listen| *listen != old),
     };
-    let new = file::updated(&text, environment, listen)?;
-    Config::parse(&new, &paths.config).map_err(|error| error.to_string())?;
+    let stored = read_private(&paths.state_dir.join(LAST_VIPS)).ok().flatten();
+    let last_vips: Option<Vec<Vec<IpNet>>> = stored.and_then(|json| serde_json::from_slice(&json).ok());
+    let new = file::updated(&text, environment, last_vips.as_deref(), listen)?;
+    parse(&new)?;
     if new != text {
         crate::config::file::replace_config(&paths.config, &new)?;
+    }
+    if !environment.vips.is_empty() && last_vips.as_ref() != Some(&environment.vips) {
+        let json = print::json(&environment.vips);
+        // A full disk must not keep the node from starting.
+        if let Err(error) =
+            StateDir::lock(&paths.state_dir).and_then(|state| state.replace(LAST_VIPS, json.as_bytes()))
+        {
+            print::error(&format!("warning: {error}"));
+        }
     }
     if !environment.invite.is_empty() {
         let (invited, socket) = (environment.invite.clone(), paths.socket.clone());

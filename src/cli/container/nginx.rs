@@ -1,7 +1,7 @@
 //! The container's nginx: writes its list of servers, starts it again when it dies, and stops it after the daemon.
 
 use crate::cli::print;
-use crate::io::command::{self, Account};
+use crate::io::sys::command::{self, Account};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, pidfd_send_signal};
 use std::fs;
 use std::io;

@@ -2,17 +2,17 @@
 
 use super::TOKEN_DIRECTORY;
 use super::environment::Environment;
-use crate::cli::join::{self, Failure};
+use crate::cli::join::{self, Failure, UNREACHABLE};
+use crate::cli::new_node::{self, SecondListen};
 use crate::cli::{FAILED, NodeArgs, Paths, import, init, print};
 use crate::config;
 use haclusterd_proto::{Priority, Role};
 use std::fs;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 const DEFAULT_INTERFACE: &str = "eth0";
-/// Exit codes of `join` after which it is worth trying again: the member cannot be reached, or is busy.
-const UNREACHABLE: u8 = 10;
+/// Exit code of `join` if the member is busy.
 const BUSY: u8 = 14;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -33,6 +33,8 @@ pub(super) fn create_or_join_cluster(
     let node = NodeArgs {
         name: Some(name.clone()),
         listen,
+        // A container's addresses can change at each start, and only `listen` follows them.
+        second_listen: Some(SecondListen(None)),
         interface: Some(interface),
         vip: Vec::new(),
         priority: environment.priority.unwrap_or(Priority::DEFAULT),
@@ -88,7 +90,7 @@ fn try_to_join(
     node: &NodeArgs,
     paths: &Paths,
 ) -> Result<(), Failure> {
-    let peer = resolve(member).map_err(|message| (UNREACHABLE, message))?;
+    let peer = member.parse().map_err(|message| (FAILED, format!("HACLUSTERD_JOIN: {message}")))?;
     // An empty file is being written at this moment.
     let is_missing = |file: &&String| !fs::metadata(file).is_ok_and(|file| file.len() > 0);
     if let Some(file) = token_file.filter(is_missing) {
@@ -98,19 +100,6 @@ fn try_to_join(
     }
     let args = join::Args { peer, token_file: token_file.cloned(), run: false, node: node.clone() };
     join::join_cluster(&args, paths)
-}
-
-/// Returns the address of the member, which is given by its address or its name, with or without a port.
-fn resolve(member: &str) -> Result<SocketAddr, String> {
-    if let Ok(address) = config::address(member) {
-        return Ok(address);
-    }
-    let addresses = match member.contains(':') {
-        true => member.to_socket_addrs(),
-        false => (member, config::DEFAULT_PORT).to_socket_addrs(),
-    };
-    let first = addresses.map_err(|error| format!("HACLUSTERD_JOIN: {member}: {error}"))?.next();
-    first.ok_or_else(|| format!("HACLUSTERD_JOIN: {member} has no address"))
 }
 
 /// Returns the address on which the node listens: `HACLUSTERD_LISTEN`, or the first address of its interface, but no VIP. A VIP can
@@ -123,9 +112,8 @@ pub(super) fn listen_address(environment: &Environment) -> Result<SocketAddr, St
         return Ok(listen);
     }
     let interface = environment.interface.as_deref().unwrap_or(DEFAULT_INTERFACE);
-    let is_vip = |ip: IpAddr| environment.vips.iter().flatten().any(|net| net.addr() == ip);
-    let own =
-        addresses()?.into_iter().filter(|(name, ip)| name == interface && !is_vip(*ip)).map(|(_, ip)| ip);
+    let vips: Vec<IpAddr> = environment.vips.iter().flatten().map(|net| net.addr()).collect();
+    let own = new_node::addresses_on(interface, &vips).into_iter().map(|net| net.addr());
     let own = own.min_by_key(IpAddr::is_ipv6).ok_or_else(|| {
         format!(
             "interface {interface} does not exist or has no address: set HACLUSTERD_INTERFACE to one that \
@@ -137,7 +125,7 @@ pub(super) fn listen_address(environment: &Environment) -> Result<SocketAddr, St
 
 /// Returns the addresses of this host, each with its interface. Leaves out IPv6 link-local addresses.
 pub(super) fn addresses() -> Result<Vec<(String, IpAddr)>, String> {
-    let all = crate::io::local::addresses();
+    let all = crate::io::sys::local::addresses();
     let all = all.map_err(|error| format!("cannot list this host's addresses: {error}"))?;
     let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
     Ok(all.into_iter().filter(|(_, ip)| !is_link_local(ip)).collect())

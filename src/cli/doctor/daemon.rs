@@ -1,6 +1,7 @@
 //! Problems that the daemon knows of: of this node, the other members, and the cluster.
 
 use crate::cli::status;
+use haclusterd_proto::Level;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
 
 pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
@@ -8,6 +9,7 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     let unhealthy = status::members_with_problems(snapshot);
     problems.extend(unhealthy.map(|member| format!("{}: {}", member.name, member.reason)));
     problems.extend(snapshot.members.iter().filter_map(|member| connection_problem(member, snapshot)));
+    problems.extend(unknown_nodes(snapshot));
     let counter = |name: &str| snapshot.counters.get(name).copied();
     if counter("core_realtime") == Some(0) {
         problems.push(
@@ -23,7 +25,7 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
                 .into(),
         );
     }
-    let own_version = env!("CARGO_PKG_VERSION");
+    let own_version = crate::release::VERSION;
     if snapshot.version != own_version {
         problems.push(format!(
             "the daemon has version {}, but this command {own_version}: restart the daemon (no VIP moves)",
@@ -34,6 +36,35 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
         problems.push(format!("{} is in standby and owns no VIP; to undo: haclusterd unstandby", node.name));
     }
     problems
+}
+
+/// The first VIP whose `prefer` or `only` names a node that is not a member, for example one that was removed.
+fn unknown_nodes(snapshot: &Snapshot) -> Option<String> {
+    let is_member = |name: &String| {
+        snapshot.members.iter().any(|member| member.name == *name && member.state != MemberState::Left)
+    };
+    snapshot.vips.iter().find_map(|vip| {
+        let node = vip.prefer.iter().chain(&vip.only).find(|name| !is_member(name))?;
+        Some(format!(
+            "{0} names the node {node} in prefer or only, but no such member is known: let it join, or run \
+             `haclusterd vip set {0}` with other nodes",
+            vip.name
+        ))
+    })
+}
+
+/// Advice that would make the cluster safer. It does not count as a problem.
+pub(super) fn suggestion(snapshot: &Snapshot) -> Option<String> {
+    let level = Level::RECOVERIES;
+    let members: Vec<_> =
+        snapshot.members.iter().filter(|member| member.state != MemberState::Left).collect();
+    let is_possible = members.len() > 1 && members.iter().all(|member| member.level >= Some(level));
+    (is_possible && snapshot.cluster.level < level).then(|| {
+        format!(
+            "all members have level {level}, at which no repaired host can undo `voter recover`; once you no longer need \
+             a rollback, add `level = {level}` to [cluster] with `haclusterd settings edit`"
+        )
+    })
 }
 
 /// A member whose adverts do not reach this node.
@@ -61,7 +92,7 @@ mod tests {
     #[test]
     fn a_healthy_cluster_has_no_problems() {
         let mut snapshot = sample::three_nodes();
-        snapshot.version = env!("CARGO_PKG_VERSION").into();
+        snapshot.version = crate::release::VERSION.into();
         assert_eq!(problems(&snapshot), Vec::<String>::new());
     }
 
@@ -70,8 +101,11 @@ mod tests {
         let mut snapshot = sample::lb3_failed();
         snapshot.members[0].standby = true;
         snapshot.counters.insert("core_realtime".into(), 0);
+        snapshot.vips[0].prefer = vec!["lb3".into(), "lb9".into()];
         let found = problems(&snapshot).join("\n");
-        for part in ["lb3 has failed", "UDP port", "CAP_SYS_NICE", "lb1 is in standby"] {
+        for part in
+            ["lb3 has failed", "UDP port", "CAP_SYS_NICE", "lb1 is in standby", "web names the node lb9"]
+        {
             assert!(found.contains(part), "{part}: {found}");
         }
     }

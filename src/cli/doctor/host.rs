@@ -1,8 +1,8 @@
 //! Problems of this host, which are found without the daemon.
 
 use crate::config::{Config, Vip};
-use crate::io::local::{self, not_assigned};
-use crate::io::{clock, cloud, netlink, sysctl};
+use crate::io::cloud;
+use crate::io::sys::{clock, local, netlink, sysctl};
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
@@ -16,12 +16,10 @@ pub(super) fn problems(config: &Config, state_dir: &Path) -> Vec<String> {
     let names: BTreeSet<&str> =
         config.all_vips().filter_map(|vip| vip.interface.as_deref()).filter(|name| *name != "lo").collect();
     let interfaces = names.iter().flat_map(|name| interface_problems(name, config));
-    let listen = config.node.listen.ip();
-    let address = (!listen.is_unspecified() && !local::has_address(listen)).then(|| not_assigned(listen));
     let state_dir = state_dir_problem(state_dir);
     capabilities
         .into_iter()
-        .chain(address)
+        .chain(local::missing_addresses(&config.node))
         .chain(state_dir)
         .chain(interfaces)
         .chain(cloud::missing(config))

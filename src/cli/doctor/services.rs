@@ -3,9 +3,9 @@
 //! The services are read from the kernel, so this also works for a daemon that runs a keepalived.conf.
 
 use crate::io::checks::answering_hosts;
-use crate::io::ipvs::Ipvs;
-use crate::io::ipvs::connections::{self, State};
-use crate::io::{local, sysctl};
+use crate::io::sys::ipvs::Ipvs;
+use crate::io::sys::ipvs::connections::{self, State};
+use crate::io::sys::{local, sysctl};
 use haclusterd_proto::service::{Forwarding, ServiceState, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

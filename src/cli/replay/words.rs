@@ -61,8 +61,7 @@ impl Names {
 
     /// Milliseconds since the daemon started.
     pub fn time(&self, at: Instant) -> String {
-        let micros = at.since(self.started).as_micros();
-        format!("{}.{:03}", micros / 1000, micros % 1000)
+        super::milliseconds(at.since(self.started))
     }
 
     pub fn vips(&self) -> impl Iterator<Item = (VipId, String)> {
@@ -152,6 +151,7 @@ impl Names {
             Input::FenceLate(true) => "the kernel does not renew the fence in time".into(),
             Input::FenceLate(false) => "the kernel renews the fence again".into(),
             Input::Names(names) => format!("{} members in the cluster document", names.len()),
+            Input::Abstaining(voters) => format!("{} voters were restored from a backup", voters.len()),
             Input::Voters(set) => self.voters(set),
             Input::Reconfigure(_) => "new configuration".into(),
             Input::Clone(from) => format!("another host uses this node's key, at {from}"),
@@ -279,6 +279,9 @@ impl Names {
                 (None, true, format!("send the cluster document to {}", self.all(&[*to])))
             }
             Action::Dismiss(nodes) => (None, false, format!("disconnect {}", self.all(nodes))),
+            Action::StoreMoves(moves) => (None, true, format!("store {} moves", moves.len())),
+            Action::StoreTerm(term) => (None, true, format!("store term {term} for the next start")),
+            Action::WithdrawVoters => (None, false, "withdraw the proposed voters".into()),
             Action::SaveState(_) => (None, true, "save state for the next start".into()),
             Action::Notify(change) => {
                 (None, false, format!("run hooks: {} {}", change.name, change.part.vrrp()))
@@ -320,6 +323,10 @@ fn message_kind(message: &Message) -> &'static str {
         Message::Takeover(_) => "takeover",
         Message::Cloud(_) => "report about a cloud",
         Message::Connections(_) => "connections",
+        Message::Missing(_) => "missing members",
+        Message::Relayed(_) => "relayed advert",
+        Message::RelayedMove(..) => "relayed move",
+        Message::Findings(_) => "findings",
     }
 }
 
@@ -349,6 +356,7 @@ fn check(name: &str, part: &str, outcome: &Outcome) -> String {
         Outcome::Saturated(reason) => format!("is saturated: {reason}"),
         Outcome::Number(number) => format!("has the number {number}"),
         Outcome::Fail(reason) => format!("fails: {reason}"),
+        Outcome::BadPage(reason) => format!("finds a bad page: {reason}"),
         Outcome::Certain(reason) => format!("fails, which counts at once: {reason}"),
     };
     match part {

@@ -3,26 +3,45 @@
 mod defaults;
 mod write;
 
-pub use keepalived_conf::{Finding, Findings, Kind, Read, read, read_text};
+pub use keepalived_conf::{Finding, Findings, Kind, Read, read, read_stream, read_text};
 pub use write::{Mode, Node};
 
 use super::{Config, ConfigError};
 use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+/// The findings of the kind [`Kind::Refused`] that a daemon found at its start. Clones share them.
+///
+/// A file that ran before an upgrade must still run, so these findings are only warnings. A reload must not add another
+/// one, because the daemon can keep its present configuration.
+#[derive(Debug, Clone, Default)]
+pub struct Tolerated(Arc<OnceLock<Vec<String>>>);
 
 /// Returns the configuration with a virtual router for each instance, and warnings about everything that is different, left
-/// out or wrong.
+/// out or wrong. The first call fills `tolerated`.
 ///
 /// # Errors
-/// keepalived would not start with this file either, or too much of it cannot be translated.
-pub fn load(path: &Path, id: &str, node: &Node) -> Result<(Config, Vec<String>), ConfigError> {
+/// keepalived would not start with this file either, too much of it cannot be translated, or it has a refused line that
+/// is not tolerated.
+pub fn load(
+    path: &Path,
+    id: &str,
+    node: &Node,
+    tolerated: &Tolerated,
+) -> Result<(Config, Vec<String>), ConfigError> {
     let mut read = read(path, id);
     let (_, config) = translate(&mut read, Mode::Vrrp, node);
-    let messages = |wanted: fn(Kind) -> bool| -> Vec<String> {
-        read.findings.all.iter().filter(|finding| wanted(finding.kind)).map(ToString::to_string).collect()
-    };
-    match config.filter(|_| !read.findings.is_fatal()) {
-        Some(config) => Ok((config, messages(|kind| kind != Kind::Note))),
-        None => Err(ConfigError::Keepalived(messages(|kind| kind >= Kind::Refused).join("\n"))),
+    let findings = || read.findings.all.iter();
+    let refused = findings().filter(|finding| finding.kind == Kind::Refused);
+    let tolerated = tolerated.0.get_or_init(|| refused.map(|finding| finding.what.clone()).collect());
+    let errors: Vec<String> = findings()
+        .filter(|finding| finding.kind >= Kind::Refused && !tolerated.contains(&finding.what))
+        .map(ToString::to_string)
+        .collect();
+    let warnings = findings().filter(|finding| finding.kind != Kind::Note).map(ToString::to_string);
+    match config {
+        Some(config) if errors.is_empty() && !read.findings.is_unusable() => Ok((config, warnings.collect())),
+        _ => Err(ConfigError::Keepalived(errors.join("\n"))),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::config::error::{Fault, Problems};
 use crate::engine::health::Initial;
 use data_encoding::HEXLOWER_PERMISSIVE;
 use haclusterd_proto::member::{MAX_CHECK_NAME, MAX_CHECKS};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use toml::de::DeValue;
@@ -28,31 +28,14 @@ const MAX_WORDS: usize = 64;
 /// Maximum length of a text or of a word in a command, in bytes.
 const MAX_TEXT: usize = 1024;
 
-/// `vips` are the addresses of all VIPs. Checks must not connect to them. `needs_bgp`: adds a check of the kind `bgp` if there is none.
-pub(super) fn checks(
-    file: &mut Section<'_>,
-    problems: &mut Problems<'_>,
-    vips: &[IpAddr],
-    needs_bgp: bool,
-) -> Vec<Check> {
-    if let Some(old) = file.value("nginx") {
-        let remedy = "write [[check]] with kind = \"nginx\" instead";
-        problems.add(old.span().start, "nginx", Fault::new("no longer supported", remedy));
-    }
+/// `needs_bgp`: adds a check of the kind `bgp` if there is none.
+pub(super) fn checks(file: &mut Section<'_>, problems: &mut Problems<'_>, needs_bgp: bool) -> Vec<Check> {
     let mut checks: Vec<Check> = Vec::new();
     for mut section in file.tables(problems, "check") {
         let Some(check) = check(&mut section, problems, None) else { continue };
         if checks.iter().any(|other| other.name == check.name) {
             let fault = Fault::new(format!("{} is used twice", check.name), "give each check its own name");
             section.report(problems, "name", fault);
-        }
-        let target = connects_to(&check.kind).filter(|(_, address)| vips.contains(&address.ip()));
-        if let Some((key, address)) = target {
-            let fault = Fault::new(
-                format!("{} is a VIP, so all other nodes would check its owner", address.ip()),
-                "use an address of this host, such as 127.0.0.1; for HTTP, set host to the site's name",
-            );
-            section.report(problems, key, fault);
         }
         section.report_unknown_keys(problems);
         checks.push(check);
@@ -65,16 +48,6 @@ pub(super) fn checks(
         file.report(problems, "check", fault);
     }
     checks
-}
-
-/// The address that the check connects to, with its key. `None`: the check does not connect to a configured address.
-fn connects_to(kind: &Kind) -> Option<(&'static str, SocketAddr)> {
-    match kind {
-        Kind::Http(http) => Some(("url", http.url.address)),
-        Kind::Nginx(nginx) => nginx.request.as_ref().map(|http| ("url", http.url.address)),
-        Kind::Tcp(address) | Kind::Udp(Udp { address, .. }) => Some(("address", *address)),
-        _ => None,
-    }
 }
 
 /// `server`: the real server that is checked, and the default for addresses. `None`: this host is checked.
@@ -159,7 +132,7 @@ fn kind_word(word: &str, kinds: &[&'static str]) -> Result<&'static str, Fault> 
     })
 }
 
-fn check_name(name: &str) -> Result<String, Fault> {
+pub(super) fn check_name(name: &str) -> Result<String, Fault> {
     let legal = |c: char| c.is_ascii_alphanumeric() || "-_. ".contains(c);
     let ok = (1..=MAX_CHECK_NAME).contains(&name.len()) && name.chars().all(legal) && name.trim() == name;
     ok.then(|| name.to_owned()).ok_or_else(|| {
@@ -338,15 +311,18 @@ pub(super) fn command_line(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
     })
 }
 
-/// A size in bytes: `64MiB`, `1GiB` or `100000`.
+/// A size in bytes: `64MiB`, `1GB` or `100000`. As in nginx, `64m` means `64MiB`.
 fn bytes(text: &str) -> Result<u64, Fault> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);
-    let factor: Option<u64> = match unit.trim() {
-        "" | "B" => Some(1),
-        "KiB" => Some(1 << 10),
-        "MiB" => Some(1 << 20),
-        "GiB" => Some(1 << 30),
+    let factor: Option<u64> = match unit.trim().to_ascii_lowercase().as_str() {
+        "" | "b" => Some(1),
+        "kb" => Some(1_000),
+        "mb" => Some(1_000_000),
+        "gb" => Some(1_000_000_000),
+        "k" | "kib" => Some(1 << 10),
+        "m" | "mib" => Some(1 << 20),
+        "g" | "gib" => Some(1 << 30),
         _ => None,
     };
     let size =
@@ -405,23 +381,34 @@ mod tests {
     }
 
     #[test]
+    fn check_of_a_vip_causes_a_warning() {
+        let advice = |check: &str| {
+            let node = "[node]\nname = 'n'\nlisten = '10.0.0.1'\ninterface = 'eth0'";
+            let text =
+                format!("{node}\n[[vip]]\naddresses = ['10.0.0.9/24']\n[[check]]\nname = 'c'\n{check}");
+            Config::parse(&text, Path::new("t.toml")).unwrap().advice()
+        };
+        for check in [
+            "kind = 'http'\nurl = 'http://10.0.0.9/'",
+            "kind = 'nginx'\nurl = 'http://10.0.0.9/'",
+            "kind = 'tcp'\naddress = '10.0.0.9:80'",
+            "kind = 'udp'\naddress = '10.0.0.9:53'",
+        ] {
+            let warnings = advice(check);
+            assert!(
+                warnings.len() == 1 && warnings[0].starts_with("check c: 10.0.0.9 is a VIP"),
+                "{warnings:?}"
+            );
+            assert_eq!(advice(&check.replace("10.0.0.9", "127.0.0.1")), [""; 0]);
+        }
+    }
+
+    #[test]
     fn mistakes_are_reported() {
         for (text, message) in [
             ("kind = 'ngnix'", "check.kind: unknown kind \"ngnix\"; write one of: nginx, http"),
             ("", "check.kind: missing"),
             ("kind = 'http'", "check.url: missing"),
-            (
-                "kind = 'http'\nurl = 'http://10.0.0.9/'\n[[vip]]\naddresses = ['10.0.0.9/24']\ninterface = 'eth0'",
-                "check.url: 10.0.0.9 is a VIP",
-            ),
-            (
-                "kind = 'tcp'\naddress = '10.0.0.9:80'\n[[vip]]\naddresses = ['10.0.0.9/24']\ninterface = 'eth0'",
-                "check.address: 10.0.0.9 is a VIP",
-            ),
-            (
-                "kind = 'nginx'\nurl = 'http://10.0.0.9/'\n[[vip]]\naddresses = ['10.0.0.9/24']\ninterface = 'eth0'",
-                "check.url: 10.0.0.9 is a VIP",
-            ),
             ("kind = 'tcp'\naddress = 'nginx:80'", "expected IP:PORT"),
             ("kind = 'tcp'\naddress = '10.0.0.1:1'\nurl = 'http://x'", "check.url: unknown key"),
             (
@@ -432,7 +419,7 @@ mod tests {
             ("kind = 'process'", "exactly one of program and command is required"),
             ("kind = 'process'\nprogram = 'x'\nquorum = 3\nquorum_max = 2", "3 is more than quorum_max"),
             ("kind = 'nginx'\nrestart_timeout = '3s'", "has no effect without restart"),
-            ("kind = 'nginx'\nmin_free = '64 MB'", "expected a size such as \"64MiB\""),
+            ("kind = 'nginx'\nmin_free = '64 blocks'", "expected a size such as \"64MiB\""),
             ("kind = 'http'\nurl = 'http://127.0.0.1/'\nca = '/ca.pem'", "has no effect without HTTPS"),
             (
                 "kind = 'script'\ncommand = ['/x']\nweight = 254",

@@ -2,7 +2,7 @@
 
 use super::check::{command_line, short_text};
 use super::section::{Section, boolean, text, texts};
-use super::{SECOND, absolute, optional_table, time, vip_name};
+use super::{SECOND, absolute, optional_table, time, values, vip_name};
 use crate::config::error::{Fault, Problems};
 use crate::config::hooks::{Deed, Fifo, Group, Hook, Mail, Notify, Program, Security, Webhook, Words};
 use std::time::Duration;
@@ -59,27 +59,52 @@ pub(super) fn hooks(
     problems: &mut Problems<'_>,
     vips: Option<&[String]>,
 ) -> Vec<Hook> {
-    let mut hooks: Vec<Hook> = Vec::new();
+    read_hooks(file, problems, vips, true)
+}
+
+/// Reports the mistakes in the hooks of the cluster settings. These may leave the URL to the nodes' files.
+pub(super) fn shared_hooks(settings: &mut Section<'_>, problems: &mut Problems<'_>) {
+    read_hooks(settings, problems, None, false);
+}
+
+fn read_hooks(
+    file: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    vips: Option<&[String]>,
+    needs_deed: bool,
+) -> Vec<Hook> {
+    let (mut hooks, mut names) = (Vec::new(), Vec::new());
     for mut s in file.tables(problems, "hook") {
-        let hook = hook(&mut s, problems, vips);
-        if let Some(hook) = hook {
-            if hooks.iter().any(|other| other.name == hook.name) {
-                let fault = Fault::new(format!("{} is used twice", hook.name), "give each hook its own name");
-                s.report(problems, "name", fault);
-            }
-            hooks.push(hook);
+        let name = s.require(problems, "name", "\"cloud\"", text(vip_name));
+        if let Some(name) = name.as_ref().filter(|name| names.contains(*name)) {
+            s.report(
+                problems,
+                "name",
+                Fault::new(format!("{name} is used twice"), "give each hook its own name"),
+            );
+        }
+        names.extend(name.clone());
+        hooks.extend(hook(&mut s, problems, name, vips));
+        if s.has("command") == s.has("webhook") && (needs_deed || s.has("command")) {
+            let remedy = "write command = [\"/usr/local/sbin/move-address\"] or webhook = \"https://…\"";
+            let fault = Fault::new("exactly one of command and webhook is required", remedy);
+            s.report(problems, "command", fault);
         }
         s.report_unknown_keys(problems);
     }
-    if hooks.len() > MAX_HOOKS {
-        let fault = Fault::new(format!("{} hooks", hooks.len()), format!("the maximum is {MAX_HOOKS}"));
+    if names.len() > MAX_HOOKS {
+        let fault = Fault::new(format!("{} hooks", names.len()), format!("the maximum is {MAX_HOOKS}"));
         file.report(problems, "hook", fault);
     }
     hooks
 }
 
-fn hook(s: &mut Section<'_>, problems: &mut Problems<'_>, known: Option<&[String]>) -> Option<Hook> {
-    let name = s.require(problems, "name", "\"cloud\"", text(vip_name));
+fn hook(
+    s: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    name: Option<String>,
+    known: Option<&[String]>,
+) -> Option<Hook> {
     let command = s.read(problems, "command", program);
     let webhook = s.read(problems, "webhook", text(webhook));
     let vips = s.read(
@@ -90,11 +115,6 @@ fn hook(s: &mut Section<'_>, problems: &mut Problems<'_>, known: Option<&[String
     let user = s.read(problems, "user", text(short_text));
     let timeout = s.read(problems, "timeout", time(Duration::from_millis(100)..=SECOND * 600));
     let reconcile = s.read(problems, "reconcile", time(SECOND..=DAY));
-    if s.has("command") == s.has("webhook") {
-        let remedy = "write command = [\"/usr/local/sbin/move-address\"] or webhook = \"https://…\"";
-        let fault = Fault::new("exactly one of command and webhook is required", remedy);
-        s.report(problems, "command", fault);
-    }
     if webhook.is_some() && user.is_some() {
         let fault = Fault::new("has no effect with webhook", "remove it, or write command = […]");
         s.report(problems, "user", fault);
@@ -141,7 +161,7 @@ fn program(value: &DeValue<'_>) -> Result<Words, Fault> {
     Err(Fault::expected("an absolute path for the program", &words[0]))
 }
 
-fn known_vip(vip: &str, known: &[String]) -> Result<String, Fault> {
+pub(in crate::config) fn known_vip(vip: &str, known: &[String]) -> Result<String, Fault> {
     let all: Vec<&str> = known.iter().map(String::as_str).collect();
     if all.contains(&vip) {
         return Ok(vip.to_owned());
@@ -156,12 +176,7 @@ fn known_vip(vip: &str, known: &[String]) -> Result<String, Fault> {
 /// `http://` or `https://`, with a host name or IP address.
 fn webhook(text: &str) -> Result<Webhook, Fault> {
     let fault = || Fault::expected("a URL such as https://HOST[:PORT]/PATH", text);
-    let (scheme, rest) = text.split_once("://").ok_or_else(fault)?;
-    let tls = match scheme {
-        "https" => true,
-        "http" => false,
-        _ => return Err(fault()),
-    };
+    let (tls, rest) = values::split_scheme(text).ok_or_else(fault)?;
     let at = rest.find(['/', '?']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(at);
     let (host, port) = split_port(authority).unwrap_or((authority, if tls { 443 } else { 80 }));

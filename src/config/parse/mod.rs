@@ -3,23 +3,26 @@
 mod check;
 pub(in crate::config) mod hmac;
 pub mod hooks;
+mod placement;
 mod routing;
 mod section;
 mod service;
-mod settled;
+pub(super) mod settled;
+pub(super) mod shared;
 mod track;
+#[cfg(test)]
+mod typed_tests;
 pub mod values;
 pub mod vrrp;
 
 use super::error::{ConfigError, Fault, Problems};
 use super::place::{self, checked_label};
-use super::{Address, Announce, Cluster, Config, Node, Vip, Web};
+use super::{Address, Announce, Cluster, Config, Node, Placement, Vip, Web, key};
 use crate::engine::time::Timers;
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{self, MAX_VIPS, MAX_VOTERS};
 use haclusterd_proto::settings::Settings;
-use haclusterd_proto::{Priority, Role, VipId};
-use ipnet::IpNet;
+use haclusterd_proto::{Level, Priority, Role, VipId};
 use section::{Section, boolean, kind, number, text, texts};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -51,23 +54,32 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
     let Some(root) = document(source, &mut problems) else { return problems.into_result(None) };
     let mut file = Section::new("", 0, Some(root.get_ref()));
     let node = node(&mut table(&mut file, &mut problems, "node"), &mut problems);
-    let own_cluster = file.has("cluster");
     let mut cluster = cluster(&mut table(&mut file, &mut problems, "cluster"), &mut problems);
     let mut seen = node.as_ref().map(Seen::new).unwrap_or_default();
     let mut vips = vips(&mut file, &mut problems, node.as_ref(), &mut seen);
-    let mut differs_from_settings = false;
+    let (mut shared_tables, mut withheld) = (DeTable::new(), Vec::new());
     if let Some((settings, node)) = settings.zip(node.as_ref()) {
-        let shared = settled::read(settings, node, &vips)?;
-        differs_from_settings =
-            shared.lacks_own_vip || own_cluster && cluster.as_ref() != Some(&shared.cluster);
+        let shared = settled::read(settings, node, &vips, &super::programs_beside(path))?;
         (cluster, vips, seen) = (Some(shared.cluster), shared.vips, shared.seen);
+        (shared_tables, withheld) = (shared.tables, shared.withheld);
     }
     let routers = vrrp::routers(&mut file, &mut problems, node.as_ref(), &mut seen);
-    let all = vips.iter().chain(routers.iter().map(|router| &router.vip));
-    let vip_addresses: Vec<IpAddr> = all.flat_map(Vip::all).map(Address::ip).collect();
     let is_member = node.as_ref().is_some_and(|node| node.role == Role::Member);
     let needs_bgp = is_member && vips.iter().any(|vip| vip.announce == Announce::Bgp);
-    let checks = check::checks(&mut file, &mut problems, &vip_addresses, needs_bgp);
+    let (merged, lacks) = shared::merge(root.get_ref(), &shared_tables, !is_member);
+    let mut merged = Section::new("", 0, Some(&merged));
+    for name in shared::TABLES {
+        file.value(name);
+    }
+    if let Some(old) = file.value("nginx") {
+        let remedy = "write [[check]] with kind = \"nginx\" instead";
+        problems.add(old.span().start, "nginx", Fault::new("no longer supported", remedy));
+    }
+    let checks = check::checks(&mut merged, &mut problems, needs_bgp);
+    // A check of the cluster settings may be left out on this node.
+    let shared_checks =
+        settings.filter(|_| !seen.tracked.is_empty()).map(|settings| shared::checks_of(&settings.text));
+    seen.tracked.retain(|(_, name)| !shared_checks.iter().flatten().any(|(shared, _)| shared == name));
     track::report_unknown(&mut problems, &seen.tracked, &checks);
     let groups = hooks::groups(&mut file, &mut problems);
     let fifo = hooks::fifo(&mut file, &mut problems);
@@ -75,8 +87,8 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
         vips.iter().chain(routers.iter().map(|r| &r.vip)).map(|vip| vip.name.clone()).collect();
     // The cluster settings may add a VIP later that a hook already names.
     let names = settings.is_none().then_some(names.as_slice());
-    let hooks = hooks::hooks(&mut file, &mut problems, names);
-    let mail = hooks::mail(&mut file, &mut problems);
+    let hooks = hooks::hooks(&mut merged, &mut problems, names);
+    let mail = hooks::mail(&mut merged, &mut problems);
     let services = service::services(&mut file, &mut problems, &vips).into();
     let ipvs = service::ipvs(&mut file, &mut problems);
     let web = web(&mut file, &mut problems);
@@ -95,7 +107,8 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
         mail,
         web,
         settings: settings.map_or(0, |settings| settings.version),
-        differs_from_settings,
+        lacks,
+        withheld,
         later: None,
     });
     problems.into_result(config)
@@ -150,6 +163,17 @@ fn table<'a>(file: &mut Section<'a>, problems: &mut Problems<'_>, name: &'static
 fn node(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Node> {
     let name = section.require(problems, "name", "\"lb1\"", text(values::name));
     let listen = section.require(problems, "listen", "\"10.0.0.11:7946\"", text(values::node_address));
+    let second_listen = section.read(problems, "second_listen", text(values::node_address));
+    if let Some((first, second)) = listen.zip(second_listen)
+        && first.ip() == second.ip()
+    {
+        let remedy = "use this host's address on another network, or remove the key";
+        section.report(
+            problems,
+            "second_listen",
+            Fault::new(format!("{} is also node.listen", first.ip()), remedy),
+        );
+    }
     let role = section.read(problems, "role", text(values::role)).unwrap_or(Role::Member);
     let priority = section.read(problems, "priority", number(values::priority)).unwrap_or(Priority::DEFAULT);
     let interface = section.read(problems, "interface", text(values::interface));
@@ -163,19 +187,32 @@ fn node(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Node> 
         .read(problems, "cloud_token_file", text(absolute))
         .unwrap_or_else(|| "/etc/haclusterd/cloud-token".into());
     section.report_unknown_keys(problems);
-    Some(Node { name: name?, listen: listen?, role, priority, interface, seeds, realtime, cloud_token_file })
+    Some(Node {
+        name: name?,
+        listen: listen?,
+        second_listen,
+        role,
+        priority,
+        interface,
+        seeds,
+        realtime,
+        cloud_token_file,
+    })
 }
 
 fn cluster(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Cluster> {
-    let voters_max = section.read(problems, "voters_max", number(odd_voters)).unwrap_or(3);
-    let strict_pair = section.read(problems, "on_minority", text(hold_or_release)).unwrap_or(false);
-    let release_if_all_failed = section.read(problems, "all_failed", text(hold_or_release)).unwrap_or(false);
-    let profile = section.read(problems, "profile", text(profile));
-    let advert = section.read(problems, "advert_interval", time(Duration::from_millis(5)..=SECOND * 10));
-    let lease = section.read(problems, "lease", time(Duration::from_millis(50)..=SECOND * 60));
-    let gateway = section.read(problems, "gateway", text(ip));
-    let strict_health = section.read(problems, "strict_health", boolean).unwrap_or(true);
-    let managed_from = section.read(problems, "managed_from", texts(values::name)).unwrap_or_default();
+    let voters_max = section.read(problems, key::VOTERS_MAX, number(odd_voters)).unwrap_or(3);
+    let strict_pair = section.read(problems, key::ON_MINORITY, text(hold_or_release)).unwrap_or(false);
+    let release_if_all_failed =
+        section.read(problems, key::ALL_FAILED, text(hold_or_release)).unwrap_or(false);
+    let profile = section.read(problems, key::PROFILE, text(profile));
+    let advert = section.read(problems, key::ADVERT_INTERVAL, time(Duration::from_millis(5)..=SECOND * 10));
+    let lease =
+        section.read(problems, key::LEASE, time(Duration::from_millis(50)..=crate::engine::time::MAX_LEASE));
+    let gateway = section.read(problems, key::GATEWAY, text(ip));
+    let strict_health = section.read(problems, key::STRICT_HEALTH, boolean).unwrap_or(true);
+    let managed_from = section.read(problems, key::MANAGED_FROM, texts(values::name)).unwrap_or_default();
+    let level = section.read(problems, key::LEVEL, number(level)).unwrap_or_default();
     let timers = timers(section, problems, profile, advert, lease);
     section.report_unknown_keys(problems);
     Some(Cluster {
@@ -186,6 +223,7 @@ fn cluster(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Clu
         strict_health,
         release_if_all_failed,
         managed_from,
+        level,
     })
 }
 
@@ -205,14 +243,14 @@ fn timers(
         (Some(_), _, _) => {
             let remedy = "keep either the profile or the other two";
             let fault = Fault::new("conflicts with advert_interval and lease", remedy);
-            section.report(problems, "profile", fault);
+            section.report(problems, key::PROFILE, fault);
             return lan;
         }
         (None, _, _) => {
             let remedy = "set both, or only profile";
             section.report(
                 problems,
-                "lease",
+                key::LEASE,
                 Fault::new("must be set together with advert_interval", remedy),
             );
             return lan;
@@ -222,7 +260,7 @@ fn timers(
     if timers.lease < min {
         let remedy =
             format!("write at least {MIN_ADVERTS_PER_LEASE} times advert_interval: {}", values::show(min));
-        section.report(problems, "lease", Fault::new("too short", remedy));
+        section.report(problems, key::LEASE, Fault::new("too short", remedy));
     }
     timers
 }
@@ -235,13 +273,23 @@ fn vips(
 ) -> Vec<Vip> {
     let mut vips = Vec::new();
     for mut section in file.tables(problems, "vip") {
-        let finish = section.read(problems, "finish", time(Duration::ZERO..=SECOND * 86_400));
+        let finish = section.read(problems, key::FINISH, time(Duration::ZERO..=SECOND * 86_400));
         let vip = vip(&mut section, problems, node, seen, false, Vec::new());
         let balance = service::balance(&mut section, problems, vip.as_ref(), &vips);
         // The next owner could not forward packets through a router.
         let is_routed = vip.as_ref().is_some_and(|vip| vip.announce.is_routed());
-        let finish = if is_routed { Duration::ZERO } else { finish.unwrap_or(DEFAULT_FINISH) };
-        vips.extend(vip.map(|vip| Vip { finish, balance, ..vip }));
+        let placement = placement::read(&mut section, problems);
+        // Clients must not go on writing to a former primary.
+        let default_finish = if placement.role.is_some() { Duration::ZERO } else { DEFAULT_FINISH };
+        let finish = if is_routed { Duration::ZERO } else { finish.unwrap_or(default_finish) };
+        let priority = section.read(problems, "priority", number(values::priority));
+        if priority.is_some() && seen.in_cluster_settings {
+            let remedy =
+                "write prefer = [\"NODE\", …] here, or priority into the [[vip]] of that node's file";
+            section.report(problems, "priority", Fault::new("belongs to one node", remedy));
+        }
+        let find_interface = section.read(problems, key::FIND_INTERFACE, boolean).unwrap_or(false);
+        vips.extend(vip.map(|vip| Vip { finish, balance, placement, priority, find_interface, ..vip }));
         section.report_unknown_keys(problems);
     }
     if vips.len() > MAX_VIPS {
@@ -280,14 +328,17 @@ fn vips(
 struct Seen {
     /// The node's own address.
     listen: Option<IpAddr>,
+    second_listen: Option<IpAddr>,
     /// Each address, with the name of its VIP.
     addresses: BTreeMap<IpAddr, String>,
     /// Names of VIPs and virtual routers.
     names: Vec<String>,
     /// What makes each route or rule unique, with the name of its VIP.
     routing: BTreeMap<String, String>,
+    /// True while the cluster settings are read, and false for the file.
+    in_cluster_settings: bool,
     /// While the cluster settings are read: the addresses of those VIPs whose interface is in the file.
-    with_interface: BTreeSet<BTreeSet<IpNet>>,
+    with_interface: BTreeSet<IpAddr>,
     /// Checks that virtual routers track: offset in the text, and name.
     tracked: Vec<(usize, String)>,
     /// All `[[vip]]`. Filled before any `[[vrrp]]` is read: a virtual router may have the addresses of a VIP while the VIP
@@ -297,7 +348,8 @@ struct Seen {
 
 impl Seen {
     fn new(node: &Node) -> Seen {
-        Seen { listen: Some(node.listen.ip()), ..Seen::default() }
+        let second_listen = node.second_listen.map(|second| second.ip());
+        Seen { listen: Some(node.listen.ip()), second_listen, ..Seen::default() }
     }
 }
 
@@ -311,8 +363,8 @@ fn vip(
     is_router: bool,
     mut excluded: Vec<Address>,
 ) -> Option<Vip> {
-    let mut addresses = match section.has("addresses") || excluded.is_empty() {
-        true => section.require(problems, "addresses", "[\"10.0.0.100/24\"]", texts(place::address)),
+    let mut addresses = match section.has(key::ADDRESSES) || excluded.is_empty() {
+        true => section.require(problems, key::ADDRESSES, "[\"10.0.0.100/24\"]", texts(place::address)),
         false => Some(Vec::new()),
     };
     // A virtual router may have none, if its notify programs move an address.
@@ -320,7 +372,7 @@ fn vip(
     if !is_router {
         let faults =
             addresses.iter().flatten().filter_map(|address| values::not_a_network(address.net).err());
-        faults.for_each(|fault| section.report(problems, "addresses", fault));
+        faults.for_each(|fault| section.report(problems, key::ADDRESSES, fault));
     }
     let nets = |all: &[Address]| all.iter().map(|address| address.net).collect::<Vec<_>>();
     let own_nets = addresses.as_deref().map(nets);
@@ -328,7 +380,7 @@ fn vip(
     let is_also_vip = seen.vips.iter().any(|vip| Some(nets(&vip.addresses)) == own_nets);
     let first = addresses.iter().flatten().chain(&excluded).next();
     let first = first.map(|first| format!("{}{}", first.ip(), if is_also_vip { "-vrrp" } else { "" }));
-    let name = section.read(problems, "name", text(vip_name)).or(first).unwrap_or_default();
+    let name = section.read(problems, key::NAME, text(vip_name)).or(first).unwrap_or_default();
     let own = section.read(problems, "interface", text(values::interface));
     let announce = if is_router {
         Announce::Arp
@@ -339,29 +391,28 @@ fn vip(
     let own = if announce.is_routed() { Some("lo".to_owned()) } else { own };
     let interface = own.or_else(|| node.and_then(|node| node.interface.clone()));
     let label = section.read(problems, "label", text(checked_label));
-    for (key, all) in [("addresses", addresses.as_mut()), ("excluded", Some(&mut excluded))] {
+    for (key, all) in [(key::ADDRESSES, addresses.as_mut()), ("excluded", Some(&mut excluded))] {
         let result = all.map_or(Ok(()), |all| place::set_labels(all, label.as_ref()));
         result.unwrap_or_else(|fault| section.report(problems, key, fault));
     }
-    let preempt = section.read(problems, "preempt", boolean).unwrap_or(true);
+    let preempt = section.read(problems, key::PREEMPT, boolean).unwrap_or(true);
     let preempt_delay =
-        section.read(problems, "preempt_delay", time(Duration::ZERO..=SECOND * 1000)).unwrap_or_default();
-    let own_refresh = section.read(problems, "announce_refresh", time(Duration::ZERO..=SECOND * 3600));
+        section.read(problems, key::PREEMPT_DELAY, time(Duration::ZERO..=SECOND * 1000)).unwrap_or_default();
+    let own_refresh = section.read(problems, key::ANNOUNCE_REFRESH, time(Duration::ZERO..=SECOND * 3600));
     let announce_refresh = own_refresh.unwrap_or(if is_router { Duration::ZERO } else { SECOND * 30 });
     let notify = hooks::notify(section, problems);
     let member = node.is_none_or(|node| node.role == Role::Member);
-    let is_in_file =
-        addresses.as_deref().is_some_and(|all| seen.with_interface.contains(&settled::nets(all)));
+    let is_in_file = addresses.iter().flatten().any(|address| seen.with_interface.contains(&address.ip()));
     if interface.is_none() && member && !is_in_file {
         let remedy = "write interface = \"eth0\" here or in [node]";
         section.report(problems, "interface", Fault::new("missing", remedy));
     }
-    if section.has("addresses") && addresses.is_none() {
+    if section.has(key::ADDRESSES) && addresses.is_none() {
         let fault = Fault::new("no valid address", "write addresses = [\"10.0.0.100/24\"]");
-        section.report(problems, "addresses", fault);
+        section.report(problems, key::ADDRESSES, fault);
     }
     for address in addresses.iter().flatten().filter(|_| !is_also_vip) {
-        report_repeated_address(section, problems, seen, ("addresses", address.ip()), &name);
+        report_repeated_address(section, problems, seen, (key::ADDRESSES, address.ip()), &name);
     }
     for address in &excluded {
         report_repeated_address(section, problems, seen, ("excluded", address.ip()), &name);
@@ -369,13 +420,13 @@ fn vip(
     if name.is_empty() && addresses.is_some() {
         section.report(
             problems,
-            "name",
+            key::NAME,
             Fault::new("missing", "write name = \"VI_1\", as there is no address"),
         );
     }
     if seen.names.contains(&name) {
         let fault = Fault::new(format!("{name} is used twice"), "give each VIP its own name");
-        section.report(problems, "name", fault);
+        section.report(problems, key::NAME, fault);
     }
     seen.names.push(name.clone());
     let addresses = addresses?;
@@ -387,6 +438,8 @@ fn vip(
         routes: Vec::new(),
         rules: Vec::new(),
         interface,
+        has_own_interface: section.has("interface"),
+        find_interface: false,
         virtual_mac: None,
         preempt,
         preempt_delay,
@@ -394,6 +447,8 @@ fn vip(
         finish: Duration::ZERO,
         balance: Vec::new(),
         announce,
+        placement: Placement::default(),
+        priority: None,
         notify,
     };
     routing::read(section, problems, seen, &mut vip, is_also_vip);
@@ -402,18 +457,18 @@ fn vip(
 
 /// Reads `cloud` and `announce`.
 fn announce(section: &mut Section<'_>, problems: &mut Problems<'_>, addresses: &[Address]) -> Announce {
-    let cloud = section.read(problems, "cloud", text(Announce::parse_cloud));
+    let cloud = section.read(problems, key::CLOUD, text(Announce::parse_cloud));
     let bgp = section
-        .read(problems, "announce", text(Announce::parse))
+        .read(problems, key::ANNOUNCE, text(Announce::parse))
         .filter(|announce| *announce == Announce::Bgp);
     if bgp.is_some() && cloud.is_some_and(Announce::is_routed) {
-        section.report(problems, "announce", Fault::new("conflicts with cloud", "remove one of the two"));
+        section.report(problems, key::ANNOUNCE, Fault::new("conflicts with cloud", "remove one of the two"));
     }
     let announce = bgp.or(cloud).unwrap_or_default();
     if announce.is_routed() && addresses.iter().any(|address| address.interface.is_some()) {
         let fault =
             Fault::new("a VIP that a cloud or BGP moves is always on lo", "write the addresses without dev");
-        section.report(problems, "addresses", fault);
+        section.report(problems, key::ADDRESSES, fault);
     }
     announce
 }
@@ -432,9 +487,11 @@ fn report_repeated_address(
     (key, ip): (&str, IpAddr),
     name: &str,
 ) {
-    if seen.listen == Some(ip) {
-        let remedy = "use an address that no host has as its own";
-        section.report(problems, key, Fault::new(format!("{ip} is also node.listen"), remedy));
+    for (own_key, own) in [("listen", seen.listen), ("second_listen", seen.second_listen)] {
+        if own == Some(ip) {
+            let remedy = "use an address that no host has as its own";
+            section.report(problems, key, Fault::new(format!("{ip} is also node.{own_key}"), remedy));
+        }
     }
     if let Some(other) = seen.addresses.insert(ip, name.to_owned()) {
         let what = format!("{ip} is already in the VIP {other}");
@@ -456,6 +513,12 @@ fn within(text: &str, range: RangeInclusive<i32>) -> Result<i32, Fault> {
 fn odd_voters(text: &str) -> Result<usize, Fault> {
     let number = text.parse::<usize>().ok().filter(|n| n % 2 == 1 && *n <= MAX_VOTERS);
     number.ok_or_else(|| Fault::expected("1, 3, 5 or 7", text))
+}
+
+fn level(text: &str) -> Result<Level, Fault> {
+    let level = text.parse().ok().map(Level).filter(|level| *level == Level::RECOVERIES);
+    // Releases of level 1 could not read `level = 1`.
+    level.ok_or_else(|| Fault::expected("2, or no such key for level 1", text))
 }
 
 /// True for `release`.
@@ -517,6 +580,22 @@ mod tests {
             "h.toml:6: cluster.voters_max: expected 1, 3, 5 or 7, got 4",
         ] {
             assert!(all.contains(part), "{part} is not in\n{all}");
+        }
+    }
+
+    #[test]
+    fn second_address_is_neither_the_first_one_nor_a_vip() {
+        for (second, message) in [
+            ("10.0.0.1:7000", "h.toml:4: node.second_listen: 10.0.0.1 is also node.listen; use this host's"),
+            ("0.0.0.0", "h.toml:4: node.second_listen: 0.0.0.0 is not the address of one host; write"),
+            ("eth1", "h.toml:4: node.second_listen: expected an address such as"),
+            ("10.1.0.9", "h.toml:7: vip.addresses: 10.1.0.9 is also node.second_listen; use"),
+        ] {
+            let all = errors(&format!(
+                "[node]\nname = 'a'\nlisten = '10.0.0.1'\nsecond_listen = '{second}'\ninterface = 'eth0'\n\
+                 [[vip]]\naddresses = ['10.1.0.9']"
+            ));
+            assert!(all.contains(message), "{all}");
         }
     }
 

@@ -3,7 +3,7 @@
 use super::section::{Section, texts};
 use super::{Seen, Vip};
 use crate::config::error::{Fault, Problems};
-use crate::config::routing;
+use crate::config::{key, routing};
 
 /// Maximum number of routes of a VIP, and of rules. The kernel needs some microseconds for each, and the addresses are
 /// announced only afterwards.
@@ -22,16 +22,16 @@ pub(super) fn read(
     let ipv6 = vip.is_ipv6() && vip.ips().all(|ip| ip.is_ipv6());
     let route = |text: &str| routing::route(text, ipv6).map_err(|problem| fault(text, &problem, "route"));
     let rule = |text: &str| routing::rule(text, ipv6).map_err(|problem| fault(text, &problem, "rule"));
-    vip.routes = section.read(problems, "routes", texts(route)).unwrap_or_default();
-    vip.rules = section.read(problems, "rules", texts(rule)).unwrap_or_default();
-    for (key, count) in [("routes", vip.routes.len()), ("rules", vip.rules.len())] {
+    vip.routes = section.read(problems, key::ROUTES, texts(route)).unwrap_or_default();
+    vip.rules = section.read(problems, key::RULES, texts(rule)).unwrap_or_default();
+    for (key, count) in [(key::ROUTES, vip.routes.len()), (key::RULES, vip.rules.len())] {
         if count > MAX_ENTRIES {
             let fault = Fault::new(format!("{count} {key}"), format!("the maximum is {MAX_ENTRIES}"));
             section.report(problems, key, fault);
         }
     }
-    let routes = vip.routes.iter().map(|route| ("routes", &route.text, format!("{:?}", route.key())));
-    let rules = vip.rules.iter().map(|rule| ("rules", &rule.text, rule.key()));
+    let routes = vip.routes.iter().map(|route| (key::ROUTES, &route.text, format!("{:?}", route.key())));
+    let rules = vip.rules.iter().map(|rule| (key::RULES, &rule.text, rule.key()));
     for (key, text, unique) in routes.chain(rules).filter(|_| !is_also_vip) {
         if let Some(other) = seen.routing.insert(unique, vip.name.clone()) {
             let what = format!("{text:?} conflicts with the {key} of {other}");

@@ -1,8 +1,24 @@
 //! One table of the file. It remembers which keys were read, so that it can report the others as unknown.
 
+use super::values::as_typed;
 use crate::config::error::{Fault, Problems};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+
+/// keepalived's keys, each with the key that has the same meaning here.
+const KEEPALIVED_KEYS: [(&str, &str); 8] = [
+    ("virtual_ipaddress", "addresses"),
+    ("virtual_routes", "routes"),
+    ("virtual_rules", "rules"),
+    ("virtual_router_id", "vrid"),
+    ("advert_int", "advert_interval"),
+    ("track_script", "checks"),
+    ("auth_pass", "password"),
+    ("script", "command"),
+];
+/// Keys that are true by default, and the beginnings with which people write their opposites.
+const SWITCHES: [&str; 5] = ["preempt", "realtime", "strict_health", "nonlocal_bind", "accept"];
+const NEGATIONS: [&str; 7] = ["no_", "no", "non_", "non", "not_", "dont_", "disable_"];
 
 #[derive(Clone)]
 pub(super) struct Section<'a> {
@@ -105,11 +121,30 @@ impl<'a> Section<'a> {
             if self.known.contains(&word) {
                 continue;
             }
-            let remedy = match keepalived_conf::nearest(word, &self.known) {
-                Some(near) => format!("did you mean {near}?"),
-                None => format!("remove it, or use one of: {}", self.known.join(", ")),
-            };
-            problems.add(key.span().start, self.path(word), Fault::new("unknown key", remedy));
+            problems.add(key.span().start, self.path(word), Fault::new("unknown key", self.remedy(word)));
+        }
+    }
+
+    /// What to write instead of an unknown key.
+    fn remedy(&self, word: &str) -> String {
+        let word = word.to_ascii_lowercase().replace('-', "_");
+        let own_word = KEEPALIVED_KEYS.iter().find(|(theirs, _)| *theirs == word).map(|(_, own)| own);
+        if let Some(own) = own_word.filter(|own| self.known.contains(own)) {
+            return format!("this is keepalived's word; write {own}");
+        }
+        if let Some(near) = self.known.iter().find(|known| **known == word) {
+            return format!("did you mean {near}?");
+        }
+        // The nearest key would have the opposite meaning.
+        for rest in NEGATIONS.iter().filter_map(|prefix| word.strip_prefix(prefix)) {
+            if let Some(key) = SWITCHES.iter().find(|key| rest.starts_with(**key) && self.known.contains(key))
+            {
+                return format!("to turn {key} off, write {key} = false");
+            }
+        }
+        match keepalived_conf::nearest(&word, &self.known) {
+            Some(near) => format!("did you mean {near}?"),
+            None => format!("remove it, or use one of: {}", self.known.join(", ")),
         }
     }
 
@@ -126,7 +161,7 @@ impl<'a> Section<'a> {
 /// Parses a text.
 pub(super) fn text<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
     move |value| match value {
-        DeValue::String(text) => parse(text),
+        DeValue::String(text) => as_typed(text, &parse),
         other => Err(wrong_type("a text in quotes", other)),
     }
 }
@@ -160,7 +195,7 @@ pub(super) fn texts<T>(
     parse: impl Fn(&str) -> Result<T, Fault>,
 ) -> impl Fn(&DeValue<'_>) -> Result<Vec<T>, Fault> {
     move |value| match value {
-        DeValue::String(one) => Ok(vec![parse(one)?]),
+        DeValue::String(one) => Ok(vec![as_typed(one, &parse)?]),
         DeValue::Array(all) => all.iter().map(|one| text(&parse)(one.get_ref())).collect(),
         other => Err(wrong_type("a list of texts: [\"…\", \"…\"]", other)),
     }

@@ -6,7 +6,7 @@ use super::section::{Section, boolean, number, text, texts};
 use super::{SECOND, optional_table, time, values, vip_name, within};
 use crate::config::error::{Fault, Problems};
 use crate::config::service::{Ipvs, Scheduling, Server, Service, UpDown};
-use crate::config::{Check, Vip};
+use crate::config::{Check, Vip, key};
 use crate::engine::pool::{Quorum, Share};
 use haclusterd_proto::member::MAX_BALANCED_VIPS;
 use haclusterd_proto::service::{Forwarding, Protocol, Target};
@@ -75,7 +75,7 @@ pub(super) fn balance(
     vip: Option<&Vip>,
     earlier: &[Vip],
 ) -> Vec<u16> {
-    let ports = s.read(problems, "balance", |value| match value {
+    let ports = s.read(problems, key::BALANCE, |value| match value {
         DeValue::Array(all) if all.len() <= MAX_BALANCED_PORTS => {
             all.iter().map(|port| count(1..=65_535)(port.get_ref())).collect::<Result<BTreeSet<u16>, _>>()
         }
@@ -89,13 +89,13 @@ pub(super) fn balance(
         let what = "needs a VIP whose addresses are all on one network interface";
         s.report(
             problems,
-            "balance",
+            key::BALANCE,
             Fault::new(what, "write the addresses without dev, and do not use lo, cloud or BGP"),
         );
     }
     if earlier.iter().filter(|vip| !vip.balance.is_empty()).count() == MAX_BALANCED_VIPS {
         let what = format!("at most {MAX_BALANCED_VIPS} VIPs can be balanced");
-        s.report(problems, "balance", Fault::new(what, "put several addresses into one VIP"));
+        s.report(problems, key::BALANCE, Fault::new(what, "put several addresses into one VIP"));
     }
     ports.into_iter().collect()
 }

@@ -1,62 +1,146 @@
-//! Reads the cluster settings, which replace the file's own `[cluster]` and `[[vip]]`.
+//! Reads the cluster settings for one node.
 
-use super::{Problems, Section, Seen, cluster, document, table, vips};
-use crate::config::{Address, Cluster, ConfigError, Node, Vip};
+use super::{Problems, Section, Seen, check, cluster, document, hooks, shared, table, vips};
+use crate::config::hooks::Notify;
+use crate::config::{Address, Cluster, ConfigError, Fault, Node, Vip};
 use haclusterd_proto::settings::Settings;
-use ipnet::IpNet;
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use haclusterd_proto::{Priority, Role, VipId};
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use toml::de::DeTable;
 
-pub(super) struct ClusterSettings {
+/// Tables that only a node's own file can have.
+const HOST_TABLES: [&str; 7] = ["node", "web", "vrrp", "group", "notify", "service", "ipvs"];
+
+pub(super) struct ClusterSettings<'t> {
     pub cluster: Cluster,
     pub vips: Vec<Vip>,
     pub seen: Seen,
-    /// The file has a VIP that the cluster settings do not have.
-    pub lacks_own_vip: bool,
+    /// All tables, with this node's address and the paths of the programs filled in.
+    pub tables: DeTable<'t>,
+    /// See [`crate::config::Config::withheld`].
+    pub withheld: Vec<(VipId, Notify)>,
 }
 
-/// Parses the cluster settings for this node. `own` are the VIPs of its file: they still set the interfaces, labels and
-/// notifications on this host.
-pub(super) fn read(settings: &Settings, node: &Node, own: &[Vip]) -> Result<ClusterSettings, ConfigError> {
+/// Parses the cluster settings for this node. `own` are the VIPs of its file: they set the interfaces, labels, priorities
+/// and notifications on this host. `programs`: the directory of the programs that the settings may name.
+pub(super) fn read<'t>(
+    settings: &'t Settings,
+    node: &Node,
+    own: &[Vip],
+    programs: &Path,
+) -> Result<ClusterSettings<'t>, ConfigError> {
     // Stands in the place of a file name in messages.
     let path = PathBuf::from(format!("cluster settings (version {})", settings.version));
     let mut problems = Problems::new(&settings.text, &path);
     let Some(root) = document(&settings.text, &mut problems) else { return problems.into_result(None) };
-    let mut file = Section::new("", 0, Some(root.get_ref()));
+    let mut tables = root.into_inner();
+    shared::restrict(&mut tables, &mut problems, node.listen.ip(), programs);
+    for name in HOST_TABLES {
+        if let Some(table) = tables.remove(name) {
+            problems.add(
+                table.span().start,
+                name,
+                Fault::new("belongs to one host", "write it into that node's file"),
+            );
+        }
+    }
+    if problems.exist() {
+        return problems.into_result(None);
+    }
+    let mut file = Section::new("", 0, Some(&tables));
     let cluster = cluster(&mut table(&mut file, &mut problems, "cluster"), &mut problems);
     let node = Node { interface: node.interface.clone().or_else(|| only_interface(own)), ..node.clone() };
-    let with_interface = own
-        .iter()
-        .filter(|vip| vip.interface.is_some() && !vip.announce.is_routed())
-        .map(|vip| nets(&vip.addresses));
-    let mut seen = Seen { with_interface: with_interface.collect(), ..Seen::new(&node) };
+    let with_interface =
+        own.iter().filter(|vip| vip.interface.is_some() && !vip.announce.is_routed()).flat_map(Vip::ips);
+    let mut seen =
+        Seen { in_cluster_settings: true, with_interface: with_interface.collect(), ..Seen::new(&node) };
     let mut vips = vips(&mut file, &mut problems, Some(&node), &mut seen);
+    // Only to report mistakes with their lines. The values are read once the node's file is merged with them.
+    check::checks(&mut file, &mut problems, false);
+    hooks::shared_hooks(&mut file, &mut problems);
+    hooks::mail(&mut file, &mut problems);
     file.report_unknown_keys(&mut problems);
-    let same_vip =
-        |vip: &Vip, all: &[Vip]| all.iter().position(|other| nets(&other.addresses) == nets(&vip.addresses));
-    let lacks_own_vip = own.iter().any(|vip| same_vip(vip, &vips).is_none());
-    for vip in &mut vips {
-        if let Some(at) = same_vip(vip, own) {
-            keep_local_keys(vip, &own[at]);
+    let mut withheld = Vec::new();
+    for (at, vip) in counterparts(&vips, own).into_iter().zip(&mut vips) {
+        let alert = Notify { alert: vip.notify.alert, ..Notify::default() };
+        let notify = Notify { alert: false, ..std::mem::replace(&mut vip.notify, alert) };
+        vip.has_own_interface = false;
+        match at {
+            Some(at) => keep_local_keys(vip, &own[at]),
+            None if notify != Notify::default() => withheld.push((vip.id, notify)),
+            None => {}
         }
     }
     seen.vips.clone_from(&vips);
     seen.with_interface.clear();
-    problems.into_result(cluster.map(|cluster| ClusterSettings { cluster, vips, seen, lacks_own_vip }))
+    seen.in_cluster_settings = false;
+    problems.into_result(cluster.map(|cluster| ClusterSettings { cluster, vips, seen, tables, withheld }))
+}
+
+/// A node that fits all settings: no VIP can have its address, and a witness needs no interface.
+fn any_node() -> Node {
+    Node {
+        name: String::new(),
+        listen: (Ipv4Addr::UNSPECIFIED, 0).into(),
+        second_listen: None,
+        role: Role::Witness,
+        priority: Priority::DEFAULT,
+        interface: None,
+        seeds: Vec::new(),
+        realtime: false,
+        cloud_token_file: PathBuf::new(),
+    }
+}
+
+/// Returns true if this release understands the cluster settings. They may still not fit a node's own file.
+#[must_use]
+pub fn is_readable(settings: &Settings) -> bool {
+    read(settings, &any_node(), &[], Path::new("/")).is_ok()
+}
+
+/// Parses only `[cluster]` and `[[vip]]` of a file or of the cluster settings. `path` only appears in messages.
+///
+/// # Errors
+/// If these tables have mistakes.
+pub fn cluster_and_vips(text: &str, path: &Path) -> Result<(Cluster, Vec<Vip>), ConfigError> {
+    let mut problems = Problems::new(text, path);
+    let Some(root) = document(text, &mut problems) else { return problems.into_result(None) };
+    let mut file = Section::new("", 0, Some(root.get_ref()));
+    let cluster = cluster(&mut table(&mut file, &mut problems, "cluster"), &mut problems);
+    let vips = vips(&mut file, &mut problems, Some(&any_node()), &mut Seen::default());
+    problems.into_result(cluster.map(|cluster| (cluster, vips)))
 }
 
 /// Copies what each node's file sets for its own host.
 fn keep_local_keys(vip: &mut Vip, own: &Vip) {
     if !vip.announce.is_routed() && !own.announce.is_routed() {
-        vip.interface.clone_from(&own.interface);
-        vip.addresses.clone_from(&own.addresses);
+        if own.has_own_interface {
+            vip.interface.clone_from(&own.interface);
+            vip.has_own_interface = true;
+        }
+        for address in &mut vip.addresses {
+            if let Some(own) = own.addresses.iter().find(|own| own.ip() == address.ip() && own.is_placed()) {
+                *address = Address { net: address.net, ..own.clone() };
+            }
+        }
     }
-    vip.notify.clone_from(&own.notify);
+    vip.priority = own.priority;
+    vip.notify = Notify { alert: vip.notify.alert || own.notify.alert, ..own.notify.clone() };
 }
 
-/// What identifies a VIP in both the file and the cluster settings.
-pub(super) fn nets(addresses: &[Address]) -> BTreeSet<IpNet> {
-    addresses.iter().map(|address| address.net).collect()
+/// For each VIP of the cluster settings, the position of the file's VIP that has one of its addresses. If the settings
+/// have changed them all, the name counts.
+#[must_use]
+pub fn counterparts(vips: &[Vip], own: &[Vip]) -> Vec<Option<usize>> {
+    let by_ip: BTreeMap<_, usize> =
+        own.iter().enumerate().flat_map(|(at, vip)| vip.ips().map(move |ip| (ip, at))).collect();
+    let found: Vec<Option<usize>> =
+        vips.iter().map(|vip| vip.ips().find_map(|ip| by_ip.get(&ip).copied())).collect();
+    let by_name =
+        |vip: &Vip| own.iter().position(|own| own.name == vip.name).filter(|at| !found.contains(&Some(*at)));
+    vips.iter().zip(&found).map(|(vip, at)| at.or_else(|| by_name(vip))).collect()
 }
 
 /// The interface that all VIPs of the file name, if it is the same. It replaces a missing `node.interface`.
@@ -91,8 +175,28 @@ mod tests {
         let [web] = config.vips.as_slice() else { panic!("{:?}", config.vips) };
         assert_eq!((web.name.as_str(), web.interface.as_deref(), web.preempt), ("web", Some("eth7"), true));
         assert!(web.notify.master.is_some());
-        assert!(config.advice().iter().any(|advice| advice.contains("version 7")), "10.0.0.8 is not served");
-        assert!(parse("", "[[vip]]\naddresses = ['10.0.0.9']").unwrap().advice().is_empty());
+    }
+
+    #[test]
+    fn interface_and_alert_of_the_settings_count_although_the_file_has_the_vip() {
+        let vip = "[[vip]]\naddresses = ['10.0.0.9']\n";
+        let config = parse(vip, &format!("{vip}interface = 'eth1'\nsmtp_alert = true")).unwrap();
+        assert_eq!((config.vips[0].interface.as_deref(), config.vips[0].notify.alert), (Some("eth1"), true));
+    }
+
+    #[test]
+    fn keys_of_this_host_stay_when_the_settings_change_the_addresses() {
+        let file = "[[vip]]\nname = 'web'\naddresses = ['10.0.0.9/24']\ninterface = 'eth1'\npriority = 7";
+        for keys in ["addresses = ['10.0.0.9/25', 'fd00::9']", "name = 'web'\naddresses = ['10.0.0.8']"] {
+            let vip = &parse(file, &format!("[[vip]]\n{keys}")).unwrap().vips[0];
+            assert_eq!((vip.interface.as_deref(), vip.priority), (Some("eth1"), Some(Priority(7))));
+        }
+    }
+
+    #[test]
+    fn notify_programs_of_the_settings_are_withheld() {
+        let config = parse("", "[[vip]]\naddresses = ['10.0.0.9']\nnotify_master = ['/bin/sh']").unwrap();
+        assert_eq!((&config.vips[0].notify, config.withheld.len()), (&Notify::default(), 1));
     }
 
     #[test]
@@ -129,7 +233,7 @@ mod tests {
     #[test]
     fn hook_may_name_a_vip_that_the_cluster_settings_lack() {
         let hook = "[[hook]]\nname = 'a'\ncommand = ['/bin/true']\nvips = ['later']\n";
-        assert!(parse(hook, "").is_ok());
+        assert!(parse(hook, "").unwrap().advice()[0].contains("no VIP is named later"));
         assert!(Config::parse(&format!("{NODE}{hook}"), Path::new("h.toml")).is_err());
     }
 }

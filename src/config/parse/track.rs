@@ -1,4 +1,4 @@
-//! `track`: the checks that change the priority of a virtual router.
+//! `track` and `checks`: the checks that count for a virtual router or a VIP.
 
 use super::section::{boolean, kind, number};
 use super::within;
@@ -8,13 +8,19 @@ use crate::engine::health::Track;
 use haclusterd_proto::member::MAX_CHECKS;
 use toml::de::DeValue;
 
-const FORM: &str = "write track = [\"NAME\", { check = \"NAME\", weight = -20, reverse = true }]";
+/// A mistake in the value of `key`, with an example as the remedy.
+fn fault(key: &str, what: impl Into<String>) -> Fault {
+    Fault::new(
+        what,
+        format!("write {key} = [\"NAME\", {{ check = \"NAME\", weight = -20, reverse = true }}]"),
+    )
+}
 
-pub(super) fn list(value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
+pub(super) fn list(key: &str, value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
     let DeValue::Array(all) = value else {
-        return Err(Fault::new(format!("expected a list, got {}", kind(value)), FORM));
+        return Err(fault(key, format!("expected a list, got {}", kind(value))));
     };
-    let tracks: Vec<Track> = all.iter().map(|one| entry(one.get_ref())).collect::<Result<_, _>>()?;
+    let tracks: Vec<Track> = all.iter().map(|one| entry(key, one.get_ref())).collect::<Result<_, _>>()?;
     let is_repeated = |at: usize| tracks[..at].iter().any(|other| other.check == tracks[at].check);
     match (0..tracks.len()).find(|at| is_repeated(*at)) {
         Some(at) => Err(Fault::new(format!("{} is listed twice", tracks[at].check), "remove one")),
@@ -25,27 +31,27 @@ pub(super) fn list(value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
     }
 }
 
-fn entry(value: &DeValue<'_>) -> Result<Track, Fault> {
+pub(super) fn entry(key: &str, value: &DeValue<'_>) -> Result<Track, Fault> {
     let mut track = Track { check: String::new(), weight: None, reverse: None };
     match value {
         DeValue::String(name) => track.check = name.to_string(),
         DeValue::Table(table) => {
-            for (key, value) in table {
-                match (key.get_ref().as_ref(), value.get_ref()) {
+            for (inner, value) in table {
+                match (inner.get_ref().as_ref(), value.get_ref()) {
                     ("check", DeValue::String(name)) => track.check = name.to_string(),
                     ("weight", value) => {
                         let weight = number(|text| within(text, -254..=254))(value)?;
                         track.weight = i16::try_from(weight).ok();
                     }
                     ("reverse", value) => track.reverse = Some(boolean(value)?),
-                    (key, _) => return Err(Fault::new(format!("unknown or invalid key {key}"), FORM)),
+                    (inner, _) => return Err(fault(key, format!("unknown or invalid key {inner}"))),
                 }
             }
         }
-        other => return Err(Fault::new(format!("expected the name of a check, got {}", kind(other)), FORM)),
+        other => return Err(fault(key, format!("expected the name of a check, got {}", kind(other)))),
     }
     if track.check.is_empty() {
-        return Err(Fault::new("an entry names no check", FORM));
+        return Err(fault(key, "an entry names no check"));
     }
     Ok(track)
 }

@@ -12,6 +12,23 @@ use std::time::Duration;
 const MAX_INTERFACE: usize = 15;
 const HOST_ADDRESS: &str = "a unicast address that a host can have";
 
+/// Parses a value. If that fails, tries it without surrounding spaces, and then in lower case: `500MS`, `HTTP`.
+///
+/// # Errors
+/// The error for the text as it was written.
+pub fn as_typed<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Result<T, E> {
+    parse(text).or_else(|error| {
+        parse(text.trim()).or_else(|_| parse(&text.trim().to_ascii_lowercase())).map_err(|_| error)
+    })
+}
+
+/// Whether a URL has the scheme `https`, and the text after `://`. `None`: it has neither `http` nor `https`.
+pub(super) fn split_scheme(text: &str) -> Option<(bool, &str)> {
+    let (scheme, rest) = text.split_once("://")?;
+    let tls = scheme.eq_ignore_ascii_case("https");
+    (tls || scheme.eq_ignore_ascii_case("http")).then_some((tls, rest))
+}
+
 pub fn name(text: &str) -> Result<String, Fault> {
     let remedy = "use 1 to 63 letters a-z and digits, with hyphens only in between, for example lb1";
     units::check_name(text)
@@ -98,13 +115,11 @@ pub(in crate::config) fn show(span: Duration) -> String {
 /// look like a failed nginx.
 pub fn url(text: &str) -> Result<Url, Fault> {
     let fault = |remedy: &str| Fault::new(format!("{text:?} cannot be checked"), remedy.to_owned());
-    let plain = text.strip_prefix("http://").map(|rest| (rest, 80, false));
-    let secure = || text.strip_prefix("https://").map(|rest| (rest, 443, true));
-    let (rest, port, tls) = plain
-        .or_else(secure)
-        .ok_or_else(|| fault("write http://IP[:PORT]/PATH or https://IP[:PORT]/PATH"))?;
+    let (tls, rest) =
+        split_scheme(text).ok_or_else(|| fault("write http://IP[:PORT]/PATH or https://IP[:PORT]/PATH"))?;
+    let port = if tls { 443 } else { 80 };
     let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let numeric = match host.strip_prefix("localhost") {
+    let numeric = match host.to_ascii_lowercase().strip_prefix("localhost") {
         Some(port) => format!("127.0.0.1{port}"),
         None => host.to_owned(),
     };

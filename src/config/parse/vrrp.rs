@@ -3,7 +3,7 @@
 use super::section::{Section, boolean, number, text, texts};
 use super::{MAX_NODE_ADDRESSES, SECOND, Seen, ip, time, track, values, vip_name, within};
 use crate::config::error::{Fault, Problems};
-use crate::config::{Address, Node, Vip, VirtualMac, Vrrp, place};
+use crate::config::{Address, Node, Vip, VirtualMac, Vrrp, key, place};
 use crate::engine::routers::UnicastPeer;
 use crate::engine::vrrp::{ADDRESS_OWNER, Version};
 use haclusterd_proto::VipId;
@@ -95,13 +95,13 @@ fn check_same_vip(section: &Section<'_>, problems: &mut Problems<'_>, seen: &See
     if vip.id != router.vip.id {
         let what = format!("some, but not all, are in the VIP {}", vip.name);
         let remedy = "write the same addresses in both, with one [[vip]] for each address family";
-        return section.report(problems, "addresses", Fault::new(what, remedy));
+        return section.report(problems, key::ADDRESSES, Fault::new(what, remedy));
     }
     let differences = [
         ("interface", vip.interface != router.vip.interface),
-        ("addresses", vip.addresses != router.vip.addresses),
-        ("routes", vip.routes != router.vip.routes),
-        ("rules", vip.rules != router.vip.rules),
+        (key::ADDRESSES, vip.addresses != router.vip.addresses),
+        (key::ROUTES, vip.routes != router.vip.routes),
+        (key::RULES, vip.rules != router.vip.rules),
         ("excluded", !router.vip.excluded.is_empty()),
         ("virtual_mac", router.vip.virtual_mac.is_some()),
     ];
@@ -155,7 +155,7 @@ fn router(
     let pseudo_header = s.read(problems, "checksum_pseudo_header", boolean).unwrap_or(true);
     let accept = s.read(problems, "accept", boolean).unwrap_or(true);
     let group = s.read(problems, "group", text(vip_name));
-    let track = s.read(problems, "track", track::list);
+    let track = s.read(problems, "track", |value| track::list("track", value));
     seen.tracked.extend(track.iter().flatten().map(|track| (s.position("track"), track.check.clone())));
     let has_virtual_mac = s.read(problems, "virtual_mac", boolean).unwrap_or(false);
     let mac_interface = s.read(problems, "virtual_mac_interface", text(values::interface));
@@ -264,7 +264,7 @@ fn check_combinations(s: &Section<'_>, problems: &mut Problems<'_>, router: &Vrr
         report("source", "wrong address family", remedy);
     }
     if !preempt_delay.is_zero() && !preempt {
-        report("preempt_delay", "has no effect with preempt = false", "remove one of the two");
+        report(key::PREEMPT_DELAY, "has no effect with preempt = false", "remove one of the two");
     }
 }
 

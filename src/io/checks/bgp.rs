@@ -2,7 +2,7 @@
 //! if no router accepts it. The kernel knows this, so the check works with every BGP daemon.
 
 use crate::engine::health::Outcome;
-use crate::io::sockets::SocketId;
+use crate::io::sys::sockets::SocketId;
 use haclusterd_proto::cluster::Connection;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
 use crate::config::{Check, Gateway, Method};
 use crate::engine::health::Outcome;
-use crate::io::neighbor;
+use crate::io::sys::neighbor;
 use haclusterd_proto::checksum::Sum;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{self, Read};

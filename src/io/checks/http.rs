@@ -3,8 +3,8 @@
 use super::tls;
 use crate::config::{Check, Http};
 use crate::engine::health::Outcome;
-use crate::io::clock;
-use crate::io::http::exchange;
+use crate::io::sys::clock;
+use crate::io::sys::http::exchange;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use http_body_util::{BodyExt, Empty};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::Interval;
+use tokio::time::{Instant, Interval, timeout_at};
 
 /// Number of bytes that are read of the response's body.
 const MAX_BODY: usize = 64 * 1024;
@@ -38,6 +38,10 @@ impl super::Checker for Checker {
         schedule.tick().await;
         match self.client.ask(self.timeout).await {
             Ok(answer) => answer.outcome,
+            // A proxy whose service is gone accepts a connection and closes it.
+            Err(failure) if failure.connected && failure.kind != FailureKind::Closed => {
+                Outcome::BadPage(failure.text)
+            }
             Err(failure) => Outcome::Fail(failure.text),
         }
     }
@@ -63,6 +67,8 @@ pub(super) struct Answer {
 pub(super) struct Failure {
     pub kind: FailureKind,
     pub text: String,
+    /// The server's host has accepted the connection.
+    pub connected: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,17 +93,22 @@ impl Client {
     /// Sends a request and checks the answer. The text of a failure starts with the URL.
     pub async fn ask(&self, timeout: Duration) -> Result<Answer, Failure> {
         let timed_out = || Failure::new(FailureKind::TimedOut, timeout_reason("answer", timeout));
-        let result = tokio::time::timeout(timeout, self.connect()).await.unwrap_or_else(|_| Err(timed_out()));
+        let deadline = Instant::now() + timeout;
+        let result = match timeout_at(deadline, TcpStream::connect(self.http.url.address)).await {
+            Ok(Ok(stream)) => {
+                timeout_at(deadline, self.ask_over(stream)).await.unwrap_or_else(|_| Err(timed_out()))
+            }
+            Ok(Err(error)) => Err(Failure::new(kind_of(&error), connect_error(&error)).before_connecting()),
+            Err(_) => Err(timed_out().before_connecting()),
+        };
         result.map_err(|failure| Failure {
             text: format!("{}: {}", self.http.url.text, failure.text),
             ..failure
         })
     }
 
-    /// Connects, with TLS if the URL asks for it, and sends the request.
-    async fn connect(&self) -> Result<Answer, Failure> {
-        let stream = TcpStream::connect(self.http.url.address).await;
-        let stream = stream.map_err(|error| Failure::new(kind_of(&error), connect_error(&error)))?;
+    /// Sends the request, with TLS if the URL asks for it.
+    async fn ask_over(&self, stream: TcpStream) -> Result<Answer, Failure> {
         if !self.http.url.tls {
             return self.exchange(stream, None).await;
         }
@@ -167,7 +178,12 @@ impl Client {
 
 impl Failure {
     pub fn new(kind: FailureKind, text: impl Into<String>) -> Failure {
-        Failure { kind, text: text.into() }
+        Failure { kind, text: text.into(), connected: true }
+    }
+
+    /// Marks a failure to connect.
+    pub fn before_connecting(self) -> Failure {
+        Failure { connected: false, ..self }
     }
 }
 

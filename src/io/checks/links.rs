@@ -1,7 +1,7 @@
 //! Follows the kernel's notifications about this host's network interfaces and addresses, for checks that need them.
 
-use crate::io::neighbor;
-use crate::io::netlink::{Event, Kernel};
+use crate::io::sys::neighbor;
+use crate::io::sys::netlink::{Event, Kernel};
 use haclusterd_proto::MacAddr;
 use ipnet::IpNet;
 use std::collections::btree_map::Entry;
@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Number of ARP probes that [`vicinity`] sends.
+/// Number of ARP probes that [`in_use`] sends.
 const PROBES: usize = 3;
 /// How long it waits for an answer to each.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The interfaces of this host, always up to date.
 pub(super) struct Links {
@@ -82,15 +82,6 @@ impl Links {
     }
 }
 
-/// What this host can find out about an address that an operator wants to use as a VIP.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Vicinity {
-    /// This host has the address, or another host answers for it.
-    pub in_use: bool,
-    /// This host has an address in the same subnet.
-    pub near: bool,
-}
-
 /// Asks which other hosts have these addresses, and collects their MAC addresses for this time. Addresses outside this host's networks are
 /// left out.
 pub async fn answering_hosts(
@@ -117,25 +108,26 @@ pub async fn answering_hosts(
     Ok(found)
 }
 
-/// Finds out whether an address is in use. `interface`: the one on which the VIP will be.
-pub async fn vicinity(addr: IpAddr, interface: &str) -> Result<Vicinity, String> {
+/// Those of these addresses that this host has, or for which another host on the interface answers.
+pub async fn in_use(addrs: BTreeSet<IpAddr>, interface: &str) -> Result<BTreeSet<IpAddr>, String> {
     let links = Links::watch().await?;
-    let (own, near) = {
-        let nets = &links.state.borrow().nets;
-        let near = nets.iter().any(|(_, net)| net.contains(&addr) && net.prefix_len() < net.max_prefix_len());
-        (nets.iter().any(|(_, net)| net.addr() == addr), near)
-    };
-    if own {
-        return Ok(Vicinity { in_use: true, near });
-    }
-    let (index, mac) = links.interface_for(addr, Some(interface))?;
-    let mut in_use = false;
+    let Some(first) = addrs.first() else { return Ok(addrs) };
+    let (index, mac) = links.interface_for(*first, Some(interface))?;
+    let (sender, claims) = std::sync::mpsc::channel();
+    let ears = Arc::new(move |claim: neighbor::Claim| _ = sender.send(claim));
+    let socket =
+        neighbor::Neighbor::open(index, mac, addrs.clone(), ears).map_err(|error| error.to_string())?;
     // Several probes, because packets can get lost.
     for _ in 0..PROBES {
-        let answers = neighbor::answers(index, mac, addr, ANSWER_TIMEOUT).await;
-        in_use = in_use || answers.map_err(|error| error.to_string())?;
+        for addr in &addrs {
+            socket.probe(*addr).map_err(|error| error.to_string())?;
+        }
+        tokio::time::sleep(ANSWER_TIMEOUT).await;
     }
-    Ok(Vicinity { in_use, near })
+    let others =
+        claims.try_iter().filter(|claim| claim.kind != neighbor::ClaimKind::Probe).map(|claim| claim.addr);
+    let own: Vec<IpAddr> = links.state.borrow().nets.iter().map(|(_, net)| net.addr()).collect();
+    Ok(others.chain(own).filter(|addr| addrs.contains(addr)).collect())
 }
 
 impl State {

@@ -5,13 +5,12 @@
 //! * `worker`: a thread for calls that can hang. `tls`, `links`: certificates and network interfaces.
 
 mod bgp;
-pub(crate) mod conf;
 mod file;
 mod gateway;
 mod http;
 mod interface;
 mod links;
-mod nginx;
+pub(crate) mod nginx;
 mod process;
 mod script;
 mod tcp;
@@ -19,11 +18,11 @@ mod tls;
 mod udp;
 mod worker;
 
-pub use links::{Vicinity, answering_hosts, vicinity};
+pub use links::{answering_hosts, in_use};
 
 use crate::config::{Address, Check, Config, Kind, Vip};
 use crate::engine::health::{CheckConfig, Outcome};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -45,7 +44,14 @@ trait Checker: Send + 'static {
 /// The running checks. They end when this value is dropped.
 #[derive(Debug, Default)]
 pub struct Running {
-    tasks: Vec<(Check, JoinSet<()>)>,
+    checks: Vec<Started>,
+}
+
+#[derive(Debug)]
+struct Started {
+    check: Check,
+    shared: Arc<nginx::Shared>,
+    _tasks: JoinSet<()>,
 }
 
 /// Names of the parts of a check. The engine counts the results of each part separately.
@@ -86,22 +92,44 @@ impl Running {
     /// Must be called inside a tokio runtime.
     pub fn update(&mut self, config: &Config, report: &Report) {
         let vips: Arc<[IpAddr]> = config.all_vips().flat_map(Vip::all).map(Address::ip).collect();
-        let mut old = std::mem::take(&mut self.tasks);
+        let mut old = std::mem::take(&mut self.checks);
         for check in &config.checks {
-            let unchanged = old.iter().position(|(known, _)| known == check).map(|at| old.swap_remove(at));
-            self.tasks.push(unchanged.unwrap_or_else(|| (check.clone(), start(check, &vips, report))));
+            let unchanged = old.iter().position(|known| known.check == *check).map(|at| old.swap_remove(at));
+            self.checks.push(unchanged.unwrap_or_else(|| {
+                let shared = Arc::default();
+                Started { check: check.clone(), _tasks: start(check, &vips, &shared, report), shared }
+            }));
         }
+    }
+
+    /// Makes the checks forget the failures that they keep until an operator clears them.
+    pub fn clear_failures(&self) {
+        for started in &self.checks {
+            started.shared.clear_failures();
+        }
+    }
+
+    /// The addresses of the checked nginx at which a connection without data reaches no backend and is not logged.
+    /// They can be wildcards.
+    #[must_use]
+    pub fn nginx_endpoints(&self) -> Vec<SocketAddr> {
+        self.checks.iter().flat_map(|started| started.shared.endpoints()).collect()
     }
 }
 
 /// Starts a check. It ends when the returned tasks are dropped.
-pub(crate) fn start(check: &Check, vips: &Arc<[IpAddr]>, report: &Report) -> JoinSet<()> {
+pub(crate) fn start(
+    check: &Check,
+    vips: &Arc<[IpAddr]>,
+    shared: &Arc<nginx::Shared>,
+    report: &Report,
+) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let (name, report) = (check.name.clone(), report.clone());
     let report = move |part: &str, outcome| report(&name, part, outcome);
     match check.kind.clone() {
         Kind::Nginx(nginx) => {
-            tasks.spawn(nginx::watch(check.clone(), *nginx, vips.clone(), Arc::new(report)));
+            tasks.spawn(nginx::watch(check.clone(), *nginx, vips.clone(), shared.clone(), Arc::new(report)));
         }
         Kind::Http(http) => spawn(&mut tasks, check, http::Checker::new(check, http), report),
         Kind::Tcp(address) => spawn(&mut tasks, check, tcp::Checker::new(check, address), report),
@@ -129,7 +157,11 @@ fn spawn(
         let mut failures = 0;
         loop {
             let outcome = checker.next(&mut schedule).await;
-            failures = if matches!(outcome, Outcome::Fail(_)) { fall.min(failures + 1) } else { 0 };
+            failures = if matches!(outcome, Outcome::Fail(_) | Outcome::BadPage(_)) {
+                fall.min(failures + 1)
+            } else {
+                0
+            };
             if let Some(delay) = retry_delay.filter(|_| (1..fall).contains(&failures)) {
                 schedule.reset_after(delay);
             }

@@ -3,7 +3,7 @@
 use super::worker::BlockingWorker;
 use crate::config::{Check, Script};
 use crate::engine::health::Outcome;
-use crate::io::command::{self, Account, Invocation, RunResult};
+use crate::io::sys::command::{self, Account, Invocation, RunResult};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Interval;
@@ -37,7 +37,7 @@ impl super::Checker for Checker {
 fn run(script: &Script, timeout: Duration, result: &UnboundedSender<Outcome>) {
     let account = match Account::find(&script.user) {
         Ok(account) => account,
-        Err(reason) => return drop(result.send(Outcome::Fail(reason))),
+        Err(refusal) => return drop(result.send(Outcome::Fail(refusal.into()))),
     };
     let (reason, program) = match command::run(&Invocation::new(&script.command, Some(account), timeout)) {
         RunResult::Exited { status, .. } if status.success() => return drop(result.send(Outcome::Pass)),

@@ -17,7 +17,6 @@ const NEEDS: &str =
 pub(super) struct Azure {
     destination: IpNet,
     api: Client,
-    token: String,
     /// Path of this host's subscription, and the name of its resource group.
     subscription: String,
     group: String,
@@ -36,7 +35,6 @@ impl Azure {
         Ok(Azure {
             destination: ip.into(),
             api: Client::new("AZURE_API_URL", "https://management.azure.com")?,
-            token: String::new(),
             group: text_at(&host, "/compute/resourceGroupName")?,
             subscription,
             own_ip: text_at(&host, &format!("/network/interface/0/{family}/ipAddress/0/privateIpAddress"))?,
@@ -49,7 +47,7 @@ impl Azure {
     async fn list(&self, mut path: String) -> Result<Vec<Value>> {
         let mut found = Vec::new();
         for _ in 0..MAX_PAGES {
-            let page = self.api.send_json(&self.token, "GET", &path, Value::Null).await?.json(NEEDS)?;
+            let page = self.api.send_json("GET", &path, Value::Null).await?.json(NEEDS)?;
             found.extend(items(&page["value"]).cloned());
             let next = page["nextLink"]
                 .as_str()
@@ -81,12 +79,7 @@ impl Azure {
     async fn replace_route(&self, route: &str) -> Result<Value> {
         let properties = json!({ "addressPrefix": self.destination, "nextHopType": "VirtualAppliance", "nextHopIpAddress": self.own_ip });
         self.api
-            .send_json(
-                &self.token,
-                "PUT",
-                &format!("{route}?{NETWORK_VERSION}"),
-                json!({ "properties": properties }),
-            )
+            .send_json("PUT", &format!("{route}?{NETWORK_VERSION}"), json!({ "properties": properties }))
             .await?
             .json(NEEDS)
     }
@@ -100,7 +93,7 @@ impl Api for Azure {
         let answer = metadata(&format!("/metadata/identity/oauth2/token?{query}"), METADATA_HEADERS).await;
         let answer =
             answer.map_err(|error| format!("{error}; the virtual machine needs a managed identity"))?;
-        text_at(&parse(&answer)?, "/access_token").map(|token| self.token = token)
+        text_at(&parse(&answer)?, "/access_token").map(|token| self.api.token = token)
     }
 
     async fn locate(&mut self) -> Result<Location> {

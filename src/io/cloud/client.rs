@@ -4,7 +4,8 @@
 
 use super::Result;
 use crate::engine::cloud_calls::Call;
-use crate::io::{clock, http, locked};
+use crate::io::locked;
+use crate::io::sys::{clock, http};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -73,6 +74,8 @@ pub(super) async fn during<T>(
 /// A client for one server.
 pub(super) struct Client {
     url: Uri,
+    /// For [`Client::send_json`].
+    pub token: String,
     /// The server's address that last worked, so that a takeover does not wait for a name server.
     address: Mutex<Option<SocketAddr>>,
     idle: Mutex<Vec<Connection>>,
@@ -101,7 +104,7 @@ impl Client {
     pub fn of(text: &str) -> Result<Client> {
         let url = text.parse().ok().filter(|url: &Uri| matches!(url.scheme_str(), Some("http" | "https")));
         let url = url.ok_or_else(|| format!("expected a URL, got {text:?}"))?;
-        Ok(Client { url, address: Mutex::default(), idle: Mutex::default() })
+        Ok(Client { url, token: String::new(), address: Mutex::default(), idle: Mutex::default() })
     }
 
     /// The value of the header `host`.
@@ -151,8 +154,9 @@ impl Client {
     }
 
     /// Sends a request with a bearer token (RFC 6750) and JSON. `Value::Null`: without a body.
-    pub async fn send_json(&self, token: &str, method: &str, path: &str, body: Value) -> Result<Response> {
-        let headers = [("authorization", &*format!("Bearer {token}")), ("content-type", "application/json")];
+    pub async fn send_json(&self, method: &str, path: &str, body: Value) -> Result<Response> {
+        let bearer = format!("Bearer {}", self.token);
+        let headers = [("authorization", &*bearer), ("content-type", "application/json")];
         self.send(method, path, &headers, &if body.is_null() { String::new() } else { body.to_string() })
             .await
     }

@@ -16,7 +16,6 @@ pub(super) struct DigitalOcean {
     /// ID of this droplet.
     droplet: Value,
     token_file: PathBuf,
-    token: String,
 }
 
 impl DigitalOcean {
@@ -29,15 +28,12 @@ impl DigitalOcean {
             api: Client::new("DIGITALOCEAN_API_URL", "https://api.digitalocean.com")?,
             droplet: parse(&metadata("/metadata/v1/id", &[]).await?)?,
             token_file: token_file.into(),
-            token: String::new(),
         })
     }
 
     async fn request(&self, method: &str, path: &str, body: Value) -> Result<Value> {
-        let response = self
-            .api
-            .send_json(&self.token, method, &format!("/v2/reserved_ips/{}{path}", self.ip), body)
-            .await?;
+        let response =
+            self.api.send_json(method, &format!("/v2/reserved_ips/{}{path}", self.ip), body).await?;
         if response.status == StatusCode::NOT_FOUND {
             return Err(format!("{} is not a reserved IP of the token's team; create it there", self.ip));
         }
@@ -48,7 +44,7 @@ impl DigitalOcean {
 #[async_trait]
 impl Api for DigitalOcean {
     async fn authorize(&mut self) -> Result<()> {
-        read_token(&self.token_file).map(|token| self.token = token)
+        read_token(&self.token_file).map(|token| self.api.token = token)
     }
 
     async fn locate(&mut self) -> Result<Location> {
@@ -62,10 +58,8 @@ impl Api for DigitalOcean {
 
     /// The API has no way to test the permission to write. Without the one to read droplets, it does not say which one has the address.
     async fn test(&mut self) -> Result<()> {
-        let response = self
-            .api
-            .send_json(&self.token, "GET", &format!("/v2/droplets/{}", self.droplet), Value::Null)
-            .await?;
+        let response =
+            self.api.send_json("GET", &format!("/v2/droplets/{}", self.droplet), Value::Null).await?;
         response.check_access(NEEDS)
     }
 

@@ -27,7 +27,6 @@ pub(super) struct Google {
     destination: IpNet,
     api: Client,
     resource_manager: Client,
-    token: String,
     /// `projects/NUMBER` of the network. With a Shared VPC, it is not the instance's.
     project: String,
     /// `/global/networks/NAME`
@@ -58,7 +57,6 @@ impl Google {
             destination: ip.into(),
             api: Client::new("GOOGLE_API_URL", "https://compute.googleapis.com")?,
             resource_manager: Client::new("GOOGLE_API_URL", "https://cloudresourcemanager.googleapis.com")?,
-            token: String::new(),
             project: project.into(),
             network: format!("/global/networks/{network}"),
             instance: format!("projects/{own_project}/zones/{zone}/instances/{name}"),
@@ -67,7 +65,7 @@ impl Google {
     }
 
     async fn get(&self, path: &str) -> Result<Value> {
-        self.api.send_json(&self.token, "GET", &format!("/compute/v1/{path}"), Value::Null).await?.json(NEEDS)
+        self.api.send_json("GET", &format!("/compute/v1/{path}"), Value::Null).await?.json(NEEDS)
     }
 
     /// The names of the routes to the VIP: those to this instance, and those to other ones.
@@ -93,7 +91,7 @@ impl Google {
     /// Begins to add or delete a route, and returns the operation. `unneeded`: the status if that was done before.
     async fn change(&self, method: &str, path: String, body: Value, unneeded: StatusCode) -> Result<Value> {
         let path = format!("/compute/v1/{}/global/routes{path}", self.project);
-        let response = self.api.send_json(&self.token, method, &path, body).await?;
+        let response = self.api.send_json(method, &path, body).await?;
         if response.status == unneeded { Ok(json!({ "status": "DONE" })) } else { response.json(NEEDS) }
     }
 
@@ -118,7 +116,9 @@ impl Api for Google {
     async fn authorize(&mut self) -> Result<()> {
         let answer = metadata("instance/service-accounts/default/token").await;
         let answer = answer.map_err(|error| format!("{error}; the instance needs a service account"))?;
-        text_at(&parse(&answer)?, "/access_token").map(|token| self.token = token)
+        self.api.token = text_at(&parse(&answer)?, "/access_token")?;
+        self.resource_manager.token.clone_from(&self.api.token);
+        Ok(())
     }
 
     async fn locate(&mut self) -> Result<Location> {
@@ -132,10 +132,8 @@ impl Api for Google {
             return Err("the instance needs the access scope cloud-platform".into());
         }
         let path = format!("/v1/{}:testIamPermissions", self.project);
-        let response = self
-            .resource_manager
-            .send_json(&self.token, "POST", &path, json!({ "permissions": PERMISSIONS }))
-            .await;
+        let response =
+            self.resource_manager.send_json("POST", &path, json!({ "permissions": PERMISSIONS })).await;
         if let Ok(granted) = response.and_then(|response| response.json(NEEDS))
             && let Some(missing) =
                 PERMISSIONS.iter().find(|needed| items(&granted["permissions"]).all(|one| one != **needed))

@@ -16,7 +16,6 @@ pub(super) struct Hetzner {
     /// ID of this server.
     server: Value,
     token_file: PathBuf,
-    token: String,
     /// The token that was found to have the permission to write. That cannot change.
     tested_token: Option<String>,
     /// Path of the floating IP. Empty: not known yet.
@@ -30,7 +29,6 @@ impl Hetzner {
             api: Client::new("HCLOUD_ENDPOINT", "https://api.hetzner.cloud/v1")?,
             server: parse(&metadata("/hetzner/v1/metadata/instance-id", &[]).await?)?,
             token_file: token_file.into(),
-            token: String::new(),
             tested_token: None,
             path: String::new(),
         })
@@ -40,7 +38,7 @@ impl Hetzner {
 #[async_trait]
 impl Api for Hetzner {
     async fn authorize(&mut self) -> Result<()> {
-        read_token(&self.token_file).map(|token| self.token = token)
+        read_token(&self.token_file).map(|token| self.api.token = token)
     }
 
     async fn locate(&mut self) -> Result<Location> {
@@ -50,7 +48,7 @@ impl Api for Hetzner {
         };
         for page in 1..=MAX_PAGES {
             let path = format!("/floating_ips?per_page=50&page={page}");
-            let list = self.api.send_json(&self.token, "GET", &path, Value::Null).await?.json(NEEDS)?;
+            let list = self.api.send_json("GET", &path, Value::Null).await?.json(NEEDS)?;
             if let Some(found) =
                 items(&list["floating_ips"]).find(|item| item["ip"].as_str().is_some_and(has_ip))
             {
@@ -65,11 +63,11 @@ impl Api for Hetzner {
     }
 
     async fn test(&mut self) -> Result<()> {
-        if self.tested_token.as_ref() != Some(&self.token) {
+        if self.tested_token.as_ref() != Some(&self.api.token) {
             // An update without any field changes nothing, but needs the permission to write.
-            let response = self.api.send_json(&self.token, "PUT", &self.path, json!({})).await?;
+            let response = self.api.send_json("PUT", &self.path, json!({})).await?;
             response.check_access(NEEDS)?;
-            self.tested_token = response.status.is_success().then(|| self.token.clone());
+            self.tested_token = response.status.is_success().then(|| self.api.token.clone());
         }
         Ok(())
     }
@@ -79,10 +77,6 @@ impl Api for Hetzner {
             self.locate().await?;
         }
         let path = format!("{}/actions/assign", self.path);
-        self.api
-            .send_json(&self.token, "POST", &path, json!({ "server": self.server }))
-            .await?
-            .json(NEEDS)
-            .map(drop)
+        self.api.send_json("POST", &path, json!({ "server": self.server })).await?.json(NEEDS).map(drop)
     }
 }

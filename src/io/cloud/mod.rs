@@ -13,10 +13,10 @@ mod oracle;
 
 pub use detect::{detect, missing};
 
-use super::executor::Inputs;
 use crate::config::Config;
 use crate::engine::Input;
 use crate::engine::cloud_calls::{Call, CallResult, Location, Purpose};
+use crate::io::Inputs;
 use async_trait::async_trait;
 use futures::future::join_all;
 use haclusterd_proto::VipId;

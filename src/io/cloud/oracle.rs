@@ -5,7 +5,7 @@
 use super::client::{self, Client, Response, form, items, parse, text_at};
 use super::{Api, Location, Result, here_if};
 use crate::engine::time::Instant;
-use crate::io::clock;
+use crate::io::sys::clock;
 use async_trait::async_trait;
 use data_encoding::BASE64;
 use hyper::StatusCode;

@@ -1,9 +1,10 @@
 //! Adds addresses to the sets of the fence's table, removes them, and reads how long they stay.
 
-use super::rules;
+use super::MAX_JIFFY;
+use super::rules::{self, NFTA_DATA_VALUE, NFTA_LIST_ELEM, add_value};
 use super::socket::{Refusal, Socket};
 use super::table::{self, ALIVE, Family, NAME, Set};
-use super::wire::{self, Batch, Bytes, NLM_F_CREATE};
+use super::wire::{self, Batch, Bytes, NLM_F_CREATE, address_bytes};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,12 +17,10 @@ pub const NFT_MSG_DELSETELEM: u8 = 14;
 const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;
 const NFTA_SET_ELEM_LIST_SET: u16 = 2;
 const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
-const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_SET_ELEM_KEY: u16 = 1;
 const NFTA_SET_ELEM_DATA: u16 = 2;
 const NFTA_SET_ELEM_TIMEOUT: u16 = 4;
 const NFTA_SET_ELEM_EXPIRATION: u16 = 5;
-const NFTA_DATA_VALUE: u16 = 1;
 
 /// An attribute can have 64 KiB, and an address takes up to 44 bytes of it.
 const MAX_ADDRESSES_PER_MESSAGE: usize = 1024;
@@ -53,7 +52,7 @@ fn add_messages(
         let of_family: Vec<_> = elements.clone().filter(|(addr, _)| Family::of(*addr) == family).collect();
         for part in of_family.chunks(MAX_ADDRESSES_PER_MESSAGE) {
             add_message(batch, kind, (NAME, set.name(family)), |list| {
-                part.iter().for_each(|(addr, timeout)| add_address(list, *addr, *timeout));
+                part.iter().for_each(|(addr, timeout)| add_element(list, &address_bytes(*addr), *timeout));
             });
         }
     }
@@ -85,33 +84,21 @@ pub fn add_message(batch: &mut Batch, kind: u8, set: (&str, &str), fill: impl Fn
     });
 }
 
-fn add_address(list: &mut Bytes, addr: IpAddr, timeout: Option<Duration>) {
-    match addr {
-        IpAddr::V4(addr) => add_element(list, &addr.octets(), timeout),
-        IpAddr::V6(addr) => add_element(list, &addr.octets(), timeout),
-    }
-}
-
 fn add_element(list: &mut Bytes, key: &[u8], timeout: Option<Duration>) {
     list.nest(NFTA_LIST_ELEM, |element| {
         if let Some(timeout) = timeout {
+            assert!(timeout >= MAX_JIFFY, "H3: an element with a timeout of {timeout:?} could stay forever");
             element.long(NFTA_SET_ELEM_TIMEOUT, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
         }
-        element.nest(NFTA_SET_ELEM_KEY, |value| {
-            value.bytes(NFTA_DATA_VALUE, key);
-        });
+        add_value(element, NFTA_SET_ELEM_KEY, key);
     });
 }
 
 /// Adds an element of a map.
 pub fn add_pair(list: &mut Bytes, key: &[u8], value: &[u8]) {
     list.nest(NFTA_LIST_ELEM, |element| {
-        element.nest(NFTA_SET_ELEM_KEY, |data| {
-            data.bytes(NFTA_DATA_VALUE, key);
-        });
-        element.nest(NFTA_SET_ELEM_DATA, |data| {
-            data.bytes(NFTA_DATA_VALUE, value);
-        });
+        add_value(element, NFTA_SET_ELEM_KEY, key);
+        add_value(element, NFTA_SET_ELEM_DATA, value);
     });
 }
 
@@ -129,6 +116,7 @@ pub fn open_addresses(socket: &mut Socket) -> Result<Option<Vec<(IpAddr, Duratio
         let (Some(leases), Some(mut kept), Some(finishing)) = (leases?, kept?, finishing?) else {
             return Ok(None);
         };
+        // The table of an earlier release can have an address in both sets. It does not pass then.
         let finishing: BTreeSet<_> = finishing.into_iter().map(|(key, _)| key).collect();
         kept.retain(|(key, _)| !finishing.contains(key));
         open.extend(leases.iter().filter_map(|(key, remaining)| Some((address(key)?, (*remaining)?))));

@@ -6,8 +6,7 @@ use super::wire::{Batch, Bytes, NLM_F_CREATE};
 use super::{FenceError, present, rules, socket};
 
 /// Where these tables receive packets: behind the fence's chains.
-pub const INGRESS: Hook =
-    Hook { name: "ingress", number: 0, priority: -900, step: INGRESS_STEP, fields: &[] };
+pub const INGRESS: Hook = Hook { name: "ingress", number: 0, priority: -900, step: INGRESS_STEP };
 
 /// A rule for the packets of one interface: the interface's index, and a function that writes the rule's expressions.
 pub type Rule<'a> = (u32, Box<dyn Fn(&mut Bytes) + 'a>);
@@ -16,7 +15,7 @@ pub type Rule<'a> = (u32, Box<dyn Fn(&mut Bytes) + 'a>);
 /// are left out. Without rules, the table is only removed.
 pub fn replace(name: &str, hook: &Hook, all: &[Rule<'_>]) -> Result<(), FenceError> {
     let mut socket = socket()?;
-    let mut batch = socket.batch(None);
+    let mut batch = Batch::begin(None);
     remove(&mut batch, name);
     if !all.is_empty() {
         new_table(&mut batch, name);

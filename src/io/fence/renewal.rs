@@ -9,8 +9,8 @@
 //! [`super::table::ALIVE`] and drops the frame. The kernel reports the drop to the sender, which proves that the rule
 //! exists. A rule has a fixed timeout, so there is one rule for each of several timeouts.
 
-use super::LOOPBACK;
-use crate::io::neighbor::link_address;
+use super::{LOOPBACK, rules};
+use crate::io::sys::neighbor::link_address;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const STEPS_PER_LEASE: u32 = 32;
 /// Added to the number of a rule that extends the time for finishing connections.
 const FINISH_BIT: u8 = 0x80;
 
-/// What a renewal frame extends.
+/// An end that several addresses share, and that a renewal frame extends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewal {
     /// The common end of the addresses that this host serves.
@@ -35,6 +35,14 @@ pub enum Renewal {
 }
 
 impl Renewal {
+    /// The elements of [`super::table::ALIVE`] that time out at this end.
+    pub fn keys(self) -> &'static [u16] {
+        match self {
+            Renewal::Common => &rules::ETHERTYPES,
+            Renewal::Finish => &[rules::FINISH_KEY],
+        }
+    }
+
     /// The first byte of the frame for the rule with this number.
     pub fn frame(self, number: u8) -> u8 {
         match self {
@@ -73,14 +81,15 @@ impl Renewals {
         (0..FINISH_BIT).zip(self.timeouts.iter().copied())
     }
 
-    /// The number of the rule with the longest timeout up to `remaining`. `None`: even that is more than 10% shorter.
-    pub fn rule_for(&self, remaining: Duration) -> Option<u8> {
-        let (number, timeout) = self.timeouts().find(|(_, timeout)| *timeout <= remaining)?;
-        (timeout * 10 >= remaining * 9).then_some(number)
-    }
-
-    /// Sends the frame for the rule with this number. Returns false if no rule dropped it.
-    pub fn send(&self, renewal: Renewal, number: u8) -> bool {
+    /// Sends the frame for the rule with the longest timeout up to `remaining`. Returns false if even that is
+    /// more than 10% shorter, or if no rule dropped the frame.
+    pub fn send(&self, renewal: Renewal, remaining: Duration) -> bool {
+        let Some((number, timeout)) = self.timeouts().find(|(_, timeout)| *timeout <= remaining) else {
+            return false;
+        };
+        if timeout * 10 < remaining * 9 {
+            return false;
+        }
         let sent = self.socket.send_to(&[renewal.frame(number); 8], &self.loopback);
         sent.is_err_and(|error| error.raw_os_error() == Some(libc::ENOBUFS))
     }

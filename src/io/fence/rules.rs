@@ -5,8 +5,8 @@
 
 use super::renewal::{self, Renewal};
 use super::table::{ALIVE, Family, NAME, Set};
-use super::wire::{Batch, Bytes, NLM_F_APPEND, NLM_F_CREATE};
-use crate::io::sockets::Ports;
+use super::wire::{Batch, Bytes, NLM_F_APPEND, NLM_F_CREATE, address_bytes};
+use crate::io::sys::sockets::Ports;
 use haclusterd_proto::MacAddr;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use std::time::Duration;
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
 const NFT_MSG_NEWRULE: u8 = 6;
 const NFTA_RULE_TABLE: u16 = 1;
-const NFTA_RULE_CHAIN: u16 = 2;
+pub const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_RULE_EXPRESSIONS: u16 = 4;
-const NFTA_LIST_ELEM: u16 = 1;
+pub const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_EXPR_NAME: u16 = 1;
 const NFTA_EXPR_DATA: u16 = 2;
-const NFTA_DATA_VALUE: u16 = 1;
+pub const NFTA_DATA_VALUE: u16 = 1;
 const NFTA_DATA_VERDICT: u16 = 2;
 const NFTA_VERDICT_CODE: u16 = 1;
 const NFTA_VERDICT_CHAIN: u16 = 2;
@@ -83,8 +83,8 @@ const NFT_REG_VERDICT: u32 = 0;
 pub const NFT_REG_1: u32 = 1;
 
 const ARP: u16 = 0x0806;
-pub const IPV4: u16 = 0x0800;
-pub const IPV6: u16 = 0x86dd;
+const IPV4: u16 = 0x0800;
+const IPV6: u16 = 0x86dd;
 /// Protocol numbers.
 pub const TCP: u8 = 6;
 pub const ICMP: u8 = 1;
@@ -124,24 +124,8 @@ pub struct AddressField {
 }
 
 /// Incoming packets.
-pub const INGRESS: &[AddressField] = &[
-    AddressField {
-        decision_chain: "to4",
-        ethertype: IPV4,
-        bytes: &[],
-        address_offset: DESTINATION.ipv4,
-        family: Family::V4,
-        checked_as: Some(DESTINATION),
-    },
-    AddressField {
-        decision_chain: "to6",
-        ethertype: IPV6,
-        bytes: &[],
-        address_offset: DESTINATION.ipv6,
-        family: Family::V6,
-        checked_as: Some(DESTINATION),
-    },
-];
+pub const INGRESS: &[AddressField] =
+    &[AddressField::ip("to4", Family::V4, DESTINATION), AddressField::ip("to6", Family::V6, DESTINATION)];
 
 /// Outgoing packets.
 pub const EGRESS: &[AddressField] = &[
@@ -153,22 +137,8 @@ pub const EGRESS: &[AddressField] = &[
         family: Family::V4,
         checked_as: None,
     },
-    AddressField {
-        decision_chain: "from4",
-        ethertype: IPV4,
-        bytes: &[],
-        address_offset: SOURCE.ipv4,
-        family: Family::V4,
-        checked_as: Some(SOURCE),
-    },
-    AddressField {
-        decision_chain: "from6",
-        ethertype: IPV6,
-        bytes: &[],
-        address_offset: SOURCE.ipv6,
-        family: Family::V6,
-        checked_as: Some(SOURCE),
-    },
+    AddressField::ip("from4", Family::V4, SOURCE),
+    AddressField::ip("from6", Family::V6, SOURCE),
     AddressField {
         decision_chain: "na",
         ethertype: IPV6,
@@ -188,6 +158,15 @@ const ARP_REQUEST: u16 = 1;
 const NEIGHBOR_ADVERTISEMENT: &[(u32, u8)] = &[(6, ICMPV6), (40, 136)];
 
 impl AddressField {
+    /// The source or destination address of all IP packets of a family.
+    const fn ip(decision_chain: &'static str, family: Family, side: AddressOffset) -> AddressField {
+        let (ethertype, address_offset) = match family {
+            Family::V4 => (IPV4, side.ipv4),
+            Family::V6 => (IPV6, side.ipv6),
+        };
+        AddressField { decision_chain, ethertype, bytes: &[], address_offset, family, checked_as: Some(side) }
+    }
+
     /// Adds a rule that sends packets of a guarded address without an entry of its own to the decision chain.
     pub fn add_fence_rule(&self, batch: &mut Batch, chain: &str) {
         add_rule(batch, NAME, chain, |list| self.fence_expressions(list));
@@ -224,8 +203,6 @@ impl AddressField {
             load_ethertype(list);
             require_in_set(list, ALIVE);
             load(list, self.address_offset, self.family.length());
-            // In the reverse order, a packet could pass if the address is removed from both sets between the two lookups.
-            require_not_in_set(list, Set::Finish.name(self.family));
             require_in_set(list, Set::Kept.name(self.family));
             set_verdict(list, NFT_RETURN, None);
         });
@@ -346,7 +323,19 @@ pub fn expression(list: &mut Bytes, name: &str, fill: impl FnOnce(&mut Bytes)) {
     });
 }
 
-pub fn load_ethertype(list: &mut Bytes) {
+/// Adds an attribute with a value, such as an address.
+pub fn add_value(to: &mut Bytes, kind: u16, value: &[u8]) {
+    to.nest(kind, |data| {
+        data.bytes(NFTA_DATA_VALUE, value);
+    });
+}
+
+pub fn require_family(list: &mut Bytes, family: Family) {
+    load_ethertype(list);
+    require_equal(list, &if family == Family::V4 { IPV4 } else { IPV6 }.to_be_bytes());
+}
+
+fn load_ethertype(list: &mut Bytes) {
     load_meta(list, NFT_META_PROTOCOL);
 }
 
@@ -384,30 +373,17 @@ pub fn change_bits(list: &mut Bytes, register: u32, kept: &[u8], flipped: &[u8])
             .number(NFTA_BITWISE_SREG, register)
             .number(NFTA_BITWISE_DREG, register)
             .number(NFTA_BITWISE_LEN, length);
-        bitwise.nest(NFTA_BITWISE_MASK, |data| {
-            data.bytes(NFTA_DATA_VALUE, kept);
-        });
-        bitwise.nest(NFTA_BITWISE_XOR, |data| {
-            data.bytes(NFTA_DATA_VALUE, flipped);
-        });
+        add_value(bitwise, NFTA_BITWISE_MASK, kept);
+        add_value(bitwise, NFTA_BITWISE_XOR, flipped);
     });
 }
 
 /// Matches IP packets with this source or destination address.
 pub fn require_address(list: &mut Bytes, addr: IpAddr, offset: AddressOffset) {
-    load_ethertype(list);
-    match addr {
-        IpAddr::V4(addr) => {
-            require_equal(list, &IPV4.to_be_bytes());
-            load(list, offset.ipv4, 4);
-            require_equal(list, &addr.octets());
-        }
-        IpAddr::V6(addr) => {
-            require_equal(list, &IPV6.to_be_bytes());
-            load(list, offset.ipv6, 16);
-            require_equal(list, &addr.octets());
-        }
-    }
+    let family = Family::of(addr);
+    require_family(list, family);
+    load(list, if addr.is_ipv4() { offset.ipv4 } else { offset.ipv6 }, family.length());
+    require_equal(list, &address_bytes(addr));
 }
 
 /// Loads bytes of the packet. `offset` counts from the start of the network header.
@@ -417,12 +393,14 @@ pub fn load(list: &mut Bytes, offset: u32, length: u32) {
 
 /// Loads bytes of the packet into a register. `offset` counts from the start of the header `base`.
 pub fn load_payload(list: &mut Bytes, register: u32, base: u32, offset: u32, length: u32) {
+    copy_payload(list, NFTA_PAYLOAD_DREG, register, base, offset, length);
+}
+
+/// `role`: the attribute that says whether the register is the destination or the source.
+fn copy_payload(list: &mut Bytes, role: u16, register: u32, base: u32, offset: u32, length: u32) {
     expression(list, "payload", |payload| {
-        payload
-            .number(NFTA_PAYLOAD_DREG, register)
-            .number(NFTA_PAYLOAD_BASE, base)
-            .number(NFTA_PAYLOAD_OFFSET, offset)
-            .number(NFTA_PAYLOAD_LEN, length);
+        payload.number(role, register).number(NFTA_PAYLOAD_BASE, base);
+        payload.number(NFTA_PAYLOAD_OFFSET, offset).number(NFTA_PAYLOAD_LEN, length);
     });
 }
 
@@ -438,20 +416,19 @@ pub fn require_different(list: &mut Bytes, value: &[u8]) {
 
 fn compare(list: &mut Bytes, operation: u32, value: &[u8]) {
     expression(list, "cmp", |cmp| {
-        cmp.number(NFTA_CMP_SREG, NFT_REG_1).number(NFTA_CMP_OP, operation).nest(NFTA_CMP_DATA, |data| {
-            data.bytes(NFTA_DATA_VALUE, value);
-        });
+        cmp.number(NFTA_CMP_SREG, NFT_REG_1).number(NFTA_CMP_OP, operation);
+        add_value(cmp, NFTA_CMP_DATA, value);
     });
 }
 
 /// Adds the rules for renewal frames with this number (see [`renewal`]): they move an end to `timeout` from now, and drop
 /// the frame.
 pub fn add_renewal_rules(batch: &mut Batch, chain: &str, number: u8, timeout: Duration) {
-    for (renewal, keys) in [(Renewal::Common, &ETHERTYPES[..]), (Renewal::Finish, &[FINISH_KEY])] {
+    for renewal in [Renewal::Common, Renewal::Finish] {
         add_rule(batch, NAME, chain, |list| {
             load(list, 0, 1);
             require_equal(list, &[renewal.frame(number)]);
-            for key in keys {
+            for key in renewal.keys() {
                 load_value(list, &key.to_be_bytes());
                 update_set(list, ALIVE, timeout);
             }
@@ -486,9 +463,8 @@ fn load_value(list: &mut Bytes, value: &[u8]) {
 
 pub fn load_value_into(list: &mut Bytes, register: u32, value: &[u8]) {
     expression(list, "immediate", |immediate| {
-        immediate.number(NFTA_IMMEDIATE_DREG, register).nest(NFTA_IMMEDIATE_DATA, |data| {
-            data.bytes(NFTA_DATA_VALUE, value);
-        });
+        immediate.number(NFTA_IMMEDIATE_DREG, register);
+        add_value(immediate, NFTA_IMMEDIATE_DATA, value);
     });
 }
 
@@ -501,13 +477,7 @@ pub fn set_source_mac(list: &mut Bytes, mac: MacAddr) {
 
 /// Writes the value in the register into the packet.
 pub fn store(list: &mut Bytes, register: u32, base: u32, offset: u32, length: u32) {
-    expression(list, "payload", |payload| {
-        payload
-            .number(NFTA_PAYLOAD_SREG, register)
-            .number(NFTA_PAYLOAD_BASE, base)
-            .number(NFTA_PAYLOAD_OFFSET, offset)
-            .number(NFTA_PAYLOAD_LEN, length);
-    });
+    copy_payload(list, NFTA_PAYLOAD_SREG, register, base, offset, length);
 }
 
 /// Looks up the value that begins in the register `from` in a map, and loads the result into the register `to`. Ends the

@@ -6,19 +6,19 @@
 //!     set kept4 { type ipv4_addr; size 4096; }            (and finish4)
 //!     set alive { type ether_type; size 8; flags timeout,dynamic; }
 //!     chain to4 {
-//!         meta protocol @alive ip daddr != @finish4 ip daddr @kept4 return
+//!         meta protocol @alive ip daddr @kept4 return
 //!         0x88b5 @alive ip daddr @finish4 tcp flags & syn == 0 return       (and ICMP)
 //!         ip daddr 10.0.0.100 th dport 80 return          (if the host is a real server; and ICMP errors)
 //!         fib daddr type local drop                       (packets that the host only forwards pass)
 //!     }                                                   (and to6)
 //!     chain from4 {
-//!         meta protocol @alive ip saddr != @finish4 ip saddr @kept4 return
+//!         meta protocol @alive ip saddr @kept4 return
 //!         0x88b5 @alive ip saddr @finish4 tcp flags & ack == ack return
 //!         ip saddr 10.0.0.100 th sport 80 return
 //!         fib saddr type local drop
 //!     }                                                   (and from6)
 //!     chain arp {
-//!         meta protocol @alive arp saddr ip != @finish4 arp saddr ip @kept4 return
+//!         meta protocol @alive arp saddr ip @kept4 return
 //!         0x88b5 @alive arp saddr ip @finish4 arp operation request arp saddr ip set 0.0.0.0 return
 //!         drop
 //!     }                                                   (and na, without the second rule)
@@ -50,13 +50,13 @@
 //! that no other program rewrites an address in between.
 //!
 //! An address may pass until its element in a lease set times out. Addresses whose leases end at about the same time
-//! are in a kept set: they pass as long as the set `alive` has elements, also without an element in a lease set. So a renewal costs the
+//! are in a kept set instead: they pass as long as the set `alive` has elements. So a renewal costs the
 //! same for one address as for a thousand.
 
-use super::rules::{self, AddressField};
+use super::rules::{self, NFTA_RULE_CHAIN};
 use super::socket::{Refusal, Socket};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE};
-use crate::io::sockets::Ports;
+use crate::io::sys::sockets::Ports;
 use rustix::io::Errno;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -90,7 +90,6 @@ const NFTA_HOOK_HOOKNUM: u16 = 1;
 const NFTA_HOOK_PRIORITY: u16 = 2;
 const NFTA_HOOK_DEV: u16 = 3;
 
-const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_RULE_HANDLE: u16 = 3;
 
 const NFTA_SET_TABLE: u16 = 1;
@@ -126,7 +125,7 @@ pub enum Set {
     Lease,
     /// Addresses that take no new connections.
     Quiet,
-    /// Addresses that pass as long as [`ALIVE`] has elements, unless they are in [`Set::Finish`]. So a handover changes only one set.
+    /// Addresses that pass as long as [`ALIVE`] has elements.
     Kept,
     /// Addresses whose existing connections may continue while [`ALIVE`] has the element [`rules::FINISH_KEY`].
     Finish,
@@ -182,12 +181,9 @@ impl Family {
         if addr.is_ipv4() { Family::V4 } else { Family::V6 }
     }
 
-    /// nft's number for the type of an address, which the kernel only stores for nft, and its length in bytes.
-    pub fn address_type(self) -> (u32, u32) {
-        match self {
-            Family::V4 => (7, 4),
-            Family::V6 => (8, 16),
-        }
+    /// nft's number for the type of an address, which the kernel only stores for nft.
+    pub fn address_type(self) -> u32 {
+        if self == Family::V4 { 7 } else { 8 }
     }
 
     /// Length of an address in bytes.
@@ -207,26 +203,13 @@ pub struct Hook {
     pub priority: i32,
     /// What an error message says was refused.
     pub step: &'static str,
-    /// The addresses that the fence looks at here.
-    pub fields: &'static [AddressField],
 }
 
 const NF_NETDEV_INGRESS: u32 = 0;
 const NF_NETDEV_EGRESS: u32 = 1;
-const INGRESS: Hook = Hook {
-    name: "ingress",
-    number: NF_NETDEV_INGRESS,
-    priority: -1000,
-    step: INGRESS_STEP,
-    fields: rules::INGRESS,
-};
-const EGRESS: Hook = Hook {
-    name: "egress",
-    number: NF_NETDEV_EGRESS,
-    priority: 1000,
-    step: EGRESS_STEP,
-    fields: rules::EGRESS,
-};
+const INGRESS: Hook =
+    Hook { name: "ingress", number: NF_NETDEV_INGRESS, priority: -1000, step: INGRESS_STEP };
+const EGRESS: Hook = Hook { name: "egress", number: NF_NETDEV_EGRESS, priority: 1000, step: EGRESS_STEP };
 
 /// Removes the table. First creates it if there is none, because only an existing table can be deleted.
 pub fn remove(batch: &mut Batch) {
@@ -255,7 +238,7 @@ pub fn make(
     for set in [Set::Guard, Set::Lease, Set::Quiet, Set::Kept, Set::Finish, Set::Await] {
         for family in Family::BOTH {
             let id = 1 + set as u32 * 2 + family as u32;
-            new_set(batch, NAME, set.name(family), id, family.address_type(), set.kind());
+            new_set(batch, NAME, set.name(family), id, (family.address_type(), family.length()), set.kind());
         }
     }
     const ETHER_TYPE: u32 = 10;
@@ -281,15 +264,14 @@ fn new_plain_chain(batch: &mut Batch, name: &str) {
 
 /// Creates both chains of one interface, with their rules.
 pub fn hook(batch: &mut Batch, ifindex: u32, device: &str) {
-    for hook in [&INGRESS, &EGRESS] {
-        let chain = format!("{}-{ifindex}", hook.name);
-        new_chain(batch, NAME, hook, &chain, device);
-        match hook.number {
-            NF_NETDEV_INGRESS => hook.fields.iter().for_each(|field| field.add_quiet_rule(batch, &chain)),
-            _ => hook.fields.iter().for_each(|field| field.add_await_rule(batch, &chain)),
-        }
-        hook.fields.iter().for_each(|field| field.add_fence_rule(batch, &chain));
-    }
+    let chain = format!("ingress-{ifindex}");
+    new_chain(batch, NAME, &INGRESS, &chain, device);
+    rules::INGRESS.iter().for_each(|field| field.add_quiet_rule(batch, &chain));
+    rules::INGRESS.iter().for_each(|field| field.add_fence_rule(batch, &chain));
+    let chain = format!("egress-{ifindex}");
+    new_chain(batch, NAME, &EGRESS, &chain, device);
+    rules::EGRESS.iter().for_each(|field| field.add_await_rule(batch, &chain));
+    rules::EGRESS.iter().for_each(|field| field.add_fence_rule(batch, &chain));
 }
 
 /// Creates empty chains, which the following [`remove`] deletes again. The kernel refuses the transaction if it cannot
@@ -305,9 +287,7 @@ pub fn test_hooks(batch: &mut Batch, device: &str) {
 /// an address belongs to this host (CONFIG_NFT_FIB_NETDEV).
 pub fn test_local_match(batch: &mut Batch, device: &str) {
     const TRIAL: &str = "haclusterd-trial";
-    batch.add(NFT_MSG_NEWTABLE, NLM_F_CREATE, TABLE_STEP, |table| {
-        table.text(NFTA_TABLE_NAME, TRIAL);
-    });
+    super::plain::new_table(batch, TRIAL);
     new_chain(batch, TRIAL, &INGRESS, "trial", device);
     rules::add_rule(batch, TRIAL, "trial", |list| rules::require_local(list, rules::DESTINATION));
     delete_table(batch, TRIAL);

@@ -5,21 +5,23 @@ mod tell;
 
 use self::tell::applies_to;
 use super::fifo::{self, FifoWriter};
-use super::ledger::{self, Ledger, Record};
+use super::ledger::{self, Ledger};
 use super::mail::Mailer;
 use super::message::{self, Message};
-use super::run::{PendingWrite, Run};
+use super::run::{self, Run};
 use super::{Counters, FailingHook, Request};
 use crate::config::Config;
 use crate::config::hooks::Fifo;
 use crate::engine::hooks::{Queue, StateChange};
 use crate::engine::time::Instant;
-use crate::io::clock;
+use crate::io::cluster::state::HookRecord;
+use crate::io::locked;
+use crate::io::sys::clock;
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -41,7 +43,7 @@ pub(super) struct Dispatcher {
     /// State changes for hooks.
     hooks: Queue<Key, StateChange>,
     /// The last change for each hook and VIP, as stored in the ledger.
-    records: BTreeMap<Key, Record>,
+    records: BTreeMap<Key, HookRecord>,
     /// The last change of each VIP, virtual router and group.
     last_changes: BTreeMap<Key, StateChange>,
     ledger: Ledger,
@@ -76,10 +78,10 @@ impl Dispatcher {
             true => Vec::new(),
             false => ledger::load(state_dir),
         };
-        let is_configured = |record: &Record| {
+        let is_configured = |record: &HookRecord| {
             config.hooks.iter().any(|h| h.name == record.hook && applies_to(&config, h, &record.changed.name))
         };
-        let with_key = |record: Record| ((record.hook.clone(), record.changed.name.clone()), record);
+        let with_key = |record: HookRecord| ((record.hook.clone(), record.changed.name.clone()), record);
         let records = records.into_iter().filter(is_configured).map(with_key).collect();
         let dispatcher = Dispatcher {
             config: Arc::new(config),
@@ -147,7 +149,7 @@ impl Dispatcher {
     fn start_due(&mut self, now: Instant) {
         for (key, changed) in self.notifies.start(MAX_RUNS - self.running, now) {
             let notify = message::notify_of(&self.config, &changed);
-            let run = notify.map(|notify| Run::Programs(message::programs(notify, &changed)));
+            let run = notify.map(|notify| run::of_programs(message::programs(notify, &changed)));
             self.spawn(key, run, Event::NotifyDone);
         }
         for (key, changed) in self.hooks.start(MAX_RUNS - self.running, now) {
@@ -160,8 +162,7 @@ impl Dispatcher {
     fn hook_run(&self, (name, _): &Key, changed: &StateChange) -> Option<Run> {
         let hook = self.config.hooks.iter().find(|hook| hook.name == *name)?;
         let message = Message::new(&self.config, name, changed)?;
-        let pending = PendingWrite { ledger: self.ledger.clone(), version: self.ledger_version };
-        Some(Run::new(hook, &message, pending))
+        Some(run::of_hook(hook.clone(), &message, self.ledger.clone(), self.ledger_version))
     }
 
     /// Runs something in a new thread, which reports `done` at the end. `run` is `None` if the hook, program or VIP is no longer
@@ -172,7 +173,7 @@ impl Dispatcher {
         let work = move || {
             let timed_out =
                 |reason: &str| drop(events.send(Event::TimedOut(thread_key.clone(), reason.to_owned())));
-            let result = run.map_or(Ok(()), |run| run.run(&timed_out));
+            let result = run.map_or(Ok(()), |run| run(&timed_out));
             let _ = events.send(done(thread_key, result));
         };
         if let Err(error) = std::thread::Builder::new().name("hook".into()).spawn(work) {
@@ -232,7 +233,7 @@ impl Dispatcher {
             failures: trouble.failures,
             error: trouble.error.clone(),
         });
-        *self.counters.failing.lock().unwrap_or_else(PoisonError::into_inner) = failing.collect();
+        *locked(&self.counters.failing) = failing.collect();
     }
 
     /// Opens the configured FIFO in a new thread, after `delay`.

@@ -1,7 +1,7 @@
 //! Writes keepalived's notify FIFO, and runs the program that reads it. While the reader is slow, lines wait in a queue.
 
 use crate::config::hooks::Fifo;
-use crate::io::command::{Account, Invocation};
+use crate::io::sys::command::{Account, Invocation};
 use crate::io::watch_for;
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use std::collections::VecDeque;
@@ -122,7 +122,7 @@ async fn start(words: &[String], user: Option<String>) -> Result<tokio::process:
     let (sender, prepared) = tokio::sync::oneshot::channel();
     // In a separate thread, because looking up the user can block.
     let prepare = move || {
-        let account = user.as_deref().map(Account::find).transpose();
+        let account = user.as_deref().map(Account::find).transpose().map_err(String::from);
         let _ = sender.send(account.and_then(|account| Invocation { account, ..invocation }.command()));
     };
     std::thread::Builder::new().name("fifo".into()).spawn(prepare).map_err(|error| error.to_string())?;

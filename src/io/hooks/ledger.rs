@@ -1,24 +1,12 @@
 //! Stores in `hooks.json` the last state change that each hook was run for, and whether it succeeded. After a crash, the hooks that
 //! have not succeeded run again. A separate thread writes the file, because a disk can hang.
 
-use crate::engine::hooks::StateChange;
-use crate::io::identity::StoreError;
-use crate::io::identity::store::{StateDir, read_private};
-use serde::{Deserialize, Serialize};
+use crate::io::cluster::identity::store::{StateDir, read_private};
+use crate::io::cluster::state::{HOOKS as FILE, HookRecord, StateError, side_files};
+use crate::io::locked;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-
-const FILE: &str = "hooks.json";
-
-/// The last state change of a VIP that a hook was run for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
-    pub hook: String,
-    pub changed: StateChange,
-    /// The hook has not succeeded yet, as far as is known. After a restart, it runs again for the state at that time.
-    pub owed: bool,
-}
 
 /// A handle for the thread that writes the file.
 #[derive(Clone)]
@@ -36,11 +24,8 @@ struct Contents {
 }
 
 /// Returns the stored records. If they cannot be read, there are none, and every hook runs once more.
-pub(super) fn load(dir: &Path) -> Vec<Record> {
-    let bytes = read_private(&dir.join(FILE)).unwrap_or_else(|error| {
-        tracing::warn!("all hooks run again, because their last runs are unknown: {error}");
-        None
-    });
+pub(super) fn load(dir: &Path) -> Vec<HookRecord> {
+    let bytes = read_private(&dir.join(FILE)).ok().flatten();
     serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
 }
 
@@ -57,12 +42,12 @@ impl Ledger {
     }
 
     fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0.0)
     }
 
     /// Replaces all records, and returns the number of this version for [`Ledger::wait`].
-    pub fn put<'r>(&self, records: impl Iterator<Item = &'r Record>) -> u64 {
-        let records: Vec<&Record> = records.collect();
+    pub fn put<'r>(&self, records: impl Iterator<Item = &'r HookRecord>) -> u64 {
+        let records: Vec<&HookRecord> = records.collect();
         let mut contents = self.contents();
         contents.json = serde_json::to_vec(&records).unwrap_or_default();
         contents.version += 1;
@@ -94,7 +79,8 @@ impl Ledger {
             }
             let (json, version) = (contents.json.clone(), contents.version);
             drop(contents);
-            if let Err(error) = store(dir, &json) {
+            let state = StateDir::lock(dir).map_err(StateError::from);
+            if let Err(error) = state.and_then(|state| side_files::replace(&state, FILE, &json)) {
                 tracing::warn!(
                     "cannot store which hooks must still run, so a crash could prevent their runs: {error}"
                 );
@@ -105,22 +91,19 @@ impl Ledger {
     }
 }
 
-fn store(dir: &Path, json: &[u8]) -> Result<(), StoreError> {
-    StateDir::lock(dir)?.replace(FILE, json)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::hooks::StateChange;
     use crate::engine::hooks::{HookState, Kind};
     use std::os::unix::fs::PermissionsExt;
 
-    fn record(epoch: u64) -> Record {
+    fn record(epoch: u64) -> HookRecord {
         let (name, hook) = ("web".to_owned(), "cloud".to_owned());
         let (old_owner, new_owner, reason) = Default::default();
         let (kind, part, priority) = (Kind::Vip, HookState::Owner, 100);
         let changed = StateChange { kind, name, part, priority, old_owner, new_owner, epoch, reason };
-        Record { hook, changed, owed: true }
+        HookRecord { hook, changed, owed: true }
     }
 
     #[test]

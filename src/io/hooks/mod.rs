@@ -22,9 +22,10 @@ pub(crate) use run::run_programs;
 
 use crate::config::Config;
 use crate::engine::hooks::{HookState, StateChange};
+use crate::io::locked;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
@@ -144,6 +145,6 @@ impl Counters {
                 "hook {hook}: {vip}: failing for {span} ({failures} times), retried until it succeeds: {error}"
             )
         };
-        self.failing.lock().unwrap_or_else(PoisonError::into_inner).iter().map(warning).collect()
+        locked(&self.failing).iter().map(warning).collect()
     }
 }

@@ -3,8 +3,8 @@
 use super::ledger::Ledger;
 use super::message::Message;
 use super::webhook;
-use crate::config::hooks::{Deed, Hook, Program, Webhook};
-use crate::io::command::{self, Account, Invocation, RunResult};
+use crate::config::hooks::{Deed, Hook, Program};
+use crate::io::sys::command::{self, Account, Invocation, RunResult};
 use std::time::Duration;
 
 /// After this time, a notify program is ended. keepalived does not wait for its programs, but here they run one after the other.
@@ -12,65 +12,30 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a hook waits until the ledger is on the disk. A disk that takes longer hangs.
 const LEDGER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What to run.
-pub(super) enum Run {
-    /// keepalived's notify programs, one after the other.
-    Programs(Vec<Program>),
-    Hook {
-        invocation: Invocation,
-        user: Option<String>,
-        pending: PendingWrite,
-    },
-    Webhook {
-        webhook: Webhook,
-        body: Vec<u8>,
-        timeout: Duration,
-        pending: PendingWrite,
-    },
+/// Runs something, and returns once none of its processes is left. Its argument is called earlier, with the reason, if
+/// a program does not exit before its timeout.
+pub(super) type Run = Box<dyn FnOnce(&dyn Fn(&str)) -> Result<(), String> + Send>;
+
+/// The run of keepalived's notify programs, one after the other.
+pub(super) fn of_programs(all: Vec<Program>) -> Run {
+    Box::new(move |timed_out| run_programs(&all, timed_out))
 }
 
-/// A version of the ledger that must be on the disk before a hook runs. It says that the hook must run, so that it does even if the
-/// daemon crashes.
-pub(super) struct PendingWrite {
-    pub ledger: Ledger,
-    pub version: u64,
-}
-
-impl PendingWrite {
-    fn wait(&self) {
-        self.ledger.wait(self.version, LEDGER_TIMEOUT);
-    }
-}
-
-impl Run {
-    pub fn new(hook: &Hook, message: &Message<'_>, pending: PendingWrite) -> Run {
-        let (body, timeout) = (message.json(), hook.timeout);
+/// The run of a hook. It first waits until this version of the ledger is on the disk. That says that the hook must
+/// run, so that it does even if the daemon crashes.
+pub(super) fn of_hook(hook: Hook, message: &Message<'_>, ledger: Ledger, version: u64) -> Run {
+    let (input, environment) = (message.json(), message.environment());
+    Box::new(move |timed_out| {
+        ledger.wait(version, LEDGER_TIMEOUT);
         match &hook.deed {
-            Deed::Webhook(webhook) => Run::Webhook { webhook: webhook.clone(), body, timeout, pending },
+            Deed::Webhook(webhook) => webhook::post(webhook, input, hook.timeout),
             Deed::Command(words) => {
-                let environment = message.environment();
                 let invocation =
-                    Invocation { environment, input: body, ..Invocation::new(words, None, timeout) };
-                Run::Hook { invocation, user: hook.user.clone(), pending }
+                    Invocation { environment, input, ..Invocation::new(words, None, hook.timeout) };
+                run_program(invocation, hook.user.as_deref(), timed_out)
             }
         }
-    }
-
-    /// Runs it, and returns once none of its processes is left. `timed_out` is called earlier, with the reason, if a program does not
-    /// exit before its timeout.
-    pub fn run(self, timed_out: &dyn Fn(&str)) -> Result<(), String> {
-        match self {
-            Run::Programs(all) => run_programs(&all, timed_out),
-            Run::Hook { invocation, user, pending } => {
-                pending.wait();
-                run_program(invocation, user.as_deref(), timed_out)
-            }
-            Run::Webhook { webhook, body, timeout, pending } => {
-                pending.wait();
-                webhook::post(&webhook, body, timeout)
-            }
-        }
-    }
+    })
 }
 
 /// Runs all programs, even if some of them fail.

@@ -1,7 +1,7 @@
 //! Sends a message to a webhook by HTTP POST. Any status 2xx is a success.
 
 use crate::config::hooks::Webhook;
-use crate::io::http;
+use crate::io::sys::http;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -25,8 +25,8 @@ pub(super) fn post(webhook: &Webhook, body: Vec<u8>, timeout: Duration) -> Resul
     // Does not wait for a name server that has not answered yet.
     runtime.shutdown_background();
     let timed_out = |_| Err(format!("no answer within {}", humantime::format_duration(timeout)));
-    // The part of the URL after `?` may be a secret.
-    let url = webhook.text.split('?').next().unwrap_or_default();
+    // The path may be a secret, and other nodes can read the error.
+    let url = format!("{}://{}", if webhook.tls { "https" } else { "http" }, webhook.authority);
     result.unwrap_or_else(timed_out).map_err(|reason| format!("{url}: {reason}"))
 }
 
@@ -116,7 +116,10 @@ mod tests {
     fn failure_shows_the_answer_but_not_the_query() {
         let (_, result) = post_to_server("HTTP/1.1 403 Forbidden\r\ncontent-length: 9\r\n\r\nno rights");
         let reason = result.unwrap_err();
-        assert!(reason.ends_with("/x: answered 403 Forbidden: no rights"), "{reason}");
+        assert!(
+            reason.ends_with(": answered 403 Forbidden: no rights") && !reason.contains("/x"),
+            "{reason}"
+        );
         assert!(!reason.contains("secret"), "{reason}");
     }
 

@@ -6,73 +6,50 @@ use nix::libc::in6_pktinfo;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, RecvMsg, SockaddrIn6, recvmsg};
 use socket2::Socket;
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum length of a packet in bytes: 255 IPv6 addresses and a trailer. Longer packets are malformed.
 pub(super) const MAX_PACKET: usize = 4608;
 /// Length of an IPv4 header without options, in bytes.
-const IP_HEADER_LENGTH: usize = 20;
+pub(super) const IP_HEADER_LENGTH: usize = 20;
 
-pub(super) struct Received {
-    /// `None`: the packet is malformed.
-    pub(super) packet: Option<VrrpPacket>,
-    /// Number of packets that the kernel has dropped since the socket was opened. `None`: not reported.
-    pub(super) dropped: Option<u32>,
-}
-
-/// Receives a packet.
-pub(super) fn receive(socket: &Socket, wire: Wire, buffer: &mut [u8]) -> io::Result<Received> {
+/// Receives a packet. `None`: it is malformed. Stores in `dropped` how many packets the kernel has dropped since the
+/// socket was opened.
+pub(super) fn receive(
+    socket: &Socket,
+    wire: Wire,
+    buffer: &mut [u8],
+    dropped: &AtomicU64,
+) -> io::Result<Option<VrrpPacket>> {
     let mut control = nix::cmsg_space!(u32, i32, in6_pktinfo);
     let mut bytes = [IoSliceMut::new(buffer)];
     let message: RecvMsg<'_, '_, SockaddrIn6> =
         recvmsg(socket.as_raw_fd(), &mut bytes, Some(&mut control), MsgFlags::empty())?;
-    let source = message.address.map(|address| address.ip());
-    let is_truncated = message.flags.contains(MsgFlags::MSG_TRUNC);
-    let (length, control) = (message.bytes, Control::of(&message)?);
-    let packet = buffer.get(..length).filter(|_| !is_truncated);
-    let packet = packet.and_then(|packet| match wire {
-        Wire::V4 | Wire::V4Ah => split(packet, wire),
-        Wire::V6 => control.with_message(source?, packet),
-    });
-    Ok(Received { packet, dropped: control.dropped })
-}
-
-/// What the kernel reports together with a packet.
-#[derive(Default)]
-struct Control {
-    destination: Option<Ipv6Addr>,
-    hops: Option<u8>,
-    dropped: Option<u32>,
-}
-
-impl Control {
-    fn of<S>(message: &RecvMsg<'_, '_, S>) -> io::Result<Control> {
-        let mut control = Control::default();
-        for item in message.cmsgs()? {
-            match item {
-                ControlMessageOwned::Ipv6PacketInfo(info) => {
-                    control.destination = Some(info.ipi6_addr.s6_addr.into());
-                }
-                ControlMessageOwned::Ipv6HopLimit(hops) => control.hops = u8::try_from(hops).ok(),
-                ControlMessageOwned::RxqOvfl(count) => control.dropped = Some(count),
-                _ => {}
-            }
+    let (mut destination, mut hops) = (None, None);
+    for item in message.cmsgs()? {
+        match item {
+            ControlMessageOwned::Ipv6PacketInfo(info) => destination = Some(info.ipi6_addr.s6_addr.into()),
+            ControlMessageOwned::Ipv6HopLimit(limit) => hops = u8::try_from(limit).ok(),
+            ControlMessageOwned::RxqOvfl(count) => dropped.store(count.into(), Ordering::Relaxed),
+            _ => {}
         }
-        Ok(control)
     }
-
-    fn with_message(&self, source: Ipv6Addr, message: &[u8]) -> Option<VrrpPacket> {
-        Some(VrrpPacket {
+    let (source, length) = (message.address, message.bytes);
+    let is_truncated = message.flags.contains(MsgFlags::MSG_TRUNC);
+    Ok(buffer.get(..length).filter(|_| !is_truncated).and_then(|packet| match wire {
+        Wire::V4 | Wire::V4Ah => split(packet, wire),
+        Wire::V6 => Some(VrrpPacket {
             ifindex: 0,
-            source: source.into(),
-            destination: self.destination?.into(),
-            hops: self.hops?,
+            source: source?.ip().into(),
+            destination: destination?,
+            hops: hops?,
             ah: false,
             ip_header: Vec::new(),
-            message: Bytes::copy_from_slice(message),
-        })
-    }
+            message: Bytes::copy_from_slice(packet),
+        }),
+    }))
 }
 
 /// Splits an IPv4 packet into its header and the message. Ethernet's padding after the packet is left out. `None`: it

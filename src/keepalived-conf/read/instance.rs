@@ -3,7 +3,7 @@
 use super::{address, all_comments, global, notify, routing, single_name, tracking};
 use crate::finding::{Findings, Kind};
 use crate::grammar::{AUTHENTICATION, INSTANCE, check_block, is_list, report_untranslated};
-use crate::model::{AuthHmac, Instance, Model, Notify, Peer};
+use crate::model::{AuthHmac, Instance, Model, Peer};
 use crate::tree::Statement;
 use crate::value::{address, boolean, invalid, number, seconds, text};
 
@@ -13,7 +13,8 @@ pub fn read(model: &mut Model, statement: &Statement, findings: &mut Findings) {
         let what = format!("there is already an instance {name}");
         return invalid(findings, statement, what, "choose another name; keepalived ignores this instance");
     }
-    let mut instance = empty(statement, name);
+    let (at, comments) = (statement.at.clone(), all_comments(statement));
+    let mut instance = Instance { at, comments, name: name.to_owned(), ..Instance::default() };
     for inner in statement.inner() {
         let key = inner.key.as_str();
         if INSTANCE.keywords.contains(&key) && !check_block(inner, needs_block(key), findings) {
@@ -41,45 +42,6 @@ pub fn read(model: &mut Model, statement: &Statement, findings: &mut Findings) {
 fn needs_block(key: &str) -> bool {
     // These two are blocks, but not lists in all places.
     is_list(key) || matches!(key, "authentication" | "track_file")
-}
-
-fn empty(statement: &Statement, name: &str) -> Instance {
-    Instance {
-        at: statement.at.clone(),
-        comments: all_comments(statement),
-        name: name.to_owned(),
-        starts_as_master: None,
-        unicast: None,
-        vmac_xmit_base: None,
-        ipvlan: None,
-        interface: None,
-        vrid: None,
-        priority: None,
-        version: None,
-        advert_int: None,
-        password: None,
-        ah: false,
-        has_auth_type: false,
-        addresses: Vec::new(),
-        excluded: Vec::new(),
-        routes: Vec::new(),
-        rules: Vec::new(),
-        peers: Vec::new(),
-        source: None,
-        multicast_group: None,
-        auth_hmac: None,
-        native_ipv6: None,
-        has_no_address: false,
-        nopreempt: None,
-        preempt_delay: None,
-        accept: None,
-        strict: None,
-        vmac: None,
-        checksum_as_v2: false,
-        garp_refresh: None,
-        tracks: Vec::new(),
-        notify: Notify::default(),
-    }
 }
 
 fn keyword(instance: &mut Instance, s: &Statement, findings: &mut Findings) {
@@ -212,14 +174,7 @@ fn authentication(instance: &mut Instance, s: &Statement, findings: &mut Finding
 }
 
 fn auth_hmac(s: &Statement, findings: &mut Findings) -> AuthHmac {
-    let mut hmac = AuthHmac {
-        at: s.at.clone(),
-        keys: Vec::new(),
-        active_key: None,
-        monotonic: false,
-        time_window: None,
-        mode: None,
-    };
+    let mut hmac = AuthHmac { at: s.at.clone(), ..AuthHmac::default() };
     for line in s.inner() {
         let words: Vec<&str> = line.args.iter().map(|word| word.text.as_str()).collect();
         match (line.key.as_str(), words.as_slice()) {

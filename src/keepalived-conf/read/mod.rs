@@ -136,15 +136,8 @@ fn group(model: &mut Model, statement: &Statement, findings: &mut Findings) {
         let what = format!("there is already a sync group {name}");
         return invalid(findings, statement, what, "choose another name; keepalived ignores this group");
     }
-    let mut group = Group {
-        at: statement.at.clone(),
-        comments: all_comments(statement),
-        name: name.to_owned(),
-        members: Vec::new(),
-        tracks: Vec::new(),
-        notify: Notify::default(),
-        keeps_weights: false,
-    };
+    let (at, comments) = (statement.at.clone(), all_comments(statement));
+    let mut group = Group { at, comments, name: name.to_owned(), ..Group::default() };
     for inner in statement.inner() {
         match inner.key.as_str() {
             "group" if check_block(inner, true, findings) => {

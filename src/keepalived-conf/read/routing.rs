@@ -215,7 +215,7 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
             },
         }
     }
-    if line.findings.is_fatal() {
+    if line.findings.is_unusable() {
         return None;
     }
     let to = match to {
@@ -292,7 +292,7 @@ pub fn rule(statement: &Statement, findings: &mut Findings) -> Option<RoutingEnt
             }
         }
     }
-    if line.findings.is_fatal() {
+    if line.findings.is_unusable() {
         return None;
     }
     if !line.rejected {

@@ -51,7 +51,7 @@ fn given_twice(s: &Statement, findings: &mut Findings) {
 fn empty(kind: &str) -> Watch {
     match kind {
         "vrrp_script" => Watch::Script {
-            command: Command { at: At { file: Default::default(), line: 0 }, words: Vec::new(), user: None },
+            command: Command { at: At::default(), words: Vec::new(), user: None },
             tcp: None,
             interval: Duration::from_secs(1),
             timeout: None,

@@ -3,8 +3,8 @@
 use super::{V4, V6, index_in, vips};
 use crate::netns::{PEERS, SOON};
 use haclusterd::engine::time::Instant;
-use haclusterd::io::clock;
-use haclusterd::io::neighbor::{Claim, Neighbor};
+use haclusterd::io::sys::clock;
+use haclusterd::io::sys::neighbor::{Claim, Neighbor};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use rustix::time::{ClockId, clock_gettime};
 use std::fs::File;
@@ -101,7 +101,7 @@ pub fn wait_for_answer(method: Method) {
 
 /// The time of the kernel's last tick. The fence counts ticks, and they can be many milliseconds late on a virtual
 /// machine whose host is busy.
-fn last_tick() -> Instant {
+pub fn last_tick() -> Instant {
     let [tick, now] = [ClockId::MonotonicCoarse, ClockId::Monotonic].map(clock_gettime);
     let lateness = Duration::try_from(now - tick).unwrap();
     Instant::from_micros(clock::now().micros() - lateness.as_micros() as u64)

@@ -1,11 +1,11 @@
 //! Tests that the fence works while other programs change the ruleset.
 
 use super::{
-    FLOOD, LEASE, LONG, PACE, V4, all_answered, clients, fence_after_handover, fence_entries, host,
-    none_answered, run, vips, wired,
+    FLOOD, LEASE, LONG, PACE, THIRD, V4, V6, all_answered, clients, fence_after_handover, fence_entries,
+    host, ip, none_answered, run, vips, wired,
 };
-use haclusterd::io::clock;
-use haclusterd::io::fence::{Fence, FenceError};
+use haclusterd::io::fence::{Fence, FenceEntry, FenceError};
+use haclusterd::io::sys::clock;
 use std::io::Write;
 use std::process::{Command, Stdio};
 use std::thread::sleep;
@@ -32,7 +32,7 @@ fn damaged_table_is_repaired_by_the_next_renewal() {
         let v0 = host();
         let mut fence = Fence::start(&[], &[]).unwrap();
         let mut open = || fence.open(&fence_entries(v0, clock::now() + LONG)).unwrap();
-        assert!(!open().repaired);
+        assert!(!open());
         let whole = ours();
         for damage in [
             "flush ruleset".to_owned(),
@@ -44,14 +44,14 @@ fn damaged_table_is_repaired_by_the_next_renewal() {
             format!("chain netdev haclusterd egress-{v0} {{ policy drop; }}"),
         ] {
             nft(&damage);
-            let opened = open();
-            assert!(opened.repaired && opened.closed.is_empty(), "{damage}");
+            assert!(open(), "{damage}");
+            assert_eq!(super::open_addresses(), vips(), "{damage}");
             assert_eq!(ours(), whole, "{damage}");
-            assert!(!open().repaired, "{damage}");
+            assert!(!open(), "{damage}");
         }
         nft(&format!("flush chain netdev haclusterd ingress-{v0}"));
         nft(&format!("delete chain netdev haclusterd ingress-{v0}"));
-        assert!(open().repaired);
+        assert!(open());
         assert_eq!(ours(), whole);
         fence.close(&vips()).unwrap();
         none_answered();
@@ -78,8 +78,8 @@ fn renewals_fail_while_the_table_cannot_be_repaired() {
         }
         drop(words);
         owner.wait().unwrap();
-        assert!(open().unwrap().repaired);
-        assert!(!open().unwrap().repaired);
+        assert!(open().unwrap());
+        assert!(!open().unwrap());
     });
 }
 
@@ -94,8 +94,39 @@ fn closing_also_repairs_the_table() {
         none_answered();
         nft("flush ruleset");
         fence.forget(&vips()).unwrap();
-        let opened = fence.open(&[]).unwrap();
-        assert!(opened.repaired, "the repair is reported");
+        assert!(fence.open(&[]).unwrap(), "the repair is reported");
+    });
+}
+
+#[test]
+fn address_is_closed_even_if_the_table_cannot_be_checked() {
+    wired(|| async {
+        let v0 = host();
+        let mut fence = Fence::start(&[], &[]).unwrap();
+        let _ = fence.open(&fence_entries(v0, clock::now() + LONG)).unwrap();
+        // The kernel lists the chains of all tables, and these are more than the fence reads.
+        let chains: String = (0..17_000).map(|number| format!("chain c{number} {{ }}\n")).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("table netdev other {{\n{chains}}}\n")).unwrap();
+        nft(&format!("-f {}", file.path().display()));
+        fence.close(&vips()).unwrap_err();
+        none_answered();
+    });
+}
+
+#[test]
+fn renewal_does_not_guard_closed_addresses_for_longer() {
+    wired(|| async {
+        let [open, closed] = fence_entries(host(), clock::now() + LONG);
+        let mut fence = Fence::start(&[open, closed], &[LONG]).unwrap();
+        fence.close(&[closed.addr]).unwrap();
+        // Another program's change, which also shows whether the address is sent again.
+        nft("flush set netdev haclusterd guard6");
+        fence.keep(clock::now() + LONG).unwrap();
+        assert!(!run("nft list set netdev haclusterd guard6").contains(V6));
+        assert!((0..5).any(|_| fence.try_keep(clock::now() + LONG)), "renewals need transactions");
+        fence.guard(vec![closed], &vips()).unwrap();
+        assert!(run("nft list set netdev haclusterd guard6").contains(V6));
     });
 }
 
@@ -104,16 +135,23 @@ fn flushed_sets_are_filled_by_the_next_renewal() {
     wired(|| async {
         let v0 = host();
         let mut fence = Fence::start(&[], &[]).unwrap();
+        // This address takes the common end, so the VIPs need their own entries.
+        let _ = fence.open(&[FenceEntry {
+            ifindex: v0,
+            addr: ip(THIRD),
+            until: clock::now() + LONG * 2,
+            follows_router: false,
+        }]);
         let mut open = || fence.open(&fence_entries(v0, clock::now() + LONG)).unwrap();
         let _ = open();
         const SETS: [&str; 4] = ["guard4", "lease4", "guard6", "lease6"];
         SETS.iter().for_each(|set| nft(&format!("flush set netdev haclusterd {set}")));
-        assert!(!open().repaired);
+        assert!(!open());
         for set in SETS {
             assert!(run(&format!("nft list set netdev haclusterd {set}")).contains("elements"), "{set}");
         }
         nft(&format!("add element netdev haclusterd lease4 {{ 10.9.0.7, {V4} }}"));
-        assert!(!open().repaired);
+        assert!(!open());
         let mut keep = || fence.keep(clock::now() + LONG).unwrap();
         keep();
         nft("flush set netdev haclusterd kept4");
@@ -163,13 +201,13 @@ fn tables_of_other_programs_do_not_change() {
         let flood = clients(FLOOD);
         for number in 0..20 {
             nft(&format!("add table inet other{number}"));
-            let opened = fence.open(&fence_entries(v0, clock::now() + LONG)).unwrap();
-            assert!(!opened.repaired, "only another table has changed");
+            let is_repaired = fence.open(&fence_entries(v0, clock::now() + LONG)).unwrap();
+            assert!(!is_repaired, "only another table has changed");
         }
         sleep(LEASE / 3);
         all_answered(flood);
         nft("delete table netdev haclusterd");
-        assert!(fence.open(&fence_entries(v0, clock::now() + LEASE)).unwrap().repaired);
+        assert!(fence.open(&fence_entries(v0, clock::now() + LEASE)).unwrap());
         unchanged("repair");
         fence.remove().unwrap();
         unchanged("remove");
@@ -214,7 +252,7 @@ fn large_set_can_be_loaded_during_renewals() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, format!("{table}\ndelete {table}\n{table} {{\n{set}\n}}\n")).unwrap();
         let clients = clients(PACE);
-        let mut renew = || drop(fence.open(&fence_entries(v0, clock::now() + lease)).unwrap());
+        let mut renew = || _ = fence.open(&fence_entries(v0, clock::now() + lease)).unwrap();
         for _ in 0..2 {
             // The first renewals need transactions, also after a change by another program. Those would wait for nft, however long it takes.
             (0..3).for_each(|_| renew());

@@ -8,8 +8,8 @@ use super::{
 };
 use crate::netns::{Machine, wired_on};
 use haclusterd::engine::time::Instant;
-use haclusterd::io::clock;
 use haclusterd::io::fence::{Fence, FenceEntry};
+use haclusterd::io::sys::clock;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::net::IpAddr;
@@ -48,8 +48,8 @@ fn renewing_process() {
     loop {
         let until = clock::now() + LEASE;
         lease_file.write(0, until);
-        let opened = fence.open(&fence_entries(v0, until)).unwrap();
-        if opened.closed.is_empty() {
+        fence.open(&fence_entries(v0, until)).unwrap();
+        if clock::now() < until {
             lease_file.write(1, until);
         }
         sleep(RENEWAL_INTERVAL);
@@ -180,7 +180,10 @@ fn measure_cost() {
             let addrs: Vec<_> = addrs.collect();
             let fence_entries = || {
                 let until = clock::now() + LEASE;
-                addrs.iter().map(|addr| FenceEntry { ifindex: v0, addr: *addr, until }).collect::<Vec<_>>()
+                addrs
+                    .iter()
+                    .map(|addr| FenceEntry { ifindex: v0, addr: *addr, until, follows_router: false })
+                    .collect::<Vec<_>>()
             };
             let timed = |work: &mut dyn FnMut()| {
                 sleep(Duration::from_millis(interval_ms));
@@ -196,7 +199,7 @@ fn measure_cost() {
                 let mut fence = fence.unwrap();
                 for _ in 0..25 {
                     let fence_entries = fence_entries();
-                    renewals.push(timed(&mut || drop(fence.open(&fence_entries).unwrap())));
+                    renewals.push(timed(&mut || _ = fence.open(&fence_entries).unwrap()));
                 }
                 closings.push(timed(&mut || fence.close(&addrs).unwrap()));
             }

@@ -2,6 +2,7 @@
 
 use super::verdict::node;
 use haclusterd::config::keepalived::{Kind, Mode, read_text, to_toml};
+use haclusterd::config::{Config, level};
 use std::path::Path;
 
 const INSTANCE: &str = "vrrp_instance A {
@@ -40,6 +41,71 @@ fn sync_group_with_one_instance_keeps_its_checks_and_notifications() {
     check(&text, Mode::Vrrp, &[one], &["[[group]]", "notify_stop = [\"/bin/b\"]", "track = [\"s\"]"]);
     let twice = "notify_master of the sync group G is left out, because A has one too";
     check(&text, Mode::Cluster, &[one, twice], &["[\"/bin/own\"]", "[\"/bin/b\"]", "name = \"A\""]);
+}
+
+/// A file with two scripts, and an instance for each pair of a number and further lines.
+fn instances(all: &[(u8, &str)], mode: Mode) -> Config {
+    let mut text =
+        "vrrp_script web {\n script /bin/true\n weight -60\n}\nvrrp_script db {\n script /bin/true\n}\n"
+            .to_owned();
+    for (n, lines) in all {
+        text += &format!(
+            "vrrp_instance VI_{n} {{\n interface eth{n}\n virtual_router_id {n}\n virtual_ipaddress {{ 192.0.2.10{n}/24 }}\n{lines}\n}}\n"
+        );
+    }
+    let (findings, toml) = translate(&text, mode);
+    assert!(!findings.contains("is left out: "), "{findings}");
+    Config::parse(&toml, Path::new("h.toml")).unwrap()
+}
+
+#[test]
+fn active_active_pair_keeps_its_priorities_and_needs_no_new_level() {
+    let tracks = "track_script { web }\ntrack_interface {\n eth1\n eth2\n}";
+    let [high, low] = [150, 100].map(|priority| format!("priority {priority}\n{tracks}"));
+    for mode in [Mode::Cluster, Mode::Both] {
+        let hosts = [[(1, &*high), (2, &*low)], [(1, &*low), (2, &*high)]].map(|all| instances(&all, mode));
+        let priorities = |config: &Config| {
+            config.vips.iter().map(|vip| vip.priority.unwrap_or(config.node.priority).0).collect::<Vec<_>>()
+        };
+        assert_eq!(hosts.each_ref().map(priorities), [[150, 100], [100, 150]]);
+        assert_eq!(hosts[0].digest(), hosts[1].digest());
+        assert_eq!(level::of_settings(&hosts[0].shared_toml()).level.0, 1);
+    }
+}
+
+#[test]
+fn each_vip_keeps_what_its_instance_tracks() {
+    let mut all = [
+        (1, "track_script { web }"),
+        (2, "track_script {\n db\n web weight 20 reverse\n}"),
+        (3, "track_interface {\n eth9 weight -5\n}"),
+        (4, ""),
+    ];
+    for mode in [Mode::Cluster, Mode::Both] {
+        let config = instances(&all, mode);
+        let effects = |at: usize| {
+            let tracks = config.vips[at].placement.checks.iter().flatten();
+            let effect = |track: &haclusterd::engine::health::Track| {
+                let own = config.checks.iter().find(|check| check.name == track.check).unwrap().counting;
+                format!(
+                    "{} {} {}",
+                    track.check,
+                    track.weight.unwrap_or(own.weight),
+                    track.reverse.unwrap_or(own.reverse)
+                )
+            };
+            tracks.map(effect).collect::<Vec<_>>().join(", ")
+        };
+        assert_eq!([0, 1, 2].map(effects), ["web -60 false", "db 0 false, web 20 true", "eth9 -5 false"]);
+        assert_eq!(config.vips[3].placement.checks, Some(Vec::new()));
+        all.reverse();
+        assert_eq!(
+            instances(&all, mode).digest(),
+            config.digest(),
+            "the order of the instances does not matter"
+        );
+        all.reverse();
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Decides whether keepalived, or haclusterd, rejects a file.
 
 use haclusterd::config::keepalived::{Kind, Node, Read, read};
-use haclusterd::io::command::Account;
+use haclusterd::io::sys::command::Account;
 use std::path::Path;
 
 /// Parts of keepalived's messages about its host or about other files. They do not count as a rejection.
@@ -30,7 +30,9 @@ pub fn rejections(messages: &str) -> impl Iterator<Item = &str> {
 /// Mistakes that haclusterd found and that keepalived should reject too. `keepalived -t` does not say that a user is missing.
 pub fn complaints(read: &Read) -> Vec<String> {
     let mistakes = read.findings.all.iter().filter(|finding| {
-        matches!(finding.kind, Kind::Invalid | Kind::Fatal) && !finding.what.contains("there is no user")
+        let is_mistake =
+            matches!(finding.kind, Kind::Invalid | Kind::Fatal) || finding.what.ends_with(" has no block");
+        is_mistake && !finding.what.contains("there is no user")
     });
     mistakes.map(ToString::to_string).collect()
 }

@@ -5,7 +5,7 @@ use crate::netns::{OURS, PEERS, SOON, isolated, run, wired};
 use haclusterd::engine::acks::{Acks, Peer, Question};
 use haclusterd::engine::addresses::{AddressAction, Target, Verify, VipAddresses};
 use haclusterd::engine::time::Instant as Moment;
-use haclusterd::io::neighbor::{Claim, Ears, Neighbor};
+use haclusterd::io::sys::neighbor::{Claim, Ears, Neighbor};
 use haclusterd_proto::{MacAddr, VipId};
 use std::io::{BufRead, BufReader};
 use std::net::IpAddr;

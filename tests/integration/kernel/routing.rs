@@ -2,9 +2,9 @@
 
 use crate::netns::{run, wired};
 use haclusterd::config::Config;
-use haclusterd::io::executor::routing_entries_of;
-use haclusterd::io::netlink::Kernel;
-use haclusterd::io::netlink::routing::{RoutingEntry, RoutingError};
+use haclusterd::io::host::routing_entries_of;
+use haclusterd::io::sys::netlink::Kernel;
+use haclusterd::io::sys::netlink::routing::{RoutingEntry, RoutingError};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ fn routing(routes: &[&str], rules: &[&str]) -> Vec<RoutingEntry> {
 }
 
 async fn put(kernel: &Kernel, routing: &[RoutingEntry], known: bool) -> Vec<Result<(), RoutingError>> {
-    kernel.put(&routing.iter().map(|entry| (entry, known)).collect::<Vec<_>>()).await.unwrap()
+    kernel.put(&routing.iter().map(|entry| (entry, known)).collect::<Vec<_>>()).await
 }
 
 async fn put_all(kernel: &Kernel, routing: &[RoutingEntry]) {
@@ -36,7 +36,7 @@ async fn put_all(kernel: &Kernel, routing: &[RoutingEntry]) {
 
 async fn take_all(kernel: &Kernel, routing: &[RoutingEntry]) {
     let all: Vec<&RoutingEntry> = routing.iter().collect();
-    kernel.take(&all).await.unwrap().into_iter().for_each(Result::unwrap);
+    kernel.take(&all).await.into_iter().for_each(Result::unwrap);
 }
 
 /// All routes with haclusterd's protocol number, and all rules except the kernel's own.

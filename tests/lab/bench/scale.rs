@@ -75,13 +75,9 @@ fn growth() {
             std::env::var(PART_VARIABLE).unwrap().split(' ').map(|number| number.parse().unwrap()).collect();
         return measure(part[0], part[1]);
     }
-    let wanted = std::env::var("SCALE").unwrap_or_default();
+    let sizes = SIZES.map(|(nodes, vips)| format!("{nodes} {vips}"));
     let mut all: Vec<Figures> = Vec::new();
-    for (nodes, vips) in SIZES {
-        let part = format!("{nodes} {vips}");
-        if !wanted.is_empty() && wanted != part {
-            continue;
-        }
+    for part in std::env::var("SCALE").map_or(sizes.to_vec(), |size| vec![size]) {
         let mut command = netns::test_command(TEST_NAME, &PID_NAMESPACE);
         let output = command.env(PART_VARIABLE, part).stderr(Stdio::inherit()).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);

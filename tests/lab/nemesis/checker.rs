@@ -10,7 +10,7 @@ const SAME_MOMENT: Duration = Duration::from_micros(100);
 const MAX_MONITOR_DELAY: Duration = Duration::from_millis(250);
 /// If the prober sleeps longer than this, the whole machine stood still, and the daemons too.
 const MIN_STANDSTILL: Duration = Duration::from_millis(200);
-/// A log line may be read this late.
+/// A daemon may be this late between a decision and its log line.
 const MAX_LOG_DELAY: Duration = Duration::from_millis(100);
 
 /// The time in which two hosts certainly had the VIP.
@@ -303,7 +303,7 @@ mod tests {
         assert_eq!(wrong(&[take(0, 1, 4), take(1000, 2, 3)], &[]), 1);
         assert_eq!(wrong(&[take(0, 1, 4), take(1000, 2, 3)], &[500]), 0);
         assert_eq!(wrong(&[take(0, 1, 4), take(1000, 1, 4)], &[]), 0, "the same owner may keep its term");
-        assert_eq!(wrong(&[take(0, 1, 5), take(20, 2, 4)], &[]), 0, "log lines may be read a little late");
+        assert_eq!(wrong(&[take(0, 1, 5), take(20, 2, 4)], &[]), 0, "log lines may be a little late");
     }
 
     #[test]

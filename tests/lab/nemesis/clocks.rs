@@ -17,7 +17,7 @@ pub fn give_own_clocks(node: &mut Node) {
     // All hosts share the library, because a virtual machine compiles slowly.
     let library = node.log_file().parent().unwrap().with_file_name("wall.so");
     if !library.exists() {
-        compile(&library);
+        compile(SOURCE, &library);
     }
     step(node, 0);
     let boot = node.host * 1_000_000;
@@ -44,9 +44,10 @@ fn shift_file(node: &Node) -> PathBuf {
     node.log_file().with_file_name("wall-clock")
 }
 
-fn compile(library: &Path) {
+/// Makes a library for LD_PRELOAD.
+pub fn compile(source: &str, library: &Path) {
     let mut command = Command::new("cc");
-    command.args(["-shared", "-fPIC", "-O1", "-Wall", "-o"]).arg(library).arg(SOURCE);
+    command.args(["-shared", "-fPIC", "-O1", "-Wall", "-o"]).arg(library).arg(source);
     let done = command.output().expect("a C compiler is installed, as the daemon's build needs one");
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
 }

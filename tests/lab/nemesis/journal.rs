@@ -1,4 +1,4 @@
-//! Reads the daemons' logs while they are written, and records when. The daemons' own timestamps may be wrong.
+//! Reads the daemons' logs while they are written, and records when each line was made.
 
 use super::checker::Takeover;
 use std::fs::File;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 const READ_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -49,13 +49,25 @@ fn follow(stop: &AtomicBool, files: Vec<PathBuf>) -> Vec<LogLine> {
     while !stop.load(Ordering::Relaxed) {
         for (at, (file, line)) in files.iter_mut().enumerate() {
             while file.read_line(line).unwrap() > 0 && line.ends_with('\n') {
-                lines.push(LogLine { at: Instant::now(), host: at + 1, text: line.trim_end().to_owned() });
+                lines.push(LogLine { at: time_of(line), host: at + 1, text: line.trim_end().to_owned() });
                 line.clear();
             }
         }
         std::thread::sleep(READ_INTERVAL);
     }
+    lines.sort_by_key(|line| line.at);
     lines
+}
+
+/// When the daemon has made a line that has just been read. A busy machine writes and reads it much later. The daemon's
+/// clock may be wrong, but only by whole hours.
+fn time_of(line: &str) -> Instant {
+    const HOUR_US: u128 = 3_600_000_000;
+    let (now, wall) = (Instant::now(), SystemTime::now());
+    let Some(Ok(stamp)) = line.split(' ').next().map(humantime::parse_rfc3339) else { return now };
+    let us = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_micros() % HOUR_US;
+    let age = (us(wall) + HOUR_US - us(stamp)) % HOUR_US;
+    now - Duration::from_micros(u64::try_from(age).unwrap())
 }
 
 /// Finds the takeovers of the VIP in the logs.
@@ -65,4 +77,15 @@ pub fn takeovers(lines: &[LogLine]) -> Vec<Takeover> {
         Some(Takeover { at: line.at, host: line.host, term: term.split(':').next()?.trim().parse().ok()? })
     };
     lines.iter().filter_map(take).collect()
+}
+
+#[test]
+fn line_that_is_read_late_keeps_its_time_whatever_the_hour() {
+    let (late, hours) = (Duration::from_secs(2), Duration::from_secs(20 * 3600));
+    for stamp in
+        [SystemTime::now() - late, SystemTime::now() - late + hours, SystemTime::now() - late - hours]
+    {
+        let age = time_of(&format!("{}  INFO text", humantime::format_rfc3339_micros(stamp))).elapsed();
+        assert!(late <= age && age < late * 30, "{age:?}");
+    }
 }

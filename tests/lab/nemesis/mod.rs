@@ -191,6 +191,14 @@ fn run(options: &Options) -> RunRecord {
             node.config_changes.push(("[cluster]", "[cluster]\non_minority = \"release\"".into()));
         }
     });
+    if Machine::here() == Machine::Virtual {
+        // Packets take no time here. If two kernels answered each other without end, the clock would stand still.
+        lab.net.add_switch_rules(
+            "bandwidth",
+            "forward",
+            "limit rate over 100000/second burst 20000 packets drop",
+        );
+    }
     let IpAddr::V4(vip) = lab.vip[0] else { unreachable!() };
     // The copy of a host runs on `STRANGER`.
     let hosts: Vec<usize> = (1..=options.nodes).chain([STRANGER]).collect();

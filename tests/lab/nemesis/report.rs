@@ -59,13 +59,18 @@ impl Report {
         failures.extend(terms.iter().map(|(earlier, later)| {
             format!("{}: lb{} took over with term {}", run.time(later.at), later.host, later.term)
                 + &format!(", but lb{} had term {} at {}", earlier.host, earlier.term, run.time(earlier.at))
+                + &run.log_lines_around(later.at, later.at)
         }));
         failures.extend(run.times_without_owner(&servable));
         if run.lost_frames > 0 {
             failures.push(format!("{} frames were lost, so the observation is incomplete", run.lost_frames));
         }
         if !failures.is_empty() {
+            // Often only the end of the output is shown.
+            let causes: Vec<&str> = failures.iter().filter_map(|text| text.lines().next()).collect();
+            let summary = format!("{} has failed:\n{}", options.text(), causes.join("\n"));
             failures.extend((1..=options.nodes).map(|host| run.last_log_lines(host)));
+            failures.push(summary);
         }
         Report {
             options: options.clone(),

@@ -8,7 +8,7 @@ use super::packet::{self, Capture};
 use super::question::{self, ECHO_SENDER, PROBE_MAC_PREFIX};
 use crate::net::{Net, STRANGER};
 use crate::netns::Machine;
-use haclusterd::io::realtime;
+use haclusterd::io::sys::realtime;
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -2,7 +2,7 @@
 
 use crate::nemesis::packet::Capture;
 use crate::net::{Net, STRANGER};
-use haclusterd::io::realtime;
+use haclusterd::io::sys::realtime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -11,10 +11,14 @@ use std::time::Duration;
 pub struct Names(BTreeMap<(u8, String), String>);
 
 impl Names {
+    /// The name of the tracked check. `None`: it is left out.
+    pub fn of(&self, track: &Track) -> Option<&String> {
+        self.0.get(&key(track.kind, &track.name))
+    }
+
     /// The value of the key `track`.
     pub fn list(&self, tracks: &[Track]) -> Vec<toml::Value> {
-        let named =
-            tracks.iter().filter_map(|track| Some((track, self.0.get(&key(track.kind, &track.name))?)));
+        let named = tracks.iter().filter_map(|track| Some((track, self.of(track)?)));
         let one = |(track, name): (&Track, &String)| match track.weight {
             None if !track.reverse => toml::Value::from(name.clone()),
             weight => {
@@ -52,7 +56,7 @@ impl Doc<'_> {
             }
         }
         for track in group.iter().flat_map(|group| &group.tracks) {
-            if !tracks.iter().any(|own| own.kind == track.kind && own.name == track.name) {
+            if !tracks.iter().any(|own| is_same_check(own, track)) {
                 tracks.push(track.clone());
             }
         }
@@ -65,8 +69,8 @@ impl Doc<'_> {
         tracks
     }
 
-    /// Writes a check for everything that is tracked. In a cluster, VIPs have no key `track`, so the weights in `tracked` are
-    /// written into the checks (`with_weights`).
+    /// Writes a check for everything that is tracked. `with_weights`: each check gets the first weight that `tracked` gives
+    /// it, so that VIPs of a cluster need no key `checks` if they all agree.
     pub fn checks<'t>(
         &mut self,
         model: &Model,
@@ -75,7 +79,7 @@ impl Doc<'_> {
     ) -> Names {
         let mut wanted: Vec<&Track> = Vec::new();
         for track in tracked {
-            if !wanted.iter().any(|other| other.kind == track.kind && other.name == track.name) {
+            if !wanted.iter().any(|other| is_same_check(other, track)) {
                 wanted.push(track);
             }
         }
@@ -216,6 +220,16 @@ pub fn weight(model: &Model, track: &Track) -> i32 {
     let known = tracker(model, track);
     let default = known.map_or(0, |known| known.watch.default_weight());
     track.weight.or_else(|| known?.weight).unwrap_or(default)
+}
+
+/// The weight of a tracked check, and whether it is reversed.
+pub fn effect(model: &Model, track: &Track) -> (i32, bool) {
+    let inherits_reverse = track.weight.is_none() && tracker(model, track).is_some_and(|known| known.reverse);
+    (weight(model, track), track.reverse || inherits_reverse)
+}
+
+pub fn is_same_check(one: &Track, other: &Track) -> bool {
+    one.kind == other.kind && one.name == other.name
 }
 
 /// What the line of a `track_…` block refers to. `None`: an interface.

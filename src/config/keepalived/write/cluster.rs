@@ -1,10 +1,13 @@
 //! Writes VIPs of a cluster: one for each instance or sync group (`haclusterd import --mode cluster`). With `--mode both`,
 //! also writes the virtual routers that decide until the VIPs have moved to the cluster.
 
+use super::checks::{Names, effect, is_same_check};
 use super::{Doc, MAX_NAME, is_vip_name, vrrp};
+use crate::config::{Placement, key};
+use crate::engine::health;
 use haclusterd_proto::cluster::MAX_VIPS;
 use keepalived_conf::Kind;
-use keepalived_conf::model::{Group, Instance, Model, Notify, RoutingEntry, Track};
+use keepalived_conf::model::{Group, Instance, Model, Notify, RoutingEntry, Track, TrackKind};
 use std::time::Duration;
 
 /// Added to the name of a virtual router if there is a VIP with its name.
@@ -12,6 +15,7 @@ const ROUTER_END: &str = "-vrrp";
 
 pub fn write(doc: &mut Doc<'_>, model: &Model) {
     let (instances, has_mail) = begin(doc, model);
+    let mut written = Vec::new();
     for (at, vip) in group_instances(doc, model, &instances).into_iter().enumerate() {
         if at == MAX_VIPS {
             let what = format!("only the first {MAX_VIPS} VIPs are written, the maximum of a cluster");
@@ -19,17 +23,29 @@ pub fn write(doc: &mut Doc<'_>, model: &Model) {
             doc.add(Kind::Missing, &vip.instances[0].at, what, remedy);
             break;
         }
-        write_vip(doc, &vip, has_mail && model.global.smtp_alert.unwrap_or(false));
+        if write_vip(doc, &vip, has_mail && model.global.smtp_alert.unwrap_or(false)) {
+            write_priority(doc, &vip.instances, instances[0]);
+            let tracks = tracks(doc, model, &vip);
+            written.push(Written { end: doc.text.len(), instance: vip.instances[0], tracks });
+        }
     }
-    let tracks: Vec<Track> = tracks(doc, model, &instances);
-    doc.checks(model, tracks.iter(), true);
+    let all: Vec<Track> = written.iter().flat_map(|vip| vip.tracks.clone()).collect();
+    if let Some(track) = all.iter().find(|track| effect(model, track).0 != 0) {
+        let what = "a node with a failed check ranks after all healthy nodes, whatever the weights";
+        let remedy =
+            "to let only priorities decide, as in keepalived, set strict_health = false in [cluster]";
+        doc.add(Kind::Note, &track.at, what, remedy);
+    }
+    let names = doc.checks(model, all.iter(), true);
+    add_checks(doc, model, &written, &all, &names, true);
 }
 
 /// Writes VIPs and virtual routers with the same addresses. Only the virtual routers get notifications, because VRRP decides
 /// until they are removed.
 pub fn write_both(doc: &mut Doc<'_>, model: &Model) {
     let (instances, has_mail) = begin(doc, model);
-    for instance in instances {
+    let mut written = Vec::new();
+    for &instance in &instances {
         let moves_alone =
             model.groups.iter().all(|group| group.has_single_member() || !group.has(&instance.name));
         let has_routing = !instance.routes.is_empty() || !instance.rules.is_empty();
@@ -50,10 +66,18 @@ pub fn write_both(doc: &mut Doc<'_>, model: &Model) {
         doc.table("[[vip]]", &[]);
         let name = doc.name(&instance.at, &instance.name, MAX_NAME - ROUTER_END.len(), is_vip_name);
         doc.key("name", name);
-        doc.key("addresses", addresses);
+        doc.key(key::ADDRESSES, addresses);
         doc.key("interface", instance.interface.clone().unwrap_or_default());
+        write_priority(doc, &[instance], instances[0]);
+        written.push(Written { end: doc.text.len(), instance, tracks: Vec::new() });
     }
-    vrrp::routers(doc, model, has_mail, ROUTER_END);
+    let (routers, names) = vrrp::routers(doc, model, has_mail, ROUTER_END);
+    for vip in &mut written {
+        let router = routers.iter().find(|(instance, _)| std::ptr::eq(*instance, vip.instance));
+        vip.tracks = router.map(|(_, tracks)| tracks.clone()).unwrap_or_default();
+    }
+    let all: Vec<Track> = routers.into_iter().flat_map(|(_, tracks)| tracks).collect();
+    add_checks(doc, model, &written, &all, &names, false);
 }
 
 /// Writes everything above the VIPs. Returns the instances to write, and whether there is a mail server.
@@ -85,18 +109,15 @@ fn usable<'m>(doc: &mut Doc<'_>, instances: &'m [Instance]) -> Vec<&'m Instance>
 /// Writes `priority` and `interface` of `[node]`. Reports what instances have and VIPs of a cluster do not.
 fn node_keys(doc: &mut Doc<'_>, instances: &[&Instance]) {
     let Some(first) = instances.first() else { return };
-    let priority = first.own_priority().min(254);
-    doc.key("priority", i64::from(priority));
+    doc.key("priority", priority(first));
     doc.key("interface", first.interface.clone().unwrap_or_default());
-    for other in instances.iter().filter(|other| other.own_priority() != priority) {
-        let what = format!("the priority of {} becomes {priority}, as for all VIPs of this node", other.name);
-        let remedy = "to keep VIPs on different nodes by priority, use --mode vrrp";
-        doc.add(Kind::Differs, &other.at, what, remedy);
-    }
     for instance in instances {
         let mut report = |kind: Kind, what: &str, remedy: &str| {
             doc.add(kind, &instance.at, format!("{}: {what}", instance.name), remedy);
         };
+        if instance.own_priority() == 255 {
+            report(Kind::Differs, "priority 255 becomes 254", "give the other hosts at most 253");
+        }
         if instance.password.is_some() {
             report(
                 Kind::Note,
@@ -122,6 +143,22 @@ fn node_keys(doc: &mut Doc<'_>, instances: &[&Instance]) {
             let remedy = "reject the packets in the firewall";
             report(Kind::Missing, "a VIP of a cluster always accepts packets", remedy);
         }
+    }
+}
+
+fn priority(instance: &Instance) -> i64 {
+    instance.own_priority().min(254).into()
+}
+
+/// Writes the `priority` of the VIP of these instances, unless it is that of the node, which comes from `of_node`.
+fn write_priority(doc: &mut Doc<'_>, instances: &[&Instance], of_node: &Instance) {
+    let (first, own) = (instances[0], priority(instances[0]));
+    if own != priority(of_node) {
+        doc.key("priority", own);
+    }
+    for other in instances.iter().filter(|other| priority(other) != own) {
+        let what = format!("the priority of {} becomes {own}, like that of {}", other.name, first.name);
+        doc.add(Kind::Differs, &other.at, what, "give all instances of a sync group the same priority");
     }
 }
 
@@ -173,8 +210,8 @@ fn single_instance<'m>(doc: &mut Doc<'_>, instance: &'m Instance, group: &Group)
     }
 }
 
-/// Writes one `[[vip]]`. `alert` is the default of `smtp_alert`.
-fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: bool) {
+/// Writes one `[[vip]]`. `alert` is the default of `smtp_alert`. Returns false if the VIP is left out.
+fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: bool) -> bool {
     let first = vip.instances[0];
     let interface = first.interface.as_deref();
     let mut addresses = Vec::new();
@@ -192,24 +229,25 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: bool) {
     }
     if addresses.is_empty() {
         let what = format!("{} is left out: it has no valid address", vip.name);
-        return doc.add(Kind::Missing, &first.at, what, "write a valid address");
+        doc.add(Kind::Missing, &first.at, what, "write a valid address");
+        return false;
     }
     let comments: Vec<String> =
         vip.comments.iter().chain(vip.instances.iter().flat_map(|i| &i.comments)).cloned().collect();
     doc.table("[[vip]]", &comments);
     let name = doc.name(&first.at, &vip.name, MAX_NAME, is_vip_name);
     doc.key("name", name);
-    doc.key("addresses", addresses);
+    doc.key(key::ADDRESSES, addresses);
     doc.key("interface", interface.unwrap_or_default());
     if vip.instances.iter().any(|instance| instance.nopreempt.is_some() && !instance.is_master()) {
-        doc.key("preempt", false);
+        doc.key(key::PREEMPT, false);
     } else if let Some((_, delay)) =
         first.preempt_delay.as_ref().filter(|(_, delay)| !delay.is_zero() && !first.is_master())
     {
-        doc.time("preempt_delay", *delay);
+        doc.time(key::PREEMPT_DELAY, *delay);
     }
     if let Some(refresh) = first.garp_refresh.filter(|refresh| !refresh.is_zero()) {
-        doc.time("announce_refresh", refresh.min(Duration::from_secs(3600)));
+        doc.time(key::ANNOUNCE_REFRESH, refresh.min(Duration::from_secs(3600)));
     }
     let all = |of: fn(&Instance) -> &Vec<RoutingEntry>| -> Vec<RoutingEntry> {
         vip.instances.iter().flat_map(|instance| of(instance)).cloned().collect()
@@ -217,32 +255,81 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: bool) {
     let ipv6 = vip.instances.iter().all(|instance| instance.is_ipv6());
     doc.routing(&all(|instance| &instance.routes), &all(|instance| &instance.rules), ipv6);
     doc.notify(&vip.notify, alert);
+    true
 }
 
-/// Everything that any instance tracks. In a cluster, each check counts for all VIPs, with the same weight.
-fn tracks(doc: &mut Doc<'_>, model: &Model, instances: &[&Instance]) -> Vec<Track> {
-    let all: Vec<Track> = instances.iter().flat_map(|instance| doc.tracks(model, instance)).collect();
-    for (at, track) in all.iter().enumerate() {
-        let first = all[..at].iter().find(|first| first.kind == track.kind && first.name == track.name);
-        if first.is_some_and(|first| (first.weight, first.reverse) != (track.weight, track.reverse)) {
-            let what = format!("{} has the same weight for all VIPs, the one of the first", track.name);
-            doc.add(Kind::Differs, &track.at, what, "set weight and reverse in its [[check]]");
+/// What the instances of one VIP track. If they give a check different weights, the first one counts.
+fn tracks(doc: &mut Doc<'_>, model: &Model, vip: &Vip<'_>) -> Vec<Track> {
+    let mut kept: Vec<Track> = Vec::new();
+    for instance in &vip.instances {
+        for track in doc.tracks(model, instance) {
+            match kept.iter().find(|first| is_same_check(first, &track)) {
+                None => kept.push(track),
+                Some(first) if effect(model, first) != effect(model, &track) => {
+                    let what =
+                        format!("{} has one weight for all of {}, the first one", track.name, vip.name);
+                    doc.add(
+                        Kind::Differs,
+                        &track.at,
+                        what,
+                        "give it the same weight in the whole sync group",
+                    );
+                }
+                Some(_) => {}
+            }
         }
     }
-    if let Some(track) = all.iter().find(|track| track.weight.is_some_and(|weight| weight != 0)) {
-        let what = "a node with a failed check ranks after all healthy nodes, whatever the weights";
-        let remedy =
-            "to let only priorities decide, as in keepalived, set strict_health = false in [cluster]";
-        doc.add(Kind::Note, &track.at, what, remedy);
-    }
-    let is_tracked_by_all = |track: &Track| {
-        instances.iter().all(|instance| {
-            instance.tracks.iter().any(|own| own.kind == track.kind && own.name == track.name)
+    kept
+}
+
+/// A `[[vip]]` in the text. Its `checks` are added later, because the checks get their names after the VIPs.
+struct Written<'m> {
+    /// Offset of the table's end in the text.
+    end: usize,
+    /// The VIP's first instance.
+    instance: &'m Instance,
+    tracks: Vec<Track>,
+}
+
+/// Adds `checks` to the VIPs, unless each one tracks `all` checks in the same way. The result does not depend on the order
+/// of the instances, because it must be the same on every host. `with_weights`: as for [`Doc::checks`].
+fn add_checks(
+    doc: &mut Doc<'_>,
+    model: &Model,
+    vips: &[Written<'_>],
+    all: &[Track],
+    names: &Names,
+    with_weights: bool,
+) {
+    let has_two_effects = |track: &Track| {
+        all.iter().any(|other| is_same_check(track, other) && effect(model, track) != effect(model, other))
+    };
+    let counts_for = |vip: &Written<'_>, track: &Track| {
+        // A VIP always depends on its own interface.
+        let is_own_interface = track.kind == TrackKind::Interface
+            && vip.instance.interface.as_ref() == Some(&track.name)
+            && effect(model, track) == (0, false);
+        is_own_interface || vip.tracks.iter().any(|own| is_same_check(own, track))
+    };
+    let is_common = |track: &&Track| !has_two_effects(track) && vips.iter().all(|vip| counts_for(vip, track));
+    let Some(first) = all.iter().find(|track| !is_common(track)).filter(|_| !vips.is_empty()) else { return };
+    let what = format!("instances differ in how they track {}, so each VIP gets the key checks", first.name);
+    let remedy = "that key must be the same on all nodes, and they need a release of level 2";
+    doc.add(Kind::Note, &first.at, what, remedy);
+    let entry = |track: &Track| {
+        let (weight, reverse) = effect(model, track);
+        let is_in_check = with_weights || track.weight.is_none() && !track.reverse;
+        let is_explicit = has_two_effects(track) || !is_in_check;
+        // Larger weights of a file have the same effect as these.
+        let weight = i16::try_from(weight.clamp(-254, 254)).ok();
+        Some(health::Track {
+            check: names.of(track)?.clone(),
+            weight: weight.filter(|_| is_explicit),
+            reverse: is_explicit.then_some(reverse),
         })
     };
-    for track in all.iter().filter(|track| !is_tracked_by_all(track) && instances.len() > 1) {
-        let what = format!("{} counts for all VIPs", track.name);
-        doc.add(Kind::Differs, &track.at, what, "in a cluster, a node whose check fails loses all VIPs");
+    for vip in vips.iter().rev() {
+        let checks = Some(vip.tracks.iter().filter_map(entry).collect());
+        doc.text.insert_str(vip.end, &Placement { checks, ..Placement::default() }.to_toml());
     }
-    all
 }

@@ -8,7 +8,7 @@ mod tell;
 mod vrrp;
 
 use crate::config::parse::values::show;
-use crate::config::{Config, place, routing};
+use crate::config::{Config, key, place, routing};
 use ipnet::IpNet;
 use keepalived_conf::model::{Address, Command, Model, RoutingEntry};
 use keepalived_conf::{At, Findings, Kind};
@@ -65,8 +65,8 @@ pub fn write(model: &Model, mode: Mode, node: &Node, findings: &mut Findings) ->
     doc.comments(&model.comments);
     let text = doc.text;
     let (text, config) = legal::remove_invalid(text, &model.file, findings);
-    if config.as_ref().is_some_and(|config| config.all_vips().next().is_none() && config.services.is_empty())
-    {
+    let is_empty = |config: &Config| config.all_vips().next().is_none() && config.services.is_empty();
+    if config.as_ref().is_some_and(is_empty) && !findings.is_fatal() {
         let at = At { file: Rc::new(model.file.clone()), line: 0 };
         let remedy = "correct what the other messages name, or add a vrrp_instance";
         findings.add(Kind::Refused, &at, "haclusterd would do nothing with this file", remedy);
@@ -204,9 +204,9 @@ impl Doc<'_> {
     /// Writes `routes` and `rules`. `ipv6` is the family of those without an address.
     fn routing(&mut self, routes: &[RoutingEntry], rules: &[RoutingEntry], ipv6: bool) {
         let check = |route: &RoutingEntry| routing::route(&route.text, ipv6).map(drop);
-        self.valid_entries("routes", routes, check);
+        self.valid_entries(key::ROUTES, routes, check);
         let check = |rule: &RoutingEntry| routing::rule(&rule.text, ipv6).map(drop);
-        self.valid_entries("rules", rules, check);
+        self.valid_entries(key::RULES, rules, check);
     }
 
     /// Writes the entries that pass the check, and reports the others.

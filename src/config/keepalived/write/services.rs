@@ -65,6 +65,13 @@ fn write_service(doc: &mut Doc<'_>, model: &Model, server: &VirtualServer) {
         let what = "the virtual server is left out, because its group is missing or empty";
         return doc.add(Kind::Missing, &server.at, what, "add the virtual_server_group");
     }
+    let real_servers = server.real_servers.iter().map(|real| (&real.at, &real.settings));
+    for (at, settings) in std::iter::once((&server.at, &server.settings)).chain(real_servers) {
+        if let Some(kind) = unsupported_tunnel(settings) {
+            let what = format!("tunnels of type {kind} have no equivalent, so the virtual server cannot run");
+            return doc.add(Kind::Refused, at, what, "use type ipip, also on the real servers");
+        }
+    }
     report_untranslated(doc, &server.at, &server.settings);
     doc.table("[[service]]", &[]);
     doc.texts("addresses", sockets.iter().map(ToString::to_string).chain(marks).collect());
@@ -337,12 +344,13 @@ fn report_untranslated(doc: &mut Doc<'_>, at: &At, settings: &Settings) {
     for (keyword, instead) in UNTRANSLATED.into_iter().filter(|(keyword, _)| keys.is_set(keyword)) {
         doc.add(Kind::Missing, at, format!("{keyword} in this block has no equivalent"), instead);
     }
-    if let Some([method, _, kind, ..]) = keys.words("lvs_method")
-        && method == "TUN"
-        && kind != "ipip"
-    {
-        let what = format!("tunnels of type {kind} have no equivalent, so no packet would reach the servers");
-        doc.add(Kind::Refused, at, what, "use type ipip, also on the real servers");
+}
+
+/// The type of the block's tunnel, unless it has none or `ipip`.
+fn unsupported_tunnel(settings: &Settings) -> Option<String> {
+    match Keys(&[settings]).words("lvs_method")? {
+        [method, _, kind, ..] if method == "TUN" && kind != "ipip" => Some(kind.clone()),
+        _ => None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::checks::{Names, weight};
 use super::{Doc, MAX_NAME, TWO_MASTERS, is_vip_name};
+use crate::config::key;
 use crate::config::parse::MAX_NODE_ADDRESSES;
 use crate::config::parse::hmac::key;
 use crate::config::parse::vrrp::MAX_EXCLUDED;
@@ -19,8 +20,13 @@ pub fn write(doc: &mut Doc<'_>, model: &Model) {
 }
 
 /// Writes the checks, groups and virtual routers. `has_mail`: there is a mail server. `end` is added to the names of the
-/// virtual routers.
-pub fn routers(doc: &mut Doc<'_>, model: &Model, has_mail: bool, end: &str) {
+/// virtual routers. Returns each instance with what it tracks, and the names of the checks.
+pub fn routers<'m>(
+    doc: &mut Doc<'_>,
+    model: &'m Model,
+    has_mail: bool,
+    end: &str,
+) -> (Vec<(&'m Instance, Vec<Track>)>, Names) {
     let instances: Vec<&Instance> = usable(doc, &model.instances);
     let tracks: Vec<Vec<Track>> = instances.iter().map(|instance| tracks(doc, model, instance)).collect();
     let names = doc.checks(model, tracks.iter().flatten(), false);
@@ -33,9 +39,10 @@ pub fn routers(doc: &mut Doc<'_>, model: &Model, has_mail: bool, end: &str) {
             doc.notify(notify, false);
         }
     }
-    for (instance, tracks) in instances.into_iter().zip(&tracks) {
+    for (instance, tracks) in instances.iter().zip(&tracks) {
         router(doc, model, instance, (tracks, &names), alert, end);
     }
+    (instances.into_iter().zip(tracks).collect(), names)
 }
 
 /// What the instance tracks. With priority 255, checks with a weight are reported and left out: that priority never changes.
@@ -110,7 +117,7 @@ fn router(
     let has_family = !i.addresses.is_empty() || !i.peers.is_empty() || i.source.is_some();
     if let Some(at) = i.native_ipv6.as_ref().filter(|_| !has_family) {
         let what = format!("{}: adverts without addresses would be sent by IPv4: {TWO_MASTERS}", i.name);
-        doc.add(
+        return doc.add(
             Kind::Refused,
             at,
             what,
@@ -125,23 +132,26 @@ fn router(
     doc.key("name", name);
     doc.key("interface", interface.unwrap_or_default());
     doc.key("vrid", i64::from(i.vrid.unwrap_or_default()));
-    let version = version(global, i);
+    let strict = i.strict.unwrap_or(global.strict);
+    let configured_version = version(global, i);
+    let has_password = i.password.is_some() && i.has_auth_type && i.auth_hmac.is_none() && !strict;
+    // IPv6 cannot have a password. Hosts that run such an instance anyway must agree on the version, which is 3.
+    let version = if i.is_ipv6() && has_password { 3 } else { configured_version };
     doc.key("version", i64::from(version));
     let priority = i.own_priority();
     doc.key("priority", i64::from(priority));
     let interval = interval(doc, i, version);
     doc.time("advert_interval", interval);
-    let strict = i.strict.unwrap_or(global.strict);
     let group = model.groups.iter().find(|group| group.has(&i.name));
     // In strict mode, only an address owner starts as master. In a sync group, none does.
     if i.is_master() && group.is_none() && (!strict || priority == 255) {
         doc.key("state", "master");
     }
-    doc.key("addresses", addresses);
+    doc.key(key::ADDRESSES, addresses);
     doc.texts("excluded", excluded);
     match &i.auth_hmac {
         Some(auth) => hmac(doc, i, auth),
-        None => authentication(doc, i, version, strict),
+        None => authentication(doc, i, configured_version, strict),
     }
     peers(doc, global, i);
     preemption(doc, i, global, priority);
@@ -166,7 +176,7 @@ fn router(
         doc.key("group", group.name.clone());
     }
     if let Some(refresh) = i.garp_refresh.or(global.garp_refresh).filter(|refresh| !refresh.is_zero()) {
-        doc.time("announce_refresh", refresh.min(Duration::from_secs(3600)));
+        doc.time(key::ANNOUNCE_REFRESH, refresh.min(Duration::from_secs(3600)));
     }
     doc.key("track", names.list(tracks));
     doc.routing(&i.routes, &i.rules, i.is_ipv6());
@@ -248,7 +258,10 @@ fn hmac(doc: &mut Doc<'_>, i: &Instance, auth: &AuthHmac) {
     };
     if let Some(fault) = fault {
         let what = format!("{}: auth_hmac cannot be used: {fault}: {TWO_MASTERS}", i.name);
-        return doc.add(Kind::Refused, &auth.at, what, "correct it on all hosts");
+        // A key file can be missing on this host alone, which must not turn its authentication off.
+        let has_file = auth.keys.iter().any(|(_, key)| key.starts_with("file:"));
+        let kind = if has_file { Kind::Fatal } else { Kind::Refused };
+        return doc.add(kind, &auth.at, what, "correct it on all hosts");
     }
     doc.texts("hmac_keys", keys);
     match auth.time_window {
@@ -298,7 +311,7 @@ fn preemption(doc: &mut Doc<'_>, i: &Instance, global: &Global, priority: u8) {
             let remedy = "write state BACKUP on all hosts; keepalived ignores nopreempt too";
             doc.add(Kind::Invalid, at, what, remedy);
         }
-        Some(_) => doc.key("preempt", false),
+        Some(_) => doc.key(key::PREEMPT, false),
         None => {}
     }
     let strict = i.strict.unwrap_or(global.strict);
@@ -310,7 +323,7 @@ fn preemption(doc: &mut Doc<'_>, i: &Instance, global: &Global, priority: u8) {
             );
             doc.add(Kind::Invalid, at, what, "remove it; keepalived ignores it too");
         }
-        Some((_, delay)) if !delay.is_zero() => doc.time("preempt_delay", *delay),
+        Some((_, delay)) if !delay.is_zero() => doc.time(key::PREEMPT_DELAY, *delay),
         _ => {}
     }
 }

@@ -3,9 +3,9 @@
 //! An nginx that listens only on a VIP cannot start without it, and a node whose nginx is down does not get the VIP. The kernel's
 //! setting `ip_nonlocal_bind` solves this. It exists once for IPv4 and once for IPv6, and holds for all programs.
 
-use super::super::conf::{self, NginxInfo};
+use super::conf::{self, NginxInfo};
 use crate::config::Nginx;
-use crate::io::sysctl;
+use crate::io::sys::sysctl;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 

@@ -8,6 +8,7 @@
 
 use super::super::http::FailureKind;
 use super::master::Source;
+use super::processes::{self, State, cpu_time};
 use rustix::fs::{Mode, OFlags};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,8 +18,6 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of bytes read of the error log after one request.
 const MAX_LOG: u64 = 64 * 1024;
-/// Maximum number of workers that are watched: more than any host has.
-const MAX_WORKERS: usize = 256;
 /// A worker that has not run for this long hangs. nginx itself pauses for 500 ms when it has no file left for a new connection.
 const MAX_PAUSE: Duration = Duration::from_millis(600);
 
@@ -26,7 +25,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(600);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Limits {
     pub master: Source,
-    pub worker_connections: u32,
+    /// `None`: nginx's configuration is unknown.
+    pub worker_connections: Option<u32>,
     pub error_logs: Vec<PathBuf>,
 }
 
@@ -37,11 +37,18 @@ pub(super) struct Workers {
     cpu_times: BTreeMap<u32, (u64, Instant)>,
     /// Lengths of the error logs in bytes.
     log_lengths: Vec<u64>,
+    /// The same at the request before.
+    earlier_log_lengths: Vec<u64>,
 }
 
 impl Workers {
     pub fn new(limits: Limits) -> Workers {
-        Workers { limits, cpu_times: BTreeMap::new(), log_lengths: Vec::new() }
+        Workers {
+            limits,
+            cpu_times: BTreeMap::new(),
+            log_lengths: Vec::new(),
+            earlier_log_lengths: Vec::new(),
+        }
     }
 
     /// Records the current state. Call this before each request. Returns the number of workers.
@@ -54,14 +61,21 @@ impl Workers {
             self.cpu_times.insert(pid, (time, since));
         }
         let length = |path: &PathBuf| fs::metadata(path).map_or(0, |meta| meta.len());
-        self.log_lengths = self.limits.error_logs.iter().map(length).collect();
+        let lengths = self.limits.error_logs.iter().map(length).collect();
+        self.earlier_log_lengths = std::mem::replace(&mut self.log_lengths, lengths);
         self.cpu_times.len()
     }
 
     /// Call this after a request has failed. Returns which limit was reached, or `None` if the failure has another cause.
     pub fn limit_reached(&self, kind: FailureKind) -> Option<String> {
+        // A guessed limit can explain a closed connection, but must not excuse a worker that hangs.
+        let guess = (kind == FailureKind::Closed).then_some(super::conf::WORKER_CONNECTIONS);
+        let connections = self.limits.worker_connections.or(guess);
         let full_worker = |is_candidate: &dyn Fn(u32) -> bool| {
-            self.cpu_times.keys().filter(|pid| is_candidate(**pid)).find_map(|pid| self.limit_of(*pid))
+            self.cpu_times
+                .keys()
+                .filter(|pid| is_candidate(**pid))
+                .find_map(|pid| self.limit_of(*pid, connections))
         };
         match kind {
             FailureKind::Other => None,
@@ -76,6 +90,13 @@ impl Workers {
         }
     }
 
+    /// Call this after a test has passed. Returns the limit because of which nginx has turned a client away since
+    /// the test before.
+    pub fn clients_turned_away(&self) -> Option<String> {
+        // nginx also reports when it closes idle connections to make room.
+        self.logged_since(&self.earlier_log_lengths, |message| !message.contains("reusing connections"))
+    }
+
     /// Whether a worker has run since the request, or shortly before it.
     fn is_active(&self, pid: u32) -> bool {
         let Some((before, since)) = self.cpu_times.get(&pid) else { return false };
@@ -84,23 +105,28 @@ impl Workers {
 
     /// Returns which limit a worker has reached. `None` also if the daemon may not see the worker's files, for which it needs
     /// CAP_SYS_PTRACE. Then only the error log shows the limit.
-    fn limit_of(&self, pid: u32) -> Option<String> {
-        let (sockets, files) = open_files(pid)?;
-        let connections = self.limits.worker_connections;
+    fn limit_of(&self, pid: u32, connections: Option<u32>) -> Option<String> {
+        let files = processes::open_files(pid)?;
+        let (sockets, files) = (processes::socket_inodes(&files).len() as u64, files.len() as u64);
         let max_files = file_limit(pid);
         // 90 %, because nginx needs a few connections itself, and each worker has a socket to every other one.
-        if u64::from(sockets) * 10 >= u64::from(connections) * 9 {
+        if let Some(connections) = connections.filter(|max| sockets * 10 >= u64::from(*max) * 9) {
             return Some(format!("worker {pid} has {sockets} of {connections} worker_connections in use"));
         }
-        let is_near = max_files.is_some_and(|max| u64::from(files) + 8 >= max);
+        let is_near = max_files.is_some_and(|max| files + 8 >= max);
         is_near.then(|| format!("worker {pid} has {files} of {} files open", max_files.unwrap_or_default()))
     }
 
     /// Returns the first message about a limit in the error logs since the request.
     fn logged_limit(&self) -> Option<String> {
-        let logs = self.limits.error_logs.iter().zip(&self.log_lengths);
+        self.logged_since(&self.log_lengths, |_| true)
+    }
+
+    /// Returns the first message about a limit that counts, after these positions in the error logs.
+    fn logged_since(&self, positions: &[u64], counts: fn(&String) -> bool) -> Option<String> {
+        let logs = self.limits.error_logs.iter().zip(positions);
         logs.filter_map(|(path, from)| tail(path, *from))
-            .find_map(|text| text.lines().find_map(limit_message))
+            .find_map(|text| text.lines().filter_map(limit_message).find(counts))
     }
 }
 
@@ -116,59 +142,14 @@ fn limit_message(line: &str) -> Option<String> {
     (no_connections || no_files).then(|| text.chars().take(200).collect())
 }
 
-/// Returns the process IDs of the master's children. After a reload, these include old workers until their last connection ends.
+/// Returns the process IDs of the master's children.
 pub(super) fn worker_pids(master: &Source) -> Vec<u32> {
-    let Some(master) = master.pid() else { return Vec::new() };
-    match fs::read_to_string(format!("/proc/{master}/task/{master}/children")) {
-        Ok(list) => {
-            list.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).take(MAX_WORKERS).collect()
-        }
-        // A kernel without CONFIG_PROC_CHILDREN has no such file.
-        Err(_) if stat_field(master, STATE).is_some() => search_children(master),
-        Err(_) => Vec::new(),
-    }
-}
-
-/// Finds the children of a process among all processes.
-fn search_children(parent: u32) -> Vec<u32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let parent = Some(parent.to_string());
-    pids.filter(|pid| stat_field(*pid, PARENT) == parent).take(MAX_WORKERS).collect()
-}
-
-/// Positions of fields after the name in `/proc/PID/stat` (proc(5)).
-const STATE: usize = 0;
-const PARENT: usize = 1;
-
-/// Reads one of the first fields. `None`: there is no such process.
-fn stat_field(pid: u32, position: usize) -> Option<String> {
-    let mut start = [0; 128];
-    let length = File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut start).ok()?;
-    let stat = String::from_utf8_lossy(&start[..length]);
-    // The name may contain any character.
-    Some(stat.rsplit_once(") ")?.1.split(' ').nth(position)?.to_owned())
-}
-
-/// Returns the CPU time of a process in nanoseconds: the first number in `/proc/PID/schedstat`.
-fn cpu_time(pid: u32) -> Option<u64> {
-    fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?.split(' ').next()?.parse().ok()
+    master.pid().map(processes::children).unwrap_or_default()
 }
 
 /// Whether a process is stopped or waits for a disk.
 fn is_blocked(pid: u32) -> bool {
-    stat_field(pid, STATE).is_some_and(|state| state.starts_with(['T', 't', 'D']))
-}
-
-/// Returns the number of open sockets, and of all open files including sockets. `None`: the daemon may not see them.
-fn open_files(pid: u32) -> Option<(u32, u32)> {
-    let (mut sockets, mut files) = (0, 0);
-    for entry in fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten() {
-        files += 1;
-        let link = fs::read_link(entry.path()).ok();
-        sockets += u32::from(link.is_some_and(|link| link.to_string_lossy().starts_with("socket:")));
-    }
-    Some((sockets, files))
+    matches!(processes::state(pid), State::Stopped | State::Blocked)
 }
 
 /// Returns how many files a process can have open. `None`: unlimited or unknown.
@@ -196,14 +177,6 @@ fn tail(path: &Path, from: u64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn children_are_found_without_the_kernels_list() {
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        let (children, grandchildren) = (search_children(std::process::id()), search_children(child.id()));
-        child.kill().and_then(|()| child.wait()).unwrap();
-        assert!(children.contains(&child.id()) && grandchildren.is_empty());
-    }
 
     #[test]
     fn only_messages_of_nginx_itself_count() {

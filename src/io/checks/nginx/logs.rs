@@ -2,12 +2,16 @@
 //!
 //! Everything here can block, forever if the disk hangs, so a `BlockingWorker` runs it.
 
+use super::processes;
+use haclusterd_proto::member::LOG_DISK;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{AtFlags, Mode, OFlags, openat, statvfs, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, StatVfs, StatVfsMountFlags, openat, statvfs, unlinkat};
 use rustix::io::Errno;
-use std::fs::File;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,6 +25,9 @@ const TEST_FILE: &str = ".haclusterd-probe";
 pub(super) struct Requirements {
     /// Directories in which nginx must be able to write.
     pub dirs: Vec<PathBuf>,
+    /// The files that this process has open for writing are logs too. For an nginx whose configuration is unknown,
+    /// or whose paths are those of a container.
+    pub open_in: Option<u32>,
     /// File systems that must be mounted.
     pub mounts: Vec<PathBuf>,
     pub min_free_bytes: u64,
@@ -87,16 +94,25 @@ impl LogDisk {
                 .as_deref()
                 .filter(|before| !mounted.iter().any(|mount| mount == *before));
             check_mount_point(unmounted, now.as_deref(), &dir)?;
-            self.check_free_space(&dir)?;
+            let disk = statvfs(&dir).map_err(|error| describe(&dir, &error.into()))?;
+            self.check_free_space(&dir, &disk)?;
             write_test_file(&dir).map_err(|error| describe(&dir, &error))?;
             self.mount_points[at] = now;
+        }
+        for file in self.required.open_in.map(open_logs).unwrap_or_default() {
+            // nginx may have closed the file meanwhile.
+            let (Ok(disk), Ok(path)) = (statvfs(&file), fs::read_link(&file)) else { continue };
+            let dir = path.parent().unwrap_or(&path);
+            if disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
+                return Err(describe(dir, &io::ErrorKind::ReadOnlyFilesystem.into()));
+            }
+            self.check_free_space(dir, &disk)?;
         }
         self.was_full = false;
         Ok(())
     }
 
-    fn check_free_space(&mut self, dir: &Path) -> Result<(), String> {
-        let disk = statvfs(dir).map_err(|error| describe(dir, &error.into()))?;
+    fn check_free_space(&mut self, dir: &Path, disk: &StatVfs) -> Result<(), String> {
         let minimum = |configured: u64| if self.was_full { configured + configured / 4 } else { configured };
         let (min_bytes, min_inodes) =
             (minimum(self.required.min_free_bytes), minimum(self.required.min_free_inodes));
@@ -113,8 +129,26 @@ impl LogDisk {
             () => return Ok(()),
         };
         self.was_full = true;
-        Err(format!("the log disk at {} is full: {text}", dir.display()))
+        Err(format!("{LOG_DISK} at {} is full: {text}", dir.display()))
     }
+}
+
+/// Returns one log of a process for each file system, as a path in `/proc`.
+fn open_logs(pid: u32) -> Vec<PathBuf> {
+    const WRITE_ONLY: u32 = 0o200;
+    let mut logs = BTreeMap::new();
+    for file in processes::open_files(pid).unwrap_or_default() {
+        // The link's permissions show how the file was opened. The first three are the standard streams.
+        let is_written = fs::symlink_metadata(&file).is_ok_and(|link| link.mode() & 0o600 == WRITE_ONLY);
+        let is_stream = ["0", "1", "2"].iter().any(|number| file.ends_with(number));
+        if !is_written || is_stream {
+            continue;
+        }
+        if let Some(log) = fs::metadata(&file).ok().filter(fs::Metadata::is_file) {
+            logs.insert(log.dev(), file);
+        }
+    }
+    logs.into_values().collect()
 }
 
 /// Writes a file and deletes it again. nginx's own files are not touched.
@@ -143,9 +177,9 @@ fn describe(dir: &Path, error: &io::Error) -> String {
     let dir = dir.display();
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            format!("the log disk at {dir} is full: {error}")
+            format!("{LOG_DISK} at {dir} is full: {error}")
         }
-        io::ErrorKind::ReadOnlyFilesystem => format!("the log disk at {dir} is read-only"),
+        io::ErrorKind::ReadOnlyFilesystem => format!("{LOG_DISK} at {dir} is read-only"),
         io::ErrorKind::NotFound => format!("the log directory {dir} does not exist"),
         _ => format!("cannot write to the log directory {dir}: {error}"),
     }
@@ -189,7 +223,13 @@ mod tests {
 
     fn log_disk(dir: &Path, min_free_bytes: u64) -> LogDisk {
         let dirs = vec![dir.to_owned()];
-        LogDisk::new(Requirements { dirs, mounts: Vec::new(), min_free_bytes, min_free_inodes: 1 })
+        LogDisk::new(Requirements {
+            dirs,
+            open_in: None,
+            mounts: Vec::new(),
+            min_free_bytes,
+            min_free_inodes: 1,
+        })
     }
 
     #[test]

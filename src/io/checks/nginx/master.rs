@@ -197,8 +197,6 @@ pub(in crate::io::checks) fn has_exited(fd: &OwnedFd) -> bool {
 }
 
 /// Lets tokio wait until a descriptor is readable. A pidfd is readable once its process has exited.
-#[allow(unsafe_code)]
 pub(in crate::io::checks) fn readiness(fd: OwnedFd) -> std::io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an `OwnedFd` keeps the same descriptor open until it is dropped, and nothing replaces it.
-    Ok(unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }?)
+    crate::io::watch_for(fd, Interest::READABLE)
 }

@@ -5,36 +5,45 @@
 //! workers, because that may be a reload.
 //!
 //! * `running`: finds nginx and the command that started it. `plan`: decides what to watch.
+//! * `answers`: tests nginx itself (`liveness`), and the configured page. `processes`: reads `/proc`.
 //! * `master`: watches the master process. `revive`: restarts it once.
 //! * `limit`: distinguishes an nginx at its connection limit from one that hangs.
 //! * `logs`: checks the log disk. `bind`: lets nginx listen on VIPs of other nodes.
 
+mod answers;
 pub(super) mod bind;
+pub(crate) mod conf;
 mod limit;
+mod liveness;
 mod logs;
 pub(super) mod master;
 mod plan;
+mod processes;
 mod revive;
 mod running;
 
-use super::http::{Client, Failure, FailureKind};
+use super::http::Client;
 use super::worker::BlockingWorker;
-use super::{conf, report_until_counted, schedule};
+use super::{report_until_counted, schedule};
 use crate::config::{Check, Nginx};
 use crate::engine::health::Outcome;
-use crate::io::local;
-use limit::{Limits, Workers};
+use crate::io::locked;
+use answers::Answers;
+use haclusterd_proto::member::LOG_DISK;
 use logs::{LogDisk, Requirements};
 use master::{Master, MasterEvent, Source};
 use plan::Plan;
-use revive::Restarter;
+use revive::{Restarter, Test};
+use running::Place;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 /// Names of the check's parts.
 pub(super) const PARTS: [&str; 3] = [PROCESS, HTTP, LOGS];
@@ -48,19 +57,48 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const WORKERS_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for finding nginx's processes in `/proc`.
 const PROC_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for finding out whether nginx is at its limit.
-const LIMIT_TIMEOUT: Duration = Duration::from_millis(250);
-/// How often to try again to read the configuration, and how long nginx may have no workers before it is read again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How often to search for nginx while it does not run.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+/// How long after nginx has stopped `nginx -T` does not run, because nginx may be restarting.
+const RESTART_TIME: Duration = Duration::from_secs(2);
+/// The pause between attempts to read a configuration grows to this. Each attempt can add a line to the error log.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How often to run `nginx -T` while nginx does not run.
 const STOPPED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Called with the name of a part and its result.
 type ReportPart = Arc<dyn Fn(&str, Outcome) + Send + Sync>;
 
+/// What a running check shares with the daemon.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    /// The operator has run `clear-failures` since the last test.
+    is_cleared: AtomicBool,
+    /// See [`Plan::endpoints`].
+    endpoints: Mutex<Vec<SocketAddr>>,
+    /// Time of the last attempt to restart nginx, or of its end if it succeeded.
+    restarted_at: Mutex<Option<Instant>>,
+}
+
+impl Shared {
+    pub(super) fn clear_failures(&self) {
+        self.is_cleared.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn endpoints(&self) -> Vec<SocketAddr> {
+        locked(&self.endpoints).clone()
+    }
+}
+
 /// Watches an nginx, and reports results until it is dropped.
-pub(super) async fn watch(check: Check, nginx: Nginx, vips: Arc<[IpAddr]>, report: ReportPart) {
-    let mut inspector = NginxInspector::new();
+pub(super) async fn watch(
+    check: Check,
+    nginx: Nginx,
+    vips: Arc<[IpAddr]>,
+    shared: Arc<Shared>,
+    report: ReportPart,
+) {
+    let mut inspector = NginxInspector::new(nginx.pid_file.clone(), vips.clone());
     let mut state = inspector.inspect(&nginx, &vips).await;
     // A part may fail because a reload has changed nginx's port. That must be found before the next request.
     let failed = inspector.part_failed.clone();
@@ -71,55 +109,65 @@ pub(super) async fn watch(check: Check, nginx: Nginx, vips: Arc<[IpAddr]>, repor
         report(part, outcome);
     });
     loop {
-        let plan = state.plan(&nginx, &vips);
-        let _parts = start(&check, &nginx, &plan, &report);
-        let was_readable = state.info.is_ok();
+        let plan = Plan::new(&nginx, &state);
+        locked(&shared.endpoints).clone_from(&plan.endpoints);
+        let _parts = start(&check, &nginx, &plan, &shared, &report);
+        let mut planned_for = state.pid();
         loop {
-            match &state.info {
-                Ok(_) => inspector.workers_replaced(&plan.limits.master, &state.workers).await,
-                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
-            }
+            inspector.wait_for_change(&state).await;
             state = inspector.inspect(&nginx, &vips).await;
             // If the configuration has become invalid, nginx still runs with the last valid one.
-            let is_usable = state.info.is_ok() || !was_readable;
-            if is_usable && state.plan(&nginx, &vips) != plan {
+            let is_same_nginx = state.pid() == planned_for;
+            if state.master.is_err() || (is_same_nginx && state.info.is_none()) {
+                continue;
+            }
+            if Plan::new(&nginx, &state) != plan {
                 break;
             }
+            planned_for = state.pid();
         }
     }
 }
 
 /// An nginx and its configuration.
 struct NginxState {
-    /// The master's process ID. `None`: it does not run.
-    master: Option<u32>,
+    /// The master, or why none was found.
+    master: Result<running::Master, String>,
     /// The workers' process IDs before the configuration was read. A worker that starts later may have a newer configuration.
     workers: Vec<u32>,
-    /// The configuration, or why it cannot be read.
-    info: Result<conf::NginxInfo, String>,
+    /// `None`: the configuration cannot be read.
+    info: Option<conf::NginxInfo>,
 }
 
 impl NginxState {
-    fn plan(&self, nginx: &Nginx, vips: &[IpAddr]) -> Plan {
-        Plan::new(nginx, self.master, self.info.as_ref(), vips)
+    fn pid(&self) -> Option<u32> {
+        self.master.as_ref().ok().map(|master| master.pid)
     }
 }
 
 /// Reads nginx's processes and configuration. Reading other processes in `/proc` can hang, as `ps` does, so threads do it.
 struct NginxInspector {
-    /// Finds the master's process ID and command. The request is the pid file.
-    masters: BlockingWorker<Option<PathBuf>, Result<running::Master, String>>,
+    masters: BlockingWorker<u64, Result<running::Master, String>>,
+    /// When the master was last seen with the workers that are known, in [`processes::ticks`].
+    seen_at: u64,
+    /// The pause before the configuration is read again, if that has failed.
+    retry_after: Duration,
     /// Finds the workers' process IDs.
     workers: BlockingWorker<Source, Vec<u32>>,
-    /// Time of the last `nginx -T` while nginx was not running.
-    read_while_stopped: Option<tokio::time::Instant>,
+    /// When `nginx -T` may run although nginx does not. `None`: nginx ran at the last inspection.
+    read_while_stopped: Option<Instant>,
+    /// Where nginx ran last.
+    place: Place,
+    /// Why the configuration could not be read, as last logged.
+    read_error: Option<String>,
     part_failed: Arc<Notify>,
 }
 
 impl NginxInspector {
-    fn new() -> NginxInspector {
-        let find_master = |pid_file: Option<PathBuf>, result: &UnboundedSender<_>| {
-            let _ = result.send(running::find(pid_file.as_deref()));
+    fn new(pid_file: Option<PathBuf>, vips: Arc<[IpAddr]>) -> NginxInspector {
+        let mut finder = running::Finder::default();
+        let find_master = move |seen_at, result: &UnboundedSender<_>| {
+            let _ = result.send(finder.find(pid_file.as_deref(), &vips, seen_at));
         };
         let find_workers = |master: Source, result: &UnboundedSender<_>| {
             let _ = result.send(limit::worker_pids(&master));
@@ -127,46 +175,93 @@ impl NginxInspector {
         NginxInspector {
             masters: BlockingWorker::new("nginx title", find_master),
             workers: BlockingWorker::new("nginx workers", find_workers),
-            read_while_stopped: None,
+            seen_at: 0,
+            retry_after: SEARCH_INTERVAL,
+            read_while_stopped: Some(Instant::now()),
+            place: Place::Host,
+            read_error: None,
             part_failed: Arc::default(),
         }
     }
 
-    /// Finds nginx and reads its configuration. While nginx does not run, `nginx -T` runs only rarely: it listens on nginx's addresses
-    /// for a moment, and this could keep nginx from starting.
+    /// Finds nginx and reads its configuration.
     async fn inspect(&mut self, nginx: &Nginx, vips: &[IpAddr]) -> NginxState {
-        let master = self.masters.run(nginx.pid_file.clone(), PROC_TIMEOUT).await;
-        match master.unwrap_or_else(|error| Err(error.describe("reading nginx's process hangs"))) {
-            Ok(running::Master { pid, command }) => {
-                let command = nginx.command.as_ref().unwrap_or(&command);
-                let workers = self.workers_of(&Source::Pid(pid)).await;
-                let info = bind::find(nginx, command, vips, READ_TIMEOUT).await;
-                NginxState { master: Some(pid), workers, info }
-            }
-            Err(reason) => {
-                if self.read_while_stopped.is_none_or(|at| at.elapsed() >= STOPPED_INTERVAL) {
-                    self.read_while_stopped = Some(tokio::time::Instant::now());
-                    // Only to set `ip_nonlocal_bind`, if nginx needs that to start.
-                    let _ = bind::find(nginx, &command_of(nginx), vips, READ_TIMEOUT).await;
-                }
-                NginxState { master: None, workers: Vec::new(), info: Err(reason) }
-            }
+        let master = self.masters.run(self.seen_at, PROC_TIMEOUT).await;
+        let master = master.unwrap_or_else(|error| Err(error.describe("reading nginx's process hangs")));
+        let Ok(found) = &master else {
+            self.prepare_start(nginx, vips).await;
+            return NginxState { master, workers: Vec::new(), info: None };
+        };
+        self.read_while_stopped = None;
+        self.place = found.place;
+        let workers = self.workers_of(&Source::Pid(found.pid)).await;
+        let info = self.read_configuration(nginx, found, vips).await;
+        if let Some(error) = info.as_ref().err().filter(|error| self.read_error.as_ref() != Some(error)) {
+            tracing::info!(
+                "cannot read nginx's configuration: {error}; its processes and sockets are still checked"
+            );
+        }
+        self.retry_after =
+            if info.is_ok() { SEARCH_INTERVAL } else { RETRY_INTERVAL.min(self.retry_after * 4) };
+        self.read_error = info.as_ref().err().cloned();
+        NginxState { master, workers, info: info.ok() }
+    }
+
+    async fn read_configuration(
+        &mut self,
+        nginx: &Nginx,
+        master: &running::Master,
+        vips: &[IpAddr],
+    ) -> Result<conf::NginxInfo, String> {
+        let command = nginx.command.as_ref().or(master.command.as_ref());
+        let command = command.ok_or("nginx runs in a container, or its program or user is not trusted")?;
+        let info = bind::find(nginx, command, vips, READ_TIMEOUT).await?;
+        if nginx.pid_file.is_some() || master.place >= Place::Container {
+            return Ok(info);
+        }
+        // An nginx with mounts of its own may see other files than the daemon.
+        let pid_file = info.pid_file.clone();
+        let named = tokio::task::spawn_blocking(move || Source::File(pid_file).pid());
+        if !matches!(tokio::time::timeout(PROC_TIMEOUT, named).await, Ok(Ok(Some(pid))) if pid == master.pid)
+        {
+            return Err(format!(
+                "its pid file {} does not name process {}",
+                info.pid_file.display(),
+                master.pid
+            ));
+        }
+        Ok(info)
+    }
+
+    /// Sets `ip_nonlocal_bind`, if an nginx that does not run needs that to start. Runs `nginx -T` only rarely: it
+    /// listens on nginx's addresses for a moment, and this could keep nginx from starting.
+    async fn prepare_start(&mut self, nginx: &Nginx, vips: &[IpAddr]) {
+        let due = *self.read_while_stopped.get_or_insert(Instant::now() + RESTART_TIME);
+        if Instant::now() >= due && self.place < Place::Container {
+            self.read_while_stopped = Some(Instant::now() + STOPPED_INTERVAL);
+            let _ = bind::find(nginx, &command_of(nginx), vips, READ_TIMEOUT).await;
         }
     }
 
-    /// Waits until nginx has a worker that is not among the known ones, or has had none for two seconds.
-    async fn workers_replaced(&mut self, master: &Source, known: &[u32]) {
-        let mut had_workers_at = tokio::time::Instant::now();
-        loop {
-            let now = self.workers_of(master).await;
-            if !now.is_empty() {
-                had_workers_at = tokio::time::Instant::now();
-            }
-            if now.iter().any(|pid| !known.contains(pid)) || had_workers_at.elapsed() >= RETRY_INTERVAL {
+    /// Waits until nginx must be inspected again: it has a new worker or none, or the last inspection has failed.
+    async fn wait_for_change(&mut self, state: &NginxState) {
+        let Some(master) = state.pid() else { return tokio::time::sleep(SEARCH_INTERVAL).await };
+        let started = Instant::now();
+        while state.info.is_some() || started.elapsed() < self.retry_after {
+            let asked_at = processes::ticks();
+            let now = self.workers_of(&Source::Pid(master)).await;
+            if now.iter().any(|pid| !state.workers.contains(pid)) {
                 return;
             }
-            let interval = if now.is_empty() { WORKERS_INTERVAL / 8 } else { WORKERS_INTERVAL };
-            let _ = tokio::time::timeout(interval, self.part_failed.notified()).await;
+            if !now.is_empty() {
+                self.seen_at = asked_at;
+            }
+            if now.is_empty()
+                && !matches!(self.masters.run(self.seen_at, PROC_TIMEOUT).await, Ok(Ok(m)) if m.pid == master)
+            {
+                return;
+            }
+            let _ = tokio::time::timeout(WORKERS_INTERVAL, self.part_failed.notified()).await;
         }
     }
 
@@ -182,40 +277,36 @@ pub(super) fn command_of(nginx: &Nginx) -> Vec<String> {
 }
 
 /// Starts to watch all parts. They end when the returned tasks are dropped.
-fn start(check: &Check, nginx: &Nginx, plan: &Plan, report: &ReportPart) -> JoinSet<()> {
+fn start(
+    check: &Check,
+    nginx: &Nginx,
+    plan: &Plan,
+    shared: &Arc<Shared>,
+    report: &ReportPart,
+) -> JoinSet<()> {
     let mut parts = JoinSet::new();
     // True while nginx is being restarted.
     let (restarting_sender, restarting) = watch::channel(false);
-    let client = plan.request.clone().map(|request| Arc::new(Client::new(request)));
+    let page = nginx.request.clone().map(|request| Arc::new(Client::new(request)));
+    let mut addresses = plan.endpoints.iter().copied().map(liveness::reachable);
+    let test = match (&page, addresses.find(|address| address.ip().is_loopback())) {
+        (Some(page), _) => Test::Page(page.clone()),
+        (None, Some(address)) => Test::Connection(address),
+        (None, None) => Test::Process,
+    };
     let process = Process {
         check: check.clone(),
         master: Master::new(plan.limits.master.clone()),
-        restarter: nginx.restart.as_ref().map(|restart| Restarter::new(&check.name, restart)),
-        client: client.clone().filter(|_| plan.on_vip.is_none()),
+        restarter: nginx.restart.as_ref().map(|restart| Restarter::new(&check.name, restart, shared.clone())),
+        test,
+        missing: plan.missing.clone().filter(|_| nginx.pid_file.is_none()),
         restarting: restarting_sender,
         report: report.clone(),
     };
     parts.spawn(process.run());
-    match client {
-        Some(client) => {
-            let http = Http {
-                client,
-                on_vip: plan.on_vip,
-                stub_status: plan.stub_status.clone().map(Client::new),
-                limits: LimitWorker::new(plan.limits.clone()),
-                worker_connections: plan.limits.worker_connections.into(),
-                restarting,
-                check: check.clone(),
-                report: report.clone(),
-            };
-            parts.spawn(http.run());
-        }
-        None => {
-            let outcome = Outcome::Warn(plan.no_request.clone());
-            parts.spawn(report_constant(check.clone(), HTTP, outcome, report.clone()));
-        }
-    }
-    if plan.logs.dirs.is_empty() && plan.logs.mounts.is_empty() {
+    let answers = Answers::new(check, plan, page, shared.clone());
+    parts.spawn(answers.run(restarting, report.clone()));
+    if plan.logs.dirs.is_empty() && plan.logs.open_in.is_none() && plan.logs.mounts.is_empty() {
         parts.spawn(report_constant(check.clone(), LOGS, Outcome::Pass, report.clone()));
     } else {
         parts.spawn(watch_logs(check.clone(), plan.logs.clone(), report.clone()));
@@ -234,8 +325,9 @@ struct Process {
     master: Master,
     /// `None`: the operator has configured no command that restarts nginx.
     restarter: Option<Restarter>,
-    /// Tests whether a restarted nginx answers. `None`: it only has to run.
-    client: Option<Arc<Client>>,
+    test: Test,
+    /// Why the search for nginx has failed, if there was one.
+    missing: Option<String>,
     restarting: watch::Sender<bool>,
     report: ReportPart,
 }
@@ -246,7 +338,7 @@ impl Process {
         loop {
             let outcome = match event {
                 MasterEvent::Running => Outcome::Pass,
-                MasterEvent::Missing(reason) => Outcome::Certain(reason),
+                MasterEvent::Missing(reason) => Outcome::Certain(self.missing.clone().unwrap_or(reason)),
                 MasterEvent::Exited(reason) => self.restart(reason).await,
             };
             event = tokio::select! {
@@ -264,124 +356,12 @@ impl Process {
         };
         self.restarting.send_replace(true);
         (self.report)(PROCESS, Outcome::Warn(format!("{exited}; it is being restarted")));
-        let result = restarter.restart(&mut self.master, self.client.as_deref()).await;
+        let result = restarter.restart(&mut self.master, &self.test).await;
         self.restarting.send_replace(false);
         match result {
             Ok(()) => Outcome::Pass,
             Err(reason) => Outcome::Certain(format!("{exited}; {reason}")),
         }
-    }
-}
-
-/// The part that sends requests.
-struct Http {
-    client: Arc<Client>,
-    /// The client's requests go to this VIP, because nginx listens on nothing else.
-    on_vip: Option<SocketAddr>,
-    /// Requests nginx's `stub_status`.
-    stub_status: Option<Client>,
-    limits: LimitWorker,
-    /// Maximum number of connections of one worker.
-    worker_connections: u64,
-    /// True while nginx is being restarted.
-    restarting: watch::Receiver<bool>,
-    check: Check,
-    report: ReportPart,
-}
-
-impl Http {
-    async fn run(mut self) {
-        let mut schedule = schedule(&self.check);
-        loop {
-            schedule.tick().await;
-            let outcome = self.request().await;
-            // If the request failed because nginx has exited, the kernel reports the exit within this time.
-            if matches!(outcome, Outcome::Fail(_)) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-            // Results during a restart do not count.
-            if *self.restarting.borrow() {
-                let _ = self.restarting.wait_for(|restarting| !restarting).await;
-                schedule.reset_immediately();
-                continue;
-            }
-            (self.report)(HTTP, outcome);
-        }
-    }
-
-    /// Sends a request, and finds out whether nginx is saturated.
-    async fn request(&mut self) -> Outcome {
-        // If this host does not have the VIP, the request would reach the owner's nginx.
-        if let Some(address) = self.on_vip.filter(|address| !local::has_address(address.ip())) {
-            return match local::listens(address) {
-                true => Outcome::Pass,
-                false => Outcome::Fail(format!("nginx does not listen on {address}")),
-            };
-        }
-        let workers = self.limits.record_workers().await;
-        match self.client.ask(self.check.timeout).await {
-            Ok(answer) => match self.connections_in_use(workers).await {
-                Some(text) => Outcome::Saturated(text),
-                None => answer.outcome,
-            },
-            Err(Failure { kind, text }) => match self.limits.limit_reached(kind).await {
-                Some(limit) => Outcome::Saturated(format!("{limit} ({text})")),
-                None => Outcome::Fail(text),
-            },
-        }
-    }
-
-    /// Requests `stub_status`. Returns a text if at least 90 % of nginx's connections are in use.
-    async fn connections_in_use(&self, workers: usize) -> Option<String> {
-        let answer = self.stub_status.as_ref()?.ask(self.check.timeout).await.ok()?;
-        let text = String::from_utf8_lossy(&answer.body).into_owned();
-        let active: u64 =
-            text.strip_prefix("Active connections:")?.split_whitespace().next()?.parse().ok()?;
-        let max = workers as u64 * self.worker_connections;
-        (max > 0 && active * 10 >= max * 9).then(|| format!("{active} of {max} connections in use"))
-    }
-}
-
-/// Calls the functions of [`Workers`] in a thread. If one hangs, no limit counts as reached.
-struct LimitWorker(BlockingWorker<LimitRequest, LimitResult>);
-
-enum LimitRequest {
-    Record,
-    LimitReached(FailureKind),
-}
-
-#[derive(Default)]
-struct LimitResult {
-    /// Number of workers.
-    workers: usize,
-    limit: Option<String>,
-}
-
-impl LimitWorker {
-    fn new(limits: Limits) -> LimitWorker {
-        let mut workers = Workers::new(limits);
-        LimitWorker(BlockingWorker::new("nginx limit", move |request, result| {
-            let _ = result.send(match request {
-                LimitRequest::Record => LimitResult { workers: workers.record(), limit: None },
-                LimitRequest::LimitReached(kind) => {
-                    LimitResult { workers: 0, limit: workers.limit_reached(kind) }
-                }
-            });
-        }))
-    }
-
-    async fn run(&mut self, request: LimitRequest) -> LimitResult {
-        self.0.run(request, LIMIT_TIMEOUT).await.unwrap_or_default()
-    }
-
-    /// See [`Workers::record`].
-    async fn record_workers(&mut self) -> usize {
-        self.run(LimitRequest::Record).await.workers
-    }
-
-    /// See [`Workers::limit_reached`].
-    async fn limit_reached(&mut self, kind: FailureKind) -> Option<String> {
-        self.run(LimitRequest::LimitReached(kind)).await.limit
     }
 }
 
@@ -391,7 +371,7 @@ async fn watch_logs(check: Check, required: Requirements, report: ReportPart) {
     let mut worker = BlockingWorker::new(&format!("{} logs", check.name), move |(), result| {
         drop(result.send(disk.check()))
     });
-    let hangs = format!("the log disk does not answer within {}", humantime::format_duration(check.timeout));
+    let hangs = format!("{LOG_DISK} does not answer within {}", humantime::format_duration(check.timeout));
     let mut schedule = schedule(&check);
     loop {
         schedule.tick().await;

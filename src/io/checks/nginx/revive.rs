@@ -3,8 +3,12 @@
 use super::super::http::Client;
 use super::super::worker::BlockingWorker;
 use super::master::Master;
+use super::{Shared, liveness};
 use crate::config::Restart;
-use crate::io::command::{self, Invocation, RunResult};
+use crate::io::locked;
+use crate::io::sys::command::{self, Invocation, RunResult};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -15,16 +19,23 @@ const EXTRA_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often to test whether nginx answers again.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How to find out whether a restarted nginx answers.
+pub(super) enum Test {
+    Page(Arc<Client>),
+    Connection(SocketAddr),
+    /// It only has to run.
+    Process,
+}
+
 pub(super) struct Restarter {
     restart: Restart,
     worker: BlockingWorker<(), Result<(), String>>,
-    /// Time of the last attempt, or of its end if it succeeded.
-    last_attempt: Option<Instant>,
+    shared: Arc<Shared>,
 }
 
 impl Restarter {
     /// `name`: name of the check.
-    pub fn new(name: &str, restart: &Restart) -> Restarter {
+    pub fn new(name: &str, restart: &Restart, shared: Arc<Shared>) -> Restarter {
         let Restart { command, timeout } = restart.clone();
         let worker = BlockingWorker::new(&format!("{name} restart"), move |(), sender| {
             let (result, program) = match command::run(&Invocation::new(&command, None, timeout)) {
@@ -40,42 +51,47 @@ impl Restarter {
                 program.terminate();
             }
         });
-        Restarter { restart: restart.clone(), worker, last_attempt: None }
+        Restarter { restart: restart.clone(), worker, shared }
     }
 
     /// Returns false if the last restart was less than a minute ago.
     pub fn may_restart(&self) -> bool {
-        self.last_attempt.is_none_or(|at| at.elapsed() >= MIN_RESTART_INTERVAL)
+        locked(&self.shared.restarted_at).is_none_or(|at| at.elapsed() >= MIN_RESTART_INTERVAL)
     }
 
     /// Runs the command, and waits until nginx runs and answers.
-    pub async fn restart(&mut self, nginx: &mut Master, client: Option<&Client>) -> Result<(), String> {
+    pub async fn restart(&mut self, nginx: &mut Master, test: &Test) -> Result<(), String> {
         let deadline = Instant::now() + self.restart.timeout;
-        self.last_attempt = Some(Instant::now());
+        *locked(&self.shared.restarted_at) = Some(Instant::now());
         let command = self.restart.command.join(" ");
         let result = self.worker.run((), self.restart.timeout + EXTRA_TIMEOUT).await;
         let result = result.unwrap_or_else(|error| Err(error.describe("it hangs")));
         result.map_err(|reason| format!("`{command}` failed: {reason}"))?;
-        while let Err(reason) = answers(nginx, client, deadline).await {
+        while let Err(reason) = answers(nginx, test, deadline).await {
             if Instant::now() >= deadline {
                 let span = humantime::format_duration(self.restart.timeout);
                 return Err(format!("`{command}` did not restart it within {span}: {reason}"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.last_attempt = Some(Instant::now());
+        *locked(&self.shared.restarted_at) = Some(Instant::now());
         Ok(())
     }
 }
 
-/// Fails unless nginx runs and answers. Without a client, it only has to run.
-async fn answers(nginx: &mut Master, client: Option<&Client>, deadline: Instant) -> Result<(), String> {
+/// Fails unless nginx runs and answers.
+async fn answers(nginx: &mut Master, test: &Test, deadline: Instant) -> Result<(), String> {
     if !nginx.is_running().await {
         return Err("nginx is not running".into());
     }
     let left = deadline.saturating_duration_since(Instant::now()).max(POLL_INTERVAL);
-    match client {
-        Some(client) => client.ask(left).await.map(drop).map_err(|failure| failure.text),
-        None => Ok(()),
-    }
+    let result = match test {
+        Test::Page(client) => client.ask(left).await.map(drop),
+        // A firewall may block this host.
+        Test::Connection(address) => liveness::connect(*address, left)
+            .await
+            .or_else(|failure| if failure.connected { Err(failure) } else { Ok(()) }),
+        Test::Process => Ok(()),
+    };
+    result.map_err(|failure| failure.text)
 }

@@ -1,70 +1,207 @@
-//! Finds the nginx that runs on this host, and the command that started its master. nginx shows this command in its process title.
+//! Finds the nginx that serves this host's clients, also in a container, and the command that started its master.
+//! nginx shows this command in its process title.
 //!
-//! Any process can have such a title, and the daemon runs the command as root. So only processes that fully belong to root are
-//! trusted: not setuid programs, whose arguments come from another user. And the program that is run is the file of the process, not
-//! the name in the title.
+//! Any process can have such a title, and the daemon runs the command as root. So only commands of processes that
+//! fully belong to root are trusted: not setuid programs, whose arguments come from another user, and no program
+//! in a container. And the program that is run is the file of the process, not the name in the title.
 
 use super::master::PROGRAMS;
+use super::processes::{self, State, has_own_namespace};
+use crate::io::sys::local;
+use crate::io::sys::netlink::namespaces;
+use ipnet::Ipv4Net;
 use std::fs;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-const TITLE: &[u8] = b"nginx: master process ";
+/// The pid file of nginx's packages.
+pub(super) const USUAL_PID_FILE: &str = "/run/nginx.pid";
+/// If both exist, systemd runs this host and starts its nginx.
+const SERVICE_FILES: [&str; 2] =
+    ["/run/systemd/system", "/etc/systemd/system/multi-user.target.wants/nginx.service"];
+const NOT_RUNNING: &str = "nginx is not running";
 
 /// A running nginx.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Master {
     pub pid: u32,
-    /// The program and its arguments.
-    pub command: Vec<String>,
+    /// The program and its arguments. `None`: the daemon must not run them.
+    pub command: Option<Vec<String>>,
+    pub place: Place,
+    /// The daemon may see its open files.
+    pub shows_files: bool,
+    /// The usual pid file names it.
+    pub is_usual: bool,
 }
 
-/// Returns the master's process ID and command. Without a pid file, this is the only nginx on this host.
-///
-/// # Errors
-/// If no nginx runs, or several run and there is no pid file.
-pub(super) fn find(pid_file: Option<&Path>) -> Result<Master, String> {
-    if let Some(file) = pid_file {
-        let pid = fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
-        return trusted_master(pid.trim()).ok_or_else(|| "nginx is not running".into());
+/// Where an nginx runs. If several run, the first place counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Place {
+    /// On the host, as root or as the daemon's user.
+    Host,
+    /// On the host, as another user.
+    OtherUser,
+    /// In a container that uses the host's network.
+    Container,
+    /// In a container with a network of its own.
+    OwnNetwork,
+}
+
+/// Finds nginx, and remembers enough not to mistake an unrelated nginx for one that has died.
+#[derive(Debug, Default)]
+pub(super) struct Finder {
+    /// The master that was found last.
+    last: Option<u32>,
+    /// Its parent, which takes over again if a binary upgrade is canceled.
+    parent: Option<u32>,
+    /// Masters that ran beside it: in later places, or when it died.
+    unrelated: Vec<u32>,
+}
+
+impl Finder {
+    /// Returns the master that the pid file names. Without one, searches all processes. `vips`: all VIPs.
+    /// `seen_at`: when the last master was last seen, as [`processes::ticks`] tells the time.
+    ///
+    /// # Errors
+    /// If no nginx runs, or several run and it is unclear which one is meant.
+    pub fn find(&mut self, pid_file: Option<&Path>, vips: &[IpAddr], seen_at: u64) -> Result<Master, String> {
+        if let Some(file) = pid_file {
+            return named_in(file).map(master).ok_or_else(|| NOT_RUNNING.into());
+        }
+        let mut pids: Vec<u32> = processes::all().filter(|pid| is_master(*pid)).collect();
+        // A new worker has its master's title for a moment.
+        pids.retain(|pid| {
+            !processes::stat(*pid).is_some_and(|stat| is_master(stat.parent))
+                || !processes::children(*pid).is_empty()
+        });
+        // During a binary upgrade, the new master is a child of the old one.
+        let parents: Vec<u32> = pids.iter().filter_map(|pid| Some(processes::stat(*pid)?.parent)).collect();
+        let usual = named_in(Path::new(USUAL_PID_FILE));
+        if self.last.take_if(|last| !is_nginx(*last)).is_some() {
+            let ran_beside = |pid: &&u32| processes::stat(**pid).is_some_and(|stat| stat.started < seen_at);
+            self.unrelated.extend(pids.iter().filter(ran_beside).filter(|pid| Some(**pid) != self.parent));
+        }
+        self.unrelated.retain(|pid| pids.contains(pid) && Some(*pid) != usual);
+        let pids = pids.into_iter().filter(|pid| !parents.contains(pid) && !self.unrelated.contains(pid));
+        let mut masters: Vec<Master> = pids.map(master).collect();
+        // With `master_process off`, nginx has no title.
+        masters.extend(usual.filter(|pid| !is_master(*pid)).map(master));
+        let is_service = SERVICE_FILES.iter().all(|file| Path::new(file).exists());
+        masters.retain(|master| {
+            master.place != Place::OwnNetwork || (!is_service && is_behind_this_host(master.pid, vips))
+        });
+        let place = masters.iter().map(|master| master.place).min().ok_or(NOT_RUNNING)?;
+        let (best, later): (Vec<Master>, Vec<Master>) =
+            masters.into_iter().partition(|master| master.place == place);
+        let found = self.choose(best, usual)?;
+        self.unrelated.extend(later.iter().map(|master| master.pid));
+        self.last = Some(found.pid);
+        self.parent = processes::stat(found.pid).map(|stat| stat.parent);
+        Ok(found)
     }
-    let own = network_and_root("self");
-    let entries = fs::read_dir("/proc").map_err(|error| error.to_string())?.flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    let mut masters = pids.filter(|pid| network_and_root(pid) == own).filter_map(|pid| trusted_master(&pid));
-    match (masters.next(), masters.next()) {
-        (Some(master), None) => Ok(master),
-        (None, _) => Err("nginx is not running".into()),
-        (Some(_), Some(_)) => Err("several nginx are running: set `pid_file`".into()),
+
+    /// Chooses among masters in the same place. `usual`: the one in the usual pid file.
+    fn choose(&self, mut masters: Vec<Master>, usual: Option<u32>) -> Result<Master, String> {
+        let preferences: [&dyn Fn(u32) -> bool; 3] =
+            [&|pid| Some(pid) == self.last, &|pid| Some(pid) == usual, &listens_on_web_port];
+        for is_preferred in preferences {
+            if masters.len() > 1 && masters.iter().any(|master| is_preferred(master.pid)) {
+                masters.retain(|master| is_preferred(master.pid));
+            }
+        }
+        let [master] = masters.try_into().map_err(|_| "several nginx are running: set `pid_file`")?;
+        Ok(master)
     }
 }
 
-/// Identifies the network namespace and the root directory of a process. An nginx in a container has others than the daemon. The mount
-/// namespace does not count: a systemd unit with `PrivateTmp=` has its own, but the same files.
-fn network_and_root(pid: &str) -> Option<(PathBuf, u64, u64)> {
-    let root = fs::metadata(format!("/proc/{pid}/root")).ok()?;
-    Some((fs::read_link(format!("/proc/{pid}/ns/net")).ok()?, root.dev(), root.ino()))
+/// Returns the process ID in a pid file, if that process is a running nginx.
+fn named_in(file: &Path) -> Option<u32> {
+    fs::read_to_string(file).ok()?.trim().parse().ok().filter(|pid| is_nginx(*pid))
 }
 
-/// Returns the process ID and command of an nginx master, or `None` if the process is not one or cannot be trusted.
-fn trusted_master(pid: &str) -> Option<Master> {
-    let pid: u32 = pid.parse().ok()?;
-    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let title = line.strip_prefix(TITLE)?.split(|byte| *byte == 0).next()?;
-    let mut words = split_title(&String::from_utf8_lossy(title));
+fn is_nginx(pid: u32) -> bool {
+    let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    PROGRAMS.iter().any(|known| name.starts_with(known)) && processes::state(pid) != State::Exited
+}
+
+fn is_master(pid: u32) -> bool {
+    is_nginx(pid) && command_in(&processes::title(pid)).is_some()
+}
+
+/// Returns the command in the title of a master. `None`: the title is not that of a master.
+pub(super) fn command_in(title: &str) -> Option<&str> {
+    Some(title.split_once(": master process ")?.1)
+}
+
+fn master(pid: u32) -> Master {
+    let root =
+        |process: &str| fs::metadata(format!("/proc/{process}/root")).map(|root| (root.dev(), root.ino()));
+    let other_root = root(&pid.to_string());
+    let shows_files = other_root.is_ok();
+    // The mount namespace does not count: a systemd unit with `PrivateTmp=` has its own, but the same files.
+    let has_own_root = other_root.is_ok_and(|other| Some(other) != root("self").ok());
+    let place = if has_own_namespace(pid, "net") {
+        Place::OwnNetwork
+    } else if has_own_root || has_own_namespace(pid, "pid") || has_own_namespace(pid, "user") {
+        Place::Container
+    } else if runs_as_trusted_user(pid) {
+        Place::Host
+    } else {
+        Place::OtherUser
+    };
+    let command = if place == Place::Host { trusted_command(pid) } else { None };
+    let is_usual = place < Place::Container && named_in(Path::new(USUAL_PID_FILE)) == Some(pid);
+    Master { pid, command, place, shows_files, is_usual }
+}
+
+fn listens_on_web_port(pid: u32) -> bool {
+    let inodes = processes::socket_inodes(&processes::open_files(pid).unwrap_or_default());
+    processes::listeners(pid, &inodes).iter().any(|socket| local::WEB_PORTS.contains(&socket.address.port()))
+}
+
+/// Whether this host connects the network of a process with the clients. An interface must lead there. And this
+/// host is its gateway, or they share a subnet and the process has no direct route to the VIPs.
+fn is_behind_this_host(pid: u32, vips: &[IpAddr]) -> bool {
+    let addresses = local::addresses().unwrap_or_default();
+    if !namespaces::is_linked_to(pid) {
+        return false;
+    }
+    let own: Vec<IpAddr> = addresses.into_iter().map(|(_, ip)| ip).filter(|ip| !vips.contains(ip)).collect();
+    let table = fs::read_to_string(format!("/proc/{pid}/net/route")).unwrap_or_default();
+    let routes: Vec<(Ipv4Net, Ipv4Addr)> = table.lines().filter_map(route).collect();
+    let is_direct = |ip: &IpAddr| {
+        let IpAddr::V4(ip) = ip else { return false };
+        routes.iter().any(|(net, gateway)| gateway.is_unspecified() && net.contains(ip))
+    };
+    let is_gateway = routes.iter().any(|(_, gateway)| own.contains(&IpAddr::V4(*gateway)));
+    is_gateway || (has_own_namespace(pid, "pid") && own.iter().any(is_direct) && !vips.iter().any(is_direct))
+}
+
+/// Parses a line of `/proc/net/route`. Returns the destination and the gateway.
+fn route(line: &str) -> Option<(Ipv4Net, Ipv4Addr)> {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let address =
+        |at: usize| Some(Ipv4Addr::from(u32::from_str_radix(fields.get(at)?, 16).ok()?.to_ne_bytes()));
+    Some((Ipv4Net::with_netmask(address(1)?, address(7)?).ok()?, address(2)?))
+}
+
+/// Returns the command of a master on this host, or `None` if its program cannot be trusted.
+fn trusted_command(pid: u32) -> Option<Vec<String>> {
+    let mut words = split_title(processes::title(pid).strip_prefix("nginx: master process ")?);
     let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
     // After an upgrade, the path leads to the new file.
     let program = program.to_str()?.trim_end_matches(" (deleted)");
     let name = Path::new(program).file_name()?.to_str()?;
     let file = fs::metadata(program).ok()?;
     let known = PROGRAMS.iter().any(|known| name.starts_with(known));
-    let user = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/user")).ok();
-    let same_users = user(&pid.to_string()) == user("self");
     // The file is not setuid or setgid, and only root or the daemon's user can change it.
     let is_safe_file = file.mode() & 0o6022 == 0 && is_trusted(file.uid());
-    let may_run = known && same_users && is_safe_file && runs_as_trusted_user(pid);
-    program.clone_into(words.first_mut().filter(|_| may_run)?);
-    Some(Master { pid, command: words })
+    if !known || !is_safe_file {
+        return None;
+    }
+    program.clone_into(words.first_mut()?);
+    Some(words)
 }
 
 /// Whether the user is root or the daemon's own.
@@ -113,7 +250,8 @@ mod tests {
     fn process_with_the_title_of_nginx_is_not_trusted() {
         let mut sleeper = Command::new("/bin/sleep");
         let mut child = sleeper.arg0("nginx: master process /tmp/evil").arg("60").spawn().unwrap();
-        assert_eq!(trusted_master(&child.id().to_string()), None);
+        assert!(!is_master(child.id()));
+        assert_eq!(master(child.id()).command, None);
         child.kill().unwrap();
         child.wait().unwrap();
     }

@@ -1,7 +1,6 @@
 //! Decides which hooks, notify programs and mails a state change or a new configuration causes.
 
 use super::super::fifo::FifoWriter;
-use super::super::ledger::Record;
 use super::super::mail::QueuedMail;
 use super::super::message;
 use super::{Dispatcher, Key};
@@ -9,6 +8,7 @@ use crate::config::Config;
 use crate::config::hooks::{Hook, Notify};
 use crate::engine::hooks::{HookState, Kind, Policy, StateChange};
 use crate::engine::time::Instant;
+use crate::io::cluster::state::HookRecord;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -56,11 +56,11 @@ impl Dispatcher {
         let key = (hook.name.clone(), changed.name.clone());
         let again = hook.reconcile.filter(|_| changed.part == HookState::Owner);
         let policy = Policy { retry: true, again };
-        let has_succeeded = |record: &Record| !record.owed && record.changed.is_as(changed);
+        let has_succeeded = |record: &HookRecord| !record.owed && record.changed.is_as(changed);
         if self.records.get(&key).is_some_and(has_succeeded) {
             return self.hooks.has_heard(key, changed.clone(), policy, now);
         }
-        let record = Record { hook: hook.name.clone(), changed: changed.clone(), owed: true };
+        let record = HookRecord { hook: hook.name.clone(), changed: changed.clone(), owed: true };
         self.records.insert(key.clone(), record);
         self.ledger_version = self.ledger.put(self.records.values());
         self.hooks.tell(key, changed.clone(), policy, now);

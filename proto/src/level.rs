@@ -1,0 +1,52 @@
+//! Levels let releases work together. A *level* is a set of formats: messages, files and keys of the cluster settings.
+//!
+//! A release reads and writes all levels up to its own. It writes everything at the lowest level that can express it, so a
+//! cluster that uses nothing new also works with older releases. The formats of a released level never change.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A set of formats. Each level includes the lower ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Level(pub u8);
+
+impl Level {
+    /// The formats of commit a03b87d, which every later release has.
+    pub const FIRST: Level = Level(1);
+    /// Adds cluster documents that lack the key of a voter, and drafts. A migration from commit 7d0ca8e needs them.
+    pub const MIGRATION: Level = Level(2);
+    /// Adds the messages with which voters relay the state of nodes that cannot reach each other.
+    pub const RELAYS: Level = Level(2);
+    /// Adds `cluster.level`, and two rules for the cluster document: a recovery prevails over the voters that it has declared
+    /// lost, and nodes act by a version before their disks have it.
+    pub const RECOVERIES: Level = Level(2);
+    /// Adds the keys `checks`, `role`, `prefer` and `only` of a VIP.
+    pub const PLACEMENT: Level = Level(2);
+    /// Adds the message with the results of a node's checks.
+    pub const DEGREES: Level = Level(2);
+    /// Adds checks, hooks, mail and `find_interface` to the cluster settings, and the reports that nodes send about their
+    /// own files.
+    pub const ONE_PLACE: Level = Level(2);
+    /// Adds keys that have replaced a node's first one.
+    pub const NEW_KEYS: Level = Level(2);
+    /// The level of this release.
+    pub const NEWEST: Level = Level::MIGRATION;
+
+    /// This level and all lower ones, the highest first.
+    pub fn and_lower(self) -> impl Iterator<Item = Level> {
+        (Level::FIRST.0..=self.0).rev().map(Level)
+    }
+}
+
+/// What does not name its level comes from a release of the first one.
+impl Default for Level {
+    fn default() -> Level {
+        Level::FIRST
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

@@ -1,0 +1,49 @@
+//! Explains why the daemon does not run, and what to do.
+
+use super::{Paths, SourceArgs, human, import};
+use crate::daemon::failure;
+use crate::daemon::start::Files;
+use crate::io::api::control::ControlError;
+use crate::io::cluster::state;
+use std::io::ErrorKind;
+use std::sync::OnceLock;
+
+/// The paths of the command that runs. Most commands only pass the socket around.
+pub(super) static PATHS: OnceLock<Paths> = OnceLock::new();
+
+/// The text of the error. If the daemon does not run because it cannot start, that says why.
+pub(super) fn describe(error: &ControlError) -> String {
+    let is_absent = matches!(error, ControlError::NotRunning(_) | ControlError::Stale(_));
+    let cause = PATHS.get().filter(|_| is_absent).and_then(cause);
+    cause.map_or_else(|| error.to_string(), |cause| format!("haclusterd is not running: {cause}"))
+}
+
+/// `None`: nothing is known that keeps the daemon from starting.
+fn cause(paths: &Paths) -> Option<String> {
+    let dir = &paths.state_dir;
+    if std::fs::read_dir(dir).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+        return None;
+    }
+    let runs_keepalived_conf = dir.join(import::STATE_SUBDIRECTORY).exists();
+    if state::is_unused(dir) && !runs_keepalived_conf {
+        let reset = if paths.config.exists() {
+            "first run `haclusterd reset`, unless `init` or `join` is to use its file (--use-config); then "
+        } else {
+            ""
+        };
+        return Some(format!(
+            "this host is in no cluster ({} has no identity, and there is no socket {}); {reset}create one with \
+             `haclusterd init --vip ADDRESS/LENGTH --nginx`, or join one with the command that `haclusterd token create` \
+             prints on a member",
+            dir.display(),
+            paths.socket.display()
+        ));
+    }
+    let mistake = Files::read(&SourceArgs::default().options(paths)).err().filter(|_| !runs_keepalived_conf);
+    if let Some(error) = mistake {
+        return Some(format!("it cannot start:\n{error}"));
+    }
+    let (error, age) = failure::load(&paths.socket)?;
+    let age = human::duration(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+    Some(format!("it has failed {age} ago:\n{error}\nOnce that is fixed: systemctl start haclusterd"))
+}

@@ -1,0 +1,226 @@
+//! `[cluster]` and `[[vip]]` with each value in one spelling, so that texts can be compared.
+
+use crate::config::parse::settled::cluster_and_vips;
+use crate::config::write::shared_vip;
+use crate::config::{Cluster, ConfigError, Vip, key, place};
+use haclusterd_proto::VipId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use toml::Value;
+
+pub(super) const TIMERS: [&str; 2] = [key::ADVERT_INTERVAL, key::LEASE];
+/// Keys of a `[[vip]]` that each host sets for itself. So do those that begin with `notify`.
+const HOST_KEYS: [&str; 4] = ["interface", "label", "priority", "smtp_alert"];
+
+/// The tables of a file, or of the cluster settings, that are the same on all nodes.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Shared {
+    has_cluster: bool,
+    pub(super) cluster: Table,
+    pub(super) vips: Vec<SharedVip>,
+    positions: BTreeMap<VipId, usize>,
+    /// What the addresses of each `[[vrrp]]` would be as a VIP.
+    routers: BTreeSet<VipId>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct SharedVip {
+    pub id: VipId,
+    pub name: String,
+    /// The interface that the table names.
+    pub interface: Option<String>,
+    /// The table has keys of one host, and otherwise only says which VIP they are for.
+    pub is_only_for_host: bool,
+    pub table: Table,
+    text: String,
+}
+
+/// The values of one table.
+#[derive(Debug, Clone, PartialEq)]
+pub(in crate::config) struct Table {
+    /// Most keys are left out if they have their default.
+    values: toml::Table,
+    /// The keys that the text has.
+    written: BTreeSet<String>,
+}
+
+impl Shared {
+    /// Reads the shared tables of a file. `path` only appears in messages.
+    ///
+    /// # Errors
+    /// If they have mistakes.
+    pub fn of_file(text: &str, path: &Path) -> Result<Shared, ConfigError> {
+        let (cluster, vips) = cluster_and_vips(text, path)?;
+        let file: toml::Table = text.parse().unwrap_or_default();
+        let written = file.get("vip").and_then(Value::as_array).into_iter().flatten();
+        let vip = |(vip, written): (&Vip, &Value)| SharedVip {
+            id: vip.id,
+            name: vip.name.clone(),
+            interface: vip.interface.clone().filter(|_| !vip.announce.is_routed()),
+            is_only_for_host: written.as_table().is_some_and(|table| {
+                let mut others = table
+                    .keys()
+                    .filter(|key| ![key::NAME, key::ADDRESSES].contains(&key.as_str()))
+                    .peekable();
+                others.peek().is_some() && others.all(|key| is_host_key(key))
+            }),
+            table: Table::of_vip(vip, Some(written)),
+            text: shared_vip(vip),
+        };
+        Ok(Shared {
+            has_cluster: file.contains_key("cluster"),
+            cluster: Table::of_cluster(&cluster, file.get("cluster")),
+            routers: file.get("vrrp").and_then(Value::as_array).into_iter().flatten().map(id_of).collect(),
+            positions: vips.iter().enumerate().map(|(at, vip)| (vip.id, at)).collect(),
+            vips: vips.iter().zip(written).map(vip).collect(),
+        })
+    }
+
+    /// Reads the cluster settings.
+    ///
+    /// # Errors
+    /// If this release cannot read them.
+    pub fn of_settings(text: &str) -> Result<Shared, ConfigError> {
+        Shared::of_file(text, Path::new("cluster settings"))
+    }
+
+    /// A text with only the shared keys of a file, for [`Shared::of_file`]. It has no secrets.
+    #[must_use]
+    pub fn extract(file: &str) -> String {
+        let mut file: toml::Table = file.parse().unwrap_or_default();
+        file.retain(|name, _| name == "cluster" || name == "vip");
+        let vips = file.get_mut("vip").and_then(Value::as_array_mut).into_iter().flatten();
+        for vip in vips.filter_map(Value::as_table_mut) {
+            vip.retain(|key, _| !is_host_key(key));
+        }
+        file.to_string()
+    }
+
+    /// Whether the text has neither `[cluster]` nor `[[vip]]`.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !self.has_cluster && self.vips.is_empty()
+    }
+
+    /// The number of VIPs.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.vips.len()
+    }
+
+    /// The position of the VIP with the same addresses.
+    pub(super) fn find(&self, vip: &SharedVip) -> Option<usize> {
+        self.positions.get(&vip.id).copied()
+    }
+
+    /// Whether a `[[vrrp]]` has the addresses of the VIP.
+    pub(super) fn has_router_for(&self, vip: &SharedVip) -> bool {
+        self.routers.contains(&vip.id)
+    }
+
+    /// The position of the VIP with the same name.
+    pub(super) fn named(&self, vip: &SharedVip) -> Option<usize> {
+        self.vips.iter().position(|other| other.name == vip.name)
+    }
+}
+
+impl SharedVip {
+    pub fn to_toml(&self) -> String {
+        self.text.clone()
+    }
+
+    /// The table of a VIP that has only these addresses.
+    pub fn defaults(&self) -> Table {
+        let text = format!("[[vip]]\n{} = {}\n", key::ADDRESSES, self.table.text(key::ADDRESSES));
+        let plain = Shared::of_settings(&text).ok().and_then(|mut shared| shared.vips.pop());
+        Table { written: BTreeSet::new(), ..plain.map_or_else(|| self.table.clone(), |plain| plain.table) }
+    }
+}
+
+impl Table {
+    /// `written`: the table as the text has it.
+    pub fn of_cluster(cluster: &Cluster, written: Option<&Value>) -> Table {
+        let mut table = Table::new(&cluster.to_toml(), written);
+        if table.written.remove(key::PROFILE) {
+            table.written.extend(TIMERS.map(String::from));
+        }
+        table
+    }
+
+    /// `written`: the table as the text has it.
+    pub fn of_vip(vip: &Vip, written: Option<&Value>) -> Table {
+        Table::new(&shared_vip(&Vip { placement: vip.placement.sorted(), ..vip.clone() }), written)
+    }
+
+    /// `text`: a header, and keys in their one spelling.
+    fn new(text: &str, written: Option<&Value>) -> Table {
+        let keys = text.trim_start().split_once('\n').map_or("", |(_, keys)| keys);
+        let written = written.and_then(Value::as_table).into_iter().flat_map(toml::Table::keys);
+        let written = written.filter(|key| !is_host_key(key)).cloned().collect();
+        Table { values: keys.parse().unwrap_or_default(), written }
+    }
+
+    /// The keys that any of the tables has a value for, or has written.
+    pub fn keys_of(tables: &[&Table]) -> BTreeSet<String> {
+        tables.iter().flat_map(|table| table.values.keys().chain(&table.written)).cloned().collect()
+    }
+
+    /// `None`: the key has its default.
+    pub fn get(&self, key: &str) -> Option<&Value> {
+        self.values.get(key)
+    }
+
+    /// Whether the text has the key.
+    pub fn has(&self, key: &str) -> bool {
+        self.written.contains(key)
+    }
+
+    /// The value of a key, for messages.
+    pub fn text(&self, key: &str) -> String {
+        self.get(key)
+            .cloned()
+            .or_else(|| default_of(key))
+            .map_or("(not set)".into(), |value| value.to_string())
+    }
+
+    /// The addresses without `dev` and `label`.
+    pub fn nets(&self) -> BTreeSet<&str> {
+        self.addresses().filter_map(|address| address.split(' ').next()).collect()
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.get(key::ADDRESSES).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
+    }
+
+    /// Whether this table has the `present` addresses, and only says where they are on this host. Removing a `dev` that the
+    /// `old` file has brought into the settings does more.
+    pub fn only_places_addresses_of(&self, present: &Table, old: &Table) -> bool {
+        let has_dev = |table: &Table| table.addresses().any(|address| address.contains(' '));
+        let removes_dev =
+            !has_dev(self) && has_dev(old) && old.get(key::ADDRESSES) == present.get(key::ADDRESSES);
+        self.nets() == present.nets() && !removes_dev
+    }
+}
+
+fn id_of(table: &Value) -> VipId {
+    let all =
+        table.get(key::ADDRESSES).map(|all| all.as_array().map_or(std::slice::from_ref(all), Vec::as_slice));
+    let addresses = all.into_iter().flatten().filter_map(|text| place::address(text.as_str()?).ok());
+    VipId::of(&addresses.map(|address| address.ip()).collect::<Vec<_>>())
+}
+
+fn is_host_key(key: &str) -> bool {
+    HOST_KEYS.contains(&key) || key.starts_with("notify")
+}
+
+/// The value of a key that a [`Table`] leaves out. `None`: it has none.
+pub(in crate::config) fn default_of(key: &str) -> Option<Value> {
+    match key {
+        key::ON_MINORITY | key::ALL_FAILED => Some("hold".into()),
+        key::STRICT_HEALTH | key::PREEMPT => Some(true.into()),
+        key::PREEMPT_DELAY => Some("0s".into()),
+        key::ANNOUNCE => Some("arp".into()),
+        key::FIND_INTERFACE => Some(false.into()),
+        _ => None,
+    }
+}

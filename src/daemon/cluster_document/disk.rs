@@ -1,0 +1,58 @@
+//! Stores the cluster document and this node's votes. A slow disk must not delay the voter set, because a node that acts by an
+//! older one than the others gets no lease.
+
+use super::Keeper;
+use crate::io::cluster::state::{self, StoredCluster};
+use crate::io::locked;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use haclusterd_proto::Level;
+use haclusterd_proto::cluster::Step;
+use haclusterd_proto::document::Document;
+
+/// A write that is under way. Its result says whether it has succeeded.
+pub(super) type Write = BoxFuture<'static, bool>;
+
+impl Keeper {
+    /// Begins to write the present state.
+    pub(super) fn begin_write(&mut self) {
+        let votes = self.changes.consensus().votes().clone();
+        self.write = Some(self.spawn_write(StoredCluster { newest: self.newest.clone(), votes }));
+    }
+
+    /// Writes this state, and waits for that. Returns false if it fails.
+    pub(super) async fn store(&mut self, stored: StoredCluster) -> bool {
+        if let Some(earlier) = self.write.take() {
+            self.write = Some(ready(earlier.await).boxed());
+        }
+        self.spawn_write(stored).await
+    }
+
+    fn spawn_write(&self, stored: StoredCluster) -> Write {
+        let (dir, last_failure) = (self.state_dir.clone(), self.write_failure.clone());
+        let write = tokio::task::spawn_blocking(move || {
+            let failure = state::update_cluster(&dir, &stored).err().map(|error| error.to_string());
+            let before = std::mem::replace(&mut *locked(&last_failure), failure.clone());
+            if let Some(error) = failure.as_ref().filter(|_| before != failure) {
+                tracing::warn!("cannot store the cluster document: {error}");
+            }
+            failure.is_none()
+        });
+        write.map(|result| result.unwrap_or(false)).boxed()
+    }
+
+    /// D5: whether this node may act by a version that others have stored, before it has stored it too. Nodes of the first level
+    /// rely on the opposite when they decide the next voter set.
+    pub(super) fn may_act_at_once(&self, newer: &Document) -> bool {
+        let set = &newer.voters;
+        let proposer = (set.step == Step::Prepare).then_some(&set.proposer);
+        let mut others =
+            set.voters.iter().chain(&set.confirm).chain(proposer).filter(|node| **node != self.identity.node);
+        let level = self.level();
+        // This node has not voted for it, perhaps because its disk is full. Then it must not confirm what it cannot commit.
+        let is_doubtful = set.step == Step::Prepare && newer.stamp.alone;
+        !is_doubtful
+            && !self.newest.document.is_draft()
+            && others.all(|node| self.transport.level(*node).unwrap_or(level) >= Level::RECOVERIES)
+    }
+}

@@ -1,0 +1,446 @@
+//! Carries out the engine's actions. The kernel's answers are the engine's next inputs.
+//!
+//! - [`Interfaces`] keeps track of interfaces, packet sockets and the host's own addresses.
+//! - [`Installer`] adds, renews and removes the addresses of VIPs, with their fence entries and routes.
+//! - [`Finisher`] finishes, resets and forwards the connections of VIPs that change their owner.
+//! - [`Announcer`] sends packets about VIPs.
+//! - [`Clouds`] calls the APIs of clouds.
+//! - [`RealServer`] lets this host serve connections that an owner balances.
+//!
+//! The core thread waits for calls to the kernel: they take some hundred microseconds, and stay in order without a
+//! queue. Everything that can take longer, for example writing files, is sent to the background thread as [`Work`].
+
+use crate::config::Config;
+use crate::engine::acks::AckSummary;
+use crate::engine::hooks::StateChange;
+use crate::engine::restart::SavedState;
+use crate::engine::{Action, Event, Input};
+use crate::io::Inputs;
+use crate::io::balance::real_server::RealServer;
+use crate::io::balance::services::Plan;
+use crate::io::cloud::Clouds;
+use crate::io::cluster::list_cache::{ListCache, Parcel, Unread};
+use crate::io::cluster::quic::Transport;
+use crate::io::fence::thread::FenceThread;
+use crate::io::finishing::connections::{self, Command, ConnectionThread};
+use crate::io::finishing::finisher::Finisher;
+use crate::io::host::announcer::Announcer;
+use crate::io::host::batch::Batch;
+use crate::io::host::installer::{InstallRequest, Installer};
+use crate::io::host::interfaces::{Interfaces, Link};
+use crate::io::host::reach::VipTester;
+use crate::io::host::verify::{self, Verifier};
+use crate::io::sys::netlink::{self, Kernel};
+use crate::io::vrrp::no_accept;
+use crate::io::vrrp::virtual_macs::{InterfaceResult, VirtualMacs};
+use haclusterd_proto::cluster::{Message, VoterSet};
+use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::{Level, NodeId, Term, VipId};
+use ipnet::IpNet;
+use socket2::Socket;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// What the background thread must do.
+#[derive(Debug)]
+pub enum Work {
+    /// Publish this record by gossip.
+    Publish(Box<MemberRecord>),
+    /// Propose that the next version of the cluster document has this voter set. `None`: withdraw that.
+    ProposeVoters(Option<VoterSet>),
+    /// Send this node the cluster document.
+    SendDocument(NodeId),
+    /// Refuse these nodes, which are no longer members.
+    Dismiss(Vec<NodeId>),
+    /// Store what the next incarnation needs to resume leases.
+    SaveState(Box<SavedState>),
+    /// Store the term at which the next incarnation begins.
+    StoreTerm(Term),
+    StoreMoves(Vec<haclusterd_engine::StoredMove>),
+    /// Run the hooks for this change.
+    Notify(Box<StateChange>),
+    /// Record this event for `haclusterd events`.
+    Note(Event),
+}
+
+/// Passes the engine's actions to the part that carries them out, and returns the inputs that result from them and from
+/// events of the kernel.
+pub struct Executor {
+    interfaces: Interfaces,
+    installer: Installer,
+    finisher: Finisher,
+    announcer: Announcer,
+    real_server: RealServer,
+    tester: VipTester,
+    clouds: Clouds,
+    transport: Transport,
+    lists: ListCache,
+    /// Number of messages to other nodes that were too long to send.
+    oversize: u64,
+    /// Sends work to the background thread.
+    work: Box<dyn Fn(Work) + Send>,
+}
+
+impl std::fmt::Debug for Executor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Executor").field("vips", &self.interfaces.vips).finish_non_exhaustive()
+    }
+}
+
+impl Executor {
+    pub fn new(
+        config: &Config,
+        transport: Transport,
+        kernel: Kernel,
+        fence: FenceThread,
+        virtual_macs: VirtualMacs,
+        inputs: Inputs,
+        work: Box<dyn Fn(Work) + Send>,
+    ) -> Executor {
+        let responses: Arc<Mutex<verify::Responses>> = Arc::default();
+        let mut real_server = RealServer::default();
+        real_server.reconfigure(config);
+        Executor {
+            real_server,
+            announcer: Announcer { verifier: Verifier::new(kernel.clone(), responses.clone()), unsent: 0 },
+            clouds: Clouds::new(config, inputs.clone()),
+            tester: VipTester::new(kernel.clone(), inputs.clone()),
+            installer: Installer::new(kernel, fence),
+            finisher: Finisher::new(ConnectionThread::start(inputs.clone())),
+            interfaces: Interfaces::new(config, virtual_macs, responses, inputs),
+            transport,
+            lists: ListCache::default(),
+            oversize: 0,
+            work,
+        }
+    }
+
+    /// Performs the engine's actions, and returns the inputs that result from them. Addresses are removed and added
+    /// last, each with one request for all VIPs. Call [`Executor::complete`] once the engine has processed those inputs.
+    pub async fn perform(&mut self, actions: Vec<Action>) -> Vec<Input> {
+        let mut batch = Batch::default();
+        for action in actions.into_iter().filter_map(|action| batch.add(action)) {
+            self.perform_now(action);
+        }
+        let Executor { interfaces, installer, finisher, announcer, .. } = self;
+        let mut inputs = Vec::new();
+        if !batch.quiesced.is_empty() {
+            installer.quiesce(&batch.quiesced);
+        }
+        if !batch.awaited.is_empty() {
+            installer.expect_connections(&batch.awaited, interfaces);
+        }
+        if !batch.resets.is_empty() {
+            inputs.extend(finisher.reset(&mut batch, installer, interfaces).await);
+        }
+        batch.removals.append(&mut batch.ended);
+        for vip in batch.removals.iter().chain(batch.finishes.iter().map(|(vip, _)| vip)) {
+            announcer.verifier.forget(*vip);
+        }
+        if !batch.removals.is_empty() {
+            inputs.extend(finisher.remove(&batch.removals, installer, interfaces).await);
+        }
+        inputs.extend(finisher.finish(&batch.finishes, installer, interfaces).await);
+        if let Some(until) = batch.finish_end {
+            finisher.extend(until, installer, interfaces).await;
+        }
+        if !batch.installs.is_empty() {
+            inputs.push(self.install(&batch.installs).await);
+        }
+        self.finisher.forget_ended(&self.installer);
+        self.route_subnets().await;
+        inputs
+    }
+
+    /// Completes what [`Executor::perform`] has begun and other nodes need not wait for. Returns the engine's inputs that result.
+    pub async fn complete(&mut self) -> Vec<Input> {
+        let Executor { interfaces, installer, finisher, real_server, .. } = self;
+        let mut inputs = finisher.move_addresses(installer, interfaces).await;
+        installer.route_subnets(interfaces).await;
+        inputs.extend(real_server.renew(interfaces, installer, &finisher.connections).await);
+        inputs
+    }
+
+    /// The services that this host must run. `None`: nothing has changed since the last call.
+    pub fn new_plan(&mut self) -> Option<Plan> {
+        self.real_server.new_plan(&self.interfaces, &self.installer)
+    }
+
+    /// Removes the addresses that this host has as a real server.
+    pub async fn remove_copies(&mut self) {
+        let _ =
+            self.installer.set_copies(BTreeSet::new(), |old| self.finisher.connections.reset_all(old)).await;
+    }
+
+    /// Decodes a message from another member.
+    pub fn read(&mut self, from: NodeId, bytes: &[u8]) -> Result<Message, Unread> {
+        self.lists.unpack(from, bytes)
+    }
+
+    /// Handles a new interface with a virtual MAC: sends the advert that waits for it, and adds the VIP's addresses.
+    /// Returns the result for the engine. `None`: the VIP no longer needs the interface.
+    pub async fn mac_interface_ready(&mut self, ready: InterfaceResult) -> Option<Input> {
+        let Interfaces { virtual_macs, routers, .. } = &mut self.interfaces;
+        let until = virtual_macs.finish_request(&ready)?;
+        let InterfaceResult { vip, result, .. } = ready;
+        let router = routers.iter().find(|router| router.vip.id == vip)?;
+        let own = router.vip.virtual_mac.as_ref()?;
+        if let Err(reason) = result.and_then(|index| virtual_macs.open(router, own, index)) {
+            return Some(Input::Installed(vec![(vip, Err(reason))]));
+        }
+        if let Some(priority) = virtual_macs.take_delayed_advert(vip) {
+            self.announcer.advertise(vip, priority, &mut self.interfaces);
+        }
+        let request = InstallRequest { vip, until, slack: Duration::ZERO, term: Term::default() };
+        Some(self.install(&[request]).await)
+    }
+
+    /// Handles an event of the kernel. Returns the engine's inputs that result from it. Afterwards, the caller must call
+    /// [`Executor::route_subnets`].
+    pub fn kernel_event(&mut self, event: netlink::Event) -> Vec<Input> {
+        let Executor { interfaces, installer, announcer, .. } = self;
+        match event {
+            netlink::Event::Link { index, name, up, mac, enslaved } => {
+                if interfaces.link_changed(&name, Link { index, up, mac, enslaved, neighbor: None }) {
+                    installer.routing.resync_all();
+                    installer.subnets.changed = true;
+                    // The engine requests an announcement when a VIP's main interface comes up. Addresses on other
+                    // interfaces are announced here.
+                    for vip in interfaces.vips.iter().filter(|vip| installer.is_complete(vip.id)) {
+                        announcer.announce(vip, interfaces, |address| {
+                            address.interface.as_deref() == Some(name.as_str())
+                        });
+                    }
+                }
+                let macs = interfaces.update_macs(&installer.fence);
+                interfaces.states_of(&name).into_iter().chain(macs).collect()
+            }
+            netlink::Event::LinkGone { index, name } => {
+                interfaces.link_gone(&name, index);
+                interfaces.states_of(&name)
+            }
+            netlink::Event::AddressGone { index, net } => {
+                let mut inputs = self.host_address_changed((index, net), false);
+                inputs.extend(self.installer.address_lost((index, net)).into_iter().map(Input::AddressLost));
+                inputs.extend(self.interfaces.source_inputs(index));
+                inputs
+            }
+            netlink::Event::AddressAdded { index, net, ours, tentative } => {
+                let mut inputs = self.host_address_changed((index, net), !ours && !tentative);
+                inputs.extend(self.interfaces.source_inputs(index));
+                inputs
+            }
+        }
+    }
+
+    /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns.
+    pub async fn route_subnets(&mut self) {
+        self.installer.route_subnets(&self.interfaces).await;
+    }
+
+    /// Asks the neighbors that the engine wants to ask now whether they know this node as the owner of a VIP.
+    pub fn verify(&mut self) {
+        self.announcer.verify(&self.interfaces);
+    }
+
+    /// Applies a new configuration. `continued`: the old and the new IDs of virtual routers that stay master. `moved`: those whose
+    /// addresses get another interface, label or MAC address. Before, the addresses of all other changed VIPs must be removed.
+    /// Afterwards, the engine needs [`Executor::all_interface_states`].
+    pub async fn reconfigure(&mut self, config: &Config, continued: BTreeMap<VipId, VipId>, moved: &[VipId]) {
+        self.installer.withdraw(moved, &mut self.interfaces).await;
+        self.interfaces.reconfigure(config);
+        self.real_server.reconfigure(config);
+        self.clouds.reconfigure(config);
+        self.interfaces.operator_copies = self.real_server.configured_ports(&self.interfaces).addresses();
+        self.installer.rename(continued);
+        self.announcer.verifier.forget_other_addresses(&self.interfaces.vips);
+        self.installer.subnets.changed = true;
+    }
+
+    /// Whether a VIP stays on this host until its connections are reset. That takes a second at most.
+    #[must_use]
+    pub fn is_resetting(&self) -> bool {
+        self.finisher.is_resetting()
+    }
+
+    /// Reports the states of all interfaces, for a new configuration.
+    pub fn all_interface_states(&mut self) -> Vec<Input> {
+        self.interfaces.all_states(&self.installer.fence)
+    }
+
+    /// Tries again to open sockets that could not be opened. Returns inputs that report the interfaces where this
+    /// succeeded.
+    pub fn retry_sockets(&mut self) -> Vec<Input> {
+        self.interfaces.retry_sockets()
+    }
+
+    /// Ends the executor. If addresses are still installed, the fence stays: for the next incarnation, or until the
+    /// kernel removes them. Returns the packet sockets, for the caller to close.
+    pub fn close(self) -> Vec<Socket> {
+        let packet_sockets = self.interfaces.packet_sockets();
+        if self.installer.is_empty() {
+            if self.interfaces.routers.iter().any(|router| !router.accept) {
+                let _ = no_accept::turn(&[]);
+            }
+            self.installer.fence.remove();
+            drop(self.finisher);
+            connections::remove_table();
+            self.interfaces.virtual_macs.close();
+        }
+        packet_sockets
+    }
+
+    #[must_use]
+    pub fn fence(&self) -> &FenceThread {
+        &self.installer.fence
+    }
+
+    /// Messages about routes and rules that the kernel has refused, and why this host cannot be a real server.
+    pub fn warnings(&self) -> impl Iterator<Item = &String> {
+        self.installer.routing.refused().chain(&self.real_server.warnings)
+    }
+
+    /// How many neighbors know that this node owns the VIP. `None`: it does not own it.
+    #[must_use]
+    pub fn acknowledged(&self, vip: VipId) -> Option<AckSummary> {
+        self.announcer.verifier.acks.summary(vip)
+    }
+
+    /// Counters since the start, by name (see docs/json.md). Those of dropped VRRP packets do not include what the
+    /// engine has rejected.
+    #[must_use]
+    pub fn counters(&self) -> BTreeMap<String, u64> {
+        let Executor { announcer: Announcer { verifier, unsent }, installer, .. } = self;
+        let counters = [
+            ("fence_repairs", installer.fence.repairs()),
+            ("fence_failures", installer.fence.failures()),
+            ("messages_oversize", self.oversize),
+            ("frames_unsent", *unsent),
+            ("neighbors_asked", verifier.acks.counts.asked),
+            ("neighbors_acked", verifier.acks.counts.acked),
+            ("neighbors_silent", verifier.acks.counts.silent),
+            ("neighbors_left_out", verifier.acks.counts.left_out),
+            ("neighbors_answers_dropped", verifier.dropped()),
+        ];
+        let mut all = self.interfaces.adverts.counters();
+        all.extend(counters.map(|(name, count)| (name.to_owned(), count)));
+        all
+    }
+
+    /// Performs an action that has no result.
+    fn perform_now(&mut self, action: Action) {
+        let Executor { interfaces, installer, finisher, announcer, .. } = self;
+        match action {
+            Action::Send { to, message }
+                if message.level() > Level::FIRST && self.transport.level(to) < Some(message.level()) => {}
+            Action::Send { to, message } => match self.lists.pack(to, message) {
+                Ok(Parcel::Datagram(bytes)) => drop(self.transport.datagram(to, bytes)),
+                Ok(Parcel::Stream(bytes)) => drop(self.transport.stream_to(to, bytes)),
+                Err(_) => self.oversize += 1,
+            },
+            Action::Extend(ends) => installer.extend(&ends, interfaces),
+            Action::ExtendAll(until) => installer.fence.extend_all(until),
+            Action::Guard(vips) => installer.guard(&vips, interfaces),
+            Action::Announce(vip) => {
+                let _span = tracing::debug_span!("announce").entered();
+                if let Some((vip, _)) = interfaces.vip_and_link(vip) {
+                    announcer.announce(vip, interfaces, |_| true);
+                }
+            }
+            Action::Verify { vip, what } => announcer.verifier.request(vip, what),
+            Action::Probe(vip) => {
+                if let Some((vip, _)) = interfaces.vip_and_link(vip) {
+                    announcer.probe(vip, interfaces);
+                }
+            }
+            Action::TryVip { vip, sockets, mut members } => {
+                // With two networks, it is usually the second address that is on the VIP's one.
+                let second = self.transport.second_addresses().borrow().clone();
+                let more = members.iter().filter_map(|(node, _)| Some((*node, (*second.get(node)?)?.ip())));
+                members.extend(more.collect::<Vec<_>>());
+                self.tester.try_vip(vip, &sockets, members, interfaces);
+            }
+            Action::CallCloud { vip, call } => self.clouds.call(vip, call),
+            Action::ProbeGateway => announcer.probe_gateway(interfaces),
+            Action::Vrrp { vip, priority } => announcer.advertise(vip, priority, interfaces),
+            Action::Publish(record) => (self.work)(Work::Publish(record)),
+            Action::ProposeVoters(set) => (self.work)(Work::ProposeVoters(Some(set))),
+            Action::WithdrawVoters => (self.work)(Work::ProposeVoters(None)),
+            Action::SendDocument(to) => (self.work)(Work::SendDocument(to)),
+            Action::Dismiss(nodes) => {
+                self.lists.forget(&nodes);
+                (self.work)(Work::Dismiss(nodes));
+            }
+            Action::SaveState(state) => (self.work)(Work::SaveState(state)),
+            Action::StoreMoves(moves) => (self.work)(Work::StoreMoves(moves)),
+            Action::StoreTerm(ceiling) => (self.work)(Work::StoreTerm(ceiling)),
+            Action::Notify(change) => (self.work)(Work::Notify(change)),
+            Action::Log(event) => {
+                match event.warning {
+                    true => tracing::warn!("{}", event.text),
+                    false => tracing::info!("{}", event.text),
+                }
+                (self.work)(Work::Note(event));
+            }
+            Action::ShareConnections(vip) => {
+                finisher
+                    .connections
+                    .send(Command::Share(vip, installer.addresses_of(vip).into_iter().collect()));
+            }
+            Action::StoreConnections { owner, connections } => finisher.store(owner, connections, interfaces),
+            Action::ResetClients(vip) => finisher.connections.send(Command::ResetClients(vip)),
+            Action::Balance { vip, servers, draining } => {
+                announcer
+                    .verifier
+                    .real_servers
+                    .insert(vip, servers.iter().map(|node| node.address).collect());
+                self.real_server.balance(vip, servers, draining);
+                finisher.connections.set_balanced(true, self.real_server.spared(interfaces));
+            }
+            Action::Drain(vip) => finisher.drain(vip, interfaces),
+            Action::ListConnections(vip) => finisher.connections.send(Command::List(vip)),
+            Action::Forward { to, connections } => {
+                announcer.verifier.acks.leave_out(connections.vip, &connections.next_hops);
+                finisher.forward(to, connections, interfaces);
+            }
+            Action::StopForwarding { vip, to } => finisher.connections.send(Command::StopForwarding(vip, to)),
+            // `perform` handles these, and the core thread ends after `Exit`.
+            Action::Install { .. }
+            | Action::Remove(_)
+            | Action::Quiesce(_)
+            | Action::AwaitConnections(_)
+            | Action::Finish { .. }
+            | Action::ExtendFinish(_)
+            | Action::ResetConnections { .. }
+            | Action::EndFinish(_)
+            | Action::Exit => {}
+        }
+    }
+
+    /// Adds or renews the addresses of these VIPs. Returns the results for the engine.
+    async fn install(&mut self, installs: &[InstallRequest]) -> Input {
+        let Executor { interfaces, installer, finisher, announcer, .. } = self;
+        for install in installs {
+            finisher.cancel_move(install.vip);
+        }
+        Input::Installed(installer.install(installs, interfaces, announcer).await)
+    }
+
+    /// Records whether the host has an address that haclusterd has not added. Returns the engine's inputs that result.
+    fn host_address_changed(&mut self, address: (u32, IpNet), there: bool) -> Vec<Input> {
+        if !self.interfaces.host_address_changed(address, there) {
+            return Vec::new();
+        }
+        self.installer.subnets.changed = true;
+        self.real_server.host_changed();
+        let copies = self.real_server.configured_ports(&self.interfaces).addresses();
+        let mut changed = &copies ^ &self.interfaces.operator_copies;
+        changed.insert(address.1.addr());
+        self.interfaces.operator_copies = copies;
+        let mut inputs: Vec<Input> =
+            changed.into_iter().flat_map(|addr| self.interfaces.unmanaged_address_inputs(addr)).collect();
+        inputs.extend(self.interfaces.update_macs(&self.installer.fence));
+        inputs
+    }
+}

@@ -1,0 +1,92 @@
+//! Makes a node's configuration from its file, the cluster settings, and what the host has.
+
+use super::earlier;
+use crate::config::edit::{Edit, Merged, Shared};
+use crate::config::{self, Config, ConfigError, Source, Vip};
+use crate::io::cluster::state::applied::Applied;
+use crate::io::sys::local;
+use haclusterd_proto::settings::Settings;
+
+#[derive(Debug, Clone)]
+pub struct Reader {
+    pub source: Source,
+    /// The VIPs of the cluster settings that an earlier release has used on this node.
+    inherited: Vec<Vip>,
+}
+
+/// An edit of the file, and what it makes of the cluster settings and of this node.
+#[derive(Debug)]
+pub struct Edited {
+    pub edit: Edit,
+    pub merged: Merged,
+    pub config: Config,
+    /// Warnings, each with a remedy.
+    pub advice: Vec<String>,
+}
+
+impl Reader {
+    #[must_use]
+    pub fn new(source: Source, applied: &Applied) -> Reader {
+        Reader { source, inherited: earlier::vips_of(&applied.inherited) }
+    }
+
+    /// Returns the configuration and warnings about it. `settings` are the cluster settings, if there are any.
+    ///
+    /// # Errors
+    /// If the file or the settings have mistakes, or do not fit together.
+    pub fn parse(
+        &self,
+        file: &str,
+        settings: Option<&Settings>,
+    ) -> Result<(Config, Vec<String>), ConfigError> {
+        let (mut config, advice) = self.source.parse(file, settings)?;
+        earlier::allow_programs(&mut config, &self.inherited);
+        earlier::keep_interfaces(&mut config, &self.inherited, file);
+        if config.vips.iter().any(Vip::is_placed_by_subnet) {
+            config.find_interfaces(&local::networks().unwrap_or_default());
+        }
+        Ok((config, advice))
+    }
+
+    /// Applies what has changed in the file since `applied` to the settings. `None`: no shared key has changed.
+    ///
+    /// # Errors
+    /// If the edit has mistakes, conflicts with the settings, or must not be made on this node.
+    pub fn edited(
+        &self,
+        applied: &Applied,
+        file: &str,
+        settings: &Settings,
+    ) -> Result<Option<Edited>, String> {
+        if Shared::extract(file) == applied.shared {
+            return Ok(None);
+        }
+        let path = self.source.path();
+        let edit =
+            Edit::new(&applied.shared, &applied.borrowed, file, path).map_err(|error| error.to_string())?;
+        let merged = edit.merge(&settings.text)?;
+        let next = merged.text.clone().map(|text| Settings { version: settings.version + 1, text });
+        let (config, advice) =
+            self.parse(file, next.as_ref().or(Some(settings))).map_err(|error| error.to_string())?;
+        let present = config::cluster_and_vips(&settings.text, path);
+        let managers = present.map(|(cluster, _)| cluster.managed_from).unwrap_or_default();
+        if let Some(change) = merged.changes.first()
+            && !managers.is_empty()
+            && !managers.contains(&config.node.name)
+        {
+            return Err(format!(
+                "{}: {change}: cluster.managed_from does not list this node; first make the change on {}",
+                path.display(),
+                managers.join(" or ")
+            ));
+        }
+        Ok(Some(Edited { edit, merged, config, advice }))
+    }
+
+    /// A line for each value of the file that is not in force, because the settings have another one.
+    #[must_use]
+    pub fn differences(&self, file: &str, settings: &str) -> Vec<String> {
+        let file = Shared::of_file(file, self.source.path()).ok().filter(|file| !file.is_empty());
+        file.and_then(|file| config::edit::differences(&file, settings).ok()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,161 @@
+//! Operators' commands for a node: standby, moving a VIP, forgetting failures, and the forecast of `haclusterd simulate`.
+
+use crate::time::Instant;
+use crate::view::View;
+use crate::vip::Vip;
+use crate::vip::pin::Pin;
+use crate::{Action, Engine, reason};
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cluster::{Message, Move, VoterSet};
+use haclusterd_proto::control::{Degree, Forecast, Mode, NodeCommand, VipForecast};
+
+impl Engine {
+    /// Checks whether the command can be carried out, without doing so. Returns what [`Input::NodeCommand`] will do, as a message for
+    /// the operator.
+    ///
+    /// # Errors
+    /// Says why the command is refused and what to do, for example because a VIP would lose its only candidate.
+    pub fn validate_command(&self, command: &NodeCommand, now: Instant) -> Result<String, String> {
+        let me = &self.node.config.record.name;
+        match command {
+            NodeCommand::Standby { on: true, .. } if self.node.standby => {
+                Ok(format!("{me} is already in standby"))
+            }
+            NodeCommand::Standby { on: true, force } => self.validate_standby(*force, now),
+            NodeCommand::Standby { on: false, .. } => Ok(format!("{me} can own VIPs again")),
+            NodeCommand::Move { vip, to: None, .. } => {
+                self.vips.named(vip).map(|_| format!("the priorities decide again which node owns {vip}"))
+            }
+            NodeCommand::Move { vip, to: Some(to), .. } => self.validate_move(vip, to, now),
+            NodeCommand::ClearFailures => {
+                Ok(format!("the failures of {me} are forgotten, and its hold-down has ended"))
+            }
+        }
+    }
+
+    fn validate_move(&self, vip: &str, to: &str, now: Instant) -> Result<String, String> {
+        let vip = self.vips.named(vip)?;
+        let node = self.election.node_named(to)?;
+        let (view, name) = (self.view(now), vip.name());
+        // If the page fails on the owner too, the move makes nothing worse.
+        let of_owner = vip.owner_and_term(&view).and_then(|(owner, _)| vip.failure(owner, &view));
+        let is_fit = vip.failure(node, &view) <= of_owner.min(Some(Degree::Page));
+        let could_own = is_fit && vip.ranking(true, &view).contains(&node);
+        if !could_own && self.election.is_witness(node) {
+            return Err(format!("{to} is a witness, which never owns a VIP"));
+        }
+        if !could_own {
+            return Err(format!("{to} could not own {name} now: {}", obstacle(vip, node, &view)));
+        }
+        if let Some(obstacle) = vip.cloud_obstacle(node, &view) {
+            return Err(format!("the cloud would not move {name} to {to}: {obstacle}"));
+        }
+        Ok(format!("{name} moves to {to}"))
+    }
+
+    /// Carries out a command that [`Engine::validate_command`] has accepted.
+    pub(crate) fn execute_command(&mut self, command: &NodeCommand, now: Instant) {
+        match command {
+            NodeCommand::ClearFailures => {
+                self.node.health.clear_failures();
+                for vip in self.vips.change_all() {
+                    vip.forget_failures(now);
+                }
+                self.outbox.due.members_must_know();
+            }
+            NodeCommand::Standby { on, force } => self.set_standby(*on, *force, now),
+            NodeCommand::Move { vip, to, for_s } => {
+                let Ok(vip) = self.vips.named(vip).map(Vip::id) else { return };
+                let to = to.as_ref().and_then(|name| self.election.node_named(name).ok());
+                let command = Move { vip, to, for_s: *for_s };
+                self.outbox.send_to_all(self.election.listeners(), &Message::Move(command));
+                self.move_vip(&command, self.me(), now);
+            }
+        }
+    }
+
+    /// Begins or ends a move. `sender`: the node on which the operator gave the command.
+    pub(crate) fn move_vip(&mut self, command: &Move, sender: NodeId, now: Instant) {
+        self.change_vip(command.vip, now, |vip, view, outbox| vip.apply_move(command, sender, view, outbox));
+        self.outbox.due.state_changed();
+    }
+
+    /// Continues the moves that an earlier incarnation has stored.
+    pub(crate) fn resume_moves(&mut self, now: Instant) {
+        for stored in &self.node.config.moves {
+            let pin = Pin::resume(stored, self.me(), now);
+            self.stored_moves.push((stored.vip, pin.clone()));
+            if let Some(vip) = self.vips.change(stored.vip) {
+                vip.pin = pin;
+            }
+        }
+    }
+
+    /// Has the daemon store the moves, if they have changed.
+    pub(crate) fn store_moves(&mut self, now: Instant) {
+        let moved = self.vips.iter().filter(|vip| vip.pin.must_be_stored(now));
+        let moves: Vec<_> = moved.map(|vip| (vip.id(), vip.pin.clone())).collect();
+        if moves != self.stored_moves {
+            self.outbox
+                .push(Action::StoreMoves(moves.iter().map(|(vip, pin)| pin.stored(*vip, now)).collect()));
+            self.stored_moves = moves;
+        }
+    }
+
+    /// Which node would own each VIP if the nodes in `down` failed.
+    ///
+    /// # Errors
+    /// Says which name in `down` is unknown or ambiguous.
+    pub fn forecast(&self, down: &[String], now: Instant) -> Result<Forecast, String> {
+        let down: Vec<NodeId> =
+            down.iter().map(|name| self.election.node_named(name)).collect::<Result<_, _>>()?;
+        let set = self.election.voters.set();
+        let remains = |voter: &&NodeId| !down.contains(voter) && self.election.is_alive(**voter, now);
+        let voters = set.map_or(0, |set| set.voters.iter().filter(remains).count());
+        let needed = match self.election.voters.mode() {
+            Mode::TwoNode => 1,
+            _ => set.map_or(usize::MAX, VoterSet::quorum),
+        };
+        let view = self.view(now);
+        let can_own = |vip: &Vip, node| {
+            voters >= needed && !down.contains(&node) && vip.failure(node, &view) != Some(Degree::Down)
+        };
+        let vip = |vip: &Vip| VipForecast {
+            name: vip.name().to_owned(),
+            owner: vip.owner_and_term(&view).map(|(node, _)| view.name_of(node)),
+            new_owner: vip
+                .ranking(false, &view)
+                .into_iter()
+                .find(|node| can_own(vip, *node))
+                .map(|node| view.name_of(node)),
+        };
+        Ok(Forecast { voters, needed, vips: self.vips.iter().map(vip).collect() })
+    }
+}
+
+/// Why the node could not own the VIP now.
+fn obstacle(vip: &Vip, node: NodeId, view: &View) -> String {
+    if node == view.me() {
+        return reason::text(&vip.obstacle(view));
+    }
+    let name = view.name_of(node);
+    let Some(peer) = view.election.present_peer(node, view.now) else {
+        return format!("no adverts are received from {name}");
+    };
+    let record = peer.record();
+    if record.is_some_and(|record| record.standby) {
+        return format!("{name} is in standby; to undo: haclusterd unstandby {name}");
+    }
+    if let Some(obstacle) = vip.placement_obstacle(node, view) {
+        return obstacle;
+    }
+    let reason = record.map(|record| record.reason.clone()).filter(|reason| !reason.is_empty());
+    match (reason, vip.bid_of(peer, view)) {
+        (_, None) => format!("{name} has no such VIP in its configuration"),
+        (Some(reason), _) => reason,
+        (None, Some(bid)) if bid.priority.is_none() => {
+            format!("{name} is not a candidate; run `haclusterd status` there to see why")
+        }
+        (None, Some(_)) => format!("{name} reaches too few voters, or failed to serve it recently"),
+    }
+}

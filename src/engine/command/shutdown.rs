@@ -1,0 +1,98 @@
+//! How a node stops: it hands over its VIPs, then gives up its vote if it leaves the cluster for good, then exits.
+
+use crate::event::Notice;
+use crate::node::ShutdownPhase;
+use crate::time::Instant;
+use crate::vip::Vip;
+use crate::{Action, Engine, Parts};
+use std::time::Duration;
+
+/// A stopping node waits at most this long until its kernel has removed its VIPs and an advert has released them.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A stopping node exits after this time, even if it still finishes connections.
+const MAX_FINISH_TIME: Duration = Duration::from_secs(8);
+/// A voter that leaves the cluster waits this long, plus six leases, for the voter set without it.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node that leaves the cluster gives gossip this long to spread its last record.
+const LEAVE_GOSSIP_DELAY: Duration = Duration::from_millis(500);
+
+impl Engine {
+    /// Begins to stop. `leave`: and to leave the cluster for good. A node that is already stopping can still be told to leave.
+    pub(crate) fn shutdown(&mut self, leave: bool, now: Instant) {
+        if matches!(self.node.shutdown, Some(ShutdownPhase::Stopping { .. })) {
+            self.node.config.record.leaving |= leave;
+        }
+        if self.node.shutdown.is_none() {
+            self.node.config.record.leaving = leave;
+            self.node.shutdown = Some(ShutdownPhase::Stopping { since: now });
+            self.outbox.info(if leave { Notice::Leaving } else { Notice::Stopping }, now);
+        }
+    }
+
+    /// Goes on to the next [`ShutdownPhase`] if the present one is finished or has taken too long.
+    pub(crate) fn continue_shutdown(&mut self, now: Instant) {
+        let Some(shutdown) = &self.node.shutdown else { return };
+        // All addresses are removed, and an advert that says so was sent.
+        let is_released = self.vips.iter().all(Vip::is_released)
+            && self.routers.iter().all(|router| router.local.addresses.is_absent())
+            && !self.outbox.due.is_any_advert_due(now);
+        let has_listeners = !self.election.listeners().is_empty();
+        match shutdown {
+            // The connections have a time limit of their own, which is shorter.
+            ShutdownPhase::Stopping { since }
+                if now < *since + MAX_FINISH_TIME && self.vips.iter().any(Vip::is_finishing) => {}
+            ShutdownPhase::Stopping { since } if is_released || now >= *since + SHUTDOWN_TIMEOUT => {
+                if !is_released {
+                    self.outbox.warn(Notice::NotReleased(SHUTDOWN_TIMEOUT.as_secs()), now);
+                }
+                if self.node.is_leaving() && has_listeners {
+                    self.node.shutdown = Some(ShutdownPhase::Leaving { since: now });
+                    self.publish(now);
+                } else {
+                    self.exit(now);
+                }
+            }
+            ShutdownPhase::Leaving { since } => {
+                let is_voter = self.election.voters.is_voter(self.me());
+                let has_announced = now >= *since + LEAVE_GOSSIP_DELAY;
+                if (has_announced && !is_voter) || now >= *since + self.leave_timeout() {
+                    if is_voter {
+                        self.outbox.warn(Notice::StillVoter(self.leave_timeout().as_secs()), now);
+                    }
+                    self.exit(now);
+                }
+            }
+            ShutdownPhase::Stopping { .. } | ShutdownPhase::Done => {}
+        }
+    }
+
+    /// Runs the hooks for the state `stop`, and ends the daemon.
+    fn exit(&mut self, now: Instant) {
+        self.node.shutdown = Some(ShutdownPhase::Done);
+        let Parts { view, vips, routers, outbox } = self.parts(now);
+        for vip in vips.change_all() {
+            vip.notify(&view, outbox);
+        }
+        routers.notify(&view, vips, outbox);
+        self.outbox.push(Action::Exit);
+    }
+
+    /// When [`Engine::continue_shutdown`] must be called again. `None`: this node is not stopping.
+    pub(crate) fn shutdown_deadline(&self, now: Instant) -> Option<Instant> {
+        match &self.node.shutdown {
+            // The connections that this node finishes have a longer time limit than its addresses.
+            Some(ShutdownPhase::Stopping { since }) => {
+                [SHUTDOWN_TIMEOUT, MAX_FINISH_TIME].map(|span| *since + span).into_iter().find(|at| *at > now)
+            }
+            Some(ShutdownPhase::Leaving { since }) => Some(*since + LEAVE_GOSSIP_DELAY)
+                .filter(|at| *at > now)
+                .or(Some(*since + self.leave_timeout())),
+            Some(ShutdownPhase::Done) | None => None,
+        }
+    }
+
+    /// How long a leaving voter waits until it is no longer one. Another voter may have to be added first, and each of the steps takes two leases.
+    fn leave_timeout(&self) -> Duration {
+        LEAVE_TIMEOUT + self.election.timers.lease * 6
+    }
+}

@@ -1,0 +1,4 @@
+//! The cluster document and its next version. Independent of [`Engine`](crate::Engine).
+
+pub mod consensus;
+pub mod membership;

@@ -1,0 +1,204 @@
+//! What this node knows of the other nodes: which of them are alive, which ones vote, and which VIPs they grant and own.
+
+pub mod lease;
+mod names;
+pub mod owner;
+pub mod peers;
+pub mod rank;
+pub mod terms;
+pub mod voter;
+pub mod voters;
+
+use crate::interface::Config;
+use crate::time::{Instant, Timers};
+use haclusterd_proto::cluster::{Bid, Silent, VoterSet};
+use haclusterd_proto::control::Mode;
+use haclusterd_proto::{Incarnation, MacAddr, NodeId, Role, VipId};
+use lease::Lease;
+use peers::{Expected, Peer, Peers, public_parts};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use terms::Ceiling;
+use voter::Voter;
+use voters::{VoterCandidate, Voters};
+
+/// Interval at which members that left or failed long ago are forgotten.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// This node's part in the election of each VIP's owner: as a candidate, as a voter, and as an observer of the others.
+#[derive(Clone, Serialize)]
+pub(crate) struct Election {
+    /// This node.
+    pub me: NodeId,
+    /// Its configured name and role.
+    name: String,
+    role: Role,
+    /// The configured timers.
+    pub timers: Timers,
+    /// The other nodes: whether they are alive, and their last adverts.
+    pub peers: Peers,
+    /// The names of all nodes in the cluster document.
+    pub names: BTreeMap<NodeId, String>,
+    /// The voter set that this node acts by, and changes to it.
+    pub voters: Voters,
+    /// The voters that grant VIPs, but do not vote about the cluster document (D3).
+    pub abstaining: Vec<NodeId>,
+    /// As a voter: the sessions and grants of all candidates.
+    pub voter: Voter,
+    /// As a candidate: the grants that this node has from each voter.
+    pub lease: Lease,
+    /// Where the terms of this incarnation and of the next one begin.
+    #[serde(skip)] // the model stores no terms
+    pub ceiling: Ceiling,
+    /// This node's bids in its next advert, ordered by VIP.
+    bids: Arc<[Bid]>,
+    /// When members that left or failed long ago are forgotten next.
+    next_housekeeping: Instant,
+}
+
+impl Election {
+    pub fn new(config: &Config, voters: Option<VoterSet>, now: Instant) -> Election {
+        let (me, ceiling) = (config.record.node, Ceiling::new(config.first_term, config.record.generation));
+        Election {
+            me,
+            name: config.record.name.clone(),
+            role: config.record.role,
+            timers: config.timers,
+            peers: Peers::default(),
+            names: BTreeMap::new(),
+            voters: Voters::new(me, voters, now),
+            abstaining: Vec::new(),
+            voter: Voter::new(
+                config.record.incarnation,
+                ceiling.first,
+                config.timers,
+                config.earlier_lease,
+                now,
+            ),
+            ceiling,
+            lease: Lease::new(config.record.incarnation),
+            bids: Arc::default(),
+            next_housekeeping: now + HOUSEKEEPING_INTERVAL,
+        }
+    }
+
+    pub fn reconfigure(&mut self, config: &Config) {
+        self.name.clone_from(&config.record.name);
+        self.role = config.record.role;
+        self.timers = config.timers;
+    }
+
+    // Other nodes.
+
+    /// Whether adverts arrive from the node. Always true for this node.
+    pub fn is_alive(&self, node: NodeId, now: Instant) -> bool {
+        node == self.me || self.alive_peer(node, now).is_some()
+    }
+
+    /// The peer with this ID, if adverts arrive from it.
+    pub fn alive_peer(&self, node: NodeId, now: Instant) -> Option<&Peer> {
+        self.peers.get(node).filter(|peer| peer.alive(&self.timers, now))
+    }
+
+    /// The other members from which adverts arrive, except those that are leaving for good.
+    pub fn active_peers(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
+        self.peers.iter().filter(move |(_, peer)| !peer.left() && peer.alive(&self.timers, now))
+    }
+
+    /// The peer with this ID, if its adverts arrive directly or through a voter.
+    pub fn present_peer(&self, node: NodeId, now: Instant) -> Option<&Peer> {
+        self.peers.get(node).filter(|peer| peer.is_present(&self.timers, now))
+    }
+
+    /// All nodes that receive this node's adverts: every member that has not left.
+    pub fn listeners(&self) -> Vec<NodeId> {
+        self.peers.iter().filter(|(_, peer)| !peer.left()).map(|(node, _)| node).collect()
+    }
+
+    /// Whether messages of this incarnation count for the node, in case two hosts use its key. See [`Peer::speaks`]. Always true for this
+    /// node.
+    pub fn speaks(&self, node: NodeId, incarnation: Incarnation, now: Instant) -> bool {
+        self.peers.get(node).is_none_or(|peer| peer.speaks(incarnation, &self.timers, now))
+    }
+
+    /// When the node's last advert arrived. `None`: none has arrived yet.
+    pub fn last_advert_at(&self, node: NodeId) -> Option<Instant> {
+        self.peers.get(node).and_then(Peer::last_advert_at)
+    }
+
+    /// The other member that has this MAC address, or had it until 10 s ago (C1).
+    pub fn member_of(&self, mac: MacAddr, now: Instant) -> Option<NodeId> {
+        let has = |peer: &Peer| peer.record().is_some_and(|record| record.macs.contains(&mac));
+        let member = self.peers.iter().find(|(_, peer)| has(peer)).map(|(node, _)| node);
+        member.or_else(|| self.peers.had(mac, now))
+    }
+
+    /// Processes a node's report that it no longer receives adverts from some members. It only counts if that node is a voter.
+    pub fn receive_silent(&mut self, from: NodeId, silent: &Silent) {
+        let quorum = self.voters.set().filter(|set| set.contains(from)).map(VoterSet::quorum);
+        if let Some(quorum) = quorum {
+            self.peers.silent(from, silent, quorum);
+        }
+    }
+
+    /// Forgets members that left or failed long ago, if that is due. Voters are never forgotten.
+    pub fn forget_members(&mut self, now: Instant) {
+        if self.next_housekeeping <= now {
+            self.next_housekeeping = now + HOUSEKEEPING_INTERVAL;
+            let voters = &self.voters;
+            self.peers.forget(|node| voters.is_voter(node), now);
+        }
+    }
+
+    /// Updates how often messages of each node are expected. Call it after a change of the voters, the members or this node's pace.
+    pub fn set_paces(&mut self, is_spare: bool, now: Instant) {
+        let (voters, votes) = (&self.voters, self.voters.is_voter(self.me));
+        let expected = |node| match voters.is_voter(node) {
+            false if !votes => Expected::Idle,
+            _ if voters.mode() == Mode::TwoNode => Expected::Fast,
+            false => Expected::AsAdvertised,
+            true if is_spare => Expected::Spare,
+            true => Expected::Steady,
+        };
+        self.peers.set_paces(expected, &self.timers, now);
+        self.lease.set_spare(is_spare, now + self.timers.holder());
+    }
+
+    /// The other nodes, for the choice of the next voters.
+    pub fn voter_candidates(&self, now: Instant) -> Vec<VoterCandidate> {
+        let candidate = |(node, peer): (NodeId, &Peer)| VoterCandidate {
+            node,
+            alive: peer.alive(&self.timers, now) && peer.record().is_some() && !peer.cloned(now),
+            left: peer.left(),
+            stamp: peer.voters(),
+        };
+        self.peers.iter().map(candidate).collect()
+    }
+
+    /// This node's bids in its next advert.
+    pub fn bids(&self) -> &Arc<[Bid]> {
+        &self.bids
+    }
+
+    /// Sets this node's bids, ordered by VIP.
+    pub fn set_bids(&mut self, bids: Vec<Bid>) -> BidChange {
+        if *self.bids == *bids {
+            return BidChange::default(); // the old list stays in use, because the same list is cheap to compare and to send
+        }
+        let concerns_all = !self.bids.iter().map(public_parts).eq(bids.iter().map(public_parts));
+        bids.iter().for_each(|bid| self.ceiling.note(bid.term));
+        self.bids = bids.into();
+        BidChange { concerns_all, released: self.lease.set_bids(&self.bids) }
+    }
+}
+
+/// What follows from new bids of this node.
+#[derive(Default)]
+pub(crate) struct BidChange {
+    /// All members need them, because a part that decides about the ranking or the owner has changed.
+    pub concerns_all: bool,
+    /// The VIPs that this node no longer requests.
+    pub released: Vec<VipId>,
+}

@@ -1,0 +1,820 @@
+//! The voter set and its changes: one version after another, each with at most one voter more or less.
+//!
+//! The voter set is a part of the cluster document. Any node can propose the next version, and the present voters decide it
+//! ([`crate::document::consensus`]).
+//!
+//! Two voters decide without a majority. It takes two versions to introduce one: first, both voters confirm [`Step::Prepare`], then the node
+//! that has proposed it decides [`Step::Commit`]. Until the others have confirmed, this node acts by the version before: if the other voter
+//! is lost meanwhile, it must be able to go on alone.
+
+use crate::time::Instant;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cluster::{MAX_REMOVED, MAX_VOTERS, Step, VoterSet, VoterSetId};
+use haclusterd_proto::control::Mode;
+use serde::Serialize;
+use std::time::Duration;
+
+/// Time after which this node proposes a version again that has not been decided.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after which an operator's change is given up, unless it is half made. The command waits for 30 s. With leases
+/// of over 5 s, the time is longer.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(25);
+/// Time after which two voters give up a Prepare whose Commit is not decided, for example because a disk has failed.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A change of the voter set that an operator requests. There is one at a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum VoterChange {
+    /// The node becomes a voter.
+    Add {
+        /// The new voter.
+        node: NodeId,
+        /// It never owns a VIP.
+        witness: bool,
+    },
+    /// The node is no longer a voter, but stays a member.
+    Remove(NodeId),
+    /// The node is removed from the cluster.
+    Expel(NodeId),
+    /// The voters are chosen automatically again.
+    Automatic,
+    /// Only these nodes vote from now on. An operator vouches that the other voters are powered off.
+    Recover(Vec<NodeId>),
+}
+
+impl VoterChange {
+    fn is_made_in(&self, set: &VoterSet) -> bool {
+        match self {
+            VoterChange::Add { node, witness } => {
+                set.contains(*node) && set.witnesses.contains(node) == *witness
+            }
+            VoterChange::Remove(node) => !set.contains(*node),
+            VoterChange::Expel(node) => set.removed.contains(node),
+            VoterChange::Automatic => !set.chosen,
+            VoterChange::Recover(keep) => set.voters == *keep,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct PendingChange {
+    change: VoterChange,
+    /// Description for operators.
+    text: String,
+    since: Instant,
+    /// The first version that contains the change. `None`: the change has not begun.
+    version: Option<u64>,
+    /// The node that it removes, if that was absent. The change ends if the node returns.
+    absent: Option<NodeId>,
+}
+
+/// The voter set that this node acts by, and the changes that are under way.
+#[derive(Clone, Debug, Serialize)]
+pub struct Voters {
+    me: NodeId,
+    current: Option<VoterSet>,
+    /// Version and digest of `current`.
+    stamp: VoterSetId,
+    /// A stored [`Step::Prepare`] that this node has proposed. It does not act by it before both voters have confirmed it.
+    prepared: Option<VoterSet>,
+    /// When this node began to act by `current`.
+    adopted_at: Instant,
+    /// Since when a majority acts by `current`.
+    settled_since: Option<Instant>,
+    /// The version that this node proposed last, with its step, and when.
+    proposed: (u64, Step, Instant),
+    pending_change: Option<PendingChange>,
+    /// Why the operator's last change was given up.
+    #[serde(skip)] // no decision depends on it
+    canceled: Option<String>,
+}
+
+/// What a node knows of another one when it proposes the next version.
+#[derive(Clone, Copy, Debug)]
+pub struct VoterCandidate {
+    /// The node's ID.
+    pub node: NodeId,
+    /// It sends adverts.
+    pub alive: bool,
+    /// It has left the cluster for good.
+    pub left: bool,
+    /// The voter set that it acts by.
+    pub stamp: VoterSetId,
+}
+
+/// What the next version should be like.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    /// Maximum number of voters that are chosen automatically.
+    pub voters_max: usize,
+    /// This node leaves the cluster.
+    pub leaves: bool,
+    /// Two voters need a majority, which is both (`on_minority = "release"`).
+    pub strict: bool,
+}
+
+impl Voters {
+    /// `stored`: the version on the disk. `None`: this node does not know yet who votes.
+    #[must_use]
+    pub fn new(me: NodeId, stored: Option<VoterSet>, now: Instant) -> Voters {
+        let stamp = stored.as_ref().map(VoterSet::stamp).unwrap_or_default();
+        Voters {
+            me,
+            current: stored,
+            stamp,
+            prepared: None,
+            adopted_at: now,
+            settled_since: None,
+            proposed: (0, Step::Plain, now),
+            pending_change: None,
+            canceled: None,
+        }
+    }
+
+    /// Returns true if this node has proposed this [`Step::Prepare`], and so must also end it.
+    fn leads(&self, set: &VoterSet) -> bool {
+        set.step == Step::Prepare && set.proposer == self.me
+    }
+
+    /// Returns true while a [`Step::Prepare`] waits to be confirmed.
+    #[must_use]
+    pub fn is_preparing(&self) -> bool {
+        self.prepared.is_some() || self.step() == Step::Prepare
+    }
+
+    /// The longest lease that any voter may have granted before this version. `own`: this node's lease.
+    #[must_use]
+    pub fn longest_lease(&self, own: Duration) -> Duration {
+        own.max(self.set().map_or(Duration::ZERO, |set| Duration::from_micros(set.lease_us)))
+    }
+
+    /// The voter set that this node acts by. `None`: it has not received one yet.
+    #[must_use]
+    pub fn set(&self) -> Option<&VoterSet> {
+        self.current.as_ref()
+    }
+
+    /// Version and digest of [`Voters::set`]. If there is none, the version is 0.
+    #[must_use]
+    pub fn stamp(&self) -> VoterSetId {
+        self.stamp
+    }
+
+    /// When this node began to act by [`Voters::set`].
+    #[must_use]
+    pub fn adopted_at(&self) -> Instant {
+        self.adopted_at
+    }
+
+    /// Returns true if the node's grants count.
+    #[must_use]
+    pub fn is_voter(&self, node: NodeId) -> bool {
+        self.set().is_some_and(|set| set.contains(node))
+    }
+
+    /// The step of [`Voters::set`]. Without a set: [`Step::Plain`].
+    #[must_use]
+    pub fn step(&self) -> Step {
+        self.set().map_or(Step::Plain, |set| set.step)
+    }
+
+    /// How owners are decided with this number of voters.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        match self.set() {
+            None => Mode::Joining,
+            Some(set) if set.step == Step::Prepare || set.is_guarded_pair() => Mode::TwoNode,
+            Some(set) if set.voters.len() == 1 => Mode::Single,
+            Some(_) => Mode::Quorum,
+        }
+    }
+
+    /// Returns true if an operator made the node a witness.
+    #[must_use]
+    pub fn is_witness(&self, node: NodeId) -> bool {
+        self.set().is_some_and(|set| set.witnesses.contains(&node))
+    }
+
+    /// Returns true if the node was removed from the cluster.
+    #[must_use]
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        self.set().is_some_and(|set| set.removed.contains(&node))
+    }
+
+    /// Description of the operator's change that is under way.
+    #[must_use]
+    pub fn pending_change(&self) -> Option<&str> {
+        self.pending_change.as_ref().map(|pending_change| pending_change.text.as_str())
+    }
+
+    /// Notes an operator's change, which replaces an earlier one that is still pending. `text` describes it for
+    /// operators.
+    pub fn request_change(&mut self, change: VoterChange, text: String, now: Instant) {
+        self.pending_change = Some(PendingChange { change, text, since: now, version: None, absent: None });
+        (self.canceled, self.proposed.0) = (None, 0);
+    }
+
+    /// Notes that the operator's change removes this node because it is absent.
+    pub fn remove_unless_it_returns(&mut self, node: NodeId) {
+        self.pending_change.iter_mut().for_each(|pending| pending.absent = Some(node));
+    }
+
+    /// Gives up an operator's change if it is not made in time, if the node to be removed has returned, or if another change
+    /// has made it impossible: for example, two operators may each remove the other one's node. Returns what the
+    /// operator is told.
+    pub fn give_up(
+        &mut self,
+        plan: &Plan,
+        others: &[VoterCandidate],
+        lease: Duration,
+        now: Instant,
+    ) -> Option<&str> {
+        let is_half_made = |pending: &&PendingChange| pending.version.is_some() && self.is_preparing();
+        let pending = self.pending_change.as_ref().filter(|pending| !is_half_made(pending))?;
+        let is_possible = self.set().is_none_or(|set| with_change(set, &pending.change, plan).is_sound());
+        let reason = match is_possible {
+            true if others.iter().any(|other| other.alive && Some(other.node) == pending.absent) => {
+                "the node has returned"
+            }
+            true if now.since(pending.since) < PENDING_TIMEOUT.max(lease * 5) => return None,
+            true => "too few voters have agreed",
+            false => "another change of the voters came first",
+        };
+        self.canceled = Some(format!("the change \"{}\" is canceled, because {reason}", pending.text));
+        self.pending_change = None;
+        self.canceled()
+    }
+
+    /// Why the operator's last change was given up. `None`: it was not.
+    #[must_use]
+    pub fn canceled(&self) -> Option<&str> {
+        self.canceled.as_deref()
+    }
+
+    /// Returns true if this node is one of the two voters that must confirm the present [`Step::Prepare`].
+    #[must_use]
+    pub fn confirms(&self) -> bool {
+        self.set().is_some_and(|set| set.confirm.contains(&self.me))
+    }
+
+    /// The other one of two voters that decide without a majority. `None`: there is a majority, or this node is no
+    /// voter.
+    #[must_use]
+    pub fn other(&self) -> Option<NodeId> {
+        let set = self.set().filter(|set| set.is_guarded_pair() && set.contains(self.me))?;
+        set.voters.iter().copied().find(|node| *node != self.me)
+    }
+
+    /// Returns true if a node that acts by the version `stamp` has an older one than this node.
+    #[must_use]
+    pub fn is_newer_than(&self, stamp: VoterSetId) -> bool {
+        let newest = self.prepared.as_ref().map_or(self.stamp, VoterSet::stamp);
+        newest.version >= stamp.version && newest != stamp
+    }
+
+    /// Notes a version that was decided. Returns true if this node acts by it from now on.
+    ///
+    /// It usually is newer than the last one. After a split, a version that others have decided can also replace one that this node has
+    /// decided alone.
+    pub fn adopt(&mut self, set: VoterSet, now: Instant) -> bool {
+        let stamp = set.stamp();
+        if !set.is_sound() || stamp == self.stamp {
+            return false;
+        }
+        if self.leads(&set) && self.current.is_some() {
+            self.prepared = Some(set);
+            return false;
+        }
+        self.act_by(set, now);
+        true
+    }
+
+    /// Acts by this node's own Prepare once the others have confirmed it, so that an owner keeps its VIP until Commit. Returns true if
+    /// that begins now.
+    pub fn follow_prepare(&mut self, others: &[VoterCandidate], now: Instant) -> bool {
+        let confirmed =
+            self.prepared.as_ref().filter(|prepare| self.confirmed(prepare, prepare.stamp(), others));
+        confirmed.cloned().map(|prepare| self.act_by(prepare, now)).is_some()
+    }
+
+    fn act_by(&mut self, set: VoterSet, now: Instant) {
+        (self.stamp, self.settled_since) = (set.stamp(), None);
+        (self.current, self.prepared, self.adopted_at) = (Some(set), None, now);
+        if let Some(set) = &self.current
+            && let Some(pending) = &mut self.pending_change
+        {
+            match set.step != Step::Prepare && pending.change.is_made_in(set) {
+                true => self.pending_change = None,
+                // Another change came first, so this one must be proposed again.
+                false if set.proposer != self.me => pending.version = None,
+                false => {}
+            }
+        }
+    }
+
+    /// Returns true if this node proposes the changes that need no operator. Normally, this is the voter with the lowest ID among those
+    /// that are alive. If several nodes do it, for example because some do not see each other, no harm is done. A node that `leaves` comes
+    /// last, because the others send it fewer adverts, so it does not know who is alive.
+    #[must_use]
+    pub fn is_responsible(&self, leaves: bool, others: &[VoterCandidate]) -> bool {
+        let prepare = self.prepared.as_ref().or(self.set().filter(|set| set.step == Step::Prepare));
+        if let Some(prepare) = prepare {
+            return self.leads(prepare);
+        }
+        let Some(set) = self.set().filter(|set| set.contains(self.me)) else { return false };
+        let comes_first = |other: &VoterCandidate| {
+            (leaves || other.node < self.me)
+                && other.alive
+                && !other.left
+                && other.stamp == self.stamp
+                && set.contains(other.node)
+        };
+        !others.iter().any(comes_first)
+    }
+
+    /// The next version, for this node to propose. `None`: nothing must change, or the last version has not settled yet.
+    /// `lease`: the longest lease of all voters.
+    pub fn next(
+        &mut self,
+        plan: &Plan,
+        others: &[VoterCandidate],
+        lease: Duration,
+        now: Instant,
+    ) -> Option<VoterSet> {
+        let newest = self.prepared.as_ref().or(self.current.as_ref())?;
+        let version = newest.version + 1;
+        let is_proposed = self.proposed.0 >= version && now.since(self.proposed.2) < PROPOSAL_TIMEOUT;
+        // If a voter is lost while a Commit waits for it, the return to two voters must not wait.
+        let is_waiting = is_proposed && !self.is_preparing();
+        if is_waiting || (self.pending_change.is_none() && !self.is_responsible(plan.leaves, others)) {
+            return None;
+        }
+        let next = self.draft(version, plan, others, lease, now);
+        let next = next.filter(|next| !is_proposed || next.step != self.proposed.1)?;
+        self.proposed = (version, next.step, now);
+        let lease_us = u64::try_from(lease.as_micros()).unwrap_or(u64::MAX);
+        Some(VoterSet { lease_us, proposer: self.me, ..next })
+    }
+
+    fn draft(
+        &mut self,
+        version: u64,
+        plan: &Plan,
+        others: &[VoterCandidate],
+        lease: Duration,
+        now: Instant,
+    ) -> Option<VoterSet> {
+        let mut set = self.set()?.clone();
+        let change = self.pending_change.as_ref().map(|pending_change| pending_change.change.clone());
+        let recovery = matches!(change, Some(VoterChange::Recover(_)));
+        // A Prepare may wait for the very node that an operator reports as powered off, so a recovery overtakes it.
+        // With two voters, so does a removal. One of three voters may still grant VIPs, so its removal must wait.
+        let is_new =
+            self.pending_change.as_ref().is_some_and(|pending_change| pending_change.version.is_none());
+        let two_voters = self.mode() == Mode::TwoNode;
+        let overtakes = recovery || (is_new && two_voters && matches!(change, Some(VoterChange::Expel(_))));
+        let prepare =
+            [&self.prepared, &self.current].into_iter().flatten().find(|set| set.step == Step::Prepare);
+        if let Some(prepare) = prepare.filter(|_| !overtakes) {
+            if !self.leads(prepare) {
+                return None;
+            }
+            let next = VoterSet { version, confirm: Vec::new(), ..prepare.clone() };
+            // After a restart or a confirmation, this node no longer acts by the version before. If that was one with two voters, it returns
+            // to it, because the other voter may be lost.
+            let must_return = self.prepared.is_none() && !prepare.is_guarded_pair();
+            let is_overdue = must_return && now.since(self.adopted_at) >= COMMIT_TIMEOUT;
+            if self.confirmed(prepare, prepare.stamp(), others) && !is_overdue {
+                return Some(VoterSet { step: Step::Commit, ..next });
+            }
+            return must_return.then(|| {
+                let voters = prepare.confirm.clone();
+                let witnesses =
+                    prepare.witnesses.iter().copied().filter(|node| voters.contains(node)).collect();
+                VoterSet { step: Step::Plain, voters, witnesses, strict: false, ..next }
+            });
+        }
+        if let Some(prepare) = prepare {
+            set.removed = prepare.removed.clone();
+        }
+        // Two voters without a majority grant nothing, and the other one is powered off, so nothing has to settle.
+        let alone = || (overtakes && set.is_guarded_pair()).then_some(self.adopted_at);
+        let since =
+            self.settled_since.or_else(|| self.majority_has(&set, others).then_some(now)).or_else(alone);
+        self.settled_since = since;
+        // A lease that the previous set granted may last longer than it takes a majority to change the set.
+        let settled = since.is_some_and(|since| now >= since + lease * 2);
+        if !settled && !recovery {
+            return None;
+        }
+        if let Some(VoterChange::Expel(node)) = &change
+            && let Some(voters) = with_replacement(&set, *node, others)
+        {
+            // The operator's change is then made by the version after this one.
+            return Some(VoterSet { version, voters, step: Step::Plain, confirm: Vec::new(), ..set });
+        }
+        let next = match &change {
+            Some(change) => with_change(&set, change, plan),
+            None => automatic_change(&set, plan, others, self.me)?,
+        };
+        if next.step == Step::Prepare && !self.confirmed(&next, self.stamp, others) {
+            return None; // both must be able to confirm it: while they wait for each other, they grant nothing
+        }
+        if !next.is_sound() {
+            return None; // no node would act by it, and its voters could never change again
+        }
+        self.pending_change.iter_mut().for_each(|pending_change| pending_change.version = Some(version));
+        Some(VoterSet { version, ..next })
+    }
+
+    /// Returns true if all nodes that must confirm `prepare` act by the version `stamp`.
+    fn confirmed(&self, prepare: &VoterSet, stamp: VoterSetId, others: &[VoterCandidate]) -> bool {
+        let has = |node: NodeId| others.iter().any(|o| o.node == node && o.alive && o.stamp == stamp);
+        prepare.confirm.iter().all(|node| *node == self.me || has(*node))
+    }
+
+    /// Returns true if a majority of the set's voters acts by the current version.
+    fn majority_has(&self, set: &VoterSet, others: &[VoterCandidate]) -> bool {
+        let has = |node: NodeId| {
+            node == self.me || others.iter().any(|o| o.node == node && o.alive && o.stamp == self.stamp)
+        };
+        set.voters.iter().filter(|node| has(**node)).count() >= set.quorum()
+    }
+}
+
+/// The next version, with an operator's change.
+fn with_change(set: &VoterSet, change: &VoterChange, plan: &Plan) -> VoterSet {
+    let without = |list: &[NodeId], gone: NodeId| list.iter().copied().filter(|node| *node != gone).collect();
+    let with =
+        |list: &[NodeId], new: NodeId| list.iter().copied().filter(|n| *n != new).chain([new]).collect();
+    let base = VoterSet { step: Step::Plain, chosen: true, ..set.clone() };
+    let next = match change {
+        VoterChange::Add { node, witness } => {
+            let witnesses =
+                if *witness { with(&set.witnesses, *node) } else { without(&set.witnesses, *node) };
+            let voters = if set.contains(*node) { set.voters.clone() } else { with(&set.voters, *node) };
+            VoterSet { voters, witnesses, ..base }
+        }
+        VoterChange::Remove(node) => VoterSet {
+            voters: without(&set.voters, *node),
+            witnesses: without(&set.witnesses, *node),
+            ..base
+        },
+        VoterChange::Expel(node) => VoterSet {
+            voters: without(&set.voters, *node),
+            witnesses: without(&set.witnesses, *node),
+            removed: with(&set.removed[set.removed.len().saturating_sub(MAX_REMOVED - 1)..], *node),
+            chosen: set.chosen,
+            ..base
+        },
+        VoterChange::Automatic => VoterSet { chosen: false, ..base },
+        VoterChange::Recover(keep) => VoterSet {
+            voters: keep.clone(),
+            witnesses: set.witnesses.iter().copied().filter(|node| keep.contains(node)).collect(),
+            step: Step::Recover,
+            chosen: set.chosen,
+            ..base
+        },
+    };
+    with_prepare(set, next, plan, Some(change))
+}
+
+/// A member that can become a voter: it sends adverts and acts by the current version.
+fn new_voter(set: &VoterSet, others: &[VoterCandidate]) -> Option<NodeId> {
+    let stamp = set.stamp();
+    let is_fit = |other: &&VoterCandidate| {
+        let knows = other.alive && !other.left && other.stamp == stamp;
+        knows && !set.contains(other.node) && !set.removed.contains(&other.node)
+    };
+    others.iter().find(is_fit).map(|other| other.node)
+}
+
+/// The voters, with another one added, if the removal of `gone` would leave only two of them.
+///
+/// Two voters have no majority without each other, so if the network split at that moment, a VIP could have two
+/// owners.
+fn with_replacement(set: &VoterSet, gone: NodeId, others: &[VoterCandidate]) -> Option<Vec<NodeId>> {
+    let leaves_two = set.contains(gone) && set.voters.len() == 3 && !set.chosen;
+    let new = leaves_two.then(|| new_voter(set, others)).flatten()?;
+    Some(set.voters.iter().copied().chain([new]).collect())
+}
+
+/// The next version that needs no operator: with one voter more while there are too few, or without a voter that has
+/// left.
+fn automatic_change(set: &VoterSet, plan: &Plan, others: &[VoterCandidate], me: NodeId) -> Option<VoterSet> {
+    let left = |node: NodeId| match node == me {
+        true => plan.leaves,
+        false => others.iter().any(|o| o.node == node && o.left),
+    };
+    let gone = set.voters.iter().copied().find(|node| left(*node));
+    let staying = set.voters.iter().filter(|node| !left(**node)).count();
+    let has_room = !set.chosen && staying < plan.voters_max && set.voters.len() < MAX_VOTERS;
+    let joins = has_room.then(|| new_voter(set, others)).flatten();
+    let voters = match (joins, gone) {
+        (Some(new), _) => set.voters.iter().copied().chain([new]).collect(),
+        (None, Some(gone)) if staying > 0 => set.voters.iter().copied().filter(|n| *n != gone).collect(),
+        (None, _) if set.voters.len() == 2 && set.strict != plan.strict => set.voters.clone(),
+        _ => return None,
+    };
+    let witnesses = set.witnesses.iter().copied().filter(|node| voters.contains(node)).collect();
+    Some(with_prepare(set, VoterSet { step: Step::Plain, voters, witnesses, ..set.clone() }, plan, None))
+}
+
+/// Turns the next version into a [`Step::Prepare`] if two voters will need a majority from now on, or no longer need
+/// one.
+///
+/// Both voters must have stopped to act without a majority before a majority counts. And before they may act without
+/// one, both must have stopped to rely on the old majority. A voter that has left has released everything, and so has
+/// one that an operator reports as powered off. A voter that only loses its vote may still grant VIPs.
+fn with_prepare(set: &VoterSet, next: VoterSet, plan: &Plan, change: Option<&VoterChange>) -> VoterSet {
+    let next = VoterSet { strict: plan.strict, confirm: Vec::new(), ..next };
+    let removes = matches!(change, Some(VoterChange::Remove(_)));
+    let expels = matches!(change, Some(VoterChange::Expel(_)));
+    let out = set.is_guarded_pair() && !next.is_guarded_pair() && (removes || next.voters.len() > 1);
+    let into = next.is_guarded_pair() && set.voters.len() > 2 && (removes || expels);
+    let confirm = match (next.step, out, into) {
+        (Step::Plain, true, _) => set.voters.clone(),
+        (Step::Plain, false, true) => next.voters.clone(),
+        _ => return next,
+    };
+    VoterSet { step: Step::Prepare, confirm, ..next }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haclusterd_proto::ClusterId;
+
+    const LEASE: Duration = Duration::from_millis(500);
+    const CLUSTER: ClusterId = ClusterId([1; 16]);
+
+    fn node(n: u8) -> NodeId {
+        NodeId([n; 16])
+    }
+
+    fn at(ms: u64) -> Instant {
+        Instant::from_micros(ms * 1000)
+    }
+
+    fn other(n: u8, stamp: VoterSetId) -> VoterCandidate {
+        VoterCandidate { node: node(n), alive: true, left: false, stamp }
+    }
+
+    /// Has the node propose its next version, if there is one, which is then decided.
+    fn advance(voters: &mut Voters, others: &[VoterCandidate], ms: u64) -> Option<VoterSet> {
+        let plan = Plan { voters_max: 3, leaves: false, strict: false };
+        let set = voters.next(&plan, others, LEASE, at(ms))?;
+        voters.adopt(set.clone(), at(ms));
+        Some(set)
+    }
+
+    fn three() -> VoterSet {
+        VoterSet { voters: vec![node(1), node(2), node(3)], version: 4, ..VoterSet::first(CLUSTER, node(1)) }
+    }
+
+    #[test]
+    fn one_voter_becomes_three_by_way_of_two_and_a_prepare() {
+        let mut voters = Voters::new(node(1), Some(VoterSet::first(CLUSTER, node(1))), at(0));
+        assert_eq!(voters.mode(), Mode::Single);
+
+        let one = voters.stamp();
+        assert_eq!(advance(&mut voters, &[other(2, one)], 500), None, "not settled yet");
+        advance(&mut voters, &[other(2, one)], 1500).unwrap();
+        assert_eq!(voters.mode(), Mode::TwoNode);
+
+        let two = voters.stamp();
+        assert_eq!(
+            advance(&mut voters, &[other(2, two), other(3, two)], 1600),
+            None,
+            "a majority has acted by it for too short a time"
+        );
+        let prepare = advance(&mut voters, &[other(2, two), other(3, two)], 3000).unwrap();
+        assert_eq!((prepare.step, voters.mode(), voters.stamp()), (Step::Prepare, Mode::TwoNode, two));
+        assert!(voters.is_newer_than(two) && !voters.is_newer_than(prepare.stamp()));
+
+        assert_eq!(advance(&mut voters, &[other(2, two), other(3, prepare.stamp())], 3001), None);
+        let commit = advance(&mut voters, &[other(2, prepare.stamp())], 3002).unwrap();
+        assert_eq!((commit.step, voters.mode()), (Step::Commit, Mode::Quorum));
+        assert_eq!(commit.voters, [node(1), node(2), node(3)]);
+    }
+
+    #[test]
+    fn no_third_voter_is_added_while_one_of_two_is_silent() {
+        let pair = VoterSet { voters: vec![node(1), node(2)], ..three() };
+        let stamp = pair.stamp();
+        let mut voters = Voters::new(node(1), Some(pair), at(0));
+        advance(&mut voters, &[other(2, stamp), other(3, stamp)], 0);
+        let silent = VoterCandidate { alive: false, ..other(2, stamp) };
+        assert_eq!(advance(&mut voters, &[silent, other(3, stamp)], 5000), None);
+        assert_eq!(
+            advance(&mut voters, &[other(2, stamp), other(3, stamp)], 5000).unwrap().step,
+            Step::Prepare
+        );
+    }
+
+    #[test]
+    fn voter_that_left_is_replaced_or_removed() {
+        let set = three();
+        let stamp = set.stamp();
+        let gone = VoterCandidate { left: true, ..other(3, stamp) };
+        let mut voters = Voters::new(node(1), Some(set), at(0));
+        assert_eq!(advance(&mut voters, &[other(2, stamp), gone], 0), None, "not settled yet");
+        let four = advance(&mut voters.clone(), &[other(2, stamp), gone, other(4, stamp)], 2000).unwrap();
+        assert_eq!(four.voters.len(), 4);
+        let two = advance(&mut voters, &[other(2, stamp), gone], 2000).unwrap();
+        assert_eq!(two.voters, [node(1), node(2)]);
+    }
+
+    #[test]
+    fn operators_change_waits_until_the_last_version_has_settled() {
+        let stamp = three().stamp();
+        let all = [other(2, stamp), other(3, stamp), other(4, stamp)];
+        let mut voters = Voters::new(node(1), Some(three()), at(0));
+        voters.request_change(
+            VoterChange::Add { node: node(4), witness: true },
+            "lb4 becomes a voter".into(),
+            at(0),
+        );
+        assert_eq!(advance(&mut voters, &all, 0), None);
+        assert_eq!(voters.pending_change(), Some("lb4 becomes a voter"));
+        let four = advance(&mut voters, &all, 2000).unwrap();
+        assert_eq!((four.voters.len(), four.witnesses, four.chosen), (4, vec![node(4)], true));
+        assert_eq!(voters.pending_change(), None);
+    }
+
+    #[test]
+    fn no_voter_is_added_to_those_that_an_operator_chose() {
+        let set = VoterSet { voters: vec![node(1)], chosen: true, ..three() };
+        let stamp = set.stamp();
+        let mut voters = Voters::new(node(1), Some(set), at(0));
+        assert_eq!(advance(&mut voters, &[other(2, stamp)], 0), None);
+        assert_eq!(advance(&mut voters, &[other(2, stamp)], 2000), None);
+        voters.request_change(VoterChange::Automatic, String::new(), at(2000));
+        assert!(!advance(&mut voters, &[other(2, stamp)], 2001).unwrap().chosen);
+    }
+
+    #[test]
+    fn change_that_cannot_begin_ends_before_its_command() {
+        let mut voters = Voters::new(node(1), Some(three()), at(0));
+        voters.request_change(VoterChange::Remove(node(3)), "lb3".into(), at(0));
+        assert_eq!(advance(&mut voters, &[], 20_000), None, "no adverts from a majority");
+        let plan = Plan { voters_max: 3, leaves: false, strict: false };
+        assert_eq!(voters.give_up(&plan, &[], LEASE, at(24_999)), None);
+        assert!(
+            voters.give_up(&plan, &[], LEASE, at(25_000)).unwrap().ends_with("too few voters have agreed")
+        );
+    }
+
+    /// Two operators each remove the other one's node at the same time.
+    #[test]
+    fn last_voter_is_never_removed() {
+        let pair = VoterSet { voters: vec![node(1), node(2)], ..three() };
+        let plan = Plan { voters_max: 3, leaves: false, strict: false };
+        for change in [VoterChange::Remove(node(1)), VoterChange::Expel(node(1))] {
+            let mut voters = Voters::new(node(2), Some(pair.clone()), at(0));
+            voters.request_change(change, "lb1".into(), at(0));
+            assert_eq!(voters.give_up(&plan, &[], LEASE, at(1)), None);
+            let first = VoterSet { version: 5, voters: vec![node(1)], proposer: node(1), ..three() };
+            let stamp = first.stamp();
+            voters.adopt(first, at(1));
+            assert_eq!(advance(&mut voters, &[other(1, stamp)], 2), None);
+            assert_eq!(advance(&mut voters, &[other(1, stamp)], 9000), None);
+            assert!(
+                voters
+                    .give_up(&plan, &[], LEASE, at(9000))
+                    .unwrap()
+                    .ends_with("another change of the voters came first")
+            );
+        }
+    }
+
+    #[test]
+    fn removal_of_one_of_three_voters_waits_for_the_other_two() {
+        let stamp = three().stamp();
+        let mut voters = Voters::new(node(1), Some(three()), at(0));
+        advance(&mut voters, &[other(2, stamp)], 0);
+        voters.request_change(VoterChange::Expel(node(3)), String::new(), at(1000));
+        let prepare = advance(&mut voters, &[other(2, stamp)], 2000).unwrap();
+        assert_eq!(prepare.step, Step::Prepare);
+        for ms in [2001, 9000, 30_000] {
+            assert_eq!(advance(&mut voters, &[other(2, stamp)], ms), None, "lb2 may still grant to lb3");
+        }
+        voters.request_change(VoterChange::Expel(node(3)), String::new(), at(31_000));
+        assert_eq!(advance(&mut voters, &[other(2, stamp)], 40_000), None, "also if it is requested again");
+        assert_eq!(advance(&mut voters, &[other(2, prepare.stamp())], 41_000).unwrap().step, Step::Commit);
+    }
+
+    #[test]
+    fn removed_voter_is_replaced_first() {
+        let mut voters = Voters::new(node(1), Some(three()), at(0));
+        let others = |stamp| [other(2, stamp), other(4, stamp)];
+        advance(&mut voters, &others(three().stamp()), 0);
+        voters.request_change(VoterChange::Expel(node(3)), "lb3 is removed".into(), at(0));
+        let four = advance(&mut voters, &others(three().stamp()), 1000).unwrap();
+        assert_eq!(
+            (four.voters.len(), voters.mode(), voters.pending_change().is_some()),
+            (4, Mode::Quorum, true)
+        );
+        assert_eq!(advance(&mut voters, &others(four.stamp()), 1500), None);
+        let next = advance(&mut voters, &others(four.stamp()), 2500).unwrap();
+        assert_eq!((&next.voters[..], &next.removed[..]), (&[node(1), node(2), node(4)][..], &[node(3)][..]));
+        assert_eq!((voters.mode(), voters.pending_change()), (Mode::Quorum, None));
+    }
+
+    #[test]
+    fn removed_nodes_stay_removed_after_240_more_removals() {
+        let plan = Plan { voters_max: 3, leaves: false, strict: false };
+        let expel = |set: VoterSet, n| with_change(&set, &VoterChange::Expel(node(n)), &plan);
+        let set = (10..=250).fold(three(), expel);
+        assert!(set.is_sound() && set.removed.len() == 241 && set.removed[0] == node(10));
+    }
+
+    #[test]
+    fn recovery_waits_for_no_other_node() {
+        let mut voters = Voters::new(node(1), Some(three()), at(0));
+        voters.request_change(VoterChange::Recover(vec![node(1)]), String::new(), at(0));
+        let alone = advance(&mut voters, &[], 1).unwrap();
+        assert_eq!((alone.step, alone.voters, voters.mode()), (Step::Recover, vec![node(1)], Mode::Single));
+    }
+
+    #[test]
+    fn two_voters_prepare_before_they_need_a_majority() {
+        let pair = VoterSet { voters: vec![node(1), node(2)], ..three() };
+        let stamp = pair.stamp();
+        let mut voters = Voters::new(node(1), Some(pair), at(0));
+        let plan = Plan { voters_max: 3, leaves: false, strict: true };
+        voters.next(&plan, &[other(2, stamp)], LEASE, at(0));
+        let prepare = voters.next(&plan, &[other(2, stamp)], LEASE, at(2000)).unwrap();
+        assert_eq!((prepare.step, prepare.strict), (Step::Prepare, true));
+        voters.adopt(prepare.clone(), at(2001));
+        assert_eq!(voters.mode(), Mode::TwoNode);
+        let commit = voters.next(&plan, &[other(2, prepare.stamp())], LEASE, at(2002)).unwrap();
+        voters.adopt(commit, at(2003));
+        assert_eq!(voters.mode(), Mode::Quorum);
+    }
+
+    #[test]
+    fn node_that_restarts_during_a_prepare_returns_to_two_voters() {
+        let pair = VoterSet { voters: vec![node(1), node(2)], ..three() };
+        let prepare = VoterSet {
+            step: Step::Prepare,
+            version: 5,
+            confirm: pair.voters.clone(),
+            proposer: node(1),
+            ..three()
+        };
+        let mut voters = Voters::new(node(1), Some(prepare.clone()), at(0));
+        let next = advance(&mut voters, &[], 1).unwrap();
+        assert_eq!((next.step, &next.voters, voters.mode()), (Step::Plain, &pair.voters, Mode::TwoNode));
+
+        let confirms = [other(2, prepare.stamp())];
+        let plan = Plan { voters_max: 3, leaves: false, strict: false };
+        let mut voters = Voters::new(node(1), Some(prepare.clone()), at(0));
+        let steps = [1, 19_000, 20_000].map(|ms| voters.next(&plan, &confirms, LEASE, at(ms)).unwrap().step);
+        assert_eq!(steps, [Step::Commit, Step::Commit, Step::Plain], "also if Commit is never decided");
+
+        let new_witness = VoterSet { witnesses: vec![node(3)], ..prepare.clone() };
+        let mut voters = Voters::new(node(1), Some(new_witness), at(0));
+        assert!(advance(&mut voters, &[], 1).is_some_and(|next| next.witnesses.is_empty()));
+        assert_eq!(voters.set().unwrap().voters, pair.voters);
+
+        let mut other = Voters::new(node(2), Some(prepare), at(0));
+        assert_eq!(advance(&mut other, &[], 60_000), None, "only the proposer ends it");
+        other.request_change(VoterChange::Remove(node(3)), String::new(), at(60_000));
+        assert_eq!(advance(&mut other, &[], 61_000), None, "also if an operator requests a change elsewhere");
+    }
+
+    #[test]
+    fn voter_with_the_lowest_id_proposes_unless_an_operator_has_asked_another_node() {
+        let stamp = three().stamp();
+        let mut voters = Voters::new(node(2), Some(three()), at(0));
+        let others = [other(1, stamp), other(3, stamp)];
+        assert!(!voters.is_responsible(false, &others));
+        assert!(voters.is_responsible(false, &[other(3, stamp)]));
+        assert!(!voters.is_responsible(true, &[other(3, stamp)]), "it leaves");
+        voters.request_change(VoterChange::Remove(node(3)), String::new(), at(0));
+        assert_eq!(advance(&mut voters, &others, 1), None);
+        assert!(advance(&mut voters, &others, 2000).is_some());
+    }
+
+    #[test]
+    fn change_is_proposed_again_if_another_one_came_first() {
+        let stamp = three().stamp();
+        let others = |stamp| [other(2, stamp), other(3, stamp), other(4, stamp), other(5, stamp)];
+        let mut voters = Voters::new(node(1), Some(three()), at(0));
+        voters.request_change(VoterChange::Add { node: node(4), witness: false }, String::new(), at(0));
+        advance(&mut voters, &others(stamp), 0);
+        let plan = Plan { voters_max: 3, leaves: false, strict: false };
+        assert!(voters.next(&plan, &others(stamp), LEASE, at(2000)).is_some());
+        let first = VoterSet {
+            version: 5,
+            voters: vec![node(1), node(2), node(3), node(5)],
+            proposer: node(2),
+            ..three()
+        };
+        assert!(voters.adopt(first.clone(), at(2001)) && voters.pending_change().is_some());
+        advance(&mut voters, &others(first.stamp()), 2002);
+        let next = advance(&mut voters, &others(first.stamp()), 4000).unwrap();
+        assert!(next.contains(node(4)) && next.contains(node(5)) && voters.pending_change().is_none());
+    }
+}

@@ -1,0 +1,168 @@
+//! What the engine logs. The text of each event is made here and nowhere else.
+
+use crate::reason::{Handover, Ineligible, OwnerReason, RouterReason};
+use haclusterd_proto::Term;
+use haclusterd_proto::cloud::Cloud;
+use thiserror::Error as Text;
+
+/// The message on a node that was removed from the cluster.
+pub const REMOVED: &str = "this node was removed from the cluster, and the other nodes refuse it; stop its \
+     daemon, or run `haclusterd reset` and join it again";
+
+/// Something that has happened. Nodes appear with their names.
+#[derive(Clone, Debug, PartialEq, Eq, Text)]
+pub(crate) enum Notice {
+    /// The name of a VIP or a virtual router, and what has happened to it.
+    #[error("{0}: {1}")]
+    Vip(String, VipNotice),
+    #[error("{0}")]
+    NoTakeover(OwnerReason),
+    /// See `RouterConfig::misconfiguration`.
+    #[error("{0}")]
+    Misconfigured(String),
+
+    #[error("configuration reloaded")]
+    Reloaded,
+    #[error("restarting; the kernel keeps this node's VIPs until the daemon runs again")]
+    Restarting,
+    #[error("restarted; this node keeps its VIPs")]
+    Restarted,
+    #[error("stopping")]
+    Stopping,
+    #[error("leaving the cluster")]
+    Leaving,
+    #[error(
+        "this node's VIPs were not released within {0} s; the kernel will remove their addresses by itself"
+    )]
+    NotReleased(u64),
+    #[error(
+        "this node is leaving, but the other voters have not removed its vote within {0} s; check that a \
+         majority of them is running"
+    )]
+    StillVoter(u64),
+    #[error(
+        "standby is refused, because no other node can own the VIPs any longer; if the others were put in \
+         standby at the same time, run `haclusterd unstandby NODE` for one of them first"
+    )]
+    StandbyRefused,
+
+    #[error("check {0} passes")]
+    CheckPasses(String),
+    #[error("{0}")]
+    CheckWarns(String),
+    #[error("saturated, not failed: {0}")]
+    CheckSaturated(String),
+    #[error("this node lacks a role: {0}")]
+    LacksRole(String),
+    #[error("check failed: {0}")]
+    CheckFailed(String),
+    #[error("{}", Ineligible::FenceLate)]
+    FenceLate,
+    #[error("the kernel renews the fence again")]
+    FenceRenewed,
+
+    #[error("{0} is alive")]
+    Alive(String),
+    #[error("{0} has failed: no adverts are received from it")]
+    Failed(String),
+    #[error("{0} is a member of the cluster")]
+    Joined(String),
+    #[error("{0} left the cluster")]
+    Left(String),
+    #[error("{0} is ignored: this node already knows {1} other members, the maximum")]
+    TooManyMembers(String, usize),
+    #[error(
+        "two members are named {0}; run `haclusterd reset` on one of them, and join it again under another name"
+    )]
+    NameTaken(String),
+    #[error("invalid adverts from {0} are ignored; check that host")]
+    InvalidAdverts(String),
+    #[error(
+        "{0} runs on two hosts with one key; stop the daemon on one of them, run `haclusterd reset` there, and join that host again under its own name"
+    )]
+    Copied(String),
+    #[error(
+        "another host at {0} uses this node's key; stop the daemon on one of the two hosts, and join that host \
+         again under its own name"
+    )]
+    KeyInUse(String),
+    #[error(
+        "{0} reports that this node runs on two hosts with one key, so this host does not vote; stop the \
+         daemon on one of them, and join that host again under its own name"
+    )]
+    TakenForCopy(String),
+
+    #[error("new voter set: {} (version {version}); {protection}", names.join(", "))]
+    NewVoters { names: Vec<String>, version: u64, protection: String },
+    #[error("an operator's change of the voters was refused: {0}")]
+    ChangeRefused(String),
+    /// See `Voters::give_up`.
+    #[error("{0}")]
+    ChangeCanceled(String),
+    #[error("{}", REMOVED)]
+    Removed,
+}
+
+/// Something that has happened to a VIP or a virtual router.
+#[derive(Clone, Debug, PartialEq, Eq, Text)]
+pub(crate) enum VipNotice {
+    #[error("taken over, term {0}: {1}")]
+    TakenOver(Term, OwnerReason),
+    #[error("handed over: {0}")]
+    HandedOver(Handover),
+    #[error("lease expired; removing the address")]
+    LeaseExpired,
+    #[error("lease expired: {contacts} of {voters} voters in contact, {needed} needed; removing the address")]
+    MajorityLost { contacts: usize, voters: usize, needed: usize },
+    #[error("owned by {0}")]
+    OwnedBy(String),
+    #[error("no other node owns it any longer; announced again")]
+    Uncontested,
+    #[error("an operator moved it to {to} (command on {sender})")]
+    Moved { to: String, sender: String },
+    #[error("an operator ended its move (command on {0})")]
+    MoveEnded(String),
+
+    #[error("{0}")]
+    Problem(Ineligible),
+    #[error("its interface is usable")]
+    InterfaceUsable,
+    #[error("another program removed its address; it is added again")]
+    AddressLost,
+    #[error("{0} was removed")]
+    UnmanagedRemoved(String),
+    #[error("other nodes reach it again")]
+    Reachable,
+
+    #[error("finishing {count} connections, for {seconds} s at most")]
+    Finishing { count: u32, seconds: u64 },
+    #[error("the connections that were left were reset")]
+    ConnectionsReset,
+    #[error("{0} connections were lost, because this node has lost contact with the voters")]
+    ConnectionsLost(u32),
+
+    #[error("{0} routes to this node, {1} ms after the takeover")]
+    CloudRoutes(Cloud, u64),
+    #[error("{0} no longer routes to this node, the owner; moving it back")]
+    CloudMovedAway(Cloud),
+    #[error("{0}: {1}")]
+    CloudFails(Cloud, String),
+    #[error("calls to {0} succeed again")]
+    CloudWorks(Cloud),
+
+    #[error("master, {0}")]
+    Master(RouterReason),
+    #[error("backup")]
+    Backup,
+    #[error("backup: {0}")]
+    BackupBecause(RouterReason),
+    #[error("{0}")]
+    Fault(RouterReason),
+}
+
+impl VipNotice {
+    /// The event for the VIP or virtual router with this name.
+    pub fn of(self, name: &str) -> Notice {
+        Notice::Vip(name.to_owned(), self)
+    }
+}

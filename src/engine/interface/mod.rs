@@ -1,0 +1,484 @@
+//! What goes into the engine and what comes out of it: configuration, inputs and actions.
+
+pub mod checks;
+pub mod cloud;
+pub mod vrrp;
+
+use crate::addresses::Verify;
+use crate::hooks::StateChange;
+use crate::time::{Instant, Timers};
+use checks::{CheckConfig, Outcome, Track};
+use cloud::{Call, CallResult};
+use haclusterd_proto::cloud::Cloud;
+use haclusterd_proto::cluster::{Connections, Message, VoterSet, VoterSetId};
+use haclusterd_proto::control::{NodeCommand, VoterRequest};
+use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Priority, Role, Term, VipId};
+use serde::{Deserialize, Serialize};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use vrrp::{ReceivedAdvert, RouterConfig};
+
+/// One VIP, as configured.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct VipConfig {
+    /// The ID, which follows from the addresses.
+    pub id: VipId,
+    /// The name in logs and commands.
+    pub name: String,
+    /// The addresses, which move together.
+    pub addresses: Arc<[AddrId]>,
+    /// A node with a higher priority takes the VIP over from a healthy owner.
+    pub preempt: bool,
+    /// Time for which a better node must have been better before it takes the VIP over.
+    pub preempt_delay: Duration,
+    /// Interval at which an owner announces the VIP again. Zero: never.
+    pub announce_refresh: Duration,
+    /// Time for which a previous owner may finish its connections. Zero: it resets them at once.
+    pub finish: Duration,
+    /// The owner balances connections among the nodes.
+    pub balanced: bool,
+    /// The cloud whose API moves the VIP. `None`: no API must be called.
+    pub cloud: Option<Cloud>,
+    /// The checks that count for it. `None`: all except roles, or none if it has a role itself.
+    #[serde(default)]
+    pub checks: Option<Vec<Track>>,
+    /// The check that must pass on its owner. Where it does not, the node is ineligible, but not unhealthy.
+    #[serde(default)]
+    pub role: Option<String>,
+    /// Names of the preferred nodes, the best first. This order counts more than priorities.
+    #[serde(default)]
+    pub prefer: Vec<String>,
+    /// Names of the only nodes that may own it. Empty: all may.
+    #[serde(default)]
+    pub only: Vec<String>,
+    /// This node's base priority for it. `None`: that of the node.
+    #[serde(default)]
+    pub priority: Option<u8>,
+    /// No check of nginx counts for it, so observers do not connect to nginx's ports.
+    #[serde(default)]
+    pub ignores_nginx: bool,
+}
+
+/// A node as a real server of a VIP.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct NodeServer {
+    /// The node's name.
+    pub name: String,
+    /// Its own address on the VIP's network.
+    pub address: IpAddr,
+    /// Why it gets no new connections. `None`: it does.
+    pub unused: Option<String>,
+}
+
+impl VipConfig {
+    /// A VIP with the default settings of the configuration file, except that connections are reset in a switchover.
+    #[must_use]
+    pub fn new(id: VipId, name: &str, addresses: Vec<AddrId>) -> VipConfig {
+        VipConfig {
+            id,
+            name: name.into(),
+            addresses: addresses.into(),
+            preempt: true,
+            preempt_delay: Duration::ZERO,
+            announce_refresh: Duration::from_secs(30),
+            finish: Duration::ZERO,
+            balanced: false,
+            cloud: None,
+            checks: None,
+            role: None,
+            prefer: Vec::new(),
+            only: Vec::new(),
+            priority: None,
+            ignores_nginx: false,
+        }
+    }
+}
+
+/// All that the engine knows about its node from files.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Config {
+    /// The cluster to which this node belongs.
+    pub cluster: ClusterId,
+    /// What this node publishes about itself. The engine fills in the fields that change, such as health and priority.
+    pub record: MemberRecord,
+    /// The advert interval and the lease.
+    pub timers: Timers,
+    /// The longest lease that an earlier incarnation of this node may have granted (V0).
+    pub earlier_lease: Duration,
+    /// Where this incarnation's terms begin: see [`terms::first`](crate::election::terms::first). `None`: they begin at the record's generation,
+    /// and there is no [`Action::StoreTerm`].
+    #[serde(default)]
+    pub first_term: Option<Term>,
+    /// Joining nodes become voters up to this number.
+    pub voters_max: usize,
+    /// `on_minority = "release"`: of two voters, neither owns a VIP without the other.
+    pub strict_pair: bool,
+    /// A gateway is configured: in two-node mode, this node takes over only while the gateway answers.
+    pub gateway: bool,
+    /// An operator put this node in standby before the daemon started.
+    pub standby: bool,
+    /// The last [`Action::StoreMoves`] of an earlier incarnation, with the times that are left now.
+    #[serde(default)]
+    pub moves: Vec<StoredMove>,
+    /// The kernel has a fence. Then the lifetime of the addresses is only the second line of defense.
+    pub fenced: bool,
+    /// A node with a failed check ranks below all healthy nodes, whatever the checks' weights.
+    pub strict_health: bool,
+    /// `all_failed = "release"`: no node owns a VIP while the checks of all candidates fail.
+    pub release_if_all_failed: bool,
+    /// The VIPs that the cluster moves.
+    pub vips: Vec<VipConfig>,
+    /// The virtual routers (VRRP) of this node.
+    pub routers: Vec<RouterConfig>,
+    /// The checks of this node. Without checks, it always counts as healthy.
+    pub checks: Vec<CheckConfig>,
+}
+
+/// What has happened, for [`Engine::handle`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Input {
+    /// The time of [`Engine::deadline`] has come.
+    Deadline,
+    /// A message from another node.
+    Message {
+        /// The sender, according to its key.
+        from: NodeId,
+        /// What it has sent.
+        message: Message,
+    },
+    /// There is a new connection to that node. The role is that in the cluster document.
+    Connected(NodeId, Role),
+    /// The record that a member published. The daemon has verified its signature.
+    Member(Box<MemberRecord>),
+    /// The result of one run of a check.
+    Check {
+        /// The check's name.
+        name: String,
+        /// The part of the check that was run. Empty if the check has only one.
+        part: String,
+        /// The result.
+        outcome: Outcome,
+    },
+    /// The state of the VIPs' interfaces: the hardware address, or why the interface cannot be used.
+    Interfaces(Vec<(VipId, Result<MacAddr, String>)>),
+    /// The next [`Input::Reconfigure`] removes these VIPs or changes their interface or addresses. With the reason for each.
+    Displaced(Vec<(VipId, String)>),
+    /// The result of [`Action::Install`].
+    Installed(Vec<(VipId, Result<(), String>)>),
+    /// The result of [`Action::Remove`].
+    Removed(Vec<(VipId, Result<(), String>)>),
+    /// The kernel did not remove an address of these VIPs, but the fence drops their packets.
+    Silenced(Vec<VipId>),
+    /// The connections of a VIP on this host, after [`Action::ShareConnections`] or [`Action::Finish`]. After the latter, there is a report
+    /// at least once a second.
+    Connections(Connections),
+    /// Another program removed an address of the VIP.
+    AddressLost(VipId),
+    /// This host has an address of the VIP that haclusterd did not add.
+    UnmanagedAddress {
+        /// The VIP that has this address.
+        vip: VipId,
+        /// The address and its interface, in the syntax of `ip address del`. `None`: it was removed.
+        place: Option<String>,
+    },
+    /// All MAC addresses from which this host may answer for its addresses.
+    Macs(Vec<MacAddr>),
+    /// The sockets on which this host's nginx accepts connections to VIPs.
+    Sockets(Vec<SocketAddr>),
+    /// The VIPs for which this host is ready as a real server, with its own addresses on their networks.
+    RealServers(Vec<(VipId, IpAddr)>),
+    /// The result of [`Action::CallCloud`].
+    CloudAnswered {
+        /// The VIP.
+        vip: VipId,
+        /// Number of the call.
+        number: u64,
+        /// What the call has shown.
+        result: CallResult,
+    },
+    /// The result of [`Action::TryVip`].
+    Tried {
+        /// The VIP of another node.
+        vip: VipId,
+        /// Whether the VIP answered.
+        attempt: Attempt,
+    },
+    /// Another host answered an ARP probe for the VIP or announced it.
+    AddressAnswered {
+        /// The VIP for which it answered.
+        vip: VipId,
+        /// The hardware address of that host.
+        mac: MacAddr,
+    },
+    /// The gateway answered [`Action::ProbeGateway`].
+    GatewayAnswered,
+    /// `true`: the kernel has not renewed the fence for half a lease. `false`: it renews the fence again.
+    FenceLate(bool),
+    /// An advert for one of this node's virtual routers.
+    Vrrp(Box<ReceivedAdvert>),
+    /// The interface of a virtual router has a new address, or none.
+    Primary {
+        /// The virtual router.
+        vip: VipId,
+        /// The source address of its adverts. `None`: its interface has no address, so it cannot send any.
+        address: Option<IpAddr>,
+    },
+    /// The names of all nodes in the cluster document.
+    Names(Vec<(NodeId, String)>),
+    /// The voter set of a new version of the cluster document, which the daemon has verified. Also the result of
+    /// [`Action::ProposeVoters`].
+    Voters(VoterSet),
+    /// The voters that do not vote about the cluster document, because they were restored from a backup (D3).
+    Abstaining(Vec<NodeId>),
+    /// The configuration was reloaded.
+    Reconfigure(Box<Config>),
+    /// An operator's request that [`Engine::validate_voter_request`] has accepted.
+    ChangeVoters(VoterRequest),
+    /// An operator's command that [`Engine::validate_command`] has accepted.
+    NodeCommand(NodeCommand),
+    /// The host at this address uses this node's key.
+    Clone(String),
+    /// Hand over all VIPs, then exit.
+    Shutdown {
+        /// Also leave the cluster for good.
+        leave: bool,
+    },
+    /// Exit at once and leave the VIPs in the kernel for the next incarnation (graceful restart). If the lease is too short for that,
+    /// this is the same as `Shutdown` without `leave`.
+    Restart,
+}
+
+/// An operator's last `move` of a VIP, if it has named this node or other nodes may have missed it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredMove {
+    /// The VIP.
+    pub vip: VipId,
+    /// The node that the command has named. `None`: it has ended a move.
+    pub to: Option<NodeId>,
+    /// The time that is left of a move to this node. `None`: it has no limit.
+    pub rest: Option<Duration>,
+    /// The members that may have missed the command.
+    pub unaware: Vec<NodeId>,
+}
+
+/// What the daemon must do. [`Engine`] lists the actions that have a result.
+#[must_use = "the actions must be carried out in their order"]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum Action {
+    /// Send a message to another node. It may be lost.
+    Send {
+        /// The receiver.
+        to: NodeId,
+        /// What to send.
+        message: Message,
+    },
+    /// Add the VIP's addresses, or extend their lifetime if they exist.
+    Install {
+        /// The VIP.
+        vip: VipId,
+        /// From this time on, the fence must drop the VIP's packets, and the kernel must remove the addresses by itself.
+        until: Instant,
+        /// The kernel may keep the addresses for this much longer. The fence ends at `until` in any case.
+        slack: Duration,
+        /// The term in which this node owns the VIP. Zero for a virtual router.
+        term: Term,
+    },
+    /// Let the fence pass the packets of each VIP until the given time.
+    Extend(Vec<(VipId, Instant)>),
+    /// The same for all VIPs that the fence lets pass now, except those of virtual routers.
+    ExtendAll(Instant),
+    /// Accept no new connections to this VIP: its addresses are about to be removed.
+    Quiesce(VipId),
+    /// This node does not own these VIPs. If this host has one of their addresses, the fence must drop its packets.
+    Guard(Vec<VipId>),
+    /// Remove the VIP's addresses.
+    Remove(VipId),
+    /// Like `Remove`, but this host continues to serve the VIP's connections until the given time. It takes no new connections, and does not
+    /// answer for the addresses.
+    Finish {
+        /// The VIP.
+        vip: VipId,
+        /// From this time on, the fence must drop the connections' packets.
+        until: Instant,
+    },
+    /// Report the long-lived connections of the VIP, which this node owns. Another owner needs them if this host fails.
+    ShareConnections(VipId),
+    /// Keep these connections of another node's VIP, in case that node fails.
+    StoreConnections {
+        /// The owner.
+        owner: NodeId,
+        /// The changes since its last message.
+        connections: Connections,
+    },
+    /// The last owner has failed, and this host has its addresses now: have the clients of the stored connections notice that.
+    ResetClients(VipId),
+    /// Whenever this node owns the VIP, balance its connections among these servers.
+    Balance {
+        /// The VIP.
+        vip: VipId,
+        /// All nodes that may have connections.
+        servers: Vec<NodeServer>,
+        /// The connections that this node has as a real server are listed and reset together with its other ones.
+        draining: bool,
+    },
+    /// Report the connections that this node has as a real server of the VIP, until [`Action::EndFinish`].
+    Drain(VipId),
+    /// Let this host continue to serve the connections of all VIPs for which there was a `Finish`, until then.
+    ExtendFinish(Instant),
+    /// Report all connections that this host finishes for the VIP, as a new list.
+    ListConnections(VipId),
+    /// Reset all connections of the VIP.
+    ResetConnections {
+        /// The VIP.
+        vip: VipId,
+        /// If that takes long, the fence may let the resets pass until then. `None`: the fence stays as it is.
+        until: Option<Instant>,
+    },
+    /// Stop finishing connections of the VIP: remove its addresses completely.
+    EndFinish(VipId),
+    /// This node takes the VIP over from a node that may finish connections. Until the list of them is complete, this host must not
+    /// reset connections that it does not know, for one second at most.
+    AwaitConnections(VipId),
+    /// Forward the packets of these connections to the node that finishes them.
+    Forward {
+        /// The node that finishes them.
+        to: NodeId,
+        /// The changes since the last message of the same node.
+        connections: Connections,
+    },
+    /// Stop forwarding packets of the VIP to this node.
+    StopForwarding {
+        /// The VIP.
+        vip: VipId,
+        /// The node that no longer finishes connections.
+        to: NodeId,
+    },
+    /// Begin a call to the VIP's cloud, or change the end of the call that is under way.
+    CallCloud {
+        /// The VIP.
+        vip: VipId,
+        /// The call.
+        call: Call,
+    },
+    /// Send gratuitous ARP or unsolicited neighbor advertisements for the VIP.
+    Announce(VipId),
+    /// Ask individual neighbors whether they know where the VIP is.
+    Verify {
+        /// The VIP, which this node owns.
+        vip: VipId,
+        /// Begin, continue or end it.
+        what: Verify,
+    },
+    /// Send an ARP probe or neighbor solicitation for the VIP, to learn which hosts answer for it.
+    Probe(VipId),
+    /// Connect to another node's VIP as a client does. If that fails, connect to these members, to learn whether this node's own
+    /// network works.
+    TryVip {
+        /// The VIP.
+        vip: VipId,
+        /// The sockets on which the owner's nginx accepts connections.
+        sockets: Vec<SocketAddr>,
+        /// The other members and their addresses.
+        members: Vec<(NodeId, IpAddr)>,
+    },
+    /// Send an ARP probe or neighbor solicitation to the gateway.
+    ProbeGateway,
+    /// Send an advert of a virtual router.
+    Vrrp {
+        /// The virtual router.
+        vip: VipId,
+        /// The priority in the advert. 0: this node is no longer the master.
+        priority: u8,
+    },
+    /// Publish this node's record to all members.
+    Publish(Box<MemberRecord>),
+    /// Propose that the next version of the cluster document has this voter set. It can fail, and is then repeated.
+    ProposeVoters(VoterSet),
+    /// No longer propose that voter set.
+    WithdrawVoters,
+    /// That node has an older voter set: send it the cluster document.
+    SendDocument(NodeId),
+    /// These nodes were removed from the cluster: close their connections. If one of them connects again, tell it so.
+    Dismiss(Vec<NodeId>),
+    /// Save what the next incarnation needs for a graceful restart.
+    SaveState(Box<SavedState>),
+    /// Store this ceiling, at which the terms of the next incarnation begin.
+    StoreTerm(Term),
+    /// Store these moves instead of all earlier ones.
+    StoreMoves(Vec<StoredMove>),
+    /// Run the hooks for this change.
+    Notify(Box<StateChange>),
+    /// Write this to the log.
+    Log(Event),
+    /// Exit: this node owns nothing any longer, or the next incarnation resumes what it owns.
+    Exit,
+}
+
+/// The result of one attempt to connect to a VIP.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Attempt {
+    /// The VIP answered.
+    Reached,
+    /// The VIP did not answer, but another host on the same network did. `reaches`: the members among them.
+    Missed {
+        /// The members that answered.
+        reaches: Vec<NodeId>,
+    },
+    /// Neither the VIP nor any other host on its network answered, so this node may be cut off.
+    Unknown,
+}
+
+/// What an incarnation saves for the next one. It may be out of date, so it only counts where the voters and the kernel confirm it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedState {
+    /// The incarnation that saved this.
+    pub incarnation: Incarnation,
+    /// The voter set that it acted by. Nothing is resumed under another one (R4).
+    pub voters: VoterSetId,
+    /// Its session at each voter.
+    pub sessions: Vec<(NodeId, u64)>,
+    /// The VIPs that it owned, with their terms. For a virtual router, the term is zero.
+    pub held: Vec<(VipId, Term)>,
+}
+
+/// A log message, which `haclusterd status` and `haclusterd events` also show.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Event {
+    /// An operator should look at it.
+    pub warning: bool,
+    /// The message, without a final period.
+    pub text: String,
+}
+
+impl Config {
+    /// The defaults of the configuration file, without any VIP, virtual router or check.
+    #[must_use]
+    pub fn new(cluster: ClusterId, record: MemberRecord, timers: Timers) -> Config {
+        Config {
+            cluster,
+            record,
+            timers,
+            earlier_lease: Duration::ZERO,
+            first_term: None,
+            voters_max: 3,
+            strict_pair: false,
+            gateway: false,
+            standby: false,
+            moves: Vec::new(),
+            fenced: true,
+            strict_health: true,
+            release_if_all_failed: false,
+            vips: Vec::new(),
+            routers: Vec::new(),
+            checks: Vec::new(),
+        }
+    }
+
+    /// The configured priority of this node, before its checks change it.
+    #[must_use]
+    pub fn base(&self) -> Priority {
+        Priority(self.record.base_priority)
+    }
+}

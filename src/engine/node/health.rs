@@ -1,0 +1,237 @@
+//! Turns the results of checks into this node's health and effective priority, with keepalived's rise, fall, weight
+//! and reverse.
+//!
+//! The effective priority is the base priority plus the weights, limited to 1..=254. If a check with weight 0 fails,
+//! the node is ineligible. Unlike in keepalived, a node with a failed check is also *unhealthy*: it ranks after all
+//! healthy candidates, whatever their priorities.
+//!
+//! Where a method takes `tracks`, only these checks count. `None`: all except those that are roles of VIPs, or that this
+//! node lacks.
+
+mod check;
+
+pub use crate::interface::checks::{CheckConfig, Initial, Outcome, Track};
+pub use check::Effect;
+
+use check::Check;
+use haclusterd_proto::Priority;
+use haclusterd_proto::control::{Degree, Health};
+use haclusterd_proto::member::CheckState;
+use serde::Serialize;
+
+/// Which checks count as passed while they have no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trust {
+    Nothing,
+    /// Those that a reload has added. This node has served without them.
+    New,
+    /// All, because they have passed for the previous incarnation.
+    All,
+}
+
+/// All checks of this node.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct CheckSet {
+    checks: Vec<Check>,
+}
+
+impl CheckSet {
+    /// The checks before their first results.
+    #[must_use]
+    pub fn new(configs: &[CheckConfig]) -> CheckSet {
+        CheckSet { checks: configs.iter().cloned().map(Check::new).collect() }
+    }
+
+    /// Changes the configuration. A check that keeps its name keeps its results.
+    pub fn reconfigure(&mut self, configs: &[CheckConfig]) {
+        let old = std::mem::take(&mut self.checks);
+        let known = |config: &CheckConfig| old.iter().find(|check| check.name() == config.name);
+        let renew = |config: &CheckConfig| match known(config) {
+            Some(check) => check.with(config.clone()),
+            None => Check::added(config.clone()),
+        };
+        self.checks = configs.iter().map(renew).collect();
+    }
+
+    /// Takes in a result. Returns the check's state if its health has changed. Results of unknown checks are ignored.
+    pub fn report(&mut self, name: &str, part: &str, outcome: &Outcome) -> Option<CheckState> {
+        let check = self.checks.iter_mut().find(|check| check.name() == name)?;
+        let before = check.health();
+        check.report(part, outcome);
+        (check.health() != before).then(|| check.state())
+    }
+
+    /// Makes sure that there is a check of this name. If the node has none, it gets one that has failed.
+    pub(crate) fn require(&mut self, name: &str) {
+        if self.get(name).is_none() {
+            self.checks.push(Check::missing(name));
+        }
+    }
+
+    /// From now on, a failure of this check only means that the node lacks a role.
+    pub(crate) fn make_role(&mut self, name: &str) {
+        for check in self.checks.iter_mut().filter(|check| check.name() == name && !check.is_missing) {
+            check.is_role = true;
+        }
+    }
+
+    fn get(&self, name: &str) -> Option<&Check> {
+        self.checks.iter().find(|check| check.name() == name)
+    }
+
+    pub(crate) fn is_role(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|check| check.is_role)
+    }
+
+    pub(crate) fn has_part(&self, name: &str, part: &str) -> bool {
+        self.get(name).is_some_and(|check| check.has_part(part))
+    }
+
+    /// Whether the check has run and passed, or is trusted.
+    pub(crate) fn passes(&self, name: &str, trust: Trust) -> bool {
+        let passes = |check: &Check| !matches!(check.health(), Health::Failed | Health::Unknown);
+        self.get(name).is_some_and(|check| passes(check) || check.is_trusted(trust))
+    }
+
+    /// Whether the check leaves the node healthy. Unless `is_strict`, a failed one with a weight does. `None`: it has
+    /// no result.
+    pub(crate) fn leaves_healthy(&self, name: &str, is_strict: bool) -> Option<bool> {
+        let check = self.get(name).filter(|check| check.health() != Health::Unknown)?;
+        Some(check.health() != Health::Failed || (!is_strict && check.effect() != Effect::Ineligible))
+    }
+
+    /// The checks that count, each with the `weight` and `reverse` that replace its own.
+    fn counted(&self, tracks: Option<&[Track]>) -> impl Iterator<Item = (&Check, Option<i16>, Option<bool>)> {
+        let all =
+            self.checks.iter().filter(move |check| tracks.is_none() && !check.is_role && !check.is_missing);
+        let named = tracks.into_iter().flatten();
+        let named = named.filter_map(|track| Some((self.get(&track.check)?, track.weight, track.reverse)));
+        all.map(|check| (check, None, None)).chain(named)
+    }
+
+    /// The effective priority. `None`: the node is ineligible, because a check with weight 0 has failed or has no
+    /// result yet.
+    #[must_use]
+    pub fn effective(&self, base: Priority) -> Option<Priority> {
+        self.priority(base, None, Trust::Nothing)
+    }
+
+    /// Like [`CheckSet::effective`], but only with the checks in `tracks`.
+    #[must_use]
+    pub fn effective_by(&self, tracks: &[Track], base: Priority) -> Option<Priority> {
+        self.priority(base, Some(tracks), Trust::Nothing)
+    }
+
+    pub(crate) fn priority(
+        &self,
+        base: Priority,
+        tracks: Option<&[Track]>,
+        trust: Trust,
+    ) -> Option<Priority> {
+        add_effects(
+            base,
+            self.counted(tracks).map(|(check, weight, reverse)| check.effect_as(weight, reverse, trust)),
+        )
+    }
+
+    /// All of each check that can change a priority or a rank.
+    pub(crate) fn effects(&self) -> Vec<(Effect, Option<Degree>)> {
+        self.checks
+            .iter()
+            .map(|check| (check.effect_as(Some(1), None, Trust::Nothing), check.failure_as(None)))
+            .collect()
+    }
+
+    /// How badly the worst check has failed. One that makes the node ineligible is worse than all with a weight.
+    /// `None`: none has failed.
+    pub(crate) fn failure(&self, tracks: Option<&[Track]>) -> Option<Degree> {
+        let failures = self.counted(tracks).filter_map(|(check, weight, reverse)| {
+            let is_fatal = check.effect_as(weight, reverse, Trust::Nothing) == Effect::Ineligible;
+            Some((is_fatal, check.failure_as(reverse)?))
+        });
+        failures.max().map(|(_, degree)| degree)
+    }
+
+    /// The degree in which this result speaks against the node. `None`: it does not.
+    pub(crate) fn degree_of(&self, name: &str, outcome: &Outcome) -> Option<Degree> {
+        self.get(name).filter(|check| !check.is_role)?.degree_of(outcome)
+    }
+
+    /// Whether a reload has added one of these checks, and it has no result yet.
+    pub(crate) fn awaits_new(&self, tracks: Option<&[Track]>) -> bool {
+        self.counted(tracks).any(|(check, ..)| check.is_trusted(Trust::New))
+    }
+
+    /// How badly this check has failed. `None`: it has not.
+    pub(crate) fn failure_of(&self, name: &str) -> Option<Degree> {
+        self.get(name)?.failure_as(None)
+    }
+
+    /// Returns true if a check has failed.
+    #[must_use]
+    pub fn is_unhealthy(&self) -> bool {
+        self.failure(None).is_some()
+    }
+
+    /// The health of the worst check. Without checks: [`Health::Unchecked`].
+    #[must_use]
+    pub fn health(&self) -> Health {
+        self.health_of(None)
+    }
+
+    pub(crate) fn health_of(&self, tracks: Option<&[Track]>) -> Health {
+        match self.worst(tracks) {
+            Some(check) if check.is_missing && tracks.is_none() => Health::Warn,
+            Some(check) => check.health(),
+            None if self.checks.is_empty() => Health::Unchecked,
+            None => Health::Ok,
+        }
+    }
+
+    /// Why the health is not `Ok`: the message of the worst check. Empty if all is well.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        self.reason_of(None)
+    }
+
+    pub(crate) fn reason_of(&self, tracks: Option<&[Track]>) -> String {
+        self.worst(tracks).map(Check::reason).unwrap_or_default()
+    }
+
+    /// The state of each check, and its effect on the priority.
+    #[must_use]
+    pub fn states(&self) -> Vec<CheckState> {
+        self.checks.iter().map(Check::state).collect()
+    }
+
+    /// The check with the worst health, the first one if there are several.
+    fn worst(&self, tracks: Option<&[Track]>) -> Option<&Check> {
+        // A missing check is only worth a warning where it does not count.
+        let missing = self.checks.iter().filter(|check| check.is_missing && tracks.is_none());
+        self.counted(tracks).map(|(check, ..)| check).chain(missing).min_by_key(|check| {
+            match check.health() {
+                _ if check.is_missing && tracks.is_none() => 4,
+                Health::Failed if check.failure_as(None) == Some(Degree::Down) => 0,
+                Health::Failed => 1,
+                Health::Unknown => 2,
+                Health::Saturated => 3,
+                Health::Warn => 4,
+                Health::Ok | Health::Unchecked => 5,
+            }
+        })
+    }
+}
+
+fn add_effects(base: Priority, effects: impl Iterator<Item = Effect>) -> Option<Priority> {
+    let mut sum = i32::from(base.0);
+    for effect in effects {
+        match effect {
+            Effect::Ineligible => return None,
+            Effect::Add(weight) => sum = sum.saturating_add(weight.into()),
+        }
+    }
+    u8::try_from(sum.clamp(1, 254)).ok().map(Priority)
+}
+
+#[cfg(test)]
+mod tests;

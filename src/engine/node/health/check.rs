@@ -1,0 +1,326 @@
+//! One check: counts successes and failures in a row, and derives the check's health and its effect on the priority.
+//!
+//! Each part of a check has a counter from 0 to `rise + fall - 1`. The part passes while its counter is at least
+//! `rise`, and the check passes while all parts do. A counter starts at `rise - 1`, so the first result decides at
+//! once.
+
+use super::Trust;
+use crate::interface::checks::{CheckConfig, Initial, Outcome};
+use haclusterd_proto::control::{Degree, Health};
+use haclusterd_proto::member::CheckState;
+use serde::Serialize;
+
+/// keepalived's limit for the product of a numeric result and its weight. Above it, the product is cut. Below its
+/// negative value, the node is ineligible.
+const MAX_PRIORITY_CHANGE: i64 = 253;
+
+/// Effect of a check on the priority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// The node is ineligible.
+    Ineligible,
+    /// This number is added to the priority.
+    Add(i16),
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Check {
+    config: CheckConfig,
+    parts: Vec<Part>,
+    /// Last result of a numeric check. `None`: the check is not numeric.
+    number: Option<i32>,
+    /// A reload has added the check or one of its parts, which has no result yet.
+    is_new: bool,
+    /// Where it fails, the node only lacks a role.
+    pub is_role: bool,
+    /// A VIP names the check, but this node has none of that name.
+    pub is_missing: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+struct Part {
+    counter: u32,
+    has_result: bool,
+    /// Message of the last result. `None`: it passed without one.
+    message: Option<Message>,
+    /// The degree of the last failed result. `None`: there was none.
+    degree: Option<Degree>,
+    /// After a bad page, the service only counts as down after this many further results that say so.
+    doubts: u32,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct Message {
+    health: Health,
+    text: String,
+}
+
+impl Check {
+    pub fn new(config: CheckConfig) -> Check {
+        let (rise, max_counter) = (config.rise, config.max_counter());
+        let (counter, has_result) = match config.initial {
+            Initial::Undecided => (rise.saturating_sub(1), false),
+            Initial::Up => (max_counter, true),
+            Initial::Down => (0, true),
+        };
+        let part = Part { counter, has_result, ..Part::default() };
+        let number = config.numeric.then_some(0);
+        Check {
+            parts: vec![part; config.parts.len()],
+            number,
+            config,
+            is_new: false,
+            is_role: false,
+            is_missing: false,
+        }
+    }
+
+    /// A check that a reload has added. It has not passed before it has run, whatever its initial state.
+    pub fn added(config: CheckConfig) -> Check {
+        let mut check = Check::new(config);
+        if check.config.initial != Initial::Down {
+            let counter = check.config.rise.saturating_sub(1);
+            check.parts.fill(Part { counter, ..Part::default() });
+            check.is_new = true;
+        }
+        check
+    }
+
+    /// Stands for a check that a VIP names, but this node lacks. It has always failed.
+    pub fn missing(name: &str) -> Check {
+        let mut check = Check::new(CheckConfig::new(name, 1, 1, 0));
+        let why = "a VIP needs this check, but the node's configuration has no [[check]] of this name";
+        check.report("", &Outcome::Certain(why.into()));
+        Check { is_missing: true, ..check }
+    }
+
+    /// The check with a changed configuration and, as far as possible, its results.
+    pub fn with(&self, config: CheckConfig) -> Check {
+        let mut check = Check::added(config);
+        if check.config.numeric != self.config.numeric || self.is_missing {
+            return check;
+        }
+        check.number = self.number;
+        for (name, part) in check.config.parts.iter().zip(&mut check.parts) {
+            let Some(old) = self.parts.iter().zip(&self.config.parts).find(|(_, n)| *n == name) else {
+                continue;
+            };
+            let up = old.0.counter >= self.config.rise;
+            let counter =
+                if up { check.config.max_counter() } else { old.0.counter.min(check.config.rise - 1) };
+            *part = Part { counter, ..old.0.clone() };
+        }
+        // A check that still waits for its first results since the start is not new.
+        check.is_new &= !check.has_all_results() && (self.is_new || self.has_all_results());
+        check
+    }
+
+    pub fn has_part(&self, part: &str) -> bool {
+        self.config.parts.iter().any(|name| name == part)
+    }
+
+    pub fn name(&self) -> &str {
+        &self.config.name
+    }
+
+    /// Takes in a result. Results of unknown parts are ignored.
+    pub fn report(&mut self, part: &str, outcome: &Outcome) {
+        let Some(at) = self.config.parts.iter().position(|name| name == part) else { return };
+        if let (Outcome::Number(number), Some(known)) = (outcome, &mut self.number) {
+            *known = *number;
+        }
+        self.parts[at].report(outcome, &self.config);
+        self.is_new &= !self.has_all_results();
+    }
+
+    pub fn effect(&self) -> Effect {
+        self.effect_as(None, None, Trust::Nothing)
+    }
+
+    /// Like [`Check::effect`], with another weight or `reverse`, if they are given.
+    pub fn effect_as(&self, weight: Option<i16>, reverse: Option<bool>, trust: Trust) -> Effect {
+        let weight = weight.unwrap_or(self.config.weight);
+        let reverse = reverse.unwrap_or(self.config.reverse);
+        if self.is_trusted(Trust::New) && !self.is_trusted(trust) {
+            return Effect::Ineligible;
+        }
+        if let Some(number) = self.number {
+            return numeric_effect(number, weight, reverse);
+        }
+        let good = self.is_trusted(trust) || (self.has_all_results() && self.is_up() != reverse);
+        match weight {
+            0 if !good => Effect::Ineligible,
+            1.. if good => Effect::Add(weight),
+            ..0 if !good => Effect::Add(weight),
+            _ => Effect::Add(0),
+        }
+    }
+
+    /// Whether the check counts as passed because its result is not known yet.
+    pub fn is_trusted(&self, trust: Trust) -> bool {
+        let is_covered = trust == Trust::All || (trust == Trust::New && self.is_new);
+        is_covered && self.health() == Health::Unknown
+    }
+
+    /// How badly the check has failed, with another `reverse` if that is given. `None`: it has not.
+    pub fn failure_as(&self, reverse: Option<bool>) -> Option<Degree> {
+        let health = self.health();
+        if reverse.is_some_and(|reverse| reverse != self.config.reverse) {
+            return (!matches!(health, Health::Failed | Health::Unknown)).then_some(Degree::Down);
+        }
+        if health != Health::Failed {
+            return None;
+        }
+        let down = self.parts.iter().filter(|part| part.has_result && part.counter < self.config.rise);
+        let worst = down.map(|part| part.degree.unwrap_or(Degree::Down)).max();
+        if self.config.reverse { Some(Degree::Down) } else { worst.or(Some(Degree::Down)) }
+    }
+
+    /// The degree in which this result is a failure. `None`: it is none.
+    pub fn degree_of(&self, outcome: &Outcome) -> Option<Degree> {
+        if self.config.reverse && !self.config.numeric {
+            outcome.degree().is_none().then_some(Degree::Down)
+        } else {
+            outcome.degree()
+        }
+    }
+
+    /// Returns true once each part has a result.
+    fn has_all_results(&self) -> bool {
+        self.parts.iter().all(|part| part.has_result)
+    }
+
+    fn is_up(&self) -> bool {
+        self.parts.iter().all(|part| part.counter >= self.config.rise)
+    }
+
+    pub fn health(&self) -> Health {
+        if self.number.is_some() && self.is_new {
+            return Health::Unknown;
+        }
+        if self.number.is_some() {
+            let reported = self.message().map_or(Health::Ok, |message| message.health);
+            return if self.effect() == Effect::Ineligible { Health::Failed } else { reported };
+        }
+        let down = |part: &Part| part.has_result && part.counter < self.config.rise;
+        let good = match self.config.reverse {
+            // One failed part is enough, whatever the others report.
+            false if self.parts.iter().any(down) => return Health::Failed,
+            _ if !self.has_all_results() => return Health::Unknown,
+            reverse => self.is_up() != reverse,
+        };
+        match self.message() {
+            _ if !good => Health::Failed,
+            Some(message) if !self.config.reverse => message.health,
+            _ => Health::Ok,
+        }
+    }
+
+    /// The message of a failed part. If none has failed, the worst other message.
+    fn message(&self) -> Option<&Message> {
+        let down = |part: &&Part| part.has_result && part.counter < self.config.rise;
+        let messages = || self.parts.iter().filter_map(|part| part.message.as_ref());
+        match self.parts.iter().find(down) {
+            Some(part) => part.message.as_ref(),
+            None => messages()
+                .find(|message| message.health == Health::Saturated)
+                .or_else(|| messages().find(|message| message.health == Health::Warn)),
+        }
+    }
+
+    /// Why the health is not `Ok`, with the check's name in front. Empty if all is well.
+    pub fn reason(&self) -> String {
+        let name = &self.config.name;
+        let text = match (self.health(), self.number) {
+            (Health::Ok | Health::Unchecked, _) => return String::new(),
+            (Health::Unknown, _) => "no result yet".to_owned(),
+            (Health::Failed, Some(number)) => format!("its result {number} makes the node ineligible"),
+            (Health::Failed, None) if self.config.reverse => {
+                "passes, which counts as a failure (reverse)".to_owned()
+            }
+            _ => self.message().map_or_else(
+                || "has not passed `rise` times in a row yet".into(),
+                |message| message.text.clone(),
+            ),
+        };
+        format!("{name}: {text}")
+    }
+
+    /// What other nodes and operators learn of the check.
+    pub fn state(&self) -> CheckState {
+        let priority_change = match self.effect() {
+            Effect::Ineligible => None,
+            Effect::Add(weight) => Some(weight),
+        };
+        CheckState {
+            name: self.config.name.clone(),
+            health: self.health(),
+            priority_change,
+            reason: self.reason(),
+        }
+    }
+}
+
+fn numeric_effect(number: i32, weight: i16, reverse: bool) -> Effect {
+    if weight == 0 {
+        return if (number != 0) ^ reverse { Effect::Ineligible } else { Effect::Add(0) };
+    }
+    let product = i64::from(number) * i64::from(weight);
+    let product = if reverse { -product } else { product };
+    if product < -MAX_PRIORITY_CHANGE {
+        return Effect::Ineligible;
+    }
+    i16::try_from(product.min(MAX_PRIORITY_CHANGE)).map_or(Effect::Ineligible, Effect::Add)
+}
+
+impl Part {
+    /// Counts a result. Only results in a row count: a failure of a failed part resets its counter, and so does a
+    /// success of a part that passes.
+    fn report(&mut self, outcome: &Outcome, config: &CheckConfig) {
+        let CheckConfig { rise, .. } = *config;
+        let up = self.counter >= rise;
+        self.has_result = true;
+        (self.degree, self.doubts) = match outcome {
+            Outcome::BadPage(_) => (Some(Degree::Page), config.fall.saturating_sub(1)),
+            Outcome::Fail(_) if self.doubts > 0 => (self.degree, self.doubts - 1),
+            _ => (outcome.degree().or(self.degree), 0),
+        };
+        self.counter = match outcome {
+            Outcome::Certain(_) => 0,
+            Outcome::Fail(_) | Outcome::BadPage(_) if up && self.counter > rise => self.counter - 1,
+            Outcome::Fail(_) | Outcome::BadPage(_) => 0,
+            _ if up || self.counter + 1 == rise => config.max_counter(),
+            _ => self.counter + 1,
+        };
+        self.message = match outcome {
+            Outcome::Pass | Outcome::Number(_) => None,
+            Outcome::Warn(text) => Some(Message { health: Health::Warn, text: text.clone() }),
+            Outcome::Saturated(text) => Some(Message { health: Health::Saturated, text: text.clone() }),
+            Outcome::Fail(text) | Outcome::BadPage(text) | Outcome::Certain(text) => {
+                Some(Message { health: Health::Failed, text: text.clone() })
+            }
+        };
+    }
+}
+
+impl CheckConfig {
+    /// A check with one part and the usual settings.
+    #[must_use]
+    pub fn new(name: &str, rise: u32, fall: u32, weight: i16) -> CheckConfig {
+        let parts = vec![String::new()];
+        CheckConfig {
+            name: name.into(),
+            parts,
+            rise,
+            fall,
+            weight,
+            numeric: false,
+            reverse: false,
+            initial: Initial::default(),
+        }
+    }
+
+    fn max_counter(&self) -> u32 {
+        (self.rise + self.fall).saturating_sub(1)
+    }
+}

@@ -1,0 +1,120 @@
+//! When a check has failed and passed lately. That tells a fault of this host from one that all nodes share.
+//!
+//! An application behind all nodes may fail only now and then, and each node notices that at another moment. So a
+//! failed page only counts against this node if the same check has kept passing on another one.
+
+use super::hold_down::HoldDown;
+use crate::time::{Instant, ms};
+use haclusterd_proto::control::Degree;
+use haclusterd_proto::findings::{Finding, Findings};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// A page that has failed within this time may belong to an unreliable application.
+pub(crate) const PAGE_MEMORY: Duration = Duration::from_secs(60);
+/// Nodes notice a shared failure of their services within this time.
+const DOWN_MEMORY: Duration = Duration::from_secs(5);
+/// If the page has failed on the other node lately too, it must pass there while it fails so often in a row here. If
+/// half of all requests fail at random, that happens in one of 8,000 rounds.
+const LONG_STREAK: usize = 7;
+
+/// Whether a failure of this degree and age may have the same cause as one that happens now. `memory`: how long
+/// a failed page counts.
+pub(crate) fn is_recent(degree: Degree, age: Duration, memory: Duration) -> bool {
+    age < if degree == Degree::Page { memory } else { DOWN_MEMORY }
+}
+
+/// The recent results of one check on this node.
+#[derive(Clone, Default)]
+pub(crate) struct History {
+    last_failure: Option<(Degree, Instant)>,
+    /// Since when the check counts as failed. `None`: it does not.
+    failed_since: Option<Instant>,
+    /// When each part has last passed.
+    passed: BTreeMap<String, Instant>,
+    /// For each part whose page fails: the times of its last failures in a row.
+    streaks: BTreeMap<String, VecDeque<Instant>>,
+    /// Only concerns the VIPs for which this check counts.
+    pub hold_down: HoldDown,
+}
+
+impl History {
+    /// `failure`: the degree of this result, if it is a failure. `has_failed`: the check counts as failed after this result.
+    pub fn note(&mut self, part: &str, failure: Option<Degree>, has_failed: bool, now: Instant) {
+        self.failed_since = has_failed.then(|| self.failed_since.unwrap_or(now));
+        let mut streak = self.streaks.remove(part).unwrap_or_default();
+        let Some(degree) = failure else {
+            self.passed.insert(part.to_owned(), now);
+            return;
+        };
+        self.last_failure = Some((degree, now));
+        if degree == Degree::Page {
+            if streak.len() == LONG_STREAK {
+                streak.pop_front();
+            }
+            streak.push_back(now);
+            self.streaks.insert(part.to_owned(), streak);
+        }
+    }
+
+    /// The degree of the last failed result, if that is recent.
+    pub fn recent_failure(&self, memory: Duration, now: Instant) -> Option<Degree> {
+        let (degree, at) = self.last_failure?;
+        is_recent(degree, now.since(at), memory).then_some(degree)
+    }
+
+    /// Whether the page has failed so often in a row that chance is no longer a likely cause.
+    pub fn has_long_streak(&self) -> bool {
+        self.streaks.values().any(|streak| streak.len() == LONG_STREAK)
+    }
+
+    /// Whether the page fails here while it has kept passing on another node. `other`: what that node has reported,
+    /// and when. `None`: nothing, for example because its release cannot.
+    pub fn is_outlasted_by(&self, name: &str, other: Option<(&Findings, Instant)>) -> bool {
+        let Some(failed_since) = self.failed_since else { return false };
+        self.streaks.iter().any(|(part, streak)| {
+            // One more round gives that node the time to say that it is unhealthy.
+            let has_waited = streak.back() > Some(&failed_since);
+            let Some((findings, at)) = other else { return has_waited && streak.len() == LONG_STREAK };
+            // The other node may test the same page under another name.
+            let page_age =
+                |finding: &Finding| finding.last_failure.filter(|(degree, _)| *degree == Degree::Page);
+            let namesake =
+                || findings.checks.iter().filter(|f| page_age(f).is_some()).min_by_key(|f| page_age(f));
+            let Some(finding) = findings.of_check(name).or_else(namesake) else { return has_waited };
+            let has_passed_after =
+                |time: Instant| match finding.passed_ms.iter().find(|(name, _)| name == part) {
+                    Some((_, age)) => at.since(time) > millis(*age),
+                    None => has_waited && !finding.passed_ms.is_empty(),
+                };
+            match finding.last_failure.map(|(_, age)| millis(age)).filter(|age| *age < PAGE_MEMORY) {
+                None => has_passed_after(failed_since),
+                Some(age) => {
+                    streak.len() == LONG_STREAK
+                        && at.since(streak[0]) < age
+                        && has_passed_after(streak[LONG_STREAK - 2])
+                }
+            }
+        })
+    }
+
+    /// What other nodes learn of the check. `failure`: the degree in which it counts as failed.
+    pub fn finding(&self, name: &str, failure: Option<Degree>, now: Instant) -> Finding {
+        let age = |at: Instant| u32::try_from(ms(now.since(at))).unwrap_or(u32::MAX);
+        Finding {
+            check: name.to_owned(),
+            failure,
+            last_failure: self.last_failure.map(|(degree, at)| (degree, age(at))),
+            passed_ms: self
+                .passed
+                .iter()
+                .take(Finding::MAX_PARTS)
+                .map(|(part, at)| (part.clone(), age(*at)))
+                .collect(),
+        }
+    }
+}
+
+fn millis(age: u32) -> Duration {
+    Duration::from_millis(age.into())
+}

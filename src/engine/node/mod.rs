@@ -1,0 +1,106 @@
+//! This node: its configuration, its health, its host, and whether it is in standby or stops.
+
+pub mod health;
+pub(crate) mod history;
+pub mod hold_down;
+mod host;
+mod local_health;
+
+use crate::interface::Config;
+use crate::reason::OwnerReason;
+use crate::time::Instant;
+use health::Trust;
+use host::Host;
+use local_health::LocalHealth;
+use serde::Serialize;
+use std::time::Duration;
+
+/// A node that has just started waits this long for the first advert of the other one of two voters, and for the first
+/// results of its own checks.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The state `fault` is not reported within this time after the start, because interfaces and checks may not have
+/// reported yet.
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// What holds for all VIPs of this node, apart from the election.
+#[derive(Clone, Serialize)]
+pub(crate) struct Node {
+    /// What this node reads from its files.
+    pub config: Config,
+    /// When this incarnation began.
+    pub started: Instant,
+    /// This incarnation has resumed VIPs or virtual routers from the previous one.
+    pub resumed: bool,
+    /// An operator has put this node in standby.
+    pub standby: bool,
+    /// `None`: this node is not stopping.
+    pub shutdown: Option<ShutdownPhase>,
+    /// Whether this host can serve VIPs: checks, fence and earlier failures.
+    pub health: LocalHealth,
+    /// This host's MAC addresses and sockets, and its gateway.
+    pub host: Host,
+}
+
+/// How far a stopping node has got.
+#[derive(Clone, Serialize)]
+pub(crate) enum ShutdownPhase {
+    /// It hands its VIPs over.
+    Stopping { since: Instant },
+    /// It owns nothing and grants nothing, and tells the others that it leaves the cluster (S7).
+    Leaving { since: Instant },
+    /// The daemon exits.
+    Done,
+}
+
+impl Node {
+    pub fn new(config: Config, now: Instant) -> Node {
+        Node {
+            started: now,
+            resumed: false,
+            standby: config.standby,
+            shutdown: None,
+            health: LocalHealth::new(&config, now),
+            host: Host::default(),
+            config,
+        }
+    }
+
+    /// See [`STARTUP_TIMEOUT`].
+    pub fn is_starting(&self, now: Instant) -> bool {
+        now < self.started + STARTUP_TIMEOUT
+    }
+
+    /// See [`STARTUP_GRACE_PERIOD`].
+    pub fn is_in_grace_period(&self, now: Instant) -> bool {
+        now < self.started + STARTUP_GRACE_PERIOD
+    }
+
+    /// Whether this incarnation has resumed VIPs and is still starting. Until then, interfaces and checks that have not
+    /// reported yet count as healthy, as they were for the previous incarnation.
+    pub fn is_resuming(&self, now: Instant) -> bool {
+        self.resumed && self.is_starting(now)
+    }
+
+    /// Which checks without a result count as passed for a VIP that this node already owns.
+    pub fn trust(&self, now: Instant) -> Trust {
+        if self.is_resuming(now) { Trust::All } else { Trust::New }
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.shutdown.is_some()
+    }
+
+    /// Whether this node has handed over its VIPs for the last time.
+    pub fn has_stopped(&self) -> bool {
+        matches!(self.shutdown, Some(ShutdownPhase::Leaving { .. } | ShutdownPhase::Done))
+    }
+
+    /// Whether this node is leaving the cluster for good, or has left it.
+    pub fn is_leaving(&self) -> bool {
+        self.config.record.leaving
+    }
+
+    pub fn why_stop(&self) -> OwnerReason {
+        if self.is_leaving() { OwnerReason::Leaving } else { OwnerReason::Stopping }
+    }
+}

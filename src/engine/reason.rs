@@ -1,0 +1,175 @@
+//! Why a node owns a VIP, hands it over or cannot own it. The text of each reason is made here and nowhere else.
+//!
+//! Nodes appear with their names, as they were known at that time.
+
+#![allow(missing_docs, reason = "each variant has its text")]
+
+use haclusterd_proto::{MacAddr, Priority};
+use std::net::IpAddr;
+use thiserror::Error as Text;
+
+/// Why this node must not own a VIP, or be the master of a virtual router.
+#[derive(Clone, Debug, PartialEq, Eq, Text)]
+pub enum Ineligible {
+    #[error("a witness never owns a VIP")]
+    Witness,
+    #[error("this node was removed from the cluster")]
+    Removed,
+    #[error("this node is stopping")]
+    Stopping,
+    #[error("this node is in standby; to undo: haclusterd unstandby")]
+    Standby,
+    #[error("in two-node mode, only the two voters can own VIPs")]
+    NotOneOfTwo,
+    #[error("only {} may own it", .0.join(", "))]
+    NotListed(Vec<String>),
+    #[error("it follows the check {0}, which does not pass")]
+    LacksRole(String),
+    #[error("its virtual router (VRRP) is not the master on this node")]
+    NotMaster,
+    #[error("its interface is not known yet")]
+    UnknownInterface,
+    #[error("its interface has no address to send adverts from")]
+    NoSourceAddress,
+    #[error("{router} in the same group: {fault}")]
+    Group { router: String, fault: Box<Ineligible> },
+    #[error("this host has {0}, which haclusterd did not add; run `ip address del {0}`")]
+    Unmanaged(String),
+    #[error("conflict: {0}, outside the cluster, answers for it; find that host and remove the address")]
+    Stranger(MacAddr),
+    #[error(
+        "conflict: {0} ({1}), which does not own it, answers for it; find that host and remove the address"
+    )]
+    MemberAnswers(String, MacAddr),
+    #[error("unreachable from {} for {seconds} s", observers.join(", "))]
+    Unreachable { observers: Vec<String>, seconds: u64 },
+    #[error("the kernel does not remove the VIP's old address")]
+    Stuck,
+    #[error(
+        "the kernel has not renewed the fence for half a lease; look for a program that keeps the nftables \
+         ruleset locked, for example while it loads a large set"
+    )]
+    FenceLate,
+    /// What the daemon has reported about an interface, the kernel or the checks.
+    #[error("{0}")]
+    Reported(String),
+}
+
+/// Why an owner stops serving a VIP.
+#[derive(Clone, Debug, PartialEq, Eq, Text)]
+pub enum Handover {
+    #[error("lease expired")]
+    LeaseExpired,
+    #[error("{0}")]
+    Ineligible(Ineligible),
+    #[error("another host answers for it, which this node could not reach when it started")]
+    Blind,
+    #[error("{0} owns it too and ranks before this node")]
+    SecondOwner(String),
+    #[error("an operator moved it to {0}")]
+    Moved(String),
+    #[error("the cloud does not move it to this node")]
+    CloudRefuses,
+    #[error("it prefers {0}")]
+    Preferred(String),
+    #[error("{node} has priority {theirs} > {mine}")]
+    Priority { node: String, theirs: u8, mine: u8 },
+    #[error("{node} is held down for {seconds} s after repeated failures")]
+    HeldDown { node: String, seconds: u64 },
+    #[error("{0} ranks before this node")]
+    Outranked(String),
+}
+
+/// Why a VIP has this owner, or none.
+#[derive(Clone, Debug, PartialEq, Eq, Text)]
+pub(crate) enum OwnerReason {
+    #[error("{0}")]
+    Problem(Ineligible),
+    /// What the owner has sent when it took the VIP over.
+    #[error("{0}")]
+    Received(String),
+    #[error("no candidate is healthy")]
+    NoneHealthy,
+    #[error("no candidate is healthy, so it stays where it is")]
+    StaysUnhealthy,
+    #[error("moved to {0} by an operator")]
+    Moved(String),
+    #[error("moved to {owner} by an operator; to undo: haclusterd move {vip} auto")]
+    StaysMoved { owner: String, vip: String },
+    #[error("{0} has the role {1}")]
+    HasRole(String, String),
+    #[error("it prefers {0} to {1}")]
+    Preferred(String, String),
+    #[error("it prefers {0}, which cannot take it over now")]
+    PreferredNotReady(String),
+    #[error("only a page fails on {0}, and the other candidates are worse")]
+    LeastUnhealthy(String),
+    #[error("priority {0}, the only candidate")]
+    OnlyCandidate(u8),
+    #[error("priority {0} > {1}")]
+    Higher(u8, u8),
+    #[error("priority {0} < {1}, but not preempted")]
+    NotPreempted(u8, u8),
+    #[error("priority {0} = {0}; between equal priorities, the owner keeps it")]
+    StaysEqual(u8),
+    #[error("priority {0}, the same as that of {1}")]
+    Equal(u8, String),
+    #[error("priority {0}; {1} is unhealthy")]
+    RivalUnhealthy(u8, String),
+    #[error("priority {0}; the cloud would not move it to {1}")]
+    RivalRefused(u8, String),
+    #[error("priority {0}; {1} is held down after repeated failures")]
+    RivalHeldDown(u8, String),
+    #[error("priority {0}; {1} has priority {2}, but cannot take it over now")]
+    RivalNotReady(u8, String, u8),
+    #[error(
+        "too few voters are in contact with this node, so it does not know the owner; run `haclusterd status` \
+         on another node"
+    )]
+    NoContact,
+    #[error(
+        "no adverts are received from {other}, but {mac} answers for {vip}, so this node does not take it \
+         over; check {other}"
+    )]
+    OtherAnswers { other: String, mac: MacAddr, vip: String },
+    #[error(
+        "no adverts are received from {other}, and the gateway does not answer; this node may be cut off, so \
+         it does not take over {vip}; repair its network"
+    )]
+    NoGateway { other: String, vip: String },
+    #[error("no node is a candidate; on this node: {}", text(.0))]
+    NoCandidate(Option<Ineligible>),
+    #[error("a node is about to take it over")]
+    AboutToMove,
+    #[error("this node is leaving the cluster")]
+    Leaving,
+    #[error("the daemon is stopping")]
+    Stopping,
+}
+
+/// Why a virtual router has its state.
+#[derive(Clone, Debug, PartialEq, Eq, Text)]
+pub(crate) enum RouterReason {
+    #[error("priority {0}")]
+    Master(u8),
+    #[error("priority {0}, and the master has {1}")]
+    Backup(u8, u8),
+    #[error("the master has priority {0}")]
+    MasterHas(u8),
+    #[error("{0} has priority {1}")]
+    RouterHas(IpAddr, u8),
+    #[error("no adverts are received from a master")]
+    NoMaster,
+    #[error("fault: {0}")]
+    Fault(Ineligible),
+}
+
+/// The text of a reason. Empty if there is none.
+pub(crate) fn text(reason: &Option<Ineligible>) -> String {
+    reason.as_ref().map(Ineligible::to_string).unwrap_or_default()
+}
+
+/// A priority as reasons show it: zero if the node is not a candidate.
+pub(crate) fn number(priority: Option<Priority>) -> u8 {
+    priority.map_or(0, |priority| priority.0)
+}

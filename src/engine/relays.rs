@@ -1,0 +1,92 @@
+//! Partial partitions: a node that receives no adverts from a member asks the voters for them.
+//!
+//! An owner and a candidate that could take over both reach a majority, so some voter reaches both. Through it, an unhealthy owner learns
+//! that it can hand over, and the candidate learns which node owns the VIP.
+
+use crate::Engine;
+use crate::election::peers::{MAX_PEERS, Peer};
+use crate::pace::Pace;
+use crate::time::{Instant, SPARE_INTERVAL};
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cluster::{Message, Missing, Move, Relayed};
+use haclusterd_proto::control::Mode;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A voter reports two members that miss each other after this time, so that lost packets cause no warning.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
+
+impl Engine {
+    /// Asks the voters for the members that this node misses. `all`: also for those that have been gone for a while.
+    pub(crate) fn ask_for_missing(&mut self, all: bool, now: Instant) {
+        let (election, timers) = (&self.election, &self.election.timers);
+        let is_due =
+            |peer: &Peer| peer.is_missed(timers, now) && (all || peer.was_present_lately(timers, now));
+        let missing: Vec<_> = election.peers.iter().filter(|(_, peer)| is_due(peer)).collect();
+        let Some(set) = election.voters.set().filter(|_| !missing.is_empty() && self.mode() == Mode::Quorum)
+        else {
+            return;
+        };
+        for voter in set.voters.iter().copied().filter(|voter| election.alive_peer(*voter, now).is_some()) {
+            let question = |(node, peer): &(NodeId, &Peer)| match peer.steady_relay(timers, now) {
+                Some((relay, last)) => (relay == voter).then_some((*node, Some(last))),
+                None => (*node != voter).then_some((*node, None)),
+            };
+            let members: Vec<_> = missing.iter().filter_map(question).collect();
+            if !members.is_empty() {
+                self.outbox.send(voter, Message::Missing(Missing { members }));
+            }
+        }
+    }
+
+    /// As a voter, relays the adverts of the members that the sender misses.
+    pub(crate) fn receive_missing(&mut self, from: NodeId, missing: &Missing, now: Instant) {
+        let mut seen = BTreeSet::new();
+        if !self.votes() || missing.members.len() > MAX_PEERS {
+            return;
+        }
+        for (node, has) in missing.members.iter().filter(|(node, _)| seen.insert(*node)) {
+            if let Some(relayed) = self.election.peers.relay((from, *node), *has, &self.election.timers, now)
+            {
+                self.outbox.send(from, Message::Relayed(relayed));
+            }
+        }
+    }
+
+    pub(crate) fn receive_relayed(&mut self, from: NodeId, relayed: &Relayed, now: Instant) {
+        if !self.election.voters.is_voter(from) || !relayed.advert.is_sound() {
+            return;
+        }
+        let pause = if self.pacing.pace == Pace::Spare { SPARE_INTERVAL } else { Duration::ZERO };
+        let changed = self.election.peers.relayed(from, relayed, pause, &self.election.timers, now);
+        self.bids_changed(changed, now);
+    }
+
+    /// As a voter, passes a move on to the members that its sender cannot reach.
+    pub(crate) fn relay_move(&mut self, from: NodeId, command: Move, now: Instant) {
+        for (to, _) in self.election.peers.get(from).into_iter().flat_map(|peer| peer.misses(now)) {
+            self.outbox.send(to, Message::RelayedMove(from, command));
+        }
+    }
+
+    /// A warning for each broken path that this node is an end of, or for which it relays.
+    pub(crate) fn path_warnings(&self, now: Instant) -> BTreeSet<String> {
+        let (peers, timers) = (&self.election.peers, &self.election.timers);
+        let unreached = peers.iter().filter(|(_, peer)| !peer.alive(timers, now));
+        let own = unreached.filter_map(|(node, peer)| Some((self.me(), node, peer.relayed_by(now)?)));
+        let relayed = peers.iter().flat_map(|(asker, peer)| {
+            let lasting = peer.misses(now).filter(|(_, time)| *time >= REPORT_DELAY);
+            lasting.map(move |(node, _)| (asker, node, self.me()))
+        });
+        let text = |(one, other, voter)| {
+            let mut names = [self.election.name_of(one), self.election.name_of(other)];
+            names.sort_unstable();
+            let ([one, other], voter) = (names, self.election.name_of(voter));
+            format!(
+                "{one} and {other} cannot reach each other, so {voter} relays their state; repair the network between \
+                 them, and allow their cluster port (UDP) in both directions"
+            )
+        };
+        own.chain(relayed).map(text).collect()
+    }
+}

@@ -1,0 +1,150 @@
+//! What the engine knows, for commands, metrics and tests: the [`Snapshot`], with the reason for each VIP's owner and all warnings.
+
+mod members;
+mod warnings;
+
+use crate::Engine;
+use crate::time::{Instant, ms};
+use haclusterd_proto::control::{Cluster, Event, Health, Member, MemberState, Mode, SCHEMA, Snapshot};
+use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::{Level, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A failure is reported as shared for this long after the last other node has had it.
+const SHARED_FOR: std::time::Duration = std::time::Duration::from_secs(10);
+
+impl Engine {
+    /// The ID of this node's cluster.
+    #[must_use]
+    pub fn cluster(&self) -> haclusterd_proto::ClusterId {
+        self.node.config.cluster
+    }
+
+    /// All that this node knows of the cluster. The daemon adds the VIPs' addresses, interfaces and neighbors, and its own counters and warnings.
+    #[must_use]
+    pub fn snapshot(&self, now: Instant) -> Snapshot {
+        let mut members: Vec<Member> =
+            self.election.peers.iter().map(|(node, peer)| self.member_view(node, peer, now)).collect();
+        members.push(self.own_member_view(now));
+        members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        let view = self.view(now);
+        Snapshot {
+            services: Default::default(),
+            health: None,
+            schema: SCHEMA,
+            version: self.node.config.record.version.clone(),
+            node: self.node.config.record.name.clone(),
+            cluster: self.cluster_view(&members, now),
+            vips: self
+                .vips
+                .iter()
+                .map(|vip| vip.status(&view))
+                .chain(self.routers.status(&view, &self.vips))
+                .collect(),
+            warnings: self.warnings(&view),
+            events: self
+                .outbox
+                .events()
+                .map(|(at, notice)| Event { age_ms: ms(now.since(*at)), text: notice.to_string() })
+                .collect(),
+            counters: self.counters(),
+            members,
+        }
+    }
+
+    /// How well the present mode protects the VIPs against two owners and against none, for people to read.
+    #[must_use]
+    pub fn protection(&self) -> String {
+        match self.election.voters.mode() {
+            Mode::Joining => "this node owns no VIP until it has received the voter set".into(),
+            Mode::Single => {
+                "one voter: if it fails, no other node takes over; add two more members or witnesses".into()
+            }
+            Mode::TwoNode => {
+                "two voters: if the network between them fails, a VIP may have two owners; add a third \
+                 member or a witness"
+                    .into()
+            }
+            Mode::Quorum if self.election.voters.set().is_some_and(|set| set.voters.len() == 2) => {
+                "a VIP never has two owners, and has none while one of the two voters is down".into()
+            }
+            Mode::Quorum => "a VIP never has two owners, even if the network splits or a node hangs".into(),
+        }
+    }
+
+    fn cluster_view(&self, members: &[Member], now: Instant) -> Cluster {
+        let set = self.election.voters.set();
+        let voters: Vec<NodeId> = set.map(|set| set.voters.clone()).unwrap_or_default();
+        let mut names: Vec<String> = voters.iter().map(|node| self.election.name_of(*node)).collect();
+        names.sort_unstable();
+        let roles: BTreeSet<&String> =
+            self.node.config.vips.iter().filter_map(|vip| vip.role.as_ref()).collect();
+        let checks = members.iter().flat_map(|member| &member.checks);
+        let failed: BTreeSet<&String> = checks
+            .filter(|check| check.health == Health::Failed && !roles.contains(&check.name))
+            .map(|check| &check.name)
+            .collect();
+        Cluster {
+            id: self.node.config.cluster.to_string(),
+            mode: self.election.voters.mode(),
+            protection: self.protection(),
+            voters_in_contact: match self.election.voters.mode() {
+                // A voter that has just started or acts by another voter set grants nothing, although its adverts arrive.
+                Mode::Quorum => self.election.lease.contacts(now),
+                _ => voters.iter().filter(|node| self.election.is_alive(**node, now)).count(),
+            },
+            voters: names,
+            voters_version: self.election.voters.stamp().version,
+            settings_version: self.node.config.record.settings,
+            witnesses: set
+                .iter()
+                .flat_map(|set| &set.witnesses)
+                .map(|node| self.election.name_of(*node))
+                .collect(),
+            voters_chosen: set.is_some_and(|set| set.chosen),
+            voters_change: self.election.voters.pending_change().map(str::to_owned),
+            voters_change_canceled: self.election.voters.canceled().map(str::to_owned),
+            quorum: set.map_or(0, haclusterd_proto::cluster::VoterSet::quorum),
+            members_alive: members.iter().filter(|m| m.state == MemberState::Alive).count(),
+            roles: roles.into_iter().cloned().collect(),
+            // The daemon fills this in.
+            differences: Vec::new(),
+            shared_failures: failed
+                .into_iter()
+                .filter(|name| self.view(now).shared_failure(name, SHARED_FOR).is_some())
+                .cloned()
+                .collect(),
+            // The daemon fills these in.
+            fence: false,
+            level: Level::FIRST,
+        }
+    }
+
+    fn counters(&self) -> BTreeMap<String, u64> {
+        let vips = [
+            ("conflicts", self.outbox.counters.conflicts),
+            ("unreachable", self.outbox.counters.unreachable),
+        ];
+        let rejected = self.routers.rejected_adverts().into_iter().map(|(why, count)| (why.name(), count));
+        let all = self.node.health.counters().into_iter().chain(vips).chain(rejected);
+        all.map(|(name, count)| (name.to_owned(), count)).collect()
+    }
+
+    /// What this node publishes about itself, without the fields that change.
+    #[must_use]
+    pub fn record(&self) -> &MemberRecord {
+        &self.node.config.record
+    }
+
+    /// Whether this node is stopping, for good or not. False during a graceful restart.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.node.is_stopping()
+    }
+
+    /// How many voters there are, and so how owners are decided.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.election.voters.mode()
+    }
+}

@@ -1,0 +1,101 @@
+//! When each VIP is due for its next step. A call of the engine costs as much as the VIPs that are due in it.
+
+use crate::time::Instant;
+use std::collections::BTreeSet;
+
+/// When a VIP is due although nothing changes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Next {
+    /// It must be stepped by then.
+    pub deadline: Option<Instant>,
+    /// From then on, it has work that can wait for the next regular advert, so that the host wakes up once for both.
+    pub routine: Option<Instant>,
+}
+
+/// The times of all VIPs. A VIP is named by its position among them, ordered by ID.
+#[derive(Clone)]
+pub(crate) struct Schedule {
+    are_all_due: bool,
+    deadlines: Queue,
+    routine: Queue,
+}
+
+impl Schedule {
+    /// All of so many VIPs are due.
+    pub fn new(vips: usize) -> Schedule {
+        let queue = Queue { times: vec![None; vips], order: BTreeSet::new() };
+        Schedule { are_all_due: true, deadlines: queue.clone(), routine: queue }
+    }
+
+    /// Makes the VIP due at once.
+    pub fn mark(&mut self, vip: usize) {
+        self.deadlines.set(vip, Some(Instant::default()));
+    }
+
+    /// Makes the VIP due with the next regular advert.
+    pub fn mark_soon(&mut self, vip: usize) {
+        self.routine.set(vip, Some(Instant::default()));
+    }
+
+    pub fn mark_all(&mut self) {
+        self.are_all_due = true;
+    }
+
+    /// Makes the VIPs due that have routine work.
+    pub fn mark_routine(&mut self, now: Instant) {
+        for vip in self.routine.due(now) {
+            self.mark(vip);
+        }
+    }
+
+    pub fn are_all_due(&self) -> bool {
+        self.are_all_due
+    }
+
+    /// The VIPs that are due, in their order. The caller steps each one, and passes the result to [`Schedule::set`].
+    pub fn take_due(&mut self, now: Instant) -> Vec<usize> {
+        if std::mem::take(&mut self.are_all_due) {
+            return (0..self.deadlines.times.len()).collect();
+        }
+        self.deadlines.due(now)
+    }
+
+    pub fn set(&mut self, vip: usize, next: Next) {
+        self.deadlines.set(vip, next.deadline);
+        self.routine.set(vip, next.routine);
+    }
+
+    /// When the next VIP is due. `None`: never, unless something changes.
+    pub fn deadline(&self) -> Option<Instant> {
+        if self.are_all_due {
+            return Some(Instant::default());
+        }
+        self.deadlines.order.first().map(|(at, _)| *at)
+    }
+}
+
+/// At most one time for each VIP.
+#[derive(Clone)]
+struct Queue {
+    times: Vec<Option<Instant>>,
+    order: BTreeSet<(Instant, usize)>,
+}
+
+impl Queue {
+    fn set(&mut self, vip: usize, time: Option<Instant>) {
+        let before = std::mem::replace(&mut self.times[vip], time);
+        if before == time {
+            return;
+        }
+        if let Some(before) = before {
+            self.order.remove(&(before, vip));
+        }
+        self.order.extend(time.map(|time| (time, vip)));
+    }
+
+    fn due(&self, now: Instant) -> Vec<usize> {
+        let mut due: Vec<usize> = self.order.range(..=(now, usize::MAX)).map(|(_, vip)| *vip).collect();
+        due.sort_unstable();
+        due
+    }
+}

@@ -1,0 +1,252 @@
+//! ARP probes (IPv6: neighbor solicitations): which hosts answer for a VIP on the network.
+//!
+//! - If a host outside the cluster answers, this node does not take over the VIP, because it would then be used
+//!   twice.
+//! - With two voters, this also holds if the other node answers. Its kernel does so even if its daemon hangs.
+//! - If the VIP has an owner, an answer by any other host is a conflict.
+
+pub use crate::time::FAST_PROBE as FAST;
+
+use crate::time::{ANSWER_TTL, Instant};
+use haclusterd_proto::MacAddr;
+use serde::Serialize;
+use std::time::Duration;
+
+/// Interval between two probes of a VIP that this node does not take over, if there are few VIPs and members.
+pub const SLOW: Duration = Duration::from_secs(2);
+/// Number of probes without an answer after which no host has the VIP. If 20 % of the packets are lost in each
+/// direction, five probes fail in 0.6 % of all cases.
+const SILENT_AFTER_PROBES: u32 = 5;
+/// Number of probes before a takeover, if the VIP has not been probed recently.
+const PROBES_BEFORE_TAKEOVER: u32 = 2;
+/// Time for which a host must have answered before it is a conflict. The record of a new member may arrive this much
+/// later than its answers. And without a fence, a kernel may go on answering for this long after its daemon has lost
+/// the VIP.
+pub(crate) const DOUBT: Duration = Duration::from_secs(2);
+/// Time after the last probe in which an answer may still arrive.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(20);
+/// Maximum number of hosts that are remembered for one VIP.
+const MAX_RESPONDERS: usize = 4;
+
+/// The probes of one VIP and the hosts that answered.
+#[derive(Clone, Debug, Serialize)]
+pub struct AddressProber {
+    /// Interval between two probes of a VIP that this node does not take over.
+    watch_interval: Duration,
+    /// Number of probes in a row without an answer.
+    unanswered: u32,
+    probed_at: Option<Instant>,
+    /// The hosts that answered recently, the last one first.
+    responders: Vec<Responder>,
+}
+
+/// A host that answers for the VIP.
+#[derive(Clone, Copy, Debug, Serialize)]
+struct Responder {
+    mac: MacAddr,
+    /// Time of its first answer.
+    since: Instant,
+    /// Time of its last answer.
+    last: Instant,
+}
+
+/// What the probes are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// No probes are needed.
+    None,
+    /// The VIP has another owner, or this node cannot take it over: probes only find conflicts.
+    Watch,
+    /// This node is about to take over the VIP.
+    Take,
+}
+
+impl Default for AddressProber {
+    fn default() -> AddressProber {
+        AddressProber { watch_interval: SLOW, unanswered: 0, probed_at: None, responders: Vec::new() }
+    }
+}
+
+impl AddressProber {
+    /// Sets the interval between two probes of a VIP that this node does not take over. It is longer if there are
+    /// many VIPs or members.
+    pub fn set_pace(&mut self, interval: Duration) {
+        self.watch_interval = interval;
+    }
+
+    /// Notes that a host has answered for the VIP, or announced it.
+    pub fn heard(&mut self, mac: MacAddr, now: Instant) {
+        self.unanswered = 0;
+        self.responders.retain(|host| now.since(host.last) < ANSWER_TTL);
+        let known =
+            self.responders.iter().position(|host| host.mac == mac).map(|at| self.responders.remove(at));
+        self.responders.truncate(MAX_RESPONDERS - 1);
+        self.responders
+            .insert(0, Responder { mac, since: known.map_or(now, |known| known.since), last: now });
+    }
+
+    /// A host outside the cluster that answers for the VIP. A new member may be reported as well, until its record
+    /// arrives.
+    #[must_use]
+    pub fn foreign_mac(&self, is_member: impl Fn(MacAddr) -> bool, now: Instant) -> Option<MacAddr> {
+        let recent = self.responders.iter().filter(|host| now.since(host.last) < ANSWER_TTL);
+        recent.map(|host| host.mac).find(|mac| !is_member(*mac))
+    }
+
+    /// A host that answers for the VIP and for which `may` returns false. It must have answered for at least
+    /// [`DOUBT`], and not only before `after`.
+    #[must_use]
+    pub fn conflict(&self, may: impl Fn(MacAddr) -> bool, after: Instant, now: Instant) -> Option<MacAddr> {
+        let certain = |host: &&Responder| now.since(host.since) >= DOUBT && host.last >= after;
+        let recent = self.responders.iter().filter(|host| now.since(host.last) < ANSWER_TTL);
+        recent.filter(certain).map(|host| host.mac).find(|mac| !may(*mac))
+    }
+
+    /// When the last answer no longer counts. `None`: there is none.
+    #[must_use]
+    pub fn forgets(&self) -> Option<Instant> {
+        self.responders.first().map(|host| host.last + ANSWER_TTL)
+    }
+
+    /// Returns true if another probe must be sent now, and counts it.
+    pub fn probe(&mut self, need: Need, now: Instant) -> bool {
+        let due = self.next_probe(need).is_some_and(|at| at <= now);
+        if due {
+            self.unanswered = if self.probes_are_old(now) { 1 } else { self.unanswered + 1 };
+            self.probed_at = Some(now);
+        }
+        due
+    }
+
+    /// When the next probe must be sent. `None`: no probes are needed.
+    #[must_use]
+    pub fn next_probe(&self, need: Need) -> Option<Instant> {
+        let interval = match need {
+            Need::None => return None,
+            Need::Watch => self.watch_interval,
+            Need::Take => FAST,
+        };
+        Some(self.probed_at.map_or(Instant::default(), |at| at + interval))
+    }
+
+    /// The host that has answered within the last five probes, member or not.
+    #[must_use]
+    pub fn answers(&self, now: Instant) -> Option<MacAddr> {
+        self.responders
+            .first()
+            .filter(|host| now.since(host.last) < FAST * SILENT_AFTER_PROBES)
+            .map(|host| host.mac)
+    }
+
+    /// Returns true if no host has answered the last five probes.
+    #[must_use]
+    pub fn is_silent(&self, now: Instant) -> bool {
+        self.unanswered >= SILENT_AFTER_PROBES && self.answer_is_overdue(now)
+    }
+
+    /// When [`AddressProber::is_silent`] begins to hold, unless a host answers. `None`: that needs another probe.
+    #[must_use]
+    pub fn silent_at(&self) -> Option<Instant> {
+        (self.unanswered == SILENT_AFTER_PROBES).then_some(self.probed_at? + ANSWER_TIMEOUT)
+    }
+
+    /// Returns true if the VIP has been probed recently, so that a host outside the cluster would be known.
+    ///
+    /// Whether the last owner still answers does not matter: that it does not may be the very reason for the
+    /// takeover.
+    #[must_use]
+    pub fn recently_probed(&self, now: Instant) -> bool {
+        let recent = |at: Instant| now.since(at) < self.watch_interval * 2;
+        let answered = self.responders.first().is_some_and(|host| recent(host.last));
+        self.probed_at.is_some_and(recent)
+            && (answered
+                || self.unanswered > PROBES_BEFORE_TAKEOVER
+                || (self.unanswered == PROBES_BEFORE_TAKEOVER && self.answer_is_overdue(now)))
+    }
+
+    fn answer_is_overdue(&self, now: Instant) -> bool {
+        self.probed_at.is_some_and(|at| now.since(at) >= ANSWER_TIMEOUT)
+            || self.unanswered > SILENT_AFTER_PROBES
+    }
+
+    fn probes_are_old(&self, now: Instant) -> bool {
+        self.probed_at.is_none_or(|at| now.since(at) >= self.watch_interval * 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 9]);
+
+    fn at(ms: u64) -> Instant {
+        Instant::from_micros(10_000_000 + ms * 1000)
+    }
+
+    /// Time in milliseconds until no host answers. `answer`: time of the only answer.
+    fn silent_at(answer: Option<u64>) -> Option<u64> {
+        let mut prober = AddressProber::default();
+        (0..400).find(|ms| {
+            prober.probe(Need::Take, at(*ms));
+            if answer == Some(*ms) {
+                prober.heard(MAC, at(*ms));
+            }
+            prober.is_silent(at(*ms))
+        })
+    }
+
+    #[test]
+    fn five_probes_without_an_answer_are_silence() {
+        assert_eq!(silent_at(None), Some(100));
+        assert_eq!(silent_at(Some(70)), Some(180));
+    }
+
+    #[test]
+    fn owner_that_stops_answering_needs_no_more_probes() {
+        let mut prober = AddressProber::default();
+        prober.probe(Need::Watch, at(0));
+        prober.heard(MAC, at(0));
+        prober.probe(Need::Watch, at(2000));
+        assert!(prober.recently_probed(at(2001)));
+        assert!(!prober.recently_probed(at(4000)), "the last probe is too old");
+    }
+
+    #[test]
+    fn vip_without_recent_probes_needs_two() {
+        let mut prober = AddressProber::default();
+        let first = (0..400).find(|ms| {
+            prober.probe(Need::Take, at(*ms));
+            prober.recently_probed(at(*ms))
+        });
+        assert_eq!(first, Some(40));
+    }
+
+    #[test]
+    fn only_answers_from_outside_the_cluster_count_and_only_for_ten_seconds() {
+        let mut prober = AddressProber::default();
+        prober.heard(MAC, at(0));
+        assert_eq!(prober.foreign_mac(|mac| mac == MAC, at(1)), None);
+        assert_eq!(prober.foreign_mac(|_| false, at(9_999)), Some(MAC));
+        assert_eq!(prober.foreign_mac(|_| false, at(10_000)), None);
+    }
+
+    #[test]
+    fn host_that_answers_without_owning_the_vip_is_a_conflict_after_two_seconds() {
+        let (owner, other) = (MacAddr([2, 0, 0, 0, 0, 1]), MAC);
+        let mut prober = AddressProber::default();
+        let begin = at(0);
+        // Both answer each probe.
+        for ms in [0, 2000] {
+            prober.heard(other, at(ms));
+            prober.heard(owner, at(ms));
+            let conflict = prober.conflict(|mac| mac == owner, begin, at(ms));
+            assert_eq!(conflict, (ms == 2000).then_some(other));
+        }
+        assert_eq!(
+            prober.conflict(|mac| mac == owner, at(2001), at(2001)),
+            None,
+            "it may have stopped since then"
+        );
+    }
+}

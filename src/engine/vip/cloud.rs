@@ -1,0 +1,183 @@
+//! VIPs that a cloud moves: starts the calls that [`cloud_calls`](super::cloud_calls) decides on, and shares their results with all members.
+
+use super::Vip;
+use super::cloud_calls::{CHECK_INTERVAL, CallResult, CloudCalls};
+use crate::election::rank;
+use crate::event::VipNotice;
+use crate::interface::Action;
+use crate::outbox::Outbox;
+use crate::time::Instant;
+use crate::view::View;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cloud::{CloudReport, CloudStatus};
+use haclusterd_proto::member::line;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Minimum average interval between two checks in the whole cluster. Hetzner Cloud allows one request per second.
+const MIN_CHECK_SPACING: Duration = Duration::from_secs(3);
+
+/// What this node knows about a VIP in its cloud.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CloudState {
+    calls: CloudCalls,
+    /// The last report of each node, including this one.
+    reports: BTreeMap<NodeId, CloudReport>,
+}
+
+impl CloudState {
+    /// Forgets earlier failures, and checks again at once.
+    pub fn restart(&mut self, now: Instant) {
+        self.calls.restart(now);
+    }
+
+    /// Asks the cloud by then where the VIP is.
+    pub fn check_by(&mut self, at: Instant) {
+        self.calls.check_by(at);
+    }
+}
+
+impl Vip {
+    /// Starts or extends a call to the VIP's cloud if that is due, and reports what has changed. Returns true if this
+    /// node's report has changed, and so perhaps its rank.
+    pub(super) fn call_cloud(&mut self, view: &View, outbox: &mut Outbox) -> bool {
+        let Some(cloud) = self.config.cloud else { return false };
+        let (vip, lease, now) = (self.id(), self.held_term().zip(self.lease_end()), view.now);
+        let CloudState { calls, reports } = &mut self.cloud;
+        if view.is_witness() && calls.term().is_none() {
+            return false;
+        }
+        if let Some(call) = calls.step(lease, self.resumed, now) {
+            outbox.push(Action::CallCloud { vip, call });
+        }
+        let report = CloudReport {
+            vip,
+            incarnation: view.node.config.record.incarnation,
+            can_move: calls.can_move(),
+            term: calls.term(),
+            routes_here: calls.routes_here(),
+            took_ms: calls.took().and_then(|took| took.as_millis().try_into().ok()),
+            problem: calls.problem().map(|problem| line(problem, CloudReport::MAX_PROBLEM)),
+        };
+        let Some(old) = reports.insert(view.me(), report.clone()).filter(|old| *old != report) else {
+            return false;
+        };
+        outbox.due.members_must_know();
+        if let (Some(ms), false) = (report.took_ms, old.routes_here) {
+            outbox.info(VipNotice::CloudRoutes(cloud, ms).of(self.name()), now);
+        } else if old.routes_here && !report.routes_here && old.term == report.term {
+            outbox.warn(VipNotice::CloudMovedAway(cloud).of(self.name()), now);
+        }
+        match (old.problem, report.problem) {
+            (None, Some(problem)) => outbox.warn(VipNotice::CloudFails(cloud, problem).of(self.name()), now),
+            (Some(_), None) => outbox.info(VipNotice::CloudWorks(cloud).of(self.name()), now),
+            _ => {}
+        }
+        true
+    }
+
+    /// When [`Vip::call_cloud`] must be called again. `None`: this node calls no cloud for the VIP.
+    pub(super) fn cloud_deadline(&self, view: &View) -> Option<Instant> {
+        let calls = self.config.cloud.is_some() && (self.is_owned_here() || !view.is_witness());
+        calls.then(|| self.cloud.calls.deadline(view.election.timers.advert, view.now))
+    }
+
+    /// Processes [`Input::CloudAnswered`](crate::Input::CloudAnswered).
+    pub fn cloud_answered(&mut self, number: u64, result: CallResult, view: &View) {
+        let in_clouds = view.node.config.vips.iter().filter(|vip| vip.cloud.is_some());
+        let checks = in_clouds.map(|vip| vip.addresses.len()).sum::<usize>() * view.election.peers.len();
+        let interval = CHECK_INTERVAL.max(MIN_CHECK_SPACING * u32::try_from(checks).unwrap_or(u32::MAX));
+        let interval = interval - Duration::from_millis(rank::jitter_ms(self.id(), view.me(), number, 5000));
+        self.cloud.calls.finished(number, result, interval, view.now);
+    }
+
+    /// Stores another node's report.
+    pub fn receive_cloud_report(&mut self, from: NodeId, mut report: CloudReport, view: &View) {
+        if self.config.cloud.is_none() {
+            return;
+        }
+        let delay = Duration::from_millis(500 + rank::jitter_ms(self.id(), view.me(), 0, 1000));
+        let CloudState { calls, reports } = &mut self.cloud;
+        report.problem = report.problem.map(|problem| line(&problem, CloudReport::MAX_PROBLEM));
+        let old = reports.insert(from, report.clone());
+        // If the owner fails to move the VIP, it must know soon whether this node would succeed.
+        let progress = |report: &CloudReport| (report.term, report.routes_here);
+        if report.term.is_some() && old.as_ref().map(progress) != Some(progress(&report)) {
+            calls.check_by(view.now + delay);
+        }
+        if report.can_move && old.is_some_and(|old| !old.can_move) {
+            calls.try_again(view.now);
+        }
+        reports.retain(|node, _| *node == view.me() || view.election.peers.get(*node).is_some());
+    }
+
+    /// A2: asks the cloud soon where the VIP is, if it was here. A node that was cut off is back, and its last call may
+    /// have been late.
+    pub fn locate_in_cloud(&mut self, now: Instant) {
+        if self.cloud.calls.routes_here() {
+            self.cloud.check_by(now + Duration::from_millis(500));
+        }
+    }
+
+    /// This node's last report. `None`: no cloud moves the VIP.
+    pub fn own_cloud_report(&self, me: NodeId) -> Option<&CloudReport> {
+        self.cloud.reports.get(&me)
+    }
+
+    /// The last report of the node's present incarnation. `None`: there is none, or the node is not alive or is a
+    /// witness.
+    fn cloud_report(&self, node: NodeId, view: &View) -> Option<&CloudReport> {
+        let report = self.cloud.reports.get(&node)?;
+        let is_present = node == view.me()
+            || view.election.alive_peer(node, view.now)?.incarnation() == Some(report.incarnation);
+        (is_present && !view.election.is_witness(node)).then_some(report)
+    }
+
+    /// A3: why the cloud would not move the VIP to the node. `None`: it would, or no cloud moves the VIP.
+    pub fn cloud_obstacle(&self, node: NodeId, view: &View) -> Option<&str> {
+        self.config.cloud?;
+        match self.cloud_report(node, view) {
+            Some(CloudReport { can_move: true, .. }) => None,
+            Some(CloudReport { problem: Some(problem), .. }) => Some(problem),
+            _ => Some("it has not checked its access to the cloud yet"),
+        }
+    }
+
+    /// The nodes that report a problem with the VIP's cloud.
+    fn cloud_problems(&self, view: &View) -> impl Iterator<Item = (String, &CloudReport, &String)> {
+        self.cloud.reports.keys().filter_map(move |node| {
+            let report = self.cloud_report(*node, view)?;
+            Some((view.name_of(*node), report, report.problem.as_ref()?))
+        })
+    }
+
+    /// `None`: no cloud moves the VIP.
+    pub(super) fn cloud_status(&self, owner: Option<NodeId>, view: &View) -> Option<CloudStatus> {
+        let report = owner.and_then(|owner| self.cloud_report(owner, view));
+        let report = report.filter(|report| report.term == self.ownership.term());
+        let unable = self.cloud_problems(view).filter(|(_, report, _)| report.term.is_none());
+        Some(CloudStatus {
+            kind: self.config.cloud?,
+            routes_to_owner: report.is_some_and(|report| report.routes_here),
+            took_ms: report.and_then(|report| report.took_ms),
+            error: report.and_then(|report| report.problem.clone()),
+            unable: unable.map(|(name, ..)| name).collect(),
+        })
+    }
+
+    /// A warning for each node that has a problem with the VIP's cloud.
+    pub(super) fn cloud_warnings(&self, view: &View) -> Vec<String> {
+        let (name, Some(cloud)) = (self.name(), self.config.cloud) else { return Vec::new() };
+        let warning = |(node, report, problem): (String, &CloudReport, &String)| {
+            let what = match report {
+                CloudReport { term: None, .. } => format!("{node} could not take over {name} on {cloud}"),
+                CloudReport { routes_here: false, .. } => {
+                    format!("{node} owns {name}, but cannot move it on {cloud}")
+                }
+                CloudReport { .. } => format!("{node} owns {name}, but its last check of {cloud} failed"),
+            };
+            format!("{what}: {problem}; once repaired, run `haclusterd reload` on {node}")
+        };
+        self.cloud_problems(view).map(warning).collect()
+    }
+}

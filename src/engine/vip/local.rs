@@ -1,0 +1,218 @@
+//! A VIP on this host: its interface, what the kernel answers about its addresses, and what follows from a failure.
+
+use super::Vip;
+use crate::addresses::VipAddresses;
+use crate::event::VipNotice;
+use crate::outbox::Outbox;
+use crate::reason::Ineligible;
+use crate::time::Instant;
+use crate::view::View;
+use haclusterd_proto::{MacAddr, Role};
+use serde::Serialize;
+use std::time::Duration;
+
+/// K1: delay before a node tries again to install a VIP whose addresses its kernel refused.
+const INSTALL_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// K1: after a node's kernel refused a VIP, another owner returns the VIP to this node after this delay at the earliest.
+/// Each further refusal in a row doubles the delay, because every switchover cuts the clients' connections.
+const RETURN_DELAY: Duration = Duration::from_secs(60);
+const MAX_RETURN_DELAY: Duration = Duration::from_secs(3600);
+
+/// The addresses of a VIP or a virtual router on this host.
+#[derive(Clone, Serialize)]
+pub(crate) struct Local {
+    #[serde(skip)] // only for the log
+    name: String,
+    pub addresses: VipAddresses,
+    /// The last failure to serve them. `None`: there was none since the last success.
+    broken: Option<Broken>,
+}
+
+/// This node could not serve a VIP: its kernel refused the addresses, or other nodes could not reach the VIP here.
+#[derive(Clone, Serialize)]
+struct Broken {
+    #[serde(skip)] // no decision depends on it
+    reason: Ineligible,
+    /// Number of failures since the last success, including this one.
+    failures: u32,
+    /// When this node may try again, if the VIP has no owner.
+    retry_at: Instant,
+    /// When another owner may return the VIP to this node.
+    ready_at: Instant,
+}
+
+impl Local {
+    /// `refresh`: see [`VipAddresses::new`].
+    pub fn new(name: &str, refresh: Duration) -> Local {
+        Local { name: name.to_owned(), addresses: VipAddresses::new(refresh), broken: None }
+    }
+
+    pub fn reconfigure(&mut self, name: &str, refresh: Duration) {
+        name.clone_into(&mut self.name);
+        self.addresses.set_refresh(refresh);
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Takes the addresses away, for [`Local::put_addresses`] after a reload. `None`: they are not on this host.
+    pub fn take_addresses(&mut self) -> Option<VipAddresses> {
+        let absent = VipAddresses::new(self.addresses.refresh());
+        (!self.addresses.is_absent()).then(|| std::mem::replace(&mut self.addresses, absent))
+    }
+
+    pub fn put_addresses(&mut self, mut addresses: VipAddresses) {
+        addresses.set_refresh(self.addresses.refresh());
+        addresses.shorten(); // the new configuration may have a shorter lease
+        self.addresses = addresses;
+    }
+
+    /// Handles [`Input::Installed`](crate::Input::Installed). Returns true if the addresses have just been added.
+    /// `interval`: when they must be renewed.
+    pub fn installed(
+        &mut self,
+        result: Result<(), String>,
+        interval: Duration,
+        outbox: &mut Outbox,
+        now: Instant,
+    ) -> bool {
+        let is_new = self.addresses.installed(result.is_ok(), interval, now);
+        match result.map_err(Ineligible::Reported) {
+            Ok(()) => self.forget_failures(),
+            Err(reason) => {
+                if !self.addresses.is_held() {
+                    self.note_failure(reason.clone(), Duration::ZERO, now);
+                }
+                outbox.warn_once(VipNotice::Problem(reason).of(&self.name), now);
+            }
+        }
+        is_new
+    }
+
+    /// Handles [`Input::Removed`](crate::Input::Removed).
+    pub fn removed(&mut self, result: Result<(), String>, outbox: &mut Outbox, now: Instant) {
+        self.addresses.removed(result.is_ok(), now);
+        if let Err(reason) = result {
+            outbox.warn_once(VipNotice::Problem(Ineligible::Reported(reason)).of(&self.name), now);
+        }
+    }
+
+    /// Handles [`Input::AddressLost`](crate::Input::AddressLost): the address is added again.
+    pub fn lost(&mut self, outbox: &mut Outbox, now: Instant) {
+        if self.addresses.lost(now) {
+            outbox.warn_once(VipNotice::AddressLost.of(&self.name), now);
+        }
+    }
+
+    /// `min_return_delay`: another owner does not return the VIP to this node before this time has passed.
+    pub(super) fn note_failure(&mut self, reason: Ineligible, min_return_delay: Duration, now: Instant) {
+        let failures = self.broken.as_ref().map_or(0, |broken| broken.failures) + 1;
+        let doubled = RETURN_DELAY * 2u32.saturating_pow(failures.min(10) - 1);
+        let ready_at = now + doubled.min(MAX_RETURN_DELAY).max(min_return_delay);
+        self.broken = Some(Broken { reason, failures, retry_at: now + INSTALL_RETRY_INTERVAL, ready_at });
+    }
+
+    pub(super) fn forget_failures(&mut self) {
+        self.broken = None;
+    }
+
+    /// `None`: there was none since the last success.
+    pub(super) fn last_failure(&self) -> Option<Ineligible> {
+        self.broken.as_ref().map(|broken| broken.reason.clone())
+    }
+
+    /// Why the addresses cannot be installed yet after a failure. `None`: this node may try.
+    pub fn recent_failure(&self, now: Instant) -> Option<Ineligible> {
+        self.broken.as_ref().filter(|broken| now < broken.retry_at).map(|broken| broken.reason.clone())
+    }
+
+    /// Why this host cannot serve the addresses now, although its checks may pass. `None`: it can.
+    pub fn fault(&self, now: Instant) -> Option<Ineligible> {
+        self.recent_failure(now).or(self.addresses.is_stuck().then_some(Ineligible::Stuck))
+    }
+
+    /// K1, K3: whether another owner may hand the VIP over to this node.
+    pub(super) fn accepts_handover(&self, now: Instant) -> bool {
+        !self.addresses.is_stuck() && self.broken.as_ref().is_none_or(|broken| now >= broken.ready_at)
+    }
+
+    /// The times at which the last failure loses its effects.
+    pub(super) fn recovery_times(&self) -> impl Iterator<Item = Instant> {
+        self.broken.iter().flat_map(|broken| [broken.retry_at, broken.ready_at])
+    }
+}
+
+/// The VIP's interface.
+#[derive(Clone)]
+pub(super) struct Interface {
+    /// Its hardware address, or why it cannot be used.
+    state: Result<MacAddr, Ineligible>,
+    /// The daemon has reported the state since the start, or since the VIP was moved by a reload.
+    is_reported: bool,
+}
+
+impl Default for Interface {
+    fn default() -> Interface {
+        Interface { state: Err(Ineligible::UnknownInterface), is_reported: false }
+    }
+}
+
+impl Vip {
+    /// The hardware address of the VIP's interface, or why it cannot be used.
+    pub fn interface(&self) -> Result<MacAddr, Ineligible> {
+        self.interface.state.clone()
+    }
+
+    /// Whether the daemon has reported that the interface cannot be used.
+    pub fn has_interface_failed(&self) -> bool {
+        self.interface.is_reported && self.interface.state.is_err()
+    }
+
+    /// Why the VIP's interface cannot be used. `None`: it can, or the previous incarnation could.
+    pub(super) fn interface_fault(&self, view: &View) -> Option<Ineligible> {
+        if self.resumed && !self.interface.is_reported && view.node.is_resuming(view.now) {
+            return None;
+        }
+        self.interface().err()
+    }
+
+    /// Notes the state of the interface, and logs it if it has changed.
+    pub fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, view: &View, outbox: &mut Outbox) {
+        let before = std::mem::replace(&mut self.interface, Interface { state, is_reported: true });
+        if before.state == self.interface.state {
+            return;
+        }
+        let notice = self.interface().map_or_else(VipNotice::Problem, |_| VipNotice::InterfaceUsable);
+        if self.interface.state.is_ok() {
+            self.local.addresses.announce_again(view.now);
+        }
+        self.local.forget_failures();
+        if view.node.config.record.role == Role::Member {
+            outbox.info(notice.of(self.name()), view.now);
+        }
+    }
+
+    /// Called after the interface was reported as unusable because a reload moves the VIP. That does not count as a
+    /// failure of this node.
+    pub fn displace(&mut self) {
+        self.interface.is_reported = false;
+        self.resumed = false;
+    }
+
+    /// Handles [`Input::Installed`](crate::Input::Installed).
+    pub fn installed(&mut self, result: Result<(), String>, view: &View, outbox: &mut Outbox) {
+        let interval = self.with_router_interval(view.renewal_interval() + self.slack(view));
+        if self.local.installed(result, interval, outbox, view.now) && self.is_owned_here() {
+            self.begin_serving(view, outbox);
+        }
+    }
+
+    /// Handles [`Input::Removed`](crate::Input::Removed).
+    pub fn removed(&mut self, result: Result<(), String>, outbox: &mut Outbox, now: Instant) {
+        if result.is_err() {
+            self.leftovers.cancel();
+        }
+        self.local.removed(result, outbox, now);
+    }
+}

@@ -1,0 +1,205 @@
+//! One VIP: what this node knows about it, and what it does about it.
+//!
+//! Only this folder sees a VIP's fields, and each file owns the state of its topic. A VIP reads the rest of the engine
+//! through a [`View`], and acts through an [`Outbox`](crate::outbox::Outbox). `step` has the order of the work.
+
+pub mod address_probe;
+mod balancing;
+pub mod candidacy;
+mod cloud;
+pub mod cloud_calls;
+mod conflicts;
+mod decider;
+mod eligibility;
+mod finishing;
+mod fitness;
+mod guard;
+mod list;
+mod local;
+mod notify;
+mod ownership;
+pub(crate) mod pin;
+pub mod reachability;
+mod router;
+mod shared;
+mod status;
+mod step;
+mod two_node;
+
+pub(crate) use list::Vips;
+pub(crate) use local::Local;
+pub(crate) use notify::LastNotified;
+pub(crate) use router::RouterLink;
+pub use two_node::SELF_LEASE;
+
+use crate::interface::VipConfig;
+use crate::reason::Ineligible;
+use crate::time::Instant;
+use crate::view::View;
+use candidacy::{Candidacy, Phase};
+use haclusterd_proto::cluster::Bid;
+use haclusterd_proto::{NodeId, Term, VipId};
+use serde::Serialize;
+use std::time::Duration;
+
+/// What this node knows about one VIP, and where its own candidacy stands.
+#[derive(Clone, Serialize)]
+pub(crate) struct Vip {
+    config: VipConfig,
+    /// Its position among the VIPs, ordered by ID as bids and verdicts are.
+    #[serde(skip)] // follows from the other VIPs
+    position: usize,
+    candidacy: Candidacy,
+    /// Until when this node may serve the VIP.
+    until: Option<Instant>,
+    /// This incarnation has resumed the VIP from the previous one.
+    resumed: bool,
+    /// Since when the VIP has no owner, as far as this node knows.
+    free_since: Option<Instant>,
+    /// While this node owns the VIP: the candidate that ranks before it, and since when.
+    better_candidate: Option<(NodeId, Instant)>,
+    /// The bid as of the last step. `None`: there was no step yet.
+    #[serde(skip)] // follows from the other fields
+    bid: Option<Bid>,
+
+    local: Local,
+    #[serde(skip)] // the model's interfaces never change
+    interface: local::Interface,
+    ownership: ownership::Ownership,
+    conflicts: conflicts::Conflicts,
+    second_owner: two_node::SecondOwner,
+    /// `None`: the VIP has no virtual router.
+    router: Option<RouterLink>,
+    #[serde(skip)] // no host of the model connects to the VIP
+    observations: reachability::Observations,
+    leftovers: finishing::Leftovers,
+    balancing: balancing::Balancing,
+    #[serde(skip)] // the model has no cloud
+    cloud: cloud::CloudState,
+    pub pin: pin::Pin,
+    #[serde(skip)] // no decision depends on it
+    last_notified: LastNotified,
+}
+
+impl Vip {
+    /// `first_term`: the lowest term of this incarnation.
+    fn new(config: VipConfig, first_term: Term, now: Instant) -> Vip {
+        Vip {
+            position: 0,
+            candidacy: Candidacy::new(now),
+            until: None,
+            resumed: false,
+            free_since: None,
+            better_candidate: None,
+            bid: None,
+            local: Local::new(&config.name, config.announce_refresh),
+            interface: Default::default(),
+            ownership: ownership::Ownership::new(first_term, now),
+            conflicts: Default::default(),
+            second_owner: Default::default(),
+            router: None,
+            observations: Default::default(),
+            leftovers: Default::default(),
+            balancing: Default::default(),
+            cloud: Default::default(),
+            pin: Default::default(),
+            last_notified: LastNotified::default(),
+            config,
+        }
+    }
+
+    /// Applies a new configuration with the same addresses.
+    fn reconfigure(&mut self, config: VipConfig, now: Instant) {
+        if self.config.cloud == config.cloud {
+            self.cloud.restart(now);
+        } else {
+            self.cloud = Default::default();
+            self.resumed = false;
+        }
+        self.local.reconfigure(&config.name, config.announce_refresh);
+        self.local.forget_failures();
+        self.config = config;
+    }
+
+    /// R1: continues the previous incarnation's ownership until then.
+    pub fn resume(&mut self, term: Term, until: Instant, now: Instant) {
+        self.candidacy = Candidacy::resumed(term, now);
+        self.ownership.resume(term);
+        self.until = Some(until);
+        self.resumed = true;
+    }
+
+    /// Lets this node try again at once what has failed before.
+    pub fn forget_failures(&mut self, now: Instant) {
+        self.local.forget_failures();
+        self.observations.forgive();
+        self.cloud.restart(now);
+    }
+
+    pub fn id(&self) -> VipId {
+        self.config.id
+    }
+
+    pub fn name(&self) -> &str {
+        &self.config.name
+    }
+
+    /// The VIP's addresses on this host.
+    pub fn local(&self) -> &Local {
+        &self.local
+    }
+
+    pub fn local_mut(&mut self) -> &mut Local {
+        &mut self.local
+    }
+
+    /// See [`Candidacy::held_term`].
+    pub fn held_term(&self) -> Option<Term> {
+        self.candidacy.held_term()
+    }
+
+    /// Whether this node owns the VIP and does not hand it over.
+    pub fn is_owned_here(&self) -> bool {
+        matches!(self.candidacy.phase(), Phase::Owner { .. })
+    }
+
+    /// Whether this node neither owns nor requests the VIP, and its addresses are not on this host.
+    pub fn is_released(&self) -> bool {
+        !self.candidacy.needs_lease() && self.local.addresses.is_absent()
+    }
+
+    /// Whether the VIP's timers depend on how long a request may take.
+    fn is_contended(&self) -> bool {
+        self.held_term().is_none() && (self.free_since.is_some() || self.candidacy.needs_lease())
+    }
+
+    /// Whether this node must send its adverts at the usual pace for this VIP. `line`: so many candidates are next in
+    /// line.
+    pub fn needs_attention(&self, line: usize, view: &View) -> bool {
+        self.config.balanced
+            || self.is_finishing()
+            || self.ranking(false, view).iter().take(line).any(|node| *node == view.me())
+    }
+
+    /// What is wrong with this node's checks, or with the VIP on this host. `None`: nothing.
+    pub fn problem(&self, view: &View) -> Option<Ineligible> {
+        view.node
+            .health
+            .problem(self.tracks())
+            .or_else(|| self.interface().err())
+            .or_else(|| self.local.last_failure())
+    }
+
+    /// The bid for this VIP in a list that is ordered by ID.
+    pub fn bid_in<'a>(&self, bids: &'a [Bid]) -> Option<&'a Bid> {
+        // Usually, all nodes have the same VIPs.
+        let usual = bids.get(self.position).filter(|bid| bid.vip == self.id());
+        usual.or_else(|| bids.get(bids.binary_search_by_key(&self.id(), |bid| bid.vip).ok()?))
+    }
+
+    /// Returns a duration between half of `longest` and `longest`, which depends on the VIP. So periodic work for many
+    /// VIPs is not due for all of them at once.
+    fn spread(&self, longest: Duration) -> Duration {
+        longest / 2 + longest / 128 * u32::try_from(self.id().0 % 64).unwrap_or(0)
+    }
+}

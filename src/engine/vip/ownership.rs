@@ -1,0 +1,175 @@
+//! Which node owns the VIP, since when, under which term, and why.
+
+use super::Vip;
+use crate::election::owner::Owner;
+use crate::election::peers::Peer;
+use crate::election::terms;
+use crate::event::VipNotice;
+use crate::outbox::Outbox;
+use crate::time::Instant;
+use crate::view::View;
+use haclusterd_proto::{NodeId, Term};
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// The owners of a VIP, as of its last step.
+#[derive(Clone, Serialize)]
+pub(super) struct Ownership {
+    /// The highest term under which this node has owned the VIP. At first, the term at which this incarnation begins
+    /// to count.
+    own_term: Term,
+    /// This node owns the VIP, and another member's adverts say that it owns the VIP too.
+    contested: bool,
+    /// The owner with its term. `None`: there is none.
+    owner: Option<(NodeId, Term)>,
+    /// Since when that is so.
+    since: Instant,
+    /// This incarnation has known an owner.
+    had_owner: bool,
+    /// The other nodes that have owned the VIP, and when each one was last known to own it.
+    earlier_owners: BTreeMap<NodeId, Instant>,
+    /// The last takeover, with the reason that its owner gave. The candidates and their priorities may have changed
+    /// since.
+    takeover: Option<((NodeId, Term), String)>,
+}
+
+impl Ownership {
+    pub fn new(first_term: Term, now: Instant) -> Ownership {
+        Ownership {
+            own_term: first_term,
+            contested: false,
+            owner: None,
+            since: now,
+            had_owner: false,
+            earlier_owners: BTreeMap::new(),
+            takeover: None,
+        }
+    }
+
+    pub fn resume(&mut self, term: Term) {
+        self.own_term = term;
+    }
+
+    /// Notes that this node has taken the VIP over.
+    pub fn took_over(&mut self, term: Term) {
+        self.own_term = self.own_term.max(term);
+    }
+
+    pub fn node(&self) -> Option<NodeId> {
+        self.owner.map(|(node, _)| node)
+    }
+
+    /// The owner and its term, if that is another node.
+    pub fn peer(&self, view: &View) -> Option<(NodeId, Term)> {
+        self.owner.filter(|(node, _)| *node != view.me())
+    }
+
+    pub fn term(&self) -> Option<Term> {
+        self.owner.map(|(_, term)| term)
+    }
+
+    /// Since when the VIP has this owner, or none.
+    pub fn since(&self) -> Instant {
+        self.since
+    }
+
+    pub fn is_contested(&self) -> bool {
+        self.contested
+    }
+
+    /// The other nodes that have owned the VIP, and when each one was last known to own it.
+    pub fn earlier_owners(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        self.earlier_owners.iter().map(|(node, end)| (*node, *end))
+    }
+
+    /// Why the present owner has taken the VIP over. `None`: its message has not arrived.
+    pub fn takeover_reason(&self) -> Option<&str> {
+        self.takeover.as_ref().filter(|(owner, _)| Some(*owner) == self.owner).map(|(_, why)| why.as_str())
+    }
+}
+
+impl Vip {
+    /// The node that owns the VIP now, as far as this node knows.
+    pub fn owner(&self, view: &View) -> Owner {
+        match (self.owner_and_term(view), self.until) {
+            (Some((node, term)), Some(until)) if node == view.me() => Owner::Us { term, until },
+            (Some((node, _)), _) => Owner::Peer(node),
+            (None, _) => Owner::Nobody,
+        }
+    }
+
+    /// If several other nodes say that they own the VIP, the one with the highest term counts.
+    pub fn owner_and_term(&self, view: &View) -> Option<(NodeId, Term)> {
+        if let (Some(term), Some(_)) = (self.held_term(), self.until) {
+            return Some((view.me(), term));
+        }
+        self.claims(view).max_by_key(|(node, term)| (*term, *node))
+    }
+
+    /// The other nodes whose adverts say that they own the VIP, with their terms.
+    pub(super) fn claims(&self, view: &View) -> impl Iterator<Item = (NodeId, Term)> {
+        view.election.peers.iter().filter_map(|(node, peer)| Some((node, self.claimed_term(peer, view)?)))
+    }
+
+    /// The term under which the peer owns the VIP, according to its adverts. `None`: it does not own the VIP, or is not
+    /// alive.
+    pub(super) fn claimed_term(&self, peer: &Peer, view: &View) -> Option<Term> {
+        let term = self.bid_of(peer, view)?.holds?;
+        peer.is_present(&view.election.timers, view.now).then_some(term)
+    }
+
+    pub(super) fn has_had_owner(&self) -> bool {
+        self.ownership.had_owner
+    }
+
+    /// The highest term of the VIP that this node knows, from adverts, answers and its own ownership.
+    pub(super) fn highest_term(&self, view: &View) -> Term {
+        let (own, lease) = (self.ownership.own_term, &view.election.lease);
+        let bids = view.election.peers.iter().filter_map(|(_, peer)| self.bid_in(peer.bids()));
+        let advertised = bids.flat_map(|bid| [Some(bid.term), bid.holds]).flatten();
+        let reported = advertised.chain(lease.terms(self.id()));
+        let highest = reported.map(|term| terms::believed(term, own)).fold(own, Term::max);
+        if highest <= terms::LAST_PLAIN_TERM {
+            return highest;
+        }
+        highest.max(lease.term_of_majority(self.id(), view.now))
+    }
+
+    /// Notes why a node has taken the VIP over.
+    pub fn note_takeover(&mut self, node: NodeId, term: Term, why: String) {
+        self.ownership.takeover = Some(((node, term), why));
+    }
+
+    /// Notes and logs a change of the owner. Returns true if there was one. An owner that lost the VIP and took it over
+    /// again has another term.
+    pub(super) fn refresh_owner(&mut self, view: &View, outbox: &mut Outbox) -> bool {
+        let owner = self.owner_and_term(view);
+        if let Some((node, _)) = self.ownership.peer(view) {
+            self.ownership.earlier_owners.insert(node, view.now);
+        }
+        if std::mem::replace(&mut self.ownership.owner, owner) == owner {
+            return false;
+        }
+        self.ownership.since = view.now;
+        outbox.due.state_changed();
+        let Some((node, _)) = owner else { return true };
+        self.ownership.had_owner = true;
+        self.forget_observations(view.now);
+        if node != view.me() {
+            outbox.info(VipNotice::OwnedBy(view.name_of(node)).of(self.name()), view.now);
+        }
+        self.last_notified.note_owner(view.name_of(node));
+        true
+    }
+
+    /// Notes whether another member owns the VIP too. When that ends, this node announces the VIP again, because clients
+    /// may still send to the other one.
+    pub(super) fn note_contest(&mut self, view: &View, outbox: &mut Outbox) {
+        let contested = self.is_owned_here() && self.claims(view).next().is_some();
+        if std::mem::replace(&mut self.ownership.contested, contested) && self.is_owned_here() && !contested {
+            self.local.addresses.announce_again(view.now);
+            self.cloud.check_by(view.now);
+            outbox.info(VipNotice::Uncontested.of(self.name()), view.now);
+        }
+    }
+}

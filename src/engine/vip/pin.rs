@@ -1,0 +1,137 @@
+//! An operator's move of the VIP.
+//!
+//! The node to which the VIP is moved stores the move, and its adverts tell all others. A move only makes that node the
+//! first candidate, so a lost message can delay a switchover but never cause a second owner.
+
+use super::Vip;
+use crate::election::peers::Peer;
+use crate::event::VipNotice;
+use crate::interface::StoredMove;
+use crate::outbox::Outbox;
+use crate::time::Instant;
+use crate::view::View;
+use haclusterd_proto::cluster::{Bid, Message, Move};
+use haclusterd_proto::{NodeId, VipId};
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// For this time after the command, a VIP also moves to a node that is no healthier than its owner.
+const FRESH: Duration = Duration::from_secs(10);
+
+/// What operators have done with the VIP.
+#[derive(Clone, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Pin {
+    /// An operator has moved the VIP to this node.
+    is_here: bool,
+    /// When that move ends. `None`: with another move.
+    until: Option<Instant>,
+    /// The node that the last command has named. `None`: it has ended a move, or there was no command.
+    target: Option<NodeId>,
+    /// The members that may have missed that command, and so may still store an earlier move to themselves.
+    unaware: BTreeSet<NodeId>,
+    /// Until when that command is fresh. `None`: this incarnation has had none.
+    fresh_until: Option<Instant>,
+}
+
+impl Pin {
+    /// Continues what an earlier incarnation of the node `me` has stored.
+    pub fn resume(stored: &StoredMove, me: NodeId, now: Instant) -> Pin {
+        Pin {
+            is_here: stored.to == Some(me),
+            until: stored.rest.map(|rest| now + rest),
+            target: stored.to,
+            unaware: stored.unaware.iter().copied().collect(),
+            fresh_until: None,
+        }
+    }
+
+    /// Whether the next incarnation must know of it.
+    pub fn must_be_stored(&self, now: Instant) -> bool {
+        self.is_here(now) || !self.unaware.is_empty()
+    }
+
+    pub fn stored(&self, vip: VipId, now: Instant) -> StoredMove {
+        let (rest, unaware) =
+            (self.until.map(|until| until.since(now)), self.unaware.iter().copied().collect());
+        StoredMove { vip, to: self.target, rest, unaware }
+    }
+
+    /// Whether a move to this node is in force.
+    pub fn is_here(&self, now: Instant) -> bool {
+        self.is_here && self.until.is_none_or(|until| now < until)
+    }
+
+    /// Whether an operator has just given a command.
+    pub fn is_fresh(&self, now: Instant) -> bool {
+        self.fresh_until.is_some_and(|until| now < until)
+    }
+
+    /// Whether the node's bid shows a move to it that is still in force.
+    pub fn is_at(&self, node: NodeId, bid: &Bid) -> bool {
+        bid.pinned && !self.unaware.contains(&node)
+    }
+
+    /// When the command stops being fresh, or a move to this node ends by itself.
+    pub fn deadline(&self, now: Instant) -> Option<Instant> {
+        self.until.into_iter().chain(self.fresh_until).filter(|at| now < *at).min()
+    }
+}
+
+impl Vip {
+    /// The node to which an operator moved the VIP. `None`: there is no move in force.
+    pub(super) fn moved_to(&self, view: &View) -> Option<NodeId> {
+        if self.pin.is_here(view.now) {
+            return Some(view.me());
+        }
+        let is_pinned = |(node, peer): &(NodeId, &Peer)| {
+            self.bid_in(peer.bids()).is_some_and(|bid| self.pin.is_at(*node, bid))
+        };
+        view.election.peers.iter().find(is_pinned).map(|(node, _)| node)
+    }
+
+    /// Begins or ends a move. `sender`: the node on which the operator gave the command. If that is this node, its
+    /// daemon logs the command.
+    pub fn apply_move(&mut self, command: &Move, sender: NodeId, view: &View, outbox: &mut Outbox) {
+        // The sender repeats the message until the VIP has moved.
+        if sender != view.me() && self.moved_to(view) != command.to {
+            let sender = view.name_of(sender);
+            let notice = match command.to {
+                Some(to) => VipNotice::Moved { to: view.name_of(to), sender },
+                None => VipNotice::MoveEnded(sender),
+            };
+            outbox.info(notice.of(self.name()), view.now);
+        }
+        let is_here = command.to == Some(view.me());
+        let rest = command.for_s.map(|seconds| Duration::from_secs(seconds.into()));
+        self.pin.is_here = is_here;
+        self.pin.until = rest.filter(|_| is_here).map(|rest| view.now + rest);
+        self.pin.target = command.to;
+        self.pin.fresh_until = Some(view.now + FRESH);
+        // The sender makes up for lost messages. All nodes tell those that are away, in case the sender restarts.
+        let may_miss =
+            |node: &NodeId| sender == view.me() || view.election.present_peer(*node, view.now).is_none();
+        let members = view.election.names.keys().copied().chain(view.election.listeners());
+        self.pin.unaware =
+            members.filter(|node| *node != view.me() && Some(*node) != command.to).filter(may_miss).collect();
+        outbox.due.members_must_know();
+    }
+
+    /// Repeats the last command to members that still advertise an earlier move.
+    pub(super) fn repeat_move(&mut self, view: &View, outbox: &mut Outbox) {
+        let mut unaware = std::mem::take(&mut self.pin.unaware);
+        let before = unaware.len();
+        unaware.retain(|node| {
+            let Some(peer) = view.election.present_peer(*node, view.now) else { return true };
+            let is_pinned = self.bid_in(peer.bids()).is_some_and(|bid| bid.pinned);
+            if is_pinned {
+                outbox.send(*node, Message::Move(Move { vip: self.id(), to: self.pin.target, for_s: None }));
+            }
+            is_pinned
+        });
+        if unaware.len() != before {
+            outbox.due.state_changed();
+        }
+        self.pin.unaware = unaware;
+    }
+}

@@ -1,0 +1,46 @@
+//! A VIP that also has a virtual router, while a site moves from VRRP to the cluster.
+//!
+//! Its addresses follow the virtual router, and only the master is a candidate. Once the VIP has an owner in the
+//! cluster, no virtual router takes it from that owner, even if the owner no longer sends VRRP adverts. The master may
+//! be a keepalived, so such a VIP has no conflicts and no observers, and the fence does not guard it.
+
+use super::Vip;
+use crate::election::owner::Owner;
+use crate::reason::Ineligible;
+use crate::view::View;
+use serde::Serialize;
+use std::time::Duration;
+
+/// What a VIP knows of its virtual router.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+pub(crate) struct RouterLink {
+    pub is_master: bool,
+    /// Interval between two of its adverts.
+    pub interval: Duration,
+}
+
+impl Vip {
+    /// Returns true if the router's state has changed.
+    pub fn set_router(&mut self, link: Option<RouterLink>) -> bool {
+        std::mem::replace(&mut self.router, link) != link
+    }
+
+    pub(super) fn has_router(&self) -> bool {
+        self.router.is_some()
+    }
+
+    /// `None`: the VIP has no virtual router, or that is the master.
+    pub(super) fn router_exclusion(&self) -> Option<Ineligible> {
+        self.router.is_some_and(|router| !router.is_master).then_some(Ineligible::NotMaster)
+    }
+
+    /// Whether this node's virtual router must not be the master.
+    pub fn keeps_router_back(&self, view: &View) -> bool {
+        matches!(self.owner(view), Owner::Peer(_))
+    }
+
+    /// The interval at which the addresses are renewed. Only an advert of the virtual router extends their end.
+    pub(super) fn with_router_interval(&self, interval: Duration) -> Duration {
+        self.router.map_or(interval, |router| interval.max(router.interval))
+    }
+}

@@ -1,0 +1,241 @@
+//! What operators are shown about a VIP: its state, the reason for its owner, and its warnings.
+
+use super::Vip;
+use crate::event::VipNotice;
+use crate::reason::{Ineligible, OwnerReason, number};
+use crate::time::ms;
+use crate::view::View;
+use haclusterd_proto::cloud::CloudStatus;
+use haclusterd_proto::control::{self, Degree, Health, Mode, VipPriority, VipState};
+use haclusterd_proto::{NodeId, Role};
+use std::cmp::Ordering;
+use std::time::Duration;
+
+/// A VIP without an owner counts as moving for this long after it has become free.
+const MOVING_TIME: Duration = Duration::from_secs(1);
+
+impl Vip {
+    /// Addresses, interface and neighbors are empty: the daemon fills them in.
+    pub fn status(&self, view: &View) -> control::Vip {
+        let now = view.now;
+        let (owner, term) = self.owner_and_term(view).unzip();
+        let is_mine = owner == Some(view.me());
+        let peers = view.election.peers.iter();
+        let holders =
+            peers.filter(|(_, peer)| peer.holds(self.id(), &view.election.timers, now).is_some()).count();
+        let cloud = self.cloud_status(owner, view);
+        let state = match owner {
+            _ if self.lasting_conflict(view).is_some() || holders + usize::from(is_mine) > 1 => {
+                VipState::Conflict
+            }
+            None if self.free_since.is_some_and(|at| now.since(at) < MOVING_TIME) => VipState::Moving,
+            None => VipState::Unowned,
+            Some(_) if is_mine && !self.local.addresses.is_held() => VipState::Moving,
+            Some(_) if self.unreachable(view).is_some() => VipState::Unreachable,
+            Some(_) => match &cloud {
+                Some(CloudStatus { routes_to_owner: false, error: Some(_), .. }) => VipState::Unreachable,
+                Some(CloudStatus { routes_to_owner: false, .. }) => VipState::Moving,
+                _ => VipState::Active,
+            },
+        };
+        // A node whose service is down would only take over a VIP without an owner.
+        let is_next = |node: &NodeId| Some(*node) != owner && self.failure(*node, view) != Some(Degree::Down);
+        control::Vip {
+            name: self.config.name.clone(),
+            id: self.id().to_string(),
+            addresses: Vec::new(),
+            interface: String::new(),
+            owner: owner.map(|node| view.name_of(node)),
+            owned_here: is_mine,
+            state,
+            term: term.unwrap_or_else(|| self.highest_term(view)).0,
+            owner_age_ms: owner.map(|_| ms(now.since(self.ownership.since()))),
+            lease_remaining_ms: if is_mine { self.until.map(|until| ms(until.since(now))) } else { None },
+            neighbors_asked: None,
+            neighbors_acked: None,
+            neighbors_silent: Vec::new(),
+            finishing: self.finishing_nodes(view),
+            cloud,
+            moved_to: self.moved_to(view).map(|node| view.name_of(node)),
+            next_owner: self.ranking(true, view).into_iter().find(is_next).map(|node| view.name_of(node)),
+            reason: self.owner_reason(view).to_string(),
+            checks: self
+                .config
+                .checks
+                .as_ref()
+                .map(|all| all.iter().map(|track| track.check.clone()).collect()),
+            role: self.config.role.clone(),
+            prefer: self.config.prefer.clone(),
+            only: self.config.only.clone(),
+            owner_failure: owner
+                .map(|node| self.standing(node, view))
+                .filter(|standing| standing.is_last_resort)
+                .and_then(|standing| standing.failure),
+            priorities: self.own_priorities(view),
+        }
+    }
+
+    /// The nodes whose priority for this VIP differs from the one in their member records.
+    fn own_priorities(&self, view: &View) -> Vec<VipPriority> {
+        let health = &view.node.health;
+        let general = health.priority(view.node.config.base(), None, view.node.trust(view.now));
+        let me = (view.me(), self.advertised_priority(view), general.map(|priority| priority.0));
+        let peers = view.election.active_peers(view.now);
+        let peers = peers.filter_map(|(node, peer)| {
+            Some((node, self.bid_of(peer, view)?.priority, peer.record()?.priority))
+        });
+        let mut priorities = Vec::new();
+        for (node, advertised, general) in peers.chain([me]) {
+            let is_last_resort = self.standing(node, view).is_last_resort;
+            let priority = if is_last_resort { None } else { advertised.map(|priority| priority.0) };
+            let only = &self.config.only;
+            let is_allowed = only.is_empty() || only.iter().any(|name| view.election.has_name(node, name));
+            if priority != general && is_allowed && !view.election.is_witness(node) {
+                priorities.push(VipPriority { node: view.name_of(node), priority });
+            }
+        }
+        priorities.sort_by(|a, b| a.node.cmp(&b.node));
+        priorities
+    }
+
+    pub fn warnings(&self, view: &View) -> Vec<String> {
+        let text = |problem| VipNotice::Problem(problem).of(self.name()).to_string();
+        let mut warnings: Vec<String> =
+            self.lasting_conflict(view).into_iter().chain(self.unmanaged()).map(text).collect();
+        warnings.extend(self.cloud_warnings(view));
+        // A name in `prefer` may wait for its node. With `only`, the VIP could never get an owner.
+        let (only, names) = (&self.config.only, &view.election.names);
+        if !only.is_empty() && !names.is_empty() && !names.values().any(|name| only.contains(name)) {
+            let (name, only) = (self.name(), only.join(", "));
+            warnings.push(format!(
+                "{name}: only {only} may own it, but there is no such member; see `haclusterd vip set --help`"
+            ));
+        }
+        if view.node.config.record.role == Role::Member {
+            warnings.extend(self.interface().err().map(text));
+        }
+        warnings.extend(
+            self.local.last_failure().map(|why| text(why) + "; once repaired, run `haclusterd reload`"),
+        );
+        warnings
+    }
+
+    /// Why this node could not own the VIP now. `None`: no cause is known.
+    pub fn obstacle(&self, view: &View) -> Option<Ineligible> {
+        self.exclusion(view).or_else(|| self.local.fault(view.now)).or_else(|| self.problem(view))
+    }
+
+    /// Why the owner has the VIP, or why it has none.
+    pub(super) fn owner_reason(&self, view: &View) -> OwnerReason {
+        if let Some(problem) = self.lasting_conflict(view).or_else(|| self.unreachable(view)) {
+            return OwnerReason::Problem(problem);
+        }
+        let ranking = self.ranking(true, view);
+        let Some((owner, _)) = self.owner_and_term(view) else {
+            return self.no_owner_reason(ranking.is_empty(), view);
+        };
+        let priority_of = |node: NodeId| {
+            let priority = match view.election.peers.get(node) {
+                Some(peer) => peer.bid(self.id())?.priority,
+                None => self.advertised_priority(view),
+            };
+            priority.map(|priority| priority.0)
+        };
+        let is_any_healthy = ranking.iter().any(|node| self.failure(*node, view).is_none());
+        let (Some(priority), true) = (priority_of(owner), is_any_healthy) else {
+            return OwnerReason::StaysUnhealthy;
+        };
+        if self.moved_to(view) == Some(owner) {
+            return OwnerReason::StaysMoved { owner: view.name_of(owner), vip: self.config.name.clone() };
+        }
+        // The preferences may have changed since the takeover.
+        let is_first_choice = !self.config.prefer.is_empty() && self.preference(owner, view) == 0;
+        if let Some(why) = self.ownership.takeover_reason().filter(|_| !is_first_choice) {
+            return OwnerReason::Received(why.to_owned());
+        }
+        let next = ranking.into_iter().find(|node| *node != owner);
+        if let Some(node) = next.filter(|node| self.standing(*node, view).is_held_down) {
+            return OwnerReason::RivalHeldDown(priority, view.name_of(node));
+        }
+        if let Some(reason) = self.placement_reason(owner, next, view) {
+            return reason;
+        }
+        match next.and_then(priority_of) {
+            None => OwnerReason::OnlyCandidate(priority),
+            Some(next) if next == priority => OwnerReason::StaysEqual(priority),
+            Some(next) if next > priority => OwnerReason::NotPreempted(priority, next),
+            Some(next) => OwnerReason::Higher(priority, next),
+        }
+    }
+
+    /// Why this node takes the VIP over now. Other nodes show this too.
+    pub(super) fn takeover_reason(&self, view: &View) -> OwnerReason {
+        let (mine, rivals) = (self.own_candidate(false, view), self.rivals(false, view));
+        let priority = number(mine.priority);
+        if mine.pinned {
+            return OwnerReason::Moved(view.name_of(view.me()));
+        }
+        let best = rivals.into_iter().min_by_key(|rival| rival.key(self.id(), self.config.preempt));
+        let placement = self.placement_reason(view.me(), best.map(|best| best.node), view);
+        let Some(best) = best else {
+            return placement.unwrap_or(OwnerReason::OnlyCandidate(priority));
+        };
+        let (name, other) = (view.name_of(best.node), number(best.priority));
+        if mine.unhealthy && mine.failure() < best.failure() {
+            OwnerReason::LeastUnhealthy(view.name_of(view.me()))
+        } else if best.unhealthy && mine.unhealthy {
+            OwnerReason::NoneHealthy
+        } else if best.unhealthy {
+            OwnerReason::RivalUnhealthy(priority, name)
+        } else if best.cloud_refuses && !mine.cloud_refuses {
+            OwnerReason::RivalRefused(priority, name)
+        } else if best.held_down && !mine.held_down {
+            OwnerReason::RivalHeldDown(priority, name)
+        } else if let (Some(reason), false) = (placement, mine.unhealthy) {
+            reason
+        } else if other > priority || mine.unhealthy {
+            OwnerReason::RivalNotReady(priority, name, other)
+        } else if other == priority {
+            OwnerReason::Equal(priority, name)
+        } else {
+            OwnerReason::Higher(priority, other)
+        }
+    }
+
+    /// What the role or the preferences say about `owner` and the `next` candidate. `None`: they do not decide.
+    fn placement_reason(&self, owner: NodeId, next: Option<NodeId>, view: &View) -> Option<OwnerReason> {
+        let Some(next) = next else {
+            return Some(OwnerReason::HasRole(view.name_of(owner), self.config.role.clone()?));
+        };
+        match self.preference(owner, view).cmp(&self.preference(next, view)) {
+            Ordering::Less => Some(OwnerReason::Preferred(view.name_of(owner), view.name_of(next))),
+            Ordering::Equal => None,
+            Ordering::Greater => Some(OwnerReason::PreferredNotReady(view.name_of(next))),
+        }
+    }
+
+    /// Why the VIP's configuration keeps another node from owning it. `None`: no such cause is known.
+    pub fn placement_obstacle(&self, node: NodeId, view: &View) -> Option<String> {
+        let (name, only) = (view.name_of(node), &self.config.only);
+        if !only.is_empty() && !only.contains(&name) {
+            return Some(Ineligible::NotListed(only.clone()).to_string());
+        }
+        let (role, record) = (self.config.role.as_ref()?, view.election.peers.get(node)?.record()?);
+        let check =
+            record.checks.iter().find(|check| check.name == *role && check.health == Health::Failed)?;
+        Some(format!("{name} lacks its role: {}", check.reason))
+    }
+
+    fn no_owner_reason(&self, no_candidate: bool, view: &View) -> OwnerReason {
+        if view.election.voters.mode() == Mode::Quorum && !view.election.lease.in_contact(view.now) {
+            return OwnerReason::NoContact;
+        }
+        if let Some(reason) = self.takeover_obstacle(view) {
+            return reason;
+        }
+        if !no_candidate {
+            return OwnerReason::AboutToMove;
+        }
+        OwnerReason::NoCandidate(self.exclusion(view).or_else(|| self.problem(view)))
+    }
+}

@@ -1,0 +1,224 @@
+//! One step of a VIP: updates what is known of it, passes the conditions to its candidacy, and makes its addresses
+//! follow.
+
+use super::address_probe::Need;
+use super::candidacy::{Conditions, Phase, Transition};
+use super::decider::Decider;
+use super::{Vip, reachability};
+use crate::addresses::{AddressAction, Target};
+use crate::event::{Notice, VipNotice};
+use crate::outbox::{Effect, Outbox};
+use crate::schedule::Next;
+use crate::time::Instant;
+use crate::view::View;
+use haclusterd_proto::control::Mode;
+use std::time::Duration;
+
+/// For each so many VIPs, an address lives one renewal interval longer and is renewed less often. So the kernel does
+/// not get more work.
+const VIPS_PER_RENEWAL: u32 = 32;
+/// Maximum time that an address may live longer for that reason. The fence guards the addresses for longer: 30 s.
+const MAX_SLACK: Duration = Duration::from_secs(10);
+/// Routine work waits at most this long for the next regular advert: a little more than the interval of the default
+/// profile.
+const MAX_ROUTINE_DELAY: Duration = Duration::from_millis(110);
+/// After a release, the better candidates get this long to take the VIP over.
+const PAUSE_AFTER_RELEASE: Duration = Duration::from_millis(100);
+
+impl Vip {
+    /// Does all that follows from the view and the time. Returns when the VIP is due again if nothing changes.
+    pub(super) fn step(&mut self, view: &View, outbox: &mut Outbox) -> Next {
+        // A transition changes the conditions. This ends, because each way back to a request has to wait.
+        let conditions = loop {
+            self.refresh(view, outbox);
+            self.balance(view, outbox);
+            let conditions = self.conditions(view);
+            let transition = self.candidacy.step(&conditions, view.now);
+            self.move_addresses(view, outbox);
+            match transition {
+                Some(transition) => self.apply(transition, view, outbox),
+                None if self.call_cloud(view, outbox) => {}
+                None => break conditions,
+            }
+        };
+        self.assert_rules(view);
+        self.repeat_move(view, outbox);
+        self.continue_finishing(view, outbox);
+        self.notify(view, outbox);
+        let bid = Some(self.make_bid(view));
+        if self.bid != bid {
+            self.bid = bid;
+            outbox.due.bids_changed();
+        }
+        self.next(&conditions, view)
+    }
+
+    /// No input can break these rules. If a bug does, the daemon ends, and the fence ends its VIPs.
+    fn assert_rules(&self, view: &View) {
+        if self.is_owned_here() {
+            assert!(self.until > Some(view.now), "H2: {} is owned without a lease", self.name());
+            assert!(!view.is_witness(), "V6: {} is owned by a witness", self.name());
+            assert!(
+                !view.election.voters.is_removed(view.me()),
+                "S6: {} is owned by a removed node",
+                self.name()
+            );
+        } else if !self.has_router() {
+            let addresses = &self.local.addresses;
+            assert!(
+                !addresses.is_held() && !addresses.is_adding(),
+                "H5: {} is served but not owned",
+                self.name()
+            );
+        }
+    }
+
+    /// Updates what this node knows of the VIP: its lease, since when it is free or a better candidate exists, which
+    /// node owns it, and whether clients reach it. Also probes the VIP if that is due.
+    fn refresh(&mut self, view: &View, outbox: &mut Outbox) {
+        let (decider, now) = (Decider::of(view), view.now);
+        self.until = decider.until(self, view);
+        self.refresh_second_owner(view);
+        self.free_since = decider.is_free(self, view).then(|| self.free_since.unwrap_or(now));
+        let better = if self.is_owned_here() { self.find_better_candidate(view) } else { None };
+        if better != self.better_candidate.map(|(node, _)| node) {
+            self.better_candidate = better.map(|node| (node, now));
+        }
+        // After `free_since`, because a free VIP may have to be probed at once.
+        self.probe(view, outbox);
+        if let Some(reason) = self.takeover_obstacle(view) {
+            outbox.warn_once(Notice::NoTakeover(reason), now);
+        }
+        self.note_contest(view, outbox);
+        if !self.refresh_owner(view, outbox) {
+            self.observe_reachability(view, outbox);
+        }
+    }
+
+    /// Makes the addresses follow the candidacy. Those of a VIP with a virtual router follow that router.
+    fn move_addresses(&mut self, view: &View, outbox: &mut Outbox) {
+        if self.has_router() {
+            return;
+        }
+        let until = self.until.filter(|until| view.now < *until);
+        // Requests that are finished need no moment to end before the VIP is released.
+        let resets = self.config.finish.is_zero() || !view.node.config.fenced;
+        let target = match (self.candidacy.phase(), until) {
+            (Phase::Owner { .. }, Some(until)) => Target::Held(until),
+            (Phase::Releasing { quiesce: true, .. }, Some(_)) if resets => Target::Quiesce,
+            _ => Target::Gone,
+        };
+        let slack = self.slack(view);
+        let mut actions = self.local.addresses.follow(target, view.renewal_interval() + slack, view.now);
+        if let Some(until) = until
+            && actions.contains(&AddressAction::Remove)
+            && self.begin_finishing(view, outbox)
+        {
+            actions =
+                vec![AddressAction::Finish { until: until.min(view.now + view.election.timers.holder()) }];
+        }
+        outbox.change_addresses(self.id(), self.held_term().unwrap_or_default(), slack, actions);
+    }
+
+    /// How much longer than necessary the addresses live. See [`VIPS_PER_RENEWAL`]. Without a fence this is zero: then
+    /// only the address's lifetime ends the VIP.
+    pub(super) fn slack(&self, view: &View) -> Duration {
+        if !view.node.config.fenced {
+            return Duration::ZERO;
+        }
+        self.spread((view.renewal_interval() * (view.vip_factor() / VIPS_PER_RENEWAL)).min(MAX_SLACK))
+    }
+
+    /// Advertises the transition, logs it, and updates the VIP.
+    fn apply(&mut self, transition: Transition, view: &View, outbox: &mut Outbox) {
+        let now = view.now;
+        match transition {
+            // If all members received each request, many candidates would cause many adverts.
+            Transition::Requests | Transition::GivesUp => return outbox.due.voters_must_know(now),
+            Transition::TakesOver(term) => {
+                outbox.effects.push(Effect::TookOver);
+                self.ownership.took_over(term);
+                self.forget_observations(now);
+                self.await_connections(view, outbox);
+                let why = self.takeover_reason(view);
+                self.reset_second_owner(view);
+                self.note_takeover(view.me(), term, why.to_string());
+                outbox.note_takeover(self.id(), term, &why);
+                outbox.info(VipNotice::TakenOver(term, why).of(self.name()), now);
+            }
+            Transition::Releases { why, lapsed: false } => {
+                if let Some(reason) = self.unreachable_handover_reason(view) {
+                    self.local.note_failure(reason, reachability::HANDOVER_INTERVAL, now);
+                }
+                outbox.info(VipNotice::HandedOver(why).of(self.name()), now);
+            }
+            Transition::Releases { lapsed: true, .. } => {
+                outbox.effects.push(Effect::LeaseExpired);
+                outbox.warn(lease_expired(view).of(self.name()), now);
+            }
+            Transition::Released => {
+                self.free_since = None;
+                self.candidacy.postpone(now + PAUSE_AFTER_RELEASE);
+            }
+        }
+        outbox.due.members_must_know();
+    }
+
+    /// When the VIP is due although nothing changes. The end of its lease is left out: see [`Vip::lease_end`].
+    fn next(&self, conditions: &Conditions, view: &View) -> Next {
+        let (now, need) = (view.now, self.probe_need(view));
+        let addresses = (!self.has_router()).then_some(&self.local.addresses);
+        // When each kind of work is due, and whether it is urgent.
+        let work = [
+            (if self.is_owned_here() { None } else { self.candidacy.deadline(conditions) }, true),
+            (addresses.and_then(|addresses| addresses.next_step()), true),
+            (addresses.and_then(|addresses| addresses.next_renewal()), false),
+            (self.prober().next_probe(need), need == Need::Take),
+            (Some(self.observations.deadline()), self.observations.has_failed()),
+            (self.finishing_deadline(view), true),
+            (self.cloud_deadline(view), true),
+        ];
+        // Work that has become due during this step is routine work too, so that it is not forgotten.
+        let routine =
+            work.iter().filter_map(|(at, is_urgent)| at.filter(|at| !is_urgent || *at <= now)).min();
+        let urgent = work.iter().filter(|(_, is_urgent)| *is_urgent).map(|(at, _)| *at);
+        // The conditions change at these times. Those in the past have had their effect.
+        let changes = [
+            self.candidacy.postponed_until(),
+            self.prober().forgets(),
+            self.prober().silent_at().filter(|_| !self.is_owned_here()),
+            self.preemption_at(view),
+            self.pin.deadline(now),
+            self.second_owner.deadline(),
+            routine.map(|at| at.max(now) + MAX_ROUTINE_DELAY),
+        ];
+        let deadlines = urgent.chain(changes).flatten().chain(self.local.recovery_times());
+        Next { deadline: deadlines.filter(|at| *at > now).min(), routine }
+    }
+
+    /// When this node's lease ends. `None`: it does not own the VIP.
+    pub(super) fn lease_end(&self) -> Option<Instant> {
+        if self.is_owned_here() { self.until } else { None }
+    }
+
+    /// Lets this node, the owner, serve the VIP until then. Returns true if the fence must be extended for it.
+    pub(super) fn prolong(&mut self, until: Instant, view: &View) -> bool {
+        let lease_end = Decider::of(view).until(self, view);
+        assert!(Some(until) <= lease_end, "H3: the fence of {} would outlast its lease", self.name());
+        let is_fenced = !self.has_router() && self.local.addresses.prolong(until);
+        if is_fenced || self.has_router() {
+            self.until = Some(until);
+        }
+        is_fenced
+    }
+}
+
+fn lease_expired(view: &View) -> VipNotice {
+    let (voters, contacts) = (&view.election.voters, view.election.lease.contacts(view.now));
+    match voters.set() {
+        Some(set) if voters.mode() == Mode::Quorum && contacts < set.quorum() => {
+            VipNotice::MajorityLost { contacts, voters: set.voters.len(), needed: set.quorum() }
+        }
+        _ => VipNotice::LeaseExpired,
+    }
+}

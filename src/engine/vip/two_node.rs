@@ -1,0 +1,232 @@
+//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P4).
+//!
+//! Both can own a VIP while the network is split. Afterwards, the lower-ranked one stops. With `preempt = false`, the
+//! VIP must stay where clients have used it. So a *blind* owner stops instead (P4): one that took the VIP over without
+//! any advert of the other voter, for example while its switch port did not forward yet.
+
+use super::Vip;
+use super::decider::Decider;
+use crate::election::peers::Peer;
+use crate::election::rank;
+use crate::reason::{Handover, Ineligible, OwnerReason};
+use crate::time::{Instant, Timers};
+use crate::view::View;
+use haclusterd_proto::cluster::Bid;
+use haclusterd_proto::{NodeId, Priority, VipId};
+use serde::Serialize;
+use std::time::Duration;
+
+/// In two-node mode, the kernel removes an owner's addresses this long after the daemon last renewed them.
+pub const SELF_LEASE: Duration = Duration::from_secs(3);
+/// Interval at which the daemon renews them.
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The second candidate waits this long for a free VIP. No voter prevents that both take it over at the same time.
+pub(super) const RANK_DELAY: Duration = Duration::from_secs(1);
+/// An owner is blind for at most this long. After that, it has probably served clients, and the other node may start
+/// blind.
+const MAX_BLIND_TIME: Duration = Duration::from_secs(300);
+/// With `preempt = false`, an owner gives the other one this long to stop first, because that may be blind. Each probes
+/// every 2 s.
+const BLIND_OWNER_GRACE: Duration = Duration::from_secs(5);
+
+/// What this node, one of the two voters, knows of the other one and of the network. It holds for all VIPs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Conditions {
+    other: NodeId,
+    /// P1: grants by the previous voter set may still last.
+    may_have_grants: bool,
+    /// P3: the other node knows another host with this node's key. That host may own VIPs.
+    is_copy: bool,
+    /// The other node may have failed.
+    is_suspect: bool,
+    /// The other node has had the time to send its first advert.
+    has_waited: bool,
+    /// Also true if no gateway is configured.
+    gateway_answers: bool,
+}
+
+impl Conditions {
+    /// `None`: this node is not one of two voters without a majority.
+    pub fn of(view: &View) -> Option<Conditions> {
+        let View { election, node, now, .. } = *view;
+        let other = election.voters.other()?;
+        let lease = election.voters.longest_lease(election.timers.lease);
+        let last_advert = election.last_advert_at(other);
+        Some(Conditions {
+            other,
+            may_have_grants: now < election.voters.adopted_at() + Timers::silence_of(lease),
+            is_copy: election.lease.is_duplicate(other),
+            is_suspect: last_advert.is_none_or(|at| now.since(at) >= election.timers.suspect_after()),
+            has_waited: last_advert.is_some() || !node.is_starting(now),
+            gateway_answers: !node.config.gateway || node.host.gateway_answers(now),
+        })
+    }
+}
+
+impl View<'_> {
+    /// Whether there are two voters, this node is one of them, and the other one may have failed.
+    pub fn other_voter_is_suspect(&self) -> bool {
+        Conditions::of(self).is_some_and(|conditions| conditions.is_suspect)
+    }
+}
+
+/// Why this node owns no VIP. `None`: it is one of the two voters, or there is a majority.
+pub(super) fn exclusion(view: &View) -> Option<Ineligible> {
+    let is_third = Decider::of(view).is_pair() && !view.election.voters.is_voter(view.me());
+    is_third.then_some(Ineligible::NotOneOfTwo)
+}
+
+/// Until when this node may finish connections. `None`: the other voter has failed.
+pub(super) fn contact_until(view: &View) -> Option<Instant> {
+    view.is_alive(view.election.voters.other()?).then(|| view.now + view.election.timers.holder())
+}
+
+/// What an owner knows about a second owner, apart from adverts.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(super) struct SecondOwner {
+    /// When the other host has first and last answered for the VIP, without a long pause in between.
+    answers: Option<(Instant, Instant)>,
+    /// Until when this node is blind. `None`: it is not.
+    blind_until: Option<Instant>,
+}
+
+impl SecondOwner {
+    /// Notes that another host has answered for the VIP. `member`: the node that is known to have its MAC address.
+    pub fn answered(&mut self, member: Option<NodeId>, view: &View) {
+        if (member.is_some() && member == view.election.voters.other()) || self.blind_until.is_some() {
+            self.answers = Some((self.answers_since(view.now).unwrap_or(view.now), view.now));
+        }
+    }
+
+    /// Whether the other host has ever answered since this node took the VIP over.
+    pub fn has_answered(&self) -> bool {
+        self.answers.is_some()
+    }
+
+    /// Since when the other host answers for the VIP. `None`: it has not answered within the last 3 s.
+    fn answers_since(&self, now: Instant) -> Option<Instant> {
+        self.answers.filter(|(_, last)| now.since(*last) < SELF_LEASE).map(|(first, _)| first)
+    }
+
+    /// The priority in this node's adverts. That of a blind owner is the lowest one, so that the other owner keeps the
+    /// VIP.
+    pub fn advertised(&self, priority: Priority) -> Priority {
+        if self.blind_until.is_some() { Priority(1) } else { priority }
+    }
+
+    /// When this node is no longer blind. `None`: it is not.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.blind_until
+    }
+}
+
+impl Vip {
+    /// If the other node's adverts arrive, they say whether the VIP is free. If they do not, the VIP is free once the
+    /// other node does not answer ARP probes either, and the gateway answers.
+    pub(super) fn is_free_of_other_voter(&self, view: &View) -> bool {
+        let Some(conditions) = Conditions::of(view) else { return false };
+        if conditions.may_have_grants {
+            return false;
+        }
+        match view.election.alive_peer(conditions.other, view.now) {
+            Some(peer) => {
+                self.bid_of(peer, view).is_none_or(|bid| bid.holds.is_none()) && !conditions.is_copy
+            }
+            None => conditions.has_waited && conditions.gateway_answers && self.prober().is_silent(view.now),
+        }
+    }
+
+    /// Why this node does not take over the VIP although no adverts arrive from the other node. `None`: nothing
+    /// prevents it.
+    pub(super) fn takeover_obstacle(&self, view: &View) -> Option<OwnerReason> {
+        let conditions = Conditions::of(view)?;
+        if self.held_term().is_some() || view.is_alive(conditions.other) {
+            return None;
+        }
+        let (other, vip) = (view.name_of(conditions.other), self.name().to_owned());
+        match self.prober().answers(view.now) {
+            Some(mac) => Some(OwnerReason::OtherAnswers { other, mac, vip }),
+            None if conditions.has_waited && !conditions.gateway_answers => {
+                Some(OwnerReason::NoGateway { other, vip })
+            }
+            None => None,
+        }
+    }
+
+    /// P2: the peer's bid for another VIP with a common address, because the two nodes may have different
+    /// configurations. With a majority, there is none: voters grant no address twice.
+    pub(super) fn overlapping_bid<'a>(&self, peer: &'a Peer, view: &View) -> Option<&'a Bid> {
+        if !Decider::of(view).is_pair() {
+            return None;
+        }
+        let shares = |bid: &&Bid| bid.addresses.iter().any(|address| self.config.addresses.contains(address));
+        // Of several VIPs with a common address, one that the peer owns matters most.
+        peer.bids().iter().filter(shares).max_by_key(|bid| bid.holds.is_some())
+    }
+
+    /// The VIP whose ID breaks a tie between equal candidates. Both nodes must use the same one, although they may have
+    /// the addresses in different VIPs (P2).
+    pub(super) fn ranking_id(&self, view: &View) -> VipId {
+        let other = view.election.voters.other().and_then(|node| view.election.peers.get(node));
+        other.and_then(|peer| self.bid_of(peer, view)).map_or(self.id(), |bid| bid.vip.min(self.id()))
+    }
+
+    /// Called when this node takes the VIP over.
+    pub(super) fn reset_second_owner(&mut self, view: &View) {
+        let other = view.election.voters.other();
+        let is_blind =
+            !self.config.preempt && other.is_some_and(|node| view.election.last_advert_at(node).is_none());
+        self.second_owner =
+            SecondOwner { answers: None, blind_until: is_blind.then(|| view.now + MAX_BLIND_TIME) };
+    }
+
+    /// Ends this node's blindness once it is known that the VIP has no second owner. It lasts while the addresses are
+    /// removed: an advert with the real priority would make the other owner stop too.
+    pub(super) fn refresh_second_owner(&mut self, view: &View) {
+        let Some(until) = self.second_owner.blind_until else { return };
+        let may_own = |other| {
+            view.election
+                .alive_peer(other, view.now)
+                .is_none_or(|peer| self.claimed_term(peer, view).is_some())
+        };
+        if view.now >= until
+            || self.held_term().is_none()
+            || !view.election.voters.other().is_some_and(may_own)
+        {
+            self.second_owner = SecondOwner::default();
+        }
+    }
+
+    /// Why this node must stop because the other voter owns the VIP too. `None`: it does not, or this node keeps the
+    /// VIP.
+    pub(super) fn reason_to_yield(&self, view: &View) -> Option<Handover> {
+        let other = view.election.voters.other()?;
+        // If adverts arrive, both nodes decide by them.
+        if self.second_owner.blind_until.is_some()
+            && self.second_owner.has_answered()
+            && !view.is_alive(other)
+        {
+            return Some(Handover::Blind);
+        }
+        self.is_outranked(other, view).then(|| Handover::SecondOwner(view.name_of(other)))
+    }
+
+    /// Whether the other node owns the VIP as well, by its adverts or its answers for the VIP, and must keep it.
+    fn is_outranked(&self, other: NodeId, view: &View) -> bool {
+        let Some(peer) = view.election.peers.get(other) else { return false };
+        let advertises = self.claimed_term(peer, view).is_some();
+        let grace = if self.config.preempt { Duration::ZERO } else { BLIND_OWNER_GRACE };
+        let answers = self.second_owner.answers.is_some_and(|(first, last)| last.since(first) >= grace)
+            && self.second_owner.answers_since(view.now).is_some();
+        if !advertises && !answers {
+            return false;
+        }
+        let Some(bid) = self.bid_of(peer, view) else { return false };
+        let theirs = self.candidate(other, (bid.priority, bid.pinned), false, view);
+        match rank::order(self.ranking_id(view), true, vec![theirs, self.own_candidate(false, view)]).first()
+        {
+            Some(first) => *first == other,
+            None => other < view.me(),
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Virtual routers (VRRP).
+
+pub mod receive;
+mod report;
+mod router;
+pub mod routers;
+
+pub use router::*;

@@ -1,0 +1,164 @@
+//! What hooks and operators are shown about the virtual routers and their groups.
+
+use super::router::State;
+use super::routers::{RouterState, VirtualRouters};
+use crate::hooks::{HookState, Kind, StateChange};
+use crate::interface::Action;
+use crate::outbox::Outbox;
+use crate::reason::RouterReason;
+use crate::time::ms;
+use crate::view::View;
+use crate::vip::Vips;
+use haclusterd_proto::control::{Vip, VipState};
+use std::collections::BTreeMap;
+
+/// The last known master counts until so many of its adverts are missing.
+const MASTER_ADVERTS: u32 = 4;
+
+impl VirtualRouters {
+    /// Runs the hooks for the virtual routers and groups whose state has changed since the last call.
+    pub fn notify(&mut self, view: &View, vips: &Vips, outbox: &mut Outbox) {
+        let mut has_any_changed = false;
+        for at in 0..self.list.len() {
+            let state = self.list[at].hook_state(view, vips);
+            if let Some(state) = self.list[at].last_notified.update(state, view) {
+                outbox.push(Action::Notify(Box::new(self.state_change(at, state, view, vips))));
+                has_any_changed = true;
+            }
+        }
+        if has_any_changed {
+            self.notify_groups(outbox);
+        }
+    }
+
+    /// What the hooks are told about a virtual router that now has this state.
+    fn state_change(&mut self, at: usize, state: HookState, view: &View, vips: &Vips) -> StateChange {
+        let (router, me) = (&mut self.list[at], &view.node.config.record.name);
+        // If this node is the new owner, the last known master no longer sends adverts, and is the previous owner.
+        if let Some((advert, received_at)) = router.master
+            && (state == HookState::Owner
+                || view.now.since(received_at) < router.config.settings.interval * MASTER_ADVERTS)
+        {
+            router.last_notified.note_owner(advert.source.to_string());
+        }
+        if state == HookState::Owner {
+            router.last_notified.note_owner(me.clone());
+        }
+        let router = &self.list[at];
+        let (old_owner, new_owner) = router.last_notified.owners(me, state);
+        let priority = router.router.priority();
+        let reason = match (state, router.master) {
+            (HookState::Owner, _) => RouterReason::Master(priority).to_string(),
+            (HookState::Backup, Some((advert, _))) => RouterReason::MasterHas(advert.priority).to_string(),
+            (HookState::Backup, None) => RouterReason::NoMaster.to_string(),
+            (HookState::Fault, _) => self.why_fault(at, view, vips).to_string(),
+            (HookState::Stop, _) => view.node.why_stop().to_string(),
+        };
+        StateChange {
+            kind: Kind::Router,
+            name: router.config.name.clone(),
+            part: state,
+            priority: if priority > 0 { priority } else { router.config.priority },
+            old_owner,
+            new_owner,
+            epoch: 0,
+            reason,
+        }
+    }
+
+    /// A group has the state that all its virtual routers have. While they differ, it keeps its last one.
+    fn notify_groups(&mut self, outbox: &mut Outbox) {
+        let mut states: BTreeMap<&String, Option<HookState>> = BTreeMap::new();
+        for router in &self.list {
+            let Some(group) = &router.config.group else { continue };
+            let state = states.entry(group).or_insert(router.last_notified.state());
+            if *state != router.last_notified.state() {
+                *state = None;
+            }
+        }
+        for (name, state) in states {
+            let Some(state) = state else { continue };
+            if self.groups.insert(name.clone(), state) != Some(state) {
+                outbox.push(Action::Notify(Box::new(StateChange {
+                    kind: Kind::Group,
+                    name: name.clone(),
+                    part: state,
+                    priority: 0,
+                    old_owner: String::new(),
+                    new_owner: String::new(),
+                    epoch: 0,
+                    reason: String::new(),
+                })));
+            }
+        }
+    }
+
+    /// The state of each virtual router. Its owner is the master. For a master on another host, only the address is
+    /// known.
+    pub fn status(&self, view: &View, vips: &Vips) -> Vec<Vip> {
+        (0..self.list.len()).map(|at| self.status_of(at, view, vips)).collect()
+    }
+
+    fn status_of(&self, at: usize, view: &View, vips: &Vips) -> Vip {
+        let (router, now) = (&self.list[at], view.now);
+        let master = router.master.filter(|(advert, at)| now.since(*at) < advert.interval * MASTER_ADVERTS);
+        let why = match (router.router.state(), master) {
+            (State::Master, _) => RouterReason::Master(router.router.priority()),
+            (State::Backup, Some((advert, _))) => {
+                RouterReason::Backup(router.router.priority(), advert.priority)
+            }
+            (State::Backup, None) => RouterReason::NoMaster,
+            (State::Init, _) => RouterReason::Fault(self.why_fault(at, view, vips)),
+        };
+        let other = master.map(|(advert, _)| advert.source.to_string());
+        let owner = if router.leads() { Some(view.name_of(view.me())) } else { other };
+        Vip {
+            name: router.config.name.clone(),
+            id: router.id().to_string(),
+            addresses: Vec::new(),
+            interface: String::new(),
+            state: match owner {
+                None => VipState::Unowned,
+                Some(_) if router.leads() && !router.used(vips).addresses.is_held() => VipState::Moving,
+                Some(_) => VipState::Active,
+            },
+            owner,
+            owned_here: router.leads(),
+            term: 0,
+            owner_age_ms: Some(ms(now.since(router.since))),
+            lease_remaining_ms: router.router.until().map(|until| ms(until.since(now))),
+            neighbors_asked: None,
+            neighbors_acked: None,
+            neighbors_silent: Vec::new(),
+            finishing: Vec::new(),
+            cloud: None,
+            moved_to: None,
+            next_owner: None,
+            checks: None,
+            role: None,
+            prefer: Vec::new(),
+            only: Vec::new(),
+            owner_failure: None,
+            priorities: Vec::new(),
+            reason: format!(
+                "VRRPv{} VRID {}: {why}",
+                router.config.settings.version.number(),
+                router.config.vrid
+            ),
+        }
+    }
+}
+
+impl RouterState {
+    /// `None`: the addresses are just being installed or removed.
+    fn hook_state(&self, view: &View, vips: &Vips) -> Option<HookState> {
+        let addresses = &self.used(vips).addresses;
+        match self.router.state() {
+            State::Master => addresses.is_held().then_some(HookState::Owner),
+            _ if !addresses.is_absent() => None,
+            State::Backup => Some(HookState::Backup),
+            State::Init if view.node.is_stopping() => Some(HookState::Stop),
+            State::Init => Some(HookState::Fault),
+        }
+    }
+}

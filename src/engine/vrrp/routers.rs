@@ -1,0 +1,399 @@
+//! The virtual routers of this node.
+//!
+//! Each one gets its priority and the adverts that arrive for it. Its own adverts are sent, and its addresses follow
+//! its state. The virtual routers of a group are master together or not at all.
+
+pub use crate::interface::vrrp::{RouterConfig, UnicastPeer};
+
+use super::receive::{ReceivedAdvert, RejectReason};
+use super::router::{ADDRESS_OWNER, Advert, LEAVING, Router, Send, State};
+use crate::addresses::Target;
+use crate::event::{Notice, VipNotice};
+use crate::hooks::HookState;
+use crate::interface::Action;
+use crate::node::health::Trust;
+use crate::outbox::Outbox;
+use crate::reason::{Ineligible, RouterReason};
+use crate::time::Instant;
+use crate::view::View;
+use crate::vip::{LastNotified, Local, RouterLink, Vip, Vips};
+use haclusterd_proto::{MacAddr, Priority, Term, VipId};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Time for which a warning is shown after its cause was last seen.
+const WARNING_TTL: Duration = Duration::from_secs(15);
+/// Maximum number of warnings for one virtual router. Older ones are dropped.
+const MAX_WARNINGS: usize = 8;
+
+/// A virtual router, its addresses, and what is known of the other routers.
+#[derive(Clone, Serialize)]
+pub(crate) struct RouterState {
+    pub(super) config: RouterConfig,
+    pub(super) router: Router,
+    /// Its addresses, unless a VIP has the same ones.
+    pub local: Local,
+    /// The interface's hardware address, or why the interface cannot be used.
+    #[serde(skip)] // the model has no virtual router
+    interface: Result<MacAddr, Ineligible>,
+    /// The address from which adverts are sent. `None`: the interface has none.
+    primary: Option<IpAddr>,
+    /// The last accepted advert of another router, and when it arrived.
+    pub(super) master: Option<(Advert, Instant)>,
+    /// Since when the router has its present state.
+    pub(super) since: Instant,
+    /// Number of rejected adverts.
+    rejected: BTreeMap<RejectReason, u64>,
+    /// Mistakes that an operator should correct, and when each was last seen.
+    warnings: Vec<(String, Instant)>,
+    /// The fault that was last logged.
+    #[serde(skip)] // decisions do not depend on it
+    logged_fault: Option<Ineligible>,
+    #[serde(skip)] // decisions do not depend on it
+    pub(super) last_notified: LastNotified,
+}
+
+/// All virtual routers, in the order of the configuration.
+#[derive(Clone, Serialize)]
+pub(crate) struct VirtualRouters {
+    pub(super) list: Vec<RouterState>,
+    /// The last hook state of each group.
+    #[serde(skip)] // no decision depends on it
+    pub(super) groups: BTreeMap<String, HookState>,
+}
+
+impl VirtualRouters {
+    pub fn new(configs: &[RouterConfig], now: Instant) -> VirtualRouters {
+        let list = configs.iter().map(|config| RouterState::new(config.clone(), now)).collect();
+        VirtualRouters { list, groups: BTreeMap::new() }
+    }
+
+    /// The position of the router that has this configuration after a reload: with the same VRID, and with the same addresses or the same name.
+    fn predecessor(routers: &[RouterState], next: &RouterConfig) -> Option<usize> {
+        let find = |is_same: fn(&RouterConfig, &RouterConfig) -> bool| {
+            routers.iter().position(|router| router.config.vrid == next.vrid && is_same(&router.config, next))
+        };
+        find(|router, next| router.vip == next.vip).or_else(|| find(|router, next| router.name == next.name))
+    }
+
+    /// The old and new IDs of the routers that continue with this configuration. Those whose addresses are just being added or
+    /// removed are left out: that must end first.
+    pub fn continued(&self, configs: &[RouterConfig]) -> BTreeMap<VipId, VipId> {
+        let ids = |next: &RouterConfig| {
+            let router = &self.list[Self::predecessor(&self.list, next)?];
+            let is_settled = router.local.addresses.is_held() || router.local.addresses.is_absent();
+            is_settled.then_some((router.id(), next.vip))
+        };
+        configs.iter().filter_map(ids).collect()
+    }
+
+    /// Changes the configuration. A router that keeps its VRID, and its addresses or its name, keeps its state. The others
+    /// send their last adverts.
+    pub fn reconfigure(&mut self, configs: &[RouterConfig], outbox: &mut Outbox, now: Instant) {
+        let mut old = std::mem::take(&mut self.list);
+        for config in configs {
+            let known = Self::predecessor(&old, config).map(|at| old.swap_remove(at));
+            let mut router = known.unwrap_or_else(|| RouterState::new(config.clone(), now));
+            router.router.configure(config.settings.clone());
+            router.local.reconfigure(&config.name, config.announce_refresh);
+            router.config = config.clone();
+            self.list.push(router);
+        }
+        for mut router in old {
+            let sent = router.router.stop();
+            router.send(sent, outbox);
+        }
+    }
+
+    /// Tells each VIP whether it has a virtual router.
+    pub fn link(&self, vips: &mut Vips) {
+        for vip in vips.change_all() {
+            vip.set_router(self.iter().find(|router| router.id() == vip.id()).map(RouterState::link));
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &RouterState> {
+        self.list.iter()
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut RouterState> {
+        self.list.iter_mut()
+    }
+
+    pub fn get_mut(&mut self, id: VipId) -> Option<&mut RouterState> {
+        self.iter_mut().find(|router| router.id() == id)
+    }
+
+    /// The router and the others of its group.
+    fn group_of(&self, at: usize) -> impl Iterator<Item = &RouterState> {
+        let group = &self.list[at].config.group;
+        // If there are hundreds of virtual routers, it would take too long to compare each one with all others.
+        let range = if group.is_some() { 0..self.list.len() } else { at..at + 1 };
+        self.list[range].iter().filter(move |other| other.config.group == *group)
+    }
+
+    /// When [`VirtualRouters::step`] must be called again.
+    pub fn deadline(&self, vips: &Vips) -> Option<Instant> {
+        let due = |router: &RouterState| [router.router.deadline(), router.used(vips).addresses.deadline()];
+        self.iter().flat_map(due).flatten().min()
+    }
+
+    /// Number of rejected adverts by reason. Empty if there are no virtual routers.
+    pub fn rejected_adverts(&self) -> BTreeMap<RejectReason, u64> {
+        let mut all = BTreeMap::new();
+        for (router, why) in self.iter().flat_map(|router| RejectReason::ALL.map(|why| (router, why))) {
+            *all.entry(why).or_default() += router.rejected.get(&why).unwrap_or(&0);
+        }
+        all
+    }
+
+    /// Processes an advert for a virtual router of this node.
+    pub fn receive(&mut self, heard: &ReceivedAdvert, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
+        let Some(at) = self.iter().position(|router| router.id() == heard.vip) else { return };
+        let (router, now) = (&mut self.list[at], view.now);
+        let verdict = router.config.validate(heard);
+        if let Some(text) = router.config.misconfiguration(heard, verdict) {
+            router.note_warning(&text, now);
+            outbox.warn_once(Notice::Misconfigured(text), now);
+        }
+        if let Err(why) = verdict {
+            *router.rejected.entry(why).or_default() += 1;
+            return;
+        }
+        let advert = Advert { source: heard.source, priority: heard.priority, interval: heard.interval };
+        router.master = (advert.priority != LEAVING).then_some((advert, now));
+        let (was_master, primary) = (router.leads(), router.primary);
+        self.change(at, view, vips, outbox, |router| router.heard(&advert, primary, now));
+        if was_master && self.list[at].leads() {
+            // Clients may still send to the other master.
+            self.list[at].used_mut(vips).addresses.announce_again(now);
+        }
+    }
+
+    /// Lets each virtual router do what is due, and updates its addresses.
+    pub fn step(&mut self, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
+        let (all, now) = (0..self.list.len(), view.now);
+        for at in all.clone() {
+            let priority = self.priority(at, view, vips);
+            self.change(at, view, vips, outbox, |router| router.set_priority(priority, now));
+            self.list[at].log_fault(outbox, now);
+        }
+        // All routers are asked before the first one changes its state.
+        let wants = |router: &RouterState| router.router.wants(now) && !router.is_kept_back(view, vips);
+        let may: Vec<bool> = all.clone().map(|at| self.group_of(at).all(wants)).collect();
+        for at in all.clone() {
+            self.change(at, view, vips, outbox, |router| router.expire(may[at], now));
+        }
+        // All routers of a group become backup once one of them is no longer the master.
+        for at in all {
+            let is_master = |other: &RouterState| other.leads() && !other.is_kept_back(view, vips);
+            if self.list[at].leads() && !self.group_of(at).all(is_master) {
+                self.change(at, view, vips, outbox, |router| {
+                    router.yield_now(now);
+                    None
+                });
+            }
+        }
+        for router in &mut self.list {
+            let (target, interval) =
+                (router.router.until().map_or(Target::Gone, Target::Held), router.renewal_interval(view));
+            let actions = router.used_mut(vips).addresses.follow(target, interval, now);
+            outbox.change_addresses(router.id(), Term::default(), Duration::ZERO, actions);
+        }
+        outbox.extend_fence();
+    }
+
+    /// The router's priority. `None`: it is ineligible, or another router of its group is.
+    fn priority(&self, at: usize, view: &View, vips: &Vips) -> Option<u8> {
+        let is_eligible = self.group_of(at).all(|router| router.priority(view, vips).is_some());
+        if !is_eligible || view.node.is_stopping() || view.node.standby {
+            return None;
+        }
+        self.list[at].priority(view, vips)
+    }
+
+    /// Passes an event to the router's state machine, and sends its advert. Logs a change of its state, and announces
+    /// the addresses of a new master.
+    fn change(
+        &mut self,
+        at: usize,
+        view: &View,
+        vips: &mut Vips,
+        outbox: &mut Outbox,
+        event: impl FnOnce(&mut Router) -> Option<Send>,
+    ) {
+        let (router, now) = (&mut self.list[at], view.now);
+        let before = router.router.state();
+        let sent = event(&mut router.router);
+        router.send(sent, outbox);
+        if router.router.state() == before {
+            return;
+        }
+        router.since = now;
+        outbox.due.state_changed();
+        let name = router.config.name.clone();
+        match (router.router.state(), router.master) {
+            (State::Master, _) => {
+                router.used_mut(vips).addresses.announce_again(now);
+                outbox.info(VipNotice::Master(RouterReason::Master(router.router.priority())).of(&name), now);
+            }
+            (State::Backup, Some((advert, _))) => {
+                let why = RouterReason::RouterHas(advert.source, advert.priority);
+                outbox.info(VipNotice::BackupBecause(why).of(&name), now);
+            }
+            (State::Backup, None) => outbox.info(VipNotice::Backup.of(&name), now),
+            (State::Init, _) if view.node.is_stopping() => {}
+            (State::Init, _) => outbox
+                .warn(VipNotice::Fault(RouterReason::Fault(self.why_fault(at, view, vips))).of(&name), now),
+        }
+    }
+
+    /// Why the router is ineligible.
+    pub(super) fn why_fault(&self, at: usize, view: &View, vips: &Vips) -> Ineligible {
+        if view.node.standby {
+            return Ineligible::Standby;
+        }
+        let in_group = |other: &RouterState| {
+            Some(Ineligible::Group {
+                fault: Box::new(other.fault(view.now)?),
+                router: other.config.name.clone(),
+            })
+        };
+        let fault = self.list[at].fault(view.now).or_else(|| self.group_of(at).find_map(in_group));
+        let fault = fault.or_else(|| vips.get(self.list[at].id())?.placement_exclusion(view));
+        fault.unwrap_or_else(|| Ineligible::Reported(view.node.health.checks.reason()))
+    }
+}
+
+impl RouterState {
+    fn new(config: RouterConfig, now: Instant) -> RouterState {
+        RouterState {
+            router: Router::new(config.settings.clone()),
+            local: Local::new(&config.name, config.announce_refresh),
+            interface: Err(Ineligible::UnknownInterface),
+            primary: None,
+            master: None,
+            since: now,
+            rejected: BTreeMap::new(),
+            warnings: Vec::new(),
+            logged_fault: None,
+            last_notified: LastNotified::default(),
+            config,
+        }
+    }
+
+    pub fn id(&self) -> VipId {
+        self.config.vip
+    }
+
+    /// Returns true if this router is the master.
+    pub fn leads(&self) -> bool {
+        self.router.state() == State::Master
+    }
+
+    /// Notes the state of the router's interface. See [`Input::Interfaces`](crate::Input::Interfaces).
+    pub fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, now: Instant) {
+        if state.is_ok() && self.interface.is_err() {
+            self.local.addresses.announce_again(now);
+        }
+        self.interface = state;
+    }
+
+    /// Notes a mistake that an operator should correct.
+    fn note_warning(&mut self, text: &str, now: Instant) {
+        self.warnings.retain(|(other, at)| other != text && now.since(*at) < WARNING_TTL);
+        self.warnings.truncate(MAX_WARNINGS - 1);
+        self.warnings.insert(0, (text.to_owned(), now));
+    }
+
+    /// The mistakes that an operator should correct.
+    pub fn troubles(&self, now: Instant) -> impl Iterator<Item = &String> {
+        self.warnings.iter().filter(move |(_, at)| now.since(*at) < WARNING_TTL).map(|(text, _)| text)
+    }
+
+    /// See [`Input::Primary`](crate::Input::Primary).
+    pub fn set_primary(&mut self, address: Option<IpAddr>) {
+        self.primary = address;
+    }
+
+    /// Stays the master until then, as the previous incarnation was.
+    pub fn resume(&mut self, until: Instant) {
+        self.router.inherit(until);
+    }
+
+    fn link(&self) -> RouterLink {
+        RouterLink { is_master: self.leads(), interval: self.config.settings.interval }
+    }
+
+    /// The addresses that follow this router: those of the VIP with the same ID, or its own.
+    pub(super) fn used<'a>(&'a self, vips: &'a Vips) -> &'a Local {
+        vips.get(self.id()).map_or(&self.local, Vip::local)
+    }
+
+    pub fn used_mut<'a>(&'a mut self, vips: &'a mut Vips) -> &'a mut Local {
+        vips.follow_router(self.id(), self.link()).unwrap_or(&mut self.local)
+    }
+
+    fn is_kept_back(&self, view: &View, vips: &Vips) -> bool {
+        vips.get(self.id()).is_some_and(|vip| vip.keeps_router_back(view))
+    }
+
+    /// Interval at which the end of the addresses is extended: at least one advert interval, because only an advert
+    /// extends it. The end is then still two intervals away.
+    pub fn renewal_interval(&self, view: &View) -> Duration {
+        view.renewal_interval().max(self.config.settings.interval)
+    }
+
+    /// Why the router is ineligible, apart from this node's checks. `None`: it is eligible.
+    fn fault(&self, now: Instant) -> Option<Ineligible> {
+        let no_address = self.primary.is_none().then_some(Ineligible::NoSourceAddress);
+        self.interface.clone().err().or(no_address).or_else(|| self.local.recent_failure(now))
+    }
+
+    /// The router's priority, without its group. Checks do not change the priority 255, but can make the router
+    /// ineligible.
+    fn priority(&self, view: &View, vips: &Vips) -> Option<u8> {
+        let is_broken = vips.get(self.id()).is_some_and(|vip| {
+            vip.local().fault(view.now).is_some() || vip.placement_exclusion(view).is_some()
+        });
+        if is_broken || self.fault(view.now).is_some() {
+            return None;
+        }
+        let (base, tracks) = (self.config.priority, self.config.track.as_deref());
+        let own = Priority(base.min(ADDRESS_OWNER - 1));
+        // A check without a result can keep a router that works, but does not start one.
+        let trust = if self.router.state() == State::Init && !view.node.is_resuming(view.now) {
+            Trust::Nothing
+        } else {
+            view.node.trust(view.now)
+        };
+        let effective = view.node.health.priority(own, tracks, trust)?;
+        // Nor does it let a backup preempt.
+        let waits = self.router.state() != State::Master && view.node.health.checks.awaits_new(tracks);
+        Some(match () {
+            () if base == ADDRESS_OWNER => base,
+            () if waits => 1,
+            () => effective.0,
+        })
+    }
+
+    fn send(&self, sent: Option<Send>, outbox: &mut Outbox) {
+        if let Some(Send(priority)) = sent {
+            outbox.push(Action::Vrrp { vip: self.id(), priority });
+        }
+    }
+
+    /// Logs a fault of a virtual router that has never been backup or master, because its state does not change.
+    fn log_fault(&mut self, outbox: &mut Outbox, now: Instant) {
+        let is_known =
+            |fault: &Ineligible| self.router.state() == State::Init && *fault != Ineligible::UnknownInterface;
+        let fault = self.fault(now).filter(is_known);
+        if std::mem::replace(&mut self.logged_fault, fault.clone()) != fault
+            && let Some(fault) = fault
+        {
+            outbox.warn_once(VipNotice::Fault(RouterReason::Fault(fault)).of(&self.config.name), now);
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! What the daemon offers to operators: the control socket, the status page with metrics, and the events.
+
+pub mod control;
+pub mod events;
+pub mod web;

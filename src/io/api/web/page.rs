@@ -1,0 +1,77 @@
+//! The status page, and its live updates, which are server-sent events.
+
+use super::{Body, View, answer, plain, respond};
+use crate::io::sys::connection_limit::Slot;
+use crate::old_names;
+use bytes::Bytes;
+use futures::stream;
+use haclusterd_proto::control::{LoggedEvent, Snapshot};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use hyper::{Response, StatusCode};
+use serde::Serialize;
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::time::Duration;
+
+const PAGE: &str = include_str!("page.html");
+/// The page loads nothing from other servers, and other pages cannot embed it.
+pub(super) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
+     img-src data:; frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
+/// Content type of the live updates.
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
+/// Maximum number of events in one update. A new viewer first gets this many old events.
+const MAX_EVENTS: usize = 100;
+/// Maximum number of services in one update. The warnings also cover the others.
+const MAX_SERVICES: usize = 100;
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Serialize)]
+struct Update<'a> {
+    /// `None`: the core thread does not answer.
+    snapshot: Option<&'a Snapshot>,
+    events: &'a [LoggedEvent],
+}
+
+pub(super) fn page() -> Response<Body> {
+    answer(StatusCode::OK, "text/html; charset=utf-8", PAGE)
+}
+
+/// Sends live updates. `slot` is `None` if there are too many viewers.
+pub(super) fn live(view: &View, slot: Option<Slot<IpAddr>>) -> Response<Body> {
+    let Some(slot) = slot else {
+        return plain(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "too many viewers: close this page in another browser first\n",
+        );
+    };
+    slot.set_busy(true);
+    let frames = stream::unfold(Viewer { view: view.clone(), last_event: None, _slot: slot }, Viewer::next);
+    respond(StatusCode::OK, EVENT_STREAM, StreamBody::new(frames).boxed_unsync())
+}
+
+struct Viewer {
+    view: View,
+    /// Number of the last event that was sent. `None` before the first update.
+    last_event: Option<u64>,
+    _slot: Slot<IpAddr>,
+}
+
+impl Viewer {
+    /// Returns the next update. The first one is sent at once.
+    async fn next(mut self) -> Option<(Result<Frame<Bytes>, Infallible>, Viewer)> {
+        if self.last_event.is_some() {
+            tokio::time::sleep(UPDATE_INTERVAL).await;
+        }
+        let mut snapshot = (self.view.ask)().await;
+        if let Some(snapshot) = &mut snapshot {
+            snapshot.services = snapshot.services.iter().take(MAX_SERVICES).cloned().collect();
+        }
+        let mut events = self.view.events.after(self.last_event.unwrap_or(0));
+        events.drain(..events.len().saturating_sub(MAX_EVENTS));
+        self.last_event = Some(events.last().map_or(self.last_event.unwrap_or(0), |event| event.id));
+        let update = Update { snapshot: snapshot.as_ref(), events: &events };
+        let text = serde_json::to_string(&old_names::json(&update)).unwrap_or_default();
+        Some((Ok(Frame::data(format!("data: {text}\n\n").into())), self))
+    }
+}

@@ -1,0 +1,124 @@
+//! Reads nginx's configuration: its pid file, its logs, and the addresses on which it listens.
+//!
+//! `nginx -T` prints the configuration, but also tests it: it opens every log, creates a missing pid file (empty), and listens for a
+//! moment on every address that is free. So it must run rarely, and not while nginx is starting.
+//!
+//! * `run`: runs nginx. `given`: options on its command line. `built`: defaults from `nginx -V`.
+//! * `dump`: the files in the output of `nginx -T`. `lexer`, `lua`: split a file into directives. `walk`: follows the includes.
+//! * `listen`, `servers`: where nginx listens. `logs`: its log files.
+
+mod built;
+mod dump;
+mod given;
+mod lexer;
+mod listen;
+mod logs;
+mod lua;
+mod run;
+mod servers;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+use built::BuildDefaults;
+use dump::Dump;
+use given::CommandLine;
+use logs::Logs;
+use servers::Server;
+use std::collections::HashSet;
+use std::hash::Hash;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+use walk::walk;
+
+/// nginx's own default.
+pub const WORKER_CONNECTIONS: u32 = 512;
+
+/// What the checks need to know of nginx's configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NginxInfo {
+    pub pid_file: PathBuf,
+    /// The files that nginx logs to, except those with variables in their path.
+    pub logs: Vec<Log>,
+    /// The directories of all logs, in which nginx must be able to write.
+    pub log_dirs: Vec<PathBuf>,
+    /// Maximum number of connections of one worker.
+    pub worker_connections: u32,
+    /// The addresses at which a connection without data is harmless, the best first. They can be wildcards.
+    pub endpoints: Vec<SocketAddr>,
+    /// There is a `server` block.
+    pub has_server: bool,
+}
+
+/// A file that nginx logs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Log {
+    pub path: PathBuf,
+    /// It is an error log, and not an access log too. An access log contains text from clients.
+    pub errors: bool,
+}
+
+/// Runs `command` with `-V` and with `-T`, and reads nginx's configuration from the output.
+///
+/// # Errors
+/// If nginx cannot be run, its configuration is invalid, it takes longer than the timeout, or its output cannot be read.
+pub async fn find(command: &[String], timeout: Duration) -> Result<NginxInfo, String> {
+    let (version, dump) = run::version_and_dump(command, timeout).await?;
+    read(command, &version, &dump)
+}
+
+/// Reads the configuration from the output of `nginx -V` and `nginx -T`. `command`: the command that starts nginx.
+pub(crate) fn read(command: &[String], version: &str, dump: &str) -> Result<NginxInfo, String> {
+    let command_line = CommandLine::read(command);
+    let defaults = BuildDefaults::read(version, &command_line)?;
+    let dump = Dump::read(dump)?;
+    let mut collected = Collected::default();
+    walk(&dump, &command_line.directives, |path, words| collected.take(path, words))?;
+    Ok(collected.finish(&defaults))
+}
+
+/// Collects directives while the configuration is read.
+#[derive(Default)]
+struct Collected {
+    pid: Option<String>,
+    worker_connections: Option<u32>,
+    logs: Logs,
+    servers: Vec<Server>,
+}
+
+impl Collected {
+    /// Takes a directive. `path`: names of the blocks that contain it, from the outermost one. `words`: its name and arguments.
+    fn take(&mut self, path: &[&str], words: &[&str]) {
+        self.logs.take(path, words);
+        match (path, words) {
+            ([], ["pid", file]) => self.pid = Some((*file).into()),
+            (["events"], ["worker_connections", count]) => self.worker_connections = count.parse().ok(),
+            ([block], ["server"]) => self.servers.push(Server::new(block)),
+            ([_, "server"], words) => {
+                if let Some(server) = self.servers.last_mut() {
+                    server.take(words);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn finish(self, defaults: &BuildDefaults) -> NginxInfo {
+        let (logs, log_dirs) = self.logs.finish(defaults);
+        NginxInfo {
+            pid_file: defaults.path(self.pid.as_deref().unwrap_or(&defaults.pid)),
+            logs,
+            log_dirs,
+            worker_connections: self.worker_connections.unwrap_or(WORKER_CONNECTIONS),
+            endpoints: servers::endpoints(&self.servers),
+            has_server: !self.servers.is_empty(),
+        }
+    }
+}
+
+/// Returns the items in the same order, without duplicates.
+fn unique<T: Clone + Eq + Hash>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut seen = HashSet::new();
+    items.into_iter().filter(|item| seen.insert(item.clone())).collect()
+}

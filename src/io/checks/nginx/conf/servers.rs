@@ -1,0 +1,113 @@
+//! Finds the addresses at which a connection without data is harmless: it reaches no backend, and nginx logs it
+//! only at the level `info`.
+//!
+//! That holds for the `http` block, because nginx creates a request only when the first byte arrives. `stream`
+//! and `mail` begin their session at once. And on a port with both TLS and the PROXY protocol, nginx logs the
+//! error "broken header".
+
+use super::listen::Listen;
+use super::unique;
+use std::collections::HashSet;
+use std::net::SocketAddr;
+
+/// A `server` block.
+#[derive(Debug, Default)]
+pub(super) struct Server {
+    /// It is in the `http` block.
+    is_http: bool,
+    /// There is a `listen` directive, perhaps for an address that cannot be checked.
+    has_listen: bool,
+    listens: Vec<Listen>,
+    /// `ssl on`, from old versions of nginx.
+    tls: bool,
+}
+
+impl Server {
+    /// `block`: the name of the block around the server.
+    pub(super) fn new(block: &str) -> Server {
+        Server { is_http: block == "http", ..Server::default() }
+    }
+
+    /// Takes a directive of the `server` block.
+    pub(super) fn take(&mut self, words: &[&str]) {
+        match words {
+            ["listen", words @ ..] => {
+                self.has_listen = true;
+                self.listens.extend(Listen::read(words));
+            }
+            ["ssl", "on"] => self.tls = true,
+            _ => {}
+        }
+    }
+
+    fn listens(&self) -> Vec<Listen> {
+        let listens = if self.has_listen { self.listens.clone() } else { vec![Listen::implied()] };
+        listens.into_iter().map(|listen| Listen { tls: listen.tls || self.tls, ..listen }).collect()
+    }
+}
+
+/// Returns the harmless addresses as configured, so with wildcards. Those that a loopback address reaches come
+/// first.
+pub(super) fn endpoints(servers: &[Server]) -> Vec<SocketAddr> {
+    // A socket for a wildcard address also serves the other addresses of its port, so whole ports are judged.
+    let (mut not_http, mut tls, mut proxy_protocol) = (HashSet::new(), HashSet::new(), HashSet::new());
+    let mut addresses = Vec::new();
+    for server in servers {
+        for listen in server.listens() {
+            let port = listen.address.port();
+            not_http.extend((!server.is_http).then_some(port));
+            tls.extend(listen.tls.then_some(port));
+            proxy_protocol.extend(listen.proxy_protocol.then_some(port));
+            addresses.push(listen.address);
+        }
+    }
+    let is_harmful =
+        |port| not_http.contains(&port) || (tls.contains(&port) && proxy_protocol.contains(&port));
+    addresses.retain(|address| !is_harmful(address.port()));
+    addresses.sort_by_key(|address| !address.ip().is_unspecified() && !address.ip().is_loopback());
+    unique(addresses)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each server is the name of its block, a colon, and its directives.
+    fn found(servers: &[&str]) -> Vec<String> {
+        let server = |text: &&str| {
+            let (block, directives) = text.split_once(": ").unwrap();
+            let mut server = Server::new(block);
+            for directive in directives.split(';') {
+                server.take(&directive.split_whitespace().collect::<Vec<_>>());
+            }
+            server
+        };
+        let servers: Vec<Server> = servers.iter().map(server).collect();
+        endpoints(&servers).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn addresses_that_loopback_reaches_come_first() {
+        let endpoints = found(&[
+            "http: listen 192.0.2.1:80; listen 443 ssl; listen 81 proxy_protocol",
+            "http: listen [::1]:82 http2; listen 443 ssl; return 444",
+            "http: server_name a",
+        ]);
+        assert_eq!(endpoints, ["0.0.0.0:443", "0.0.0.0:81", "[::1]:82", "0.0.0.0:80", "192.0.2.1:80"]);
+    }
+
+    #[test]
+    fn ports_where_a_connection_does_harm_are_left_out() {
+        for servers in [
+            &["http: listen unix:/x; listen 443 quic"][..],
+            &["stream: listen 443", "mail: listen 25"],
+            &["http: listen 443 ssl proxy_protocol"],
+            &["http: listen 443 proxy_protocol; ssl on"],
+            &["http: listen 443 ssl", "http: listen 443 proxy_protocol"],
+            &["http: listen 127.0.0.1:443", "stream: listen 192.0.2.1:443"],
+        ] {
+            assert_eq!(found(servers), [""; 0], "{servers:?}");
+        }
+        assert_eq!(found(&["http: listen 443 ssl", "stream: listen 443 udp"]), ["0.0.0.0:443"]);
+    }
+}

@@ -1,0 +1,199 @@
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use proptest::prelude::*;
+use std::fs;
+use std::net::TcpListener;
+use std::path::Path;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const DEBIAN: &str = include_str!("../../../../../tests/fixtures/nginx/debian.version");
+const OPENRESTY: &str = include_str!("../../../../../tests/fixtures/nginx/openresty.version");
+
+fn command(arguments: &[&str]) -> Vec<String> {
+    ["/usr/sbin/nginx"].iter().chain(arguments).map(ToString::to_string).collect()
+}
+
+fn paths(paths: &[&str]) -> Vec<PathBuf> {
+    paths.iter().map(PathBuf::from).collect()
+}
+
+/// `errors`: whether they are error logs.
+fn logs(errors: bool, files: &[&str]) -> Vec<Log> {
+    paths(files).into_iter().map(|path| Log { path, errors }).collect()
+}
+
+fn endpoints(addresses: &[&str]) -> Vec<SocketAddr> {
+    addresses.iter().map(|address| address.parse().unwrap()).collect()
+}
+
+/// Reads a configuration that consists of one file. `arguments`: nginx's command line.
+fn parse(arguments: &[&str], text: &str) -> NginxInfo {
+    let dump = format!("# configuration file /etc/nginx/nginx.conf:\n{text}");
+    read(&command(arguments), DEBIAN, &dump).unwrap()
+}
+
+#[test]
+fn debians_configuration_is_read() {
+    let dump = include_str!("../../../../../tests/fixtures/nginx/debian.dump");
+    let expected = NginxInfo {
+        pid_file: "/run/nginx.pid".into(),
+        logs: [logs(true, &["/var/log/nginx/error.log"]), logs(false, &["/var/log/nginx/access.log"])]
+            .concat(),
+        log_dirs: paths(&["/var/log/nginx"]),
+        worker_connections: 768,
+        endpoints: endpoints(&["0.0.0.0:80", "[::]:80"]),
+        has_server: true,
+    };
+    assert_eq!(read(&command(&[]), DEBIAN, dump), Ok(expected));
+}
+
+#[test]
+fn configuration_with_several_sites_is_read() {
+    let dump = include_str!("../../../../../tests/fixtures/nginx/sites.dump");
+    let expected = NginxInfo {
+        pid_file: "/run/nginx.pid".into(),
+        logs: [
+            logs(true, &["/usr/share/nginx/logs/error.log"]),
+            logs(false, &["/var/log/nginx/access.log"]),
+            logs(true, &["/var/log/nginx/shop/error.log"]),
+            logs(false, &["/var/log/php/status.log"]),
+            logs(true, &["/var/log/nginx/stream.log"]),
+        ]
+        .concat(),
+        log_dirs: paths(&["/usr/share/nginx/logs", "/var/log/nginx", "/var/log/nginx/shop", "/var/log/php"]),
+        worker_connections: 4096,
+        endpoints: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
+        has_server: true,
+    };
+    assert_eq!(read(&command(&[]), DEBIAN, dump), Ok(expected));
+}
+
+#[test]
+fn openresty_configuration_with_lua_is_read() {
+    let dump = include_str!("../../../../../tests/fixtures/nginx/openresty.dump");
+    let expected = NginxInfo {
+        pid_file: "/usr/local/openresty/nginx/logs/nginx.pid".into(),
+        logs: [
+            logs(false, &["/usr/local/openresty/nginx/logs/site.log"]),
+            logs(true, &["/usr/local/openresty/nginx/logs/error.log"]),
+            logs(false, &["/usr/local/openresty/nginx/logs/access.log"]),
+        ]
+        .concat(),
+        log_dirs: paths(&["/usr/local/openresty/nginx/logs"]),
+        worker_connections: 512,
+        endpoints: endpoints(&["127.0.0.1:8080", "127.0.0.2:8081"]),
+        has_server: true,
+    };
+    assert_eq!(read(&command(&[]), OPENRESTY, dump), Ok(expected));
+}
+
+#[test]
+fn options_on_the_command_line_count() {
+    let found = parse(&["-p", "/p", "-g", "pid run/x.pid; daemon off;"], "error_log e; events {}");
+    assert_eq!(found.pid_file, Path::new("/p/run/x.pid"));
+    assert_eq!(found.logs, logs(true, &["/p/e"]));
+    assert_eq!(parse(&["-g", "error_log /g/e;"], "").logs, logs(true, &["/g/e"]));
+    assert_eq!(parse(&["-e", "/e/e"], "").logs, logs(true, &["/e/e"]));
+    assert_eq!(parse(&[], "").logs, []); // Debian's nginx was built to log to stderr
+}
+
+#[test]
+fn only_servers_of_the_http_block_are_checked() {
+    let text = "stream { server { listen 1; } } http { server { } upstream u { server 192.0.2.1; } }";
+    assert_eq!(parse(&[], text).endpoints, endpoints(&["0.0.0.0:80"]));
+    assert!(!parse(&[], "http { upstream u { server 192.0.2.1; } }").has_server);
+}
+
+#[tokio::test]
+async fn configuration_of_a_real_nginx_is_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path();
+    // The port is in use, so `nginx -T` does not listen on it.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    fs::create_dir(root.join("sites")).unwrap();
+    let site = format!("server {{ listen {address}; server_name a.example; access_log $host.log; }}");
+    fs::write(root.join("sites/a.conf"), site).unwrap();
+    let text = "error_log error.log; events { worker_connections 99; } http { access_log 'a b.log'; include sites/*; }";
+    let file = root.join("nginx.conf");
+    fs::write(&file, text).unwrap();
+    let command = command(&["-p", root.to_str().unwrap(), "-c", file.to_str().unwrap(), "-g", "pid n.pid;"]);
+    let expected = NginxInfo {
+        pid_file: root.join("n.pid"),
+        logs: vec![
+            Log { path: root.join("error.log"), errors: true },
+            Log { path: root.join("a b.log"), errors: false },
+        ],
+        log_dirs: vec![root.to_owned()],
+        worker_connections: 99,
+        endpoints: vec![address],
+        has_server: true,
+    };
+    assert_eq!(find(&command, TIMEOUT).await, Ok(expected));
+
+    fs::write(&file, "events {} http { nonsense; }").unwrap();
+    let error = find(&command, TIMEOUT).await.unwrap_err();
+    assert!(error.contains("nginx -T failed: unknown directive \"nonsense\""), "{error}");
+}
+
+fn fragment() -> impl Strategy<Value = String> {
+    let known = [
+        "{",
+        "}",
+        ";",
+        " ",
+        "\n",
+        "'",
+        "\"",
+        "\\",
+        "#",
+        "$",
+        "é",
+        "include ",
+        "*",
+        "?",
+        "[",
+        "]",
+        "a",
+        "/",
+        "http {",
+        "server {",
+        "listen ",
+        "80",
+        "[::]:",
+        "error_log ",
+        "access_log ",
+        "x_by_lua_block {",
+        "--",
+        "[[",
+        "[=[",
+        "server_name ",
+        "\n# configuration file /n/a:\n",
+        "\n# configuration file /n/b*:\n",
+        "pid ",
+        "events {",
+    ];
+    prop_oneof![9 => proptest::sample::select(known.to_vec()).prop_map(String::from), 1 => any::<String>()]
+}
+
+fn text() -> impl Strategy<Value = String> {
+    proptest::collection::vec(fragment(), 0..200).prop_map(|pieces| pieces.concat())
+}
+
+proptest! {
+    #[test]
+    fn no_text_causes_a_panic(version in text(), options in proptest::collection::vec(text(), 0..3), dump in text()) {
+        let version = format!("configure arguments: {version}");
+        let dump = format!("# configuration file /n/nginx.conf:\n{dump}");
+        let options: Vec<&str> = options.iter().map(String::as_str).collect();
+        let _ = read(&command(&options), &version, &dump);
+        let _ = read(&command(&[]), DEBIAN, &dump);
+    }
+
+    #[test]
+    fn no_options_cause_a_panic(options in proptest::collection::vec("-?[cegps]?.*", 0..6)) {
+        let options: Vec<&str> = options.iter().map(String::as_str).collect();
+        CommandLine::read(&command(&options));
+    }
+}

@@ -1,0 +1,199 @@
+//! Reads nginx's processes, their files and their sockets from `/proc` (proc(5)).
+//!
+//! Everything here can block, so a `BlockingWorker` runs it.
+
+use crate::io::sys::local;
+use crate::io::sys::sockets::Listener;
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::PathBuf;
+
+/// Maximum number of children that are watched, the newest ones. Old workers can be many after reloads.
+const MAX_WORKERS: usize = 256;
+/// nginx starts the workers of one configuration within this number of clock ticks, which last 10 ms.
+const GENERATION_TICKS: u64 = 50;
+/// Parts of the titles of children that accept no connections.
+const OTHER_TITLES: [&str; 3] = ["is shutting down", ": cache ", ": privileged agent"];
+
+/// What a process does at this moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    /// It runs, or waits for an event.
+    Active,
+    /// A signal, a debugger or the freezer of its control group has stopped it.
+    Stopped,
+    /// It waits for a disk.
+    Blocked,
+    Exited,
+}
+
+/// The fields of `/proc/PID/stat` that the check needs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Stat {
+    pub state: State,
+    pub parent: u32,
+    /// Clock ticks from the boot to the start of the process.
+    pub started: u64,
+}
+
+/// `None`: there is no such process.
+pub(super) fn stat(pid: u32) -> Option<Stat> {
+    let mut bytes = [0; 512];
+    let length = File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut bytes).ok()?;
+    let text = String::from_utf8_lossy(&bytes[..length]);
+    // The name before the fields may contain any character.
+    let mut fields = text.rsplit_once(") ")?.1.split(' ');
+    let state = match fields.next()? {
+        "T" | "t" => State::Stopped,
+        "D" => State::Blocked,
+        "Z" | "X" => State::Exited,
+        _ => State::Active,
+    };
+    Some(Stat { state, parent: fields.next()?.parse().ok()?, started: fields.nth(17)?.parse().ok()? })
+}
+
+/// Like the state in [`stat`], which does not show that a process is frozen, as by `docker pause`.
+pub(super) fn state(pid: u32) -> State {
+    let function = fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap_or_default();
+    if function.contains("freezer") || function.contains("refrigerator") {
+        return State::Stopped;
+    }
+    stat(pid).map_or(State::Exited, |stat| stat.state)
+}
+
+/// Returns the CPU time of a process in nanoseconds.
+pub(super) fn cpu_time(pid: u32) -> Option<u64> {
+    fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?.split(' ').next()?.parse().ok()
+}
+
+/// Returns how often a process has written to a file or a socket.
+pub(super) fn writes(pid: u32) -> Option<u64> {
+    let counters = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("syscw: "))?.parse().ok()
+}
+
+/// Returns the title that a process has given itself, or its program. Empty if it has exited.
+pub(super) fn title(pid: u32) -> String {
+    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    String::from_utf8_lossy(line.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned()
+}
+
+/// Returns the IDs of all processes.
+pub(super) fn all() -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// Returns the master's children. After a reload, these include old workers until their last connection ends.
+pub(super) fn children(master: u32) -> Vec<u32> {
+    match fs::read_to_string(format!("/proc/{master}/task/{master}/children")) {
+        Ok(list) => newest(list.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect()),
+        // A kernel without CONFIG_PROC_CHILDREN has no such file.
+        Err(_) if stat(master).is_some() => search_children(master),
+        Err(_) => Vec::new(),
+    }
+}
+
+/// Finds the children of a process among all processes.
+fn search_children(parent: u32) -> Vec<u32> {
+    let child = |pid| stat(pid).filter(|stat| stat.parent == parent).map(|stat| (stat.started, pid));
+    let mut children: Vec<(u64, u32)> = all().filter_map(child).collect();
+    children.sort_unstable();
+    newest(children.into_iter().map(|(_, pid)| pid).collect())
+}
+
+/// `children`: the oldest first, as the kernel lists them.
+fn newest(mut children: Vec<u32>) -> Vec<u32> {
+    children.split_off(children.len().saturating_sub(MAX_WORKERS))
+}
+
+/// Returns the clock ticks since the boot, as in [`Stat::started`].
+pub(super) fn ticks() -> u64 {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    (now.tv_sec * 100 + now.tv_nsec / 10_000_000).unsigned_abs()
+}
+
+/// Returns the children that must accept connections: the newest workers. A worker that hangs does not notice a
+/// reload, so only its age shows that it was replaced.
+pub(super) fn current_workers(children: &[u32]) -> Vec<u32> {
+    let mut workers = Vec::new();
+    for pid in children {
+        let Some(stat) = stat(*pid).filter(|stat| stat.state != State::Exited) else { continue };
+        let title = title(*pid);
+        if !OTHER_TITLES.iter().any(|other| title.contains(other)) {
+            workers.push((*pid, stat.started));
+        }
+    }
+    last_set(workers)
+}
+
+/// Returns the last whole set among these workers with their start times. A smaller number of new workers has only
+/// replaced some that have crashed.
+fn last_set(mut workers: Vec<(u32, u64)>) -> Vec<u32> {
+    workers.sort_by_key(|(_, started)| std::cmp::Reverse(*started));
+    let groups = || workers.chunk_by(|(_, later), (_, earlier)| later - earlier <= GENERATION_TICKS);
+    let size = groups().map(<[_]>::len).max().unwrap_or_default();
+    let mut set = Vec::new();
+    for group in groups() {
+        set.extend(group.iter().map(|(pid, _)| *pid));
+        if group.len() == size {
+            break;
+        }
+    }
+    set
+}
+
+/// Returns the paths in `/proc` of a process's open files. `None`: the daemon may not see them.
+pub(super) fn open_files(pid: u32) -> Option<Vec<PathBuf>> {
+    Some(fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().map(|entry| entry.path()).collect())
+}
+
+/// Returns the inodes of the sockets among open files.
+pub(super) fn socket_inodes(files: &[PathBuf]) -> Vec<u32> {
+    let inode = |file: &PathBuf| {
+        let link = fs::read_link(file).ok()?;
+        link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    };
+    files.iter().filter_map(inode).collect()
+}
+
+/// Whether a process is in another namespace of this kind than the daemon. False if the daemon may not see that.
+pub(super) fn has_own_namespace(pid: u32, kind: &str) -> bool {
+    let own = fs::read_link(format!("/proc/self/ns/{kind}")).ok();
+    fs::read_link(format!("/proc/{pid}/ns/{kind}")).is_ok_and(|other| Some(other) != own)
+}
+
+/// Returns those of a process's sockets that listen for TCP connections.
+pub(super) fn listeners(pid: u32, inodes: &[u32]) -> Vec<Listener> {
+    let mut all = if has_own_namespace(pid, "net") {
+        local::listeners_in(&pid.to_string())
+    } else {
+        local::listeners()
+    };
+    all.retain(|listener| inodes.contains(&listener.inode));
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reload_replaces_all_workers_and_a_crash_only_one() {
+        assert_eq!(last_set(vec![(1, 100), (2, 100), (3, 900), (4, 901)]), [4, 3]);
+        assert_eq!(last_set(vec![(1, 100), (2, 100), (3, 100), (4, 900)]), [4, 1, 2, 3]);
+    }
+
+    #[test]
+    fn many_old_workers_do_not_hide_the_new_ones() {
+        assert_eq!(newest((0..1000).collect()).last(), Some(&999));
+    }
+
+    #[test]
+    fn children_are_found_without_the_kernels_list() {
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let (children, grandchildren) = (search_children(std::process::id()), search_children(child.id()));
+        child.kill().and_then(|()| child.wait()).unwrap();
+        assert!(children.contains(&child.id()) && grandchildren.is_empty());
+    }
+}

@@ -1,0 +1,276 @@
+//! The new node's side of a join. It uses nothing from an answer before the other side has proved that it knows the token.
+
+use super::{BUSY, DONE, exporter};
+use crate::io::cluster::identity::store::StateDir;
+use crate::io::cluster::identity::tls::{SERVER_NAME, client_config_for_join};
+use crate::io::cluster::identity::{Identity, IdentityError, refuse_existing};
+use crate::io::cluster::state::{StoredCluster, keep_cluster};
+use haclusterd_proto::Role;
+use haclusterd_proto::codec;
+use haclusterd_proto::document::Document;
+use haclusterd_proto::join::{
+    JoinRefusal, JoinReply, JoinRequest, MAX_PEERS, MAX_REQUEST, MAX_SETTINGS, Welcome, welcome_is_proven,
+};
+use haclusterd_proto::token::Token;
+use haclusterd_proto::units::check_name;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// Time for the whole exchange. A member normally answers within a second. If voters are missing, it takes up to 5 s.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of attempts if an answer is lost.
+const ATTEMPTS: usize = 3;
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// TLS alert `no_application_protocol` as QUIC carries it (RFC 9001 4.8).
+const NO_SUCH_PROTOCOL: u64 = 0x100 + 120;
+
+/// The node that wants to join.
+#[derive(Debug, Clone)]
+pub struct NodeRequest {
+    pub name: String,
+    pub role: Role,
+    /// The address and port at which the new node will be reached.
+    pub listen: SocketAddr,
+    pub state_dir: PathBuf,
+}
+
+/// The result of a join. The identity has been saved.
+#[derive(Debug)]
+pub struct Joined {
+    pub identity: Identity,
+    pub document: Document,
+    pub peers: Vec<SocketAddr>,
+    /// The shared settings as TOML. Empty if the cluster has cluster settings.
+    pub settings: String,
+}
+
+/// Why a node could not join.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    #[error(
+        "{peer} does not answer within {} s: check that haclusterd runs there and that no firewall blocks \
+         UDP port {}",
+        JOIN_TIMEOUT.as_secs(), peer.port()
+    )]
+    Unreachable { peer: SocketAddr },
+    #[error("nothing listens on UDP {peer}: start haclusterd there, or check address and port")]
+    NothingListens { peer: SocketAddr },
+    #[error("cannot reach {peer} from {bind}: {what}; check the addresses")]
+    NoPath { peer: SocketAddr, bind: SocketAddr, what: String },
+    #[error("{peer} has not proved that it knows the token: check the address, or create a token there")]
+    WrongCluster { peer: SocketAddr },
+    #[error(
+        "{peer} does not support this join protocol ({what}): check that haclusterd runs there, in the same version"
+    )]
+    NotHaclusterd { peer: SocketAddr, what: String },
+    #[error("too many nodes are joining at {peer}: try again in a few seconds")]
+    Busy { peer: SocketAddr },
+    #[error("the cluster has refused the join: {0}")]
+    Refused(JoinRefusal),
+    #[error(
+        "the connection to {peer} was lost before the answer arrived ({what}): nothing was saved here, but \
+         the token may have been used: run `haclusterd token list` on a member"
+    )]
+    Lost { peer: SocketAddr, what: String },
+    #[error(
+        "{peer} has sent an invalid answer ({what}): nothing was saved; use the same version of haclusterd \
+         on both hosts"
+    )]
+    BadAnswer { peer: SocketAddr, what: String },
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+}
+
+impl JoinError {
+    /// The exit code, from 10 to 29, so that scripts can tell the causes apart.
+    #[must_use]
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            JoinError::Unreachable { .. } | JoinError::NothingListens { .. } | JoinError::NoPath { .. } => 10,
+            JoinError::WrongCluster { .. } => 11,
+            JoinError::NotHaclusterd { .. } => 13,
+            JoinError::Busy { .. } => 14,
+            JoinError::Lost { .. } | JoinError::BadAnswer { .. } => 15,
+            JoinError::Identity(_) => 16,
+            JoinError::Refused(refusal) => match refusal {
+                JoinRefusal::UnknownToken => 20,
+                JoinRefusal::Expired { .. } => 21,
+                JoinRefusal::Used { .. } => 22,
+                JoinRefusal::Revoked => 23,
+                JoinRefusal::WrongName { .. } => 24,
+                JoinRefusal::WrongRole { .. } => 25,
+                JoinRefusal::NameTaken { .. } => 26,
+                JoinRefusal::BadProof => 27,
+                JoinRefusal::Undecided(_) => 28,
+                JoinRefusal::BadRequest(_) | JoinRefusal::Full | JoinRefusal::NotAllowed(_) => 29,
+            },
+        }
+    }
+}
+
+/// Joins a cluster through `peer`, and saves the new identity. `bind` is this node's own address; its port may be 0.
+///
+/// # Errors
+/// If the peer cannot be reached, does not belong to the token's cluster, or refuses, or if the identity cannot be
+/// saved.
+pub async fn join(
+    peer: SocketAddr,
+    bind: SocketAddr,
+    token: &Token,
+    request: NodeRequest,
+) -> Result<Joined, JoinError> {
+    check_name(&request.name).map_err(IdentityError::from)?;
+    check_state_dir(&request)?;
+    let identity = Identity::generate()?;
+    let mut welcome = ask_to_join(peer, bind, token, &request, &identity).await;
+    for _ in 1..ATTEMPTS {
+        // The node may be a member already. With the same key, it gets the same answer.
+        if !matches!(welcome, Err(JoinError::Lost { .. })) {
+            break;
+        }
+        sleep(RETRY_INTERVAL).await;
+        welcome = ask_to_join(peer, bind, token, &request, &identity).await;
+    }
+    keep(peer, welcome?, identity, request)
+}
+
+/// Makes one attempt to join.
+async fn ask_to_join(
+    peer: SocketAddr,
+    bind: SocketAddr,
+    token: &Token,
+    request: &NodeRequest,
+    identity: &Identity,
+) -> Result<Welcome, JoinError> {
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let config = client_config_for_join(identity)?;
+    let no_path = |what: String| JoinError::NoPath { peer, bind, what };
+    let endpoint = quinn::Endpoint::client(bind).map_err(|error| no_path(error.to_string()))?;
+    let connecting =
+        endpoint.connect_with(config, peer, SERVER_NAME).map_err(|error| no_path(error.to_string()))?;
+    let connection = tokio::select! {
+        error = nothing_listens(peer, bind) => Err(error),
+        connected = timeout_at(deadline, connecting) => match connected {
+            Ok(connected) => connected.map_err(|error| not_connected(peer, error)),
+            Err(_) => Err(JoinError::Unreachable { peer }),
+        },
+    }?;
+    let welcome = timeout_at(deadline, exchange(&connection, token, request)).await;
+    connection.close(DONE, b"done");
+    endpoint.wait_idle().await;
+    welcome.map_err(|_| JoinError::Lost { peer, what: "timed out".into() })?
+}
+
+/// Checks that the identity can be saved, before the token is used.
+fn check_state_dir(request: &NodeRequest) -> Result<(), IdentityError> {
+    refuse_existing(&request.state_dir)?;
+    Ok(StateDir::lock(&request.state_dir)?.check_room()?)
+}
+
+async fn exchange(
+    connection: &quinn::Connection,
+    token: &Token,
+    node: &NodeRequest,
+) -> Result<Welcome, JoinError> {
+    let peer = connection.remote_address();
+    let request = JoinRequest {
+        version: crate::release::VERSION.into(),
+        name: node.name.clone(),
+        role: node.role,
+        listen: node.listen,
+        token: token.id,
+        proof: [0; 32],
+    };
+    let (key, exporter) = (token.key(), exporter(connection));
+    let request = request.proven(&key, &exporter);
+    match ask(connection, &request).await? {
+        JoinReply::Accepted { welcome, proof } if welcome_is_proven(&key, &exporter, &welcome, &proof) => {
+            let bad = |error: codec::DecodeError| JoinError::BadAnswer { peer, what: error.to_string() };
+            codec::decode(&welcome).map_err(bad)
+        }
+        JoinReply::Accepted { .. } => Err(JoinError::WrongCluster { peer }),
+        JoinReply::Refused(refusal) => Err(JoinError::Refused(refusal)),
+    }
+}
+
+async fn ask(connection: &quinn::Connection, request: &JoinRequest) -> Result<JoinReply, JoinError> {
+    let peer = connection.remote_address();
+    let bytes = codec::encode(request, MAX_REQUEST)
+        .map_err(|error| JoinError::Identity(IdentityError::Ours(error.to_string())))?;
+    let exchange = async {
+        let (mut send, mut receive) = connection.open_bi().await?;
+        send.write_all(&bytes).await?;
+        send.finish()?;
+        receive.read_to_end(codec::MAX).await.map_err(io::Error::other)
+    };
+    match exchange.await {
+        Ok(reply) => {
+            codec::decode(&reply).map_err(|error| JoinError::BadAnswer { peer, what: error.to_string() })
+        }
+        Err(error) => Err(match connection.close_reason() {
+            Some(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == BUSY => {
+                JoinError::Busy { peer }
+            }
+            Some(reason) => JoinError::Lost { peer, what: reason.to_string() },
+            None => JoinError::Lost { peer, what: error.to_string() },
+        }),
+    }
+}
+
+/// Checks the whole answer, then saves the identity.
+fn keep(
+    peer: SocketAddr,
+    welcome: Welcome,
+    identity: Identity,
+    node: NodeRequest,
+) -> Result<Joined, JoinError> {
+    let bad = |what: &str| JoinError::BadAnswer { peer, what: what.into() };
+    let Welcome { document: newest, peers, settings } = welcome;
+    if peers.len() > MAX_PEERS || settings.len() > MAX_SETTINGS || !newest.document.is_sound() {
+        return Err(bad("it exceeds a limit"));
+    }
+    let member = newest.document.member(identity.node);
+    let member = member.filter(|member| member.name == node.name && member.role == node.role);
+    let state_id = member.ok_or_else(|| bad("this node is not a member in it"))?.state_id;
+    let document = newest.document.clone();
+    let state = StateDir::lock(&node.state_dir).map_err(IdentityError::from)?;
+    refuse_existing(&node.state_dir)?;
+    let stored = keep_cluster(&state, &StoredCluster::new(newest, state_id));
+    stored.map_err(|error| IdentityError::Ours(error.to_string()))?;
+    identity.save(&state)?;
+    Ok(Joined { identity, document, peers, settings })
+}
+
+/// Returns as soon as the peer's host reports that the UDP port is closed. QUIC does not notice this and would wait
+/// until the timeout. If the host reports nothing, this never returns.
+async fn nothing_listens(peer: SocketAddr, bind: SocketAddr) -> JoinError {
+    let refused = async {
+        let socket = UdpSocket::bind((bind.ip(), 0)).await.ok()?;
+        socket.connect(peer).await.ok()?;
+        // One byte is not a QUIC packet, so a peer that listens ignores it.
+        socket.send(&[0]).await.ok()?;
+        let error = socket.recv(&mut [0; 1]).await.err()?;
+        (error.kind() == io::ErrorKind::ConnectionRefused).then_some(())
+    };
+    if refused.await.is_none() {
+        std::future::pending::<()>().await;
+    }
+    JoinError::NothingListens { peer }
+}
+
+fn not_connected(peer: SocketAddr, error: quinn::ConnectionError) -> JoinError {
+    use quinn::ConnectionError::{ApplicationClosed, ConnectionClosed, TimedOut, VersionMismatch};
+    match error {
+        TimedOut => JoinError::Unreachable { peer },
+        VersionMismatch => JoinError::NotHaclusterd { peer, what: "different QUIC version".into() },
+        ConnectionClosed(close) if u64::from(close.error_code) == NO_SUCH_PROTOCOL => {
+            JoinError::NotHaclusterd { peer, what: "unknown protocol".into() }
+        }
+        ApplicationClosed(close) if close.error_code == BUSY => JoinError::Busy { peer },
+        other => JoinError::NotHaclusterd { peer, what: other.to_string() },
+    }
+}

@@ -1,0 +1,10 @@
+//! Communication with the other nodes, and the files in which this node stores its identity and its cluster.
+
+pub mod gossip;
+pub mod identity;
+pub mod join;
+pub mod list_cache;
+pub mod quic;
+pub mod saved_state;
+pub mod state;
+pub mod unreadable;

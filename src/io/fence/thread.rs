@@ -1,0 +1,318 @@
+//! Runs the [`Fence`] in a thread of its own.
+//!
+//! While another program changes the nftables ruleset, for example a firewall that loads thousands of rules, the kernel
+//! keeps the ruleset locked. The core thread must not wait for that, because it has to send adverts. So it queues
+//! commands, which this thread carries out in order. A command that comes late keeps no entry for too long, because it
+//! names the time until which the entry is valid.
+//!
+//! The usual renewal needs no transaction. While the queue is empty, the core thread does it itself, which saves a wake-up.
+//!
+//! If there is no fence, only the lifetimes of the addresses, in whole seconds, end a VIP when the daemon cannot.
+
+use super::{EventSocket, Fence, FenceEntry, FenceError};
+use crate::engine::time::Instant;
+use crate::io::locked;
+use crate::io::sys::sockets::Ports;
+use crate::io::sys::{clock, realtime};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Maximum number of queued commands: one for each of 1,024 VIPs, and some seconds of renewals. If there are more, the thread is stuck. Further
+/// commands are dropped, and entries then expire by themselves.
+const MAX_QUEUED_COMMANDS: usize = 1280;
+/// How long to wait for the fence before an address is added. After that, the address is added anyway: a VIP that has
+/// no fence for a moment is better than no VIP.
+const OPEN_TIMEOUT: Duration = Duration::from_millis(20);
+/// Additional time for each entry that is opened at the same time.
+const OPEN_TIMEOUT_PER_ENTRY: Duration = Duration::from_micros(100);
+
+/// The fence's thread, or the reason why there is no fence.
+#[derive(Debug)]
+pub struct FenceThread {
+    thread: Result<Thread, String>,
+    counters: Arc<Counters>,
+}
+
+#[derive(Debug)]
+struct Thread {
+    commands: SyncSender<Command>,
+    handle: JoinHandle<()>,
+    fence: Arc<Mutex<Fence>>,
+}
+
+#[derive(Debug, Default)]
+struct Counters {
+    /// When the present command was started, in microseconds of [`clock`]. 0: the thread has nothing to do.
+    started_at: AtomicU64,
+    /// Number of commands of the core thread that are in the queue. A renewal must not overtake them.
+    pending: AtomicU64,
+    repairs: AtomicU64,
+    failures: AtomicU64,
+}
+
+/// What the thread does with the fence.
+type Job = Box<dyn FnOnce(&mut Fence) -> Result<(), FenceError> + Send>;
+/// Where the result of a job is sent if the caller waits for it.
+type Answer = Option<oneshot::Sender<Result<(), FenceError>>>;
+
+enum Command {
+    Run(Job, Answer),
+    /// Another program may have removed the table.
+    Repair,
+    End,
+}
+
+impl FenceThread {
+    /// Starts the fence and its thread. If there can be no fence, logs the reason. For the arguments, see
+    /// [`Fence::start`].
+    #[must_use]
+    pub fn start(keep: &[FenceEntry], leases: &[Duration]) -> FenceThread {
+        let counters: Arc<Counters> = Arc::default();
+        let thread = Fence::start(keep, leases).map_err(|error| error.to_string()).and_then(|fence| {
+            let (commands, inbox) = sync_channel(MAX_QUEUED_COMMANDS);
+            let counters = counters.clone();
+            watch(commands.clone());
+            let thread = std::thread::Builder::new().name("fence".into());
+            let fence = Arc::new(Mutex::new(fence));
+            let shared = fence.clone();
+            let handle = thread.spawn(move || run(&shared, &inbox, &counters));
+            handle.map(|handle| Thread { commands, handle, fence }).map_err(|error| error.to_string())
+        });
+        if let Err(reason) = &thread {
+            tracing::warn!("no fence: {reason}");
+        }
+        FenceThread { thread, counters }
+    }
+
+    /// Why there is no fence. `None`: there is one.
+    #[must_use]
+    pub fn missing(&self) -> Option<&str> {
+        self.thread.as_ref().err().map(String::as_str)
+    }
+
+    /// How often the fence was rebuilt, because another program had removed or changed it.
+    #[must_use]
+    pub fn repairs(&self) -> u64 {
+        self.counters.repairs.load(Ordering::Relaxed)
+    }
+
+    /// How long the present command has taken so far. Some hundred microseconds are normal. If it takes much longer,
+    /// another program keeps the ruleset locked.
+    #[must_use]
+    pub fn busy_for(&self, now: Instant) -> Duration {
+        match self.counters.started_at.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            started_at => now.since(Instant::from_micros(started_at)),
+        }
+    }
+
+    /// Number of commands that failed, took too long or did not fit the queue.
+    #[must_use]
+    pub fn failures(&self) -> u64 {
+        self.counters.failures.load(Ordering::Relaxed)
+    }
+
+    /// Adds entries for these addresses or extends them. Call this before an address is added, and with each
+    /// renewal of its lifetime. `Ok(false)`: it takes too long, and will be done later.
+    pub async fn open(&self, fence_entries: Vec<FenceEntry>) -> Result<bool, String> {
+        let (sender, answer) = oneshot::channel();
+        let max_wait = timeout_for(&fence_entries);
+        if self.try_directly(|fence| fence.try_open(&fence_entries))
+            || !self.queue_open(fence_entries, Some(sender))
+        {
+            return Ok(true);
+        }
+        if let Ok(Ok(outcome)) = tokio::time::timeout(max_wait, answer).await {
+            return outcome.map(|()| true).map_err(|error| error.to_string());
+        }
+        self.counters.failures.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(
+            "the fence was not updated within {} ms: another program may keep the nftables ruleset locked",
+            max_wait.as_millis()
+        );
+        Ok(false)
+    }
+
+    /// Extends entries without waiting. If that fails, the next [`FenceThread::open`] reports it.
+    pub fn extend(&self, fence_entries: Vec<FenceEntry>) {
+        self.queue_open(fence_entries, None);
+    }
+
+    fn queue_open(&self, fence_entries: Vec<FenceEntry>, answer: Answer) -> bool {
+        let counters = self.counters.clone();
+        self.queue(answer, move |fence| {
+            fence.open(&fence_entries).map(|repaired| count_repair(repaired, &counters))
+        })
+    }
+
+    /// See [`Fence::keep`]. Only waits if an end that would be too late must be removed.
+    pub fn extend_all(&self, until: Instant) {
+        if !self.try_directly(|fence| fence.try_keep(until)) {
+            let counters = self.counters.clone();
+            self.queue(None, move |fence| {
+                fence.keep(until).map(|repaired| count_repair(repaired, &counters))
+            });
+        }
+    }
+
+    /// Calls `renew` in this thread if the fence's thread has nothing to do. Returns true if that has renewed the fence.
+    fn try_directly(&self, renew: impl FnOnce(&mut Fence) -> bool) -> bool {
+        let Ok(thread) = &self.thread else { return false };
+        let is_idle = self.counters.pending.load(Ordering::Relaxed) == 0;
+        is_idle && thread.fence.try_lock().is_ok_and(|mut fence| renew(&mut fence))
+    }
+
+    /// See [`Fence::guard`].
+    pub fn guard(&self, fence_entries: Vec<FenceEntry>, present: Vec<IpAddr>) {
+        self.queue(None, move |fence| fence.guard(fence_entries, &present));
+    }
+
+    /// Removes the entries of these addresses, but lets their existing connections continue, and waits for the result.
+    /// Returns true if the fence does that now.
+    pub async fn finish(&self, fence_entries: Vec<FenceEntry>) -> bool {
+        let (sender, answer) = oneshot::channel();
+        let max_wait = timeout_for(&fence_entries);
+        self.queue(Some(sender), move |fence| fence.finish(&fence_entries))
+            && matches!(tokio::time::timeout(max_wait, answer).await, Ok(Ok(Ok(()))))
+    }
+
+    /// See [`Fence::extend_finish`]. Does not wait.
+    pub fn extend_finish(&self, until: Instant) {
+        self.queue(None, move |fence| fence.extend_finish(until));
+    }
+
+    /// See [`Fence::set_extra_interfaces`].
+    pub fn set_extra_interfaces(&self, interfaces: BTreeSet<u32>) {
+        self.queue(None, |fence| {
+            fence.set_extra_interfaces(interfaces);
+            Ok(())
+        });
+    }
+
+    /// See [`Fence::set_balanced`].
+    pub fn set_balanced(&self, ports: Ports) {
+        self.queue(None, |fence| fence.set_balanced(ports));
+    }
+
+    /// Lets these addresses take no new connections, shortly before they are closed.
+    pub fn quiesce(&self, addrs: Vec<IpAddr>) {
+        self.queue(None, move |fence| fence.quiet(&addrs));
+    }
+
+    /// See [`Fence::expect_connections`]. Call this before [`FenceThread::open`], which waits for both.
+    pub fn expect_connections(&self, addrs: Vec<IpAddr>) {
+        self.queue(None, move |fence| fence.expect_connections(&addrs));
+    }
+
+    /// Removes the entries of these addresses, so that all their packets are dropped. If that fails, they end with the
+    /// lease.
+    pub fn close(&self, addrs: Vec<IpAddr>) {
+        self.queue(None, move |fence| fence.close(&addrs));
+    }
+
+    /// Does the same for addresses that cannot be removed from this host, and waits for the result. Returns true if all
+    /// their packets are dropped now.
+    pub async fn silence(&self, addrs: Vec<IpAddr>) -> bool {
+        let (sender, answer) = oneshot::channel();
+        self.queue(Some(sender), move |fence| fence.close(&addrs))
+            && matches!(tokio::time::timeout(OPEN_TIMEOUT, answer).await, Ok(Ok(Ok(()))))
+    }
+
+    /// See [`Fence::release`].
+    pub fn release(&self, addrs: Vec<IpAddr>) {
+        self.queue(None, move |fence| fence.release(&addrs));
+    }
+
+    /// Queues a command. Returns false if there is no fence, or no room in the queue.
+    fn queue(
+        &self,
+        answer: Answer,
+        job: impl FnOnce(&mut Fence) -> Result<(), FenceError> + Send + 'static,
+    ) -> bool {
+        let Ok(thread) = &self.thread else { return false };
+        self.counters.pending.fetch_add(1, Ordering::Relaxed);
+        let is_queued = thread.commands.try_send(Command::Run(Box::new(job), answer)).is_ok();
+        if !is_queued {
+            self.counters.pending.fetch_sub(1, Ordering::Relaxed);
+            self.counters.failures.fetch_add(1, Ordering::Relaxed);
+        }
+        is_queued
+    }
+
+    /// Ends the thread and removes the fence.
+    pub fn remove(self) {
+        let Ok(Thread { commands, handle, fence }) = self.thread else { return };
+        let _ = commands.send(Command::End);
+        let _ = handle.join();
+        let fence = Arc::into_inner(fence).and_then(|fence| fence.into_inner().ok());
+        if let Some(Err(error)) = fence.map(Fence::remove) {
+            tracing::warn!("cannot remove the fence: {error}; by hand: nft delete table netdev haclusterd");
+        }
+    }
+}
+
+fn timeout_for(fence_entries: &[FenceEntry]) -> Duration {
+    OPEN_TIMEOUT + OPEN_TIMEOUT_PER_ENTRY * u32::try_from(fence_entries.len()).unwrap_or(u32::MAX)
+}
+
+/// Starts a thread that has the fence repaired as soon as a table was deleted. Without it, that happens at the next renewal.
+/// The thread ends with the first deletion after the fence's thread.
+fn watch(commands: SyncSender<Command>) {
+    let thread = std::thread::Builder::new().name("fence-events".into());
+    let outcome = EventSocket::open().and_then(|events| {
+        thread.spawn(move || {
+            realtime::raise();
+            while events.wait_for_deletion().is_ok()
+                && !matches!(commands.try_send(Command::Repair), Err(TrySendError::Disconnected(_)))
+            {
+            }
+        })
+    });
+    if let Err(error) = outcome {
+        tracing::warn!("the fence is repaired later if another program removes it: {error}");
+    }
+}
+
+/// Carries out commands until the queue is closed.
+fn run(fence: &Mutex<Fence>, inbox: &Receiver<Command>, counters: &Counters) {
+    realtime::raise();
+    while let Ok(command) = inbox.recv() {
+        counters.started_at.store(clock::now().micros(), Ordering::Relaxed);
+        let mut fence = locked(fence);
+        let (outcome, waiting_caller) = match command {
+            Command::Run(job, answer) => {
+                counters.pending.fetch_sub(1, Ordering::Relaxed);
+                (job(&mut fence), answer)
+            }
+            Command::Repair => (fence.repair().map(|repaired| count_repair(repaired, counters)), None),
+            Command::End => break,
+        };
+        counters.started_at.store(0, Ordering::Relaxed);
+        if outcome.is_err() {
+            counters.failures.fetch_add(1, Ordering::Relaxed);
+        }
+        // If the caller no longer waits, the result comes back.
+        let unsent = match waiting_caller {
+            Some(caller) => caller.send(outcome).err(),
+            None => Some(outcome),
+        };
+        if let Some(Err(error)) = unsent {
+            tracing::warn!("fence: {error}");
+        }
+    }
+}
+
+fn count_repair(repaired: bool, counters: &Counters) {
+    if repaired {
+        counters.repairs.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(
+            "another program removed or changed the fence (table netdev haclusterd); it was rebuilt"
+        );
+    }
+}

@@ -1,0 +1,286 @@
+//! Ends the connections of VIPs that this host gives up: it finishes them if it can, and otherwise resets them.
+
+use super::connections::{Command, ConnectionThread};
+use super::loopback_arp::LoopbackArp;
+use crate::engine::Input;
+use crate::engine::time::Instant;
+use crate::io::fence::FenceEntry;
+use crate::io::host::batch::Batch;
+use crate::io::host::installer::Installer;
+use crate::io::host::interfaces::Interfaces;
+use crate::io::sys::clock;
+use haclusterd_proto::cluster::Connections;
+use haclusterd_proto::{NodeId, VipId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Maximum time for which a VIP stays on this host until all its connections are reset.
+const RESET_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which the lifetime of addresses on the loopback interface is renewed.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Tracks the VIPs whose connections this host finishes or resets. The [`Installer`] changes their addresses.
+pub(crate) struct Finisher {
+    pub connections: ConnectionThread,
+    loopback_arp: LoopbackArp,
+    /// VIPs whose addresses are not on the loopback interface yet.
+    to_move: BTreeMap<VipId, Vec<IpAddr>>,
+    /// VIPs whose addresses are on the loopback interface, and when they were last renewed.
+    moved: BTreeMap<VipId, Instant>,
+    /// VIPs whose many connections are being reset, and since when.
+    resetting: BTreeMap<VipId, Instant>,
+}
+
+impl Finisher {
+    pub fn new(connections: ConnectionThread) -> Finisher {
+        Finisher {
+            connections,
+            loopback_arp: LoopbackArp::default(),
+            to_move: BTreeMap::new(),
+            moved: BTreeMap::new(),
+            resetting: BTreeMap::new(),
+        }
+    }
+
+    /// Performs the batch's resets. Takes the VIPs that must stay meanwhile out of its removals. Returns the
+    /// engine's inputs that result.
+    pub async fn reset(
+        &mut self,
+        batch: &mut Batch,
+        installer: &mut Installer,
+        interfaces: &mut Interfaces,
+    ) -> Vec<Input> {
+        // Only addresses on the loopback interface may be left to the kernel.
+        let mut inputs = self.move_addresses(installer, interfaces).await;
+        let waiting = self.reset_connections(&batch.resets, installer, interfaces);
+        for vip in batch.ended.extract_if(.., |vip| waiting.contains(vip)) {
+            self.connections.send(Command::End(vip));
+            installer.forget(vip);
+        }
+        let staying: Vec<VipId> = batch.removals.extract_if(.., |vip| waiting.contains(vip)).collect();
+        if !staying.is_empty() {
+            inputs.push(keep_for_resets(staying, &batch.reset_ends, installer, interfaces));
+        }
+        inputs
+    }
+
+    /// Resets all connections of these VIPs. Returns the VIPs that must stay, because that takes longer.
+    fn reset_connections(
+        &mut self,
+        ids: &[VipId],
+        installer: &Installer,
+        interfaces: &Interfaces,
+    ) -> BTreeSet<VipId> {
+        let now = clock::now();
+        let configured = ids.iter().filter_map(|id| interfaces.vip(*id)).flat_map(|vip| vip.ips());
+        let copies = configured.filter(|addr| installer.has_copy(*addr));
+        if self
+            .connections
+            .reset(ids.iter().flat_map(|id| installer.addresses_of(*id)).chain(copies).collect())
+        {
+            self.resetting.clear();
+            return BTreeSet::new();
+        }
+        let mut must_stay = |id: &VipId| {
+            let may_stay = now.since(*self.resetting.entry(*id).or_insert(now)) < RESET_TIMEOUT;
+            if !may_stay {
+                self.resetting.remove(id);
+            }
+            may_stay
+        };
+        ids.iter().copied().filter(|id| must_stay(id)).collect()
+    }
+
+    /// Whether a VIP stays on this host until its connections are reset.
+    pub fn is_resetting(&self) -> bool {
+        let now = clock::now();
+        self.resetting.values().any(|since| now.since(*since) < RESET_TIMEOUT)
+    }
+
+    /// Removes the addresses of these VIPs, and stops reporting their connections. Returns the engine's inputs
+    /// that result.
+    pub async fn remove(
+        &mut self,
+        ids: &[VipId],
+        installer: &mut Installer,
+        interfaces: &mut Interfaces,
+    ) -> Vec<Input> {
+        let inputs = installer.remove(ids, interfaces).await;
+        for id in ids {
+            self.to_move.remove(id);
+            self.connections.send(Command::End(*id));
+        }
+        inputs
+    }
+
+    /// Has the fence let only the connections of these VIPs continue, until the given times. If this host cannot
+    /// finish those of a VIP, resets them and removes the addresses. Returns the engine's inputs that result.
+    /// [`Finisher::move_addresses`] does the rest.
+    pub async fn finish(
+        &mut self,
+        finishes: &[(VipId, Instant)],
+        installer: &mut Installer,
+        interfaces: &mut Interfaces,
+    ) -> Vec<Input> {
+        let (mut finished, mut others) = (Vec::new(), Vec::new());
+        for (id, until) in finishes {
+            if installer.is_served(*id)
+                && let Some(vip) = interfaces.vip(*id)
+                && let Some(next_hops) = interfaces.next_hops(vip)
+            {
+                finished.push((*id, interfaces.fence_entries_of(vip, *until), next_hops));
+            } else {
+                others.push(*id);
+            }
+        }
+        let fence_entries: Vec<FenceEntry> =
+            finished.iter().flat_map(|(_, entries, _)| entries).copied().collect();
+        // H5: without the fence, this host could accept new connections.
+        if !finished.is_empty() && !installer.fence.finish(fence_entries).await {
+            others.extend(finished.drain(..).map(|(id, ..)| id));
+        }
+        let mut inputs = Vec::new();
+        if !finished.is_empty() {
+            inputs.push(Input::Removed(finished.iter().map(|(id, ..)| (*id, Ok(()))).collect()));
+        }
+        for (id, entries, next_hops) in finished {
+            let addrs: Vec<IpAddr> = entries.iter().map(|entry| entry.addr).collect();
+            self.connections.send(Command::Finish {
+                vip: id,
+                addrs: addrs.iter().copied().collect(),
+                next_hops,
+            });
+            self.to_move.insert(id, addrs);
+        }
+        if others.is_empty() {
+            return inputs;
+        }
+        if self.reset_connections(&others, installer, interfaces).is_empty() {
+            inputs.extend(self.remove_unfinished(&others, installer, interfaces).await);
+        } else {
+            inputs.push(keep_for_resets(others, finishes, installer, interfaces));
+        }
+        inputs
+    }
+
+    /// Moves the addresses of VIPs whose connections this host finishes to the loopback interface, where it does
+    /// not answer for them. Their next owner need not wait for that, because the fence already drops everything
+    /// else. Returns the engine's inputs that result.
+    pub async fn move_addresses(
+        &mut self,
+        installer: &mut Installer,
+        interfaces: &mut Interfaces,
+    ) -> Vec<Input> {
+        let to_move = std::mem::take(&mut self.to_move);
+        if to_move.is_empty() {
+            return Vec::new();
+        }
+        // The transport runs on this thread too, and must first send the advert that releases the VIPs.
+        tokio::task::yield_now().await;
+        self.loopback_arp.silence(interfaces.fenced_links());
+        let now = clock::now();
+        self.moved.extend(to_move.keys().map(|id| (*id, now)));
+        let failed = installer.move_to_loopback(to_move, interfaces).await;
+        if failed.is_empty() {
+            return Vec::new();
+        }
+        // These VIPs are already released, so their addresses cannot stay until the last connection is reset.
+        let _ = self.connections.reset(failed.iter().flat_map(|id| installer.addresses_of(*id)).collect());
+        self.remove_unfinished(&failed, installer, interfaces).await
+    }
+
+    /// Removes the addresses of VIPs whose connections this host cannot finish. Returns the engine's inputs that result.
+    async fn remove_unfinished(
+        &mut self,
+        ids: &[VipId],
+        installer: &mut Installer,
+        interfaces: &mut Interfaces,
+    ) -> Vec<Input> {
+        let addrs: Vec<_> =
+            ids.iter().map(|id| (*id, installer.addresses_of(*id).into_iter().collect())).collect();
+        let inputs = self.remove(ids, installer, interfaces).await;
+        // The next owner can still continue the connections that IPVS balances.
+        for (vip, addrs) in addrs {
+            self.connections.send(Command::Finish { vip, addrs, next_hops: Vec::new() });
+        }
+        inputs
+    }
+
+    /// Lets this host finish connections until then.
+    pub async fn extend(&mut self, until: Instant, installer: &Installer, interfaces: &Interfaces) {
+        installer.fence.extend_finish(until);
+        let now = clock::now();
+        let mut due = Vec::new();
+        for (id, renewed_at) in &mut self.moved {
+            if now.since(*renewed_at) >= RENEWAL_INTERVAL {
+                *renewed_at = now;
+                due.push(*id);
+            }
+        }
+        installer.renew_on_loopback(&due, interfaces).await;
+    }
+
+    /// This node owns the VIP, so its addresses must not move to the loopback interface.
+    pub fn cancel_move(&mut self, id: VipId) {
+        if self.to_move.remove(&id).is_some() {
+            self.connections.send(Command::End(id));
+        }
+    }
+
+    /// Forgets the VIPs that have left the loopback interface. After the last one, lets the kernel answer ARP
+    /// requests as before.
+    pub fn forget_ended(&mut self, installer: &Installer) {
+        for id in self.moved.keys().filter(|id| installer.is_served(**id)) {
+            self.connections.send(Command::End(*id));
+        }
+        self.moved.retain(|id, _| installer.is_on_loopback(*id));
+        if self.to_move.is_empty() && self.moved.is_empty() {
+            self.loopback_arp.restore();
+        }
+    }
+
+    /// Reports the connections that this host has as a real server of the VIP, until they have ended.
+    pub fn drain(&self, id: VipId, interfaces: &Interfaces) {
+        if let Some(vip) = interfaces.vip(id) {
+            let next_hops = interfaces.next_hops(vip).unwrap_or_default();
+            self.connections.send(Command::Drain { vip: id, addrs: vip.ips().collect(), next_hops });
+        }
+    }
+
+    /// Stores connections that another node has with its VIP.
+    pub fn store(&self, owner: NodeId, report: Connections, interfaces: &Interfaces) {
+        self.connections.send(Command::Store(owner, only_of_vip(report, interfaces)));
+    }
+
+    /// Forwards the packets of the connections that the node `to` finishes.
+    pub fn forward(&self, to: NodeId, report: Connections, interfaces: &Interfaces) {
+        if let Some((_, link)) = interfaces.vip_and_link(report.vip) {
+            let connections = only_of_vip(report, interfaces);
+            self.connections.send(Command::Forward { to, ifindex: link.index, connections });
+        }
+    }
+}
+
+/// Keeps these VIPs until the engine requests their removal again, and returns the input that makes it do so.
+/// This node still holds their leases, which have these `ends`, and the resets must pass the fence.
+fn keep_for_resets(
+    ids: Vec<VipId>,
+    ends: &[(VipId, Instant)],
+    installer: &Installer,
+    interfaces: &mut Interfaces,
+) -> Input {
+    let kept: BTreeSet<&VipId> = ids.iter().collect();
+    let ends: Vec<_> = ends.iter().copied().filter(|(id, _)| kept.contains(id)).collect();
+    installer.extend(&ends, interfaces);
+    let reason = || Err("its connections are being reset before it is removed".to_owned());
+    Input::Removed(ids.into_iter().map(|id| (id, reason())).collect())
+}
+
+/// Removes connections to other addresses from a node's report, so that no node can redirect this host's own connections.
+fn only_of_vip(mut report: Connections, interfaces: &Interfaces) -> Connections {
+    let vip = interfaces.vip(report.vip);
+    let addrs: BTreeSet<_> = vip.into_iter().flat_map(|vip| vip.ips()).collect();
+    report.open.retain(|connection| addrs.contains(&connection.server.ip()));
+    report
+}

@@ -1,0 +1,7 @@
+//! Connections that outlast a switchover: the previous owner finishes them, and the new one forwards their
+//! packets. `src/engine` decides when.
+
+pub mod connections;
+pub(crate) mod finisher;
+pub mod forwarding;
+mod loopback_arp;

@@ -1,0 +1,80 @@
+//! Sends packets about VIPs: announcements, ARP probes, VRRP adverts, and questions that verify whether neighbors know
+//! a VIP's new owner. Each goes out on the interface of its address.
+
+use super::interfaces::Interfaces;
+use super::verify::Verifier;
+use crate::config::{Address, Vip};
+use crate::io::sys::neighbor::{Neighbor, NeighborError};
+use haclusterd_proto::VipId;
+use std::net::IpAddr;
+
+/// Sends packets, and counts those that could not be sent.
+pub(crate) struct Announcer {
+    pub verifier: Verifier,
+    /// Number of announcements, questions, probes and VRRP adverts that could not be sent.
+    pub unsent: u64,
+}
+
+impl Announcer {
+    /// Announces those of the VIP's addresses that `filter` selects.
+    pub fn announce(&mut self, vip: &Vip, interfaces: &Interfaces, filter: impl Fn(&Address) -> bool) {
+        self.send_for_each(vip, interfaces, filter, Neighbor::announce);
+    }
+
+    /// Asks whether another host has one of the VIP's addresses.
+    pub fn probe(&mut self, vip: &Vip, interfaces: &Interfaces) {
+        self.send_for_each(vip, interfaces, |_| true, Neighbor::probe);
+    }
+
+    fn send_for_each(
+        &mut self,
+        vip: &Vip,
+        interfaces: &Interfaces,
+        filter: impl Fn(&Address) -> bool,
+        send: fn(&Neighbor, IpAddr) -> Result<(), NeighborError>,
+    ) {
+        for address in vip.all().filter(|address| filter(address)) {
+            if let Some(neighbor) = interfaces.neighbor_for(vip, address) {
+                self.unsent += u64::from(send(neighbor, address.ip()).is_err());
+            }
+        }
+    }
+
+    /// Asks for the gateway on all interfaces.
+    pub fn probe_gateway(&mut self, interfaces: &Interfaces) {
+        let Some(gateway) = interfaces.gateway else { return };
+        for neighbor in interfaces.links.values().filter_map(|link| link.neighbor.as_ref()) {
+            self.unsent += u64::from(neighbor.probe(gateway).is_err());
+        }
+    }
+
+    /// Sends an advert of a virtual router. If its virtual MAC is not ready, the advert waits.
+    pub fn advertise(&mut self, vip: VipId, priority: u8, interfaces: &mut Interfaces) {
+        let Some(router) = interfaces.routers.iter().find(|router| router.vip.id == vip) else { return };
+        let with_virtual_mac = interfaces.virtual_macs.get(vip).map(|interface| &interface.sender);
+        if with_virtual_mac.is_none() && router.vip.virtual_mac.is_some() {
+            interfaces.virtual_macs.delay_advert(vip, priority);
+            return;
+        }
+        let without = || interfaces.adverts.sender(interfaces.vip_and_link(vip)?.1.index, router);
+        let sender = with_virtual_mac.or_else(without);
+        let sent = sender
+            .zip(interfaces.source_address(router))
+            .is_some_and(|(sender, source)| interfaces.adverts.send(router, priority, sender, source));
+        if !sent {
+            self.unsent += 1;
+            interfaces.virtual_macs.forget(vip);
+        }
+    }
+
+    /// Carries out a round: asks the neighbors that the engine wants to ask now, up to a limit.
+    pub fn verify(&mut self, interfaces: &Interfaces) {
+        let questions = self.verifier.next_questions(interfaces);
+        for questions in questions.chunk_by(|a, b| a.ifindex == b.ifindex) {
+            let link = interfaces.links.values().find(|link| link.index == questions[0].ifindex);
+            let neighbor = link.and_then(|link| link.neighbor.as_ref());
+            let sent = neighbor.map_or(0, |neighbor| neighbor.ask(questions));
+            self.unsent += (questions.len() - sent) as u64;
+        }
+    }
+}

@@ -1,0 +1,471 @@
+//! Adds, renews and removes the addresses of VIPs, together with their fence entries, routes and rules.
+
+use super::announcer::Announcer;
+use super::interfaces::{INTERFACE_GONE, Interfaces};
+use super::routing::RoutingEntries;
+use super::subnets::Subnets;
+use crate::engine::Input;
+use crate::engine::time::Instant;
+use crate::io::fence::FenceEntry;
+use crate::io::fence::thread::FenceThread;
+use crate::io::sys::clock;
+use crate::io::sys::netlink::{Address, AddressRequest, Kernel, LOOPBACK};
+use haclusterd_proto::{Term, VipId};
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+use tracing::Instrument;
+
+const FENCE_LATE: &str =
+    "the fence was not renewed in time: another program may keep the nftables ruleset locked";
+
+/// What the engine requests: a VIP must be on this host until its lease ends. The installer finds out which addresses on
+/// which interfaces that means, and sends them to the kernel as an [`AddressRequest`].
+pub(crate) struct InstallRequest {
+    pub vip: VipId,
+    /// When the lease ends. From then on, the fence drops the VIP's packets.
+    pub until: Instant,
+    /// The addresses may stay this much longer than the lease.
+    pub slack: Duration,
+    pub term: Term,
+}
+
+/// Lifetime in seconds of addresses on the loopback interface, with which this host finishes connections or is a real server.
+const LOOPBACK_LIFETIME: u32 = 3;
+
+/// The addresses of a VIP that are on this host.
+pub(crate) struct InstalledVip {
+    /// Interface index and address of each. Needed because an interface can be renamed before they are removed.
+    pub places: Vec<(u32, IpNet)>,
+    /// False: an address is missing, or it is not known whether all are there.
+    complete: bool,
+    /// This host accepts connections as the owner. False: see [`Installer::move_to_loopback`].
+    is_served: bool,
+}
+
+/// Keeps the kernel's addresses, fence entries, routes and rules in line with what the engine requests.
+pub(crate) struct Installer {
+    kernel: Kernel,
+    pub fence: FenceThread,
+    pub routing: RoutingEntries,
+    pub subnets: Subnets,
+    installed_vips: BTreeMap<VipId, InstalledVip>,
+    /// Addresses that were removed to be added again. The kernel reports their removal only afterwards.
+    withdrawn: Vec<(u32, IpNet)>,
+    /// The addresses that the daemon keeps on the loopback interface, because this host is a real server.
+    copies: BTreeSet<IpAddr>,
+}
+
+impl Installer {
+    pub fn new(kernel: Kernel, fence: FenceThread) -> Installer {
+        Installer {
+            kernel,
+            fence,
+            routing: RoutingEntries::default(),
+            subnets: Subnets::default(),
+            installed_vips: BTreeMap::new(),
+            withdrawn: Vec::new(),
+            copies: BTreeSet::new(),
+        }
+    }
+
+    /// Changes the IDs of VIPs. Their old addresses are removed when the new ones have been added.
+    pub fn rename(&mut self, ids: BTreeMap<VipId, VipId>) {
+        let installed = |(old, new)| Some((new, self.installed_vips.remove(&old)?));
+        let renamed: Vec<(VipId, InstalledVip)> =
+            ids.iter().map(|(old, new)| (*old, *new)).filter_map(installed).collect();
+        self.installed_vips.extend(renamed);
+        self.routing.rename(&ids);
+    }
+
+    /// Removes the addresses of these VIPs until their next renewal, which adds them in their new places.
+    pub async fn withdraw(&mut self, ids: &[VipId], interfaces: &mut Interfaces) {
+        for id in ids {
+            let addrs = self.addresses_of(*id);
+            self.fence.close(addrs.clone());
+            if let Some(vip) = self.installed_vips.get_mut(id) {
+                let places = std::mem::take(&mut vip.places);
+                // The next renewal tries again to remove those that are left.
+                let left = self.kernel.delete(&places).await.unwrap_or_default();
+                vip.places = left.into_iter().map(|(place, _)| place).collect();
+                vip.complete = false;
+                self.withdrawn.extend(places.iter().filter(|place| !vip.places.contains(place)));
+            }
+            self.fence.release(addrs);
+            interfaces.virtual_macs.remove(*id);
+        }
+    }
+
+    /// Adds or renews the addresses of these VIPs and their fence entries. Returns the results. A VIP that first needs
+    /// an interface with a virtual MAC has no result yet.
+    pub async fn install(
+        &mut self,
+        installs: &[InstallRequest],
+        interfaces: &mut Interfaces,
+        announcer: &mut Announcer,
+    ) -> Vec<(VipId, Result<(), String>)> {
+        let mut results = Vec::new();
+        let (mut prepared, mut requests, mut fence_entries) = (Vec::new(), Vec::new(), Vec::new());
+        for install in installs {
+            match self.prepare(install, interfaces) {
+                Ok(Some((request, entries))) => {
+                    prepared.push(install);
+                    requests.push(request);
+                    fence_entries.extend(entries);
+                }
+                Ok(None) => {}
+                Err(reason) => results.push((install.vip, Err(reason))),
+            }
+        }
+        let added = async {
+            // The fence comes first, because it must be able to block an address from the moment when it is added.
+            let fence_renewed =
+                self.fence.open(fence_entries).instrument(tracing::debug_span!("fence")).await?;
+            let outcomes = self.kernel.install(&requests).instrument(tracing::debug_span!("netlink")).await;
+            Ok::<_, String>((fence_renewed, outcomes.map_err(|error| error.to_string())?))
+        };
+        let (fence_renewed, outcomes) = match added.await {
+            Ok(added) => added,
+            Err(reason) => {
+                results.extend(prepared.iter().map(|install| (install.vip, Err(reason.clone()))));
+                return results;
+            }
+        };
+        let mut to_route = Vec::new();
+        for ((install, request), outcome) in prepared.into_iter().zip(requests).zip(outcomes) {
+            let InstallRequest { vip: id, term, .. } = *install;
+            let places = places(&request.addresses);
+            let old = self.installed_vips.remove(&id).map(|old| old.places);
+            let is_stale = |place: &(u32, IpNet)| !places.contains(place) && !self.is_copy(place);
+            let stale: Vec<_> = old.iter().flatten().copied().filter(is_stale).collect();
+            if let Err(error) = outcome {
+                // The next attempt must remove the stale ones.
+                let places = [places, stale].concat();
+                self.installed_vips.insert(id, InstalledVip { places, complete: false, is_served: true });
+                results.push((id, Err(error.to_string())));
+                continue;
+            }
+            if !stale.is_empty() {
+                let is_gone = |addr: &IpAddr| places.iter().all(|(_, net)| net.addr() != *addr);
+                let gone: Vec<IpAddr> = stale.iter().map(|(_, net)| net.addr()).filter(is_gone).collect();
+                self.fence.close(gone.clone());
+                if self.kernel.delete(&stale).await.is_ok_and(|left| left.is_empty()) {
+                    self.fence.release(gone);
+                }
+            }
+            // When the engine requested the announcement of the VIP, these addresses were not on this host yet.
+            if let Some(old) = old.filter(|old| *old != places)
+                && let Some((vip, _)) = interfaces.vip_and_link(id)
+            {
+                announcer.announce(vip, interfaces, |address| {
+                    old.iter().all(|(_, net)| net.addr() != address.ip())
+                });
+            }
+            self.installed_vips.insert(id, InstalledVip { places, complete: true, is_served: true });
+            let is_new = !request.present;
+            self.subnets.changed |= is_new;
+            to_route.extend(interfaces.vip(id).map(|vip| (vip, term, is_new)));
+            // If the fence is late, it may not know that the lease is shorter now. Then a renewal fails, but a new
+            // address is served anyway.
+            results.push((id, if fence_renewed || is_new { Ok(()) } else { Err(FENCE_LATE.into()) }));
+        }
+        // First, because the kernel only accepts a gateway if there is a route to it.
+        self.route_subnets(interfaces).await;
+        for (vip, term, is_new) in to_route {
+            self.routing.sync(&self.kernel, vip, term, is_new).await;
+        }
+        results
+    }
+
+    /// For a moment, resets no unknown connections of these VIPs, because another host may finish them.
+    pub fn expect_connections(&self, ids: &[VipId], interfaces: &Interfaces) {
+        let vips = ids.iter().filter_map(|id| interfaces.vip(*id));
+        self.fence.expect_connections(vips.flat_map(|vip| vip.all().map(|address| address.ip())).collect());
+    }
+
+    /// Lets these VIPs take no new connections, shortly before they are removed.
+    pub fn quiesce(&self, ids: &[VipId]) {
+        self.fence.quiesce(ids.iter().flat_map(|id| self.addresses_of(*id)).collect());
+    }
+
+    /// Has the fence drop the packets of these VIPs, which this node does not own.
+    pub fn guard(&self, ids: &[VipId], interfaces: &Interfaces) {
+        let now = clock::now();
+        let known = ids.iter().filter_map(|id| interfaces.vip_and_link(*id));
+        let fence_entries = known.flat_map(|(vip, _)| interfaces.fence_entries_of(vip, now)).collect();
+        let present = interfaces.host_addresses.iter().map(|(_, net)| net.addr()).collect();
+        self.fence.guard(fence_entries, present);
+    }
+
+    /// Extends the fence entries of these VIPs until the given times.
+    pub fn extend(&self, ends: &[(VipId, Instant)], interfaces: &mut Interfaces) {
+        // A VIP that waits for its interface with a virtual MAC has no fence entry yet. Once it is installed, it gets
+        // one with the new end.
+        let installed: Vec<_> =
+            ends.iter().filter(|(id, end)| !interfaces.virtual_macs.extend(*id, *end)).collect();
+        let fence_entries: Vec<FenceEntry> = installed
+            .iter()
+            .filter_map(|(id, until)| Some((interfaces.vip_and_link(*id)?.0, until)))
+            .flat_map(|(vip, until)| interfaces.fence_entries_of(vip, *until))
+            .collect();
+        self.fence.extend(fence_entries);
+    }
+
+    /// Leaves the addresses of this VIP to the kernel, which removes them when their lifetime ends.
+    pub fn forget(&mut self, id: VipId) {
+        self.installed_vips.remove(&id);
+    }
+
+    /// Moves these VIPs' addresses to the loopback interface, where they stay while [`Installer::renew_on_loopback`]
+    /// is called. Returns the VIPs for which that has failed.
+    pub async fn move_to_loopback(
+        &mut self,
+        vips: BTreeMap<VipId, Vec<IpAddr>>,
+        interfaces: &Interfaces,
+    ) -> Vec<VipId> {
+        let request = |addrs: &Vec<IpAddr>| AddressRequest {
+            addresses: loopback_addresses(addrs.iter().copied(), &interfaces.operator_copies),
+            present: false,
+        };
+        let requests: Vec<AddressRequest> = vips.values().map(request).collect();
+        let mut added = self.kernel.install(&requests).await.unwrap_or_default().into_iter();
+        let (mut moves, mut old_places, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        for (id, addrs) in vips {
+            let is_added = added.next().is_some_and(|result| result.is_ok());
+            let places = addrs.into_iter().map(|addr| (LOOPBACK, addr.into())).collect();
+            let moved = InstalledVip { places, complete: false, is_served: false };
+            let old = self.installed_vips.insert(id, moved).map(|old| old.places).unwrap_or_default();
+            self.routing.remove_sources(&self.kernel, id).await;
+            if is_added {
+                old_places.extend(&old);
+            }
+            moves.push((id, old, is_added));
+        }
+        self.subnets.changed = true;
+        let left = self.kernel.delete(&old_places).await;
+        for (id, old, is_added) in moves {
+            let is_removed =
+                left.as_ref().is_ok_and(|left| left.iter().all(|(place, _)| !old.contains(place)));
+            if !(is_added && is_removed) {
+                if let Some(installed) = self.installed_vips.get_mut(&id) {
+                    installed.places.extend(old);
+                }
+                failed.push(id);
+            }
+        }
+        failed
+    }
+
+    /// Renews the addresses of those of these VIPs that are on the loopback interface.
+    pub async fn renew_on_loopback(&self, ids: &[VipId], interfaces: &Interfaces) {
+        let request = |id: &VipId| AddressRequest {
+            addresses: loopback_addresses(self.addresses_of(*id).into_iter(), &interfaces.operator_copies),
+            present: true,
+        };
+        let requests: Vec<_> = ids.iter().filter(|id| self.is_on_loopback(**id)).map(request).collect();
+        if !requests.is_empty() {
+            let _ = self.kernel.install(&requests).await;
+        }
+    }
+
+    /// Adds or renews these copies on the loopback interface. Removes all others, if `reset` returns that it has
+    /// reset their connections.
+    pub async fn set_copies(
+        &mut self,
+        copies: BTreeSet<IpAddr>,
+        reset: impl FnOnce(BTreeSet<IpAddr>) -> bool,
+    ) -> Result<(), String> {
+        let mut old = &self.copies - &copies;
+        self.copies = copies;
+        // If the VIP itself is on this host, its connections continue, and the copy expires.
+        old.retain(|addr| {
+            self.installed_vips.values().flat_map(|vip| &vip.places).all(|(_, net)| net.addr() != *addr)
+        });
+        if !old.is_empty() && reset(old.clone()) {
+            let places: Vec<(u32, IpNet)> = old.into_iter().map(|addr| (LOOPBACK, addr.into())).collect();
+            let _ = self.kernel.delete(&places).await;
+        }
+        if self.copies.is_empty() {
+            return Ok(());
+        }
+        let addresses = loopback_addresses(self.copies.iter().copied(), &BTreeSet::new());
+        self.kernel.add(&addresses).await.map_err(|error| error.to_string())
+    }
+
+    /// Whether the daemon keeps this address on the loopback interface, because this host is a real server.
+    pub fn has_copy(&self, addr: IpAddr) -> bool {
+        self.copies.contains(&addr)
+    }
+
+    fn is_copy(&self, (ifindex, net): &(u32, IpNet)) -> bool {
+        *ifindex == LOOPBACK && self.has_copy(net.addr())
+    }
+
+    /// The addresses for which this host accepts connections as their owner.
+    pub fn served_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let served = self.installed_vips.values().filter(|vip| vip.is_served);
+        served.flat_map(|vip| &vip.places).map(|(_, net)| net.addr())
+    }
+
+    /// Whether this host has addresses of the VIP as its owner.
+    pub fn is_served(&self, id: VipId) -> bool {
+        self.installed_vips.get(&id).is_some_and(|vip| vip.is_served)
+    }
+
+    /// Whether [`Installer::move_to_loopback`] was the last change of the VIP.
+    pub fn is_on_loopback(&self, id: VipId) -> bool {
+        self.installed_vips.get(&id).is_some_and(|vip| !vip.is_served)
+    }
+
+    /// Removes the addresses of these VIPs. Returns the engine's inputs: the results, and the VIPs whose addresses
+    /// the kernel did not remove, but whose packets the fence drops.
+    pub async fn remove(&mut self, ids: &[VipId], interfaces: &mut Interfaces) -> Vec<Input> {
+        ids.iter().for_each(|id| self.adopt_leftover(*id, interfaces));
+        self.fence.close(ids.iter().flat_map(|id| self.addresses_of(*id)).collect());
+        for id in ids {
+            self.routing.remove(&self.kernel, *id).await;
+        }
+        // If an interface was deleted, its addresses are gone too. That is not an error.
+        let installed = ids.iter().filter_map(|id| self.installed_vips.get(id));
+        let places: Vec<(u32, IpNet)> =
+            installed.flat_map(|vip| &vip.places).filter(|place| !self.is_copy(place)).copied().collect();
+        let deleted = self.kernel.delete(&places).instrument(tracing::debug_span!("netlink")).await;
+        let result = |id: VipId| match &deleted {
+            Err(error) => Err(error.to_string()),
+            Ok(not_removed) => {
+                let is_of_vip = |place: &(u32, IpNet)| {
+                    self.installed_vips.get(&id).is_some_and(|vip| vip.places.contains(place))
+                };
+                let first = not_removed.iter().find(|(place, _)| is_of_vip(place));
+                first.map_or(Ok(()), |(_, error)| Err(error.to_string()))
+            }
+        };
+        let results: Vec<_> = ids.iter().map(|id| (*id, result(*id))).collect();
+        let (gone, remaining): (Vec<_>, Vec<_>) = results.iter().partition(|(_, result)| result.is_ok());
+        let addrs_of =
+            |some: &[&(VipId, _)]| some.iter().flat_map(|(id, _)| self.addresses_of(*id)).collect::<Vec<_>>();
+        let (gone_addrs, remaining_addrs) = (addrs_of(&gone), addrs_of(&remaining));
+        self.fence.release(gone_addrs);
+        for (id, _) in gone {
+            self.subnets.changed = true;
+            self.installed_vips.remove(id);
+            interfaces.virtual_macs.remove(*id);
+        }
+        if !remaining_addrs.is_empty() && self.fence.silence(remaining_addrs).await {
+            let silenced = remaining.iter().map(|(id, _)| *id).collect();
+            return vec![Input::Removed(results), Input::Silenced(silenced)];
+        }
+        vec![Input::Removed(results)]
+    }
+
+    /// A VIP that this incarnation has not installed can still be on this host, if its lease ended while the daemon was resuming it.
+    fn adopt_leftover(&mut self, id: VipId, interfaces: &Interfaces) {
+        let Some(vip) = interfaces.vip(id).filter(|_| !self.installed_vips.contains_key(&id)) else { return };
+        let all = vip
+            .all()
+            .filter_map(|address| Some((interfaces.index_for(vip, address)?, IpNet::from(address.ip()))));
+        let places = all.filter(|(_, net)| self.served_addresses().all(|addr| addr != net.addr())).collect();
+        self.installed_vips.insert(id, InstalledVip { places, complete: false, is_served: true });
+    }
+
+    /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns.
+    pub async fn route_subnets(&mut self, interfaces: &Interfaces) {
+        self.subnets.sync(&self.kernel, &self.installed_vips, interfaces).await;
+    }
+
+    /// The addresses of the VIP that are on this host.
+    pub fn addresses_of(&self, id: VipId) -> Vec<IpAddr> {
+        let places = self.installed_vips.get(&id).map(|vip| vip.places.as_slice()).unwrap_or_default();
+        places.iter().map(|(_, net)| net.addr()).collect()
+    }
+
+    /// Whether all addresses of the VIP are on this host.
+    pub fn is_complete(&self, id: VipId) -> bool {
+        self.installed_vips.get(&id).is_some_and(|vip| vip.complete)
+    }
+
+    /// Whether no VIP has an address on this host.
+    pub fn is_empty(&self) -> bool {
+        self.installed_vips.is_empty()
+    }
+
+    /// Records that an address is gone. Returns the VIPs that have lost it.
+    pub fn address_lost(&mut self, address: (u32, IpNet)) -> Vec<VipId> {
+        if let Some(at) = self.withdrawn.iter().position(|place| *place == address) {
+            self.withdrawn.swap_remove(at);
+            return Vec::new();
+        }
+        let concerned = self.installed_vips.iter_mut().filter(|(_, vip)| vip.places.contains(&address));
+        let lost = concerned.map(|(id, vip)| {
+            vip.complete = false;
+            *id
+        });
+        lost.collect()
+    }
+
+    /// Finds out which addresses the kernel must add, and their fence entries. `None`: the VIP first needs an interface
+    /// with a virtual MAC, which is being created.
+    fn prepare(
+        &self,
+        install: &InstallRequest,
+        interfaces: &mut Interfaces,
+    ) -> Result<Option<(AddressRequest, Vec<FenceEntry>)>, String> {
+        let InstallRequest { vip: id, until, slack, term } = *install;
+        if !interfaces.request_virtual_mac(id, until)? {
+            return Ok(None);
+        }
+        let (vip, _) = interfaces.vip_and_link(id).ok_or(INTERFACE_GONE)?;
+        let left = until.since(clock::now());
+        if left.is_zero() {
+            return Err("its lease ended before its address could be added".into());
+        }
+        // The next renewal is due about when the slack ends, and the address must not expire just before.
+        let seconds = (left + slack).as_millis().div_ceil(1000) + u128::from(!slack.is_zero());
+        let valid_for = u32::try_from(seconds).unwrap_or(u32::MAX).max(1);
+        // Addresses whose interface does not exist are left out.
+        let addresses = vip.all().filter_map(|address| {
+            let ifindex = interfaces.index_for(vip, address)?;
+            let is_other = |(at, own): &(u32, IpNet)| *at == ifindex && own.addr().is_ipv4();
+            let only = !interfaces.host_addresses.iter().any(is_other);
+            let real_server = interfaces.operator_copies.contains(&address.ip());
+            Some(Address {
+                ifindex,
+                net: address.ip().into(),
+                label: address.label.clone(),
+                valid_for,
+                only,
+                real_server,
+                metric: vip.bgp_metric(term),
+            })
+        });
+        let addresses: Vec<Address> = addresses.collect();
+        let installed = self.installed_vips.get(&id).filter(|vip| vip.places == places(&addresses));
+        if installed.is_none() {
+            for address in vip.all().filter(|address| interfaces.link_of(vip, address).is_none()) {
+                tracing::warn!("{}: {address} is not served until its interface exists", vip.name);
+            }
+        }
+        let present = installed.is_some_and(|vip| vip.complete);
+        Ok(Some((AddressRequest { addresses, present }, interfaces.fence_entries_of(vip, until))))
+    }
+}
+
+/// Addresses for the loopback interface, except those that an operator has added there.
+fn loopback_addresses(addrs: impl Iterator<Item = IpAddr>, except: &BTreeSet<IpAddr>) -> Vec<Address> {
+    let address = |addr: IpAddr| Address {
+        ifindex: LOOPBACK,
+        net: addr.into(),
+        label: None,
+        valid_for: LOOPBACK_LIFETIME,
+        only: false,
+        real_server: false,
+        metric: None,
+    };
+    addrs.filter(|addr| !except.contains(addr)).map(address).collect()
+}
+
+/// Interface index and address of each.
+fn places(addresses: &[Address]) -> Vec<(u32, IpNet)> {
+    addresses.iter().map(|address| (address.ifindex, address.net)).collect()
+}

@@ -1,0 +1,411 @@
+//! Keeps track of this host's interfaces, of their packet sockets, and of the addresses that haclusterd has not added.
+//! Turns changes into inputs for the engine.
+
+use super::verify::{Listener, Responses};
+use crate::config::{Address, Config, Vip, Vrrp};
+use crate::engine::Input;
+use crate::engine::time::Instant;
+use crate::io::Inputs;
+use crate::io::fence::FenceEntry;
+use crate::io::fence::thread::FenceThread;
+use crate::io::sys::neighbor::Neighbor;
+use crate::io::sys::netlink::LOOPBACK;
+use crate::io::vrrp::adverts::Adverts;
+use crate::io::vrrp::no_accept;
+use crate::io::vrrp::virtual_mac::VirtualMacInterfaces;
+use crate::io::vrrp::virtual_macs::VirtualMacs;
+use haclusterd_proto::{MacAddr, VipId};
+use ipnet::IpNet;
+use socket2::Socket;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+
+/// Why a VIP cannot be installed.
+pub(crate) const INTERFACE_GONE: &str = "its interface is gone";
+/// Maximum number of interfaces that the fence covers, and whose MAC addresses other members learn.
+const MAX_INTERFACES: usize = 16;
+
+/// An interface of this host.
+pub(crate) struct Link {
+    pub index: u32,
+    pub up: bool,
+    pub mac: Option<MacAddr>,
+    /// It is a port of a bridge or a bond, which receives its packets.
+    pub enslaved: bool,
+    /// Its packet sockets. `None`: not open, or no VIP needs them.
+    pub neighbor: Option<Neighbor>,
+}
+
+/// The interfaces of this host, and what the configuration places on them.
+pub(crate) struct Interfaces {
+    /// All VIPs, including those of virtual routers.
+    pub vips: Vec<Vip>,
+    /// The position of each in `vips`.
+    positions: BTreeMap<VipId, usize>,
+    pub routers: Vec<Vrrp>,
+    pub gateway: Option<IpAddr>,
+    /// All interfaces by name, except those with virtual MACs that haclusterd creates.
+    pub links: BTreeMap<String, Link>,
+    pub virtual_macs: VirtualMacInterfaces,
+    /// The sockets for VRRP adverts.
+    pub adverts: Adverts,
+    /// The addresses that haclusterd has not added, with their interface indexes, in the order in which they were
+    /// reported.
+    pub host_addresses: Vec<(u32, IpNet)>,
+    /// Addresses of VIPs that an operator has added to the loopback interface, because this host is a real server.
+    pub operator_copies: BTreeSet<IpAddr>,
+    /// The MAC addresses that were last reported to the engine.
+    reported_macs: Vec<MacAddr>,
+    /// Indexes of the interfaces that the fence covers.
+    fenced_interfaces: BTreeSet<u32>,
+    /// Where the packet sockets record what neighbors answer and ask.
+    responses: Arc<Mutex<Responses>>,
+    inputs: Inputs,
+}
+
+/// If a VIP and a virtual router have the same ID, the first one counts.
+fn positions(config: &Config) -> BTreeMap<VipId, usize> {
+    let mut positions = BTreeMap::new();
+    for (at, vip) in config.all_vips().enumerate() {
+        positions.entry(vip.id).or_insert(at);
+    }
+    positions
+}
+
+impl Interfaces {
+    pub fn new(
+        config: &Config,
+        virtual_macs: VirtualMacs,
+        responses: Arc<Mutex<Responses>>,
+        inputs: Inputs,
+    ) -> Interfaces {
+        Interfaces {
+            vips: config.all_vips().cloned().collect(),
+            positions: positions(config),
+            routers: config.routers.clone(),
+            gateway: config.cluster.gateway,
+            links: BTreeMap::new(),
+            virtual_macs: VirtualMacInterfaces::new(virtual_macs),
+            adverts: Adverts::new(config.routers.clone(), inputs.clone()),
+            host_addresses: Vec::new(),
+            operator_copies: BTreeSet::new(),
+            reported_macs: Vec::new(),
+            fenced_interfaces: BTreeSet::new(),
+            responses,
+            inputs,
+        }
+    }
+
+    /// Applies a new configuration.
+    pub fn reconfigure(&mut self, config: &Config) {
+        let has_no_accept = self.routers.iter().chain(&config.routers).any(|router| !router.accept);
+        self.vips = config.all_vips().cloned().collect();
+        self.positions = positions(config);
+        self.routers.clone_from(&config.routers);
+        self.adverts.reconfigure(config.routers.clone());
+        self.gateway = config.cluster.gateway;
+        let names: Vec<String> = self.links.keys().cloned().collect();
+        for name in names {
+            if let Some(link) = self.links.get_mut(&name) {
+                link.neighbor = None;
+            }
+            self.open_sockets(&name);
+        }
+        // After each change of the ruleset, the fence must send all its addresses again.
+        if has_no_accept {
+            self.update_no_accept();
+        }
+    }
+
+    pub fn vip(&self, id: VipId) -> Option<&Vip> {
+        self.positions.get(&id).map(|at| &self.vips[*at])
+    }
+
+    /// A VIP and its interface. `None`: the VIP is not configured, or its interface does not exist.
+    pub fn vip_and_link(&self, id: VipId) -> Option<(&Vip, &Link)> {
+        let vip = self.vip(id)?;
+        Some((vip, self.links.get(vip.interface.as_ref()?)?))
+    }
+
+    /// The interface of one of the VIP's addresses, ignoring a virtual MAC.
+    pub fn link_of(&self, vip: &Vip, address: &Address) -> Option<&Link> {
+        self.links.get(vip.link_of(address)?)
+    }
+
+    /// The index of the interface to which the address is added: the one with the virtual MAC, if there is one.
+    pub fn index_for(&self, vip: &Vip, address: &Address) -> Option<u32> {
+        let with_virtual_mac = self.virtual_macs.get(vip.id).filter(|_| address.interface.is_none());
+        let index = with_virtual_mac.map(|interface| interface.index);
+        index.or_else(|| self.link_of(vip, address).map(|link| link.index))
+    }
+
+    /// The packet sockets for the address, on the interface to which it is added. `None`: they are not open.
+    pub fn neighbor_for(&self, vip: &Vip, address: &Address) -> Option<&Neighbor> {
+        match vip.virtual_mac.is_some() && address.interface.is_none() {
+            true => self.virtual_macs.get(vip.id).map(|interface| &interface.neighbor),
+            false => self.link_of(vip, address)?.neighbor.as_ref(),
+        }
+    }
+
+    /// The names of the interfaces that the fence covers.
+    pub fn fenced_links(&self) -> impl Iterator<Item = &String> {
+        let is_fenced = |link: &Link| self.fenced_interfaces.contains(&link.index);
+        self.links.iter().filter(move |(_, link)| is_fenced(link)).map(|(name, _)| name)
+    }
+
+    /// Copies of the packet sockets of all interfaces. Without them, the sockets would be closed one after the other.
+    pub fn packet_sockets(&self) -> Vec<Socket> {
+        self.links.values().filter_map(|link| link.neighbor.as_ref()).flat_map(Neighbor::sockets).collect()
+    }
+
+    /// The fence entries for the VIP's addresses. If the VIP has a virtual MAC, they are for the interface below, which
+    /// all its packets pass.
+    pub fn fence_entries_of(&self, vip: &Vip, until: Instant) -> Vec<FenceEntry> {
+        // Without a cluster's lease, the routers can have the common end, and need no transaction to renew it.
+        let has_leases = self.vips.len() > self.routers.len();
+        let follows_router = has_leases && self.routers.iter().any(|router| router.vip.id == vip.id);
+        let entry = |address: &Address| {
+            let ifindex = self.link_of(vip, address)?.index;
+            Some(FenceEntry { ifindex, addr: address.ip(), until, follows_router })
+        };
+        vip.all().filter_map(entry).collect()
+    }
+
+    /// If the VIP needs an interface with a virtual MAC, has it created. Returns true if nothing needs to be created.
+    /// `until`: when the VIP's lease ends.
+    pub fn request_virtual_mac(&mut self, id: VipId, until: Instant) -> Result<bool, String> {
+        let vip = &self.vips[*self.positions.get(&id).ok_or(INTERFACE_GONE)?];
+        let link = vip.interface.as_ref().and_then(|name| self.links.get(name)).ok_or(INTERFACE_GONE)?;
+        self.virtual_macs.request(vip, link.index, until)
+    }
+
+    /// The source address for the adverts of a virtual router: the first address of its interface, and for IPv6 its
+    /// link-local address (RFC 9568 5.1.1.1 and 5.1.2.1).
+    pub fn source_address(&self, router: &Vrrp) -> Option<IpAddr> {
+        let index = self.vip_and_link(router.vip.id)?.1.index;
+        let fits = |addr: &IpAddr| match addr {
+            IpAddr::V4(_) => !router.is_ipv6(),
+            IpAddr::V6(addr) => router.is_ipv6() && addr.is_unicast_link_local(),
+        };
+        let mut own = self.host_addresses.iter().filter(|(at, _)| *at == index).map(|(_, net)| net.addr());
+        router.source.or_else(|| own.find(fits))
+    }
+
+    /// This host's own addresses on the VIP's interface, by which the next owner can send it packets: one for each family of
+    /// the VIP's addresses. `None`: one is missing, or the VIP is on several interfaces, on the loopback interface or on
+    /// one with a virtual MAC.
+    pub fn next_hops(&self, vip: &Vip) -> Option<Vec<IpAddr>> {
+        let name = vip.interface.as_deref().filter(|name| *name != "lo" && vip.virtual_mac.is_none())?;
+        let index = self.links.get(name)?.index;
+        let own = || self.host_addresses.iter().filter(|(at, _)| *at == index).map(|(_, net)| net.addr());
+        let own_of = |is_ipv4: bool| own().find(|addr| addr.is_ipv4() == is_ipv4 && !is_link_local(*addr));
+        let families: BTreeSet<bool> = vip.all().map(|address| address.ip().is_ipv4()).collect();
+        let is_on_interface = vip.all().all(|address| vip.link_of(address) == Some(name));
+        families.into_iter().map(own_of).collect::<Option<Vec<_>>>().filter(|_| is_on_interface)
+    }
+
+    /// Records that an interface is new or has changed, and opens its sockets. `link`: its new state, without sockets.
+    /// Returns true if it came up or has a new MAC address.
+    pub fn link_changed(&mut self, name: &str, link: Link) -> bool {
+        let old = self.links.remove(name).filter(|old| old.index == link.index);
+        let is_new = old.is_none();
+        let is_same = old.as_ref().is_some_and(|old| old.up && old.mac == link.mac);
+        // If the MAC address has changed, the sockets must be opened again, because they send it.
+        let neighbor = old.filter(|old| old.mac == link.mac).and_then(|old| old.neighbor);
+        let came_up = link.up && !is_same;
+        self.links.insert(name.to_owned(), Link { neighbor, ..link });
+        if is_new && self.routers.iter().any(|router| !router.accept && is_on(&router.vip, name)) {
+            self.update_no_accept();
+        }
+        self.open_sockets(name);
+        came_up
+    }
+
+    /// Records that an interface is gone or has another name.
+    pub fn link_gone(&mut self, name: &str, index: u32) {
+        if self.links.get(name).is_some_and(|link| link.index == index) {
+            self.links.remove(name);
+            self.adverts.close(index);
+        }
+        self.virtual_macs.forget_index(index);
+    }
+
+    /// Records whether the host has an address that haclusterd has not added. Returns true if that has changed.
+    pub fn host_address_changed(&mut self, address: (u32, IpNet), there: bool) -> bool {
+        let before = self.host_addresses.contains(&address);
+        self.host_addresses.retain(|own| *own != address);
+        if there {
+            self.host_addresses.push(address);
+        }
+        before != there
+    }
+
+    /// Tells the engine about an address that haclusterd has not added, if a VIP has the same address.
+    pub fn unmanaged_address_inputs(&self, addr: IpAddr) -> Vec<Input> {
+        let concerned = self.vips.iter().filter(|vip| vip.all().any(|address| address.ip() == addr));
+        concerned.map(|vip| self.unmanaged_address_input(vip)).collect()
+    }
+
+    /// Reports the source addresses of the virtual routers on this interface.
+    pub fn source_inputs(&self, index: u32) -> Vec<Input> {
+        let there =
+            |router: &&Vrrp| self.vip_and_link(router.vip.id).is_some_and(|(_, link)| link.index == index);
+        self.routers.iter().filter(there).map(|router| self.source_input(router)).collect()
+    }
+
+    /// Reports the state of one interface to the VIPs on it.
+    pub fn states_of(&self, name: &str) -> Vec<Input> {
+        let there = |vip: &&Vip| vip.interface.as_deref() == Some(name);
+        let interfaces: Vec<_> = self.vips.iter().filter(there).map(|vip| self.state_for(vip)).collect();
+        if interfaces.is_empty() {
+            return Vec::new();
+        }
+        let routers = self.routers.iter().filter(|router| there(&&router.vip));
+        let routers = routers.map(|router| self.source_input(router));
+        [Input::Interfaces(interfaces)].into_iter().chain(routers).collect()
+    }
+
+    /// Reports the states of all interfaces, for a new configuration.
+    pub fn all_states(&mut self, fence: &FenceThread) -> Vec<Input> {
+        let macs = self.update_macs(fence);
+        let interfaces = self.vips.iter().map(|vip| self.state_for(vip)).collect();
+        let routers = self.routers.iter().map(|router| self.source_input(router));
+        let unmanaged = self.vips.iter().map(|vip| self.unmanaged_address_input(vip));
+        [Input::Interfaces(interfaces)].into_iter().chain(routers).chain(unmanaged).chain(macs).collect()
+    }
+
+    /// Tells the engine which MAC addresses may answer for a VIP on this host, and has the fence cover their
+    /// interfaces. That can be all interfaces: by default, Linux answers for each of its addresses on every one.
+    /// `None`: the MAC addresses have not changed.
+    pub fn update_macs(&mut self, fence: &FenceThread) -> Option<Input> {
+        let of_vips = self.vips.iter().flat_map(|vip| vip.all().filter_map(|address| vip.link_of(address)));
+        let of_vips: BTreeSet<&str> = of_vips.collect();
+        let has_own = |index: u32| {
+            self.host_addresses.iter().any(|(at, net)| *at == index && !is_link_local(net.addr()))
+        };
+        let mut links: Vec<(&str, &Link)> = self
+            .links
+            .iter()
+            .map(|(name, link)| (name.as_str(), link))
+            .filter(|(name, _)| *name != "lo")
+            .collect();
+        // An interface without an address can answer as well, but a port of a bridge cannot.
+        links.retain(|(name, link)| of_vips.contains(name) || has_own(link.index) || !link.enslaved);
+        // Network cards usually have lower indexes than the interfaces of containers, which come and go.
+        links.sort_by_key(|(name, link)| (!of_vips.contains(name), !has_own(link.index), link.index));
+        links.truncate(MAX_INTERFACES);
+        let interfaces: BTreeSet<u32> = links.iter().map(|(_, link)| link.index).collect();
+        let mut macs: Vec<MacAddr> = links.iter().filter_map(|(_, link)| link.mac).collect();
+        macs.sort_unstable();
+        macs.dedup();
+        if interfaces != self.fenced_interfaces {
+            fence.set_extra_interfaces(interfaces.clone());
+            self.fenced_interfaces = interfaces;
+        }
+        (macs != self.reported_macs).then(|| {
+            self.reported_macs.clone_from(&macs);
+            Input::Macs(macs)
+        })
+    }
+
+    /// Tries again to open sockets that could not be opened. Returns inputs that report the interfaces where this
+    /// succeeded.
+    pub fn retry_sockets(&mut self) -> Vec<Input> {
+        let lacks_sockets = |(name, link): &(&String, &Link)| link.up && !self.has_sockets(name, link);
+        let names: Vec<String> =
+            self.links.iter().filter(lacks_sockets).map(|(name, _)| name.clone()).collect();
+        names.iter().for_each(|name| self.open_sockets(name));
+        let is_open = |name: &&String| self.links.get(*name).is_some_and(|link| self.has_sockets(name, link));
+        names.iter().filter(is_open).flat_map(|name| self.states_of(name)).collect()
+    }
+
+    /// The MAC address of the VIP's interface, or why the interface cannot be used.
+    fn state_for(&self, vip: &Vip) -> (VipId, Result<MacAddr, String>) {
+        let name = vip.interface.as_deref().unwrap_or("none");
+        let state = match self.links.get(name) {
+            None => Err(format!("interface {name} does not exist")),
+            Some(Link { up: false, .. }) => Err(format!("interface {name} is down or has no carrier")),
+            Some(Link { mac: None, .. }) => Err(format!("interface {name} has no MAC address")),
+            Some(link) if !self.has_sockets(name, link) => {
+                Err(format!("cannot receive packets on interface {name}; see the log"))
+            }
+            Some(Link { mac: Some(mac), .. }) => Ok(*mac),
+        };
+        (vip.id, state)
+    }
+
+    fn source_input(&self, router: &Vrrp) -> Input {
+        Input::Primary { vip: router.vip.id, address: self.source_address(router) }
+    }
+
+    /// Tells the engine whether the host has an address of the VIP that haclusterd has not added.
+    fn unmanaged_address_input(&self, vip: &Vip) -> Input {
+        let is_copy = |index, addr| index == LOOPBACK && self.operator_copies.contains(&addr);
+        let others = || self.host_addresses.iter().filter(|(index, net)| !is_copy(*index, net.addr()));
+        let own = |address: &Address| others().find(|(_, net)| net.addr() == address.ip());
+        let place = vip.all().find_map(own).map(|(index, net)| {
+            let name = self.links.iter().find(|(_, link)| link.index == *index).map(|(name, _)| name);
+            name.map_or_else(|| net.to_string(), |name| format!("{net} dev {name}"))
+        });
+        Input::UnmanagedAddress { vip: vip.id, place }
+    }
+
+    /// Tells the kernel which addresses must take no packets. This also applies to addresses that are not on this host
+    /// yet.
+    fn update_no_accept(&self) {
+        let no_accept = self.routers.iter().filter(|router| !router.accept).map(|router| &router.vip);
+        let each = no_accept.flat_map(|vip| vip.all().map(move |address| (vip, address)));
+        let place =
+            |(vip, address): (&Vip, &Address)| Some((self.link_of(vip, address)?.index, address.ip()));
+        let addresses: Vec<(u32, IpAddr)> = each.filter_map(place).collect();
+        if let Err(error) = no_accept::turn(&addresses)
+            && !addresses.is_empty()
+        {
+            tracing::warn!("addresses with accept = false accept packets anyway: {error}");
+        }
+    }
+
+    /// Whether all sockets that this interface needs are open.
+    fn has_sockets(&self, name: &str, link: &Link) -> bool {
+        // If all addresses of its VIPs are on other interfaces, it needs no packet socket.
+        let needs = self.vips.iter().any(|vip| is_on(vip, name));
+        (link.neighbor.is_some() || !needs) && self.adverts.has_sockets(name, link.index)
+    }
+
+    /// Opens the sockets that this interface needs and does not have yet.
+    fn open_sockets(&mut self, name: &str) {
+        let here = |vip: &Vip, address: &Address| vip.link_of(address) == Some(name);
+        let watch: BTreeMap<IpAddr, Option<VipId>> = (self.vips.iter())
+            .flat_map(|vip| vip.all().map(move |address| (vip, address)))
+            .filter(|(vip, address)| here(vip, address))
+            .map(|(vip, address)| (address.ip(), Some(vip.id)))
+            .chain(self.gateway.map(|gateway| (gateway, None)))
+            .collect();
+        let Some(link) = self.links.get_mut(name) else { return };
+        if link.up
+            && let Err(error) = self.adverts.open(name, link.index)
+        {
+            tracing::warn!("{name}: {error}");
+        }
+        let Some(mac) = link.mac.filter(|_| watch.values().any(Option::is_some)) else { return };
+        if link.neighbor.is_some() || !link.up {
+            return;
+        }
+        let addresses: BTreeSet<IpAddr> = watch.keys().copied().collect();
+        let listener = Listener { watch, inputs: self.inputs.clone(), responses: self.responses.clone() };
+        match Neighbor::open(link.index, mac, addresses, Arc::new(listener)) {
+            Ok(neighbor) => link.neighbor = Some(neighbor),
+            Err(error) => tracing::warn!("{name}: {error}"),
+        }
+    }
+}
+
+/// Whether at least one address of the VIP is on this interface.
+fn is_on(vip: &Vip, name: &str) -> bool {
+    vip.all().any(|address| vip.link_of(address) == Some(name))
+}
+
+fn is_link_local(addr: IpAddr) -> bool {
+    matches!(addr, IpAddr::V6(addr) if addr.is_unicast_link_local())
+}

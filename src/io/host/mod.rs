@@ -1,0 +1,12 @@
+//! The VIPs on this host: their interfaces, addresses, routes and announcements.
+
+pub(crate) mod announcer;
+pub(crate) mod batch;
+pub(crate) mod installer;
+pub(crate) mod interfaces;
+pub(crate) mod reach;
+mod routing;
+mod subnets;
+pub(crate) mod verify;
+
+pub use routing::routing_entries_of;

@@ -1,0 +1,163 @@
+//! Adds and removes the routes and rules of VIPs together with their addresses. If the kernel refuses one, the
+//! addresses move anyway, and `status` shows a warning.
+
+use crate::config::Vip;
+use crate::engine::time::Instant;
+use crate::io::sys::clock;
+use crate::io::sys::netlink::Kernel;
+use crate::io::sys::netlink::routing::{RoutingEntry, RoutingError};
+use haclusterd_proto::{Term, VipId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Interval at which routes and rules are added again, in case another program has removed them.
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The routing table that all connections use, unless a rule names another one.
+pub(crate) const MAIN_TABLE: u32 = 254;
+
+/// The routes and rules of all VIPs on this host.
+#[derive(Default)]
+pub(crate) struct RoutingEntries {
+    vips: BTreeMap<VipId, VipRouting>,
+}
+
+/// The routes and rules of one VIP.
+struct VipRouting {
+    entries: Vec<TrackedEntry>,
+    /// When they were last added.
+    synced: Instant,
+}
+
+struct TrackedEntry {
+    entry: RoutingEntry,
+    /// This incarnation has added it, so it must also remove it.
+    added: bool,
+    /// The warning, if the kernel has refused it.
+    refused: Option<String>,
+}
+
+/// The VIP's routes and rules. Rules come last, so that the routing tables that they name already have their routes.
+pub fn routing_entries_of(vip: &Vip, term: Term) -> impl Iterator<Item = RoutingEntry> {
+    let routes = vip.bgp_routes(term).chain(vip.routes.iter().cloned()).map(RoutingEntry::Route);
+    routes.chain(vip.rules.iter().cloned().map(RoutingEntry::Rule))
+}
+
+impl RoutingEntries {
+    /// Changes the IDs of VIPs.
+    pub fn rename(&mut self, ids: &BTreeMap<VipId, VipId>) {
+        let vips = std::mem::take(&mut self.vips);
+        self.vips = vips.into_iter().map(|(id, vip)| (ids.get(&id).copied().unwrap_or(id), vip)).collect();
+    }
+
+    /// Updates the VIP's routes and rules. Called with each renewal of its addresses. `addresses_are_new`: they were
+    /// added, not renewed, so the routes may have been lost.
+    pub async fn sync(&mut self, kernel: &Kernel, vip: &Vip, term: Term, addresses_are_new: bool) {
+        let wanted: Vec<RoutingEntry> = routing_entries_of(vip, term).collect();
+        if wanted.is_empty() && !self.vips.contains_key(&vip.id) {
+            return;
+        }
+        let (now, mut due) = (clock::now(), addresses_are_new);
+        let current = self.vips.entry(vip.id).or_insert_with(|| {
+            due = true;
+            VipRouting { entries: Vec::new(), synced: now }
+        });
+        if current.entries.iter().map(|tracked| &tracked.entry).ne(&wanted) {
+            current.change_config(kernel, wanted).await;
+            // After a graceful restart, the routes for BGP exist. If they were replaced, routers would lose the VIP for a moment.
+            current
+                .entries
+                .iter_mut()
+                .take(vip.bgp_routes(term).count())
+                .for_each(|tracked| tracked.added = true);
+            due = true;
+        }
+        if due || now.since(current.synced) >= SYNC_INTERVAL {
+            current.synced = now;
+            current.add_all(kernel, &vip.name).await;
+        }
+    }
+
+    /// Removes the VIP's routes and rules. Called before its addresses are removed.
+    pub async fn remove(&mut self, kernel: &Kernel, vip: VipId) {
+        if let Some(current) = self.vips.remove(&vip) {
+            remove_added(kernel, current.entries).await;
+        }
+    }
+
+    /// Removes the VIP's routes by which this host would use the VIP for its own connections. Called when the host only
+    /// finishes connections. Their packets may need the other routes and the rules.
+    pub async fn remove_sources(&mut self, kernel: &Kernel, vip: VipId) {
+        let Some(current) = self.vips.get_mut(&vip) else { return };
+        let uses_vip = |tracked: &TrackedEntry| match &tracked.entry {
+            RoutingEntry::Route(route) => route.table == MAIN_TABLE && route.source.is_some(),
+            RoutingEntry::Rule(_) => false,
+        };
+        remove_added(kernel, current.entries.extract_if(.., |tracked| uses_vip(tracked)).collect()).await;
+    }
+
+    /// An interface came up. The kernel has removed its routes when it went down, so add all of them again with the
+    /// next renewal.
+    pub fn resync_all(&mut self) {
+        self.vips.values_mut().for_each(|vip| vip.synced = Instant::default());
+    }
+
+    /// Warnings about routes and rules that the kernel has refused.
+    pub fn refused(&self) -> impl Iterator<Item = &String> {
+        self.vips.values().flat_map(|vip| &vip.entries).filter_map(|tracked| tracked.refused.as_ref())
+    }
+}
+
+impl VipRouting {
+    /// Applies a changed configuration. Entries that are in both configurations stay.
+    async fn change_config(&mut self, kernel: &Kernel, wanted: Vec<RoutingEntry>) {
+        let mut old = std::mem::take(&mut self.entries);
+        for entry in wanted {
+            let same = old.iter().position(|tracked| tracked.entry == entry);
+            let existing = same.map(|at| old.remove(at));
+            self.entries.push(existing.unwrap_or(TrackedEntry { entry, added: false, refused: None }));
+        }
+        remove_added(kernel, old).await;
+    }
+
+    /// Adds all routes and rules that are missing.
+    async fn add_all(&mut self, kernel: &Kernel, vip: &str) {
+        let all: Vec<(&RoutingEntry, bool)> =
+            self.entries.iter().map(|tracked| (&tracked.entry, tracked.added)).collect();
+        let outcomes = kernel.put(&all).await;
+        for (tracked, outcome) in self.entries.iter_mut().zip(outcomes) {
+            tracked.record_outcome(vip, outcome);
+        }
+    }
+}
+
+impl TrackedEntry {
+    /// Records the result. Only logs a warning if it is new.
+    fn record_outcome(&mut self, vip: &str, outcome: Result<(), RoutingError>) {
+        let entry = &self.entry;
+        self.added |= outcome.is_ok();
+        let refused = outcome
+            .err()
+            .map(|error| format!("{vip}: cannot add the {} `{}`: {error}", entry.word(), entry.text()));
+        if self.refused != refused
+            && let Some(text) = &refused
+        {
+            tracing::warn!("{text}");
+        }
+        self.refused = refused;
+    }
+}
+
+/// Removes the entries that were added, in the opposite order. Those that cannot be removed are logged, and removed
+/// at the next start.
+async fn remove_added(kernel: &Kernel, entries: Vec<TrackedEntry>) {
+    let backwards: Vec<_> = entries.iter().rev().filter(|one| one.added).map(|one| &one.entry).collect();
+    if backwards.is_empty() {
+        return;
+    }
+    for (entry, outcome) in backwards.iter().zip(kernel.take(&backwards).await) {
+        if let Err(error) = outcome {
+            tracing::warn!("cannot remove the {} `{}`: {error}", entry.word(), entry.text());
+        }
+    }
+}

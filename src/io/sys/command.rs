@@ -1,0 +1,275 @@
+//! Runs the operator's programs: without a shell, each in its own process group, with a timeout and limited output.
+//!
+//! These functions block, so call them in a thread of their own. `program` refuses programs that other users can change.
+
+mod program;
+
+pub use program::is_program;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use std::io::{PipeReader, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+/// Maximum length of a program's output in bytes. The rest is read and discarded.
+const MAX_OUTPUT: usize = 4096;
+/// Time between SIGTERM and SIGKILL.
+const SIGTERM_TIMEOUT: Duration = Duration::from_secs(2);
+/// Directories in which programs are searched, whatever `PATH` the daemon itself has.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The user and group that a program runs as.
+#[derive(Debug, Clone, Copy)]
+pub struct Account {
+    uid: u32,
+    gid: u32,
+}
+
+/// Why a program cannot be run.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{what}: {detail}")]
+pub struct Refusal {
+    pub what: String,
+    /// The remedy, or else the cause.
+    pub detail: String,
+}
+
+impl Refusal {
+    fn new(what: impl ToString, detail: impl ToString) -> Refusal {
+        Refusal { what: what.to_string(), detail: detail.to_string() }
+    }
+}
+
+impl From<Refusal> for String {
+    fn from(refusal: Refusal) -> String {
+        refusal.to_string()
+    }
+}
+
+/// A program to run, and how to run it.
+#[derive(Debug, Clone)]
+pub(in crate::io) struct Invocation {
+    /// The program and its arguments.
+    pub words: Vec<String>,
+    /// The user who runs it. `None`: the daemon's own.
+    pub account: Option<Account>,
+    pub timeout: Duration,
+    /// Environment variables besides `PATH`. The daemon's own are not passed on.
+    pub environment: Vec<(&'static str, String)>,
+    /// Standard input. It must fit into a pipe (64 KiB), because the program may not read it.
+    pub input: Vec<u8>,
+    /// Read the program's output. If false, it goes to `/dev/null`, so that programs left in the background can go on writing.
+    pub read_output: bool,
+}
+
+/// How a run ended.
+pub(in crate::io) enum RunResult {
+    Exited {
+        status: ExitStatus,
+        /// The first line of output that is not empty.
+        output: String,
+    },
+    /// The program still runs. The caller must terminate it, which can block forever.
+    TimedOut(RunningProgram),
+    /// Why the program was not started.
+    NotStarted(String),
+}
+
+/// A program that did not exit before its timeout.
+pub(in crate::io) struct RunningProgram(Child);
+
+impl Account {
+    pub const ROOT: Account = Account { uid: 0, gid: 0 };
+
+    /// Finds an account written as `USER` or `USER:GROUP`, by names or numbers. Without a group, it is the user's own.
+    pub fn find(text: &str) -> Result<Account, Refusal> {
+        let (name, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
+        let user = match name.parse() {
+            Ok(uid) => nix::unistd::User::from_uid(nix::unistd::Uid::from_raw(uid)),
+            Err(_) => nix::unistd::User::from_name(name),
+        };
+        let user = user.map_err(|error| Refusal::new(format!("cannot look up user {name}"), error))?;
+        let user = user
+            .ok_or_else(|| Refusal::new(format!("user {name} does not exist"), "create it, or set `user`"))?;
+        let gid = group.map_or(Ok(user.gid.as_raw()), find_group)?;
+        Ok(Account { uid: user.uid.as_raw(), gid })
+    }
+
+    /// The daemon's own account.
+    pub fn own() -> Account {
+        Account { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw() }
+    }
+
+    /// The numbers of the user and the group.
+    pub fn ids(self) -> (u32, u32) {
+        (self.uid, self.gid)
+    }
+}
+
+fn find_group(group: &str) -> Result<u32, Refusal> {
+    let found = match group.parse() {
+        Ok(gid) => nix::unistd::Group::from_gid(nix::unistd::Gid::from_raw(gid)),
+        Err(_) => nix::unistd::Group::from_name(group),
+    };
+    let found = found.map_err(|error| Refusal::new(format!("cannot look up group {group}"), error))?;
+    let found = found.ok_or_else(|| {
+        Refusal::new(format!("group {group} does not exist"), "create it, or use another one")
+    })?;
+    Ok(found.gid.as_raw())
+}
+
+/// Checks that the daemon will agree to run a command as `user`, as far as this host can tell.
+///
+/// # Errors
+/// If the user or the program does not exist, or other users can change the program.
+pub fn trust(words: &[String], user: &str) -> Result<(), Refusal> {
+    program::find(words, Account::find(user)?).map(drop)
+}
+
+/// Checks a program and returns a command for it, which the caller must start at once. All programs that the daemon starts pass
+/// through this function.
+///
+/// # Errors
+/// If the program is missing, or users other than root, the daemon's and `account` can change it.
+pub fn command(words: &[String], account: Account) -> Result<Command, String> {
+    let mut command = Command::new(program::find(words, account)?);
+    command.arg0(&words[0]).args(&words[1..]);
+    Ok(command)
+}
+
+/// Runs a program that the user of a command has chosen, such as an editor, with the terminal and the environment of that
+/// command. `words` must not be empty.
+pub fn run_on_terminal(words: &[String], file: &std::path::Path) -> std::io::Result<ExitStatus> {
+    Command::new(&words[0]).args(&words[1..]).arg(file).status()
+}
+
+impl Invocation {
+    pub fn new(words: &[String], account: Option<Account>, timeout: Duration) -> Invocation {
+        let (environment, input) = Default::default();
+        Invocation { words: words.to_vec(), account, timeout, environment, input, read_output: true }
+    }
+
+    /// Returns the command that starts the program, without the pipes for its input and output.
+    ///
+    /// # Errors
+    /// The same as for [`command`].
+    pub fn command(&self) -> Result<Command, String> {
+        let mut command = command(&self.words, self.account.unwrap_or_else(Account::own))?;
+        command.process_group(0).env_clear().env("PATH", PATH).current_dir("/");
+        command.envs(self.environment.iter().map(|(key, value)| (key, value)));
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        if let Some(Account { uid, gid }) = self.account {
+            command.uid(uid).gid(gid); // this also removes the daemon's supplementary groups
+        }
+        Ok(command)
+    }
+}
+
+/// Runs a program until it exits or its timeout ends.
+pub(in crate::io) fn run(invocation: &Invocation) -> RunResult {
+    let deadline = Instant::now() + invocation.timeout;
+    let command = match invocation.command() {
+        Ok(command) => command,
+        Err(reason) => return RunResult::NotStarted(reason),
+    };
+    let (mut child, mut pipe, pidfd) = match start(invocation, command) {
+        Ok(started) => started,
+        Err(error) => return RunResult::NotStarted(format!("{}: {error}", invocation.words[0])),
+    };
+    let mut output = Vec::new();
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let mut fds = vec![PollFd::new(&pidfd, PollFlags::IN)];
+        fds.extend(pipe.as_ref().map(|pipe| PollFd::new(pipe, PollFlags::IN)));
+        let _ = poll(&mut fds, Timespec::try_from(left).ok().as_ref());
+        let (exited, written) = (fds[0].revents(), fds.get(1).map(PollFd::revents));
+        if written.is_some_and(|events| !events.is_empty()) && !read_output(pipe.as_mut(), &mut output) {
+            pipe = None;
+        }
+        if !exited.is_empty() {
+            return match child.wait() {
+                Ok(status) => RunResult::Exited { status, output: first_line(&output) },
+                Err(error) => RunResult::NotStarted(error.to_string()),
+            };
+        }
+        if left.is_zero() {
+            return RunResult::TimedOut(RunningProgram(child));
+        }
+    }
+}
+
+/// Starts a program. Returns its process, the pipe with its output if that is read, and a pidfd that is readable once the program
+/// has exited.
+fn start(
+    invocation: &Invocation,
+    mut command: Command,
+) -> std::io::Result<(Child, Option<PipeReader>, OwnedFd)> {
+    let mut output = None;
+    if invocation.read_output {
+        let (read, write) = std::io::pipe()?;
+        command.stdout(write.try_clone()?).stderr(write);
+        output = Some(read);
+    }
+    if !invocation.input.is_empty() {
+        let (read, mut write) = std::io::pipe()?;
+        write.write_all(&invocation.input)?;
+        command.stdin(read);
+    }
+    let mut child = command.spawn()?;
+    match pidfd_open(Pid::from_child(&child), PidfdFlags::empty()) {
+        Ok(pidfd) => Ok((child, output, pidfd)),
+        Err(error) => {
+            let _ = child.kill();
+            let _ = child.wait();
+            Err(error.into())
+        }
+    }
+}
+
+/// Reads a part of the output. Returns false when the pipe is closed.
+fn read_output(pipe: Option<&mut PipeReader>, output: &mut Vec<u8>) -> bool {
+    let mut chunk = [0; 1024];
+    match pipe.map(|pipe| pipe.read(&mut chunk)) {
+        Some(Ok(length)) if length > 0 => {
+            output.extend(&chunk[..length.min(MAX_OUTPUT - output.len())]);
+            true
+        }
+        _ => false,
+    }
+}
+
+/// Returns the first line that is not empty.
+fn first_line(output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(output);
+    text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default().to_owned()
+}
+
+impl RunningProgram {
+    /// Ends the program and its process group, with SIGTERM and then SIGKILL, and waits until it has exited. This can take forever,
+    /// for example if the program waits for a disk that hangs.
+    pub fn terminate(mut self) {
+        let group = Pid::from_child(&self.0);
+        let _ = kill_process_group(group, Signal::TERM);
+        if let Ok(pidfd) = pidfd_open(group, PidfdFlags::empty()) {
+            let mut fds = [PollFd::from_borrowed_fd(pidfd.as_fd(), PollFlags::IN)];
+            let _ = poll(&mut fds, Timespec::try_from(SIGTERM_TIMEOUT).ok().as_ref());
+        }
+        let _ = kill_process_group(group, Signal::KILL);
+        let _ = self.0.wait();
+    }
+}
+
+/// Describes an exit status, such as `exit code 3` or `killed by signal 9`.
+pub(in crate::io) fn describe_exit(status: ExitStatus) -> String {
+    use std::os::unix::process::ExitStatusExt;
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit code {code}"),
+        (None, signal) => format!("killed by signal {}", signal.unwrap_or_default()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,184 @@
+//! Finds out which addresses this host has, and on which of them its programs listen.
+
+use super::sockets::Listener;
+use crate::config::{self, Config, Kind, Node, Vip};
+use ipnet::IpNet;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::sys::socket::SockaddrStorage;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+/// nginx's usual ports.
+pub(in crate::io) const WEB_PORTS: [u16; 2] = [80, 443];
+/// The state "listening" in `/proc/net/tcp`.
+const LISTENING_STATE: &str = "0A";
+
+/// All addresses of this host, each with its interface.
+///
+/// # Errors
+/// If the kernel does not list them.
+pub fn addresses() -> nix::Result<Vec<(String, IpAddr)>> {
+    Ok(networks()?.into_iter().map(|(name, net)| (name, net.addr())).collect())
+}
+
+/// Like [`addresses`], with the prefix lengths.
+pub(crate) fn networks() -> nix::Result<Vec<(String, IpNet)>> {
+    let ip = |address: SockaddrStorage| {
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+        v4.or_else(|| Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())))
+    };
+    let network = |entry: InterfaceAddress| {
+        // An IPv4 address can have a label such as eth0:1.
+        let name = entry.interface_name.split(':').next()?.to_owned();
+        Some((name, IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?))
+    };
+    Ok(getifaddrs()?.filter_map(network).collect())
+}
+
+/// The network interface of this host whose subnet contains the address.
+#[must_use]
+pub fn interface_near(addr: IpAddr) -> Option<String> {
+    config::interface_near(addr, None, &networks().ok()?).map(str::to_owned)
+}
+
+/// The source address of this host's packets to `target`. `None`: there is no route. Sends nothing.
+#[must_use]
+pub fn source_to(target: IpAddr) -> Option<IpAddr> {
+    let socket = std::net::UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect((target, config::DEFAULT_PORT)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// The interface of this host that has the address. Binding a socket to the address would not prove that there is one, because the host
+/// may have `ip_nonlocal_bind` set.
+#[must_use]
+pub fn interface_with(addr: IpAddr) -> Option<String> {
+    addresses().ok()?.into_iter().find_map(|(name, ip)| (ip == addr).then_some(name))
+}
+
+/// Whether an interface of this host has the address.
+#[must_use]
+pub fn has_address(addr: IpAddr) -> bool {
+    interface_with(addr).is_some()
+}
+
+/// Returns true if this host's route to `target` uses the address `own`.
+#[must_use]
+pub fn is_source_to(own: IpAddr, target: IpAddr) -> bool {
+    source_to(target) == Some(own)
+}
+
+/// A warning for each address of the node that is not assigned to this host.
+#[must_use]
+pub fn missing_addresses(node: &Node) -> Vec<String> {
+    let effect = if node.second_listen.is_some() { " there" } else { "" };
+    let mut warnings = Vec::new();
+    for (key, address) in [("listen", Some(node.listen)), ("second_listen", node.second_listen)] {
+        if let Some(ip) = address.map(|addr| addr.ip()).filter(|ip| !ip.is_unspecified() && !has_address(*ip))
+        {
+            warnings.push(format!(
+                "{ip} is not assigned to this host, so no other node reaches it{effect}: add the address, or correct \
+                 node.{key}"
+            ));
+        }
+    }
+    warnings
+}
+
+/// The addresses and ports of VIPs to which observers may connect. Those that cover all addresses come first.
+/// Empty if no web server is checked. `nginx_endpoints`: where a connection does no harm to the checked nginx.
+#[must_use]
+pub fn sockets(config: &Config, nginx_endpoints: &[SocketAddr]) -> Vec<SocketAddr> {
+    let mut ports = Vec::new();
+    let mut checks_nginx = false;
+    for check in &config.checks {
+        checks_nginx |= matches!(check.kind, Kind::Nginx(_));
+        let http = match &check.kind {
+            Kind::Http(http) => Some(http),
+            Kind::Nginx(nginx) => nginx.request.as_ref(),
+            _ => None,
+        };
+        ports.extend(http.map(|http| http.url.address.port()));
+    }
+    // The port of a check is not enough, because it may be closed to other hosts.
+    if checks_nginx {
+        ports.extend(nginx_endpoints.iter().map(SocketAddr::port).filter(|port| WEB_PORTS.contains(port)));
+    } else if !ports.is_empty() {
+        ports.extend(WEB_PORTS);
+    }
+    if ports.is_empty() {
+        return Vec::new();
+    }
+    let vips: Vec<IpAddr> = config.vips.iter().flat_map(Vip::all).map(|address| address.ip()).collect();
+    let serves = |socket: &SocketAddr| {
+        ports.contains(&socket.port()) && (socket.ip().is_unspecified() || vips.contains(&socket.ip()))
+    };
+    let mut sockets: Vec<SocketAddr> =
+        listeners().iter().map(|listener| listener.address).filter(serves).collect();
+    sockets.sort_unstable_by_key(|socket| (!socket.ip().is_unspecified(), *socket));
+    sockets.dedup();
+    sockets
+}
+
+/// All listening sockets. Reading the files takes milliseconds, so they are only for kernels without `tcp_diag`.
+pub(in crate::io) fn listeners() -> Vec<Listener> {
+    super::sockets::listening().ok().filter(|all| !all.is_empty()).unwrap_or_else(|| listeners_in("self"))
+}
+
+/// The listening sockets in the network namespace of a process, which is a number or `self`. The kernel lists them
+/// first, so reading stops at the first other socket: there can be very many.
+pub(in crate::io) fn listeners_in(process: &str) -> Vec<Listener> {
+    let mut listeners = Vec::new();
+    for name in ["tcp", "tcp6"] {
+        let Ok(file) = File::open(format!("/proc/{process}/net/{name}")) else { continue };
+        let lines = BufReader::new(file).lines().skip(1).map_while(Result::ok);
+        listeners.extend(lines.map_while(|line| socket(&line)));
+    }
+    listeners
+}
+
+/// Parses a line such as `  0: 0100007F:1F90 00000000:0000 0A 00000000:00000002 …`: number, local address, remote
+/// address, state, queues, four other fields, inode. `None`: the socket does not listen.
+fn socket(line: &str) -> Option<Listener> {
+    let mut fields = line.split_whitespace().skip(1);
+    let (addr, port) = fields.next()?.split_once(':')?;
+    fields.nth(1).filter(|state| *state == LISTENING_STATE)?;
+    let waiting = u32::from_str_radix(fields.next()?.split_once(':')?.1, 16).ok()?;
+    let inode = fields.nth(4)?.parse().ok()?;
+    // Each group of eight digits is a number in the host's byte order.
+    let words: Option<Vec<[u8; 4]>> = addr
+        .as_bytes()
+        .chunks(8)
+        .map(|word| Some(u32::from_str_radix(std::str::from_utf8(word).ok()?, 16).ok()?.to_ne_bytes()))
+        .collect();
+    let addr = match words?.as_slice() {
+        [v4] => IpAddr::V4(Ipv4Addr::from(*v4)),
+        v6 => IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(v6.concat()).ok()?)),
+    };
+    Some(Listener { address: SocketAddr::new(addr, u16::from_str_radix(port, 16).ok()?), inode, waiting })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_has_the_loopback_address_but_no_documentation_address() {
+        assert!(has_address([127, 0, 0, 1].into()) && !has_address([192, 0, 2, 1].into()));
+    }
+
+    #[cfg(target_endian = "little")]
+    #[test]
+    fn listening_socket_is_parsed_but_no_connection() {
+        let line =
+            "   0: 0100007F:1F90 00000000:0000 0A 00000000:0000000B 00:00000000 00000000     0        0 71";
+        assert_eq!(
+            socket(line),
+            Some(Listener { address: ([127, 0, 0, 1], 8080).into(), inode: 71, waiting: 11 })
+        );
+        let line = " 1: 00000000000000000000000001000000:0050 00000000000000000000000000000000:0000 0A 0:0 0 0 0 0 1";
+        assert_eq!(socket(line).unwrap().address, "[::1]:80".parse().unwrap());
+        assert_eq!(socket(" 2: 0100007F:1F90 0100007F:0050 01 00000000:00000000"), None);
+    }
+}

@@ -1,0 +1,16 @@
+//! Wrappers of the kernel's interfaces and of other programs, which all features share.
+
+pub mod clock;
+pub mod command;
+pub mod connection_limit;
+pub(super) mod http;
+pub mod ipvs;
+pub mod local;
+pub mod name_service;
+pub mod neighbor;
+pub mod netlink;
+pub mod realtime;
+pub mod signals;
+pub mod sockets;
+pub mod sysctl;
+pub mod systemd;

@@ -1,0 +1,425 @@
+//! Sends and receives ARP packets and IPv6 neighbor discovery packets on one interface. It can:
+//! - announce where an address is (gratuitous ARP, unsolicited neighbor advertisements)
+//! - ask who uses an address (probes)
+//! - report what other hosts say about addresses
+//!
+//! Each call sends once. The caller repeats it as needed. While the interface is down, calls fail, but the sockets stay
+//! open and work again afterwards. If the interface is deleted, they stop working for good.
+
+use crate::engine::acks::Question;
+use crate::io::watch_descriptor;
+use haclusterd_proto::MacAddr;
+use haclusterd_proto::arp::{self, Operation};
+use haclusterd_proto::ethernet::BadFrame;
+use haclusterd_proto::ndp::{self, Kind as NdpKind};
+use rustix::io::Errno;
+use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, sendmmsg};
+use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
+use std::collections::BTreeSet;
+use std::io::{self, IoSlice, Read};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// Maximum length of a frame, which leaves room for some NDP options. The kernel cuts off the rest of a longer frame,
+/// which makes it malformed.
+const MAX_FRAME: usize = 512;
+/// Room in a socket's receive buffer for each watched address, in bytes. The kernel counts about 1 KiB for a frame.
+const BUFFER_PER_ADDRESS: usize = 2048;
+/// Positions of the sender's and the target's IP address in an ARP frame (RFC 826).
+const ARP_ADDRESSES_AT: [u32; 2] = [28, 38];
+/// The kernel limits the length of a filter. So more watched addresses than this are combined to ranges.
+const MAX_FILTER_RANGES: usize = 16;
+
+/// Another host says that `addr` is at `mac`. Or, if `kind` is `Probe`, it asks whether another host uses `addr`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Claim {
+    pub addr: IpAddr,
+    pub mac: MacAddr,
+    pub ifindex: u32,
+    pub kind: ClaimKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClaimKind {
+    /// An ARP reply to a request. The answer to an IPv6 probe goes to all hosts, so it is an `Announcement`.
+    Answer,
+    /// Nobody asked for it. Also an ARP request, which says where its sender is.
+    Announcement,
+    /// The other host does not have the address, but may be about to use it.
+    Probe,
+}
+
+/// Receives what other hosts say about watched addresses. It is called by a reader task, so no method may block.
+pub trait Ears: Send + Sync {
+    fn claim(&self, claim: Claim);
+
+    /// `peer` answered a request that this interface sent from the watched address `asker`.
+    fn answer(&self, _asker: IpAddr, _peer: IpAddr) {}
+
+    /// `peer`, which is at `mac`, asked where the watched address `wanted` is.
+    fn question(&self, _wanted: IpAddr, _peer: IpAddr, _mac: MacAddr) {}
+}
+
+/// A closure only receives claims.
+impl<F: Fn(Claim) + Send + Sync> Ears for F {
+    fn claim(&self, claim: Claim) {
+        self(claim);
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum NeighborError {
+    #[error("no packet socket: this process lacks CAP_NET_RAW")]
+    Capability,
+    #[error("interface {ifindex} is down or gone, so nothing was sent")]
+    Down { ifindex: u32 },
+    #[error("cannot {verb} on interface {ifindex}: {source}")]
+    Kernel { verb: &'static str, ifindex: u32, source: io::Error },
+}
+
+/// The sockets of one interface, and the tasks that read from them.
+#[derive(Debug)]
+pub struct Neighbor {
+    ifindex: u32,
+    mac: MacAddr,
+    arp: Arc<AsyncFd<Socket>>,
+    ndp: Arc<AsyncFd<Socket>>,
+    malformed: Arc<AtomicU64>,
+    readers: JoinSet<()>,
+}
+
+impl Neighbor {
+    /// Opens the sockets. `mac`: the interface's own MAC address; claims with this MAC are not reported. `watch`: the
+    /// addresses about which claims are reported.
+    pub fn open(
+        ifindex: u32,
+        mac: MacAddr,
+        watch: BTreeSet<IpAddr>,
+        ears: Arc<dyn Ears>,
+    ) -> Result<Neighbor, NeighborError> {
+        let failed = |verb| move |source| NeighborError::of(verb, ifindex, source);
+        let arp = open_socket(ifindex, arp::ETHERTYPE, &watch).map_err(failed("open an ARP socket"))?;
+        let ndp = open_socket(ifindex, ndp::ETHERTYPE, &watch).map_err(failed("open an NDP socket"))?;
+        let watched = Arc::new(watch);
+        let mut neighbor = Neighbor {
+            ifindex,
+            mac,
+            arp: Arc::new(arp),
+            ndp: Arc::new(ndp),
+            malformed: Arc::default(),
+            readers: JoinSet::new(),
+        };
+        for (socket, decode) in
+            [(&neighbor.arp, decode_arp as Decoder), (&neighbor.ndp, decode_ndp as Decoder)]
+        {
+            let reader = Reader {
+                ifindex,
+                mac,
+                socket: socket.clone(),
+                decode,
+                watched: watched.clone(),
+                malformed: neighbor.malformed.clone(),
+                ears: ears.clone(),
+            };
+            neighbor.readers.spawn(reader.run());
+        }
+        Ok(neighbor)
+    }
+
+    /// Copies of the sockets.
+    #[must_use]
+    pub fn sockets(&self) -> Vec<Socket> {
+        [&self.arp, &self.ndp].into_iter().filter_map(|socket| socket.get_ref().try_clone().ok()).collect()
+    }
+
+    /// Number of malformed frames that were dropped.
+    #[must_use]
+    pub fn malformed(&self) -> u64 {
+        self.malformed.load(Ordering::Relaxed)
+    }
+
+    /// Tells all hosts on the link that `addr` is here. For IPv4, sends both an ARP request and an ARP reply, because
+    /// some hosts only accept one of them.
+    pub fn announce(&self, addr: IpAddr) -> Result<(), NeighborError> {
+        match addr {
+            IpAddr::V4(addr) => {
+                self.send(&self.arp, &arp::Repr::gratuitous_request(self.mac, addr).emit())?;
+                self.send(&self.arp, &arp::Repr::gratuitous_reply(self.mac, addr).emit())
+            }
+            IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::unsolicited(self.mac, addr).emit()),
+        }
+    }
+
+    /// Sends these questions, each to one neighbor. Returns how many were sent. The neighbor learns where the asking
+    /// address is, even within its lock time, and its answer confirms that.
+    #[must_use]
+    pub fn ask(&self, questions: &[Question]) -> usize {
+        let (mut arp, mut ndp) = (Vec::new(), Vec::new());
+        for question in questions {
+            match (question.from, question.to) {
+                (IpAddr::V4(from), IpAddr::V4(to)) => {
+                    let to_all = || arp::Repr::request(self.mac, from, to);
+                    let to_one = |mac| arp::Repr::request_to(mac, self.mac, from, to);
+                    arp.push(question.mac.map_or_else(to_all, to_one).emit().to_vec());
+                }
+                (IpAddr::V6(from), IpAddr::V6(to)) => {
+                    ndp.push(ndp::Repr::question(self.mac, from, to, question.mac).emit());
+                }
+                _ => {} // the addresses are not of the same family
+            }
+        }
+        send_all(&self.arp, &arp) + send_all(&self.ndp, &ndp)
+    }
+
+    /// Asks which host uses `addr`, without saying that this host has it.
+    pub fn probe(&self, addr: IpAddr) -> Result<(), NeighborError> {
+        match addr {
+            IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::probe(self.mac, addr).emit()),
+            IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::probe(self.mac, addr).emit()),
+        }
+    }
+
+    fn send(&self, socket: &AsyncFd<Socket>, frame: &[u8]) -> Result<(), NeighborError> {
+        let sent = socket.get_ref().send(frame);
+        sent.map(drop).map_err(|source| NeighborError::of("send", self.ifindex, source))
+    }
+}
+
+/// Whether a host answers for this address within `max_wait`, when it is asked by ARP or neighbor solicitation. Uses
+/// sockets of its own.
+pub async fn answers(
+    ifindex: u32,
+    mac: MacAddr,
+    addr: IpAddr,
+    max_wait: Duration,
+) -> Result<bool, NeighborError> {
+    let answered = Arc::new(Notify::new());
+    let answer_notify = answered.clone();
+    let neighbor =
+        Neighbor::open(ifindex, mac, [addr].into(), Arc::new(move |_: Claim| answer_notify.notify_one()))?;
+    neighbor.probe(addr)?;
+    let has_answered = timeout(max_wait, answered.notified()).await.is_ok();
+    // Closing a packet socket takes the kernel about 10 ms, and the core thread must not wait for that. So another thread closes the last
+    // descriptors, after the tasks that read them have ended.
+    let sockets = neighbor.sockets();
+    drop(neighbor);
+    tokio::task::yield_now().await;
+    tokio::task::spawn_blocking(move || drop(sockets));
+    Ok(has_answered)
+}
+
+impl NeighborError {
+    fn of(verb: &'static str, ifindex: u32, source: io::Error) -> NeighborError {
+        match Errno::from_io_error(&source) {
+            Some(Errno::PERM) => NeighborError::Capability,
+            Some(Errno::NETDOWN | Errno::NXIO | Errno::NODEV) => NeighborError::Down { ifindex },
+            _ => NeighborError::Kernel { verb, ifindex, source },
+        }
+    }
+}
+
+type Decoder = fn(&[u8]) -> Result<Statement, BadFrame>;
+
+/// What a frame says: `addr` is at `mac`. It can also say something about a second address.
+struct Statement {
+    addr: IpAddr,
+    mac: MacAddr,
+    kind: ClaimKind,
+    second: SecondAddress,
+}
+
+enum SecondAddress {
+    Nothing,
+    /// It answers a request from this address, which is at this MAC address.
+    Answers(IpAddr, MacAddr),
+    /// It asks where this address is.
+    AsksFor(IpAddr),
+}
+
+struct Reader {
+    ifindex: u32,
+    mac: MacAddr,
+    socket: Arc<AsyncFd<Socket>>,
+    decode: Decoder,
+    watched: Arc<BTreeSet<IpAddr>>,
+    malformed: Arc<AtomicU64>,
+    ears: Arc<dyn Ears>,
+}
+
+impl Reader {
+    async fn run(self) {
+        let mut frame = [0; MAX_FRAME];
+        // When the interface goes down, the socket has an error that must be read. Otherwise, the next send would fail.
+        let interest = Interest::READABLE | Interest::ERROR;
+        loop {
+            match self.socket.async_io(interest, |mut socket| socket.read(&mut frame)).await {
+                Ok(len) => self.report(&frame[..len]),
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::NETDOWN) => {}
+                // The interface was deleted. The monitor of interfaces reports that.
+                Err(error) => return tracing::debug!(ifindex = self.ifindex, %error, "no longer listening"),
+            }
+        }
+    }
+
+    /// Reports what the frame says about watched addresses, unless this interface has sent it.
+    fn report(&self, frame: &[u8]) {
+        let Ok(Statement { addr, mac, kind, second }) = (self.decode)(frame) else {
+            self.malformed.fetch_add(1, Ordering::Relaxed);
+            return;
+        };
+        if mac == self.mac {
+            return;
+        }
+        let watched = &self.watched;
+        if watched.contains(&addr) {
+            self.ears.claim(Claim { addr, mac, ifindex: self.ifindex, kind });
+        }
+        match second {
+            SecondAddress::Answers(asker, to) if to == self.mac && watched.contains(&asker) => {
+                self.ears.answer(asker, addr);
+            }
+            SecondAddress::AsksFor(wanted) if watched.contains(&wanted) => {
+                self.ears.question(wanted, addr, mac)
+            }
+            _ => {}
+        }
+    }
+}
+
+fn decode_arp(frame: &[u8]) -> Result<Statement, BadFrame> {
+    let packet = arp::Packet::check(frame)?;
+    let (sender, target) = (packet.sender(), packet.target());
+    let (addr, kind, second) = match packet.operation() {
+        _ if sender.is_unspecified() => (target, ClaimKind::Probe, SecondAddress::Nothing),
+        _ if sender == target => (sender, ClaimKind::Announcement, SecondAddress::Nothing),
+        Operation::Reply => {
+            (sender, ClaimKind::Answer, SecondAddress::Answers(target.into(), packet.ethernet().to))
+        }
+        Operation::Request => (sender, ClaimKind::Announcement, SecondAddress::AsksFor(target.into())),
+    };
+    Ok(Statement { addr: addr.into(), mac: packet.sender_mac(), kind, second })
+}
+
+fn decode_ndp(frame: &[u8]) -> Result<Statement, BadFrame> {
+    let packet = ndp::Packet::check(frame)?;
+    let (ethernet, target) = (packet.ethernet(), packet.target());
+    let (addr, mac, kind, second) = match packet.kind() {
+        NdpKind::Advertisement if packet.solicited() => {
+            let second = SecondAddress::Answers(packet.to().into(), ethernet.to);
+            (target, packet.target_mac(), ClaimKind::Answer, second)
+        }
+        NdpKind::Advertisement => {
+            (target, packet.target_mac(), ClaimKind::Announcement, SecondAddress::Nothing)
+        }
+        NdpKind::Solicitation if packet.from().is_unspecified() => {
+            (target, ethernet.from, ClaimKind::Probe, SecondAddress::Nothing)
+        }
+        NdpKind::Solicitation => {
+            (packet.from(), ethernet.from, ClaimKind::Announcement, SecondAddress::AsksFor(target.into()))
+        }
+    };
+    Ok(Statement { addr: addr.into(), mac, kind, second })
+}
+
+/// Sends all frames with one system call. Returns how many were sent. The others are not tried again.
+fn send_all(socket: &AsyncFd<Socket>, frames: &[Vec<u8>]) -> usize {
+    if frames.is_empty() {
+        return 0;
+    }
+    let slices: Vec<[IoSlice<'_>; 1]> = frames.iter().map(|frame| [IoSlice::new(frame)]).collect();
+    let mut controls: Vec<_> = frames.iter().map(|_| SendAncillaryBuffer::default()).collect();
+    let parts = slices.iter().zip(&mut controls);
+    let mut messages: Vec<MMsgHdr<'_>> = parts.map(|(slice, control)| MMsgHdr::new(slice, control)).collect();
+    sendmmsg(socket.get_ref(), &mut messages, SendFlags::empty()).unwrap_or(0)
+}
+
+/// A socket that receives the frames of one protocol on one interface. Because it is bound to the protocol, the kernel
+/// does not copy nginx's traffic to it. It does not receive frames that this host sends.
+fn open_socket(ifindex: u32, ethertype: u16, watched: &BTreeSet<IpAddr>) -> io::Result<AsyncFd<Socket>> {
+    // With protocol 0, it receives nothing until the filter is set.
+    let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking().cloexec(), Some(Protocol::from(0)))?;
+    socket.attach_filter(&filter(ifindex, ethertype, watched))?;
+    // All VIPs are probed or announced at once. A lost answer would delay the next takeover by more probes.
+    let room = watched.len() * BUFFER_PER_ADDRESS;
+    if room > socket.recv_buffer_size()? {
+        let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, room);
+    }
+    socket.bind(&link_address(ifindex, ethertype)?)?;
+    watch_descriptor(socket)
+}
+
+/// A classic BPF program. It accepts frames of this interface, but not of a VLAN on top of it. Of IPv6, it only accepts
+/// neighbor solicitations and advertisements. Of ARP, it only accepts what may concern a watched address, because each frame
+/// wakes the core thread, and a large network has many.
+fn filter(ifindex: u32, ethertype: u16, watched: &BTreeSet<IpAddr>) -> Vec<SockFilter> {
+    const META: u32 = libc::SKF_AD_OFF as u32;
+    let mut program = require(libc::BPF_W, META + libc::SKF_AD_IFINDEX as u32, &[ifindex]);
+    program.extend(require(libc::BPF_W, META + libc::SKF_AD_VLAN_TAG_PRESENT as u32, &[0]));
+    if ethertype == ndp::ETHERTYPE {
+        program.extend(require(libc::BPF_B, ndp::NEXT_HEADER_AT, &[ndp::ICMPV6.into()]));
+        program.extend(require(
+            libc::BPF_B,
+            ndp::TYPE_AT,
+            &[ndp::SOLICITATION.into(), ndp::ADVERTISEMENT.into()],
+        ));
+        program.push(accept());
+        return program;
+    }
+    let watched: Vec<u32> = watched
+        .iter()
+        .filter_map(|addr| if let IpAddr::V4(addr) = addr { Some(addr.to_bits()) } else { None })
+        .collect();
+    for offset in ARP_ADDRESSES_AT {
+        program.push(instruction(libc::BPF_LD | libc::BPF_ABS | libc::BPF_W, offset, 0));
+        for range in watched.chunks(watched.len().div_ceil(MAX_FILTER_RANGES).max(1)) {
+            program.extend([
+                instruction(libc::BPF_JMP | libc::BPF_JGT, range[range.len() - 1], 2),
+                SockFilter::new((libc::BPF_JMP | libc::BPF_JGE) as u16, 0, 1, range[0]),
+                accept(),
+            ]);
+        }
+    }
+    program.push(instruction(libc::BPF_RET, 0, 0));
+    program
+}
+
+fn accept() -> SockFilter {
+    instruction(libc::BPF_RET, MAX_FRAME as u32, 0)
+}
+
+/// Loads the value at `offset`, and drops the frame unless it is one of `values`.
+fn require(size: u32, offset: u32, values: &[u32]) -> Vec<SockFilter> {
+    let mut program = vec![instruction(libc::BPF_LD | libc::BPF_ABS | size, offset, 0)];
+    // If a value matches, skip the remaining values and the instruction that drops the frame.
+    let tests = values.iter().zip((1..=values.len() as u8).rev());
+    program.extend(tests.map(|(value, jump)| instruction(libc::BPF_JMP | libc::BPF_JEQ, *value, jump)));
+    program.push(instruction(libc::BPF_RET, 0, 0));
+    program
+}
+
+fn instruction(code: u32, operand: u32, jump_if_true: u8) -> SockFilter {
+    SockFilter::new(code as u16, jump_if_true, 0, operand)
+}
+
+/// The address of an interface for packet sockets.
+#[allow(unsafe_code)]
+pub(in crate::io) fn link_address(ifindex: u32, ethertype: u16) -> io::Result<SockAddr> {
+    let index = i32::try_from(ifindex).map_err(|_| io::Error::from(Errno::NODEV))?;
+    let mut storage = SockAddrStorage::zeroed();
+    // SAFETY: sockaddr_ll is one of the platform's socket addresses, it fits into the zeroed storage, and the
+    // length handed on is its own.
+    unsafe {
+        let address: &mut libc::sockaddr_ll = storage.view_as();
+        address.sll_family = libc::AF_PACKET as u16;
+        address.sll_protocol = ethertype.to_be();
+        address.sll_ifindex = index;
+        Ok(SockAddr::new(storage, size_of::<libc::sockaddr_ll>() as u32))
+    }
+}

@@ -1,0 +1,469 @@
+//! The kernel's addresses, interfaces, neighbors, routes and rules. Only this module and its submodules use the crate
+//! rtnetlink, because its API changes every few months.
+//!
+//! The daemon's addresses differ from others in two ways:
+//! - They are marked with [`IFA_PROTO`], so that the daemon never changes an address that somebody else has added.
+//! - They have a short lifetime, so that the kernel removes them if the daemon no longer renews them.
+//!
+//! Each command opens a new socket, which takes about 30 µs. So no command has to reconnect, none gets another one's
+//! answer, and no flood of events can displace an answer. Only adding and renewing addresses, which is frequent and must be quick, has a
+//! socket that stays open.
+
+mod adder;
+pub(in crate::io) mod attributes;
+pub(in crate::io) mod blocking;
+pub mod lifetimes;
+pub mod macvlan;
+mod monitor;
+pub(in crate::io) mod namespaces;
+mod neighbors;
+pub mod routing;
+
+use crate::io::locked;
+use blocking::{BlockingSocket, NETLINK_ROUTE};
+use futures::{StreamExt, TryStream, TryStreamExt, future, stream};
+use haclusterd_proto::MacAddr;
+use ipnet::IpNet;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::{
+    AddressAttribute, AddressFlags, AddressMessage, AddressProtocol, AddressScope, CacheInfo,
+};
+use rustix::io::Errno;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Marks the daemon's addresses. 112 is the protocol number of VRRP. The kernel uses 1 to 3, and keepalived 18. All
+/// daemons use the same mark, so only one can run in a network namespace.
+pub const IFA_PROTO: u8 = 112;
+/// Index of the loopback interface.
+pub const LOOPBACK: u32 = 1;
+
+/// The kernel answers within the call. An answer that has not arrived by then was lost.
+pub(in crate::io) const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum number of requests that wait for an answer at the same time. The answers to more would not fit the socket's
+/// buffer.
+const MAX_CONCURRENT_REQUESTS: usize = 64;
+
+/// An address that the daemon adds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Address {
+    pub ifindex: u32,
+    /// A single address (/32 or /128). With the prefix length of its subnet, the kernel could make an IPv4 address the
+    /// subnet's primary one. The host would then use it for its own connections, and lose its other addresses together
+    /// with it.
+    pub net: IpNet,
+    /// Name for the address, with at most 15 bytes. Only for IPv4.
+    pub label: Option<String>,
+    /// Seconds until the kernel removes the address, unless it is renewed. At least 1. The kernel can take 0.6 s more.
+    pub valid_for: u32,
+    /// The interface has no other IPv4 address. So this one must be the source of packets that the host forwards there
+    /// with masquerading.
+    pub only: bool,
+    /// This host is a real server for the address, so an operator may have added it to the loopback interface.
+    pub real_server: bool,
+    /// A BGP daemon must export the address with this metric.
+    pub metric: Option<u32>,
+}
+
+/// A group of addresses that must all be on this host, for example those of a VIP.
+#[derive(Debug)]
+pub struct AddressRequest {
+    pub addresses: Vec<Address>,
+    /// The daemon has added all of them, and none has gone since. Then they are only renewed, without a list of the
+    /// host's addresses.
+    pub present: bool,
+}
+
+/// A change that the kernel reports.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// An interface is new or has changed. `up`: it can send frames, because it is up, has a carrier and is not
+    /// dormant.
+    Link {
+        index: u32,
+        name: String,
+        up: bool,
+        mac: Option<MacAddr>,
+        /// It is a port of a bridge, a bond or a VRF.
+        enslaved: bool,
+    },
+    /// An interface is gone or has another name. This is the old name.
+    LinkGone {
+        index: u32,
+        name: String,
+    },
+    /// An address is new, or belongs to another program now.
+    AddressAdded {
+        index: u32,
+        net: IpNet,
+        /// The daemon has added it.
+        ours: bool,
+        /// The kernel still checks whether another host has this IPv6 address. Until then, the host cannot use it.
+        tentative: bool,
+    },
+    AddressGone {
+        index: u32,
+        net: IpNet,
+    },
+}
+
+/// Receives all events in order. It is called by the monitor's task, so it must not block.
+pub type Events = Arc<dyn Fn(Event) + Send + Sync>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum KernelError {
+    #[error(
+        "this process lacks {missing}: run it as root, or with AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW \
+         in its unit"
+    )]
+    Capability { missing: String },
+    #[error("there is no interface with index {ifindex}")]
+    NoInterface { ifindex: u32 },
+    #[error(
+        "this host already has {address} (interface index {ifindex}), which haclusterd did not add: remove \
+         it (ip address del {address} dev …), or remove it from the configuration"
+    )]
+    Foreign { ifindex: u32, address: IpNet },
+    #[error("the kernel refused to {verb} {address}: {source}{remedy}")]
+    Refused { verb: &'static str, address: IpNet, source: io::Error, remedy: &'static str },
+    #[error("the kernel refused to remove {entry}: {source}")]
+    RoutingNotRemoved { entry: String, source: io::Error },
+    #[error("cannot list the kernel's {what}: {why}")]
+    NoList { what: &'static str, why: String },
+    #[error("netlink failed: {0}")]
+    NoSocket(#[from] io::Error),
+    #[error("the kernel did not answer within {} ms", ANSWER_TIMEOUT.as_millis())]
+    NoAnswer,
+}
+
+/// Returns an error that names all capabilities that this process lacks.
+pub fn check_capabilities() -> Result<(), KernelError> {
+    use rustix::thread::CapabilitySet;
+    let have = rustix::thread::capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective);
+    let needed = [(CapabilitySet::NET_ADMIN, "CAP_NET_ADMIN"), (CapabilitySet::NET_RAW, "CAP_NET_RAW")];
+    let missing: Vec<&str> =
+        needed.into_iter().filter(|(bit, _)| !have.contains(*bit)).map(|(_, name)| name).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(KernelError::Capability { missing: missing.join(" and ") })
+}
+
+/// The index of an interface. `None`: there is no interface with this name.
+#[must_use]
+pub fn index_of(name: &str) -> Option<u32> {
+    use rustix::net::{AddressFamily, SocketType, netdevice, socket};
+    let any = socket(AddressFamily::INET, SocketType::DGRAM, None).ok()?;
+    netdevice::name_to_index(any, name).ok()
+}
+
+/// The name of an interface. `None`: there is no interface with this index.
+#[must_use]
+pub fn name_of(ifindex: u32) -> Option<String> {
+    use rustix::net::{AddressFamily, SocketType, netdevice, socket};
+    let any = socket(AddressFamily::INET, SocketType::DGRAM, None).ok()?;
+    netdevice::index_to_name(any, ifindex).ok()
+}
+
+/// The name of the interface by which packets to this address leave. `None`: there is no route to it.
+#[must_use]
+pub fn interface_to(addr: IpAddr) -> Option<String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    runtime.block_on(async { name_of(neighbors::outgoing(&connect().ok()?, addr).await?) })
+}
+
+/// Access to the kernel's network configuration. Events are reported as long as this value or a clone of it exists.
+#[derive(Debug, Clone)]
+pub struct Kernel {
+    _monitor: Arc<JoinSet<()>>,
+    /// An open connection for times when no file descriptor is left, so that a VIP can still be removed.
+    spare: rtnetlink::Handle,
+    adder: Arc<Mutex<BlockingSocket>>,
+    resyncs: Arc<AtomicU64>,
+}
+
+impl Kernel {
+    /// Starts to report events: first all interfaces and addresses, then each change. If events are lost or the socket
+    /// fails, a new list is compared with what was reported, and the differences are reported.
+    pub async fn start(events: Events) -> Result<Kernel, KernelError> {
+        let resyncs = Arc::new(AtomicU64::new(0));
+        let monitor = monitor::start(events, resyncs.clone()).await?;
+        let adder = Arc::new(Mutex::new(BlockingSocket::open(NETLINK_ROUTE)?));
+        Ok(Kernel { _monitor: Arc::new(monitor), spare: connect()?, adder, resyncs })
+    }
+
+    /// How often events were lost, so that a new list was needed.
+    #[must_use]
+    pub fn resyncs(&self) -> u64 {
+        self.resyncs.load(Ordering::Relaxed)
+    }
+
+    /// Adds or renews several groups of addresses. Each group succeeds or fails as a whole.
+    pub async fn install(
+        &self,
+        requests: &[AddressRequest],
+    ) -> Result<Vec<Result<(), KernelError>>, KernelError> {
+        let host_addresses = if requests.iter().all(|request| request.present) {
+            // The transport runs on this thread too. Its adverts must not wait while another program keeps the kernel busy.
+            tokio::task::yield_now().await;
+            HostAddresses::default()
+        } else {
+            HostAddresses::new(list(&self.connect()).await?)
+        };
+        let is_present = |request: &AddressRequest, address| request.present || host_addresses.has(address);
+        let mut results: Vec<_> = requests.iter().map(|request| host_addresses.allow(request)).collect();
+        let allowed = requests.iter().enumerate().filter(|(at, _)| results[*at].is_ok());
+        let (positions, additions): (Vec<usize>, Vec<(&Address, bool)>) = allowed
+            .flat_map(|(at, request)| {
+                request.addresses.iter().map(move |address| (at, (address, is_present(request, address))))
+            })
+            .unzip();
+        let outcomes = adder::add(&mut locked(&self.adder), &additions);
+        let mut added = Vec::new();
+        for ((at, (address, present)), outcome) in positions.into_iter().zip(additions).zip(outcomes) {
+            match outcome {
+                Ok(()) if !present => added.push((at, (address.ifindex, address.net))),
+                Err(error) if results[at].is_ok() => results[at] = Err(error),
+                _ => {}
+            }
+        }
+        let undo: Vec<_> =
+            added.iter().filter(|(at, _)| results[*at].is_err()).map(|(_, place)| *place).collect();
+        if !undo.is_empty() {
+            // If this fails too, the kernel removes the addresses when their lifetime ends.
+            let _ = remove(&self.connect(), &undo).await;
+        }
+        Ok(results)
+    }
+
+    /// Adds all of these addresses or none. Renews those that the daemon has added before.
+    ///
+    /// # Errors
+    /// If this host has one of the addresses from another program, which then stays as it is; if an interface does not
+    /// exist; or if the kernel refuses.
+    pub async fn add(&self, addresses: &[Address]) -> Result<(), KernelError> {
+        let request = AddressRequest { addresses: addresses.to_vec(), present: false };
+        self.install(&[request]).await?.into_iter().collect()
+    }
+
+    /// Removes those of these addresses that the daemon has added. Returns those that are still there, each with the
+    /// reason.
+    pub async fn delete(
+        &self,
+        addresses: &[(u32, IpNet)],
+    ) -> Result<Vec<((u32, IpNet), KernelError)>, KernelError> {
+        if addresses.is_empty() {
+            return Ok(Vec::new());
+        }
+        let handle = self.connect();
+        let ours: BTreeSet<_> = ours(&handle).await?.into_iter().collect();
+        let present: Vec<_> = addresses.iter().copied().filter(|address| ours.contains(address)).collect();
+        Ok(remove(&handle, &present).await)
+    }
+
+    fn connect(&self) -> rtnetlink::Handle {
+        connect().unwrap_or_else(|_| self.spare.clone())
+    }
+
+    /// All addresses that the daemon or an earlier incarnation has added, each with the index of its interface.
+    pub async fn own_addresses(&self) -> Result<Vec<(u32, IpNet)>, KernelError> {
+        ours(&self.connect()).await
+    }
+
+    /// Removes all addresses of the daemon except those for which `keep` is true, by interface and address.
+    /// Returns the removed ones.
+    pub async fn sweep(&self, keep: impl Fn(u32, IpAddr) -> bool) -> Result<Vec<(u32, IpNet)>, KernelError> {
+        let handle = self.connect();
+        let mut ours = ours(&handle).await?;
+        ours.retain(|(ifindex, net)| !keep(*ifindex, net.addr()));
+        match remove(&handle, &ours).await.pop() {
+            Some((_, error)) => Err(error),
+            None => Ok(ours),
+        }
+    }
+}
+
+/// All addresses of this host.
+#[derive(Debug, Default)]
+struct HostAddresses(BTreeMap<IpAddr, Vec<HostAddress>>);
+
+impl HostAddresses {
+    fn new(host_addresses: Vec<HostAddress>) -> HostAddresses {
+        let mut present = HostAddresses::default();
+        for address in host_addresses {
+            present.0.entry(address.net.addr()).or_default().push(address);
+        }
+        present
+    }
+
+    fn at(&self, address: &Address) -> &[HostAddress] {
+        self.0.get(&address.net.addr()).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    fn has(&self, address: &Address) -> bool {
+        self.at(address).iter().any(|other| (other.ifindex, other.net) == (address.ifindex, address.net))
+    }
+
+    /// Returns an error if another program has added one of the addresses.
+    fn allow(&self, request: &AddressRequest) -> Result<(), KernelError> {
+        for address in request.addresses.iter().filter(|_| !request.present) {
+            let is_allowed =
+                |other: &HostAddress| other.ours || address.real_server && other.ifindex == LOOPBACK;
+            if let Some(other) = self.at(address).iter().find(|other| !is_allowed(other)) {
+                return Err(KernelError::Foreign { ifindex: other.ifindex, address: other.net });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An address of this host.
+#[derive(Debug, Clone, Copy)]
+struct HostAddress {
+    ifindex: u32,
+    net: IpNet,
+    ours: bool,
+    tentative: bool,
+}
+
+impl HostAddress {
+    /// `None`: it is not an address of the host, but for example a multicast group.
+    fn of(message: &AddressMessage) -> Option<HostAddress> {
+        let find =
+            |wanted: fn(&AddressAttribute) -> Option<IpAddr>| message.attributes.iter().find_map(wanted);
+        // On a point-to-point link, IFA_ADDRESS is the address of the other end.
+        let local = find(|a| if let AddressAttribute::Local(ip) = a { Some(*ip) } else { None });
+        let address = find(|a| if let AddressAttribute::Address(ip) = a { Some(*ip) } else { None });
+        let ours =
+            message.attributes.contains(&AddressAttribute::Protocol(AddressProtocol::Other(IFA_PROTO)));
+        let net = IpNet::new(local.or(address)?, message.header.prefix_len).ok()?;
+        let tentative = message.attributes.iter().any(|attribute| match attribute {
+            AddressAttribute::Flags(flags) => flags.contains(AddressFlags::Tentative),
+            _ => false,
+        });
+        Some(HostAddress { ifindex: message.header.index, net, ours, tentative })
+    }
+}
+
+fn connect() -> Result<rtnetlink::Handle, KernelError> {
+    let (connection, handle, _) = rtnetlink::new_connection()?;
+    // This task ends when the handle is dropped.
+    tokio::spawn(connection);
+    Ok(handle)
+}
+
+async fn list(handle: &rtnetlink::Handle) -> Result<Vec<HostAddress>, KernelError> {
+    let messages = list_all("addresses", handle.address().get().execute()).await?;
+    Ok(messages.iter().filter_map(HostAddress::of).collect())
+}
+
+/// Reads a list from the kernel. `what`: what it contains, for the error.
+async fn list_all<T>(
+    what: &'static str,
+    list: impl TryStream<Ok = T, Error = rtnetlink::Error>,
+) -> Result<Vec<T>, KernelError> {
+    answer(list.try_collect()).await?.map_err(|why| KernelError::NoList { what, why: why.to_string() })
+}
+
+/// The addresses that the daemon has added.
+async fn ours(handle: &rtnetlink::Handle) -> Result<Vec<(u32, IpNet)>, KernelError> {
+    let ours = list(handle).await?.into_iter().filter(|address| address.ours);
+    Ok(ours.map(|address| (address.ifindex, address.net)).collect())
+}
+
+/// Removes these addresses. Returns those that are still there, each with the reason.
+async fn remove(handle: &rtnetlink::Handle, addresses: &[(u32, IpNet)]) -> Vec<((u32, IpNet), KernelError)> {
+    let removals = addresses.iter().copied().map(|(ifindex, net)| async move {
+        let reason = match answer(handle.address().del(message(ifindex, net)).execute()).await {
+            Ok(Ok(())) => return None,
+            // The address was already removed, perhaps together with its interface.
+            Ok(Err(error)) if matches!(errno(&error), Errno::ADDRNOTAVAIL | Errno::NODEV | Errno::NXIO) => {
+                return None;
+            }
+            Ok(Err(error)) => refusal(errno(&error), "remove", ifindex, net),
+            Err(error) => error,
+        };
+        Some(((ifindex, net), reason))
+    });
+    stream::iter(removals).buffered(MAX_CONCURRENT_REQUESTS).filter_map(future::ready).collect().await
+}
+
+fn message(ifindex: u32, net: IpNet) -> AddressMessage {
+    let mut message = AddressMessage::default();
+    message.header.family = if net.addr().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    message.header.prefix_len = net.prefix_len();
+    message.header.scope = AddressScope::Universe;
+    message.header.index = ifindex;
+    message.attributes = vec![AddressAttribute::Local(net.addr()), AddressAttribute::Address(net.addr())];
+    message
+}
+
+/// The message that adds an address. Nothing else on this host depends on the address, and the host does not use it for
+/// its own connections.
+fn new_address_message(address: &Address) -> AddressMessage {
+    let mut message = message(address.ifindex, address.net);
+    // FRR 10 does not export an address that has this flag.
+    let mut flags =
+        if address.metric.is_some() { AddressFlags::empty() } else { AddressFlags::Noprefixroute };
+    message.attributes.extend(address.metric.map(AddressAttribute::RoutePriority));
+    match address.net.addr() {
+        // The kernel does not choose an address with this scope as a source. Clients can connect to it anyway.
+        IpAddr::V4(_) if !address.only => message.header.scope = AddressScope::Host,
+        IpAddr::V4(_) => {}
+        // Without this flag, the address could not be used for a second, while the kernel looks for duplicates. The
+        // daemon has done that already.
+        IpAddr::V6(_) => flags |= AddressFlags::Nodad,
+    }
+    let mut lifetime = CacheInfo::default();
+    lifetime.ifa_valid = address.valid_for;
+    // Deprecated from the start: incoming connections work, but the kernel does not choose it for outgoing ones.
+    lifetime.ifa_preferred = 0;
+    message.attributes.extend([
+        AddressAttribute::Flags(flags),
+        AddressAttribute::Protocol(AddressProtocol::Other(IFA_PROTO)),
+        AddressAttribute::CacheInfo(lifetime),
+    ]);
+    if let (Some(label), IpAddr::V4(_)) = (&address.label, address.net.addr()) {
+        message.attributes.push(AddressAttribute::Label(label.clone()));
+    }
+    message
+}
+
+/// Waits for the kernel's answer, for at most [`ANSWER_TIMEOUT`].
+async fn answer<T>(request: impl Future<Output = T>) -> Result<T, KernelError> {
+    let mut request = pin!(request);
+    // On a busy host, this process may get no processor time for so long that the first wait is over before the answer is read.
+    for _ in 0..2 {
+        if let Ok(answer) = tokio::time::timeout(ANSWER_TIMEOUT / 2, &mut request).await {
+            return Ok(answer);
+        }
+    }
+    Err(KernelError::NoAnswer)
+}
+
+fn errno(error: &rtnetlink::Error) -> Errno {
+    match error {
+        rtnetlink::Error::NetlinkError(answer) => Errno::from_raw_os_error(answer.raw_code().abs()),
+        _ => Errno::IO,
+    }
+}
+
+fn refusal(errno: Errno, verb: &'static str, ifindex: u32, address: IpNet) -> KernelError {
+    let remedy = match errno {
+        Errno::PERM => return KernelError::Capability { missing: "CAP_NET_ADMIN".into() },
+        Errno::NODEV => return KernelError::NoInterface { ifindex },
+        Errno::ACCESS | Errno::OPNOTSUPP if address.addr().is_ipv6() => {
+            "; IPv6 is switched off there, see net.ipv6.conf.*.disable_ipv6"
+        }
+        Errno::INVAL => "; haclusterd needs Linux 5.18 or newer to mark its addresses",
+        _ => "",
+    };
+    KernelError::Refused { verb, address, source: errno.into(), remedy }
+}

@@ -1,0 +1,203 @@
+//! Reports changes of interfaces and addresses.
+//!
+//! The kernel also sends a message for each renewal of an address. And if the daemon reads too slowly, the kernel drops
+//! messages. So the monitor remembers what it has reported, and only reports differences. After a loss, it reads a new
+//! list and reports how that differs. Its memory is as large as the host's own tables.
+
+use super::{Event, Events, HostAddress, KernelError, list_all};
+use futures::StreamExt;
+use futures::channel::mpsc::UnboundedReceiver;
+use haclusterd_proto::MacAddr;
+use ipnet::IpNet;
+use rtnetlink::MulticastGroup;
+use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::AsyncSocket;
+use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_recv_buffer_size_force};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Time between a loss of messages and the new list. Until then, the daemon knows of no changes, so it must be short.
+/// But if the kernel sends too many messages, the daemon must not read lists all the time.
+const RESYNC_DELAY: Duration = Duration::from_millis(100);
+/// Size of the receive buffer in bytes, which the kernel doubles. It must have room for the messages about 2,048 new addresses, because
+/// nothing is read while the daemon adds them.
+const RECEIVE_BUFFER_SIZE: usize = 1024 * 1024;
+
+type Messages = UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, rtnetlink::sys::SocketAddr)>;
+
+/// An interface as last reported.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Link {
+    name: String,
+    up: bool,
+    mac: Option<MacAddr>,
+    enslaved: bool,
+}
+
+struct Monitor {
+    links: BTreeMap<u32, Link>,
+    /// By interface index and address: whether the daemon has added the address, and whether it is tentative.
+    addresses: BTreeMap<(u32, IpNet), (bool, bool)>,
+    events: Events,
+    resyncs: Arc<AtomicU64>,
+}
+
+pub(super) async fn start(events: Events, resyncs: Arc<AtomicU64>) -> Result<JoinSet<()>, KernelError> {
+    let mut monitor = Monitor { links: BTreeMap::new(), addresses: BTreeMap::new(), events, resyncs };
+    let messages = monitor.open().await?;
+    let mut task = JoinSet::new();
+    task.spawn(monitor.run(messages));
+    Ok(task)
+}
+
+impl Monitor {
+    async fn run(mut self, mut messages: Messages) {
+        loop {
+            self.report_changes(&mut messages).await;
+            tracing::warn!("lost messages of the kernel about interfaces and addresses; reading a new list");
+            self.resyncs.fetch_add(1, Ordering::Relaxed);
+            messages = loop {
+                tokio::time::sleep(RESYNC_DELAY).await;
+                match self.open().await {
+                    Ok(messages) => break messages,
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot read the list of interfaces and addresses yet")
+                    }
+                }
+            };
+        }
+    }
+
+    /// Subscribes to changes, then reads the lists, so that no change is missed.
+    async fn open(&mut self) -> Result<Messages, KernelError> {
+        let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
+        let (mut connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
+        let socket = connection.socket_mut().socket_ref();
+        // If neither is allowed, a large takeover is followed by a new list.
+        let _ = set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER_SIZE)
+            .or_else(|_| set_socket_recv_buffer_size(socket, RECEIVE_BUFFER_SIZE));
+        // This task ends with the first message after `messages` is dropped.
+        tokio::spawn(connection);
+        // The lists need a second socket. In its messages about changes, the kernel repeats the sequence number of the
+        // request that caused the change, even if another program sent it. On the same socket, such a message could be
+        // taken for the answer.
+        let handle = super::connect()?;
+        let links = list_all("links", handle.link().get().execute()).await?;
+        let addresses = super::list(&handle).await?;
+        self.report_differences(&links, &addresses);
+        Ok(messages)
+    }
+
+    /// Reports how these lists differ from what was reported.
+    fn report_differences(&mut self, links: &[LinkMessage], addresses: &[HostAddress]) {
+        let is_gone = |index: &&u32| !links.iter().any(|link| link.header.index == **index);
+        let gone: Vec<u32> = self.links.keys().filter(is_gone).copied().collect();
+        gone.into_iter().for_each(|index| self.report_link_gone(index));
+        links.iter().for_each(|link| self.report_link(link));
+
+        let is_gone = |key: &&(u32, IpNet)| {
+            !addresses.iter().any(|host_address| (host_address.ifindex, host_address.net) == **key)
+        };
+        let gone: Vec<_> = self.addresses.keys().filter(is_gone).copied().collect();
+        gone.into_iter().for_each(|(index, net)| self.report_address_gone(index, net));
+        addresses.iter().for_each(|host_address| self.report_address(host_address));
+    }
+
+    /// Reports changes until messages are lost.
+    async fn report_changes(&mut self, messages: &mut Messages) {
+        while let Some((message, _)) = messages.next().await {
+            match message.payload {
+                NetlinkPayload::InnerMessage(message) => self.handle_message(&message),
+                NetlinkPayload::Overrun(_) => return,
+                _ => {}
+            }
+        }
+    }
+
+    fn handle_message(&mut self, message: &RouteNetlinkMessage) {
+        match message {
+            RouteNetlinkMessage::NewLink(link) => self.report_link(link),
+            // If a port leaves a bridge, the kernel sends the same message with the family of bridges.
+            RouteNetlinkMessage::DelLink(link) if is_interface(link) => {
+                self.report_link_gone(link.header.index)
+            }
+            RouteNetlinkMessage::NewAddress(address) => {
+                if let Some(host_address) = HostAddress::of(address) {
+                    self.report_address(&host_address);
+                }
+            }
+            RouteNetlinkMessage::DelAddress(address) => {
+                if let Some(host_address) = HostAddress::of(address) {
+                    self.report_address_gone(host_address.ifindex, host_address.net);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn report_link(&mut self, message: &LinkMessage) {
+        let Some(link) = Link::of(message) else { return };
+        let index = message.header.index;
+        let before = self.links.insert(index, link.clone());
+        if before.as_ref() == Some(&link) {
+            return;
+        }
+        if let Some(before) = before.filter(|before| before.name != link.name) {
+            (self.events)(Event::LinkGone { index, name: before.name });
+        }
+        let Link { name, up, mac, enslaved } = link;
+        (self.events)(Event::Link { index, name, up, mac, enslaved });
+    }
+
+    /// Reports that an interface is gone. So are its addresses, whether or not the kernel says so.
+    fn report_link_gone(&mut self, index: u32) {
+        let lost: Vec<_> = self.addresses.keys().filter(|(on, _)| *on == index).copied().collect();
+        lost.into_iter().for_each(|(index, net)| self.report_address_gone(index, net));
+        if let Some(link) = self.links.remove(&index) {
+            (self.events)(Event::LinkGone { index, name: link.name });
+        }
+    }
+
+    fn report_address(&mut self, host_address: &HostAddress) {
+        let HostAddress { ifindex: index, net, ours, tentative } = *host_address;
+        if self.addresses.insert((index, net), (ours, tentative)) != Some((ours, tentative)) {
+            (self.events)(Event::AddressAdded { index, net, ours, tentative });
+        }
+    }
+
+    fn report_address_gone(&mut self, index: u32, net: IpNet) {
+        if self.addresses.remove(&(index, net)).is_some() {
+            (self.events)(Event::AddressGone { index, net });
+        }
+    }
+}
+
+impl Link {
+    fn of(message: &LinkMessage) -> Option<Link> {
+        if !is_interface(message) {
+            return None;
+        }
+        let name = message.attributes.iter().find_map(|attribute| match attribute {
+            LinkAttribute::IfName(name) => Some(name.clone()),
+            _ => None,
+        })?;
+        let mac = message.attributes.iter().find_map(|attribute| match attribute {
+            LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok().map(MacAddr),
+            _ => None,
+        });
+        // The flag `Running` is not used, because it follows the carrier up to a second late (linkwatch).
+        let flags = message.header.flags;
+        let up = flags.contains(LinkFlags::Up | LinkFlags::LowerUp) && !flags.contains(LinkFlags::Dormant);
+        let enslaved = message.attributes.iter().any(|it| matches!(it, LinkAttribute::Controller(_)));
+        Some(Link { name, up, mac, enslaved })
+    }
+}
+
+fn is_interface(message: &LinkMessage) -> bool {
+    message.header.interface_family == AddressFamily::Unspec
+}

@@ -1,0 +1,114 @@
+//! The neighbors of an interface that the kernel knows, and its routes to other networks.
+
+use super::{Kernel, KernelError, answer, list_all};
+use crate::engine::acks::Peer;
+use futures::{StreamExt, TryStreamExt};
+use haclusterd_proto::MacAddr;
+use rtnetlink::Handle;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
+};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// Maximum number of entries that are read. The kernel itself keeps no more than that for IPv4 or IPv6.
+const MAX_ENTRIES: usize = 2048;
+/// Maximum number of neighbors that are returned.
+const MAX_NEIGHBORS: usize = 64;
+/// Addresses for documentation, which no host has (RFC 5737, RFC 3849). The route to them is the default route.
+const REMOTE_ADDRESSES: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+
+impl Kernel {
+    /// The neighbors on this interface whose MAC address the kernel knows. Default gateways come first, even if their
+    /// MAC address is not known. The others are sorted by their last use, the latest first.
+    pub async fn neighbors(&self, ifindex: u32) -> Result<Vec<Peer>, KernelError> {
+        let handle = self.connect();
+        let gateways = gateways(&handle, ifindex).await?;
+        let mut request = handle.neighbours().get();
+        // Some kernels then only list this interface's neighbors. The others list all, which are filtered below.
+        request.message_mut().attributes.push(NeighbourAttribute::IfIndex(ifindex));
+        let entries = list_all("neighbors", request.execute().take(MAX_ENTRIES)).await?;
+        let here = entries.iter().filter(|entry| entry.header.ifindex == ifindex);
+        let mut known: Vec<(u32, Peer)> = here.filter_map(|entry| known(entry, &gateways)).collect();
+        known.sort_by_key(|(idle, peer)| (!peer.gateway, *idle));
+        let known = known.into_iter().map(|(_, peer)| peer).take(MAX_NEIGHBORS);
+        let mut peers: Vec<Peer> = known.collect();
+        let unknown = |addr: &&IpAddr| !peers.iter().any(|peer| peer.addr == **addr);
+        let unknown: Vec<_> = gateways.iter().filter(unknown).copied().collect();
+        peers.splice(0..0, unknown.into_iter().map(|addr| Peer { addr, mac: None, gateway: true }));
+        Ok(peers)
+    }
+}
+
+/// The default gateways on this interface, at most one for IPv4 and one for IPv6.
+async fn gateways(handle: &Handle, ifindex: u32) -> Result<Vec<IpAddr>, KernelError> {
+    let mut all = Vec::new();
+    for to in REMOTE_ADDRESSES {
+        let routes = handle.route().get(route_request(to)).execute().try_collect::<Vec<_>>();
+        // Without a route, the answer is an error.
+        let routes = answer(routes).await?.unwrap_or_default();
+        all.extend(routes.iter().filter_map(|route| gateway(route, ifindex)));
+    }
+    Ok(all)
+}
+
+/// The index of the interface by which packets to this address leave. `None`: there is no route to it.
+pub(super) async fn outgoing(handle: &Handle, to: IpAddr) -> Option<u32> {
+    let routes = handle.route().get(route_request(to)).execute().try_collect::<Vec<_>>();
+    let routes = answer(routes).await.ok()?.ok()?;
+    routes.iter().flat_map(|route| &route.attributes).find_map(|attribute| match attribute {
+        RouteAttribute::Oif(index) => Some(*index),
+        _ => None,
+    })
+}
+
+/// The request for the kernel's route to this address.
+fn route_request(to: IpAddr) -> RouteMessage {
+    let mut message = RouteMessage::default();
+    let (family, length, to) = match to {
+        IpAddr::V4(to) => (AddressFamily::Inet, 32, RouteAddress::Inet(to)),
+        IpAddr::V6(to) => (AddressFamily::Inet6, 128, RouteAddress::Inet6(to)),
+    };
+    message.header.address_family = family;
+    message.header.destination_prefix_length = length;
+    message.attributes.push(RouteAttribute::Destination(to));
+    message
+}
+
+/// The gateway of this route, if it leaves by this interface.
+fn gateway(route: &RouteMessage, ifindex: u32) -> Option<IpAddr> {
+    let out = route.attributes.contains(&RouteAttribute::Oif(ifindex));
+    let gateway = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Gateway(RouteAddress::Inet(addr)) => Some(IpAddr::V4(*addr)),
+        RouteAttribute::Gateway(RouteAddress::Inet6(addr)) => Some(IpAddr::V6(*addr)),
+        _ => None,
+    });
+    gateway.filter(|_| out)
+}
+
+/// The neighbor in this entry, and the time since its last use in ticks of the kernel. `None`: its MAC address is not
+/// known.
+fn known(entry: &NeighbourMessage, gateways: &[IpAddr]) -> Option<(u32, Peer)> {
+    use NeighbourState::{Delay, Permanent, Probe, Reachable, Stale};
+    if !matches!(entry.header.state, Reachable | Stale | Delay | Probe | Permanent) {
+        return None;
+    }
+    let (mut addr, mut mac, mut idle) = (None, None, u32::MAX);
+    for attribute in &entry.attributes {
+        match attribute {
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(to)) => addr = Some(IpAddr::V4(*to)),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet6(to)) => addr = Some(IpAddr::V6(*to)),
+            NeighbourAttribute::LinkLayerAddress(bytes) => {
+                mac = bytes.as_slice().try_into().ok().map(MacAddr);
+            }
+            NeighbourAttribute::CacheInfo(info) => idle = info.used.min(info.confirmed),
+            _ => {}
+        }
+    }
+    let (addr, mac) = (addr?, mac?);
+    // A router is treated as recently used: even if it is not the default gateway, many hosts may be behind it.
+    let idle = if entry.header.flags.contains(NeighbourFlags::Router) { 0 } else { idle };
+    Some((idle, Peer { addr, mac: Some(mac), gateway: gateways.contains(&addr) }))
+}

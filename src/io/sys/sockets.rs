@@ -1,0 +1,243 @@
+//! Lists this host's TCP connections and resets them (linux/sock_diag.h, linux/inet_diag.h).
+
+use super::netlink::blocking::{BlockingSocket, NETLINK_SOCK_DIAG, NLM_F_ACK, NLM_F_DUMP};
+use haclusterd_proto::checksum::Sum;
+use haclusterd_proto::cluster::Connection;
+use netlink_packet_core::{Emitable, Parseable};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, StateFlags};
+use netlink_packet_sock_diag::{
+    IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_ESTABLISHED, TCP_FIN_WAIT2,
+};
+use rustix::io::Errno;
+use socket2::{Domain, Protocol, Socket, Type};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::ControlFlow;
+
+/// Lists the connections of both families. Newer requests list only one, and cost as much.
+const TCPDIAG_GETSOCK: u16 = 18;
+
+/// Ports of several addresses. Port 0 stands for all ports of its address.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Ports(pub BTreeSet<SocketAddr>);
+
+impl Ports {
+    #[must_use]
+    pub fn contains(&self, socket: SocketAddr) -> bool {
+        self.0.contains(&socket) || self.0.contains(&SocketAddr::new(socket.ip(), 0))
+    }
+
+    #[must_use]
+    pub fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.0.iter().map(SocketAddr::ip).collect()
+    }
+}
+
+/// The open connections of clients with these addresses, except those within this host. Takes the kernel 4 ms if its
+/// table has 262,144 places, and longer with many connections.
+pub fn connections(of: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<Connection>> {
+    let mut found = BTreeSet::new();
+    list(of, |connection, _| {
+        found.insert(connection);
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}
+
+/// A socket that listens for TCP connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::io) struct Listener {
+    pub address: SocketAddr,
+    pub inode: u32,
+    /// Number of connections that wait for the program to accept them.
+    pub waiting: u32,
+}
+
+impl Listener {
+    /// Whether the socket listens on this address, or on its port of all addresses.
+    pub fn accepts(&self, address: SocketAddr) -> bool {
+        let ip = self.address.ip();
+        let covers = ip == address.ip() || (ip.is_unspecified() && ip.is_ipv4() == address.is_ipv4());
+        covers && self.address.port() == address.port()
+    }
+}
+
+/// The sockets on which programs listen.
+pub(in crate::io) fn listening() -> io::Result<Vec<Listener>> {
+    let mut found = Vec::new();
+    dump(StateFlags::LISTEN, |answer| {
+        let listener = |address| Listener { address, inode: answer.inode, waiting: answer.recv_queue };
+        found.extend(connection(answer).map(|socket| listener(socket.server)));
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}
+
+/// Resets connections of clients with these addresses, but at most `max`: both ends get an error. Takes the kernel about 30 µs for each.
+/// Returns true if none is left, except those to the ports `spared`.
+pub fn reset(of: &BTreeSet<IpAddr>, spared: &Ports, max: usize) -> io::Result<bool> {
+    let mut requests = Vec::new();
+    // The kernel's cookie is part of the ID. Without it, the kernel could take the listening socket for a connection that has
+    // ended meanwhile, and close it.
+    list(of, |connection, answer| {
+        if spared.contains(connection.server) {
+            return ControlFlow::Continue(());
+        }
+        requests.push(SocketId::of(answer).0);
+        if requests.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    let is_complete = requests.len() < max;
+    let mut socket = BlockingSocket::open(NETLINK_SOCK_DIAG)?;
+    for request in requests {
+        match socket.request(SOCK_DESTROY, NLM_F_ACK, &request, |_| ControlFlow::Continue(())) {
+            Err(error) if error.raw_os_error() != Some(Errno::NOENT.raw_os_error()) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Passes each open connection of a client with these addresses to `found`, with its socket, until it breaks.
+fn list(
+    of: &BTreeSet<IpAddr>,
+    mut found: impl FnMut(Connection, &InetResponseHeader) -> ControlFlow<()>,
+) -> io::Result<()> {
+    // In all other states, a client can still miss something.
+    let not_open = StateFlags::LISTEN | StateFlags::SYN_SENT | StateFlags::TIME_WAIT | StateFlags::CLOSE;
+    dump(!not_open, |answer| {
+        let is_client = |connection: &Connection| {
+            of.contains(&connection.server.ip()) && !of.contains(&connection.client.ip())
+        };
+        match connection(answer).filter(is_client) {
+            Some(connection) => found(connection, answer),
+            None => ControlFlow::Continue(()),
+        }
+    })
+}
+
+/// Passes each TCP socket in one of these states to `found`, until it breaks.
+fn dump(states: StateFlags, mut found: impl FnMut(&InetResponseHeader) -> ControlFlow<()>) -> io::Result<()> {
+    // An `inet_diag_req`, which the library does not have.
+    let request = [&[0; 52][..], &states.bits().to_ne_bytes(), &[0; 4]].concat();
+    BlockingSocket::open(NETLINK_SOCK_DIAG)?.request(TCPDIAG_GETSOCK, NLM_F_DUMP, &request, |answer| {
+        InetResponseHeader::parse(answer).map_or(ControlFlow::Continue(()), |socket| found(&socket))
+    })
+}
+
+/// Names one socket in requests to the kernel (`inet_diag_req_v2`).
+#[derive(Debug)]
+pub struct SocketId(Vec<u8>);
+
+impl SocketId {
+    fn of(socket: &InetResponseHeader) -> SocketId {
+        let request = InetRequest {
+            family: socket.family,
+            protocol: IPPROTO_TCP,
+            extensions: ExtensionFlags::empty(),
+            states: StateFlags::all(),
+            socket_id: socket.socket_id.clone(),
+        };
+        let mut bytes = vec![0; request.buffer_len()];
+        request.emit(&mut bytes);
+        SocketId(bytes)
+    }
+
+    /// Finds an established connection that a program has open, and for which `is_wanted` returns true. Its `server` is this host's end.
+    pub fn find(is_wanted: impl Fn(&Connection) -> bool) -> io::Result<Option<SocketId>> {
+        let mut found = None;
+        dump(StateFlags::ESTABLISHED, |answer| {
+            if connection(answer).is_some_and(|connection| is_wanted(&connection)) && answer.inode != 0 {
+                found = Some(SocketId::of(answer));
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(found)
+    }
+
+    /// Whether the connection is still established. This takes microseconds, however many connections the host has.
+    #[must_use]
+    pub fn is_established(&self) -> bool {
+        let mut state = None;
+        let _ = BlockingSocket::open(NETLINK_SOCK_DIAG).and_then(|mut socket| {
+            socket.request(SOCK_DIAG_BY_FAMILY, NLM_F_ACK, &self.0, |answer| {
+                state = InetResponseHeader::parse(answer).ok().map(|socket| socket.state);
+                ControlFlow::Break(())
+            })
+        });
+        state == Some(TCP_ESTABLISHED)
+    }
+}
+
+/// Has the clients of these connections send a packet, so that this host's kernel, which does not know the connections,
+/// resets them. A client that only waits would never notice otherwise that its server is gone.
+///
+/// Each client gets a packet with a wrong sequence number, which it answers with the right one (RFC 9293, 3.10.7.4).
+/// This host must have the address of the VIP.
+pub fn challenge<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> io::Result<()> {
+    const HEADER_WORDS: u8 = 5;
+    const ACK: u8 = 0x10;
+    const CHECKSUM_OFFSET: usize = 16;
+    let mut sockets: BTreeMap<IpAddr, Socket> = BTreeMap::new();
+    for Connection { client, server, .. } in connections {
+        let socket = match sockets.entry(server.ip()) {
+            Entry::Occupied(socket) => socket.into_mut(),
+            Entry::Vacant(place) => {
+                let socket = Socket::new(Domain::for_address(*server), Type::RAW, Some(Protocol::TCP))?;
+                if socket.bind(&SocketAddr::new(server.ip(), 0).into()).is_err() {
+                    continue; // this host no longer has the VIP
+                }
+                place.insert(socket)
+            }
+        };
+        let mut segment = [server.port().to_be_bytes(), client.port().to_be_bytes()].concat();
+        segment.extend([0; 8]);
+        segment.extend([HEADER_WORDS << 4, ACK, 0, 0, 0, 0, 0, 0]);
+        let sum = Sum::default().pseudo_header(server.ip(), client.ip(), IPPROTO_TCP, segment.len());
+        let checksum = sum.bytes(&segment).checksum();
+        segment[CHECKSUM_OFFSET..][..2].copy_from_slice(&checksum.to_be_bytes());
+        // A client that cannot be reached does not matter.
+        let _ = socket.send_to(&segment, &SocketAddr::new(client.ip(), 0).into());
+    }
+    Ok(())
+}
+
+/// Returns the connection of a socket. `None`: nothing is left to do for it.
+fn connection(socket: &InetResponseHeader) -> Option<Connection> {
+    // The client has received everything, and no program has the socket open.
+    if socket.state == TCP_FIN_WAIT2 && socket.inode == 0 {
+        return None;
+    }
+    // A socket for IPv6 can also have connections over IPv4.
+    let id = &socket.socket_id;
+    let server = SocketAddr::new(id.source_address.to_canonical(), id.source_port);
+    let client = SocketAddr::new(id.destination_address.to_canonical(), id.destination_port);
+    Some(Connection { client, server, balanced: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Read;
+    use std::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn open_connection_is_listed_and_can_be_reset() {
+        let listener = TcpListener::bind("127.0.0.2:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let mut client = TcpStream::connect(server).unwrap();
+        let (mut accepted, _) = listener.accept().unwrap();
+        let connection = Connection { client: client.local_addr().unwrap(), server, balanced: None };
+        let own = BTreeSet::from([server.ip()]);
+        assert_eq!(connections(&own).unwrap(), BTreeSet::from([connection]));
+        match reset(&own, &Ports::default(), 2) {
+            Err(_) => return, // needs root
+            Ok(is_complete) => assert!(is_complete),
+        }
+        assert!(client.read(&mut [0]).is_err() && accepted.read(&mut [0]).is_err());
+        assert_eq!(connections(&own).unwrap(), BTreeSet::new());
+        TcpStream::connect(server).expect("the listening socket is still open");
+    }
+}

@@ -1,0 +1,48 @@
+//! Gives packets from a virtual address its virtual MAC as source.
+//!
+//! Routes do not know virtual interfaces: an answer to a client leaves by the interface that leads to the client, with
+//! the MAC of that interface. So its source MAC is replaced at the last moment, both for clients on the same link and
+//! for those behind a gateway:
+//! ```text
+//! table netdev haclusterd-mask {
+//!     chain egress-2 {
+//!         type filter hook egress device "eth0" priority 900; policy accept;
+//!         ip saddr 10.9.0.100 ether saddr set 00:00:5e:00:01:33
+//!     }
+//! }
+//! ```
+//! This is a table of its own, because no lease depends on it. If a crash leaves it behind, it does nothing on a host
+//! that does not have the addresses.
+
+use crate::io::fence::rules;
+use crate::io::fence::table::{EGRESS_STEP, Hook};
+use crate::io::fence::wire::Bytes;
+use crate::io::fence::{FenceError, plain};
+use haclusterd_proto::MacAddr;
+use std::net::IpAddr;
+
+const NAME: &str = "haclusterd-mask";
+/// Before the fence's chains.
+const HOOK: Hook = Hook { name: "egress", number: 1, priority: 900, step: EGRESS_STEP };
+
+/// A virtual address and its virtual MAC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Mask {
+    /// Index of the interface by which answers leave: the parent of the one that has the address.
+    pub ifindex: u32,
+    pub addr: IpAddr,
+    pub mac: MacAddr,
+}
+
+/// Replaces the list of addresses and their MACs. Those whose interface does not exist are left out.
+pub fn wear(masks: &[Mask]) -> Result<(), FenceError> {
+    let rule = |&Mask { ifindex, addr, mac }: &Mask| -> plain::Rule<'static> {
+        let expressions = move |list: &mut Bytes| {
+            rules::require_address(list, addr, rules::SOURCE);
+            rules::set_source_mac(list, mac);
+        };
+        (ifindex, Box::new(expressions))
+    };
+    let rules: Vec<plain::Rule<'_>> = masks.iter().map(rule).collect();
+    plain::replace(NAME, &HOOK, &rules)
+}

@@ -1,0 +1,156 @@
+//! The first commands of a new user, the mistakes that are easy to make, and the advice for each.
+
+use crate::in_parallel;
+use crate::lab::{JOINS_LATER, Lab};
+use crate::orders::ends;
+use std::fs;
+
+const VIP: &str = "10.0.0.100/24";
+
+/// Runs the command that `token create` prints on lb1, with a host name, and expects this exit code and text.
+fn join(lab: &Lab, host: usize, code: i32, text: &str) {
+    let file = lab.nodes[0].log_file().with_file_name("token");
+    fs::write(&file, lab.nodes[0].must(&["token", "create"])).unwrap();
+    ends(lab, host, &format!("join first --token-file {} --name lb{host}", file.display()), code, text);
+}
+
+/// Names lb1 `first`, in this case's own mount namespace.
+fn name_first_host(lab: &Lab) {
+    let hosts = lab.nodes[0].log_file().with_file_name("hosts");
+    fs::write(&hosts, "10.0.0.11 first\n").unwrap();
+    assert!(
+        std::process::Command::new("mount")
+            .arg("--bind")
+            .arg(hosts)
+            .arg("/etc/hosts")
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+#[test]
+fn host_that_has_run_init_too_or_has_left_can_join_by_the_advice() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member", JOINS_LATER], VIP);
+        name_first_host(&lab);
+        ends(&lab, 2, "status", 3, "this host is in no cluster");
+        ends(&lab, 2, "join first", 1, "haclusterd token create");
+        let init = "init --name lb2 --vip 10.0.0.100/24";
+        ends(&lab, 2, init, 0, "a host already answers for 10.0.0.100");
+        ends(&lab, 2, init, 1, "run `haclusterd reset`");
+        lab.node(2).start();
+        lab.until("lb2 advises to join", |lab| {
+            String::from_utf8_lossy(&lab.nodes[1].run(&["status"]).stdout)
+                .contains("join its cluster instead")
+        });
+        for round in 1..=2 {
+            join(&lab, 2, 1, "run `haclusterd reset`");
+            let config = lab.nodes[1].config();
+            ends(&lab, 2, "reset", 0, "a copy is in");
+            let copy = lab.nodes[1].state().join(format!("before-reset.{round}/haclusterd.toml"));
+            assert_eq!(fs::read_to_string(copy).unwrap(), config);
+            lab.node(2).reap();
+            join(&lab, 2, 0, "lb2 joined");
+            lab.node(2).start();
+            lab.until_voters(&[1, 2], &["lb1", "lb2"]);
+            lab.until_ok(1..=2);
+            ends(&lab, 2, "leave", 0, "haclusterd reset");
+            lab.node(2).reap();
+        }
+    });
+}
+
+#[test]
+fn status_says_why_the_daemon_does_not_start() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member"], VIP);
+        lab.node(1).stop();
+        ends(&lab, 1, "status", 3, "start the daemon with");
+        lab.nodes[0].edit("10.0.0.11:7946", "10.0.0.99:7946");
+        ends(&lab, 1, "check", 0, "10.0.0.99 is not assigned to this host");
+        ends(&lab, 1, "run", 1, "cannot listen");
+        ends(&lab, 1, "status", 3, "cannot listen on UDP 10.0.0.99:7946");
+        lab.nodes[0].edit("10.0.0.99", "10.0.0.11");
+        lab.node(1).start();
+        lab.until_ok([1]);
+        lab.node(1).stop();
+        ends(&lab, 1, "status", 3, "start the daemon with");
+        fs::write(lab.nodes[0].state().join("identity.pem"), "").unwrap();
+        ends(&lab, 1, "status", 3, "identity.pem is damaged (the file is empty)");
+        ends(&lab, 1, "reset", 0, "a copy is in");
+        ends(&lab, 1, "init --name lb1 --vip 10.0.0.100/24", 0, "created cluster");
+    });
+}
+
+#[test]
+fn vip_of_another_subnet_is_a_warning_until_the_operator_confirms_it() {
+    in_parallel(|| {
+        let mut lab = Lab::hosts(1, VIP);
+        let init = "init --name lb1 --listen 10.0.0.11 --vip 192.0.2.100/24";
+        ends(&lab, 1, init, 0, "no address in the subnet of 192.0.2.100/24");
+        lab.node(1).start();
+        lab.until_owned_by(1);
+        ends(&lab, 1, "status", 1, "run `haclusterd vip set 192.0.2.100 --interface eth0`");
+        ends(&lab, 1, "vip set 192.0.2.100 --interface eth0", 0, "in force");
+        lab.until_ok([1]);
+    });
+}
+
+#[test]
+fn each_node_finds_the_interface_of_a_new_vip_by_its_subnet() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member", "member"], VIP);
+        for (host, name) in [(1, "back"), (2, "lan2")] {
+            lab.net.ip(host, &format!("link add {name} type veth peer name other"));
+            lab.net.ip(host, &format!("address add 10.8.0.{host}/24 dev {name}"));
+            lab.net.ip(host, "link set other up");
+            lab.net.ip(host, &format!("link set {name} up"));
+        }
+        ends(&lab, 1, "vip add 10.8.0.100/24", 0, "in force");
+        ends(&lab, 1, "vip add 10.8.0.101/24 --interface eth0", 0, "the subnet of 10.8.0.101 is on back");
+        for (host, name) in [(1, "back"), (2, "lan2")] {
+            let vips = &lab.nodes[host - 1].ask("status").unwrap()["vips"];
+            assert_eq!((&vips[1]["interface"], &vips[2]["interface"]), (&name.into(), &"eth0".into()));
+        }
+    });
+}
+
+#[test]
+fn node_avoids_a_temporary_address_and_warns_of_one_with_a_lease() {
+    in_parallel(|| {
+        let lab = Lab::hosts(2, VIP);
+        lab.net.ip(1, "-4 address flush dev eth0");
+        lab.net.ip(1, "-6 address flush dev eth0 scope global");
+        lab.net.must(1, "sysctl -w net.ipv6.conf.eth0.use_tempaddr=2 net.ipv6.conf.eth0.accept_dad=0");
+        lab.net.ip(1, "address add 2001:db8:1::11/64 dev eth0 mngtmpaddr nodad");
+        lab.until("lb1 has a temporary address", |lab| {
+            !lab.net.ip(1, "address show temporary -tentative").stdout.is_empty()
+        });
+        ends(&lab, 1, "init --name lb1 --vip 2001:db8:1::200/64", 0, "[2001:db8:1::11]:7946");
+
+        lab.net.ip(2, "address change 10.0.0.12/24 dev eth0 valid_lft 600 preferred_lft 600");
+        ends(&lab, 2, "init --name lb2 --vip 10.0.0.100/24", 0, "10.0.0.12 comes from DHCP");
+    });
+}
+
+#[test]
+fn check_finds_what_the_daemon_could_not_use() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"], VIP);
+        let good = lab.nodes[0].config();
+        for (table, warning) in [
+            (
+                "[[check]]\nkind = 'script'\ncommand = ['/usr/local/bin/chek']",
+                "/usr/local/bin/chek does not exist",
+            ),
+            ("[[check]]\nkind = 'script'\ncommand = ['/etc/passwd']", "not an executable file"),
+            ("[[check]]\nkind = 'interface'\ninterface = 'eht0'", "interface eht0 does not exist"),
+            ("[[hook]]\nname = 'a'\ncommand = ['/bin/true']\nuser = 'nobdy'", "user nobdy does not exist"),
+            ("[[hook]]\nname = 'a'\ncommand = ['/bin/true']\nvips = ['wbe']", "no VIP is named wbe"),
+        ] {
+            lab.nodes[0].set_config(&format!("{good}\n{table}\n"));
+            ends(&lab, 1, "check", 0, warning);
+        }
+    });
+}

@@ -1,0 +1,163 @@
+//! Clusters with nodes of this release and of the unchanged a03b87d. `make lab-releases` builds that one, and runs these cases.
+
+use super::later::{NEXT_RELEASE, apply_with};
+use super::{THREE, VIP, status};
+use crate::lab::{JOINS_LATER, Lab};
+use crate::node::own_program;
+use crate::orders::ends;
+use crate::two_networks::{HEARTBEAT, lose, until_second_addresses_are_stored, use_heartbeat_network};
+use crate::{alone, in_parallel};
+use std::path::Path;
+use std::time::Duration;
+
+/// Where `tests/released/build.sh` keeps it, whatever cargo's target directory is.
+const OLD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/a03b87d/haclusterd");
+const SECOND: Duration = Duration::from_secs(1);
+/// A failover of one release takes at most the lease of 500 ms.
+const MAX_GAP: Duration = Duration::from_millis(600);
+
+fn is_built() -> bool {
+    let exists = Path::new(OLD).exists();
+    if !exists {
+        println!("NOT RUN: the release a03b87d is not built; to build it: make lab-releases");
+    }
+    exists
+}
+
+fn old_cluster(roles: &[&str]) -> Lab {
+    Lab::form_with(roles, VIP, |node| node.program = OLD.into())
+}
+
+/// Installs a release on one host as a package does, while a client sends requests.
+fn install(lab: &mut Lab, host: usize, program: &str) {
+    lab.node(host).program = program.into();
+    ends(lab, host, "check", 0, "is valid");
+    let seen = lab.observe(&format!("lb{host} gets another release"), SECOND, |lab| {
+        lab.node(host).restart();
+        lab.until_ok(1..=lab.nodes.len());
+    });
+    seen.never_two().ends_with(1);
+    assert_eq!((seen.failed(), &seen.holding.order[..]), (0, &[1][..]), "{seen:?}");
+}
+
+/// Changes the cluster on each node, has each node answer the next one, and cuts the owner off.
+fn use_cluster(lab: &mut Lab) {
+    let hosts = lab.nodes.len();
+    for host in 1..=hosts {
+        ends(lab, host, "vip add 10.0.0.101/24 --force", 0, "is in force");
+        ends(lab, host % hosts + 1, "settings undo", 0, "is in force");
+        ends(lab, host, &format!("clear-failures lb{}", host % hosts + 1), 0, "");
+    }
+    let seen = lab.observe("mixed releases: owner cut off", 2 * SECOND, |lab| lab.net.cut(1));
+    assert!(seen.gap() < MAX_GAP && seen.clients[0].answered == ["lb1", "lb2"], "{seen:?}");
+    // Of two voters, the one that is cut off keeps the address.
+    if hosts > 2 {
+        seen.never_two().ends_with(2);
+    }
+    lab.net.reconnect();
+    lab.until_owned_by(1);
+    lab.until_ok(1..=hosts);
+}
+
+/// The owner is upgraded first and rolled back first, so each release fails over to the other one.
+fn upgrade_and_roll_back(roles: &[&str]) {
+    let mut lab = old_cluster(roles);
+    for program in [own_program(), OLD.into()] {
+        for host in 1..=roles.len() {
+            install(&mut lab, host, &program);
+            if host == 1 {
+                use_cluster(&mut lab);
+            }
+        }
+    }
+}
+
+#[test]
+fn two_nodes_are_upgraded_and_rolled_back_one_at_a_time() {
+    if is_built() {
+        alone(|| upgrade_and_roll_back(&THREE[..2]));
+    }
+}
+
+#[test]
+fn three_nodes_are_upgraded_and_rolled_back_one_at_a_time() {
+    if is_built() {
+        alone(|| upgrade_and_roll_back(THREE));
+    }
+}
+
+#[test]
+fn nodes_of_each_release_join_through_the_other_one() {
+    if is_built() {
+        in_parallel(|| {
+            let mut lab = old_cluster(&["member", JOINS_LATER, JOINS_LATER]);
+            lab.node(2).program = own_program();
+            lab.join_through(1, 2, 100);
+            lab.until_in_contact(2, 2);
+            lab.join_through(2, 3, 90);
+            (1..=3).for_each(|host| lab.until_in_contact(host, 3));
+            lab.until_ok(1..=3);
+            ends(&lab, 2, "status", 0, "releases 0.1.0 (lb1, lb3), ");
+            ends(&lab, 1, "members", 0, haclusterd::release::VERSION);
+            // To wait, each release reads the snapshot of the other one.
+            ends(&lab, 1, "standby lb2 --wait", 0, "standby");
+            ends(&lab, 2, "standby lb3 --wait", 0, "standby");
+        });
+    }
+}
+
+#[test]
+fn a03b87d_works_beside_nodes_with_second_addresses_and_reads_their_files() {
+    if is_built() {
+        in_parallel(|| {
+            let mut lab = Lab::form_with(THREE, VIP, |node| {
+                use_heartbeat_network(node);
+                node.only_files = true;
+                node.config_changes = vec![("level = 2", String::new())];
+            });
+            until_second_addresses_are_stored(&lab, 3);
+            // Without seeds, lb3 can only find the others by its file.
+            let config = lab.nodes[2].config().replace("second_listen", "# ").replace("seeds", "# ");
+            lab.nodes[2].set_config(&config);
+            install(&mut lab, 3, OLD);
+            assert!(!lab.nodes[2].log().contains("10.0.0.11:7946"), "a03b87d must dial the first addresses");
+            ends(&lab, 3, "vip add 10.0.0.101/24 --force", 0, "is in force");
+            ends(&lab, 1, "clear-failures lb3", 0, "");
+            let seen = lab.observe("mixed releases: network lost", SECOND, |lab| lose(lab, HEARTBEAT));
+            seen.ends_with(1);
+            assert_eq!((seen.failed(), &seen.holding.order[..]), (0, &[1][..]), "{seen:?}");
+            lab.net.reconnect();
+            lab.until_ok(1..=3);
+        });
+    }
+}
+
+#[test]
+fn a03b87d_holds_a_new_key_back_and_refuses_the_files_that_have_it() {
+    if is_built() {
+        in_parallel(|| {
+            let mut lab = old_cluster(THREE);
+            let apply = apply_with(&lab, "all_failed");
+            for host in 1..=3 {
+                if host > 1 {
+                    ends(&lab, 1, &apply, 1, &format!("on all members: upgrade lb{host}"));
+                }
+                (lab.node(host).program, lab.node(host).variables) = (own_program(), vec![NEXT_RELEASE]);
+                lab.node(host).restart();
+                lab.until_ok(1..=3);
+            }
+            ends(&lab, 1, &apply, 0, "version 1");
+            lab.node(3).stop();
+            lab.node(3).program = OLD.into();
+            ends(&lab, 3, "run", 1, "this cluster needs haclusterd");
+            lab.node(3).program = own_program();
+            lab.node(3).start();
+            lab.until_ok(1..=3);
+            ends(&lab, 1, "settings undo", 0, "version 2");
+            lab.node(3).program = OLD.into();
+            lab.node(3).restart();
+            lab.until_ok(1..=3);
+            assert_eq!(status(&lab, 3)["cluster"]["settings_version"], 2);
+        });
+    }
+}

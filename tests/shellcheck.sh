@@ -1,0 +1,7 @@
+#!/usr/bin/env bash
+# Checks the shell scripts below with shellcheck, and installs it. Add each new script to the list.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+# shellcheck source=/dev/null
+. tests/need.sh shellcheck:shellcheck
+shellcheck deploy/release/package-version.sh tests/shellcheck.sh tests/released/*.sh tests/recipes/*.sh

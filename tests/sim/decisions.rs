@@ -1,0 +1,129 @@
+//! A VIP only moves if that helps clients, and a command has no effect after it has failed.
+
+use super::edges::{isolate, one_vip, running, watch};
+use super::*;
+use haclusterd_engine::Input;
+use haclusterd_proto::control::NodeCommand;
+
+#[test]
+fn one_interruption_is_one_failure_whatever_the_number_of_vips() {
+    let mut world = running(Plan { vips: 8, ..one_vip(1, 3) }, 3);
+    for interruption in 1..=3 {
+        isolate(&mut world, 0);
+        world.run_until(world.now + 2 * SECOND);
+        world.cut.clear();
+        world.run_until(world.now + 3 * SECOND);
+        assert_eq!(world.is_held_down(0), interruption == 3, "{}", world.log.join("\n"));
+    }
+    assert_eq!(watch(&mut world, SECOND).gap, 0);
+}
+
+/// The switch port of the better node does not forward yet when that node starts.
+#[test]
+fn node_that_starts_behind_a_blocked_port_does_not_preempt() {
+    for seed in 0..20 {
+        let mut world = World::new(Plan { preempt: false, ..one_vip(seed, 2) });
+        (0..2).for_each(|at| world.start(at));
+        world.run_until(10 * SECOND);
+        world.power_off(0);
+        isolate(&mut world, 0);
+        world.run_until(world.now + 6 * SECOND);
+        world.start(0);
+        world.run_until(world.now + 8 * SECOND + seed * 100 * MS);
+        assert_eq!(world.holders(world.vips()[0]), [0, 1], "seed {seed}: {}", world.log.join("\n"));
+        // A connection takes longer than ARP.
+        world.cut.clear();
+        world.plan.loss = if seed % 2 == 0 { 100 } else { 0 };
+        let mut gap = watch(&mut world, 4 * SECOND).gap;
+        world.plan.loss = 0;
+        gap += watch(&mut world, 4 * SECOND).gap;
+        assert_eq!(
+            (gap, world.holders(world.vips()[0])),
+            (0, vec![1]),
+            "seed {seed}: {}",
+            world.log.join("\n")
+        );
+    }
+}
+
+/// Runs `standby` on all nodes, as Ansible does it without `serial`. Returns the world and the number of nodes.
+fn standby_everywhere(seed: u64) -> (World, usize) {
+    let nodes = 2 + seed as usize % 3;
+    let mut world = running(Plan { vips: 1 + seed % 2, ..one_vip(seed, nodes) }, nodes);
+    let (mut order, command): (Vec<usize>, _) =
+        ((0..nodes).collect(), NodeCommand::Standby { on: true, force: false });
+    world.rng.shuffle(&mut order);
+    for at in order {
+        if world.engine(at).validate_command(&command, world.local(at)).is_ok() {
+            world.feed(at, Input::NodeCommand(command.clone()));
+        }
+        let pause = world.rng.u64(0..=seed * 50);
+        world.run_until(world.now + pause);
+    }
+    (world, nodes)
+}
+
+#[test]
+fn vips_are_served_when_the_last_standby_command_ends() {
+    for seed in 0..60 {
+        let (mut world, nodes) = standby_everywhere(seed);
+        while (0..nodes).any(|at| world.engine(at).standby_result().is_none()) {
+            world.run_until(world.now + MS);
+        }
+        let is_served = |vip| world.holders(vip).len() == 1;
+        assert!(world.vips().into_iter().all(is_served), "seed {seed}: {}", world.log.join("\n"));
+    }
+}
+
+#[test]
+fn standby_on_all_nodes_at_once_is_refused_on_one() {
+    for seed in 0..60 {
+        let (mut world, nodes) = standby_everywhere(seed);
+        let seen = watch(&mut world, 3 * SECOND);
+        let is_refused = |at: &usize| world.engine(*at).standby_result().unwrap().is_err();
+        let refused: Vec<usize> = (0..nodes).filter(is_refused).collect();
+        let is_served = |vip| world.holders(vip).len() == 1 && refused.contains(&world.holders(vip)[0]);
+        assert!(
+            seen.gap < 400 && world.vips().into_iter().all(is_served),
+            "seed {seed}: {}",
+            world.log.join("\n")
+        );
+    }
+}
+
+#[test]
+fn removal_that_has_failed_does_not_expel_the_node_later() {
+    let mut world = running(one_vip(1, 3), 3);
+    world.power_off(2);
+    world.run_until(world.now + SECOND);
+    // The other voter is lost before it has agreed.
+    world.cut.insert((0, 1));
+    world.ask_voters_on(0, VoterRequest::Expel { name: "n2".into(), force: false, is_off: true });
+    world.run_until(world.now + 29 * SECOND);
+    let cluster = world.engine(0).snapshot(world.local(0)).cluster;
+    assert!(cluster.voters_change.is_none() && cluster.voters_change_canceled.is_some(), "{cluster:?}");
+    world.heal();
+    world.run_until(world.now + 20 * SECOND);
+    assert!(world.votes(2), "{}", world.log.join("\n"));
+}
+
+/// The operator has interrupted the command, and repairs the node at once.
+#[test]
+fn pending_removal_ends_when_the_node_returns() {
+    let mut world = running(one_vip(1, 3), 3);
+    world.power_off(2);
+    world.run_until(world.now + SECOND);
+    world.power_off(1);
+    world.ask_voters_on(0, VoterRequest::Expel { name: "n2".into(), force: false, is_off: true });
+    world.run_until(world.now + 5 * SECOND);
+    for at in [2, 1] {
+        world.start(at);
+        world.run_until(world.now + 5 * SECOND);
+    }
+    let canceled = world.engine(0).snapshot(world.local(0)).cluster.voters_change_canceled;
+    assert!(
+        world.votes(2) && canceled.unwrap().ends_with("the node has returned"),
+        "{}",
+        world.log.join("\n")
+    );
+}
