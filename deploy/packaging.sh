@@ -10,8 +10,9 @@ mkdir -p "$packaging/man"
 deploy/release/inventory.py "$packaging"
 "$binary" man "$packaging/man"
 for shell in bash fish zsh; do "$binary" completions "$shell" >"$packaging/haclusterd.$shell"; done
+deploy/release/package-version.sh "$("$binary" --version | cut -d ' ' -f 2)" >"$packaging/version"
 cat >"$packaging/changelog" <<TEXT
-haclusterd ($("$binary" --version | cut -d ' ' -f 2)-1) unstable; urgency=medium
+haclusterd ($(cat "$packaging/version")) unstable; urgency=medium
 
   * CHANGELOG.md beside this file says what has changed.
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# package.sh DIRECTORY RELEASE NEXT.deb: tests a release in containers with systemd. lb1, lb2 and lb3 have nginx, and each has another
+# package.sh DIRECTORY RELEASE OLD.deb: tests a release in containers with systemd. lb1, lb2 and lb3 have nginx, and each has another
 # network manager. They run the lines of README, with a local web server. A client sends a request to the VIP every 5 ms while hosts fail,
-# and while the package is restarted, killed, upgraded, stopped, removed and purged. DIRECTORY contains vipclient. `make test-package` builds
-# everything.
+# and while the package is restarted, killed, reinstalled, stopped, removed and purged. Before that, they upgrade from OLD.deb
+# (released/upgrade.sh). DIRECTORY contains vipclient. `make test-package` builds everything.
 #
 # Needs root, 1 GB of disk space below target/ and, for the first run, a Debian mirror. Changes nothing else on this machine.
 set -euo pipefail
@@ -12,8 +12,8 @@ if [ "$(id -u)" -ne 0 ]; then
     echo "this test starts containers and creates network namespaces: run it as root (sudo make test-package)" >&2
     exit 1
 fi
-bin=$(realpath "${1:?usage: package.sh DIRECTORY RELEASE NEXT.deb}")
-release=$(realpath "$2") next=$(realpath "$3")
+bin=$(realpath "${1:?usage: package.sh DIRECTORY RELEASE OLD.deb}")
+release=$(realpath "$2") old=$(realpath "$3") tests=$(dirname "$(realpath "$0")")
 base=$(dirname "$bin")/package-test/bookworm
 
 . "$(dirname "$0")/need.sh" systemd-nspawn:systemd-container mmdebstrap:mmdebstrap ip:iproute2 pgrep:procps \
@@ -27,7 +27,7 @@ fi
 
 # Runs in its own namespaces, so its processes, networks and mounts always end with it.
 if [ -z "${PACKAGE_INSIDE-}" ]; then
-    PACKAGE_INSIDE=yes exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$bin" "$release" "$next"
+    PACKAGE_INSIDE=yes exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$bin" "$release" "$old"
 fi
 mount -t tmpfs tmpfs /run
 . "$(dirname "$0")/hosts.sh"
@@ -72,7 +72,8 @@ boot() {
     echo "$1" >"$1/root/etc/hostname"
     # The container cannot reach Debian's mirrors.
     : >"$1/root/etc/apt/sources.list"
-    cp "$next" "$1/root/root/next.deb"
+    cp "$old" "$1/root/root/old.deb"
+    cp "$release"/*_amd64.deb "$1/root/root/new.deb"
     # The existing file is a link. Writing to it from here would change this machine's own nginx.
     rm "$1/root/etc/nginx/sites-enabled/default"
     echo "server { listen 80; location / { return 200 $1; } }" >"$1/root/etc/nginx/sites-enabled/default"
@@ -116,6 +117,8 @@ boot w1 10.0.0.14 networking
 url=http://10.0.0.10:8000
 # readme PATTERN: the line of README that begins with PATTERN, and the next two.
 readme() { grep -m 1 -A 2 "^ *$1" "$release/README.md" | sed "s/^ *//; s|^url=[^;]*|url=$url|"; }
+
+. "$tests/released/upgrade.sh"
 
 say "Following README"
 SECONDS=0
@@ -166,7 +169,15 @@ at w1 rpm --install --nodeps --define '_pkgverify_level all' "$rpm"
 quietly_at w1 install -D -t /etc/systemd/system/haclusterd.service.d /usr/share/doc/haclusterd/examples/own-user.conf
 quietly_at w1 systemctl daemon-reload
 at w1 bash -ec "$(quietly_at lb2 env -u SUDO_USER haclusterd token create --role witness | grep ^echo)"
+pid=$(main_pid w1)
+break_config w1
+at w1 rpm --reinstall --nodeps "$rpm" >w1/rpm 2>&1 || true # the exit code depends on the version of rpm
+cat w1/rpm
+grep -q no_such_key w1/rpm && grep -q 'scriptlet failed' w1/rpm || fail "the RPM must fail with the message of the check"
+[ "$(main_pid w1)" = "$pid" ] || fail "a failed check must leave the daemon running"
+repair_config w1
 at w1 rpm --reinstall --nodeps "$rpm"
+[ "$(main_pid w1)" != "$pid" ] || fail "the RPM must restart the daemon"
 quietly_at w1 systemctl is-active haclusterd
 wait_for is_healthy
 at lb1 haclusterd members -o wide
@@ -180,7 +191,7 @@ observe lb1 at lb1 systemctl restart haclusterd
 wait_for is_healthy
 observe lb1 at lb1 systemctl kill -s KILL haclusterd
 wait_for is_healthy
-observe lb1 apt lb1 install /root/next.deb
+observe lb1 apt lb1 install --reinstall haclusterd
 wait_for is_healthy
 quietly_at lb1 sh -c 'ls -l /proc/$(pidof haclusterd)/exe' | grep -q deleted && fail "the old program still runs after the upgrade"
 

@@ -18,6 +18,7 @@ mkdir -p "$dist/apt/pool" "$work"
 
 make packaging
 version=$(target/release/haclusterd --version | cut -d ' ' -f 2)
+package_version=$(cat target/packaging/version)
 
 # use_cross_compiler: lets cargo build for arm64.
 use_cross_compiler() {
@@ -34,7 +35,7 @@ use_cross_compiler() {
 
 # package ARCH: builds the Debian package, and the RPM and the tar.gz with the same files. Also builds the static binary.
 package() {
-    local machine=x86_64 binary=target/release/haclusterd root=$work/$1 deb=$dist/haclusterd_$version-1_$1.deb
+    local machine=x86_64 binary=target/release/haclusterd root=$work/$1 deb=$dist/haclusterd_${version}_$1.deb
     if [ "$1" = arm64 ]; then
         use_cross_compiler
         machine=aarch64 binary=target/$CARGO_BUILD_TARGET/release/haclusterd
@@ -42,7 +43,7 @@ package() {
     cargo rustc --release --locked --bin haclusterd -- -C target-feature=+crt-static
     cp "$binary" "$dist/haclusterd-$version-$machine-static"
     cargo build --release --locked --bin haclusterd
-    cargo deb --no-build --no-strip ${CARGO_BUILD_TARGET:+--target "$CARGO_BUILD_TARGET"} --output "$deb"
+    cargo deb --no-build --no-strip --deb-version "$package_version" ${CARGO_BUILD_TARGET:+--target "$CARGO_BUILD_TARGET"} --output "$deb"
     ln "$deb" "$dist/apt/pool/"
     dpkg-deb --extract "$deb" "$root"
     install -m 644 LICENSE-* "$root/usr/share/doc/haclusterd/"
@@ -50,9 +51,9 @@ package() {
     (cd "$root" && find usr -type f | sort) |
         tar --create --gzip --directory "$root" --files-from - --owner 0 --group 0 --numeric-owner --mtime "@$SOURCE_DATE_EPOCH" \
             --file "$dist/haclusterd-$version-$machine.tar.gz"
-    rpmbuild --quiet -bb --target "$machine" --define "_topdir $work/rpm" --define "version $version" --define "files_from $root" \
-        deploy/release/haclusterd.spec
-    mv "$work/rpm/RPMS/$machine"/*.rpm "$dist"
+    rpmbuild --quiet -bb --target "$machine" --define "_topdir $work/rpm" --define "files_from $root" \
+        --define "version ${package_version%-*}" --define "release ${package_version#*-}" deploy/release/haclusterd.spec
+    mv "$work/rpm/RPMS/$machine"/*.rpm "$dist/haclusterd-$version.$machine.rpm"
 }
 for arch in $archs; do (package "$arch"); done
 

@@ -1,10 +1,10 @@
-# The RPM has the files of the Debian package. build.sh defines `version` and `files_from`.
+# The RPM has the files of the Debian package. build.sh defines `version`, `release` and `files_from`.
 %global __os_install_post %{nil}
 %global _build_id_links none
 
 Name: haclusterd
 Version: %{version}
-Release: 1
+Release: %{release}
 Summary: Virtual IP addresses for nginx hosts, each with exactly one owner
 License: MIT OR Apache-2.0
 URL: https://github.com/haclusterd/haclusterd
@@ -26,6 +26,13 @@ systemd-sysusers haclusterd.conf
 [ "$1" != 1 ] || systemctl --quiet --no-reload enable haclusterd
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
+    # The running daemon may only end if the new program can start with its files.
+    pid=$(systemctl show --value --property MainPID haclusterd.service) || pid=0
+    if [ "${pid:-0}" != 0 ] && ! /usr/sbin/haclusterd check --daemon "$pid"; then
+        echo "haclusterd: the new version cannot start, so the old daemon keeps running. Do not restart it yet." >&2
+        echo "Fix the problem above, and finish the upgrade: haclusterd check --daemon $pid && systemctl restart haclusterd" >&2
+        exit 1
+    fi
     systemctl try-restart haclusterd || true
 fi
 
