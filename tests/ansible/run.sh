@@ -92,6 +92,24 @@ play site.yml
 [ "$(changed)" = "4 4 4" ] || fail "not just the program, the file, its reload and a restart"
 [ "$(term)" = "$before" ] || fail "the VIP has moved"
 
+step "a change by hand stays, and the inventory still counts"
+at lb2 haclusterd vip add 10.86.0.102/24 --name api
+sed -i 's/name = "web"/&\n      preempt_delay = "3s"/' "$tmp/inventory.yml"
+play site.yml
+at wit1 haclusterd settings show | grep -c -e '"api"' -e '"3s"' | grep -qx 2 || fail "the settings lack one of the changes"
+
+step "a conflict stops the run"
+at lb2 env EDITOR="sed -i s/3s/4s/" haclusterd settings edit
+sed -i 's/"3s"/"5s"/' "$tmp/inventory.yml"
+play site.yml && fail "the run has hidden the conflict"
+grep -q '5s.*4s' "$tmp/log" || fail "the message lacks the values"
+sed -i 's/"5s"/"4s"/' "$tmp/inventory.yml"
+
+step "other timers: one restart of each node"
+sed -i 's/haclusterd_config: |/&\n      [cluster]\n      profile = "wan"\n/' "$tmp/inventory.yml"
+play site.yml
+at lb2 haclusterd config show | grep -q '^lease = "2s" *# cluster settings' || fail "the timers are not in force"
+
 step "the first node leaves"
 play leave.yml -e node=lb1
 at lb2 haclusterd members

@@ -2,8 +2,10 @@
 haclusterd_package: ""
 haclusterd_binary: ""
 haclusterd_name: "{{ inventory_hostname_short }}"
+haclusterd_second_listen: ""
 haclusterd_role: member
 haclusterd_priority: 100
 haclusterd_interface: ""
 haclusterd_config: ""
-haclusterd_first: "{{ groups['haclusterd'] | first }}"
+haclusterd_issuer: "{{ groups['haclusterd'] | first }}"
+haclusterd_first: "{{ haclusterd_issuer }}"

@@ -9,6 +9,8 @@ argument_specs:
       haclusterd_listen:
         description: The node's own address, `IP[:PORT]`. Set it in the inventory, because other nodes need it too
         required: true
+      haclusterd_second_listen:
+        description: The node's address on a second network, `IP[:PORT]`. Nodes then talk over both networks
       haclusterd_name:
         description: The node's name, 1 to 63 of a-z, 0-9 and -. Cannot be changed later
       haclusterd_role:
@@ -23,3 +25,5 @@ argument_specs:
         description: The configuration without the table `[node]`
       haclusterd_first:
         description: The host that creates the cluster
+      haclusterd_issuer:
+        description: Old name of `haclusterd_first`

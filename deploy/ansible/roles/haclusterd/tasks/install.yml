@@ -10,6 +10,7 @@
 - name: Install the package from its file
   ansible.builtin.apt:
     deb: /var/cache/haclusterd.deb
+    allow_downgrade: true
     policy_rc_d: 101
   when:
     - haclusterd_package is search('\.deb$')

@@ -9,6 +9,23 @@
     path: /var/lib/haclusterd/identity.pem
   register: haclusterd_identity
 
+# Only the help of 7d0ca8e lists `token release`. Its version does not differ from that of a03b87d.
+- name: Ask the running daemon's program for its commands
+  ansible.builtin.shell: '"/proc/$(systemctl show --value -p MainPID haclusterd)/exe" token --help'
+  register: haclusterd_commands
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+- name: Check that this node can be upgraded while the others run
+  ansible.builtin.assert:
+    that: haclusterd_commands.stdout is not search('(?m)^ +release ')
+    fail_msg: >-
+      This host runs haclusterd 7d0ca8e, which cannot talk to later releases, so nodes cannot be upgraded one at a time.
+      Nothing was changed here. Stop the daemon on all hosts, and run the playbook again; the VIPs are down meanwhile.
+      See "Upgrade from 7d0ca8e" in docs/automation.md.
+    quiet: true
+
 - name: Install the program
   ansible.builtin.include_tasks: install.yml
 
@@ -38,13 +55,18 @@
     daemon_reload: true
   when: haclusterd_identity.stat.exists or not ansible_check_mode
 
-# Always reload, because an earlier run may have stopped before this task. The file has been checked, so a reload fails
-# only if a key has changed that needs a restart.
+# Always reload, because an earlier run may have stopped before this task. The reload proposes changes of VIPs and
+# timers to the cluster. If a key needs a restart, the restart does that.
 - name: Reload the configuration
   ansible.builtin.command: haclusterd reload
   register: haclusterd_reload
   changed_when: haclusterd_file is changed and haclusterd_identity.stat.exists
   failed_when: false
+
+- name: Show what the reload has left as it was
+  ansible.builtin.debug:
+    msg: "{{ haclusterd_reload.stdout_lines | select('match', '(warning|note): ') }}"
+  when: haclusterd_reload.stdout | default('') is search('(?m)^(warning|note):')
 
 - name: Check whether the running program has been replaced
   ansible.builtin.shell: readlink "/proc/$(systemctl show --value -p MainPID haclusterd)/exe"
@@ -52,6 +74,15 @@
   changed_when: false
   failed_when: false
   check_mode: false
+
+# An earlier release may refuse keys of the new one.
+- name: Check that the cluster has not refused the change
+  ansible.builtin.assert:
+    that: >-
+      haclusterd_reload.rc | default(0) != 1 or 'when the daemon restarts' in haclusterd_reload.stderr
+      or '(deleted)' in haclusterd_runs.stdout
+    fail_msg: "{{ haclusterd_reload.stderr | default('') }}"
+    quiet: true
 
 - name: Restart the daemon
   ansible.builtin.include_tasks: restart.yml
