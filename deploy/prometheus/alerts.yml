@@ -8,7 +8,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The VIP {{ $labels.vip }} has no owner"
-          description: "Run `haclusterd status` on any node. It says whether no node is healthy or too few voters are in contact."
+          description: "Run `haclusterd status` on any node. It says whether no node is healthy or has the VIP's role, or too few voters are in contact."
       - alert: HaclusterdVipTwoOwners
         expr: sum by (vip) (haclusterd_vip_owned_here) > 1 or max by (vip) (haclusterd_vip_conflict) == 1
         for: 5s
@@ -37,13 +37,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has lost contact with voters"
           description: "If another voter fails, VIPs can lose their owner. Repair the missing voters, or add others with `haclusterd voter add`."
+      # A node that only lacks the role of a VIP, such as a database's replica, counts as healthy.
       - alert: HaclusterdUnhealthy
         expr: max by (member) (haclusterd_member_healthy) == 0
         for: 30s
         labels: { severity: warning }
         annotations:
           summary: "A check of {{ $labels.member }} has failed, or nginx there is overloaded"
-          description: "Run `haclusterd members -o wide` to see the reason."
+          description: "Run `haclusterd members -o wide` to see which check, and why."
       - alert: HaclusterdFlapping
         expr: changes(haclusterd_vip_term[15m]) > 4
         labels: { severity: warning }
