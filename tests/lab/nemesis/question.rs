@@ -7,10 +7,11 @@ use haclusterd_proto::MacAddr;
 use haclusterd_proto::arp::{self, Operation, Repr};
 use std::net::Ipv4Addr;
 
-/// First bytes of the MAC address that sends the questions. The switch forwards no answers to it.
-pub const PROBE_MAC_PREFIX: [u8; 2] = [0x0a, 0x5e];
+/// First bytes of the MAC address that sends the questions. The switch forwards no answers to it. The kernel sets the
+/// bit 0x02 in the random address of a host, so that never begins with these.
+pub const PROBE_MAC_PREFIX: [u8; 2] = [0x08, 0x5e];
 /// IP and MAC address of the sender of echo requests. Each host has a permanent neighbor entry for it.
-pub const ECHO_SENDER: (Ipv4Addr, &str) = (Ipv4Addr::new(10, 0, 0, 77), "0a:5e:ff:ff:ff:ff");
+pub const ECHO_SENDER: (Ipv4Addr, &str) = (Ipv4Addr::new(10, 0, 0, 77), "08:5e:ff:ff:ff:ff");
 const IPV4: u16 = 0x0800;
 const ICMP: u8 = 1;
 /// Length of an Ethernet header, an IPv4 header without options, and an echo message without data.

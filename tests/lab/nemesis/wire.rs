@@ -81,8 +81,13 @@ impl OwnerProbe {
     /// Returns the time of each question, all sightings in order, and the number of lost frames.
     pub fn end(self) -> (Vec<Instant>, Vec<Sighting>, u32) {
         self.stop.store(true, Ordering::Relaxed);
-        let (sightings, lost) = self.recorder.join().unwrap();
-        (self.sender.join().unwrap(), sightings, lost)
+        let (mut sightings, lost) = self.recorder.join().unwrap();
+        let questions = self.sender.join().unwrap();
+        // An answer to somebody else's question still shows that its host has the VIP.
+        for sighting in &mut sightings {
+            sighting.question.take_if(|number| *number >= questions.len());
+        }
+        (questions, sightings, lost)
     }
 }
 
