@@ -53,7 +53,8 @@ vm-kernel:
 # Injects random faults for longer than `make lab`. NEMESIS_SECONDS (600), NEMESIS_SEED, NEMESIS_NODES (2 to 5).
 # NEMESIS_QUIET=loss5, loss20 or load: packet loss or busy processors instead of faults.
 lab-nemesis:
-	NEMESIS_SECONDS=$${NEMESIS_SECONDS:-600} tests/run.sh -v '^lab nemesis::random_faults_cause_no_second_owner$$'
+	NEMESIS_SEED=$${NEMESIS_SEED:-$$(shuf -i 0-999999 -n 1)} NEMESIS_SECONDS=$${NEMESIS_SECONDS:-600} \
+	tests/run.sh -v '^lab nemesis::random_faults_cause_no_second_owner$$'
 
 # Compares haclusterd with keepalived when nginx or its host fails. Takes some minutes. Needs keepalived and curl.
 COMPARISON = compare::nginx_faults_compared_with_keepalived

@@ -25,7 +25,6 @@ use journal::{LogLine, LogReader};
 use plan::{Kind, Plan, Round};
 use report::Report;
 use serde_json::Value;
-use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -89,44 +88,39 @@ pub struct RunRecord {
 
 #[test]
 fn random_faults_cause_no_second_owner() {
-    let options = Options::read(3, SECONDS);
+    let options = Options::read(3, SECONDS, 1);
     in_parallel_with_output(Machine::Host, || run_and_check(&options));
 }
 
 #[test]
 fn random_faults_cause_no_second_owner_with_five_nodes() {
-    let options = Options::read(5, SECONDS);
+    let options = Options::read(5, SECONDS, 2);
     in_parallel_with_output(Machine::Host, || run_and_check(&options));
 }
 
 /// Each node needs the other one's vote, so the VIP has no owner while one of them is away.
 #[test]
 fn random_faults_cause_no_second_owner_with_two_strict_nodes() {
-    let options = Options { nodes: 2, ..Options::read(3, SECONDS) };
+    let options = Options { nodes: 2, ..Options::read(3, SECONDS, 3) };
     in_parallel_with_output(Machine::Host, || run_and_check(&options));
 }
 
 /// The kernel of the virtual machine can delay, duplicate and reorder packets. Not every host's kernel can.
 #[test]
 fn random_faults_cause_no_second_owner_in_virtual_time() {
-    let options = Options::read(3, seconds_for_timing());
+    let options = Options::read(3, seconds_for_timing(), 4);
     in_parallel_with_output(Machine::for_timing(), || run_and_check(&options));
 }
 
 /// A virtual machine has one processor, so two of them take half as long as one.
 #[test]
 fn more_random_faults_in_virtual_time() {
-    let options = Options::read(3, seconds_for_timing());
+    let options = Options::read(3, seconds_for_timing(), 5);
     in_parallel_with_output(Machine::for_timing(), || run_and_check(&options));
 }
 
 fn seconds_for_timing() -> u64 {
     if Machine::for_timing() == Machine::Virtual { VIRTUAL_SECONDS } else { SECONDS }
-}
-
-/// The kernel's random numbers differ in each virtual machine. Those of fastrand depend on the clock, and are the same.
-fn random_seed() -> u64 {
-    RandomState::new().hash_one(()) % 1_000_000
 }
 
 fn run_and_check(options: &Options) {
@@ -139,7 +133,8 @@ fn run_and_check(options: &Options) {
 }
 
 impl Options {
-    fn read(nodes: usize, seconds: u64) -> Options {
+    /// The arguments are the defaults of the variables.
+    fn read(nodes: usize, seconds: u64, seed: u64) -> Options {
         let number = |name| std::env::var(name).ok().map(|text| text.parse().expect(name));
         let quiet = std::env::var("NEMESIS_QUIET").ok().map(|text| match text.as_str() {
             "loss5" => Quiet::Loss(5),
@@ -151,7 +146,7 @@ impl Options {
         assert!((2..=5).contains(&nodes), "NEMESIS_NODES={nodes}: write 2, 3, 4 or 5");
         Options {
             seconds: number("NEMESIS_SECONDS").unwrap_or(seconds),
-            seed: number("NEMESIS_SEED").unwrap_or_else(random_seed),
+            seed: number("NEMESIS_SEED").unwrap_or(seed),
             nodes,
             quiet,
             faults: std::env::var("NEMESIS_FAULTS").ok(),
