@@ -18,7 +18,7 @@ const MAX_WRONG: Duration = Duration::from_secs(8);
 
 #[test]
 fn random_faults_leave_no_vip_at_a_wrong_host() {
-    let Options { seconds, seed, .. } = Options::read(3, SECONDS);
+    let Options { seconds, seed, .. } = Options::read(3, SECONDS, 6);
     in_parallel_with_output(Machine::Host, || {
         println!("NEMESIS_SECONDS={seconds} NEMESIS_SEED={seed} tests/run.sh -v nemesis::cloud");
         let (mut lab, fake) = cloud::form("aws", PRIVATE, clocks::give_own_clocks);
