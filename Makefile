@@ -52,9 +52,13 @@ vm-kernel:
 
 # Injects random faults for longer than `make lab`. NEMESIS_SECONDS (600), NEMESIS_SEED, NEMESIS_NODES (2 to 5).
 # NEMESIS_QUIET=loss5, loss20 or load: packet loss or busy processors instead of faults.
+# NEMESIS_SITES=plain or balanced: random sites instead, on which the verdict of `status` must match a client.
+NEMESIS_TEST_ = nemesis::random_faults_cause_no_second_owner
+NEMESIS_TEST_plain = sites::verdict_matches_the_client_on_random_sites
+NEMESIS_TEST_balanced = sites::verdict_matches_the_client_with_balance_in_virtual_time
 lab-nemesis:
 	NEMESIS_SEED=$${NEMESIS_SEED:-$$(shuf -i 0-999999 -n 1)} NEMESIS_SECONDS=$${NEMESIS_SECONDS:-600} \
-	tests/run.sh -v '^lab nemesis::random_faults_cause_no_second_owner$$'
+	tests/run.sh -v '^lab $(or $(NEMESIS_TEST_$(NEMESIS_SITES)),$(error NEMESIS_SITES: write plain or balanced))$$'
 
 # Compares haclusterd with keepalived when nginx or its host fails. Takes some minutes. Needs keepalived and curl.
 COMPARISON = compare::nginx_faults_compared_with_keepalived

@@ -125,7 +125,7 @@ else
     awk "$stalls_machine" "$logs/queue" | run_parallel 0
     awk "$needs_machine" "$logs/queue" | run_parallel 1
     # The order by the ends of the names mixes the modules, so that cases with much load do not all run at the same time.
-    long='/takes_back|random_faults| services::|takes_too_long|added_by_hand/'
+    long='/takes_back|random_faults| services::| sites::|takes_too_long|added_by_hand/'
     { awk "$case && $long" "$logs/queue"; awk "$case && !$long" "$logs/queue" | rev | sort | rev; } | run_parallel $((5 * $(nproc)))
     wait
 fi

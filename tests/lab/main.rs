@@ -48,6 +48,7 @@ mod rival;
 mod secure;
 mod services;
 mod settings;
+mod sites;
 mod two_networks;
 mod voting;
 mod vrrp;
@@ -85,12 +86,21 @@ fn in_parallel<Case: FnOnce()>(case: Case) {
 
 /// Runs a case that needs IPVS: in virtual time if possible, otherwise on this machine if its kernel has IPVS.
 fn with_ipvs<Case: FnOnce()>(case: Case) {
-    // ipvsadm loads the kernel module.
-    let has_ipvs = || std::process::Command::new("ipvsadm").arg("-Ln").output().unwrap().status.success();
-    match Machine::for_timing() == Machine::Virtual || has_ipvs() {
-        true => alone(case),
-        false => println!("NOT RUN: this kernel has no IPVS; to build one that has: make vm-kernel"),
+    if has_ipvs() {
+        alone(case);
     }
+}
+
+/// Returns true if `Machine::for_timing` has IPVS. Otherwise, reports that the case does not run.
+fn has_ipvs() -> bool {
+    // ipvsadm loads the kernel module.
+    let on_this_kernel =
+        || std::process::Command::new("ipvsadm").arg("-Ln").output().unwrap().status.success();
+    if Machine::for_timing() == Machine::Virtual || on_this_kernel() {
+        return true;
+    }
+    println!("NOT RUN: this kernel has no IPVS; to build one that has: make vm-kernel");
+    false
 }
 
 fn run<Case: FnOnce()>(machine: Machine, case: Case) {

@@ -137,7 +137,12 @@ impl Net {
 
     /// Sets the switch's end of the host's cable up or down, so the host gains or loses its carrier.
     pub fn set_carrier(self, host: usize, up: bool) {
-        ip(&format!("-n {SWITCH} link set p{host} {}", if up { "up" } else { "down" }));
+        self.set_switch_port(&format!("p{host}"), up);
+    }
+
+    /// Like `set_carrier`, for the switch's port of this name.
+    pub fn set_switch_port(self, port: &str, up: bool) {
+        ip(&format!("-n {SWITCH} link set {port} {}", if up { "up" } else { "down" }));
     }
 
     pub fn ip(self, host: usize, command: &str) -> Output {

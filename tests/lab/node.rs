@@ -40,6 +40,10 @@ pub struct Node {
     pub only_files: bool,
     /// First three bytes of the address on which the node listens for other nodes.
     pub listen_network: &'static str,
+    /// `init` and `join` get `--second-listen none`.
+    pub has_one_address: bool,
+    /// `join` gets no interface and no check of nginx, as on a witness.
+    pub only_votes: bool,
 }
 
 /// The program under test. `LAB_HACLUSTERD` names the release build for benchmarks.
@@ -65,6 +69,8 @@ impl Node {
             init_options: &[],
             only_files: false,
             listen_network: "10.0.0",
+            has_one_address: false,
+            only_votes: false,
         }
     }
 
@@ -118,12 +124,16 @@ impl Node {
         } else {
             &["--nginx-url", "http://127.0.0.1/", "--nginx-pid", &pid_file]
         };
-        ["--name", &self.name(), "--listen", &self.address(), "--interface", "eth0"]
-            .into_iter()
-            .chain(["--priority", &priority.to_string()])
-            .chain(nginx.iter().copied())
-            .map(str::to_owned)
-            .collect()
+        let (name, address, priority) = (self.name(), self.address(), priority.to_string());
+        let mut options = vec!["--name", &name, "--listen", &address, "--priority", &priority];
+        if self.has_one_address {
+            options.extend(["--second-listen", "none"]);
+        }
+        if !self.only_votes {
+            options.extend(["--interface", "eth0"]);
+            options.extend(nginx);
+        }
+        options.into_iter().map(str::to_owned).collect()
     }
 
     pub fn init(&self, priority: u8, vip: &str) {

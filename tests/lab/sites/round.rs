@@ -1,0 +1,156 @@
+//! One round: builds a new site, injects one fault, and compares the verdicts of the nodes with the client.
+
+use super::fault::{Fault, Kind, OWNER};
+use super::oracle::Oracle;
+use super::seen::{Client, Verdict, Window};
+use super::site::Site;
+use crate::lab::Lab;
+use std::fmt;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// After this time, observers have tried a new VIP often enough to have an opinion.
+const WARM_UP: Duration = Duration::from_secs(6);
+/// Time that the nodes get to react to a fault.
+const REACTION_TIME: Duration = Duration::from_secs(15);
+/// Time in which nodes must agree once. Their reports travel with a delay of up to 2 s.
+const AGREEMENT_TIME: Duration = Duration::from_secs(6);
+/// Number of lines of each log that a failure shows.
+const LOG_LINES: usize = 10;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Round {
+    pub seed: u64,
+    pub site: Site,
+    pub fault: Fault,
+}
+
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// What was seen in each step.
+    pub steps: Vec<String>,
+    pub violations: Vec<String>,
+    /// The `status` and the end of the log of each node, from each step with a violation.
+    pub details: String,
+}
+
+impl Round {
+    pub fn draw(seed: u64, may_balance: bool) -> Round {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let site = Site::draw(&mut rng, may_balance);
+        Round { seed, site, fault: Fault::draw(&mut rng, &site) }
+    }
+
+    pub fn run(&self) -> Outcome {
+        let lab = self.site.build();
+        let mut run = Run { client: Client::start(&lab), lab, outcome: Outcome::default() };
+        if let Some(term) = run.check_intact_site(&self.site) {
+            let oracle = Oracle { site: self.site, fault: self.fault, voters: run.voters(), term };
+            let seen = run.check_fault(&oracle);
+            run.check_agreement(&oracle);
+            if oracle.promises_failover(&seen) {
+                run.check_failover(&oracle);
+            }
+        }
+        run.outcome
+    }
+}
+
+impl fmt::Display for Round {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "seed {} | {} | {}", self.seed, self.site, self.fault)
+    }
+}
+
+struct Run {
+    client: Client,
+    lab: Lab,
+    outcome: Outcome,
+}
+
+impl Run {
+    /// Returns the owner's term. `None`: the site is not in the state for which the fault was drawn.
+    fn check_intact_site(&mut self, site: &Site) -> Option<u64> {
+        let hosts: Vec<usize> = site.hosts().collect();
+        sleep(WARM_UP);
+        let is_ok = |seen: &Window| seen.is_served() && seen.verdicts.iter().all(|it| it.state == "OK");
+        let seen = self.watch_until(&hosts, is_ok);
+        let term = Verdict::of_each(&self.lab, &[OWNER])[0].own_term;
+        if !is_ok(&seen) || term.is_none() {
+            let violation = format!("before the fault, all must be OK and lb{OWNER} the owner: {seen}");
+            self.report(&hosts, [violation]);
+        }
+        if seen.is_served() { term } else { None }
+    }
+
+    fn voters(&self) -> Vec<usize> {
+        let status = self.lab.nodes[OWNER - 1].ask("status").expect("the owner answers");
+        let names = status["cluster"]["voters"].as_array().unwrap();
+        let voters = self.lab.nodes.iter().filter(|node| names.contains(&node.name().into()));
+        voters.map(|node| node.host).collect()
+    }
+
+    fn check_fault(&mut self, oracle: &Oracle) -> Window {
+        oracle.fault.inject(&oracle.site, &mut self.lab);
+        sleep(REACTION_TIME);
+        let seen = self.client.watch(&self.lab, &oracle.running());
+        self.outcome.steps.push(seen.to_string());
+        self.report(&oracle.running(), oracle.violations(&seen));
+        seen
+    }
+
+    fn check_agreement(&mut self, oracle: &Oracle) {
+        let limit = Instant::now() + AGREEMENT_TIME;
+        while let Some(violation) = oracle.disagreement(&Verdict::of_each(&self.lab, &oracle.running())) {
+            if Instant::now() > limit {
+                return self.report(&oracle.running(), [violation]);
+            }
+            sleep(Duration::from_millis(300));
+        }
+    }
+
+    fn check_failover(&mut self, oracle: &Oracle) {
+        let mut hosts = oracle.running();
+        let verdicts = Verdict::of_each(&self.lab, &hosts);
+        let Some(owner) = verdicts.iter().find(|it| it.own_term.is_some()).map(|it| it.host) else {
+            return self.report(&hosts, ["OK, but no node owns the VIP".to_owned()]);
+        };
+        Fault { host: owner, kind: Kind::PowerLoss }.inject(&oracle.site, &mut self.lab);
+        hosts.retain(|host| *host != owner);
+        let seen = self.watch_until(&hosts, Window::is_served);
+        self.outcome.steps.push(format!("without lb{owner}: {seen}"));
+        if !seen.is_served() {
+            self.report(&hosts, [format!("OK, but the client is not served after lb{owner} has lost power")]);
+        }
+    }
+
+    /// Returns the first good window, or the first one that begins after `REACTION_TIME`.
+    fn watch_until(&mut self, hosts: &[usize], is_good: impl Fn(&Window) -> bool) -> Window {
+        let limit = Instant::now() + REACTION_TIME;
+        loop {
+            let is_last = Instant::now() >= limit;
+            let seen = self.client.watch(&self.lab, hosts);
+            if is_last || is_good(&seen) {
+                return seen;
+            }
+        }
+    }
+
+    /// Records the violations. If there are any, also records the details of these hosts.
+    fn report(&mut self, hosts: &[usize], violations: impl IntoIterator<Item = String>) {
+        let violations: Vec<String> = violations.into_iter().collect();
+        if violations.is_empty() {
+            return;
+        }
+        self.outcome.details += &format!("=== {}\n", violations.join("; "));
+        for host in hosts {
+            let node = &self.lab.nodes[host - 1];
+            let status = String::from_utf8(node.run(&["status"]).stdout).unwrap();
+            let log = node.log();
+            let lines: Vec<&str> = log.lines().collect();
+            let end = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+            self.outcome.details += &format!("--- status on lb{host}\n{status}--- log of lb{host}\n{end}\n");
+        }
+        self.outcome.violations.extend(violations);
+    }
+}
