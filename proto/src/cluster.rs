@@ -19,6 +19,7 @@
 use crate::cloud::CloudReport;
 use crate::findings::Findings;
 use crate::level::Level;
+use crate::reach::Reach;
 use crate::service::Protocol;
 use crate::units::{AddrId, ClusterId, Incarnation, NodeId, Priority, Term, VipId};
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,10 @@ pub enum Message {
     RelayedMove(NodeId, Move),
     /// What the sender's checks have found.
     Findings(Findings),
+    /// The sender's port tests, and whether its VIPs serve clients.
+    Reach(Reach),
+    /// The sender no longer owns VIPs, and why.
+    Release(Release),
 }
 
 impl Message {
@@ -74,6 +79,7 @@ impl Message {
         match self {
             Message::Missing(_) | Message::Relayed(_) | Message::RelayedMove(..) => Level::RELAYS,
             Message::Findings(_) => Level::DEGREES,
+            Message::Reach(_) | Message::Release(_) => Level::TRUTH,
             _ => Level::FIRST,
         }
     }
@@ -164,6 +170,17 @@ pub struct Takeover {
 impl Takeover {
     /// Maximum length of the reason in bytes.
     pub const MAX_WHY: usize = 512;
+}
+
+/// The sender hands VIPs over, and why. Only operators need this: if the message is lost, nothing else changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// Each VIP with the term in which the sender has owned it.
+    pub vips: Vec<(VipId, Term)>,
+    /// The cause, which names the nodes.
+    pub cause: String,
+    /// The sender could go on, but another node ranks before it.
+    pub is_outranked: bool,
 }
 
 /// Whether the sender can connect to a VIP like a client. Sent as long as at least one observer cannot.

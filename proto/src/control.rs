@@ -5,6 +5,7 @@
 //! unit in its name.
 
 use crate::cloud::CloudStatus;
+use crate::history::OwnerChange;
 use crate::level::Level;
 use crate::member::CheckState;
 use crate::service::ServiceState;
@@ -51,6 +52,10 @@ pub enum Request {
     DryRun(SettingsRequest),
     /// List the last versions of the cluster settings.
     History,
+    /// List the changes of the VIPs' owners.
+    Owners,
+    /// Send a test alert to all receivers of this node.
+    TestAlert,
     /// Write this base priority into the configuration file, and apply it.
     Priority(u8),
     /// Have another node answer a request.
@@ -86,6 +91,7 @@ impl Request {
             | Request::Forecast { .. }
             | Request::Events { .. }
             | Request::History
+            | Request::Owners
             | Request::Config => {
                 return None;
             }
@@ -97,14 +103,15 @@ impl Request {
             },
             Request::Leave => "leave".into(),
             Request::Reload => "reload".into(),
+            Request::TestAlert => "alert test".into(),
             Request::RotateKey => "rotate-key".into(),
             Request::Node(order) => match order {
                 NodeCommand::Standby { on: true, force } => format!("standby{}", flag(*force, " --force")),
                 NodeCommand::Standby { on: false, .. } => "unstandby".into(),
                 NodeCommand::Move { vip, to, for_s } => {
-                    let lasts = for_s.map(|seconds| format!(" --for {seconds}s")).unwrap_or_default();
-                    format!("move {} {}{lasts}", quoted(vip), quoted(to.as_deref().unwrap_or("auto")))
+                    move_command(vip, to.as_deref().unwrap_or("auto"), *for_s)
                 }
+                NodeCommand::ForcedMove { vip, to, for_s } => move_command(vip, to, *for_s) + " --force",
                 NodeCommand::ClearFailures => "clear-failures".into(),
             },
             Request::Voters(request) => match request {
@@ -150,6 +157,11 @@ impl Request {
     }
 }
 
+fn move_command(vip: &str, to: &str, for_s: Option<u32>) -> String {
+    let lasts = for_s.map(|seconds| format!(" --for {seconds}s")).unwrap_or_default();
+    format!("move {} {}{lasts}", quoted(vip), quoted(to))
+}
+
 /// Returns the text, quoted unless it is an ordinary name or address: it may come from a user without permission.
 fn quoted(text: &str) -> String {
     let is_plain = |char: char| char.is_alphanumeric() || "-_.:/".contains(char);
@@ -173,6 +185,16 @@ pub enum NodeCommand {
         vip: String,
         /// Name of the member that must own the VIP. `None`: end the move.
         to: Option<String>,
+        /// Time in seconds after which the move ends. `None`: it has no time limit.
+        for_s: Option<u32>,
+    },
+    /// Like `Move`, even if other nodes cannot connect to the member.
+    #[serde(rename = "forced-move")]
+    ForcedMove {
+        /// Name of the VIP.
+        vip: String,
+        /// Name of the member that must own the VIP.
+        to: String,
         /// Time in seconds after which the move ends. `None`: it has no time limit.
         for_s: Option<u32>,
     },
@@ -374,6 +396,8 @@ pub enum Response {
     Events(Vec<LoggedEvent>),
     /// The last versions of the cluster settings, the oldest one first.
     History(Vec<SettingsVersion>),
+    /// The changes of the VIPs' owners, the oldest one first.
+    Owners(Vec<OwnerChange>),
     /// The answer to [`Request::Config`].
     Config(Vec<ConfigTable>),
     /// All join tokens, without their secrets.
@@ -688,6 +712,15 @@ pub struct Vip {
     /// The nodes whose effective priority for it differs from [`Member::priority`], except those that `only` leaves out.
     #[serde(default)]
     pub priorities: Vec<VipPriority>,
+    /// Time since it has had no owner, as far as this node knows. `None`: it has one.
+    #[serde(default)]
+    pub unowned_ms: Option<u64>,
+    /// Names of the nodes that could not serve all its clients, because a port is closed or a link is down.
+    #[serde(default)]
+    pub blocked: Vec<String>,
+    /// Names of the nodes that refuse port tests in the same way as its owner. Only clients can show whether they work.
+    #[serde(default)]
+    pub unverified: Vec<String>,
 }
 
 /// A node's effective priority for one VIP.

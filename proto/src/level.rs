@@ -29,6 +29,8 @@ impl Level {
     pub const ONE_PLACE: Level = Level(2);
     /// Adds keys that have replaced a node's first one.
     pub const NEW_KEYS: Level = Level(2);
+    /// Adds the messages about port tests, the cause of a handover, the history of owners, and alerts.
+    pub const TRUTH: Level = Level(2);
     /// The level of this release.
     pub const NEWEST: Level = Level::MIGRATION;
 

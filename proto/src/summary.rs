@@ -32,6 +32,17 @@ pub struct Summary {
     pub text: String,
     /// The worst ones first.
     pub problems: Vec<Problem>,
+    /// The node knows no owner of a VIP, but the nodes that it cannot reach may have one. The state is then `Down`.
+    #[serde(default)]
+    pub cut_off: bool,
+}
+
+impl Summary {
+    /// The state as people read it.
+    #[must_use]
+    pub fn word(&self) -> String {
+        if self.cut_off { "UNKNOWN".into() } else { self.state.to_string() }
+    }
 }
 
 /// Something that an operator must fix.
@@ -39,22 +50,54 @@ pub struct Summary {
 pub struct Problem {
     /// What is broken.
     pub text: String,
-    /// Time since the node that answers noticed it. `None`: not known.
+    /// Time since a node first noticed it. `None`: not known.
     pub age_ms: Option<u64>,
     /// What to do. `None`: the text says that.
     pub fix: Option<String>,
+    /// Name of the node or VIP that has the problem. `None`: the cluster has it.
+    #[serde(default)]
+    pub subject: Option<String>,
 }
+
+impl Problem {
+    /// A problem of the cluster whose text says what to do.
+    #[must_use]
+    pub fn new(text: String) -> Problem {
+        Problem { text, age_ms: None, fix: None, subject: None }
+    }
+
+    /// The text without its numbers, which may count seconds. It stays the same while the problem lasts.
+    #[must_use]
+    pub fn key(&self) -> String {
+        self.text.split(' ').filter(|word| word.parse::<f64>().is_err()).collect()
+    }
+}
+
+/// A member that has sent no advert counts as failed once it has been known for this long.
+const MAX_JOINING_MS: u64 = 3000;
 
 impl Snapshot {
     /// The daemon's summary. If it has sent none, one is made, without the ages that only the daemon knows.
     #[must_use]
     pub fn summary(&self) -> Summary {
-        if let Some(summary) = &self.health {
-            return summary.clone();
-        }
+        self.health.clone().unwrap_or_else(|| self.summary_with(self.own_problems()))
+    }
+
+    /// The problems that other nodes may not see for themselves: the warnings, and voters that are out of contact.
+    #[must_use]
+    pub fn own_problems(&self) -> Vec<Problem> {
+        let voters = self.voters_problem().filter(|_| !self.is_stranded());
+        voters.into_iter().chain(self.warnings.iter().cloned().map(Problem::new)).collect()
+    }
+
+    /// The summary in which `reported` stands for the [own problems](Snapshot::own_problems) of all nodes.
+    #[must_use]
+    pub fn summary_with(&self, reported: Vec<Problem>) -> Summary {
         let mut problems: Vec<Problem> = self.vips.iter().filter_map(|vip| self.vip_problem(vip)).collect();
         let served = self.vips.len() - problems.len();
-        problems.extend(self.voters_problem());
+        if self.is_stranded() {
+            problems.extend(self.voters_problem());
+        }
         problems.extend(self.cluster.shared_failures.iter().filter_map(|check| self.shared_problem(check)));
         problems.extend(
             self.members
@@ -62,26 +105,61 @@ impl Snapshot {
                 .filter(|member| !self.has_only_shared_pages(member))
                 .filter_map(member_problem),
         );
-        problems.extend(self.warnings.iter().map(|text| Problem {
-            text: text.clone(),
-            age_ms: None,
-            fix: None,
-        }));
+        problems.extend(self.standby_problem());
+        problems.extend(reported);
         let state = match () {
             () if served < self.vips.len() => State::Down,
             () if problems.is_empty() => State::Ok,
             () => State::Degraded,
         };
         let nodes = self.members.iter().filter(|member| member.state != MemberState::Left).count();
-        let mut text = format!(
-            "{served} of {} VIPs served, {} of {nodes} nodes alive",
-            self.vips.len(),
-            self.cluster.members_alive
-        );
+        let cut_off = self.is_cut_off();
+        let vips = if cut_off {
+            "this node is cut off, and does not know whether the VIPs are served".into()
+        } else {
+            format!("{served} of {} VIPs served", self.vips.len())
+        };
+        let mut text = format!("{vips}, {} of {nodes} nodes alive", self.cluster.members_alive);
         let in_standby =
             self.members.iter().filter(|member| member.standby && member.state == MemberState::Alive);
         text.extend(in_standby.map(|member| format!(", {} in standby", member.name)));
-        Summary { state, text, problems }
+        Summary { state, text, problems, cut_off }
+    }
+
+    /// See [`Summary::cut_off`].
+    fn is_cut_off(&self) -> bool {
+        let missing = self.cluster.voters.len().saturating_sub(self.cluster.voters_in_contact);
+        let others_may_own = match self.cluster.mode {
+            Mode::Quorum => missing >= self.cluster.quorum,
+            Mode::TwoNode | Mode::Single => missing > 0,
+            Mode::Joining => true,
+        };
+        others_may_own && self.vips.iter().any(|vip| vip.state == VipState::Unowned)
+    }
+
+    /// Whether this node can get no lease, for lack of voters.
+    fn is_stranded(&self) -> bool {
+        self.cluster.mode == Mode::Joining || self.lacks_majority()
+    }
+
+    /// The first VIP that could not fail over, because its other nodes are in standby.
+    fn standby_problem(&self) -> Option<Problem> {
+        let is_alone = |vip: &&Vip| vip.owner.is_some() && vip.next_owner.is_none() && vip.role.is_none();
+        self.vips.iter().filter(is_alone).find_map(|vip| {
+            let could_own = |member: &&Member| {
+                member.standby
+                    && member.state == MemberState::Alive
+                    && member.role == crate::Role::Member
+                    && (vip.only.is_empty() || vip.only.contains(&member.name))
+            };
+            let name = &self.members.iter().find(could_own)?.name;
+            Some(Problem {
+                text: format!("no node could take over {} while {name} is in standby", vip.name),
+                age_ms: None,
+                fix: Some(format!("after its maintenance: haclusterd unstandby {name}")),
+                subject: Some(name.clone()),
+            })
+        })
     }
 
     fn lacks_majority(&self) -> bool {
@@ -117,6 +195,7 @@ impl Snapshot {
             VipState::Moving => {
                 (format!("{name} is moving to a new owner"), Some("wait: haclusterd status --watch".into()))
             }
+            VipState::Unowned if self.is_cut_off() => (format!("{name} has no known owner: {reason}"), None),
             VipState::Unowned => (
                 format!("{name} has no owner: {reason}"),
                 Some(find_candidate).filter(|_| !self.lacks_majority()),
@@ -134,10 +213,14 @@ impl Snapshot {
             }
             VipState::Unreachable => (
                 format!("{name} cannot be reached: {}", cloud_error.unwrap_or(reason)),
-                vip.next_owner.as_ref().map(|next| format!("haclusterd move {name} {next}")),
+                Some(vip.next_owner.as_ref().map_or_else(
+                    || "check the owner's firewall, VLAN and routes".into(),
+                    |next| format!("haclusterd move {name} {next}"),
+                ))
+                .filter(|_| cloud_error.is_none() || vip.next_owner.is_some()),
             ),
         };
-        Some(Problem { text, age_ms: None, fix })
+        Some(Problem { text, age_ms: None, fix, subject: Some(name.clone()) })
     }
 
     /// `None`: the check has failed everywhere lately, but passes at the moment.
@@ -157,7 +240,7 @@ impl Snapshot {
                 "look for a cause that they share",
             ),
         };
-        Some(Problem { text, age_ms: Some(member.unchanged_ms), fix: Some(fix.into()) })
+        Some(Problem { text, age_ms: Some(member.unchanged_ms), fix: Some(fix.into()), subject: None })
     }
 
     /// Whether [`Snapshot::shared_problem`] says all that is wrong with the member.
@@ -200,7 +283,7 @@ impl Snapshot {
             () if contacts + failed < voters => (in_contact, start),
             () => return None,
         };
-        Some(Problem { text, age_ms: None, fix: Some(fix) })
+        Some(Problem { fix: Some(fix), ..Problem::new(text) })
     }
 }
 
@@ -209,24 +292,30 @@ fn failed_checks(member: &Member) -> impl Iterator<Item = &CheckState> {
 }
 
 fn is_missing(member: &Member) -> bool {
-    matches!(member.state, MemberState::Suspect | MemberState::Failed)
+    match member.state {
+        MemberState::Suspect | MemberState::Failed => true,
+        MemberState::Joining => member.unchanged_ms > MAX_JOINING_MS,
+        MemberState::Alive | MemberState::Left => false,
+    }
 }
 
 fn member_problem(member: &Member) -> Option<Problem> {
     let Member { name, reason, state, .. } = member;
+    let subject = Some(name.clone());
     if is_missing(member) && member.unreadable {
         // Its daemon may run. A warning has the remedy.
         let text = format!("{name} counts as failed: no readable adverts are received from it");
-        return Some(Problem { text, age_ms: member.last_advert_ms, fix: None });
+        return Some(Problem { text, age_ms: member.last_advert_ms, fix: None, subject });
     }
     if is_missing(member) {
-        let word = if *state == MemberState::Failed { "has failed" } else { "is suspect" };
+        let word = if *state == MemberState::Suspect { "is suspect" } else { "has failed" };
         return Some(Problem {
             text: format!("{name} {word}: no adverts are received from it"),
             age_ms: member.last_advert_ms,
             fix: Some(format!(
                 "on {name}: systemctl start haclusterd; if it is lost for good: haclusterd remove {name}"
             )),
+            subject,
         });
     }
     let nginx = failed_checks(member).find(|check| check.name == "nginx");
@@ -247,5 +336,6 @@ fn member_problem(member: &Member) -> Option<Problem> {
         text: format!("{name} {word}: {reason}"),
         age_ms: Some(member.unchanged_ms),
         fix: Some(format!("on {name}: {fix}")),
+        subject,
     })
 }

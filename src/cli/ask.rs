@@ -29,6 +29,7 @@ pub(super) fn request<T>(
     let what = match request {
         Request::On { node, .. } => &format!("for {node}"),
         Request::Settings(_) | Request::Tokens(_) | Request::Reload => "for a majority of the voters",
+        Request::TestAlert => "for the receivers",
         Request::RotateKey => "until the other nodes refuse the old key",
         Request::Leave => "until this node has handed over its VIPs and its vote",
         _ => "for the daemon",

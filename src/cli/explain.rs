@@ -97,6 +97,12 @@ pub(super) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> String {
         }
         None => {}
     }
+    if !vip.blocked.is_empty() {
+        let names = table::printable(&vip.blocked.join(", "));
+        text += &format!(
+            "ranks last: {names}, because a port is closed or a link is down; see `haclusterd status`\n"
+        );
+    }
     for (key, value) in status::KEYS {
         text.extend(
             value(vip).map(|value| format!("{}: {}\n", key.to_lowercase(), table::printable(&value))),

@@ -126,7 +126,9 @@ fn row(member: &Member, roles: &[String], more: &[&str]) -> Vec<Cell> {
             false => Cell::new(member.state.as_str(), state_tone(member.state)),
         },
         checks(member, roles),
-        priority(member).into(),
+        // Without its record, the priority is not known.
+        if member.version.is_empty() && !is_present(member) { String::new() } else { priority(member) }
+            .into(),
         member.vips.len().to_string().into(),
         member.last_advert_ms.filter(|_| !member.is_self).map(human::duration).unwrap_or_default().into(),
         member
@@ -160,7 +162,11 @@ fn row(member: &Member, roles: &[String], more: &[&str]) -> Vec<Cell> {
 fn addresses(member: &Member) -> Cell {
     let second = member.second_address.map(|second| format!(",{second}")).unwrap_or_default();
     let tone = if member.silent_address.is_some() { Tone::Warn } else { Tone::Plain };
-    Cell::new(format!("{}{second}", member.address), tone)
+    // The address of a node that has never been heard is not known.
+    Cell::new(
+        if member.address.port() == 0 { String::new() } else { format!("{}{second}", member.address) },
+        tone,
+    )
 }
 
 /// `same` or `differs`: the member's configuration, compared with that of the node that answers. The version of the member's
@@ -269,7 +275,7 @@ lb4    10.0.0.14:7946  alive    unknown  100      0     0.1s  0.4ms  0.1.0    04
 lb5    10.0.0.15:7946  suspect  -        100      0     0.1s  0.4ms  0.1.0    05050505  member   no     a5a5a5a5     same     -
 wit1   10.0.0.16:7946  alive    witness  -        0     0.1s  0.4ms  0.1.0    06060606  witness  no     a6a6a6a6     same     -
 lb7    10.0.0.17:7946  left     -        100      0     0.1s  -      0.1.0    07070707  member   no     a7a7a7a7     same     -
-lb8    10.0.0.18:7946  joining  -        100      0     -     -      -        08080808  member   no     a8a8a8a8     same     -
+lb8    10.0.0.18:7946  joining  -        -        0     -     -      -        08080808  member   no     a8a8a8a8     same     -
 ");
     }
 

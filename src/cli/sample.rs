@@ -5,6 +5,7 @@ use haclusterd_proto::control::{
     Cluster, Event, Finishing, Health, Member, MemberState, Mode, SCHEMA, Snapshot, Vip, VipPriority,
     VipState,
 };
+use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::CheckState;
 use haclusterd_proto::service::{Forwarding, ServerState, ServiceState};
 use haclusterd_proto::{Level, Role};
@@ -65,11 +66,27 @@ pub fn three_nodes() -> Snapshot {
             only: vec![],
             owner_failure: None,
             priorities: vec![],
+            unowned_ms: None,
+            blocked: vec![],
+            unverified: vec![],
         }],
         warnings: vec![],
         events: vec![],
         counters: [("packets_dropped".to_owned(), 0)].into(),
     }
+}
+
+pub fn moves() -> Vec<OwnerChange> {
+    vec![OwnerChange {
+        unix_ms: 1_796_140_000_123,
+        vip: "web".into(),
+        term: 8,
+        from: Some("lb1".into()),
+        to: "lb2".into(),
+        cause: "lb1 stopped answering".into(),
+        unowned_ms: Some(512),
+        noted_by: "lb2".into(),
+    }]
 }
 
 pub fn lb3_failed() -> Snapshot {

@@ -11,7 +11,7 @@ use haclusterd_proto::control::{
 };
 use haclusterd_proto::summary::{Problem, State, Summary};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const HEADER: [&str; 8] = ["VIP", "OWNER", "STATE", "ADDRESSES", "IF", "SINCE", "LEASE", "NEXT"];
@@ -41,11 +41,11 @@ In the table, an asterisk marks the node that answers.
 Example: haclusterd status --watch 5
 
 Exit codes:
-  0  OK: every VIP has one owner, and nothing needs attention
+  0  OK: every VIP is served and could fail over, and nothing needs attention
   1  DEGRADED: a node or a voter is missing, a health check does not pass, or
-     there is a warning
+     any node has a warning
   2  DOWN: a VIP is unowned, moving, unreachable, in conflict, or on a node
-     whose checks fail
+     whose checks fail; UNKNOWN: this node is cut off from the others
   3  the daemon does not answer")]
 pub struct Args {
     #[command(flatten)]
@@ -110,6 +110,7 @@ pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
         + &releases(snapshot)
         + &vips(snapshot, wide, color);
     out.extend(snapshot.cluster.differences.iter().map(|text| format!("note: {}\n", printable(text))));
+    out.extend(unverified(snapshot));
     for vip in &snapshot.vips {
         out.extend(describe_cloud(vip).map(|text| format!("{}: {text}\n", vip.name)));
         for finishing in &vip.finishing {
@@ -138,12 +139,12 @@ pub(super) fn tone(state: State) -> Tone {
 
 /// The first line of `status` and `members`.
 pub(super) fn headline(health: &Summary, color: bool) -> String {
-    format!("{}  {}\n", paint(&health.state.to_string(), tone(health.state), color), printable(&health.text))
+    format!("{}  {}\n", paint(&health.word(), tone(health.state), color), printable(&health.text))
 }
 
 /// What is broken, since when, and how to fix it.
 pub(super) fn problems(health: &Summary, all: bool) -> String {
-    let lines = |Problem { text, age_ms, fix }: &Problem| {
+    let lines = |Problem { text, age_ms, fix, .. }: &Problem| {
         let age = age_ms.map(|ms| format!("for {}: ", human::duration(ms))).unwrap_or_default();
         let fix = fix.as_ref().map(|fix| format!("    fix: {}\n", printable(fix))).unwrap_or_default();
         format!("  {age}{}\n{fix}", printable(text))
@@ -151,6 +152,15 @@ pub(super) fn problems(health: &Summary, all: bool) -> String {
     let hidden = if all { 0 } else { health.problems.len().saturating_sub(MAX_PROBLEMS) };
     let rest = (hidden > 0).then(|| format!("  and {hidden} more: haclusterd status -o wide\n"));
     health.problems[..health.problems.len() - hidden].iter().map(lines).chain(rest).collect()
+}
+
+/// A note about the nodes that no test can show to work. `None`: there are none.
+fn unverified(snapshot: &Snapshot) -> Option<String> {
+    let names: BTreeSet<&str> =
+        snapshot.vips.iter().flat_map(|vip| &vip.unverified).map(String::as_str).collect();
+    let names = printable(&Vec::from_iter(names).join(", "));
+    (!names.is_empty())
+        .then(|| format!("note: unverified: {names}; other nodes cannot connect there, nor to the owner\n"))
 }
 
 /// Whether the cloud has followed the owner. `None`: no cloud moves the VIP, or it has no owner.

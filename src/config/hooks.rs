@@ -56,6 +56,32 @@ pub struct Hook {
     pub timeout: Duration,
     /// While this node is the owner, the hook runs again after this time. `None`: it does not.
     pub reconcile: Option<Duration>,
+    /// It gets alerts about the cluster instead of this node's changes of state. `None`: it does not.
+    pub alerts: Option<AlertFormat>,
+}
+
+/// What a webhook for alerts gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AlertFormat {
+    /// All details, and `text`. A program gets this too.
+    Json,
+    /// Only `text`.
+    Slack,
+    Ntfy,
+    Alertmanager,
+}
+
+/// The account at the mail server.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Login {
+    pub username: String,
+    pub password: String,
+}
+
+impl std::fmt::Debug for Login {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Login").field("username", &self.username).finish_non_exhaustive()
+    }
 }
 
 /// What a hook does.
@@ -78,7 +104,7 @@ pub struct Webhook {
     pub path: String,
 }
 
-/// `[mail]`: the server and the addresses for `smtp_alert`.
+/// `[mail]`: the server and the addresses for alerts and `smtp_alert`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mail {
     pub host: String,
@@ -91,6 +117,9 @@ pub struct Mail {
     pub hello: Option<String>,
     /// In brackets before the subject. `None`: the node's name.
     pub router_id: Option<String>,
+    pub login: Option<Login>,
+    /// It gets alerts about the cluster.
+    pub alerts: bool,
     pub timeout: Duration,
 }
 
@@ -108,6 +137,6 @@ impl Hook {
     /// Whether the hook runs for the VIP or virtual router with this name.
     #[must_use]
     pub fn is_for(&self, vip: &str) -> bool {
-        self.vips.as_ref().is_none_or(|vips| vips.iter().any(|name| name == vip))
+        self.alerts.is_none() && self.vips.as_ref().is_none_or(|vips| vips.iter().any(|name| name == vip))
     }
 }

@@ -213,7 +213,10 @@ impl Config {
         };
         let warnings =
             unencrypted.map(password).chain(self.checks_of_vips()).chain(self.named_checks_advice());
-        warnings.chain(self.unused_notifications()).chain(self.unknown_vips_of_hooks()).collect()
+        let mail =
+            self.mail.iter().filter(|mail| mail.login.is_some() && mail.security == hooks::Security::None);
+        let mail = mail.map(|_| "mail: the password is sent unencrypted; remove tls = \"none\"".to_owned());
+        warnings.chain(mail).chain(self.unused_notifications()).chain(self.unknown_vips_of_hooks()).collect()
     }
 
     /// Warnings about hooks that name a VIP which does not exist. The cluster settings may add it later.
@@ -265,9 +268,7 @@ impl Config {
     /// operator has taken care of it.
     #[must_use]
     pub fn missing_cloud(&self, cloud: Cloud) -> Vec<String> {
-        let has_hook = |vip: &Vip| {
-            self.hooks.iter().any(|hook| hook.vips.as_ref().is_none_or(|names| names.contains(&vip.name)))
-        };
+        let has_hook = |vip: &Vip| self.hooks.iter().any(|hook| hook.is_for(&vip.name));
         let relies_on_arp = |vip: &&Vip| {
             vip.announce == Announce::Arp
                 && vip.interface.as_deref() != Some("lo")

@@ -96,7 +96,9 @@ impl Sources<'_> {
         };
         let mut digests = BTreeMap::new();
         for (label, values) in self.alerts_and_checks() {
-            let compared = values.0.iter().filter(|(key, _)| !HOST_KEYS.contains(&key.as_str()));
+            // Other nodes could find a password by its digest.
+            let is_compared = |key: &str| !HOST_KEYS.contains(&key) && !SECRETS.contains(&key);
+            let compared = values.0.iter().filter(|(key, _)| is_compared(key));
             let compared = compared.filter(|(_, (_, origin))| *origin != Origin::Default);
             digests.insert(
                 label,

@@ -11,7 +11,7 @@ use super::settings::earlier;
 use super::start::Files;
 use super::state_writer::StateWriter;
 use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, Start, ToBackground, ToCore};
-use super::{joins, reports};
+use super::{alerts, joins, owners, reports};
 use crate::config::Config;
 use crate::daemon::executor::Work;
 use crate::engine::terms::StoredTerm;
@@ -40,14 +40,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
 
 /// Interval at which the daemon looks on which sockets nginx listens, and for what the settings need but the host lacks.
 const SOCKETS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a node asks another one whether it has a newer cluster document.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval at which the daemon looks for problems. It also does that a second after each event.
-const PROBLEMS_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval at which a node repeats its report.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval of gossip's rounds, which only repeat what was lost.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of gossip messages that wait. Each can have 64 KiB. chitchat repeats what is lost.
@@ -75,8 +74,6 @@ pub(super) struct Background {
     /// What a joining node gets for its file.
     offer: Arc<Mutex<String>>,
     pub writer: StateWriter,
-    /// When [`Background::note_problems`] is due.
-    problems_due: Instant,
     checks: Running,
     hooks: Hooks,
     web: web::Running,
@@ -109,6 +106,7 @@ pub(super) async fn run(
     background.detect_cloud();
     background.update_offer();
     background.update_report();
+    let watch = tokio::spawn(super::watch::start(background.control_api.clone(), background.writer.clone()));
     let control_api = background.control_api.clone();
     let commands = control_api.commands.clone();
     let control_server = tokio::spawn(server.run(
@@ -135,6 +133,7 @@ pub(super) async fn run(
     }
     control_server.abort();
     ready.abort();
+    watch.abort();
     Ok(())
 }
 
@@ -193,6 +192,11 @@ impl Background {
             name: start.config.node.name.clone(),
             remote: Remote::new(),
             problem_ages: Mutex::default(),
+            owners: Arc::default(),
+            new_owners: Mutex::default(),
+            receivers: alerts::receivers(&start).into(),
+            undelivered: Default::default(),
+            look: Default::default(),
             core: core.clone(),
             transport: transport.clone(),
             gossip: Arc::downgrade(&gossip),
@@ -232,7 +236,6 @@ impl Background {
             joins,
             document,
             refused_settings: None,
-            problems_due: Instant::now(),
             checks,
             hooks,
             web: web::Running::default(),
@@ -255,7 +258,7 @@ impl Background {
         second_addresses.mark_changed();
         let mut abstaining = self.document.abstaining.clone();
         let mut sockets_tick = tokio::time::interval(SOCKETS_INTERVAL);
-        let mut report_tick = tokio::time::interval(PROBLEMS_INTERVAL);
+        let mut report_tick = tokio::time::interval(REPORT_INTERVAL);
         let mut sockets = Vec::new();
         loop {
             tokio::select! {
@@ -264,7 +267,7 @@ impl Background {
                     self.add_waiting_tokens();
                     self.propose_waiting_key();
                 }
-                _ = report_tick.tick() => self.send_reports(),
+                _ = report_tick.tick() => self.control_api.send_reports(),
                 Ok(()) = newest_document.changed() => self.document_changed(),
                 Ok(()) = second_addresses.changed() => {
                     let named = second_addresses.borrow_and_update().clone();
@@ -282,7 +285,6 @@ impl Background {
                         self.core.send(ToCore::Input(Input::Sockets(now)));
                     }
                 }
-                () = tokio::time::sleep_until(self.problems_due) => self.note_problems(),
                 Some(job) = work.recv() => self.perform(job),
                 result = &mut core_end => {
                     result.map_err(|_| DaemonError::CoreEnded)?;
@@ -345,6 +347,9 @@ impl Background {
             if let ToBackground::Work(Work::Notify(change)) = job {
                 self.hooks.changed(change);
             }
+        }
+        if !locked(&self.control_api.new_owners).is_empty() {
+            super::watch::store_owners(&self.control_api, &self.writer);
         }
         if let Ok(gossip) = Arc::try_unwrap(self.gossip) {
             gossip.stop().await;
@@ -417,13 +422,17 @@ impl Background {
             ToBackground::Work(Work::Notify(change)) => self.hooks.changed(change),
             ToBackground::Work(Work::Note(event)) => {
                 self.control_api.events.note(event.warning, &event.text);
-                self.problems_due = self.problems_due.min(Instant::now() + Duration::from_secs(1));
+                self.control_api.look.notify_one();
+            }
+            ToBackground::Work(Work::Record(change)) => self.control_api.note_owner(*change),
+            ToBackground::Stream { bytes, .. } if bytes.first() == Some(&owners::OWNERS) => {
+                self.control_api.receive_owners(&bytes);
             }
             ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&remote::COMMAND) => {
                 self.control_api.receive_command(from, &bytes, &self.start.config.cluster.managed_from);
             }
             ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&reports::REPORT) => {
-                self.receive_report(from, &bytes);
+                self.control_api.receive_report(from, &bytes);
             }
             ToBackground::Stream { from, addr, bytes } => {
                 if let Err(bytes) = self.document.receive(from, bytes) {
@@ -433,7 +442,8 @@ impl Background {
             ToBackground::Stranger(bytes) => self.document.receive_from_stranger(bytes),
             ToBackground::Join(connection) => drop(tokio::spawn(self.joins.clone().serve(connection))),
             ToBackground::Greet(node, peer) => {
-                self.send_report(node, true);
+                self.control_api.send_report(node, true);
+                self.control_api.catch_up(node);
                 self.gossip.greet(peer);
                 self.document.compare_with(peer);
             }
@@ -511,13 +521,6 @@ impl Background {
         });
     }
 
-    /// Looks for problems now, so that `status` can say later since when they exist.
-    fn note_problems(&mut self) {
-        self.problems_due = Instant::now() + PROBLEMS_INTERVAL;
-        let control_api = self.control_api.clone();
-        tokio::spawn(async move { control_api.snapshot().await });
-    }
-
     /// Applies a valid configuration to all parts of the daemon.
     pub(super) fn apply_config(&mut self, config: Config) {
         self.core.send(ToCore::Reload(Box::new(config.clone())));
@@ -525,6 +528,7 @@ impl Background {
         self.hooks.reconfigure(&config);
         self.directory.set_seeds(&config.node.seeds);
         self.start.config = config;
+        self.control_api.receivers.store(alerts::receivers(&self.start));
         *locked(&self.control_api.shared_files) = shared_settings(&self.start);
         self.update_web_server();
         self.detect_cloud();

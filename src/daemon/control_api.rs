@@ -4,7 +4,7 @@
 use super::cluster_document::ClusterDocument;
 use super::commands::CommandLog;
 use super::directory::Directory;
-use super::problem_ages::ProblemAges;
+use super::problems::ProblemAges;
 use super::reload::Proposed;
 use super::remote::Remote;
 use super::reports::Report;
@@ -12,6 +12,7 @@ use super::{CommandResult, QueueSender, ToCore};
 use crate::engine::Input;
 use crate::engine::voter_requests::REMOVED;
 use crate::io::api::events::Events;
+use crate::io::api::history::History;
 use crate::io::api::web;
 use crate::io::cluster::gossip::Gossip;
 use crate::io::cluster::identity::Identity;
@@ -19,6 +20,7 @@ use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::quic::Transport;
 use crate::io::cluster::state;
 use crate::io::cluster::unreadable::Unreadable;
+use crate::io::hooks::alert::Receiver;
 use crate::io::{hooks, locked};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use futures::FutureExt;
@@ -26,12 +28,14 @@ use haclusterd_proto::NodeId;
 use haclusterd_proto::control::{
     ConfigTable, NodeCommand, Request, Response, SettingsRequest, Snapshot, TokenRequest,
 };
+use haclusterd_proto::history::OwnerChange;
+use haclusterd_proto::summary::Problem;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// How long a request waits for an answer of the core thread.
 const CORE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +47,17 @@ pub(super) struct ControlApi {
     /// This node's name.
     pub name: String,
     pub remote: Remote,
-    pub problem_ages: Mutex<ProblemAges>,
+    /// Of this node's own problems, and of the others.
+    pub problem_ages: Mutex<[ProblemAges; 2]>,
+    pub owners: Arc<History>,
+    /// The changes of owners that the watch has not taken yet.
+    pub new_owners: Mutex<Vec<OwnerChange>>,
+    /// Where this node sends alerts.
+    pub receivers: ArcSwap<Vec<Receiver>>,
+    /// A problem for each receiver that gets no alerts.
+    pub undelivered: ArcSwap<Vec<Problem>>,
+    /// Makes the watch look at the cluster soon.
+    pub look: Notify,
     pub core: QueueSender<ToCore>,
     pub transport: Transport,
     pub gossip: Weak<Gossip>,
@@ -127,6 +141,8 @@ impl ControlApi {
             Request::Settings(request) => self.change(Change::EditSettings(request)).await,
             Request::DryRun(request) => self.change(Change::DryRun(request)).await,
             Request::History => Response::History(self.history().await),
+            Request::Owners => Response::Owners(self.owners.last(usize::MAX)),
+            Request::TestAlert => self.test_alert().await.map_or_else(Response::Error, Response::Done),
             Request::Priority(priority) => self.change(Change::Priority(priority)).await,
             Request::On { node, request } => self.ask_node(&node, *request).await,
             Request::Tokens(request) => self.tokens(request).await,
@@ -141,7 +157,7 @@ impl ControlApi {
             let control_api = control_api.clone();
             async move { control_api.snapshot().await }.boxed()
         };
-        web::View { ask: Arc::new(ask), events }
+        web::View { ask: Arc::new(ask), events, owners: self.owners.clone() }
     }
 
     /// Asks the core thread. `question` makes the message from the sender for the answer. `None`: the core thread does
@@ -183,7 +199,6 @@ impl ControlApi {
         snapshot.counters.insert("events_unwritten".into(), self.events.unwritten());
         snapshot.events.extend(self.commands.latest());
         snapshot.events.sort_by_key(|event| event.age_ms);
-        snapshot.warnings.extend(self.hooks.warnings());
         snapshot.warnings.extend(self.missing_cloud.load().iter().cloned());
         snapshot.warnings.extend(self.refused_settings.load().as_deref().cloned());
         let unwritable = StateDir::check_writable(&self.state_dir).err().map(|error| error.to_string());
@@ -195,7 +210,6 @@ impl ControlApi {
         }));
         self.add_releases(&mut snapshot);
         self.add_paths(&mut snapshot);
-        self.add_reports(&mut snapshot);
         let is_stray = self.document.is_stray();
         // If the engine knows of the removal, it has added the warning.
         if (transport.expelled > 0 || is_stray)
@@ -204,8 +218,14 @@ impl ControlApi {
         {
             snapshot.warnings.insert(0, REMOVED.into());
         }
-        let mut health = snapshot.summary();
-        locked(&self.problem_ages).fill(&mut health.problems);
+        let mut own = snapshot.own_problems();
+        own.extend(self.hooks.problems().into_iter().chain(self.undelivered.load().iter().cloned()));
+        let [own_ages, other_ages] = &mut *locked(&self.problem_ages);
+        own_ages.fill(&mut own);
+        let all = self.share_problems(own, &mut snapshot);
+        snapshot.warnings = all.iter().filter(|it| it.fix.is_none()).map(|it| it.text.clone()).collect();
+        let mut health = snapshot.summary_with(all);
+        other_ages.fill(&mut health.problems);
         Some(Snapshot { health: Some(health), ..snapshot })
     }
 
@@ -216,7 +236,7 @@ impl ControlApi {
         }
         let standby = match &node_command {
             NodeCommand::Standby { on, .. } => Some(*on),
-            NodeCommand::Move { .. } | NodeCommand::ClearFailures => None,
+            NodeCommand::Move { .. } | NodeCommand::ForcedMove { .. } | NodeCommand::ClearFailures => None,
         };
         let result = self.ask_for_result(|answer| ToCore::NodeCommand(node_command, answer)).await;
         let (Ok(_), Some(on)) = (&result, standby) else {

@@ -326,6 +326,7 @@ impl Core {
                 other => others.push(other),
             }
         }
+        inputs.extend(self.executor.network_changes());
         // Also without any event: the first plan for the services needs the engine's decisions.
         for input in inputs.into_iter().chain([Input::Deadline]) {
             self.decide(input).await;
@@ -347,7 +348,8 @@ impl Core {
                 }
             },
             ToCore::Kernel(event) => {
-                for input in self.executor.kernel_event(event) {
+                let inputs = self.executor.kernel_event(event);
+                for input in inputs.into_iter().chain(self.executor.network_changes()) {
                     self.decide(input).await;
                 }
                 self.executor.route_subnets().await;
@@ -495,7 +497,7 @@ impl Core {
         }
         let status = self.services.status();
         snapshot.services = status.services.clone();
-        snapshot.warnings.extend(self.executor.warnings().chain(&status.warnings).cloned());
+        snapshot.warnings.extend(self.executor.warnings().chain(status.warnings.iter().cloned()));
         snapshot.warnings.extend(local::missing_addresses(&self.config.node));
         if self.config.later.is_some() {
             snapshot.warnings.push(

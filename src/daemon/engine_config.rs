@@ -42,6 +42,7 @@ pub(super) fn engine_config(
         only: vip.placement.only.clone(),
         priority: vip.priority.map(|priority| priority.0),
         ignores_nginx: config.ignores_nginx(vip),
+        ips: vip.ips().collect(),
     });
     engine::Config {
         cluster,

@@ -26,14 +26,16 @@ use crate::io::finishing::connections::{self, Command, ConnectionThread};
 use crate::io::finishing::finisher::Finisher;
 use crate::io::host::announcer::Announcer;
 use crate::io::host::batch::Batch;
+use crate::io::host::clients::ClientWatcher;
 use crate::io::host::installer::{InstallRequest, Installer};
 use crate::io::host::interfaces::{Interfaces, Link};
-use crate::io::host::reach::VipTester;
+use crate::io::host::reach::{Tester, VipTest};
 use crate::io::host::verify::{self, Verifier};
 use crate::io::sys::netlink::{self, Kernel};
 use crate::io::vrrp::no_accept;
 use crate::io::vrrp::virtual_macs::{InterfaceResult, VirtualMacs};
 use haclusterd_proto::cluster::{Message, VoterSet};
+use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{Level, NodeId, Term, VipId};
 use ipnet::IpNet;
@@ -60,6 +62,8 @@ pub enum Work {
     StoreMoves(Vec<haclusterd_engine::StoredMove>),
     /// Run the hooks for this change.
     Notify(Box<StateChange>),
+    /// Add this change to the history of owners.
+    Record(Box<OwnerChange>),
     /// Record this event for `haclusterd events`.
     Note(Event),
 }
@@ -72,7 +76,8 @@ pub struct Executor {
     finisher: Finisher,
     announcer: Announcer,
     real_server: RealServer,
-    tester: VipTester,
+    tester: Tester,
+    clients: ClientWatcher,
     clouds: Clouds,
     transport: Transport,
     lists: ListCache,
@@ -105,7 +110,8 @@ impl Executor {
             real_server,
             announcer: Announcer { verifier: Verifier::new(kernel.clone(), responses.clone()), unsent: 0 },
             clouds: Clouds::new(config, inputs.clone()),
-            tester: VipTester::new(kernel.clone(), inputs.clone()),
+            tester: Tester { kernel: kernel.clone(), inputs: inputs.clone(), responses: responses.clone() },
+            clients: ClientWatcher::new(inputs.clone()),
             installer: Installer::new(kernel, fence),
             finisher: Finisher::new(ConnectionThread::start(inputs.clone())),
             interfaces: Interfaces::new(config, virtual_macs, responses, inputs),
@@ -234,6 +240,14 @@ impl Executor {
         }
     }
 
+    /// Returns the inputs that follow from all events of the kernel so far. So a start reports no half-known state.
+    pub fn network_changes(&mut self) -> Vec<Input> {
+        if !std::mem::take(&mut self.interfaces.has_changed) {
+            return Vec::new();
+        }
+        self.interfaces.update_subnets().into_iter().chain(self.interfaces.update_links()).collect()
+    }
+
     /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns.
     pub async fn route_subnets(&mut self) {
         self.installer.route_subnets(&self.interfaces).await;
@@ -252,6 +266,7 @@ impl Executor {
         self.interfaces.reconfigure(config);
         self.real_server.reconfigure(config);
         self.clouds.reconfigure(config);
+        self.clients.retain(|vip| self.interfaces.vip(vip).is_some());
         self.interfaces.operator_copies = self.real_server.configured_ports(&self.interfaces).addresses();
         self.installer.rename(continued);
         self.announcer.verifier.forget_other_addresses(&self.interfaces.vips);
@@ -296,9 +311,11 @@ impl Executor {
         &self.installer.fence
     }
 
-    /// Messages about routes and rules that the kernel has refused, and why this host cannot be a real server.
-    pub fn warnings(&self) -> impl Iterator<Item = &String> {
-        self.installer.routing.refused().chain(&self.real_server.warnings)
+    /// Messages about routes and rules that the kernel has refused, why this host cannot be a real server, and about
+    /// gateways.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let of_host = self.installer.routing.refused().chain(&self.real_server.warnings).cloned();
+        of_host.chain(self.announcer.verifier.warnings(&self.interfaces))
     }
 
     /// How many neighbors know that this node owns the VIP. `None`: it does not own it.
@@ -354,13 +371,16 @@ impl Executor {
                     announcer.probe(vip, interfaces);
                 }
             }
-            Action::TryVip { vip, sockets, mut members } => {
+            Action::TryVip { vip, sockets, mut members, open, instead } => {
                 // With two networks, it is usually the second address that is on the VIP's one.
                 let second = self.transport.second_addresses().borrow().clone();
                 let more = members.iter().filter_map(|(node, _)| Some((*node, (*second.get(node)?)?.ip())));
                 members.extend(more.collect::<Vec<_>>());
-                self.tester.try_vip(vip, &sockets, members, interfaces);
+                self.tester.try_vip(VipTest { vip, sockets, members, open, instead }, interfaces);
             }
+            Action::TestPorts { from, targets } => self.tester.test_ports(from, targets, interfaces),
+            Action::WatchClients { vip, sockets, nodes } => self.clients.watch(vip, &sockets, nodes),
+            Action::Record(change) => (self.work)(Work::Record(change)),
             Action::CallCloud { vip, call } => self.clouds.call(vip, call),
             Action::ProbeGateway => announcer.probe_gateway(interfaces),
             Action::Vrrp { vip, priority } => announcer.advertise(vip, priority, interfaces),

@@ -6,6 +6,7 @@
 //! - The *background thread* runs gossip, checks, hooks, the control socket, joins and signals, and reads and writes
 //!   files.
 
+mod alerts;
 mod background;
 pub(crate) mod cluster_document;
 mod commands;
@@ -19,8 +20,10 @@ mod history;
 mod joins;
 mod lateness;
 mod new_key;
+pub(crate) mod owners;
+pub(crate) mod packed;
 mod paths;
-mod problem_ages;
+mod problems;
 mod releases;
 mod reload;
 pub(crate) mod remote;
@@ -30,6 +33,7 @@ pub mod settings;
 pub mod start;
 mod state_writer;
 pub(crate) mod tokens;
+mod watch;
 
 use self::start::Start;
 use crate::config::{Config, ConfigError, Source};

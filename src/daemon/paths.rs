@@ -16,6 +16,9 @@ impl ControlApi {
         };
         for member in &mut snapshot.members {
             let Ok(node) = member.id.parse() else { continue };
+            if member.address.ip().is_unspecified() && !member.is_self {
+                member.address = self.directory.address_of(node).unwrap_or(member.address);
+            }
             member.second_address = if member.is_self { own_second } else { self.directory.second_of(node) };
             let Some((own_second, second)) = own_second.zip(member.second_address) else { continue };
             if member.is_self || member.state != MemberState::Alive {

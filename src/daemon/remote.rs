@@ -4,9 +4,9 @@
 //! The receiver decides by the sender's key whether it obeys (`managed_from`).
 
 use super::control_api::ControlApi;
+use super::packed;
 use crate::engine::time::Instant;
 use crate::io::cluster::identity::random;
-use crate::io::cluster::quic::STREAM_MAX;
 use crate::io::locked;
 use crate::io::sys::clock;
 use haclusterd_proto::NodeId;
@@ -196,12 +196,10 @@ impl ControlApi {
 
 /// `None`: the message is too long.
 pub(crate) fn encode(message: &Message) -> Option<Vec<u8>> {
-    let json = serde_json::to_vec(message).ok().filter(|json| json.len() <= MAX_JSON)?;
-    Some([vec![COMMAND], zstd::bulk::compress(&json, 0).ok()?].concat())
-        .filter(|bytes| bytes.len() <= STREAM_MAX)
+    packed::encode(COMMAND, message, MAX_JSON)
 }
 
 /// `None`: the message is malformed, or its JSON is longer than `max` bytes.
 pub(crate) fn decode(bytes: &[u8], max: usize) -> Option<Message> {
-    serde_json::from_slice(&zstd::bulk::decompress(bytes.get(1..)?, max).ok()?).ok()
+    packed::decode(bytes, max)
 }

@@ -1,16 +1,20 @@
-//! What each node reports about its own file and host, so that `status` shows it on all nodes.
+//! What each node reports about its own file, its problems and its alerts, so that `status` shows it on all nodes.
 //!
 //! A report is one QUIC stream: the byte `N`, and JSON that is compressed with zstd. A node sends it to all members when it
 //! changes, to each one that connects, and from time to time. No decision about a VIP depends on it.
 
 use super::background::Background;
 use super::control_api::ControlApi;
+use super::{packed, problems};
+use crate::engine::alerts::Told;
 use crate::io::locked;
-use haclusterd_proto::control::{MemberState, Snapshot};
+use haclusterd_proto::control::{Member, MemberState, Snapshot};
 use haclusterd_proto::member::line;
+use haclusterd_proto::summary::Problem;
 use haclusterd_proto::{Level, NodeId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 /// First byte of the message.
 pub(super) const REPORT: u8 = b'N';
@@ -20,7 +24,7 @@ const MAX_ENTRIES: usize = 40;
 const MAX_PROBLEM: usize = 600;
 const MAX_LABEL: usize = 100;
 /// Maximum length of a report's JSON in bytes.
-const MAX_JSON: usize = 64 * 1024;
+const MAX_JSON: usize = 128 * 1024;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -31,8 +35,15 @@ pub(crate) struct Report {
     pub digests: BTreeMap<String, u64>,
     /// The keys for which the node's file overrides the cluster settings.
     pub overrides: Vec<String>,
-    /// Warnings, each with its remedy.
+    /// What the node's file or host lacks, each with its remedy.
     pub problems: Vec<String>,
+    /// The node's [own problems](Snapshot::own_problems).
+    pub warnings: Vec<Problem>,
+    /// When they had the ages that they name.
+    #[serde(skip)]
+    pub aged_at: Option<Instant>,
+    /// The node's receivers of alerts, by labels such as `hook chat`, each with the last alert that it has got.
+    pub alerts: BTreeMap<String, Told>,
 }
 
 impl Report {
@@ -41,35 +52,71 @@ impl Report {
             |all: Vec<String>, max| all.iter().take(MAX_ENTRIES).map(|text| line(text, max)).collect();
         let digests =
             self.digests.iter().take(MAX_ENTRIES).map(|(label, digest)| (line(label, MAX_LABEL), *digest));
+        let warning = |Problem { text, age_ms, fix, .. }| Problem {
+            age_ms,
+            fix: fix.map(|fix| line(&fix, MAX_PROBLEM)),
+            ..Problem::new(line(&text, MAX_PROBLEM))
+        };
+        let is_sound = |(label, told): &(String, Told)| label.len() <= MAX_LABEL && told.is_sound();
         Report {
             asks: self.asks,
             digests: digests.collect(),
             overrides: bound(self.overrides, MAX_LABEL),
             problems: bound(self.problems, MAX_PROBLEM),
+            warnings: self.warnings.into_iter().take(MAX_ENTRIES).map(warning).collect(),
+            aged_at: Some(Instant::now()),
+            alerts: self.alerts.into_iter().filter(is_sound).take(MAX_ENTRIES).collect(),
         }
     }
 
+    /// The warnings with their present ages.
+    fn aged_warnings(&self) -> Vec<Problem> {
+        let passed = self.aged_at.and_then(|at| at.elapsed().as_millis().try_into().ok()).unwrap_or(0);
+        let aged =
+            |it: &Problem| Problem { age_ms: it.age_ms.map(|ms| ms.saturating_add(passed)), ..it.clone() };
+        self.warnings.iter().map(aged).collect()
+    }
+
+    /// All that the other nodes must learn of at once if it changes.
+    fn news(&self) -> impl PartialEq + use<'_> {
+        let warnings: Vec<String> = self.warnings.iter().map(Problem::key).collect();
+        (&self.digests, &self.overrides, &self.problems, warnings, &self.alerts)
+    }
+
     pub fn encode(&self) -> Option<Vec<u8>> {
-        Some([vec![REPORT], zstd::bulk::compress(&serde_json::to_vec(self).ok()?, 0).ok()?].concat())
+        packed::encode(REPORT, self, MAX_JSON)
     }
 
     /// `None`: the message is malformed or too long.
     pub fn decode(bytes: &[u8]) -> Option<Report> {
-        let json = zstd::bulk::decompress(bytes.get(1..)?, MAX_JSON).ok()?;
-        serde_json::from_slice(&json).ok().map(Report::bounded)
+        packed::decode(bytes, MAX_JSON).map(Report::bounded)
     }
 }
 
 impl Background {
-    /// Makes this node's report again, and sends it if it has changed.
+    /// Updates what this node's report says about its file.
     pub(super) fn update_report(&self) {
         let sources = self.sources();
-        let problems = self.reloads.refusal.iter().chain(&self.start.config.lacks).cloned().collect();
-        let report =
-            Report { asks: false, digests: sources.digests(), overrides: sources.overrides(), problems }
-                .bounded();
-        if locked(&self.control_api.reports).insert(self.start.identity.node, report.clone()) != Some(report)
-        {
+        self.control_api.change_report(|report| {
+            report.digests = sources.digests();
+            report.overrides = sources.overrides();
+            report.problems = self.reloads.refusal.iter().chain(&self.start.config.lacks).cloned().collect();
+        });
+    }
+}
+
+impl ControlApi {
+    /// Changes this node's report, and sends it if that is news.
+    pub(super) fn change_report(&self, change: impl FnOnce(&mut Report)) {
+        let mut reports = locked(&self.reports);
+        let own = reports.entry(self.identity.node).or_default();
+        let mut new = Report { warnings: own.aged_warnings(), ..own.clone() };
+        change(&mut new);
+        let new = new.bounded();
+        let is_news = new.news() != own.news();
+        *own = new;
+        drop(reports);
+        if is_news {
             self.send_reports();
         }
     }
@@ -83,11 +130,11 @@ impl Background {
 
     /// `may_ask`: also asks for that node's report, if it is missing.
     pub(super) fn send_report(&self, to: NodeId, may_ask: bool) {
-        let reports = locked(&self.control_api.reports);
-        let Some(own) = reports.get(&self.start.identity.node) else { return };
+        let reports = locked(&self.reports);
+        let Some(own) = reports.get(&self.identity.node) else { return };
+        let asks = may_ask && !reports.contains_key(&to);
         if self.transport.level(to) >= Some(Level::ONE_PLACE)
-            && let Some(bytes) =
-                (Report { asks: may_ask && !reports.contains_key(&to), ..own.clone() }).encode()
+            && let Some(bytes) = (Report { asks, warnings: own.aged_warnings(), ..own.clone() }).encode()
         {
             let _ = self.transport.stream_to(to, bytes);
         }
@@ -99,34 +146,48 @@ impl Background {
         if report.asks {
             self.send_report(from, false);
         }
-        let (document, me) = (&self.document.newest().document, self.start.identity.node);
-        let mut reports = locked(&self.control_api.reports);
+        let (document, me) = (&self.document.newest().document, self.identity.node);
+        let mut reports = locked(&self.reports);
         reports.retain(|node, _| *node == me || document.member(*node).is_some());
         reports.insert(from, report);
     }
-}
 
-impl ControlApi {
-    /// Adds the problems that alive members report, and the differences between them.
-    pub(super) fn add_reports(&self, snapshot: &mut Snapshot) {
+    /// Reports this node's own problems, and adds the differences between the nodes. Returns the problems of all alive
+    /// members.
+    pub(super) fn share_problems(&self, own: Vec<Problem>, snapshot: &mut Snapshot) -> Vec<Problem> {
+        self.change_report(|report| report.warnings.clone_from(&own));
         let reports = locked(&self.reports);
-        // A node that was rolled back sends no reports, so its last one is out of date.
-        let reporting = snapshot
-            .members
-            .iter()
-            .filter(|member| member.state == MemberState::Alive && member.level >= Some(Level::ONE_PLACE));
-        let all: Vec<_> =
-            reporting.filter_map(|member| Some((member, reports.get(&member.id.parse().ok()?)?))).collect();
-        let problems = grouped(
-            all.iter().flat_map(|(member, report)| report.problems.iter().map(|text| (text, &*member.name))),
-        );
-        let warnings: Vec<String> =
-            problems.into_iter().map(|(text, names)| format!("{names}: {text}")).collect();
+        let all: Vec<_> = of_alive_members(&reports, snapshot).collect();
+        // A report has only the first problems.
+        let warnings = |(member, report): &(&Member, &Report)| {
+            if member.is_self { own.clone() } else { report.aged_warnings() }
+        };
+        let warnings: Vec<_> = all.iter().map(|one| (&*one.0.name, warnings(one))).collect();
+        let names: Vec<&str> = snapshot.members.iter().map(|member| &*member.name).collect();
+        let mut merged = problems::merge(&warnings, &names);
+        let lacks =
+            all.iter().flat_map(|(member, report)| report.problems.iter().map(|text| (text, &*member.name)));
+        merged
+            .extend(grouped(lacks).into_iter().map(|(text, names)| Problem::new(format!("{names}: {text}"))));
         let owners = all.iter().filter(|(member, _)| member.role == Role::Member);
         snapshot.cluster.differences =
             differences(&owners.map(|(member, report)| (&*member.name, *report)).collect::<Vec<_>>());
-        snapshot.warnings.extend(warnings);
+        merged
     }
+}
+
+/// The alive members that have sent a report, by name. A node that was rolled back sends none, so its last one is out of date.
+pub(super) fn of_alive_members<'a>(
+    reports: &'a BTreeMap<NodeId, Report>,
+    snapshot: &'a Snapshot,
+) -> impl Iterator<Item = (&'a Member, &'a Report)> {
+    let is_alive =
+        |member: &&Member| member.state == MemberState::Alive && member.level >= Some(Level::ONE_PLACE);
+    snapshot
+        .members
+        .iter()
+        .filter(is_alive)
+        .filter_map(|member| Some((member, reports.get(&member.id.parse().ok()?)?)))
 }
 
 /// The names of the nodes with each value, separated by commas.

@@ -124,10 +124,14 @@ impl Acks {
     pub fn meet(&mut self, peers: impl IntoIterator<Item = (VipId, u32, IpAddr, Peer)>) {
         let mut others = self.others();
         for (vip, ifindex, from, peer) in peers {
-            let Some(vip_pings) = self.vips.get_mut(&vip).filter(|vip_pings| !vip_pings.knows(from, &peer))
-            else {
+            let Some(vip_pings) = self.vips.get_mut(&vip) else { continue };
+            if vip_pings.knows(from, &peer) {
+                // A gateway that has asked for the VIP is first known as an ordinary neighbor.
+                for ping in vip_pings.pings.iter_mut().filter(|ping| ping.peer.addr == peer.addr) {
+                    ping.peer.gateway |= peer.gateway;
+                }
                 continue;
-            };
+            }
             let others = others.entry(ifindex).or_default();
             if !peer.gateway && *others >= MAX_OTHERS {
                 // Neighbors can be added until the last of these rounds, so only then are they left out for good.
@@ -195,6 +199,20 @@ impl Acks {
             ping.acked = true;
             self.counts.acked += 1;
         }
+        let is_complete = vip_pings.pings.iter().all(|ping| ping.acked || ping.peer.addr != peer);
+        if let Some(summary) = vip_pings.summary.as_mut().filter(|_| is_complete) {
+            let was_silent = vip_pings.pings.iter().any(|ping| ping.peer.addr == peer);
+            summary.silent.retain(|silent| !was_silent || *silent != peer);
+            summary.acked = summary.asked - summary.silent.len();
+        }
+    }
+
+    /// The gateways that have not answered in time or since then: the VIP, the address that asks, and the gateway.
+    pub fn silent_gateways(&self) -> impl Iterator<Item = (VipId, IpAddr, IpAddr)> {
+        let ended = self.vips.iter().filter(|(_, vip_pings)| vip_pings.summary.is_some());
+        ended.flat_map(|(vip, vip_pings)| {
+            vip_pings.pings.iter().filter(|ping| !ping.acked).map(|ping| (*vip, ping.from, ping.peer.addr))
+        })
     }
 
     /// The result for a VIP so far. `None`: this node does not own it.
@@ -219,7 +237,9 @@ impl Acks {
         }
         let summary = vip_pings.result();
         self.counts.silent += summary.silent.len() as u64;
-        vip_pings.pings = Vec::new();
+        // Many clients are behind a gateway, so it is asked until it answers.
+        vip_pings.pings.retain(|ping| ping.peer.gateway && !ping.acked && ping.sent > 0);
+        vip_pings.pings.shrink_to_fit();
         vip_pings.summary = Some(summary.clone());
         let news = summary.asked > 0 && vip_pings.logged.as_ref() != Some(&summary);
         vip_pings.logged = Some(summary.clone());

@@ -1,6 +1,6 @@
 //! What the engine logs. The text of each event is made here and nowhere else.
 
-use crate::reason::{Handover, Ineligible, OwnerReason, RouterReason};
+use crate::reason::{Blockage, Handover, Ineligible, OwnerReason, RouterReason};
 use haclusterd_proto::Term;
 use haclusterd_proto::cloud::Cloud;
 use thiserror::Error as Text;
@@ -61,6 +61,8 @@ pub(crate) enum Notice {
     #[error("the kernel renews the fence again")]
     FenceRenewed,
 
+    #[error("{node} cannot take over {vips}: {why}")]
+    Blocked { node: String, vips: String, why: Blockage },
     #[error("{0} is alive")]
     Alive(String),
     #[error("{0} has failed: no adverts are received from it")]
@@ -131,8 +133,13 @@ pub(crate) enum VipNotice {
     AddressLost,
     #[error("{0} was removed")]
     UnmanagedRemoved(String),
-    #[error("other nodes reach it again")]
+    #[error("it is reachable again")]
     Reachable,
+    #[error(
+        "other nodes cannot connect to it, and no client has been served since; try it from a client, and check the \
+         firewall and the network of {0}"
+    )]
+    Doubtful(String),
 
     #[error("finishing {count} connections, for {seconds} s at most")]
     Finishing { count: u32, seconds: u64 },

@@ -11,7 +11,7 @@ use crate::time::Instant;
 use crate::vip::{Local, Vip, Vips};
 use crate::vrrp::routers::VirtualRouters;
 use crate::{Action, Config, Engine, Input, Parts};
-use haclusterd_proto::cluster::{Advert, Answer, MAX_VIPS, Message, Takeover, is_same};
+use haclusterd_proto::cluster::{Advert, Answer, MAX_VIPS, Message, Release, Takeover, is_same};
 use haclusterd_proto::control::Mode;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{MacAddr, NodeId, VipId};
@@ -29,6 +29,7 @@ impl Engine {
             Input::Connected(node, role) => {
                 self.election.peers.connected(node, role, now);
                 self.send_advert(node, now);
+                self.repeat_reach(node);
             }
             Input::Check { name, part, outcome } => self.check_result(&name, &part, &outcome, now),
             Input::Installed(all) => self.kernel_answered(all, now, Engine::installed),
@@ -53,7 +54,24 @@ impl Engine {
             Input::CloudAnswered { vip, number, result } => {
                 self.change_vip(vip, now, |vip, view, _| vip.cloud_answered(number, result, view));
             }
+            Input::Subnets(addresses) => self.set_subnets(&addresses, now),
+            Input::PortsTested { from, tests } => self.ports_tested(from, tests, now),
+            Input::Traffic(all) => {
+                for (vip, traffic) in all {
+                    self.change_vip(vip, now, |vip, _, _| vip.note_traffic(traffic, now));
+                }
+            }
+            Input::LinksDown(all) => {
+                let mut all: BTreeMap<VipId, String> = all.into_iter().collect();
+                for vip in self.vips.change_all() {
+                    vip.set_link_down(all.remove(&vip.id()), &mut self.outbox, now);
+                }
+            }
             Input::Tried { vip, attempt } => {
+                if self.vips.get(vip).is_some_and(|vip| vip.is_first_failure(&attempt)) {
+                    // The owner must know soon whether the other nodes have the same problem.
+                    self.node.ports.hurry(now);
+                }
                 self.change_vip(vip, now, |vip, view, outbox| vip.tried(attempt, view, outbox))
             }
             // The answer came from another interface of this host.
@@ -138,6 +156,8 @@ impl Engine {
                 self.change_vip(report.vip, now, |vip, view, _| vip.receive_cloud_report(from, report, view));
             }
             Message::Findings(findings) => self.receive_findings(from, findings, now),
+            Message::Reach(reach) => self.receive_reach(from, reach, now),
+            Message::Release(release) => self.receive_release(from, &release),
             Message::Silent(silent) => self.election.receive_silent(from, &silent),
         }
     }
@@ -150,6 +170,15 @@ impl Engine {
         for (id, term) in vips {
             if let Some(vip) = self.vips.change(id) {
                 vip.note_takeover(from, term, why.clone());
+            }
+        }
+    }
+
+    /// Notes why the sender no longer owns these VIPs.
+    fn receive_release(&mut self, from: NodeId, release: &Release) {
+        for (id, term) in release.vips.iter().take(MAX_VIPS) {
+            if let Some(vip) = self.vips.change_soon(*id) {
+                vip.note_release((from, *term), &release.cause, release.is_outranked);
             }
         }
     }
@@ -255,6 +284,15 @@ impl Engine {
         let (node, leaving) = (record.node, record.leaving);
         if self.election.voters.is_removed(node) {
             return;
+        }
+        if self
+            .election
+            .peers
+            .get(node)
+            .and_then(Peer::record)
+            .is_none_or(|old| old.sockets != record.sockets)
+        {
+            self.node.ports.hurry(now);
         }
         let name = record.name.clone();
         let before = self.election.peers.get(node).map(|p| (p.record().is_some(), p.left()));
@@ -383,6 +421,8 @@ fn is_frequent(input: &Input) -> bool {
             | Input::UnmanagedAddress { .. }
             | Input::CloudAnswered { .. }
             | Input::Tried { .. }
+            | Input::PortsTested { .. }
+            | Input::Traffic(_)
             | Input::AddressAnswered { .. }
             | Input::GatewayAnswered
             | Input::Vrrp(_)

@@ -19,14 +19,15 @@
 //! | `view` | what a VIP may read of these two |
 //! | `vip/` | all that concerns one VIP, and the steps of those that are due |
 //! | [`vrrp`]`/` | virtual routers |
-//! | `inputs`, `advertise`, `findings`, `pace`, `relays`, `voter_updates`, `command/`, `report/` | the methods of [`Engine`] |
-//! | `document/`, [`pool`], [`acks`] | the cluster document, real servers and neighbors; independent of [`Engine`] |
+//! | `inputs`, `advertise`, `findings`, `pace`, `port_tests`, `relays`, `voter_updates`, `command/`, `report/` | the methods of [`Engine`] |
+//! | `document/`, [`pool`], [`acks`], [`alerts`] | the cluster document, real servers, neighbors and alerts; independent of [`Engine`] |
 
 #![warn(missing_docs)]
 
 pub mod acks;
 pub mod addresses;
 mod advertise;
+pub mod alerts;
 mod command;
 mod document;
 mod due;
@@ -40,6 +41,7 @@ mod node;
 mod outbox;
 mod pace;
 pub mod pool;
+mod port_tests;
 pub mod reason;
 mod relays;
 mod report;
@@ -97,6 +99,8 @@ use vip::{Vip, Vips};
 /// | [`ProposeVoters`](Action::ProposeVoters) | [`Voters`](Input::Voters), unless another version comes first |
 /// | [`CallCloud`](Action::CallCloud) | [`CloudAnswered`](Input::CloudAnswered), unless another call cancels it |
 /// | [`TryVip`](Action::TryVip) | [`Tried`](Input::Tried) |
+/// | [`TestPorts`](Action::TestPorts) | [`PortsTested`](Input::PortsTested) |
+/// | [`WatchClients`](Action::WatchClients) | [`Traffic`](Input::Traffic), while there is any |
 /// | [`Probe`](Action::Probe) | [`AddressAnswered`](Input::AddressAnswered), for each host that answers |
 /// | [`ProbeGateway`](Action::ProbeGateway) | [`GatewayAnswered`](Input::GatewayAnswered), if it answers |
 /// | [`Send`](Action::Send) of an advert | [`Message`](Input::Message) with the voter's answer, if neither is lost |
@@ -266,9 +270,10 @@ impl Engine {
         let Parts { view, vips, outbox, .. } = self.parts(now);
         vips.compare(&view, outbox);
         if vips.are_all_due() {
-            let has_links = !vips.iter().any(Vip::has_interface_failed);
+            let has_links = !vips.iter().any(|vip| vip.has_interface_failed() || vip.link_down().is_some());
             self.node.health.set_links(has_links);
         }
+        self.test_ports(now);
         self.update_hold_downs(now);
     }
 

@@ -6,7 +6,7 @@ use crate::event::Notice;
 use crate::interface::{Action, Event, SavedState};
 use crate::reason::OwnerReason;
 use crate::time::Instant;
-use haclusterd_proto::cluster::{Answer, Message, Takeover};
+use haclusterd_proto::cluster::{Answer, Message, Release, Takeover};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{NodeId, Term, VipId};
 use serde::Serialize;
@@ -38,6 +38,9 @@ pub(crate) struct Outbox {
     /// The VIPs that were taken over, by reason. A message for each of a thousand VIPs could displace adverts from the queues.
     #[serde(skip)] // empty between two calls
     takeovers: BTreeMap<String, Vec<(VipId, Term)>>,
+    /// The same for the VIPs that are handed over, by cause and [`Release::is_outranked`].
+    #[serde(skip)] // empty between two calls
+    releases: BTreeMap<(String, bool), Vec<(VipId, Term)>>,
     /// Answers to voters that need no immediate one, and when each was made. They go out with the next advert.
     delayed_answers: BTreeMap<NodeId, (Answer, Instant)>,
     /// The newest event comes first.
@@ -73,6 +76,7 @@ impl Outbox {
             reports: Vec::new(),
             extended: Vec::new(),
             takeovers: BTreeMap::new(),
+            releases: BTreeMap::new(),
             delayed_answers: BTreeMap::new(),
             events: VecDeque::new(),
             published: None,
@@ -82,7 +86,9 @@ impl Outbox {
 
     pub fn push(&mut self, action: Action) {
         match action {
-            Action::Log(_) | Action::Notify(_) | Action::Exit => self.reports.push(action),
+            Action::Log(_) | Action::Notify(_) | Action::Record(_) | Action::Exit => {
+                self.reports.push(action)
+            }
             _ => self.actions.push(action),
         }
     }
@@ -127,8 +133,16 @@ impl Outbox {
         self.takeovers.entry(why.to_string()).or_default().push((vip, term));
     }
 
-    /// Sends one message for all VIPs that were taken over for the same reason.
+    /// Notes why this node hands a VIP over. Call [`Outbox::send_takeovers`] after the last VIP.
+    pub fn note_release(&mut self, vip: VipId, term: Term, cause: String, is_outranked: bool) {
+        self.releases.entry((cause, is_outranked)).or_default().push((vip, term));
+    }
+
+    /// Sends one message for all VIPs that were taken over or are handed over for the same reason.
     pub fn send_takeovers(&mut self, listeners: impl Fn() -> Vec<NodeId>) {
+        for ((cause, is_outranked), vips) in std::mem::take(&mut self.releases) {
+            self.send_to_all(listeners(), &Message::Release(Release { vips, cause, is_outranked }));
+        }
         for (why, vips) in std::mem::take(&mut self.takeovers) {
             self.send_to_all(listeners(), &Message::Takeover(Takeover { vips, why }));
         }

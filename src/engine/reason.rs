@@ -5,7 +5,7 @@
 #![allow(missing_docs, reason = "each variant has its text")]
 
 use haclusterd_proto::{MacAddr, Priority};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use thiserror::Error as Text;
 
 /// Why this node must not own a VIP, or be the master of a virtual router.
@@ -43,6 +43,8 @@ pub enum Ineligible {
     MemberAnswers(String, MacAddr),
     #[error("unreachable from {} for {seconds} s", observers.join(", "))]
     Unreachable { observers: Vec<String>, seconds: u64 },
+    #[error("clients connect to it, but get no answer")]
+    Unanswered,
     #[error("the kernel does not remove the VIP's old address")]
     Stuck,
     #[error(
@@ -53,6 +55,40 @@ pub enum Ineligible {
     /// What the daemon has reported about an interface, the kernel or the checks.
     #[error("{0}")]
     Reported(String),
+}
+
+/// Why a node could not serve all clients of a VIP, although its checks may pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Text)]
+pub(crate) enum Blockage {
+    #[error("other nodes get no answer from its address {0}; check its cable, switch port and VLAN")]
+    Address(IpAddr),
+    #[error("other nodes cannot connect to {0}; open that port in its firewall")]
+    Port(SocketAddr),
+    #[error("this node gets no answer from {0}; repair the network between them")]
+    Path(IpAddr),
+    #[error("an interface of the VIP is down there")]
+    Link,
+}
+
+/// Why a node no longer owns a VIP, as other nodes show it.
+#[derive(Clone, Debug, PartialEq, Eq, Text)]
+pub(crate) enum Cause {
+    #[error("{0} stopped answering")]
+    Silent(String),
+    #[error("{0} could not renew its lease")]
+    Lease(String),
+    #[error("{check} on {node} failed: {why}")]
+    Check { node: String, check: String, why: String },
+    #[error("{0} went into standby")]
+    Standby(String),
+    #[error("the daemon on {0} was stopped")]
+    Stopped(String),
+    #[error("{0} could not serve it: {1}")]
+    Unable(String, Handover),
+    #[error("{0}")]
+    Outranked(String),
+    #[error("it had no owner when {0} began to run it")]
+    First(String),
 }
 
 /// Why an owner stops serving a VIP.
@@ -88,6 +124,9 @@ pub(crate) enum OwnerReason {
     /// What the owner has sent when it took the VIP over.
     #[error("{0}")]
     Received(String),
+    /// Why the previous owner has lost the VIP, and why this one has it.
+    #[error("{0}; {1}")]
+    After(String, Box<OwnerReason>),
     #[error("no candidate is healthy")]
     NoneHealthy,
     #[error("no candidate is healthy, so it stays where it is")]
@@ -116,6 +155,8 @@ pub(crate) enum OwnerReason {
     Equal(u8, String),
     #[error("priority {0}; {1} is unhealthy")]
     RivalUnhealthy(u8, String),
+    #[error("priority {0}; clients might not reach {1}")]
+    RivalBlocked(u8, String),
     #[error("priority {0}; the cloud would not move it to {1}")]
     RivalRefused(u8, String),
     #[error("priority {0}; {1} is held down after repeated failures")]

@@ -4,14 +4,16 @@ use crate::election::Election;
 use crate::election::peers::Peer;
 use crate::interface::checks::Track;
 use crate::node::Node;
+use crate::node::ports::TRY_INTERVAL;
 use crate::time::{self, Instant};
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::findings::{Findings, Standing};
+use haclusterd_proto::reach::Reach;
 use haclusterd_proto::{NodeId, Priority, VipId};
 use std::time::Duration;
 
 /// Findings come with each advert to all members. They count until so many of those are missing.
-const FINDINGS_VALID_ADVERTS: u64 = 3;
+const FINDINGS_VALID_ADVERTS: u32 = 3;
 
 /// This node and the election at one moment.
 pub(crate) struct View<'a> {
@@ -108,8 +110,26 @@ impl<'a> View<'a> {
     /// What the node's checks have found, and when that arrived. `None`: it has reported nothing lately.
     pub fn findings_of(&self, node: NodeId) -> Option<(&Findings, Instant)> {
         let (findings, at) = self.election.peers.get(node).and_then(Peer::findings)?;
-        let valid_s = u64::from(time::idle_pause(self.election.peers.len())) * FINDINGS_VALID_ADVERTS;
-        (self.now.since(at) < Duration::from_secs(valid_s)).then_some((findings, at))
+        (self.now.since(at) < self.idle_pause() * FINDINGS_VALID_ADVERTS).then_some((findings, at))
+    }
+
+    /// The node's port tests, and the state of its VIPs. `None`: it has reported nothing lately.
+    pub fn reach_of(&self, node: NodeId) -> Option<&Reach> {
+        let (reach, at) = self.election.peers.get(node).and_then(Peer::reach)?;
+        (self.now.since(at) < (self.idle_pause() + TRY_INTERVAL) * FINDINGS_VALID_ADVERTS).then_some(reach)
+    }
+
+    /// The worst result of the node's checks. `None`: its record has not arrived.
+    pub fn health_of(&self, node: NodeId) -> Option<Health> {
+        match self.election.peers.get(node) {
+            Some(peer) => peer.record().map(|record| record.health),
+            None => Some(self.node.health.checks.health()),
+        }
+    }
+
+    /// Time between two regular adverts to all members.
+    fn idle_pause(&self) -> Duration {
+        Duration::from_secs(time::idle_pause(self.election.peers.len()).into())
     }
 
     /// The number of VIPs, as a factor for a duration.

@@ -116,6 +116,11 @@ pub fn arp(frame: &[u8]) {
     }
 }
 
+/// Parses the beginning of a client's packet.
+pub fn syn(packet: &[u8]) {
+    let _ = crate::io::host::clients::Syn::parse(packet);
+}
+
 /// Like `arp`, for neighbor discovery, and once more with a correct checksum.
 pub fn ndp(frame: &[u8]) {
     let checksum = |frame: &[u8]| {
@@ -174,6 +179,12 @@ pub mod seeds {
             arp::Repr::request(MAC, host, vip),
         ];
         all.iter().map(|repr| repr.emit().to_vec()).collect()
+    }
+
+    pub fn syn() -> Vec<Vec<u8>> {
+        let tcp = [&[0x13, 0x88, 0, 80][..], &[0; 8], &[0x50, 0x02]].concat();
+        let ipv4 = [0x45, 0, 0, 40, 0, 0, 0, 0, 64, 6, 0, 0, 10, 0, 0, 1, 10, 0, 0, 100];
+        vec![[&ipv4[..], &tcp].concat(), [&[0x60, 0, 0, 0, 0, 20, 6, 64][..], &[0xfd; 32], &tcp].concat()]
     }
 
     pub fn ndp() -> Vec<Vec<u8>> {

@@ -160,13 +160,14 @@ pub fn snapshot() -> Snapshot {
 pub mod seeds {
     use super::*;
     use crate::engine::Action;
-    use haclusterd_proto::cluster::{Freed, Move, Observation, Silent, Takeover};
+    use haclusterd_proto::cluster::{Freed, Move, Observation, Release, Silent, Takeover};
     use haclusterd_proto::control::Degree;
     use haclusterd_proto::document::Member;
     use haclusterd_proto::findings::{Finding, Findings, Standing};
     use haclusterd_proto::join::{JoinRefusal, Welcome};
     use haclusterd_proto::member::CheckState;
     use haclusterd_proto::packet::{Have, List};
+    use haclusterd_proto::reach::{Access, PortTest, Reach, Serving};
     use haclusterd_proto::token::TokenId;
     use haclusterd_proto::{Incarnation, MacAddr, Role, Term, VipId};
     use wire::{DigestEntry, Id, Update};
@@ -222,6 +223,22 @@ pub mod seeds {
             Message::Silent(Silent { members: vec![(SENDER, Incarnation(1))] }),
             Message::Observation(Observation { vip, owner, missed_ms: Some(5000), reaches: vec![RECEIVER] }),
             Message::Takeover(Takeover { vips: vec![(vip, term)], why: "priority 150 > 100".into() }),
+            Message::Release(Release {
+                vips: vec![(vip, term)],
+                cause: "lb2 went into standby".into(),
+                is_outranked: false,
+            }),
+            Message::Reach(Reach {
+                incarnation: Default::default(),
+                addresses: vec![([10, 0, 0, 12].into(), 24)],
+                tests: vec![PortTest {
+                    node: RECEIVER,
+                    socket: ([10, 0, 0, 11], 80).into(),
+                    access: Access::Dropped,
+                }],
+                vips: vec![(vip, Serving::No)],
+                links_down: vec![vip],
+            }),
             Message::Cloud(haclusterd_proto::cloud::CloudReport {
                 vip,
                 incarnation: Default::default(),

@@ -69,6 +69,7 @@ targets! {
     link::vrrp,
     link::arp,
     link::ndp,
+    link::syn,
     operator::control,
     operator::remote,
     operator::token,

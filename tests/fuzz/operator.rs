@@ -1,8 +1,9 @@
 //! Parsers of data from operators and their programs.
 
-use crate::daemon::remote;
 use crate::daemon::reports::Report;
+use crate::daemon::{owners, remote};
 use crate::io::api::control::{client, server};
+use crate::io::api::history::History;
 use haclusterd_proto::token::Token;
 
 /// Parses a line as a request of a command, and as an answer of the daemon.
@@ -15,10 +16,11 @@ pub fn control(line: &[u8]) {
     }
 }
 
-/// Parses a command of another node, its response, or its report.
+/// Parses a command of another node, its response, its report, or its history.
 pub fn remote(bytes: &[u8]) {
     let _ = remote::decode(bytes, 1 << 16);
     let _ = Report::decode(bytes);
+    History::default().add(owners::Message::decode(bytes, 1 << 40).unwrap_or_default());
 }
 
 /// Parses a join token. The parser only corrects capital letters and surrounding spaces.

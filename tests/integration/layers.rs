@@ -32,7 +32,7 @@ const IO_FOLDERS: [&str; 11] =
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all.
-const ENGINE_MODULES: [&str; 17] = [
+const ENGINE_MODULES: [&str; 18] = [
     "time",
     "reason",
     "event",
@@ -50,6 +50,7 @@ const ENGINE_MODULES: [&str; 17] = [
     "document",
     "pool",
     "acks",
+    "alerts",
 ];
 
 fn layer_of(path: &str) -> u8 {

@@ -294,6 +294,10 @@ fn vip_stays_if_all_other_candidates_are_unreachable_too() {
         let lab = Lab::form(THREE, VIP);
         sleep(SECOND * 3); // observers ignore a port that they have never reached
         (1..=3).for_each(|host| close_port(lab.net, host, ""));
+        lab.until("without a client, the firewalls may be intended", |lab| {
+            status(lab, 1).contains("try it from a client")
+        });
+        assert_eq!(answering_host(lab.net, ADDRESS.into()), None);
         lab.until("the VIP is reported as unreachable", |lab| lab.vip_status(1)["state"] == "unreachable");
         sleep(SECOND * 6);
         assert_eq!(lab.vip_status(1)["owner"], "lb1");

@@ -840,6 +840,8 @@ impl Packet {
             Message::Silent(_) => "silent".into(),
             Message::Observation(_) => "observation".into(),
             Message::Takeover(_) => "takeover".into(),
+            Message::Release(_) => "release".into(),
+            Message::Reach(_) => "port tests".into(),
             Message::Cloud(_) => "cloud".into(),
             Message::Findings(_) => "findings".into(),
             Message::Connections(_) => "connections".into(),

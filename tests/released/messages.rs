@@ -195,6 +195,8 @@ fn add_packets(examples: &mut Examples) {
             Message::Relayed(_) => "relayed",
             Message::RelayedMove(..) => "relayed move",
             Message::Findings(_) => "findings",
+            Message::Reach(_) => "reach",
+            Message::Release(_) => "release",
         };
         examples.message(name, &Packet { have: Have::default(), list: List::Whole, message });
     }

@@ -867,7 +867,8 @@ impl World {
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
             Action::Notify(_) | Action::Announce(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
-            Action::Guard(_) => {}
+            Action::Guard(_) | Action::TestPorts { .. } | Action::WatchClients { .. } | Action::Record(_) => {
+            }
             Action::TryVip { vip, members, .. } => {
                 let owner = (0..self.hosts.len()).find(|other| self.serves(*other, vip));
                 let Some(owner) = owner else { return };

@@ -2,10 +2,15 @@
 
 use crate::cli::status;
 use haclusterd_proto::Level;
-use haclusterd_proto::control::{Member, MemberState, Snapshot};
+use haclusterd_proto::control::{Member, MemberState, Snapshot, VipState};
 
 pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
-    let mut problems = snapshot.warnings.clone();
+    let unreachable =
+        snapshot.vips.iter().filter(|vip| vip.state == VipState::Unreachable && vip.cloud.is_none());
+    let remedy = "compare the owner's firewall, VLAN and routes with another node's";
+    let mut problems: Vec<String> =
+        unreachable.map(|vip| format!("{}: {}; {remedy}", vip.name, vip.reason)).collect();
+    problems.extend(snapshot.warnings.iter().cloned());
     let unhealthy = status::members_with_problems(snapshot);
     problems.extend(unhealthy.map(|member| format!("{}: {}", member.name, member.reason)));
     problems.extend(snapshot.members.iter().filter_map(|member| connection_problem(member, snapshot)));

@@ -136,6 +136,18 @@ impl Names {
                 format!("nginx accepts connections on {}", sockets.join(" "))
             }
             Input::Tried { vip, attempt } => format!("{}: attempt to connect: {attempt:?}", self.vip(*vip)),
+            Input::Subnets(all) => format!("this host's addresses in the subnets of the VIPs: {all:?}"),
+            Input::PortsTested { from, tests: None } => format!("no host answers {from}"),
+            Input::PortsTested { tests: Some(tests), .. } => {
+                let tests: Vec<String> =
+                    tests.iter().map(|it| format!("{} {:?}", it.socket, it.access)).collect();
+                format!("port tests: {}", tests.join(", "))
+            }
+            Input::Traffic(all) => {
+                let one = |(vip, traffic): &(VipId, _)| format!("{}: {traffic:?}", self.vip(*vip));
+                all.iter().map(one).collect::<Vec<_>>().join(", ")
+            }
+            Input::LinksDown(all) => format!("{} VIPs have a further interface that is down", all.len()),
             Input::AddressAnswered { vip, mac } => format!("{mac} answers for {}", self.vip(*vip)),
             Input::Vrrp(advert) => {
                 let (vip, source) = (self.vip(advert.vip), advert.source);
@@ -160,7 +172,9 @@ impl Names {
             Input::ChangeVoters(request) => format!("told to {}", voter_request(request)),
             Input::NodeCommand(NodeCommand::Standby { on: true, .. }) => "told to go into standby".into(),
             Input::NodeCommand(NodeCommand::Standby { on: false, .. }) => "told to leave standby".into(),
-            Input::NodeCommand(NodeCommand::Move { vip, to: Some(to), .. }) => {
+            Input::NodeCommand(
+                NodeCommand::Move { vip, to: Some(to), .. } | NodeCommand::ForcedMove { vip, to, .. },
+            ) => {
                 format!("told to move {vip} to {to}")
             }
             Input::NodeCommand(NodeCommand::Move { vip, to: None, .. }) => {
@@ -266,6 +280,15 @@ impl Names {
             }
             Action::Probe(vip) => (Some(*vip), true, format!("probe {}", self.vip(*vip))),
             Action::TryVip { vip, .. } => (Some(*vip), true, format!("connect to {}", self.vip(*vip))),
+            Action::TestPorts { targets, .. } => {
+                let nodes: Vec<NodeId> = targets.iter().map(|target| target.node).collect();
+                (None, true, format!("test the ports of {}", self.all(&nodes)))
+            }
+            Action::WatchClients { vip, sockets, .. } => {
+                let verb = if sockets.is_empty() { "stop watching" } else { "watch" };
+                (Some(*vip), false, format!("{verb} the clients of {}", self.vip(*vip)))
+            }
+            Action::Record(change) => (None, true, format!("note that {} is on {}", change.vip, change.to)),
             Action::Vrrp { vip, priority } => {
                 (Some(*vip), true, format!("send VRRP advert for {}, priority {priority}", self.vip(*vip)))
             }
@@ -327,6 +350,8 @@ fn message_kind(message: &Message) -> &'static str {
         Message::Relayed(_) => "relayed advert",
         Message::RelayedMove(..) => "relayed move",
         Message::Findings(_) => "findings",
+        Message::Reach(_) => "port tests",
+        Message::Release(_) => "release",
     }
 }
 

@@ -4,13 +4,16 @@ use super::check::{command_line, short_text};
 use super::section::{Section, boolean, text, texts};
 use super::{SECOND, absolute, optional_table, time, values, vip_name};
 use crate::config::error::{Fault, Problems};
-use crate::config::hooks::{Deed, Fifo, Group, Hook, Mail, Notify, Program, Security, Webhook, Words};
+use crate::config::hooks::{
+    AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Program, Security, Webhook, Words,
+};
 use std::time::Duration;
 use toml::de::DeValue;
 
 /// Maximum number of hooks of a node. Each of them can run for every VIP at the same time.
 const MAX_HOOKS: usize = 16;
 const MAX_RECIPIENTS: usize = 16;
+const MAX_PASSWORD: usize = 1024;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -119,8 +122,75 @@ fn hook(
         let fault = Fault::new("has no effect with webhook", "remove it, or write command = […]");
         s.report(problems, "user", fault);
     }
+    let alerts = alerts(s, problems);
     let deed = command.map(Deed::Command).or(webhook.map(Deed::Webhook))?;
-    Some(Hook { name: name?, deed, vips, user, timeout: timeout.unwrap_or(DEFAULT_TIMEOUT), reconcile })
+    Some(Hook {
+        name: name?,
+        deed,
+        vips,
+        user,
+        timeout: timeout.unwrap_or(DEFAULT_TIMEOUT),
+        reconcile,
+        alerts,
+    })
+}
+
+/// The keys `alerts` and `format` of a hook.
+fn alerts(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<AlertFormat> {
+    let is_on = s.read(problems, "alerts", boolean).unwrap_or(false);
+    let format = s.read(problems, "format", text(alert_format));
+    if format.is_some() && !is_on {
+        s.report(problems, "format", Fault::new("only applies to alerts", "add alerts = true, or remove it"));
+    } else if format.is_some() && s.has("command") {
+        s.report(
+            problems,
+            "format",
+            Fault::new("has no effect with command", "remove it, or write webhook = \"https://…\""),
+        );
+    }
+    for key in ["vips", "reconcile"] {
+        if is_on && s.has(key) {
+            s.report(
+                problems,
+                key,
+                Fault::new(
+                    "has no effect with alerts = true, which are about the whole cluster",
+                    "remove it",
+                ),
+            );
+        }
+    }
+    is_on.then(|| format.unwrap_or(AlertFormat::Json))
+}
+
+fn alert_format(word: &str) -> Result<AlertFormat, Fault> {
+    match word {
+        "json" => Ok(AlertFormat::Json),
+        "slack" => Ok(AlertFormat::Slack),
+        "ntfy" => Ok(AlertFormat::Ntfy),
+        "alertmanager" => Ok(AlertFormat::Alertmanager),
+        _ => Err(Fault::expected("json, slack, ntfy or alertmanager", word)),
+    }
+}
+
+/// The keys `username` and `password` of the mail. No message quotes the password, and it is taken as written.
+fn login(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Login> {
+    if !s.has("username") && !s.has("password") {
+        // So that they are suggested for a misspelled key.
+        s.value("username");
+        s.value("password");
+        return None;
+    }
+    let password = |value: &DeValue<'_>| {
+        let text = value
+            .as_str()
+            .filter(|text| (1..=MAX_PASSWORD).contains(&text.len()) && !text.contains(char::is_control));
+        let remedy = format!("write 1 to {MAX_PASSWORD} bytes in quotes, without control characters");
+        text.map(str::to_owned).ok_or_else(|| Fault::new("is not a valid password", remedy))
+    };
+    let username = s.require(problems, "username", "\"haclusterd@example.com\"", text(short_text));
+    let password = s.require(problems, "password", "\"SECRET\"", password);
+    Some(Login { username: username?, password: password? })
 }
 
 pub(super) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Mail> {
@@ -132,9 +202,11 @@ pub(super) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Optio
     let hello = s.read(problems, "hello", text(short_text));
     let router_id = s.read(problems, "router_id", text(short_text));
     let timeout = s.read(problems, "timeout", time(SECOND..=SECOND * 600)).unwrap_or(DEFAULT_TIMEOUT);
+    let login = login(&mut s, problems);
+    let alerts = s.read(problems, "alerts", boolean).unwrap_or(true);
     s.report_unknown_keys(problems);
     let (host, port) = server?;
-    Some(Mail { host, port, security, from: from?, to: to?, hello, router_id, timeout })
+    Some(Mail { host, port, security, from: from?, to: to?, hello, router_id, login, alerts, timeout })
 }
 
 /// A program with its arguments, or a table that also names its user.
@@ -321,6 +393,16 @@ mod tests {
             ),
             ("[[hook]]\nname = 'a'\nwebhook = 'ftp://x/'", "expected a URL such as https://HOST[:PORT]/PATH"),
             ("[[hook]]\nname = 'a'\nwebhook = 'http://x/'\nuser = 'nobody'", "has no effect with webhook"),
+            (
+                "[[hook]]\nname = 'a'\nwebhook = 'http://x/'\nformat = 'ntfy'",
+                "hook.format: only applies to alerts",
+            ),
+            (
+                "[[hook]]\nname = 'a'\ncommand = '/a'\nalerts = true\nvips = ['web']",
+                "hook.vips: has no effect",
+            ),
+            ("[mail]\nserver = 'x:25'\nfrom = 'a@b'\nto = 'c@d'\nusername = 'u'", "mail.password: missing"),
+            ("[mail]\nserver = 'x:25'\nfrom = 'a@b'\nto = 'c@d'\npasword = 'u'", "did you mean password?"),
             ("[mail]\nserver = 'x'\nfrom = 'a@b'\nto = 'c@d'", "mail.server: expected HOST:PORT, got \"x\""),
             ("[mail]\nserver = 'x:25'\nfrom = 'ab'\nto = []", "mail.to: 0 addresses; write 1 to 16"),
         ] {

@@ -31,6 +31,17 @@ pub(super) fn restrict(
     own: IpAddr,
     programs: &Path,
 ) {
+    let mail = settings.get("mail").and_then(|mail| mail.get_ref().as_table());
+    for key in ["username", "password"] {
+        if let Some(value) = mail.and_then(|mail| mail.get(key)) {
+            let remedy = "write server, username and password into [mail] in each node's file";
+            problems.add(
+                value.span().start,
+                format!("mail.{key}"),
+                Fault::new("the cluster settings keep no secrets", remedy),
+            );
+        }
+    }
     for name in ["check", "hook"] {
         for table in tables_mut(settings, name) {
             let kind = word(table, "kind");
@@ -182,7 +193,10 @@ pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>)
         return Vec::new();
     }
     let has_chosen = ALTERNATIVES.iter().any(|key| own.contains_key(*key));
-    let keys = shared.keys().map(|key| key.get_ref().to_string());
+    // The settings must not choose who gets a password.
+    let is_withheld =
+        |key: &String| own.contains_key("password") && ["server", "tls"].contains(&key.as_str());
+    let keys = shared.keys().map(|key| key.get_ref().to_string()).filter(|key| !is_withheld(key));
     keys.filter(|key| !(own.contains_key(key.as_str()) || has_chosen && ALTERNATIVES.contains(&key.as_str())))
         .collect()
 }
@@ -270,6 +284,10 @@ mod tests {
             ("[[check]]\nkind = 'http'\nurl = 'HTTP://10.0.0.1/{node}'".into(), "check.url"),
             ("[[hook]]\nname = 'a'\ncommand = ['/bin/sh']".into(), "hook.command"),
             ("[[hook]]\nname = 'a'\ncommand = 'ok'\nuser = 'root'".into(), "hook.user"),
+            (
+                "[mail]\nserver = 'a:25'\nfrom = 'a@b'\nto = 'c@d'\nusername = 'u'\npassword = 'p'".into(),
+                "mail.password",
+            ),
             ("[web]\nlisten = '0.0.0.0:80'".into(), "web"),
             ("[notify]\nfifo = '/etc/passwd'".into(), "notify"),
         ] {
@@ -339,6 +357,17 @@ mod tests {
             assert_eq!((url.host.as_str(), config.lacks.len()), ("chat.example.com", 0));
         }
         assert!(parse("", "[[hook]]\nname = 'chat'").unwrap().lacks[0].contains("secret URL is missing"));
+    }
+
+    #[test]
+    fn settings_cannot_redirect_a_password() {
+        let (login, shared) = (
+            "[mail]\nusername = 'u'\npassword = 'p'\n",
+            "[mail]\nserver = 'a:25'\ntls = 'none'\nfrom = 'a@b'\nto = 'c@d'",
+        );
+        assert!(parse(login, shared).unwrap_err().contains("mail.server: missing"));
+        let mail = parse(&format!("{login}server = 'b:25'"), shared).unwrap().mail.unwrap();
+        assert_eq!((mail.host.as_str(), mail.security), ("b", crate::config::hooks::Security::Starttls));
     }
 
     #[test]

@@ -26,26 +26,31 @@ impl Engine {
             NodeCommand::Move { vip, to: None, .. } => {
                 self.vips.named(vip).map(|_| format!("the priorities decide again which node owns {vip}"))
             }
-            NodeCommand::Move { vip, to: Some(to), .. } => self.validate_move(vip, to, now),
+            NodeCommand::Move { vip, to: Some(to), .. } => self.validate_move(vip, to, false, now),
+            NodeCommand::ForcedMove { vip, to, .. } => self.validate_move(vip, to, true, now),
             NodeCommand::ClearFailures => {
                 Ok(format!("the failures of {me} are forgotten, and its hold-down has ended"))
             }
         }
     }
 
-    fn validate_move(&self, vip: &str, to: &str, now: Instant) -> Result<String, String> {
+    fn validate_move(&self, vip: &str, to: &str, force: bool, now: Instant) -> Result<String, String> {
         let vip = self.vips.named(vip)?;
         let node = self.election.node_named(to)?;
         let (view, name) = (self.view(now), vip.name());
         // If the page fails on the owner too, the move makes nothing worse.
         let of_owner = vip.owner_and_term(&view).and_then(|(owner, _)| vip.failure(owner, &view));
-        let is_fit = vip.failure(node, &view) <= of_owner.min(Some(Degree::Page));
+        let is_fit = vip.standing(node, &view).failure <= of_owner.min(Some(Degree::Page));
         let could_own = is_fit && vip.ranking(true, &view).contains(&node);
         if !could_own && self.election.is_witness(node) {
             return Err(format!("{to} is a witness, which never owns a VIP"));
         }
         if !could_own {
             return Err(format!("{to} could not own {name} now: {}", obstacle(vip, node, &view)));
+        }
+        if let Some(why) = vip.blockage(node, &view).filter(|_| !force && vip.failure(node, &view) > of_owner)
+        {
+            return Err(format!("{to} could not serve {name} now: {why}; to move it anyway, add --force"));
         }
         if let Some(obstacle) = vip.cloud_obstacle(node, &view) {
             return Err(format!("the cloud would not move {name} to {to}: {obstacle}"));
@@ -64,14 +69,16 @@ impl Engine {
                 self.outbox.due.members_must_know();
             }
             NodeCommand::Standby { on, force } => self.set_standby(*on, *force, now),
-            NodeCommand::Move { vip, to, for_s } => {
-                let Ok(vip) = self.vips.named(vip).map(Vip::id) else { return };
-                let to = to.as_ref().and_then(|name| self.election.node_named(name).ok());
-                let command = Move { vip, to, for_s: *for_s };
-                self.outbox.send_to_all(self.election.listeners(), &Message::Move(command));
-                self.move_vip(&command, self.me(), now);
-            }
+            NodeCommand::Move { vip, to, for_s } => self.order_move(vip, to.as_deref(), *for_s, now),
+            NodeCommand::ForcedMove { vip, to, for_s } => self.order_move(vip, Some(to), *for_s, now),
         }
+    }
+
+    fn order_move(&mut self, vip: &str, to: Option<&str>, for_s: Option<u32>, now: Instant) {
+        let Ok(vip) = self.vips.named(vip).map(Vip::id) else { return };
+        let command = Move { vip, to: to.and_then(|name| self.election.node_named(name).ok()), for_s };
+        self.outbox.send_to_all(self.election.listeners(), &Message::Move(command));
+        self.move_vip(&command, self.me(), now);
     }
 
     /// Begins or ends a move. `sender`: the node on which the operator gave the command.

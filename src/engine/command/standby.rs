@@ -43,7 +43,7 @@ impl Engine {
             |vip: &&Vip| vip.held_term().is_some() && !has_successor(vip, true, &self.view(now));
         match self.vips.iter().find(has_no_rival).filter(|_| !force) {
             Some(vip) => Err(format!(
-                "no other node can own {name} now; run `haclusterd explain {name}` to see why, and repair \
+                "no other node can own {name} now; run `haclusterd status` or `haclusterd explain {name}` to see why, and repair \
                  another node first, or use --force to leave {name} without an owner",
                 name = vip.name()
             )),

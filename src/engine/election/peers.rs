@@ -7,6 +7,7 @@ use crate::time::{ANSWER_TTL, Instant, SPARE_INTERVAL, Timers};
 use haclusterd_proto::cluster::{Advert, Bid, Silent, VoterSetId, is_same};
 use haclusterd_proto::findings::Findings;
 use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::reach::Reach;
 use haclusterd_proto::{Incarnation, MacAddr, NodeId, Role, Term, VipId};
 use relay::{Miss, Relay};
 use serde::Serialize;
@@ -61,6 +62,9 @@ pub struct Peer {
     /// What its checks have last found, and when that arrived.
     #[serde(skip)] // only the order of candidates depends on it
     findings: Option<(Arc<Findings>, Instant)>,
+    /// Its last port tests, and when they arrived.
+    #[serde(skip)] // only the order of candidates depends on it
+    reach: Option<(Arc<Reach>, Instant)>,
     /// When this node first learned of it.
     since: Instant,
     #[serde(skip)] // follows from the voter set
@@ -193,6 +197,13 @@ impl Peers {
     pub(crate) fn set_findings(&mut self, node: NodeId, findings: Findings, now: Instant) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.findings = Some((Arc::new(findings), now));
+        }
+    }
+
+    /// Notes the port tests of a known node.
+    pub(crate) fn set_reach(&mut self, node: NodeId, reach: Reach, now: Instant) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.reach = Some((Arc::new(reach), now));
         }
     }
 
@@ -476,6 +487,12 @@ impl Peer {
     pub(crate) fn findings(&self) -> Option<(&Findings, Instant)> {
         let (findings, at) = self.findings.as_ref()?;
         (self.incarnation() == Some(findings.incarnation)).then_some((findings, *at))
+    }
+
+    /// The last port tests of its present incarnation, and when they arrived.
+    pub(crate) fn reach(&self) -> Option<(&Reach, Instant)> {
+        let (reach, at) = self.reach.as_ref()?;
+        (self.incarnation() == Some(reach.incarnation)).then_some((reach, *at))
     }
 
     /// Time for which it remains in hold-down, by its last advert.

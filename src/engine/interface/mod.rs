@@ -2,6 +2,7 @@
 
 pub mod checks;
 pub mod cloud;
+pub mod reach;
 pub mod vrrp;
 
 use crate::addresses::Verify;
@@ -12,8 +13,11 @@ use cloud::{Call, CallResult};
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{Connections, Message, VoterSet, VoterSetId};
 use haclusterd_proto::control::{NodeCommand, VoterRequest};
+use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::reach::PortTest;
 use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Priority, Role, Term, VipId};
+use reach::{Attempt, PortTarget, Traffic};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -59,6 +63,9 @@ pub struct VipConfig {
     /// No check of nginx counts for it, so observers do not connect to nginx's ports.
     #[serde(default)]
     pub ignores_nginx: bool,
+    /// The addresses in whose subnets nodes test each other's ports.
+    #[serde(default)]
+    pub ips: Vec<IpAddr>,
 }
 
 /// A node as a real server of a VIP.
@@ -92,6 +99,7 @@ impl VipConfig {
             only: Vec::new(),
             priority: None,
             ignores_nginx: false,
+            ips: Vec::new(),
         }
     }
 }
@@ -205,6 +213,19 @@ pub enum Input {
         /// Whether the VIP answered.
         attempt: Attempt,
     },
+    /// This host's own address in each subnet of the VIPs, with the prefix length.
+    Subnets(Vec<(IpAddr, u8)>),
+    /// The result of [`Action::TestPorts`].
+    PortsTested {
+        /// This host's address in the subnet.
+        from: IpAddr,
+        /// The results. `None`: no host in the subnet answered, so this node may be cut off.
+        tests: Option<Vec<PortTest>>,
+    },
+    /// What has happened lately at the VIPs of [`Action::WatchClients`].
+    Traffic(Vec<(VipId, Traffic)>),
+    /// All VIPs of which an address or a route is on a further interface that cannot be used, each with the reason.
+    LinksDown(Vec<(VipId, String)>),
     /// Another host answered an ARP probe for the VIP or announced it.
     AddressAnswered {
         /// The VIP for which it answered.
@@ -382,6 +403,26 @@ pub enum Action {
         sockets: Vec<SocketAddr>,
         /// The other members and their addresses.
         members: Vec<(NodeId, IpAddr)>,
+        /// The VIP's sockets whose ports a node accepts at its own address, so that they must be open too.
+        open: Vec<SocketAddr>,
+        /// Connect to these addresses of the owner instead, because it would balance a connection to the VIP.
+        instead: Vec<IpAddr>,
+    },
+    /// Connect to the own addresses of other nodes in one subnet.
+    TestPorts {
+        /// This host's address in the subnet.
+        from: IpAddr,
+        /// The nodes.
+        targets: Vec<PortTarget>,
+    },
+    /// Report whether this host answers the connections to its VIP, until the next such action.
+    WatchClients {
+        /// The VIP.
+        vip: VipId,
+        /// Its addresses and ports. Empty: no longer watch the VIP.
+        sockets: Vec<SocketAddr>,
+        /// The addresses of all nodes, which are no clients.
+        nodes: Arc<[IpAddr]>,
     },
     /// Send an ARP probe or neighbor solicitation to the gateway.
     ProbeGateway,
@@ -410,24 +451,12 @@ pub enum Action {
     StoreMoves(Vec<StoredMove>),
     /// Run the hooks for this change.
     Notify(Box<StateChange>),
+    /// Add this to the history, with the present time.
+    Record(Box<OwnerChange>),
     /// Write this to the log.
     Log(Event),
     /// Exit: this node owns nothing any longer, or the next incarnation resumes what it owns.
     Exit,
-}
-
-/// The result of one attempt to connect to a VIP.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Attempt {
-    /// The VIP answered.
-    Reached,
-    /// The VIP did not answer, but another host on the same network did. `reaches`: the members among them.
-    Missed {
-        /// The members that answered.
-        reaches: Vec<NodeId>,
-    },
-    /// Neither the VIP nor any other host on its network answered, so this node may be cut off.
-    Unknown,
 }
 
 /// What an incarnation saves for the next one. It may be out of date, so it only counts where the voters and the kernel confirm it.

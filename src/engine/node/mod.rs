@@ -5,6 +5,7 @@ pub(crate) mod history;
 pub mod hold_down;
 mod host;
 mod local_health;
+pub(crate) mod ports;
 
 use crate::interface::Config;
 use crate::reason::OwnerReason;
@@ -12,6 +13,7 @@ use crate::time::Instant;
 use health::Trust;
 use host::Host;
 use local_health::LocalHealth;
+use ports::Ports;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -39,6 +41,9 @@ pub(crate) struct Node {
     pub health: LocalHealth,
     /// This host's MAC addresses and sockets, and its gateway.
     pub host: Host,
+    /// Which ports of the nodes are open.
+    #[serde(skip)] // no host of the model connects to another
+    pub ports: Ports,
 }
 
 /// How far a stopping node has got.
@@ -61,6 +66,7 @@ impl Node {
             shutdown: None,
             health: LocalHealth::new(&config, now),
             host: Host::default(),
+            ports: Ports::default(),
             config,
         }
     }

@@ -12,18 +12,7 @@ use std::time::Duration;
 
 impl Engine {
     pub(super) fn member_view(&self, node: NodeId, peer: &Peer, now: Instant) -> Member {
-        let unknown = MemberRecord {
-            node,
-            name: self.election.name_of(node),
-            version: String::new(),
-            role: Role::Member,
-            health: Health::Unknown,
-            reason: "its adverts arrive, but not its member record yet".into(),
-            checks: Vec::new(),
-            priority: None,
-            config_digest: self.node.config.record.config_digest,
-            ..self.node.config.record.clone()
-        };
+        let unknown = self.unknown_record(node, "its adverts arrive, but not its member record yet");
         let record = peer.record().unwrap_or(&unknown);
         let timers = &self.election.timers;
         let silent = peer.last_advert_at().map(|at| now.since(at));
@@ -55,6 +44,38 @@ impl Engine {
                 .failure
                 .or_else(|| weighted_failure(node, &self.view(now))),
             ..self.member_from_record(record)
+        }
+    }
+
+    /// The nodes of the cluster document of which this incarnation knows nothing else.
+    pub(super) fn absent_members(&self, now: Instant) -> impl Iterator<Item = Member> {
+        let is_absent = |node: &NodeId| {
+            *node != self.me()
+                && self.election.peers.get(*node).is_none()
+                && !self.election.voters.is_removed(*node)
+        };
+        let state = if self.node.is_starting(now) { MemberState::Joining } else { MemberState::Failed };
+        self.election.names.keys().copied().filter(is_absent).map(move |node| Member {
+            state,
+            unchanged_ms: ms(now.since(self.node.started)),
+            ..self.member_from_record(&self.unknown_record(node, "nothing has arrived from it"))
+        })
+    }
+
+    /// Stands for a record that has not arrived. The daemon fills in the address, if it knows one.
+    fn unknown_record(&self, node: NodeId, reason: &str) -> MemberRecord {
+        MemberRecord {
+            node,
+            name: self.election.name_of(node),
+            addr: ([0; 4], 0).into(),
+            version: String::new(),
+            role: Role::Member,
+            health: Health::Unknown,
+            reason: reason.into(),
+            checks: Vec::new(),
+            priority: None,
+            incarnation: Default::default(),
+            ..self.node.config.record.clone()
         }
     }
 

@@ -25,6 +25,7 @@ impl Engine {
     pub fn snapshot(&self, now: Instant) -> Snapshot {
         let mut members: Vec<Member> =
             self.election.peers.iter().map(|(node, peer)| self.member_view(node, peer, now)).collect();
+        members.extend(self.absent_members(now));
         members.push(self.own_member_view(now));
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let view = self.view(now);

@@ -2,10 +2,12 @@
 
 use crate::Engine;
 use crate::event::Notice;
+use crate::reason::Blockage;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::Role;
 use haclusterd_proto::member::MemberRecord;
+use std::collections::BTreeMap;
 
 impl Engine {
     /// The warning that a third node cannot become a voter, because one of the two present voters is down and cannot confirm the change (S3).
@@ -19,6 +21,25 @@ impl Engine {
         ))
     }
 
+    /// A warning for each closed port of a healthy node, for all VIPs together. A node reports its links itself.
+    fn port_warnings(&self, view: &View) -> Vec<String> {
+        let nodes = self.election.active_peers(view.now).map(|(node, _)| node).chain([self.me()]);
+        let mut all: BTreeMap<(String, Blockage), Vec<&str>> = BTreeMap::new();
+        for node in nodes {
+            for vip in self.vips.iter() {
+                let blockage = vip.blockage(node, view).filter(|why| *why != Blockage::Link);
+                if let Some(why) = blockage.filter(|_| vip.could_own(node, view)) {
+                    all.entry((view.name_of(node), why)).or_default().push(vip.name());
+                }
+            }
+        }
+        let warning = |((node, why), vips): (_, Vec<&str>)| {
+            let more = if vips.len() > 1 { format!(" and {} more", vips.len() - 1) } else { String::new() };
+            Notice::Blocked { node, vips: format!("{}{more}", vips[0]), why }.to_string()
+        };
+        all.into_iter().map(warning).collect()
+    }
+
     pub(super) fn warnings(&self, view: &View) -> Vec<String> {
         let now = view.now;
         let mut warnings = Vec::new();
@@ -30,6 +51,7 @@ impl Engine {
         }
         warnings.extend(self.restore_warning(now));
         warnings.extend(self.path_warnings(now));
+        warnings.extend(self.port_warnings(view));
         warnings.extend(self.vips.iter().flat_map(|vip| vip.warnings(view)));
         warnings.extend(self.routers.iter().flat_map(|router| router.troubles(now)).cloned());
         for node in self.election.peers.iter().map(|(node, _)| node).chain([self.me()]) {

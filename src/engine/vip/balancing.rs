@@ -6,7 +6,7 @@
 use super::Vip;
 use crate::interface::{Action, NodeServer};
 use crate::outbox::Outbox;
-use crate::reason;
+use crate::reason::{self, Blockage};
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::VipId;
@@ -59,6 +59,22 @@ impl Vip {
         }
     }
 
+    /// Whether this node sends the VIP's connections to other nodes.
+    pub fn is_balanced_here(&self) -> bool {
+        self.config.balanced && self.is_owned_here()
+    }
+
+    /// A warning for each healthy node that gets no connections, because only this one does not reach it.
+    pub(super) fn balancing_warnings(&self, view: &View) -> Vec<String> {
+        let is_silent = |server: &&NodeServer| view.node.ports.table.silent_here.contains(&server.address);
+        let silent =
+            self.balancing.servers.iter().filter(|server| self.is_balanced_here() && is_silent(server));
+        let warning = |NodeServer { name, address, .. }: &NodeServer| {
+            format!("{}: {name} gets no connections: {}", self.name(), Blockage::Path(*address))
+        };
+        silent.map(warning).collect()
+    }
+
     /// The living nodes that are ready as real servers, sorted by name.
     fn node_servers(&self, view: &View) -> Vec<NodeServer> {
         let mut candidates = self.rivals(false, view);
@@ -70,9 +86,15 @@ impl Vip {
         let mut add = |node, addresses: &[(VipId, IpAddr)], reason: &str| {
             let is_candidate = candidates.iter().any(|other| other.node == node && other.priority.is_some());
             let is_used = is_candidate && self.failure(node, view) <= accepted;
-            let reason = if reason.is_empty() { "it cannot own the VIP now" } else { reason };
+            let reason = match self.blockage(node, view) {
+                _ if !reason.is_empty() => reason.to_owned(),
+                Some(blockage) => blockage.to_string(),
+                None => "it cannot own the VIP now".into(),
+            };
             for (_, address) in addresses.iter().filter(|(id, _)| *id == self.id()) {
-                let unused = (!is_used).then(|| reason.to_owned());
+                let is_silent = view.node.ports.table.silent_here.contains(address);
+                let unused = (!is_used).then(|| reason.clone());
+                let unused = unused.or_else(|| is_silent.then(|| Blockage::Path(*address).to_string()));
                 servers.push(NodeServer { name: view.name_of(node), address: *address, unused });
             }
         };

@@ -16,6 +16,9 @@ use haclusterd_proto::control::{Degree, Mode};
 use haclusterd_proto::{NodeId, Priority};
 use std::time::Duration;
 
+/// A healthy owner waits at most this long for the first port tests of a better candidate.
+const MAX_TEST_TIME: Duration = Duration::from_secs(5);
+
 impl Vip {
     /// All facts on which the next step of this node's candidacy depends.
     pub(super) fn conditions(&self, view: &View) -> Conditions {
@@ -111,7 +114,9 @@ impl Vip {
         if self.obstacle_besides_checks(view).is_some() {
             return None;
         }
-        Some(self.second_owner.advertised(self.candidate_priority(view)?))
+        let priority = self.second_owner.advertised(self.candidate_priority(view)?);
+        // Nodes of earlier releases only learn of the link by this.
+        Some(if self.link_down().is_some() { Priority(1) } else { priority })
     }
 
     // The ranking.
@@ -124,16 +129,16 @@ impl Vip {
         incumbent: bool,
         view: &View,
     ) -> Candidate {
-        let standing = self.standing(node, view);
+        let severity = self.severity(node, view);
         Candidate {
             node,
             priority,
             pinned,
             incumbent,
-            unhealthy: standing.failure.is_some(),
-            severity: standing.failure.and_then(|_| self.severity(node, view)).unwrap_or(Severity::WORST),
+            unhealthy: severity.is_some(),
+            severity: severity.unwrap_or(Severity::WORST),
             preference: self.preference(node, view),
-            held_down: standing.is_held_down,
+            held_down: self.standing(node, view).is_held_down,
             cloud_refuses: self.cloud_obstacle(node, view).is_some(),
         }
     }
@@ -221,6 +226,8 @@ impl Vip {
         let (theirs, mine) = (number(bid.and_then(|bid| bid.priority)), number(self.priority(view)));
         if self.moved_to(view) == Some(better) {
             Handover::Moved(node)
+        } else if let Some(why) = self.link_down() {
+            Handover::Ineligible(why)
         } else if self.failure(me, view).is_some() {
             Handover::Ineligible(view.node.health.why_unhealthy(self.tracks()))
         } else if self.cloud_obstacle(me, view).is_some() {
@@ -243,7 +250,8 @@ impl Vip {
         let at_once = self.failure(view.me(), view).is_some()
             || self.cloud_obstacle(view.me(), view).is_some()
             || self.moved_to(view) == Some(better);
-        Some(if at_once { since } else { since + self.config.preempt_delay })
+        let tests = if self.is_untested(better, view) { MAX_TEST_TIME } else { Duration::ZERO };
+        Some(if at_once { since } else { since + self.config.preempt_delay.max(tests) })
     }
 
     /// The best candidate for the VIP. `None`: it is this node, or a move to it would not help.
@@ -252,6 +260,7 @@ impl Vip {
         // A node that this one cannot reach could not forward its connections. A higher priority is not worth that.
         let has_problem = || {
             self.has_failed_check(view)
+                || self.link_down().is_some()
                 || self.priority(view) < Some(self.base(view))
                 || self.cloud_obstacle(me, view).is_some()
         };

@@ -5,7 +5,7 @@ use crate::election::rank::{Candidate, Severity};
 use crate::interface::checks::Track;
 use crate::node::health::Trust;
 use crate::node::history::History;
-use crate::reason::Ineligible;
+use crate::reason::{Blockage, Ineligible};
 use crate::view::View;
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::findings::Standing;
@@ -60,13 +60,21 @@ impl Vip {
         view.peer_standing(node, self.tracks().map(|tracks| (self.id(), tracks)))
     }
 
-    /// How badly the VIP's checks fail on the node. `None`: it is healthy.
+    /// How badly the node would serve the VIP, by its checks, its ports and its links. `None`: it is healthy.
     pub fn failure(&self, node: NodeId, view: &View) -> Option<Degree> {
-        self.standing(node, view).failure
+        let degree = |blockage| if blockage == Blockage::Link { Degree::Page } else { Degree::Down };
+        self.standing(node, view).failure.max(self.blockage(node, view).map(degree))
     }
 
-    /// Like [`Vip::failure`], for comparing nodes. An unhealthy node that has not reported the details counts as down.
+    /// Like [`Vip::failure`], for comparing nodes. A blocked node ranks before one whose service is down, because a port
+    /// test can be wrong.
     pub(super) fn severity(&self, node: NodeId, view: &View) -> Option<Severity> {
+        let severity = |blockage| Severity { is_fatal: blockage != Blockage::Link, degree: Degree::Page };
+        self.severity_of_checks(node, view).max(self.blockage(node, view).map(severity))
+    }
+
+    /// An unhealthy node that has not reported the details counts as down.
+    fn severity_of_checks(&self, node: NodeId, view: &View) -> Option<Severity> {
         let Standing { failure, is_last_resort, .. } = self.standing(node, view);
         let degree = failure?;
         let has_told = node == view.me()
@@ -92,6 +100,13 @@ impl Vip {
         }
         let role = self.config.role.as_ref()?;
         (!view.node.health.checks.passes(role, self.trust(view))).then(|| Ineligible::LacksRole(role.clone()))
+    }
+
+    /// Whether the VIP's checks pass on the node, and `only` allows it.
+    pub fn could_own(&self, node: NodeId, view: &View) -> bool {
+        let only = &self.config.only;
+        self.standing(node, view).failure.is_none()
+            && (only.is_empty() || only.iter().any(|name| view.election.has_name(node, name)))
     }
 
     /// The node's place among the preferred ones. All others come after them.

@@ -150,11 +150,13 @@ pub(super) struct Interface {
     state: Result<MacAddr, Ineligible>,
     /// The daemon has reported the state since the start, or since the VIP was moved by a reload.
     is_reported: bool,
+    /// Why a further interface of its addresses or routes cannot be used. `None`: all can.
+    link_down: Option<Ineligible>,
 }
 
 impl Default for Interface {
     fn default() -> Interface {
-        Interface { state: Err(Ineligible::UnknownInterface), is_reported: false }
+        Interface { state: Err(Ineligible::UnknownInterface), is_reported: false, link_down: None }
     }
 }
 
@@ -179,8 +181,8 @@ impl Vip {
 
     /// Notes the state of the interface, and logs it if it has changed.
     pub fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, view: &View, outbox: &mut Outbox) {
-        let before = std::mem::replace(&mut self.interface, Interface { state, is_reported: true });
-        if before.state == self.interface.state {
+        self.interface.is_reported = true;
+        if std::mem::replace(&mut self.interface.state, state) == self.interface.state {
             return;
         }
         let notice = self.interface().map_or_else(VipNotice::Problem, |_| VipNotice::InterfaceUsable);
@@ -190,6 +192,21 @@ impl Vip {
         self.local.forget_failures();
         if view.node.config.record.role == Role::Member {
             outbox.info(notice.of(self.name()), view.now);
+        }
+    }
+
+    /// Why a further interface of its addresses or routes cannot be used. This node then ranks as an unhealthy one. It
+    /// stays a candidate, because all nodes may have lost that network.
+    pub fn link_down(&self) -> Option<Ineligible> {
+        self.interface.link_down.clone()
+    }
+
+    /// Handles [`Input::LinksDown`](crate::Input::LinksDown).
+    pub fn set_link_down(&mut self, why: Option<String>, outbox: &mut Outbox, now: Instant) {
+        let why = why.map(Ineligible::Reported);
+        if std::mem::replace(&mut self.interface.link_down, why.clone()) != why {
+            outbox.info(why.map_or(VipNotice::InterfaceUsable, VipNotice::Problem).of(self.name()), now);
+            outbox.due.members_must_know();
         }
     }
 

@@ -5,7 +5,9 @@
 
 pub mod address_probe;
 mod balancing;
+mod blockage;
 pub mod candidacy;
+mod clients;
 mod cloud;
 pub mod cloud_calls;
 mod conflicts;
@@ -16,6 +18,7 @@ mod fitness;
 mod guard;
 mod list;
 mod local;
+mod moves;
 mod notify;
 mod ownership;
 pub(crate) mod pin;
@@ -72,6 +75,10 @@ pub(crate) struct Vip {
     router: Option<RouterLink>,
     #[serde(skip)] // no host of the model connects to the VIP
     observations: reachability::Observations,
+    #[serde(skip)] // the model has no clients
+    clients: clients::Clients,
+    #[serde(skip)] // no decision depends on it
+    last_loss: moves::LastLoss,
     leftovers: finishing::Leftovers,
     balancing: balancing::Balancing,
     #[serde(skip)] // the model has no cloud
@@ -99,6 +106,8 @@ impl Vip {
             second_owner: Default::default(),
             router: None,
             observations: Default::default(),
+            clients: Default::default(),
+            last_loss: Default::default(),
             leftovers: Default::default(),
             balancing: Default::default(),
             cloud: Default::default(),

@@ -59,6 +59,10 @@ impl Ownership {
         self.owner.map(|(node, _)| node)
     }
 
+    pub fn owner(&self) -> Option<(NodeId, Term)> {
+        self.owner
+    }
+
     /// The owner and its term, if that is another node.
     pub fn peer(&self, view: &View) -> Option<(NodeId, Term)> {
         self.owner.filter(|(node, _)| *node != view.me())
@@ -147,18 +151,21 @@ impl Vip {
         if let Some((node, _)) = self.ownership.peer(view) {
             self.ownership.earlier_owners.insert(node, view.now);
         }
-        if std::mem::replace(&mut self.ownership.owner, owner) == owner {
+        if self.ownership.owner == owner {
             return false;
         }
+        self.note_loss(view);
+        self.ownership.owner = owner;
         self.ownership.since = view.now;
         outbox.due.state_changed();
-        let Some((node, _)) = owner else { return true };
+        let Some((node, term)) = owner else { return true };
         self.ownership.had_owner = true;
         self.forget_observations(view.now);
         if node != view.me() {
             outbox.info(VipNotice::OwnedBy(view.name_of(node)).of(self.name()), view.now);
         }
         self.last_notified.note_owner(view.name_of(node));
+        self.record_owner((node, term), view, outbox);
         true
     }
 

@@ -1,36 +1,32 @@
 //! Whether other nodes can reach a VIP as clients do.
 //!
-//! Up to three nodes that do not own a VIP are its *observers*. Each connects to it regularly. An observer *misses* the VIP when that has
-//! failed three times in a row while it still reached another host on the same network. It then sends a report to all members.
-//! The VIP is unreachable if more observers miss it than reach it. Its owner then announces it again. If that does not help, the owner
-//! hands it over to a node that the same observers reach.
+//! Up to three nodes that do not own a VIP are its *observers*. Each connects to it regularly. An observer *misses* the
+//! VIP when that has failed three times in a row while it still reached another host on the same network. It then sends a
+//! report to all members. If more observers miss the VIP than reach it, the owner finds out whether it serves clients
+//! (`clients`). If not, it announces the VIP again, and then hands it over to a node that may do better.
 
-pub use crate::interface::Attempt;
+pub use crate::interface::reach::{Attempt, PortTarget, Traffic};
 
 use super::Vip;
 use super::conflicts::PROBE_INTERVAL;
 use crate::election::peers::{self, Peer};
 use crate::event::VipNotice;
 use crate::interface::Action;
+use crate::node::ports::{FAILURES_UNTIL_MISSED, RETRY_INTERVAL, TRY_INTERVAL};
 use crate::outbox::Outbox;
 use crate::reason::Ineligible;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::cluster::{Message, Observation};
-use haclusterd_proto::control::Health;
+use haclusterd_proto::reach::Serving;
 use haclusterd_proto::{MacAddr, NodeId};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 use std::hash::Hasher;
+use std::net::IpAddr;
 use std::time::Duration;
 
 const MAX_OBSERVERS: usize = 3;
-/// Interval at which each observer connects to a VIP. With more than 50 VIPs, it is longer.
-const TRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The same after a failure.
-const RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// Failures in a row before a VIP counts as missed.
-const FAILURES_UNTIL_MISSED: u32 = 3;
 /// When one observer misses the VIP, the others try it at once. Those that reach it report that within this time.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// An observer that misses a VIP repeats its report with each failure. A report counts for this number of intervals.
@@ -43,7 +39,7 @@ pub(super) const HANDOVER_INTERVAL: Duration = Duration::from_secs(600);
 /// What this node knows about the reachability of one VIP.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observations {
-    /// See [`TRY_INTERVAL`].
+    /// [`TRY_INTERVAL`], or more with over 50 VIPs.
     interval: Duration,
     /// When this node tries to connect to the VIP again.
     next: Instant,
@@ -52,7 +48,9 @@ pub(super) struct Observations {
     missed_since: Option<Instant>,
     /// The last report of each observer on the present owner.
     reports: BTreeMap<NodeId, Report>,
-    /// When a majority of the observers began to miss the VIP.
+    /// The VIP has accepted a connection of this node, and no client has shown since that closed ports are intended.
+    was_open: bool,
+    /// Since when its owner does not serve clients.
     unreachable_since: Option<Instant>,
     /// When an owner last handed the VIP over because of this.
     handed_over_at: Option<Instant>,
@@ -86,6 +84,16 @@ impl Observations {
         self.failures > 0
     }
 
+    /// When an announcement has had its time to make the VIP reachable.
+    pub fn handover_at(&self) -> Option<Instant> {
+        self.unreachable_since.map(|since| since + ANNOUNCEMENT_TIMEOUT)
+    }
+
+    /// Number of observers that miss the VIP.
+    pub fn missed_by(&self, now: Instant) -> usize {
+        self.missed(now).count()
+    }
+
     fn forget_failures(&mut self) {
         self.failures = 0;
         self.missed_since = None;
@@ -111,15 +119,19 @@ impl Observations {
     }
 
     /// Whether more observers miss the VIP than reach it, and all have had the time to report.
-    fn is_unreachable(&self, now: Instant) -> bool {
+    pub fn is_unreachable(&self, now: Instant) -> bool {
         let observers = self.reports.values().filter(|report| self.is_fresh(report, now)).count();
+        self.missed_for(now) >= REPORT_TIMEOUT && self.missed_by(now) * 2 > observers
+    }
+
+    /// Time since the first report of the observers that miss the VIP.
+    pub fn missed_for(&self, now: Instant) -> Duration {
         let first = self.missed(now).filter_map(|(_, report)| report.first).min();
-        let all_reported = first.is_some_and(|since| now.since(since) >= REPORT_TIMEOUT);
-        all_reported && self.missed(now).count() * 2 > observers
+        first.map_or(Duration::ZERO, |since| now.since(since))
     }
 
     /// Whether most observers that miss the VIP reach `node`.
-    fn reach(&self, node: NodeId, now: Instant) -> bool {
+    pub fn reach(&self, node: NodeId, now: Instant) -> bool {
         let reaches_node =
             |(observer, report): &(NodeId, &Report)| *observer == node || report.reaches.contains(&node);
         self.missed(now).filter(reaches_node).count() * 2 > self.missed(now).count()
@@ -127,19 +139,18 @@ impl Observations {
 }
 
 impl Vip {
-    /// Tries to connect to the VIP if that is due, and notes whether the observers' reports make it unreachable. If so,
+    /// Tries to connect to the VIP if that is due, and notes whether it is unreachable. If so,
     /// it is announced again.
     pub(super) fn observe_reachability(&mut self, view: &View, outbox: &mut Outbox) {
         let now = view.now;
         self.try_to_connect(view, outbox);
         // Without an owner, the reports stay, because the candidates rank by them (`is_out_of_reach`).
-        let Some(owner) = self.ownership.node() else { return };
-        // At its limit of connections, nginx answers some clients and not others.
-        let health = match view.election.peers.get(owner) {
-            Some(peer) => peer.record().map(|record| record.health),
-            None => Some(view.node.health.checks.health()),
-        };
-        let is_unreachable = health != Some(Health::Saturated) && self.observations.is_unreachable(now);
+        if self.ownership.node().is_none() {
+            return;
+        }
+        let serving = self.serving(view);
+        self.observations.was_open &= serving != Some(Serving::Yes);
+        let is_unreachable = serving == Some(Serving::No);
         if self.observations.unreachable_since.is_some() == is_unreachable {
             return;
         }
@@ -172,23 +183,40 @@ impl Vip {
             Some(record) if !self.config.ignores_nginx => record.sockets.clone(),
             _ => Vec::new(),
         };
-        let members = view.election.active_peers(view.now);
-        let members = members.filter_map(|(node, peer)| Some((node, peer.record()?.addr.ip()))).collect();
+        let mut members = Vec::new();
+        for (node, peer) in view.election.active_peers(view.now) {
+            let own = self.addresses_of(node, view);
+            let listens = peer.record().map(|record| record.addr.ip()).filter(|_| own.is_empty());
+            members.extend(own.into_iter().chain(listens).map(|addr| (node, addr)));
+        }
+        let instead = self.real_server_addresses(owner, view);
         // Up to 255 ms, which depend on the node's ID, keep the observers of a VIP from trying it at the same time.
         let offset = Duration::from_millis(view.me().0[15].into());
         self.observations.next = view.now + interval * 3 / 4 + offset;
-        outbox.push(Action::TryVip { vip: self.id(), sockets, members });
+        let open = self.sockets_in(view.node.ports.table.accepted());
+        outbox.push(Action::TryVip { vip: self.id(), sockets, members, open, instead });
+    }
+
+    /// The addresses at which the node serves the VIP's balanced connections. Empty: it serves none.
+    fn real_server_addresses(&self, node: NodeId, view: &View) -> Vec<IpAddr> {
+        let record = view.election.peers.get(node).and_then(Peer::record);
+        let all = record.into_iter().flat_map(|record| &record.real_servers);
+        all.filter(|(vip, _)| *vip == self.id()).map(|(_, addr)| *addr).collect()
     }
 
     /// Whether this node is one of the VIP's observers. There are at most three, so the cost for the owner does not grow
     /// with the cluster. All nodes choose the same ones, by a hash of VIP and node.
     fn is_observer(&self, owner: NodeId, view: &View) -> bool {
         // A host that has the VIP on its loopback interface would only reach itself.
-        let is_local = self.is_finishing() || view.node.host.is_real_server(self.id());
-        let on_network = self.interface().is_ok_and(|mac| mac != MacAddr::ZERO) && self.unmanaged().is_none();
+        let has_copy = self.is_finishing() || view.node.host.is_real_server(self.id());
+        let is_local = has_copy && self.real_server_addresses(owner, view).is_empty();
+        // A witness has no interface for the VIP, but may be in its subnet.
+        let is_near = |node| !view.election.is_witness(node) || !self.addresses_of(node, view).is_empty();
+        let has_link = view.is_witness() || self.interface().is_ok_and(|mac| mac != MacAddr::ZERO);
+        let on_network = has_link && is_near(view.me()) && self.unmanaged().is_none();
         // If the path to the owner is broken, an attempt says nothing about clients.
         let can_tell = on_network && !is_local && view.is_alive(owner);
-        if !can_tell || view.is_witness() || view.node.is_stopping() || self.has_router() {
+        if !can_tell || view.node.is_stopping() || self.has_router() {
             return false;
         }
         let order = |node: NodeId| {
@@ -198,9 +226,19 @@ impl Vip {
             (hash.finish(), node)
         };
         let mine = order(view.me());
-        let can_observe = |node: &NodeId| *node != owner && !view.election.is_witness(*node);
+        let can_observe = |node: &NodeId| *node != owner && is_near(*node);
         let others = view.election.active_peers(view.now).map(|(node, _)| node).filter(can_observe);
         others.filter(|node| order(*node) < mine).count() < MAX_OBSERVERS
+    }
+
+    /// Whether this attempt has failed, and the one before has not.
+    pub fn is_first_failure(&self, attempt: &Attempt) -> bool {
+        let has_failed = match attempt {
+            Attempt::Missed { .. } => true,
+            Attempt::Closed { .. } => self.observations.was_open,
+            Attempt::Reached | Attempt::Answered | Attempt::Unknown => false,
+        };
+        has_failed && !self.observations.has_failed()
     }
 
     /// Notes the result of this node's own attempt, and sends a report to all members if this or another observer
@@ -210,11 +248,20 @@ impl Vip {
         let (observations, now) = (&mut self.observations, view.now);
         let reaches = match attempt {
             Attempt::Unknown => return,
-            Attempt::Reached => {
+            Attempt::Reached | Attempt::Answered => {
+                observations.was_open |= attempt == Attempt::Reached;
                 observations.forget_failures();
                 Vec::new()
             }
-            Attempt::Missed { reaches } => {
+            // This node has no vote, but takes back a report that it has sent.
+            Attempt::Closed { .. } if !observations.was_open => {
+                observations.forget_failures();
+                if observations.missed(now).all(|(node, _)| node != view.me()) {
+                    return;
+                }
+                Vec::new()
+            }
+            Attempt::Closed { reaches } | Attempt::Missed { reaches } => {
                 observations.failures += 1;
                 observations.missed_since = observations.missed_since.or(Some(now));
                 observations.next = now + RETRY_INTERVAL.max(observations.interval / 8);
@@ -254,14 +301,16 @@ impl Vip {
         let next = now + TRY_INTERVAL + PROBE_INTERVAL * u32::try_from(self.position).unwrap_or(u32::MAX);
         let handed_over_at =
             self.observations.unreachable_since.map(|_| now).or(self.observations.handed_over_at);
-        self.observations = Observations { next, handed_over_at, ..Observations::default() };
+        let was_open = self.observations.was_open;
+        self.observations = Observations { next, handed_over_at, was_open, ..Observations::default() };
     }
 
     /// From which nodes the VIP is unreachable, and for how long. `None`: it is reachable.
     pub(super) fn unreachable(&self, view: &View) -> Option<Ineligible> {
         self.observations.unreachable_since?;
         let missed = || self.observations.missed(view.now);
-        let longest = missed().map(|(_, report)| report.missed_for + view.now.since(report.at)).max()?;
+        let longest = missed().map(|(_, report)| report.missed_for + view.now.since(report.at)).max();
+        let Some(longest) = longest else { return Some(Ineligible::Unanswered) };
         let mut observers: Vec<String> = missed().map(|(node, _)| view.name_of(node)).collect();
         observers.sort_unstable();
         Some(Ineligible::Unreachable { observers, seconds: longest.as_secs() })
@@ -271,17 +320,13 @@ impl Vip {
     /// would be reachable either.
     pub(super) fn unreachable_handover_reason(&self, view: &View) -> Option<Ineligible> {
         let (observations, now) = (&self.observations, view.now);
-        let since = observations.unreachable_since?;
+        let due = observations.handover_at()?;
         let is_too_soon = observations.handed_over_at.is_some_and(|at| now.since(at) < HANDOVER_INTERVAL);
-        // A single observer may have a problem of its own.
-        let is_confirmed = observations.missed(now).count() > 1;
-        if is_too_soon || !is_confirmed || now.since(since) < ANNOUNCEMENT_TIMEOUT {
+        if is_too_soon || now < due {
             return None;
         }
-        let has_target = self
-            .rivals(true, view)
-            .iter()
-            .any(|rival| !rival.unhealthy && observations.reach(rival.node, now));
+        let has_target =
+            self.rivals(true, view).iter().any(|rival| !rival.unhealthy && self.may_help(rival.node, view));
         if has_target { self.unreachable(view) } else { None }
     }
 

@@ -21,8 +21,9 @@ pub(super) struct SharedConditions {
     is_in_grace_period: bool,
     /// One bit for each voter: whether it accepts this node's adverts.
     contacts: u8,
-    /// For each peer: whether it is alive, is relayed, has left, is unhealthy, is in hold-down, and has sent findings.
-    peers: Vec<[bool; 6]>,
+    /// For each peer: whether it is alive, is relayed, has left, is unhealthy, is in hold-down, and has sent findings
+    /// and port tests.
+    peers: Vec<[bool; 7]>,
     two_node: Option<two_node::Conditions>,
 }
 
@@ -38,6 +39,7 @@ impl SharedConditions {
                 peer.is_unhealthy(),
                 !peer.held_down(now).is_zero(),
                 view.findings_of(id).is_some(),
+                view.reach_of(id).is_some(),
             ]
         });
         SharedConditions {

@@ -7,6 +7,7 @@ use crate::time::ms;
 use crate::view::View;
 use haclusterd_proto::cloud::CloudStatus;
 use haclusterd_proto::control::{self, Degree, Health, Mode, VipPriority, VipState};
+use haclusterd_proto::reach::Serving;
 use haclusterd_proto::{NodeId, Role};
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -72,6 +73,9 @@ impl Vip {
                 .filter(|standing| standing.is_last_resort)
                 .and_then(|standing| standing.failure),
             priorities: self.own_priorities(view),
+            unowned_ms: owner.is_none().then(|| ms(now.since(self.ownership.since()))),
+            blocked: names_where(view, |node| self.blockage(node, view).is_some()),
+            unverified: names_where(view, |node| Some(node) != owner && self.is_unverified(node, view)),
         }
     }
 
@@ -103,6 +107,7 @@ impl Vip {
         let mut warnings: Vec<String> =
             self.lasting_conflict(view).into_iter().chain(self.unmanaged()).map(text).collect();
         warnings.extend(self.cloud_warnings(view));
+        warnings.extend(self.balancing_warnings(view));
         // A name in `prefer` may wait for its node. With `only`, the VIP could never get an owner.
         let (only, names) = (&self.config.only, &view.election.names);
         if !only.is_empty() && !names.is_empty() && !names.values().any(|name| only.contains(name)) {
@@ -112,10 +117,15 @@ impl Vip {
             ));
         }
         if view.node.config.record.role == Role::Member {
-            warnings.extend(self.interface().err().map(text));
+            warnings.extend(self.interface().err().into_iter().chain(self.link_down()).map(text));
+        }
+        if let (Some(owner), Some(Serving::Doubtful)) = (self.ownership.node(), self.serving(view)) {
+            warnings.push(VipNotice::Doubtful(view.name_of(owner)).of(self.name()).to_string());
         }
         warnings.extend(
-            self.local.last_failure().map(|why| text(why) + "; once repaired, run `haclusterd reload`"),
+            self.local
+                .last_failure()
+                .map(|why| text(why) + "; once repaired, run `haclusterd reload` on this node"),
         );
         warnings
     }
@@ -185,6 +195,8 @@ impl Vip {
             OwnerReason::LeastUnhealthy(view.name_of(view.me()))
         } else if best.unhealthy && mine.unhealthy {
             OwnerReason::NoneHealthy
+        } else if best.unhealthy && self.standing(best.node, view).failure.is_none() {
+            OwnerReason::RivalBlocked(priority, name)
         } else if best.unhealthy {
             OwnerReason::RivalUnhealthy(priority, name)
         } else if best.cloud_refuses && !mine.cloud_refuses {
@@ -238,4 +250,12 @@ impl Vip {
         }
         OwnerReason::NoCandidate(self.exclusion(view).or_else(|| self.problem(view)))
     }
+}
+
+/// The names of this node and the alive ones for which `test` returns true, in their order.
+fn names_where(view: &View, test: impl Fn(NodeId) -> bool) -> Vec<String> {
+    let nodes = view.election.active_peers(view.now).map(|(node, _)| node).chain([view.me()]);
+    let mut names: Vec<String> = nodes.filter(|node| test(*node)).map(|node| view.name_of(node)).collect();
+    names.sort_unstable();
+    names
 }

@@ -90,7 +90,9 @@ impl Vip {
             outbox.warn_once(Notice::NoTakeover(reason), now);
         }
         self.note_contest(view, outbox);
-        if !self.refresh_owner(view, outbox) {
+        let has_new_owner = self.refresh_owner(view, outbox);
+        self.watch_clients(view, outbox);
+        if !has_new_owner {
             self.observe_reachability(view, outbox);
         }
     }
@@ -140,7 +142,7 @@ impl Vip {
                 self.ownership.took_over(term);
                 self.forget_observations(now);
                 self.await_connections(view, outbox);
-                let why = self.takeover_reason(view);
+                let why = self.with_cause(self.takeover_reason(view), view);
                 self.reset_second_owner(view);
                 self.note_takeover(view.me(), term, why.to_string());
                 outbox.note_takeover(self.id(), term, &why);
@@ -150,9 +152,11 @@ impl Vip {
                 if let Some(reason) = self.unreachable_handover_reason(view) {
                     self.local.note_failure(reason, reachability::HANDOVER_INTERVAL, now);
                 }
+                self.announce_release(&why, view, outbox);
                 outbox.info(VipNotice::HandedOver(why).of(self.name()), now);
             }
-            Transition::Releases { lapsed: true, .. } => {
+            Transition::Releases { why, lapsed: true } => {
+                self.announce_release(&why, view, outbox);
                 outbox.effects.push(Effect::LeaseExpired);
                 outbox.warn(lease_expired(view).of(self.name()), now);
             }
@@ -189,10 +193,12 @@ impl Vip {
             self.prober().silent_at().filter(|_| !self.is_owned_here()),
             self.preemption_at(view),
             self.pin.deadline(now),
+            self.observations.handover_at(),
             self.second_owner.deadline(),
             routine.map(|at| at.max(now) + MAX_ROUTINE_DELAY),
         ];
-        let deadlines = urgent.chain(changes).flatten().chain(self.local.recovery_times());
+        let deadlines = urgent.chain(changes).flatten();
+        let deadlines = deadlines.chain(self.local.recovery_times()).chain(self.clients.deadlines());
         Next { deadline: deadlines.filter(|at| *at > now).min(), routine }
     }
 

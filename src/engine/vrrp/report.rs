@@ -140,6 +140,9 @@ impl VirtualRouters {
             only: Vec::new(),
             owner_failure: None,
             priorities: Vec::new(),
+            unowned_ms: None,
+            blocked: Vec::new(),
+            unverified: Vec::new(),
             reason: format!(
                 "VRRPv{} VRID {}: {why}",
                 router.config.settings.version.number(),

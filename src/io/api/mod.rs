@@ -2,4 +2,5 @@
 
 pub mod control;
 pub mod events;
+pub mod history;
 pub mod web;

@@ -73,7 +73,7 @@ impl super::Checker for Checker {
 /// was removed and added again has another index.
 async fn send_arp(links: &Links, gateway: &Gateway, timeout: Duration) -> Result<(), String> {
     let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
-    let answers = neighbor::answers(index, mac, gateway.address, timeout).await;
+    let answers = neighbor::answers(index, mac, None, gateway.address, timeout).await;
     match answers.map_err(|error| error.to_string())? {
         true => Ok(()),
         false => Err(http::timeout_reason("answer", timeout)),

@@ -9,6 +9,8 @@
 //! peers.json         last known addresses of the members, to find the cluster again after a restart
 //! tokens.json        join tokens that wait for the daemon
 //! hooks.json         which hooks must still run
+//! owners.json        the last changes of the VIPs' owners
+//! alerts.json        the last alert that each receiver has got
 //! generation         a number that rises with each start of this node
 //! term               the term at which the next start begins (I2), and the number of the start that has stored it
 //! lease              the longest lease that this node may have granted, in microseconds (rule V0)
@@ -33,6 +35,7 @@ pub use format::set_aside;
 use super::identity::store::{StateDir, read_private};
 use super::identity::{NEXT_FILE as NEXT_IDENTITY, StoreError};
 use crate::config::level;
+use crate::engine::alerts::Told;
 use crate::engine::consensus::Votes;
 use crate::engine::hooks::StateChange;
 use crate::engine::terms::StoredTerm;
@@ -42,10 +45,12 @@ use crate::release::VERSION;
 use format::json;
 use haclusterd_proto::control::SettingsVersion;
 use haclusterd_proto::document::{Document, ProvenDocument, Stamp};
+use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{NodeId, Term};
 use migration::Migration;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -60,6 +65,8 @@ const HISTORY: &str = "history.json";
 const PEERS: &str = "peers.json";
 const TOKENS: &str = "tokens.json";
 pub(in crate::io) const HOOKS: &str = "hooks.json";
+const OWNERS: &str = "owners.json";
+const ALERTS: &str = "alerts.json";
 const GENERATION: &str = "generation";
 /// Begins the number in that file. Earlier releases read it as a sign, and write none. That shows that they have run.
 const OWN_MARK: &str = "+";
@@ -72,6 +79,8 @@ const IDENTITY: &str = "identity.pem";
 
 /// Versions of the cluster settings, each with the version of the cluster document in which this node first saw it.
 type History = Vec<(Stamp, SettingsVersion)>;
+/// By labels such as `hook chat`.
+type Alerts = BTreeMap<String, Told>;
 type Peers = Vec<(NodeId, SocketAddr)>;
 
 /// The last state change of a VIP that a hook was run for.
@@ -193,6 +202,8 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
         LEASE,
         STANDBY,
         MOVES,
+        OWNERS,
+        ALERTS,
     ];
     names.into_iter().chain(migration::FILES).chain([LEFT])
 }
@@ -279,6 +290,28 @@ pub fn load_history(dir: &Path) -> History {
 /// Stores what [`load_history`] returns.
 pub fn store_history(dir: &Path, history: &[(Stamp, SettingsVersion)]) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, HISTORY, &json(&history))
+}
+
+/// Returns the history of owners, or an empty list if the file is missing or damaged.
+#[must_use]
+pub fn load_owners(dir: &Path) -> Vec<OwnerChange> {
+    format::load(&dir.join(OWNERS)).ok().flatten().unwrap_or_default()
+}
+
+/// Stores what [`load_owners`] returns.
+pub fn store_owners(dir: &Path, changes: &[OwnerChange]) -> Result<(), StateError> {
+    side_files::replace(&StateDir::lock(dir)?, OWNERS, &json(&changes))
+}
+
+/// Returns the last alert of each receiver, or nothing if the file is missing or damaged.
+#[must_use]
+pub fn load_alerts(dir: &Path) -> Alerts {
+    format::load(&dir.join(ALERTS)).ok().flatten().unwrap_or_default()
+}
+
+/// Stores what [`load_alerts`] returns.
+pub fn store_alerts(dir: &Path, alerts: &Alerts) -> Result<(), StateError> {
+    side_files::replace(&StateDir::lock(dir)?, ALERTS, &json(alerts))
 }
 
 /// Returns the last known addresses of the members, or an empty list if the file is missing or damaged.

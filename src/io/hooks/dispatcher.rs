@@ -226,11 +226,9 @@ impl Dispatcher {
     /// Updates the list of failing hooks that `status` shows.
     fn update_failing(&self, now: Instant) {
         let since = |at: Instant| std::time::Instant::now().checked_sub(now.since(at));
-        let failing = self.hooks.troubles().map(|((hook, vip), trouble)| FailingHook {
+        let failing = self.hooks.troubles().map(|((hook, _), trouble)| FailingHook {
             hook: hook.clone(),
-            vip: vip.clone(),
             since: since(trouble.since).unwrap_or_else(std::time::Instant::now),
-            failures: trouble.failures,
             error: trouble.error.clone(),
         });
         *locked(&self.counters.failing) = failing.collect();

@@ -4,10 +4,12 @@ use super::Counters;
 use super::message;
 use crate::config::hooks::{Mail, Security};
 use crate::engine::hooks::StateChange;
-use lettre::message::Mailbox;
+use lettre::message::{Mailbox, SinglePart};
+use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{Message, SmtpTransport, Transport};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -24,6 +26,14 @@ pub(super) struct QueuedMail {
     /// Name of this node.
     pub node: String,
     pub changed: StateChange,
+}
+
+/// What a mail says.
+pub(super) struct Letter {
+    /// Makes the Message-ID, by which mail programs know a duplicate.
+    pub id: u64,
+    pub subject: String,
+    pub text: String,
 }
 
 /// Passes mails to the thread that sends them.
@@ -69,8 +79,10 @@ fn send_all(mails: &Receiver<QueuedMail>, counters: &Counters) {
 }
 
 /// Sends a mail. Tries again if the error may be temporary.
-fn send(mail: &QueuedMail) -> Result<(), String> {
-    let (message, server) = (message_of(mail)?, server(&mail.settings, &mail.node)?);
+fn send(QueuedMail { settings, node, changed }: &QueuedMail) -> Result<(), String> {
+    let (subject, text) = message::mail(settings.router_id.as_ref().unwrap_or(node), node, changed);
+    let letter = Letter { id: RandomState::new().hash_one(&text), subject, text };
+    let (message, server) = (message_of(settings, &letter)?, server(settings, node)?);
     let mut delays = RETRY_DELAYS.iter();
     loop {
         match (server.send(&message), delays.next()) {
@@ -81,14 +93,21 @@ fn send(mail: &QueuedMail) -> Result<(), String> {
     }
 }
 
-fn message_of(QueuedMail { settings, node, changed }: &QueuedMail) -> Result<Message, String> {
+/// Makes one attempt to send a mail. Blocks.
+pub(super) fn send_once(settings: &Mail, node: &str, letter: &Letter) -> Result<(), String> {
+    let result = server(settings, node)?.send(&message_of(settings, letter)?);
+    result.map(drop).map_err(|error| format!("{}:{}: {}", settings.host, settings.port, with_causes(&error)))
+}
+
+fn message_of(settings: &Mail, letter: &Letter) -> Result<Message, String> {
     let mailbox = |text: &String| text.parse::<Mailbox>().map_err(|error| format!("{text}: {error}"));
-    let (subject, text) = message::mail(settings.router_id.as_ref().unwrap_or(node), node, changed);
-    let mut message = Message::builder().from(mailbox(&settings.from)?).subject(subject);
+    let from = mailbox(&settings.from)?;
+    let id = format!("<{:016x}.haclusterd@{}>", letter.id, from.email.domain());
+    let mut message = Message::builder().from(from).message_id(Some(id)).subject(&letter.subject);
     for to in &settings.to {
         message = message.to(mailbox(to)?);
     }
-    message.body(text).map_err(|error| error.to_string())
+    message.singlepart(SinglePart::plain(letter.text.clone())).map_err(|error| error.to_string())
 }
 
 fn server(settings: &Mail, node: &str) -> Result<SmtpTransport, String> {
@@ -99,19 +118,23 @@ fn server(settings: &Mail, node: &str) -> Result<SmtpTransport, String> {
         Security::Tls => Tls::Wrapper(parameters()?),
     };
     let hello = settings.hello.clone().unwrap_or_else(|| node.to_owned());
-    let server = SmtpTransport::builder_dangerous(&settings.host).port(settings.port).tls(tls);
+    let mut server = SmtpTransport::builder_dangerous(&settings.host).port(settings.port).tls(tls);
+    if let Some(login) = &settings.login {
+        server = server.credentials(Credentials::new(login.username.clone(), login.password.clone()));
+    }
     Ok(server.hello_name(ClientId::Domain(hello)).timeout(Some(settings.timeout)).build())
 }
 
 /// Returns the texts of an error and its causes, separated by colons.
 fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ").replace(char::is_control, " ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::hooks::Login;
     use crate::engine::hooks::{HookState, Kind};
     use std::io::{BufRead, BufReader, Write};
     use std::net::{TcpListener, TcpStream};
@@ -130,10 +153,17 @@ mod tests {
     fn receive_mail(mut stream: TcpStream, refuse: &mut usize) -> Option<String> {
         let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
         let mut reply = |text: &str| write!(stream, "{text}\r\n").unwrap();
+        let mut is_known = false;
         reply("220 test");
         while let Some(Ok(line)) = lines.next() {
             match line.get(..4).unwrap_or(&line) {
-                "EHLO" => reply(&format!("250 {line}")),
+                "EHLO" => reply(&format!("250-{line}\r\n250 AUTH PLAIN")),
+                // The user `u` with the password `p`.
+                "AUTH" if line == "AUTH PLAIN AHUAcA==" => {
+                    is_known = true;
+                    reply("235 welcome");
+                }
+                "MAIL" if !is_known => reply("530 log in first"),
                 "MAIL" if *refuse > 0 => {
                     *refuse -= 1;
                     reply("451 later");
@@ -162,6 +192,8 @@ mod tests {
             from: "ha@example.com".into(),
             to: vec!["a@example.com".into(), "b@example.com".into()],
             hello: None,
+            login: Some(Login { username: "u".into(), password: "p".into() }),
+            alerts: false,
             router_id: Some("R1".into()),
             timeout: Duration::from_secs(5),
         };
@@ -181,6 +213,7 @@ mod tests {
         let text = serve(&listener, 1);
         assert!(text.contains("Subject: [R1] VRRP Instance web - Entering MASTER state\n"), "{text}");
         assert!(text.contains("b@example.com") && text.contains("\nweb is MASTER on lb1"), "{text}");
+        assert!(text.contains(".haclusterd@example.com>\n") && text.contains("charset=utf-8"), "{text}");
         while counters.mails_waiting.load(Ordering::Relaxed) > 0 {
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -11,7 +11,7 @@ const SCHEMA: u32 = 1;
 const MAX_LINE: usize = 1024;
 
 /// What a hook receives: as JSON on its standard input, and in environment variables. docs/hooks.md describes the fields.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(super) struct Message<'a> {
     schema: u32,
     hook: &'a str,
@@ -24,6 +24,8 @@ pub(super) struct Message<'a> {
     new_owner: &'a str,
     epoch: u64,
     reason: &'a str,
+    /// All of it in one sentence.
+    text: String,
 }
 
 impl<'a> Message<'a> {
@@ -41,12 +43,14 @@ impl<'a> Message<'a> {
             new_owner: &changed.new_owner,
             epoch: changed.epoch,
             reason: &changed.reason,
+            text: sentence(&config.node.name, &format!("in the state {}", changed.part.word()), changed),
         })
     }
 
-    /// The message as one line.
-    pub fn json(&self) -> Vec<u8> {
-        let mut line = serde_json::to_vec(self).unwrap_or_default();
+    /// The message as one line. `is_for_chat`: its text may be shown in a chat.
+    pub fn json(&self, is_for_chat: bool) -> Vec<u8> {
+        let text = if is_for_chat { super::webhook::for_chat(&self.text) } else { self.text.clone() };
+        let mut line = serde_json::to_vec(&Message { text, ..self.clone() }).unwrap_or_default();
         line.push(b'\n');
         line
     }
@@ -62,8 +66,9 @@ impl<'a> Message<'a> {
             ("HACLUSTERD_NEW_OWNER", self.new_owner.to_owned()),
             ("HACLUSTERD_EPOCH", self.epoch.to_string()),
             ("HACLUSTERD_REASON", self.reason.to_owned()),
+            ("HACLUSTERD_TEXT", self.text.clone()),
         ]
-        .map(|(key, value)| (key, value.replace('\0', " ")))
+        .map(|(key, value)| (key, value.replace(char::is_control, " ")))
         .into()
     }
 }
@@ -121,11 +126,16 @@ pub(super) fn is_unnamed_group(config: &Config, changed: &StateChange) -> bool {
 
 /// Returns the subject of a mail, which is keepalived's, and its text.
 pub(super) fn mail(router_id: &str, node: &str, changed: &StateChange) -> (String, String) {
-    let StateChange { kind, name, part, reason, .. } = changed;
+    let StateChange { kind, name, part, .. } = changed;
     let what = if *kind == Kind::Group { "Group" } else { "Instance" };
     let subject = format!("[{router_id}] VRRP {what} {name} - Entering {} state", part.vrrp());
-    let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-    (subject, format!("{name} is {} on {node}{reason}\r\n", part.vrrp()))
+    (subject, sentence(node, part.vrrp(), changed) + "\r\n")
+}
+
+/// For example `web is MASTER on lb1: priority 150 > 100`.
+fn sentence(node: &str, state: &str, StateChange { name, reason, .. }: &StateChange) -> String {
+    let colon = if reason.is_empty() { "" } else { ": " };
+    format!("{name} is {state} on {node}{colon}{reason}")
 }
 
 #[cfg(test)]
@@ -174,7 +184,7 @@ mod tests {
         let config = config();
         let changed = changed(Kind::Vip, "web", HookState::Owner);
         let message = Message::new(&config, "cloud", &changed).unwrap();
-        let json: serde_json::Value = serde_json::from_slice(&message.json()).unwrap();
+        let json: serde_json::Value = serde_json::from_slice(&message.json(false)).unwrap();
         for (key, value) in message.environment() {
             let key = key.trim_start_matches("HACLUSTERD_").to_lowercase();
             let shown = match &json[&key] {

@@ -1,5 +1,6 @@
 //! Reports state changes of VIPs on this node to other programs: to hooks, by mail, and by keepalived's notify programs and FIFO.
 //!
+//! * `alert`: messages about the whole cluster.
 //! * `dispatcher`: decides what to run for each change, and when.
 //! * `run`: runs a program or sends a webhook, in a separate thread.
 //! * `message`: the contents of all kinds of messages.
@@ -8,6 +9,7 @@
 //!
 //! Nothing here blocks the background thread: slow work has its own threads, and the queues are limited.
 
+pub mod alert;
 mod dispatcher;
 mod fifo;
 mod ledger;
@@ -23,6 +25,7 @@ pub(crate) use run::run_programs;
 use crate::config::Config;
 use crate::engine::hooks::{HookState, StateChange};
 use crate::io::locked;
+use haclusterd_proto::summary::Problem;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -31,6 +34,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of requests waiting for the dispatcher: several for each of the virtual routers and groups that a node can have.
 const MAX_QUEUED: usize = 4096;
+/// Maximum length of a reason in bytes. It can have the output of a check.
+const MAX_REASON: usize = 2048;
 /// How long a stopping daemon waits for hooks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -66,9 +71,7 @@ pub struct Counters {
 #[derive(Debug)]
 struct FailingHook {
     hook: String,
-    vip: String,
     since: Instant,
-    failures: u32,
     error: String,
 }
 
@@ -85,7 +88,8 @@ impl Hooks {
     }
 
     /// Reports a change of state to all hooks that it concerns.
-    pub fn changed(&self, changed: Box<StateChange>) {
+    pub fn changed(&self, mut changed: Box<StateChange>) {
+        changed.reason = haclusterd_proto::member::line(&changed.reason, MAX_REASON);
         self.stop_reported.fetch_or(changed.part == HookState::Stop, Ordering::Relaxed);
         self.send(Request::StateChange(changed));
     }
@@ -136,15 +140,15 @@ impl Counters {
         .map(|(name, count)| (name, count.load(Ordering::Relaxed)))
     }
 
-    /// Returns a warning for each hook that is failing.
+    /// Returns a problem for each hook that is failing, for however many VIPs. The log names them.
     #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        let warning = |FailingHook { hook, vip, since, failures, error }: &FailingHook| {
-            let span = humantime::format_duration(Duration::from_secs(since.elapsed().as_secs()));
-            format!(
-                "hook {hook}: {vip}: failing for {span} ({failures} times), retried until it succeeds: {error}"
-            )
+    pub fn problems(&self) -> Vec<Problem> {
+        let failing = locked(&self.failing);
+        let problem = |same: &[FailingHook]| {
+            let FailingHook { hook, since, error } = same.iter().min_by_key(|one| one.since)?;
+            let text = format!("hook {hook} fails, and is retried until it succeeds: {error}");
+            Some(Problem { age_ms: since.elapsed().as_millis().try_into().ok(), ..Problem::new(text) })
         };
-        locked(&self.failing).iter().map(warning).collect()
+        failing.chunk_by(|one, next| one.hook == next.hook).filter_map(problem).collect()
     }
 }

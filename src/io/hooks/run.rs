@@ -2,7 +2,7 @@
 
 use super::ledger::Ledger;
 use super::message::Message;
-use super::webhook;
+use super::webhook::{self, Post};
 use crate::config::hooks::{Deed, Hook, Program};
 use crate::io::sys::command::{self, Account, Invocation, RunResult};
 use std::time::Duration;
@@ -24,18 +24,26 @@ pub(super) fn of_programs(all: Vec<Program>) -> Run {
 /// The run of a hook. It first waits until this version of the ledger is on the disk. That says that the hook must
 /// run, so that it does even if the daemon crashes.
 pub(super) fn of_hook(hook: Hook, message: &Message<'_>, ledger: Ledger, version: u64) -> Run {
-    let (input, environment) = (message.json(), message.environment());
+    let (input, environment) = (message.json(matches!(hook.deed, Deed::Webhook(_))), message.environment());
     Box::new(move |timed_out| {
         ledger.wait(version, LEDGER_TIMEOUT);
         match &hook.deed {
-            Deed::Webhook(webhook) => webhook::post(webhook, input, hook.timeout),
-            Deed::Command(words) => {
-                let invocation =
-                    Invocation { environment, input, ..Invocation::new(words, None, hook.timeout) };
-                run_program(invocation, hook.user.as_deref(), timed_out)
-            }
+            Deed::Webhook(webhook) => webhook::post(webhook, Post::json(input), hook.timeout),
+            Deed::Command(words) => run_command(&hook, words, environment, input, timed_out),
         }
     })
+}
+
+/// Runs the program of a hook.
+pub(super) fn run_command(
+    hook: &Hook,
+    words: &[String],
+    environment: Vec<(&'static str, String)>,
+    input: Vec<u8>,
+    timed_out: &dyn Fn(&str),
+) -> Result<(), String> {
+    let invocation = Invocation { environment, input, ..Invocation::new(words, None, hook.timeout) };
+    run_program(invocation, hook.user.as_deref(), timed_out)
 }
 
 /// Runs all programs, even if some of them fail.

@@ -94,8 +94,8 @@ async fn hook_is_retried_until_it_succeeds_and_its_failure_is_shown() {
     while counters.all()[1].1 == 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let warning = counters.warnings().join("; ");
-    assert!(warning.starts_with("hook cloud: web: failing for 0s (1 times)"), "{warning}");
+    let warning = counters.problems().remove(0).text;
+    assert!(warning.starts_with("hook cloud fails, and is retried until it succeeds"), "{warning}");
     assert!(warning.ends_with("exit code 3: no rights"), "{warning}");
     std::fs::write(case.path("works"), "").unwrap();
     let lines = case.lines(2).await;
@@ -105,7 +105,7 @@ async fn hook_is_retried_until_it_succeeds_and_its_failure_is_shown() {
     );
     hooks.changed(changed(HookState::Stop, 7));
     hooks.stop().await;
-    assert_eq!((case.lines(3).await.len(), counters.warnings().len()), (3, 0));
+    assert_eq!((case.lines(3).await.len(), counters.problems().len()), (3, 0));
     assert_eq!(counters.all()[..2], [("hooks_run", 3), ("hooks_failed", 1)]);
 }
 
@@ -178,13 +178,13 @@ async fn new_hook_runs_after_a_reload_and_a_hanging_one_is_shown() {
     hooks.reconfigure(&case.config(&settings));
     assert_eq!(case.lines(1).await, ["owner"]);
     let counters = hooks.counters();
-    while counters.warnings().is_empty() {
+    while counters.problems().is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(counters.all()[0], ("hooks_run", 0), "it has not ended yet");
-    assert!(counters.warnings()[0].ends_with("did not exit within 100ms"), "{:?}", counters.warnings());
+    assert!(counters.problems()[0].text.ends_with("did not exit within 100ms"), "{:?}", counters.problems());
     hooks.reconfigure(&case.config(""));
-    while !counters.warnings().is_empty() {
+    while !counters.problems().is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

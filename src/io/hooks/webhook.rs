@@ -3,6 +3,7 @@
 use crate::config::hooks::Webhook;
 use crate::io::sys::http;
 use bytes::Bytes;
+use haclusterd_proto::member::line;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
@@ -13,12 +14,32 @@ use tokio::net::TcpStream;
 
 /// Maximum length in bytes of a response that is read to explain a failure.
 const MAX_BODY: usize = 4096;
+/// Maximum length in bytes of the part of it that is shown.
+const MAX_ANSWER: usize = 200;
+
+/// What a request has besides its URL.
+pub(super) struct Post {
+    pub content_type: &'static str,
+    pub headers: Vec<(&'static str, String)>,
+    pub body: Vec<u8>,
+}
+
+impl Post {
+    pub fn json(body: Vec<u8>) -> Post {
+        Post { content_type: "application/json", headers: Vec::new(), body }
+    }
+}
+
+/// Escapes a text for Slack and similar chats, which would make links and mentions of `<…>`.
+pub(super) fn for_chat(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
 
 /// Sends `body`. Blocks, for example while a name server looks up the host, so call this in a separate thread.
 ///
 /// # Errors
 /// If there is no response before the timeout, or its status is not 2xx.
-pub(super) fn post(webhook: &Webhook, body: Vec<u8>, timeout: Duration) -> Result<(), String> {
+pub(super) fn post(webhook: &Webhook, body: Post, timeout: Duration) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
     let result = runtime.block_on(async { tokio::time::timeout(timeout, send(webhook, body)).await });
@@ -30,7 +51,7 @@ pub(super) fn post(webhook: &Webhook, body: Vec<u8>, timeout: Duration) -> Resul
     result.unwrap_or_else(timed_out).map_err(|reason| format!("{url}: {reason}"))
 }
 
-async fn send(webhook: &Webhook, body: Vec<u8>) -> Result<(), String> {
+async fn send(webhook: &Webhook, body: Post) -> Result<(), String> {
     let stream = TcpStream::connect((webhook.host.as_str(), webhook.port)).await;
     let stream = stream.map_err(|error| error.to_string())?;
     if !webhook.tls {
@@ -44,12 +65,14 @@ async fn send(webhook: &Webhook, body: Vec<u8>) -> Result<(), String> {
 async fn exchange(
     webhook: &Webhook,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    body: Vec<u8>,
+    Post { content_type, headers, body }: Post,
 ) -> Result<(), String> {
-    let request = Request::post(&webhook.path)
+    let request = headers
+        .into_iter()
+        .fold(Request::post(&webhook.path), |request, (name, value)| request.header(name, value))
         .header("host", &webhook.authority)
         .header("user-agent", concat!("haclusterd/", env!("CARGO_PKG_VERSION")))
-        .header("content-type", "application/json")
+        .header("content-type", content_type)
         .header("connection", "close")
         .body(Full::new(Bytes::from(body)))
         .map_err(|error| error.to_string())?;
@@ -61,7 +84,10 @@ async fn exchange(
         let body = Limited::new(response.into_body(), MAX_BODY).collect().await;
         let body = body.map(|body| body.to_bytes()).unwrap_or_default();
         let text = String::from_utf8_lossy(&body);
-        Err(format!("answered {status}: {}", text.lines().next().unwrap_or_default().trim()))
+        Err(format!(
+            "answered {status}: {}",
+            line(text.lines().next().unwrap_or_default().trim(), MAX_ANSWER)
+        ))
     };
     http::exchange(stream, request, |error| error.to_string(), check_status).await
 }
@@ -100,7 +126,7 @@ mod tests {
             stream.write_all(answer.as_bytes()).unwrap();
             String::from_utf8(text).unwrap()
         });
-        let result = post(&webhook(port), b"{}\n".into(), SECOND * 5);
+        let result = post(&webhook(port), Post::json(b"{}\n".into()), SECOND * 5);
         (server.join().unwrap(), result)
     }
 
@@ -127,7 +153,7 @@ mod tests {
     fn missing_answer_ends_with_the_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let reason = post(&webhook(port), b"{}\n".into(), SECOND / 10).unwrap_err();
+        let reason = post(&webhook(port), Post::json(b"{}\n".into()), SECOND / 10).unwrap_err();
         assert!(reason.ends_with("no answer within 100ms"), "{reason}");
     }
 }

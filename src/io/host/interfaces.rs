@@ -57,6 +57,11 @@ pub(crate) struct Interfaces {
     pub operator_copies: BTreeSet<IpAddr>,
     /// The MAC addresses that were last reported to the engine.
     reported_macs: Vec<MacAddr>,
+    /// `links` or `host_addresses` have changed.
+    pub has_changed: bool,
+    /// The last [`Input::Subnets`] and [`Input::LinksDown`].
+    reported_subnets: Vec<(IpAddr, u8)>,
+    reported_links: Vec<(VipId, String)>,
     /// Indexes of the interfaces that the fence covers.
     fenced_interfaces: BTreeSet<u32>,
     /// Where the packet sockets record what neighbors answer and ask.
@@ -91,6 +96,9 @@ impl Interfaces {
             host_addresses: Vec::new(),
             operator_copies: BTreeSet::new(),
             reported_macs: Vec::new(),
+            has_changed: true,
+            reported_subnets: Vec::new(),
+            reported_links: Vec::new(),
             fenced_interfaces: BTreeSet::new(),
             responses,
             inputs,
@@ -208,6 +216,7 @@ impl Interfaces {
     /// Records that an interface is new or has changed, and opens its sockets. `link`: its new state, without sockets.
     /// Returns true if it came up or has a new MAC address.
     pub fn link_changed(&mut self, name: &str, link: Link) -> bool {
+        self.has_changed = true;
         let old = self.links.remove(name).filter(|old| old.index == link.index);
         let is_new = old.is_none();
         let is_same = old.as_ref().is_some_and(|old| old.up && old.mac == link.mac);
@@ -225,6 +234,7 @@ impl Interfaces {
     /// Records that an interface is gone or has another name.
     pub fn link_gone(&mut self, name: &str, index: u32) {
         if self.links.get(name).is_some_and(|link| link.index == index) {
+            self.has_changed = true;
             self.links.remove(name);
             self.adverts.close(index);
         }
@@ -238,6 +248,7 @@ impl Interfaces {
         if there {
             self.host_addresses.push(address);
         }
+        self.has_changed |= before != there;
         before != there
     }
 
@@ -269,10 +280,63 @@ impl Interfaces {
     /// Reports the states of all interfaces, for a new configuration.
     pub fn all_states(&mut self, fence: &FenceThread) -> Vec<Input> {
         let macs = self.update_macs(fence);
+        let changes = self.update_subnets().into_iter().chain(self.update_links());
         let interfaces = self.vips.iter().map(|vip| self.state_for(vip)).collect();
         let routers = self.routers.iter().map(|router| self.source_input(router));
         let unmanaged = self.vips.iter().map(|vip| self.unmanaged_address_input(vip));
-        [Input::Interfaces(interfaces)].into_iter().chain(routers).chain(unmanaged).chain(macs).collect()
+        [Input::Interfaces(interfaces)]
+            .into_iter()
+            .chain(routers)
+            .chain(unmanaged)
+            .chain(macs)
+            .chain(changes)
+            .collect()
+    }
+
+    /// Reports this host's first address in each subnet of the cluster's VIPs. `None`: they have not changed.
+    pub fn update_subnets(&mut self) -> Option<Input> {
+        let mut own: Vec<IpNet> = Vec::new();
+        for vip in self.cluster_vips() {
+            // A witness has no interface for the VIP. A VIP on `lo` is routed.
+            for address in vip.all().filter(|address| vip.link_of(address) != Some("lo")) {
+                let index = self.link_of(vip, address).map(|link| link.index);
+                let fits = |(at, net): &&(u32, IpNet)| {
+                    *at == index.unwrap_or(*at)
+                        && *at != LOOPBACK
+                        && net.contains(&address.ip())
+                        && net.addr() != address.ip()
+                };
+                let found = self.host_addresses.iter().find(fits).map(|(_, net)| *net);
+                own.extend(found.filter(|net| !own.contains(net)));
+            }
+        }
+        let subnets: Vec<_> = own.iter().map(|net| (net.addr(), net.prefix_len())).collect();
+        (subnets != self.reported_subnets).then(|| {
+            self.reported_subnets.clone_from(&subnets);
+            Input::Subnets(subnets)
+        })
+    }
+
+    /// Reports the VIPs of which an address or a route has a further interface that is down. `None`: no change.
+    pub fn update_links(&mut self) -> Option<Input> {
+        let link_down = |vip: &Vip| {
+            let main = vip.interface.as_deref()?;
+            let of_routes = vip.routes.iter().flat_map(|route| &route.hops).map(|hop| hop.dev.as_deref());
+            let names = vip.all().map(|address| address.interface.as_deref()).chain(of_routes).flatten();
+            let is_down = |name: &&str| *name != main && self.links.get(*name).is_none_or(|link| !link.up);
+            let name = names.into_iter().find(is_down)?;
+            Some((vip.id, format!("interface {name} is missing, is down or has no carrier")))
+        };
+        let links: Vec<_> = self.cluster_vips().iter().filter_map(link_down).collect();
+        (links != self.reported_links).then(|| {
+            self.reported_links.clone_from(&links);
+            Input::LinksDown(links)
+        })
+    }
+
+    /// The VIPs without those of virtual routers.
+    fn cluster_vips(&self) -> &[Vip] {
+        &self.vips[..self.vips.len() - self.routers.len()]
     }
 
     /// Tells the engine which MAC addresses may answer for a VIP on this host, and has the fence cover their

@@ -2,8 +2,10 @@
 
 pub(crate) mod announcer;
 pub(crate) mod batch;
+pub(crate) mod clients;
 pub(crate) mod installer;
 pub(crate) mod interfaces;
+mod network;
 pub(crate) mod reach;
 mod routing;
 mod subnets;

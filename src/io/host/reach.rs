@@ -1,176 +1,151 @@
-//! Checks whether clients can reach a VIP that another node owns, by connecting to it.
+//! Connects to VIPs that other nodes own, and to the nodes' own addresses, as a client does.
 
 use super::interfaces::Interfaces;
-use crate::config;
+use super::network::{Network, connect};
+use super::verify::Responses;
+use crate::config::Vip;
 use crate::engine::Input;
-use crate::engine::observers::Attempt;
+use crate::engine::observers::{Attempt, PortTarget};
 use crate::io::Inputs;
-use crate::io::sys::neighbor;
 use crate::io::sys::netlink::Kernel;
-use futures::future::join_all;
-use haclusterd_proto::{MacAddr, NodeId, VipId};
+use futures::future::{join, join_all};
+use haclusterd_proto::reach::{Access, PortTest};
+use haclusterd_proto::{NodeId, VipId};
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use std::sync::{Arc, Mutex};
 
-/// How long to wait for a connection. A single lost packet can make an attempt fail, so the engine requests several
-/// attempts.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum number of neighbors that are asked to find out whether this host still reaches its network. Gateways come
-/// first.
-const MAX_NEIGHBORS: usize = 4;
 /// The port if the VIP's ports are not known. No service is needed: if the host refuses the connection, it is
 /// reachable.
 const ANY_PORT: u16 = 9;
 
-/// Tries to reach VIPs that other nodes own.
-pub(crate) struct VipTester {
-    kernel: Kernel,
-    inputs: Inputs,
-    allowed_ports: AllowedPorts,
+/// Makes each attempt in a task of its own, which sends the result to the engine.
+pub(crate) struct Tester {
+    pub kernel: Kernel,
+    pub inputs: Inputs,
+    pub responses: Arc<Mutex<Responses>>,
 }
 
-/// The ports on which a VIP or a member has accepted a connection from this host, separately for IPv4 (`false`) and
-/// IPv6 (`true`). Any other port may be blocked by a firewall, so a failure there says nothing about the VIP.
-#[derive(Clone, Default)]
-struct AllowedPorts(Arc<Mutex<BTreeSet<(bool, u16)>>>);
-
-impl AllowedPorts {
-    fn add(&self, addr: IpAddr, port: u16) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert((addr.is_ipv6(), port));
-    }
-
-    fn has(&self, addr: IpAddr, port: u16) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(&(addr.is_ipv6(), port))
-    }
+/// See [`Action::TryVip`](crate::engine::Action::TryVip).
+pub(crate) struct VipTest {
+    pub vip: VipId,
+    pub sockets: Vec<SocketAddr>,
+    pub members: Vec<(NodeId, IpAddr)>,
+    pub open: Vec<SocketAddr>,
+    pub instead: Vec<IpAddr>,
 }
 
-/// What must be tried, and what is needed for it.
-struct Target {
-    ifindex: u32,
-    mac: MacAddr,
-    vips: Vec<Address>,
-    members: Vec<(NodeId, IpAddr)>,
-    allowed_ports: AllowedPorts,
-}
-
-/// An address of the VIP. Only its first IPv4 and its first IPv6 address are tried.
+/// An address of the VIP. Only the first one of each interface and family is tried.
 struct Address {
     ip: IpAddr,
-    /// The ports on which the owner's nginx accepts connections to it. Empty: only ARP or neighbor discovery can show
-    /// whether it is there.
-    ports: Vec<u16>,
+    network: Network,
+    /// Where to connect, each with whether it must be open. Empty: only ARP or neighbor discovery can show whether the
+    /// address is there.
+    sockets: Vec<(SocketAddr, bool)>,
 }
 
-enum Connected {
-    Accepted,
-    Refused,
-    Failed,
-}
-
-impl VipTester {
-    pub fn new(kernel: Kernel, inputs: Inputs) -> VipTester {
-        VipTester { kernel, inputs, allowed_ports: AllowedPorts::default() }
-    }
-
-    /// Tries to reach the VIP in a task of its own, which sends the result to the engine. `sockets`: where the owner's
-    /// nginx listens. `members`: nodes to try if the VIP cannot be reached.
-    pub fn try_vip(
-        &self,
-        id: VipId,
-        sockets: &[SocketAddr],
-        mut members: Vec<(NodeId, IpAddr)>,
-        interfaces: &Interfaces,
-    ) {
-        let Some((vip, link)) = interfaces.vip_and_link(id) else { return };
-        let Some(mac) = link.mac else { return };
-        members.retain(|(_, addr)| {
-            interfaces.host_addresses.iter().any(|(at, net)| *at == link.index && net.contains(addr))
-        });
-        let address = |ipv6: bool| {
-            let ip = vip.all().map(config::Address::ip).find(|ip| ip.is_ipv6() == ipv6)?;
-            let accepts = |socket: &&SocketAddr| {
-                socket.ip() == ip || (socket.ip().is_unspecified() && socket.is_ipv6() == ipv6)
-            };
-            // If this host has no address in the VIP's subnet, it would reach the VIP through a gateway.
-            let is_near = interfaces.host_addresses.iter().any(|(_, net)| net.contains(&ip));
-            let ports = sockets.iter().filter(accepts).filter(|_| is_near).map(SocketAddr::port).collect();
-            Some(Address { ip, ports })
-        };
-        let vips = [address(false), address(true)].into_iter().flatten().collect();
-        let target =
-            Target { ifindex: link.index, mac, vips, members, allowed_ports: self.allowed_ports.clone() };
+impl Tester {
+    pub fn try_vip(&self, test: VipTest, interfaces: &Interfaces) {
+        let Some(vip) = interfaces.vip(test.vip) else { return };
+        let addresses = self.addresses(vip, &test, interfaces);
         let (kernel, inputs) = (self.kernel.clone(), self.inputs.clone());
         tokio::spawn(async move {
-            let attempt = target.attempt(&kernel).await;
-            inputs(Input::Tried { vip: id, attempt });
+            let attempts =
+                join_all(addresses.iter().map(|address| address.attempt(&test.members, &kernel))).await;
+            let badness = |attempt: &Attempt| match attempt {
+                Attempt::Answered => 0,
+                Attempt::Reached => 1,
+                Attempt::Closed { .. } => 2,
+                Attempt::Unknown => 3,
+                Attempt::Missed { .. } => 4,
+            };
+            let attempt = attempts.into_iter().max_by_key(badness).unwrap_or(Attempt::Unknown);
+            inputs(Input::Tried { vip: test.vip, attempt });
+        });
+    }
+
+    fn addresses(&self, vip: &Vip, test: &VipTest, interfaces: &Interfaces) -> Vec<Address> {
+        let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
+        for address in vip.all() {
+            let ip = address.ip();
+            // If this host has no address in the VIP's subnet, it would reach the VIP through a gateway.
+            let near = interfaces.host_addresses.iter().find(|(_, net)| net.contains(&ip)).map(|(at, _)| *at);
+            let index = interfaces.link_of(vip, address).map(|link| link.index).or(near);
+            let Some(index) = index.filter(|index| seen.insert((*index, ip.is_ipv6()))) else { continue };
+            let Some(network) = Network::new(index, interfaces, &self.responses) else { continue };
+            let to = test.instead.iter().copied().find(|own| own.is_ipv6() == ip.is_ipv6()).unwrap_or(ip);
+            let accepts = |socket: &&SocketAddr| {
+                socket.ip() == to || (socket.ip().is_unspecified() && socket.is_ipv6() == ip.is_ipv6())
+            };
+            let ports =
+                test.sockets.iter().filter(|socket| near.is_some() && accepts(socket)).map(SocketAddr::port);
+            let socket = |port| (SocketAddr::new(to, port), test.open.contains(&SocketAddr::new(ip, port)));
+            all.push(Address { ip, network, sockets: ports.map(socket).collect() });
+        }
+        all
+    }
+
+    /// Performs [`Action::TestPorts`](crate::engine::Action::TestPorts).
+    pub fn test_ports(&self, from: IpAddr, targets: Vec<PortTarget>, interfaces: &Interfaces) {
+        let own = interfaces.host_addresses.iter().find(|(_, net)| net.addr() == from);
+        let Some(network) = own.and_then(|(index, _)| Network::new(*index, interfaces, &self.responses))
+        else {
+            return;
+        };
+        let (kernel, inputs) = (self.kernel.clone(), self.inputs.clone());
+        tokio::spawn(async move {
+            let tests = join_all(targets.iter().map(|target| test_target(target, &network))).await.concat();
+            let is_connected = tests.iter().any(|test| test.access > Access::Dropped)
+                || network.has_neighbor(None, &kernel).await;
+            inputs(Input::PortsTested { from, tests: is_connected.then_some(tests) });
         });
     }
 }
 
-impl Target {
-    /// Tries all addresses of the VIP. If one cannot be reached, also tries members and neighbors, to find out whether
-    /// this host itself is cut off.
-    async fn attempt(&self, kernel: &Kernel) -> Attempt {
-        let tried = join_all(self.vips.iter().map(|vip| self.reaches(vip))).await;
-        let Some((vip, _)) = self.vips.iter().zip(tried).find(|(_, reached)| !reached) else {
-            return Attempt::Reached;
-        };
-        let port = vip.ports.first().copied().unwrap_or(ANY_PORT);
-        let members = self.members.iter().map(async |(node, addr)| {
-            let connected = self.connect(*addr, port).await;
-            matches!(connected, Connected::Accepted | Connected::Refused).then_some(*node)
-        });
-        let reaches: Vec<NodeId> = join_all(members).await.into_iter().flatten().collect();
-        let is_allowed = vip.ports.iter().any(|port| self.allowed_ports.has(vip.ip, *port));
-        if !vip.ports.is_empty() && !is_allowed && self.answers(vip.ip).await {
+/// The results for the node's address, and for each of its ports.
+async fn test_target(target: &PortTarget, network: &Network) -> Vec<PortTest> {
+    let test =
+        |port, access| PortTest { node: target.node, socket: SocketAddr::new(target.address, port), access };
+    let mut tests = join_all(target.ports.iter().map(async |&(port, listens)| {
+        match connect(SocketAddr::new(target.address, port)).await {
+            Access::Refused if !listens => test(port, Access::NotListening),
+            access => test(port, access),
+        }
+    }))
+    .await;
+    let is_there =
+        tests.iter().any(|test| test.access > Access::Dropped) || network.answers(target.address).await;
+    tests.push(test(0, if is_there { Access::Accepted } else { Access::Silent }));
+    tests
+}
+
+impl Address {
+    /// If the address cannot be reached, this also tries members and neighbors, to find out whether this host itself is
+    /// cut off.
+    async fn attempt(&self, members: &[(NodeId, IpAddr)], kernel: &Kernel) -> Attempt {
+        let results = join_all(self.sockets.iter().map(|(socket, _)| connect(*socket))).await;
+        let is_missed =
+            self.sockets.iter().zip(&results).any(|((_, is_open), got)| *is_open && *got != Access::Accepted);
+        if !is_missed && results.contains(&Access::Accepted) {
             return Attempt::Reached;
         }
-        if reaches.is_empty() && !self.reaches_neighbor(kernel).await {
+        if self.sockets.is_empty() && self.network.answers(self.ip).await {
+            return Attempt::Answered;
+        }
+        let port = self.sockets.first().map_or(ANY_PORT, |(socket, _)| socket.port());
+        let members =
+            members.iter().filter(|(_, addr)| self.network.is_near(*addr)).map(async |(node, addr)| {
+                (connect(SocketAddr::new(*addr, port)).await > Access::Dropped).then_some(*node)
+            });
+        let is_there = async { !self.sockets.is_empty() && self.network.answers(self.ip).await };
+        let (reaches, is_there) = join(join_all(members), is_there).await;
+        let reaches: Vec<NodeId> = reaches.into_iter().flatten().collect();
+        if is_there && !is_missed {
+            return Attempt::Closed { reaches };
+        }
+        if !is_there && reaches.is_empty() && !self.network.has_neighbor(Some(self.ip), kernel).await {
             return Attempt::Unknown;
         }
         Attempt::Missed { reaches }
-    }
-
-    /// Whether at least one of the VIP's ports accepts a connection.
-    async fn reaches(&self, vip: &Address) -> bool {
-        if vip.ports.is_empty() {
-            return self.answers(vip.ip).await;
-        }
-        let connected = join_all(vip.ports.iter().map(|port| self.connect(vip.ip, *port))).await;
-        connected.iter().any(|connected| matches!(connected, Connected::Accepted))
-    }
-
-    async fn connect(&self, addr: IpAddr, port: u16) -> Connected {
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect((addr, port))).await {
-            Ok(Ok(_)) => {
-                self.allowed_ports.add(addr, port);
-                Connected::Accepted
-            }
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Connected::Refused,
-            _ => Connected::Failed,
-        }
-    }
-
-    /// Whether a host answers ARP requests or neighbor solicitations for this address.
-    async fn answers(&self, addr: IpAddr) -> bool {
-        neighbor::answers(self.ifindex, self.mac, addr, CONNECT_TIMEOUT).await.unwrap_or(false)
-    }
-
-    fn is_vip(&self, addr: IpAddr) -> bool {
-        self.vips.iter().any(|vip| vip.ip == addr)
-    }
-
-    /// Whether a neighbor answers that is not the VIP's owner.
-    async fn reaches_neighbor(&self, kernel: &Kernel) -> bool {
-        let neighbors = kernel.neighbors(self.ifindex).await.unwrap_or_default();
-        let owner = neighbors.iter().find(|peer| self.is_vip(peer.addr)).and_then(|peer| peer.mac);
-        let others = neighbors.iter().filter(|peer| peer.mac.is_none() || peer.mac != owner);
-        let others = others.filter(|peer| !self.is_vip(peer.addr)).take(MAX_NEIGHBORS);
-        join_all(others.map(|peer| self.answers(peer.addr))).await.into_iter().any(|answers| answers)
     }
 }

@@ -5,7 +5,7 @@
 //! kernel knows, and those that asked for the VIP while another node owned it.
 
 use super::interfaces::Interfaces;
-use crate::config::{Address, Vip};
+use crate::config::{Address, Announce, Vip};
 use crate::engine::Input;
 use crate::engine::acks::{Acks, Peer, Question};
 use crate::engine::addresses::Verify;
@@ -15,6 +15,7 @@ use crate::io::sys::neighbor::{Claim, ClaimKind, Ears};
 use crate::io::sys::netlink::Kernel;
 use crate::io::{Inputs, locked};
 use haclusterd_proto::{MacAddr, VipId};
+use ipnet::IpNet;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -22,6 +23,8 @@ use std::time::Duration;
 
 /// Minimum time between two lists of an interface's neighbors. Many VIPs that are taken over at once use the same list.
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which gateways are asked again after they have not answered in time.
+const GATEWAY_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of neighbors that are remembered because they asked for an address, the latest ones. The limit is
 /// needed because one host can pretend to be many.
 const MAX_ASKERS: usize = 32;
@@ -42,6 +45,8 @@ pub(crate) struct Verifier {
     due: Vec<(VipId, Verify)>,
     /// When each interface's neighbors were last listed.
     listed_at: BTreeMap<u32, Instant>,
+    /// When the silent gateways were last asked again.
+    repeated_at: Instant,
     responses: Arc<Mutex<Responses>>,
 }
 
@@ -115,6 +120,7 @@ impl Verifier {
             real_servers: BTreeMap::new(),
             due: Vec::new(),
             listed_at: BTreeMap::new(),
+            repeated_at: Instant::default(),
             responses,
         }
     }
@@ -137,6 +143,32 @@ impl Verifier {
         locked(&self.responses).askers.retain(|wanted, _| all().any(|addr| addr == *wanted));
     }
 
+    /// A warning for each gateway that may still send the packets of VIPs to another host. A gateway in another subnet
+    /// has nothing to learn, and a cloud needs no ARP.
+    pub fn warnings(&self, interfaces: &Interfaces) -> Vec<String> {
+        let mut all: BTreeMap<IpAddr, &Vip> = BTreeMap::new();
+        for (vip, from, gateway) in self.acks.silent_gateways() {
+            let is_near = |address: &Address| {
+                let is_link_local = matches!(gateway, IpAddr::V6(addr) if addr.is_unicast_link_local());
+                address.ip() == from
+                    && (address.net.contains(&gateway) || (is_link_local && is_subnet(address)))
+            };
+            if let Some(vip) =
+                interfaces.vip(vip).filter(|vip| vip.announce == Announce::Arp && vip.all().any(is_near))
+            {
+                all.entry(gateway).or_insert(vip);
+            }
+        }
+        let warning = |(gateway, vip): (IpAddr, &Vip)| {
+            format!(
+                "the gateway {gateway} does not confirm that {} is on this host, so clients behind it may get no \
+                 answer; delete the VIP from its ARP or neighbor cache, and check its ARP inspection",
+                vip.name
+            )
+        };
+        all.into_iter().map(warning).collect()
+    }
+
     /// Number of answers that were dropped because there were too many.
     pub fn dropped(&self) -> u64 {
         locked(&self.responses).dropped
@@ -144,6 +176,12 @@ impl Verifier {
 
     /// Begins a round. Returns the questions that must be sent now, sorted by interface.
     pub fn next_questions(&mut self, interfaces: &Interfaces) -> Vec<Question> {
+        let now = clock::now();
+        if now.since(self.repeated_at) >= GATEWAY_INTERVAL {
+            self.repeated_at = now;
+            // First, so that a request of the engine for the same VIP counts.
+            self.due.splice(0..0, self.acks.silent_gateways().map(|(vip, ..)| (vip, Verify::Again)));
+        }
         if self.due.is_empty() {
             return Vec::new();
         }
@@ -215,6 +253,15 @@ impl Verifier {
 }
 
 impl Responses {
+    /// The neighbors that have asked for a VIP's address in this subnet.
+    pub fn askers_in(&self, subnet: &IpNet) -> impl Iterator<Item = Peer> {
+        self.askers
+            .iter()
+            .filter(|(wanted, _)| subnet.contains(*wanted))
+            .flat_map(|(_, askers)| askers)
+            .copied()
+    }
+
     /// The neighbors to ask about this address: first gateways, then those that asked for it, then others that the
     /// kernel knows.
     fn peers_of(&self, ifindex: u32, address: &Address, gateway: Option<IpAddr>) -> Vec<Peer> {

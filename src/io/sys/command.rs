@@ -241,10 +241,11 @@ fn read_output(pipe: Option<&mut PipeReader>, output: &mut Vec<u8>) -> bool {
     }
 }
 
-/// Returns the first line that is not empty.
+/// Returns the first line that is not empty, without colors and control characters.
 fn first_line(output: &[u8]) -> String {
-    let text = String::from_utf8_lossy(output);
-    text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default().to_owned()
+    let text = anstream::adapter::strip_str(&String::from_utf8_lossy(output)).to_string();
+    let line = text.lines().map(str::trim).find(|line| !line.is_empty());
+    line.unwrap_or_default().replace(char::is_control, " ")
 }
 
 impl RunningProgram {

@@ -193,10 +193,12 @@ impl Neighbor {
 }
 
 /// Whether a host answers for this address within `max_wait`, when it is asked by ARP or neighbor solicitation. Uses
-/// sockets of its own.
+/// sockets of its own. `from`: the address that asks. Without one, this is a probe, and a host that is just testing whether
+/// it may use the address gives it up.
 pub async fn answers(
     ifindex: u32,
     mac: MacAddr,
+    from: Option<IpAddr>,
     addr: IpAddr,
     max_wait: Duration,
 ) -> Result<bool, NeighborError> {
@@ -204,7 +206,10 @@ pub async fn answers(
     let answer_notify = answered.clone();
     let neighbor =
         Neighbor::open(ifindex, mac, [addr].into(), Arc::new(move |_: Claim| answer_notify.notify_one()))?;
-    neighbor.probe(addr)?;
+    match from {
+        Some(from) => _ = neighbor.ask(&[Question { ifindex, from, to: addr, mac: None }]),
+        None => neighbor.probe(addr)?,
+    }
     let has_answered = timeout(max_wait, answered.notified()).await.is_ok();
     // Closing a packet socket takes the kernel about 10 ms, and the core thread must not wait for that. So another thread closes the last
     // descriptors, after the tasks that read them have ended.

@@ -102,8 +102,8 @@ impl Oracle {
         self.fault.involves(OWNER) || is_split
     }
 
-    /// Exemption: an allowlist refuses the other nodes anyway, so a closed port looks like all others to them. To its
-    /// own host, it looks like a time without clients.
+    /// Exemption: an allowlist refuses the other nodes anyway, so a closed port looks like all others to them. Only an
+    /// owner notices that it loses its own clients.
     fn hides_closed_port(&self) -> bool {
         matches!(self.site.firewall, Firewall::Allowlist | Firewall::LateAllowlist)
             && self.fault.closes_port()
@@ -111,7 +111,7 @@ impl Oracle {
 
     /// Returns true if the client's requests go to a closed port that no node can observe.
     fn hides_outage(&self) -> bool {
-        self.hides_closed_port() && (self.site.balance || self.fault.host == OWNER)
+        self.hides_closed_port() && self.site.balance
     }
 
     /// Returns true if they would go there after the loss of the owner.

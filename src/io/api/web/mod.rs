@@ -6,6 +6,7 @@ pub mod metrics;
 mod page;
 
 use super::events::Events;
+use super::history::History;
 use crate::config::Web;
 use crate::io::sys::connection_limit::{ConnectionLimit, Limits, Slot, source_of};
 use bytes::Bytes;
@@ -47,6 +48,7 @@ type Body = UnsyncBoxBody<Bytes, Infallible>;
 pub struct View {
     pub ask: Ask,
     pub events: Arc<Events>,
+    pub owners: Arc<History>,
 }
 
 impl fmt::Debug for View {

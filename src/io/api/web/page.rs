@@ -1,11 +1,13 @@
 //! The status page, and its live updates, which are server-sent events.
 
 use super::{Body, View, answer, plain, respond};
+use crate::io::sys::clock;
 use crate::io::sys::connection_limit::Slot;
 use crate::old_names;
 use bytes::Bytes;
 use futures::stream;
 use haclusterd_proto::control::{LoggedEvent, Snapshot};
+use haclusterd_proto::history::OwnerChange;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use hyper::{Response, StatusCode};
@@ -31,6 +33,11 @@ struct Update<'a> {
     /// `None`: the core thread does not answer.
     snapshot: Option<&'a Snapshot>,
     events: &'a [LoggedEvent],
+    /// The history of owners. `None`: it has not changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owners: Option<Vec<OwnerChange>>,
+    /// The time of this host, by which the history counts.
+    unix_ms: u64,
 }
 
 pub(super) fn page() -> Response<Body> {
@@ -46,7 +53,10 @@ pub(super) fn live(view: &View, slot: Option<Slot<IpAddr>>) -> Response<Body> {
         );
     };
     slot.set_busy(true);
-    let frames = stream::unfold(Viewer { view: view.clone(), last_event: None, _slot: slot }, Viewer::next);
+    let frames = stream::unfold(
+        Viewer { view: view.clone(), last_event: None, owners_version: None, _slot: slot },
+        Viewer::next,
+    );
     respond(StatusCode::OK, EVENT_STREAM, StreamBody::new(frames).boxed_unsync())
 }
 
@@ -54,6 +64,8 @@ struct Viewer {
     view: View,
     /// Number of the last event that was sent. `None` before the first update.
     last_event: Option<u64>,
+    /// Version of the history that was last sent.
+    owners_version: Option<u64>,
     _slot: Slot<IpAddr>,
 }
 
@@ -70,7 +82,11 @@ impl Viewer {
         let mut events = self.view.events.after(self.last_event.unwrap_or(0));
         events.drain(..events.len().saturating_sub(MAX_EVENTS));
         self.last_event = Some(events.last().map_or(self.last_event.unwrap_or(0), |event| event.id));
-        let update = Update { snapshot: snapshot.as_ref(), events: &events };
+        let version = self.view.owners.version();
+        let is_new = self.owners_version.replace(version) != Some(version);
+        let owners = is_new.then(|| self.view.owners.last(usize::MAX));
+        let update =
+            Update { snapshot: snapshot.as_ref(), events: &events, owners, unix_ms: clock::wall_ms() };
         let text = serde_json::to_string(&old_names::json(&update)).unwrap_or_default();
         Some((Ok(Frame::data(format!("data: {text}\n\n").into())), self))
     }

@@ -4,11 +4,12 @@
 use super::applied::Applied;
 use super::migration::{self, Record};
 use super::{
-    APPLIED, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, PEERS, Peers, StateError, TERM,
-    TOKENS, format,
+    ALERTS, APPLIED, Alerts, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, OWNERS, PEERS,
+    Peers, StateError, TERM, TOKENS, format,
 };
 use crate::io::api::events;
 use crate::io::cluster::identity::store::StateDir;
+use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::token::TokenRecord;
 use std::path::Path;
@@ -42,6 +43,8 @@ fn inspect(dir: &Path, name: &'static str) -> Option<Unreadable> {
         HOOKS => (format::load::<Vec<HookRecord>>(path).map(drop), "all hooks run once more"),
         TOKENS => (format::load::<Vec<TokenRecord>>(path).map(drop), "its join tokens are not valid"),
         MOVES => (format::load::<Vec<super::moves::Stored>>(path).map(drop), "moves to this node have ended"),
+        OWNERS => (format::load::<Vec<OwnerChange>>(path).map(drop), "the other nodes send their history"),
+        ALERTS => (format::load::<Alerts>(path).map(drop), "an alert may be sent once more"),
         GENERATION => (super::read_number(path).map(drop), "the clock numbers this start"),
         TERM => (super::read_term(dir).map(drop), "the clock and the other nodes set the next epoch"),
         LEASE => (super::read_lease(dir).map(drop), "this voter waits for the longest lease, over a minute"),
@@ -62,7 +65,7 @@ pub fn unreadable(dir: &Path) -> Result<Vec<Unreadable>, StateError> {
     let settings = migration::settings_file(dir);
     let names =
         [settings, APPLIED, HISTORY, PEERS, HOOKS, TOKENS, GENERATION, TERM, LEASE, MOVES, migration::RECORD];
-    let names = names.into_iter().chain([events::CURRENT_FILE, events::OLDER_FILE]);
+    let names = names.into_iter().chain([OWNERS, ALERTS, events::CURRENT_FILE, events::OLDER_FILE]);
     let refuse_later = |file: Unreadable| match file.error {
         StateError::LaterRelease { .. } => Err(file.error),
         _ => Ok(file),

@@ -1,0 +1,259 @@
+//! Decides when one receiver gets an alert about the cluster, and from which node.
+//!
+//! All nodes share what the receiver was last [`Told`]. Each compares that with the present [`Situation`]. The first node
+//! sends the difference, and each further one waits longer. So another node sends it if the first one has failed or cannot
+//! deliver. Nodes that cannot reach each other may both send it, with the same ID.
+
+use crate::time::Instant;
+use haclusterd_proto::ClusterId;
+use haclusterd_proto::summary::State;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::Hasher;
+use std::time::Duration;
+
+/// An alert waits until nothing has changed for this long, so that a failure and its move are one message, and a restart
+/// of a daemon is none.
+const QUIET_TIME: Duration = Duration::from_secs(3);
+/// But it waits no longer than this.
+const MAX_DELAY: Duration = Duration::from_secs(10);
+/// The same two times while the cluster flaps.
+const FLAPPING_QUIET_TIME: Duration = Duration::from_secs(60);
+const FLAPPING_TIME: Duration = Duration::from_secs(600);
+/// The cluster flaps if an alert is about the same as so many earlier ones within [`FLAPPING_TIME`].
+const FLAPPING_REPEATS: usize = 2;
+/// Each further node waits this much longer.
+const RANK_DELAY: Duration = Duration::from_secs(10);
+/// The delay after a failed delivery doubles from a second to this.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Maximum number of subjects, of remembered alerts, and of moves that wait.
+const MAX_SUBJECTS: usize = 16;
+const MAX_RECENT: usize = 64;
+const MAX_MOVES: usize = 4096;
+
+/// The state of the cluster, without the details that change while a problem lasts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Situation {
+    state: State,
+    /// A digest of the name of each node or VIP with a problem, and how bad that is.
+    subjects: BTreeMap<u32, u8>,
+}
+
+impl Default for Situation {
+    fn default() -> Situation {
+        Situation { state: State::Ok, subjects: BTreeMap::new() }
+    }
+}
+
+impl Situation {
+    /// `subjects`: the names of what has a problem, the worst first, each with how bad that is.
+    pub fn new<'a>(state: State, subjects: impl IntoIterator<Item = (&'a str, u8)>) -> Situation {
+        let mut all: BTreeMap<u32, u8> = BTreeMap::new();
+        for (name, weight) in subjects {
+            let key = digest(name.as_bytes()) as u32;
+            if all.len() < MAX_SUBJECTS || all.contains_key(&key) {
+                all.entry(key).and_modify(|worst| *worst = weight.max(*worst)).or_insert(weight);
+            }
+        }
+        Situation { state, subjects: all }
+    }
+
+    /// The state in one word.
+    #[must_use]
+    pub fn state(&self) -> State {
+        self.state
+    }
+
+    /// Whether a receiver that knows `told` must learn of this. A problem that has become less bad is no news.
+    fn is_news_after(&self, told: &Situation) -> bool {
+        self.state != told.state
+            || self.subjects.len() != told.subjects.len()
+            || self.subjects.iter().any(|(key, weight)| told.subjects.get(key) < Some(weight))
+    }
+}
+
+/// The last alert that a receiver has got from any node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Told {
+    /// Rises with each alert.
+    number: u64,
+    /// The same on each node that makes this alert.
+    pub id: u64,
+    /// What the alert has said.
+    pub situation: Situation,
+    /// The next alert sums up the changes until the cluster is calm.
+    pub is_flapping: bool,
+}
+
+impl Told {
+    /// Returns true if it keeps all limits. An honest node sends no other.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        self.situation.subjects.len() <= MAX_SUBJECTS && self.number < u64::MAX / 2
+    }
+}
+
+/// An alert that must be sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Draft {
+    /// What the receiver knows afterwards.
+    pub told: Told,
+    /// Each VIP that has moved since the last alert, with the term of its new owner.
+    pub moves: BTreeSet<(String, u64)>,
+    /// Number of changes that it sums up after flapping. `None`: the cluster has not flapped.
+    pub changes: Option<usize>,
+}
+
+/// The alerts for one receiver.
+#[derive(Debug)]
+pub struct Alerter {
+    cluster: ClusterId,
+    told: Told,
+    /// The last alerts, and when this node learned of each. `None`: it has only ended a problem.
+    recent: VecDeque<(Instant, Option<Situation>)>,
+    situation: Situation,
+    moves: BTreeSet<(String, u64)>,
+    /// When the situation has last changed or a VIP has moved, and how often since the last alert.
+    changed_at: Instant,
+    changes: usize,
+    /// Since when the receiver lacks something. `None`: it does not.
+    news_since: Option<Instant>,
+    /// When to try again after a failed delivery, and the delay until then.
+    retry: Option<(Instant, Duration)>,
+}
+
+impl Alerter {
+    /// `told`: as stored by the previous incarnation.
+    #[must_use]
+    pub fn new(cluster: ClusterId, told: Told, now: Instant) -> Alerter {
+        Alerter {
+            cluster,
+            situation: told.situation.clone(),
+            told,
+            recent: VecDeque::new(),
+            moves: BTreeSet::new(),
+            changed_at: now,
+            changes: 0,
+            news_since: None,
+            retry: None,
+        }
+    }
+
+    /// The last alert, as far as this node knows.
+    #[must_use]
+    pub fn told(&self) -> &Told {
+        &self.told
+    }
+
+    /// Whether the receiver lacks something.
+    #[must_use]
+    pub fn has_news(&self) -> bool {
+        self.news_since.is_some()
+    }
+
+    /// Notes the present situation, and the VIPs that have moved since the last call.
+    pub fn observe(&mut self, situation: Situation, moves: &[(String, u64)], now: Instant) {
+        if situation != self.situation || !moves.is_empty() {
+            self.changed_at = now;
+            self.changes += 1;
+        }
+        self.situation = situation;
+        self.moves.extend(moves.iter().take(MAX_MOVES.saturating_sub(self.moves.len())).cloned());
+        let has_news = self.told.is_flapping
+            || !self.moves.is_empty()
+            || self.situation.is_news_after(&self.told.situation);
+        self.news_since = has_news.then(|| self.news_since.unwrap_or(now));
+        if !has_news {
+            self.changes = 0;
+            self.retry = None;
+        }
+    }
+
+    /// The alert that this node must send now. `rank`: how many nodes come before it.
+    #[must_use]
+    pub fn due(&self, rank: u32, now: Instant) -> Option<Draft> {
+        let since = self.news_since?;
+        let repeats = self.repeats(now);
+        let is_new_problem = repeats == 0
+            && self.situation.state != State::Ok
+            && self.situation.is_news_after(&self.told.situation);
+        let (quiet, longest) = if self.told.is_flapping && !is_new_problem {
+            (FLAPPING_QUIET_TIME, FLAPPING_TIME)
+        } else {
+            (QUIET_TIME, MAX_DELAY)
+        };
+        // While the cluster flaps, there is always news. A new problem counts from its own beginning.
+        let since = if self.told.is_flapping && is_new_problem { self.changed_at } else { since };
+        let at = (self.changed_at + quiet).min(since + longest) + RANK_DELAY * rank;
+        if now < at || self.retry.is_some_and(|(retry_at, _)| now < retry_at) {
+            return None;
+        }
+        let is_flapping = if self.told.is_flapping {
+            now.since(self.changed_at) < FLAPPING_QUIET_TIME
+        } else {
+            repeats >= FLAPPING_REPEATS
+        };
+        let number = self.told.number + 1;
+        let content = format!("{} {number} {:?} {:?}", self.cluster, self.situation, self.moves);
+        Some(Draft {
+            told: Told {
+                number,
+                id: digest(content.as_bytes()),
+                situation: self.situation.clone(),
+                is_flapping,
+            },
+            moves: self.moves.clone(),
+            changes: self.told.is_flapping.then_some(self.changes),
+        })
+    }
+
+    /// Number of recent alerts that were about the same as the next one.
+    fn repeats(&self, now: Instant) -> usize {
+        let Some(topic) = self.topic(&self.situation) else { return 0 };
+        let is_same = |(at, earlier): &&(Instant, Option<Situation>)| {
+            now.since(*at) < FLAPPING_TIME && earlier.as_ref() == Some(&topic)
+        };
+        self.recent.iter().filter(is_same).count()
+    }
+
+    /// What the next alert is about. `None`: it only says that all is well again.
+    fn topic(&self, situation: &Situation) -> Option<Situation> {
+        (situation.state != State::Ok || self.told.situation.state == State::Ok).then(|| situation.clone())
+    }
+
+    /// The receiver has accepted this alert.
+    pub fn delivered(&mut self, draft: Draft, now: Instant) {
+        let later = &self.moves - &draft.moves;
+        self.adopt(draft.told, now);
+        self.moves = later;
+    }
+
+    /// The receiver has not accepted an alert.
+    pub fn failed(&mut self, now: Instant) {
+        let delay = self.retry.map_or(Duration::from_secs(1), |(_, delay)| (delay * 2).min(MAX_RETRY_DELAY));
+        self.retry = Some((now + delay, delay));
+    }
+
+    /// Notes the last alert that another node knows. That node had seen the same moves as this one.
+    pub fn adopt(&mut self, told: Told, now: Instant) {
+        if (told.number, told.id) <= (self.told.number, self.told.id) {
+            return;
+        }
+        self.recent.truncate(MAX_RECENT - 1);
+        self.recent.push_front((now, self.topic(&told.situation)));
+        self.told = told;
+        self.moves.clear();
+        self.changes = 0;
+        self.news_since = None;
+        self.retry = None;
+    }
+}
+
+fn digest(bytes: &[u8]) -> u64 {
+    let mut hasher = siphasher::sip::SipHasher13::new();
+    hasher.write(bytes);
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,52 @@
+//! The parts of inputs and actions that show whether clients reach a VIP.
+
+use haclusterd_proto::NodeId;
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+
+/// The result of one attempt to connect to a VIP.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Attempt {
+    /// The VIP accepted a connection.
+    Reached,
+    /// It has no known port, and answered an ARP request or a neighbor solicitation.
+    Answered,
+    /// It answered only that, and no node has its ports open. A firewall may admit clients, but not this node.
+    Closed {
+        /// The members that answered a connection.
+        reaches: Vec<NodeId>,
+    },
+    /// The VIP did not answer, but another host on the same network did. `reaches`: the members among them.
+    Missed {
+        /// The members that answered.
+        reaches: Vec<NodeId>,
+    },
+    /// Neither the VIP nor any other host on its network answered, so this node may be cut off.
+    Unknown,
+}
+
+/// A node whose ports must be tested.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct PortTarget {
+    /// The node.
+    pub node: NodeId,
+    /// Its own address in the subnet.
+    pub address: IpAddr,
+    /// The ports, each with whether the node's service listens on that address too.
+    pub ports: Vec<(u16, bool)>,
+}
+
+/// What has happened to new connections to a VIP on its owner. If several apply, the greatest one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Traffic {
+    /// A node got no answer.
+    NodeIgnored,
+    /// A client got no answer. It may be one that the firewall is meant to keep out.
+    ClientIgnored,
+    /// A client got no answer, although it has had one before.
+    ClientLost,
+    /// A node got an answer.
+    NodeServed,
+    /// A client got an answer.
+    ClientServed,
+}

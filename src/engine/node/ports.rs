@@ -1,0 +1,246 @@
+//! Which ports of which nodes are open in the subnets of the VIPs: this node's own tests, and the results of all nodes.
+//!
+//! Only the owner has a VIP. So nodes test each other's *own* addresses, to learn whether a node could serve clients
+//! before it has to.
+
+use crate::interface::reach::PortTarget;
+use crate::time::Instant;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::reach::{Access, PortTest, Reach};
+use ipnet::IpNet;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval at which a node connects to another node, or to its VIP.
+pub const TRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The same after a failure.
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// Failures in a row before they count.
+pub const FAILURES_UNTIL_MISSED: u32 = 3;
+
+const HURRY_DELAY: Duration = Duration::from_millis(50);
+
+/// This node's tests, and what it knows from all others.
+#[derive(Clone, Default)]
+pub(crate) struct Ports {
+    /// This host's own address in each subnet of the VIPs.
+    pub subnets: Vec<IpNet>,
+    /// When the next tests are due.
+    pub next: Instant,
+    /// By node and socket. Those of this node say whether it reaches any host.
+    tests: BTreeMap<NodeId, BTreeMap<SocketAddr, Test>>,
+    pub table: PortTable,
+    /// The last message that this node has sent, and when.
+    pub sent: (Reach, Instant),
+}
+
+#[derive(Clone, Default)]
+struct Test {
+    /// `None`: there were too few results.
+    access: Option<Access>,
+    /// Number of worse results in a row.
+    failures: u32,
+}
+
+impl Test {
+    fn note(&mut self, access: Access) {
+        self.failures += 1;
+        let is_worse = access.is_worse_than(self.access.unwrap_or(Access::Accepted));
+        if !is_worse || self.failures >= FAILURES_UNTIL_MISSED {
+            *self = Test { access: Some(access), failures: 0 };
+        }
+    }
+}
+
+impl Ports {
+    /// Makes the next tests due soon. The delay lets several causes share them.
+    pub fn hurry(&mut self, now: Instant) {
+        self.next = self.next.min(now + HURRY_DELAY);
+    }
+
+    /// Forgets the results about a node that has started again or has other addresses.
+    pub fn forget(&mut self, node: NodeId) {
+        self.tests.remove(&node);
+    }
+
+    /// Forgets all results except those about these targets of each subnet.
+    pub fn keep(&mut self, me: NodeId, targets: &[(IpAddr, Vec<PortTarget>)]) {
+        let is_wanted = |node: NodeId, socket: &SocketAddr| {
+            targets.iter().any(|(own, targets)| {
+                let has_port = |target: &PortTarget| {
+                    socket.port() == 0 || target.ports.iter().any(|(port, _)| *port == socket.port())
+                };
+                let is_target =
+                    |it: &PortTarget| (it.node, it.address) == (node, socket.ip()) && has_port(it);
+                (node, socket.ip()) == (me, *own) || targets.iter().any(is_target)
+            })
+        };
+        self.tests.retain(|node, tests| {
+            tests.retain(|socket, _| is_wanted(*node, socket));
+            !tests.is_empty()
+        });
+    }
+
+    /// Handles [`Input::PortsTested`](crate::Input::PortsTested).
+    pub fn note(&mut self, me: NodeId, from: IpAddr, tests: Option<Vec<PortTest>>, now: Instant) {
+        let access = if tests.is_some() { Access::Accepted } else { Access::Silent };
+        let own = PortTest { node: me, socket: SocketAddr::new(from, 0), access };
+        for PortTest { node, socket, access } in tests.into_iter().flatten().chain([own]) {
+            let test = self.tests.entry(node).or_default().entry(socket).or_default();
+            test.note(access);
+            if test.failures > 0 {
+                self.next = self.next.min(now + RETRY_INTERVAL);
+            }
+        }
+    }
+
+    /// The results that count. In a subnet where this node reaches no host, it knows nothing about the others.
+    pub fn results(&self, me: NodeId) -> Vec<PortTest> {
+        let is_cut_off = |ip: IpAddr| {
+            let own = self.subnets.iter().find(|net| net.contains(&ip));
+            let test = own.and_then(|net| self.tests.get(&me)?.get(&SocketAddr::new(net.addr(), 0)));
+            test.is_some_and(|test| test.access == Some(Access::Silent))
+        };
+        let mut results = Vec::new();
+        for (node, tests) in &self.tests {
+            let known = tests.iter().filter(|(socket, _)| *node == me || !is_cut_off(socket.ip()));
+            results.extend(known.filter_map(|(socket, test)| {
+                Some(PortTest { node: *node, socket: *socket, access: test.access? })
+            }));
+        }
+        results.truncate(Reach::MAX_TESTS);
+        results
+    }
+}
+
+/// The best result that any node has for each port. So one node with a problem of its own blames no other.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct PortTable {
+    of_nodes: BTreeMap<NodeId, Vec<Port>>,
+    /// The best result of all nodes, by subnet and port.
+    best: BTreeMap<(IpNet, u16), Access>,
+    /// The addresses of other nodes from which this one gets no answer, whatever others get.
+    pub silent_here: Vec<IpAddr>,
+    /// All known addresses of nodes.
+    pub addresses: Arc<[IpAddr]>,
+}
+
+/// A port of a node's own address. Port 0 stands for the address alone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Port {
+    /// The address, with the prefix length of its subnet.
+    pub net: IpNet,
+    pub port: u16,
+    pub access: Access,
+}
+
+impl Port {
+    fn key(&self) -> (IpNet, u16) {
+        (self.net.trunc(), self.port)
+    }
+}
+
+/// The addresses in a message, without those that are invalid.
+pub(crate) fn subnets(addresses: &[(IpAddr, u8)]) -> impl Iterator<Item = IpNet> {
+    addresses.iter().filter_map(|(addr, length)| IpNet::new(*addr, *length).ok())
+}
+
+impl PortTable {
+    /// `reports`: those of all alive nodes. `may_own`: whether a node's ports matter. `addresses`: where the nodes listen.
+    pub fn new(
+        me: NodeId,
+        reports: &BTreeMap<NodeId, &Reach>,
+        may_own: impl Fn(NodeId) -> bool,
+        mut addresses: Vec<IpAddr>,
+    ) -> PortTable {
+        // What a node says about itself only counts if no other one has tested it.
+        let mut found: BTreeMap<(NodeId, IpNet, u16), (bool, Access)> = BTreeMap::new();
+        for (observer, report) in reports {
+            addresses.extend(report.addresses.iter().map(|(addr, _)| *addr));
+            for test in report.tests.iter().filter(|test| may_own(test.node)) {
+                let Some(tested) = reports.get(&test.node) else { continue };
+                let Some(net) = subnets(&tested.addresses).find(|net| net.addr() == test.socket.ip()) else {
+                    continue;
+                };
+                let result = (*observer != test.node, test.access);
+                let best = found.entry((test.node, net, test.socket.port())).or_insert(result);
+                *best = result.max(*best);
+            }
+        }
+        addresses.sort_unstable();
+        addresses.dedup();
+        let own = reports.get(&me).into_iter().flat_map(|report| &report.tests);
+        let silent = own.filter(|test| test.node != me && test.access == Access::Silent);
+        let silent_here = silent.map(|test| test.socket.ip()).collect();
+        let mut table = PortTable { addresses: addresses.into(), silent_here, ..PortTable::default() };
+        for ((node, net, port), (_, access)) in found {
+            let port = Port { net, port, access };
+            let best = table.best.entry(port.key()).or_insert(access);
+            *best = access.max(*best);
+            table.of_nodes.entry(node).or_default().push(port);
+        }
+        table
+    }
+
+    pub fn of(&self, node: NodeId) -> &[Port] {
+        self.of_nodes.get(&node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The result for the same subnet and port on this node. `None`: there is none.
+    pub fn same_on(&self, node: NodeId, port: &Port) -> Option<Access> {
+        self.of(node).iter().find(|other| other.key() == port.key()).map(|other| other.access)
+    }
+
+    /// The best result for the same subnet and port on any node.
+    pub fn best_like(&self, port: &Port) -> Access {
+        self.best.get(&port.key()).copied().unwrap_or(port.access)
+    }
+
+    /// The ports that a node accepts, each with its subnet.
+    pub fn accepted(&self) -> impl Iterator<Item = (IpNet, u16)> {
+        self.best.iter().filter(|(_, access)| **access == Access::Accepted).map(|(key, _)| *key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn test(node: u8, port: u16, access: Access) -> PortTest {
+        PortTest { node: NodeId([node; 16]), socket: ([10, 0, 0, node], port).into(), access }
+    }
+
+    #[test]
+    fn closed_port_counts_after_three_results_and_an_open_one_at_once() {
+        let (me, mut ports) = (NodeId([1; 16]), Ports::default());
+        let mut note = |access| {
+            ports.note(me, [10, 0, 0, 1].into(), Some(vec![test(2, 80, access)]), Instant::default());
+            ports.results(me).iter().find(|result| result.node != me).map(|result| result.access)
+        };
+        let (open, closed) = (Access::Accepted, Access::Dropped);
+        assert_eq!([closed, closed, closed].map(&mut note), [None, None, Some(closed)]);
+        assert_eq!([open, closed, closed, open, closed].map(&mut note), [Some(open); 5]);
+    }
+
+    #[test]
+    fn best_observer_counts_and_a_node_does_not_vouch_for_itself() {
+        let report = |node: u8, tests| Reach {
+            addresses: vec![([10, 0, 0, node].into(), 24)],
+            tests,
+            ..Reach::default()
+        };
+        let reports = [
+            report(1, vec![test(2, 80, Access::Dropped), test(3, 0, Access::Silent)]),
+            report(2, Vec::new()),
+            report(3, vec![test(2, 80, Access::Accepted), test(3, 0, Access::Accepted)]),
+        ];
+        let reports = (1..).map(|node| NodeId([node; 16])).zip(&reports).collect();
+        let table = PortTable::new(NodeId([1; 16]), &reports, |_| true, Vec::new());
+        assert_eq!(
+            [2, 3].map(|node| table.of(NodeId([node; 16]))[0].access),
+            [Access::Accepted, Access::Silent]
+        );
+    }
+}

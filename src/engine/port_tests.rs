@@ -1,0 +1,149 @@
+//! Tests the ports of other nodes, and exchanges the results with all members.
+
+use crate::interface::reach::PortTarget;
+use crate::node::ports::{self, PortTable, TRY_INTERVAL};
+use crate::time::Instant;
+use crate::vip::Vip;
+use crate::{Action, Engine};
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cluster::Message;
+use haclusterd_proto::reach::{PortTest, Reach};
+use ipnet::IpNet;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// Number of nodes that each node tests in a subnet.
+const TARGETS: usize = 3;
+
+impl Engine {
+    /// Handles [`Input::Subnets`](crate::Input::Subnets).
+    pub(crate) fn set_subnets(&mut self, addresses: &[(IpAddr, u8)], now: Instant) {
+        self.node.ports.subnets = ports::subnets(addresses).take(Reach::MAX_ADDRESSES).collect();
+        self.node.ports.next = now;
+        self.outbox.due.members_must_know_soon();
+    }
+
+    /// Begins the tests if they are due. The regular adverts wake this node often enough for that.
+    pub(crate) fn test_ports(&mut self, now: Instant) {
+        if self.node.ports.next <= now && !self.node.is_stopping() {
+            let subnets = self.node.ports.subnets.iter().map(|net| (net.addr(), self.targets(*net, now)));
+            let targets: Vec<_> = subnets.filter(|(_, targets)| !targets.is_empty()).collect();
+            self.node.ports.keep(self.election.me, &targets);
+            self.node.ports.next = now + TRY_INTERVAL;
+            for (from, targets) in targets {
+                self.outbox.push(Action::TestPorts { from, targets });
+            }
+            self.update_port_table(now);
+        } else if self.vips.are_all_due() {
+            self.update_port_table(now);
+        }
+    }
+
+    /// The next nodes after this one, in the order of their IDs. So the cost for a node does not grow with the cluster.
+    /// A node that balances connections tests all.
+    fn targets(&self, own: IpNet, now: Instant) -> Vec<PortTarget> {
+        let view = self.view(now);
+        let mut targets = Vec::new();
+        for (node, peer) in
+            self.election.active_peers(now).filter(|(node, _)| !self.election.is_witness(*node))
+        {
+            let mut addresses = view.reach_of(node).into_iter().flat_map(|reach| &reach.addresses);
+            let Some(&(address, _)) = addresses.find(|(address, _)| own.contains(address)) else { continue };
+            let mut ports: BTreeMap<u16, bool> = BTreeMap::new();
+            for socket in peer.record().into_iter().flat_map(|record| &record.sockets) {
+                let is_any = socket.ip().is_unspecified() && socket.is_ipv6() == address.is_ipv6();
+                if is_any || own.contains(&socket.ip()) {
+                    *ports.entry(socket.port()).or_default() |= is_any;
+                }
+            }
+            targets.push(PortTarget { node, address, ports: ports.into_iter().collect() });
+        }
+        targets.sort_by_key(|target| (target.node < self.me(), target.node));
+        let balances = self.vips.iter().any(Vip::is_balanced_here);
+        targets.truncate(if balances { usize::MAX } else { TARGETS });
+        targets
+    }
+
+    /// Handles [`Input::PortsTested`](crate::Input::PortsTested).
+    pub(crate) fn ports_tested(&mut self, from: IpAddr, tests: Option<Vec<PortTest>>, now: Instant) {
+        let me = self.me();
+        self.node.ports.note(me, from, tests, now);
+        if self.node.ports.results(me) != self.node.ports.sent.0.tests {
+            self.outbox.due.members_must_know();
+            self.update_port_table(now);
+        }
+    }
+
+    /// Makes the table again from all reports. If it has changed, all VIPs are due.
+    fn update_port_table(&mut self, now: Instant) {
+        let (view, own) = (self.view(now), self.own_port_tests());
+        let peers = || self.election.active_peers(now);
+        let reports = peers().filter_map(|(node, _)| Some((node, view.reach_of(node)?)));
+        let reports = reports.chain([(self.me(), &own)]).collect();
+        let addresses = peers().filter_map(|(_, peer)| Some(peer.record()?.addr.ip())).collect();
+        let table = PortTable::new(self.me(), &reports, |node| !self.election.is_witness(node), addresses);
+        if table != self.node.ports.table {
+            self.node.ports.table = table;
+            self.vips.mark_all();
+        }
+    }
+
+    fn own_port_tests(&self) -> Reach {
+        Reach {
+            incarnation: self.node.config.record.incarnation,
+            addresses: self.node.ports.subnets.iter().map(|net| (net.addr(), net.prefix_len())).collect(),
+            tests: self.node.ports.results(self.me()),
+            ..Reach::default()
+        }
+    }
+
+    /// Sends this node's report to all members, if it has changed or must be repeated.
+    pub(crate) fn send_reach(&mut self, now: Instant) {
+        let mut reach = self.own_port_tests();
+        reach.vips.extend(self.vips.iter().filter_map(|vip| Some((vip.id(), vip.own_serving()?))));
+        reach.vips.sort_unstable_by_key(|(vip, _)| *vip);
+        reach.links_down.extend(self.vips.iter().filter(|vip| vip.link_down().is_some()).map(Vip::id));
+        reach.links_down.sort_unstable();
+        let (last, at) = &self.node.ports.sent;
+        if (has_content(&reach) || has_content(last)) && (reach != *last || now.since(*at) >= TRY_INTERVAL) {
+            self.outbox.send_to_all(self.election.listeners(), &Message::Reach(reach.clone()));
+            self.node.ports.sent = (reach, now);
+        }
+    }
+
+    /// Sends the last report to a node that has just connected, before that node could hand a VIP over to this one.
+    pub(crate) fn repeat_reach(&mut self, to: NodeId) {
+        let (last, _) = &self.node.ports.sent;
+        if has_content(last) {
+            self.outbox.send(to, Message::Reach(last.clone()));
+        }
+    }
+
+    pub(crate) fn receive_reach(&mut self, from: NodeId, reach: Reach, now: Instant) {
+        if !reach.is_sound() {
+            return;
+        }
+        let view = self.view(now);
+        let last = view.reach_of(from);
+        let (has_changed, has_moved) =
+            (last != Some(&reach), last.is_none_or(|last| last.addresses != reach.addresses));
+        let has_vip_news =
+            last.is_none_or(|last| (&last.vips, &last.links_down) != (&reach.vips, &reach.links_down));
+        self.election.peers.set_reach(from, reach, now);
+        if has_moved {
+            self.node.ports.forget(from);
+            self.node.ports.hurry(now);
+            self.outbox.due.members_must_know_soon();
+        }
+        if has_vip_news {
+            self.vips.mark_all();
+        }
+        if has_changed {
+            self.update_port_table(now);
+        }
+    }
+}
+
+fn has_content(reach: &Reach) -> bool {
+    !(reach.addresses.is_empty() && reach.vips.is_empty() && reach.links_down.is_empty())
+}

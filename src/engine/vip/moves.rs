@@ -1,0 +1,140 @@
+//! Why the VIP has changed its owner, and how long it had none. Only operators need this.
+
+use super::Vip;
+use crate::interface::Action;
+use crate::outbox::Outbox;
+use crate::reason::{Cause, Handover, Ineligible, OwnerReason};
+use crate::time::{Instant, ms};
+use crate::view::View;
+use haclusterd_proto::control::Health;
+use haclusterd_proto::history::OwnerChange;
+use haclusterd_proto::member::line;
+use haclusterd_proto::{NodeId, Term};
+use std::time::Duration;
+
+/// What this node knows about the end of the last ownership.
+#[derive(Clone, Default)]
+pub(super) struct LastLoss {
+    /// `None`: this incarnation has known no owner.
+    loss: Option<Loss>,
+    /// The owner that has last said why it hands the VIP over, the cause, and whether it was only outranked.
+    release: Option<((NodeId, Term), String, bool)>,
+}
+
+#[derive(Clone, Copy)]
+struct Loss {
+    owner: (NodeId, Term),
+    noticed_at: Instant,
+    /// How long its adverts had been missing by then. `None`: it has released the VIP.
+    silence: Option<Duration>,
+}
+
+impl Vip {
+    /// Notes what an owner has said about its handover.
+    pub fn note_release(&mut self, owner: (NodeId, Term), cause: &str, is_outranked: bool) {
+        self.last_loss.release = Some((owner, line(cause, OwnerChange::MAX_CAUSE), is_outranked));
+    }
+
+    /// Tells all nodes why this one hands the VIP over.
+    pub(super) fn announce_release(&mut self, why: &Handover, view: &View, outbox: &mut Outbox) {
+        let Some(owner @ (_, term)) = self.ownership.owner() else { return };
+        let cause = cause_of(why, view.name_of(view.me()), view);
+        let (text, is_outranked) = (cause.to_string(), matches!(cause, Cause::Outranked(_)));
+        self.note_release(owner, &text, is_outranked);
+        outbox.note_release(self.id(), term, line(&text, OwnerChange::MAX_CAUSE), is_outranked);
+    }
+
+    /// Notes that the last known owner, if there is one, no longer owns the VIP.
+    pub(super) fn note_loss(&mut self, view: &View) {
+        let Some(owner @ (node, term)) = self.ownership.owner() else { return };
+        let peer = view.election.peers.get(node);
+        let silent = peer.filter(|peer| self.bid_of(peer, view).is_some_and(|bid| bid.holds == Some(term)));
+        // The last advert is older if a voter has relayed the later ones.
+        let silence = silent.and_then(|peer| peer.last_advert_at()).map(|at| view.now.since(at));
+        let silence = silence.map(|silence| silence.min(view.election.timers.lease * 2));
+        self.last_loss.loss = Some(Loss { owner, noticed_at: view.now, silence });
+    }
+
+    /// Why the last owner has lost the VIP, and whether it was only outranked. `None`: not known.
+    fn cause(&self, view: &View) -> Option<(String, bool)> {
+        let Loss { owner, silence, .. } = self.last_loss.loss?;
+        if let Some((_, cause, is_outranked)) =
+            self.last_loss.release.as_ref().filter(|(by, ..)| *by == owner)
+        {
+            return Some((cause.clone(), *is_outranked));
+        }
+        // Earlier releases name no cause, and the message can be lost.
+        let (name, record) =
+            (view.name_of(owner.0), view.election.peers.get(owner.0).and_then(|peer| peer.record()));
+        let cause = match record {
+            _ if silence.is_some() => Cause::Silent(name),
+            Some(record) if record.standby => Cause::Standby(name),
+            Some(record) if record.health == Health::Failed => {
+                cause_of(&Handover::Ineligible(Ineligible::Reported(record.reason.clone())), name, view)
+            }
+            _ => return None,
+        };
+        Some((line(&cause.to_string(), OwnerChange::MAX_CAUSE), false))
+    }
+
+    /// Puts the failure of the previous owner before the reason for this node's takeover.
+    pub(super) fn with_cause(&mut self, why: OwnerReason, view: &View) -> OwnerReason {
+        self.note_loss(view);
+        match self.cause(view) {
+            Some((cause, false)) => OwnerReason::After(cause, Box::new(why)),
+            _ => why,
+        }
+    }
+
+    /// Adds the new owner to the history, unless it is only new to this node.
+    pub(super) fn record_owner(
+        &self,
+        owner @ (node, term): (NodeId, Term),
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        let loss = self.last_loss.loss;
+        if loss.map_or(node != view.me() || self.resumed, |loss| loss.owner == owner) {
+            return;
+        }
+        let cause = match (self.cause(view), loss) {
+            (Some((cause, _)), _) => cause,
+            (None, Some(_)) => self.owner_reason(view).to_string(),
+            (None, None) => Cause::First(view.name_of(node)).to_string(),
+        };
+        let unowned = |loss: Loss| ms(view.now.since(loss.noticed_at) + loss.silence.unwrap_or_default());
+        outbox.push(Action::Record(Box::new(OwnerChange {
+            unix_ms: 0,
+            vip: self.name().to_owned(),
+            term: term.0,
+            from: loss.map(|loss| view.name_of(loss.owner.0)),
+            to: view.name_of(node),
+            cause,
+            unowned_ms: loss.map(unowned),
+            noted_by: view.name_of(view.me()),
+        })));
+    }
+}
+
+/// A handover by this node, in words that other nodes can show.
+fn cause_of(why: &Handover, node: String, view: &View) -> Cause {
+    match why {
+        Handover::LeaseExpired => Cause::Lease(node),
+        Handover::Ineligible(Ineligible::Standby) => Cause::Standby(node),
+        Handover::Ineligible(Ineligible::Stopping) => Cause::Stopped(node),
+        Handover::Moved(_)
+        | Handover::Preferred(_)
+        | Handover::Priority { .. }
+        | Handover::HeldDown { .. } => Cause::Outranked(why.to_string()),
+        Handover::Outranked(better) => Cause::Outranked(format!("{better} ranks before {node}")),
+        Handover::Ineligible(Ineligible::Reported(reason)) => {
+            // The reason of a check begins with its name.
+            let mut names = view.node.config.checks.iter().map(|check| &check.name);
+            match names.find_map(|check| Some((check, reason.strip_prefix(check)?.strip_prefix(": ")?))) {
+                Some((check, why)) => Cause::Check { node, check: check.clone(), why: why.to_owned() },
+                None => Cause::Unable(node, why.clone()),
+            }
+        }
+        _ => Cause::Unable(node, why.clone()),
+    }
+}

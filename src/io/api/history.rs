@@ -1,0 +1,100 @@
+//! Keeps the last changes of the VIPs' owners, for `haclusterd history`, `top` and the status page.
+
+use crate::io::locked;
+use haclusterd_proto::history::OwnerChange;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+/// Maximum number of changes. The oldest ones are forgotten.
+pub const MAX_CHANGES: usize = 4096;
+
+/// The changes that this node has seen, or has got from others.
+#[derive(Debug, Default)]
+pub struct History(Mutex<Changes>);
+
+#[derive(Debug, Default)]
+struct Changes {
+    /// By VIP, term and new owner.
+    all: BTreeMap<(String, u64, String), OwnerChange>,
+    /// Rises whenever `all` changes.
+    version: u64,
+}
+
+/// Several nodes note the same change. The new owner knows best, unless it has just started. The name decides among the
+/// others, so that all nodes keep the same note.
+fn quality(change: &OwnerChange) -> impl Ord + use<'_> {
+    (change.from.is_some(), change.noted_by == change.to, &change.noted_by)
+}
+
+impl History {
+    /// Adds changes that are new, or better notes of known ones.
+    pub fn add(&self, changes: impl IntoIterator<Item = OwnerChange>) {
+        let mut known = locked(&self.0);
+        for change in changes.into_iter().take(MAX_CHANGES).map(OwnerChange::bounded) {
+            let key = (change.vip.clone(), change.term, change.to.clone());
+            if known.all.get(&key).is_none_or(|old| quality(old) < quality(&change)) {
+                known.all.insert(key, change);
+                known.version += 1;
+            }
+        }
+        if let Some(excess) = known.all.len().checked_sub(MAX_CHANGES).filter(|excess| *excess > 0) {
+            let mut oldest: Vec<_> =
+                known.all.iter().map(|(key, change)| (change.unix_ms, key.clone())).collect();
+            oldest.sort_unstable();
+            for (_, key) in &oldest[..excess] {
+                known.all.remove(key);
+            }
+        }
+    }
+
+    /// The newest `count` changes, the oldest one first.
+    #[must_use]
+    pub fn last(&self, count: usize) -> Vec<OwnerChange> {
+        let known = locked(&self.0);
+        let mut all: Vec<&OwnerChange> = known.all.values().collect();
+        all.sort_by_key(|change| change.unix_ms);
+        all[all.len().saturating_sub(count)..].iter().copied().cloned().collect()
+    }
+
+    /// Rises with each change of the history.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        locked(&self.0).version
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(term: u64, noted_by: &str) -> OwnerChange {
+        OwnerChange {
+            unix_ms: term,
+            vip: "web".into(),
+            term,
+            from: Some("lb1".into()),
+            to: "lb2".into(),
+            cause: format!("seen by {noted_by}\x1b"),
+            unowned_ms: Some(500),
+            noted_by: noted_by.into(),
+        }
+    }
+
+    #[test]
+    fn note_of_the_new_owner_counts_in_any_order() {
+        for nodes in [["lb3", "lb2", "lb1"], ["lb2", "lb1", "lb3"]] {
+            let history = History::default();
+            history.add(nodes.map(|node| change(7, node)));
+            assert_eq!(history.last(9).iter().map(|one| &*one.cause).collect::<Vec<_>>(), ["seen by lb2 "]);
+        }
+    }
+
+    #[test]
+    fn oldest_changes_are_forgotten() {
+        let history = History::default();
+        history.add((0..4000).map(|term| change(term, "lb2")));
+        history.add((4000..5000).map(|term| change(term, "lb2")));
+        let all = history.last(usize::MAX);
+        assert_eq!((all.len(), all[MAX_CHANGES - 1].term), (MAX_CHANGES, 4999));
+    }
+}

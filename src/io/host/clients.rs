@@ -1,0 +1,252 @@
+//! Watches whether this host answers new connections to its VIPs.
+//!
+//! A packet socket sees each packet before the firewall does, and each answer after it. The kernel only passes on those
+//! with the flag SYN. The socket is closed between two samples, because it makes the kernel copy each outgoing packet.
+
+use crate::engine::Input;
+use crate::engine::observers::Traffic;
+use crate::io::sys::neighbor::link_address;
+use crate::io::{Inputs, locked};
+use haclusterd_proto::VipId;
+use nix::errno::Errno;
+use nix::sys::socket::{LinkAddr, recvfrom};
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// The engine gets one report for this time.
+const SAMPLE_TIME: Duration = Duration::from_millis(500);
+/// A sample ends after so many packets, so that a flood costs little.
+const MAX_PACKETS: usize = 512;
+/// Pause after a full sample, and after one in which all VIPs have served a client.
+const PAUSE: Duration = Duration::from_secs(2);
+/// Number of served clients that are remembered, the latest ones.
+const MAX_CLIENTS: usize = 1024;
+/// Enough bytes for the longest IPv4 header, and the TCP header up to its flags.
+const HEAD_LEN: usize = 76;
+const TCP: u8 = 6;
+const SYN: u8 = 0x02;
+const ACK: u8 = 0x10;
+
+/// Runs a thread while there is something to watch.
+pub(crate) struct ClientWatcher {
+    shared: Arc<Mutex<Watched>>,
+    inputs: Inputs,
+}
+
+#[derive(Default)]
+struct Watched {
+    sockets: BTreeMap<SocketAddr, VipId>,
+    /// The addresses of all nodes, in their order.
+    nodes: Arc<[IpAddr]>,
+    /// Each client with the socket at which it was served.
+    served: VecDeque<(IpAddr, SocketAddr)>,
+    has_thread: bool,
+}
+
+/// A TCP packet with the flag SYN.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Syn {
+    from: SocketAddr,
+    to: SocketAddr,
+    /// It also has the flag ACK.
+    is_answer: bool,
+}
+
+impl ClientWatcher {
+    pub fn new(inputs: Inputs) -> ClientWatcher {
+        ClientWatcher { shared: Arc::default(), inputs }
+    }
+
+    /// Performs [`Action::WatchClients`](crate::engine::Action::WatchClients).
+    pub fn watch(&self, vip: VipId, sockets: &[SocketAddr], nodes: Arc<[IpAddr]>) {
+        let mut watched = locked(&self.shared);
+        watched.sockets.retain(|_, other| *other != vip);
+        if sockets.is_empty() {
+            return;
+        }
+        watched.sockets.extend(sockets.iter().map(|socket| (*socket, vip)));
+        watched.nodes = nodes;
+        if !watched.has_thread {
+            let (shared, inputs) = (self.shared.clone(), self.inputs.clone());
+            let thread =
+                std::thread::Builder::new().name("clients".into()).spawn(move || run(&shared, &inputs));
+            watched.has_thread =
+                thread.inspect_err(|error| tracing::warn!("cannot watch clients: {error}")).is_ok();
+        }
+    }
+
+    /// Only watches the VIPs for which this returns true.
+    pub fn retain(&self, stays: impl Fn(VipId) -> bool) {
+        locked(&self.shared).sockets.retain(|_, vip| stays(*vip));
+    }
+}
+
+fn run(shared: &Mutex<Watched>, inputs: &Inputs) {
+    let (mut socket, mut has_warned) = (None, false);
+    loop {
+        let sampled = socket.take().map_or_else(open, Ok).and_then(|socket| Ok((sample(&socket)?, socket)));
+        let mut watched = locked(shared);
+        if watched.sockets.is_empty() {
+            watched.has_thread = false;
+            return;
+        }
+        match sampled {
+            Ok((packets, open)) => {
+                let seen = watched.evaluate(&packets);
+                let are_served =
+                    watched.sockets.values().all(|vip| seen.get(vip) == Some(&Traffic::ClientServed));
+                drop(watched);
+                socket = (!are_served && packets.len() < MAX_PACKETS).then_some(open);
+                if !seen.is_empty() {
+                    inputs(Input::Traffic(seen.into_iter().collect()));
+                }
+            }
+            Err(error) => {
+                drop(watched);
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!("cannot watch whether clients are served: {error}");
+                }
+            }
+        }
+        if socket.is_none() {
+            std::thread::sleep(PAUSE);
+        }
+    }
+}
+
+/// Returns the packets of one sample, each with whether this host has sent it.
+fn sample(socket: &Socket) -> io::Result<Vec<(Syn, bool)>> {
+    let (end, mut packets, mut head) = (Instant::now() + SAMPLE_TIME, Vec::new(), [0; HEAD_LEN]);
+    while packets.len() < MAX_PACKETS {
+        let left = end.saturating_duration_since(Instant::now());
+        if left < Duration::from_millis(1) {
+            break;
+        }
+        socket.set_read_timeout(Some(left))?;
+        match recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut head) {
+            Ok((length, link)) => {
+                let is_sent = link.is_some_and(|link| link.pkttype() == libc::PACKET_OUTGOING);
+                packets.extend(Syn::parse(&head[..length]).map(|syn| (syn, is_sent)));
+            }
+            Err(Errno::EAGAIN | Errno::EINTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(packets)
+}
+
+impl Watched {
+    /// A request counts as ignored, unless the same sample has an answer, which outranks it.
+    fn evaluate(&mut self, packets: &[(Syn, bool)]) -> BTreeMap<VipId, Traffic> {
+        let mut seen: BTreeMap<VipId, Traffic> = BTreeMap::new();
+        for (syn, is_sent) in packets {
+            let (client, server) =
+                if syn.is_answer { (syn.to.ip(), syn.from) } else { (syn.from.ip(), syn.to) };
+            let Some(&vip) = self.sockets.get(&server) else { continue };
+            if client == server.ip() || client.is_loopback() {
+                continue;
+            }
+            let (is_node, is_known) =
+                (self.nodes.binary_search(&client).is_ok(), self.served.contains(&(client, server)));
+            // This host sends a request when it balances the connection.
+            let traffic = match (*is_sent, is_node) {
+                (false, _) if syn.is_answer => continue,
+                (true, true) => Traffic::NodeServed,
+                (true, false) => Traffic::ClientServed,
+                (false, true) => Traffic::NodeIgnored,
+                (false, false) if is_known => Traffic::ClientLost,
+                (false, false) => Traffic::ClientIgnored,
+            };
+            if traffic == Traffic::ClientServed && !is_known {
+                self.served.truncate(MAX_CLIENTS - 1);
+                self.served.push_front((client, server));
+            }
+            seen.entry(vip).and_modify(|best| *best = traffic.max(*best)).or_insert(traffic);
+        }
+        seen
+    }
+}
+
+impl Syn {
+    /// Parses the beginning of an IP packet. `None`: it is something else, or has IPv6 extension headers.
+    pub(crate) fn parse(packet: &[u8]) -> Option<Syn> {
+        let (from, to, protocol, header): (IpAddr, IpAddr, _, _) = match packet.first()? >> 4 {
+            4 => (
+                bytes::<4>(packet, 12)?.into(),
+                bytes::<4>(packet, 16)?.into(),
+                packet[9],
+                usize::from(packet[0] & 0xf) * 4,
+            ),
+            6 => (bytes::<16>(packet, 8)?.into(), bytes::<16>(packet, 24)?.into(), packet[6], 40),
+            _ => return None,
+        };
+        let [a, b, c, d, .., flags] = bytes::<14>(packet, header)?;
+        (protocol == TCP && flags & SYN != 0).then(|| Syn {
+            from: SocketAddr::new(from, u16::from_be_bytes([a, b])),
+            to: SocketAddr::new(to, u16::from_be_bytes([c, d])),
+            is_answer: flags & ACK != 0,
+        })
+    }
+}
+
+fn bytes<const N: usize>(packet: &[u8], at: usize) -> Option<[u8; N]> {
+    packet.get(at..)?.first_chunk().copied()
+}
+
+/// A socket for the TCP packets with SYN on all interfaces, in both directions.
+fn open() -> io::Result<Socket> {
+    use libc::{
+        BPF_ABS, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET,
+    };
+    // The two numbers of a jump say how many instructions it skips if its test passes, and if not.
+    let program = [
+        (BPF_LD | BPF_H | BPF_ABS, 0, 0, (libc::SKF_AD_OFF + libc::SKF_AD_PROTOCOL) as u32),
+        (BPF_JMP | BPF_JEQ, 0, 5, libc::ETH_P_IP as u32),
+        (BPF_LD | BPF_B | BPF_ABS, 0, 0, 9),
+        (BPF_JMP | BPF_JEQ, 0, 9, TCP.into()),
+        (BPF_LDX | BPF_B | BPF_MSH, 0, 0, 0),
+        (BPF_LD | BPF_B | BPF_IND, 0, 0, 13),
+        (BPF_JMP | BPF_JSET, 5, 6, SYN.into()),
+        (BPF_JMP | BPF_JEQ, 0, 5, libc::ETH_P_IPV6 as u32),
+        (BPF_LD | BPF_B | BPF_ABS, 0, 0, 6),
+        (BPF_JMP | BPF_JEQ, 0, 3, TCP.into()),
+        (BPF_LD | BPF_B | BPF_ABS, 0, 0, 40 + 13),
+        (BPF_JMP | BPF_JSET, 0, 1, SYN.into()),
+        (BPF_RET, 0, 0, HEAD_LEN as u32),
+        (BPF_RET, 0, 0, 0),
+    ];
+    // With protocol 0, it receives nothing until the filter is set.
+    let socket = Socket::new(Domain::PACKET, Type::DGRAM.cloexec(), Some(Protocol::from(0)))?;
+    socket.attach_filter(
+        &program.map(|(code, yes, no, operand)| SockFilter::new(code as u16, yes, no, operand)),
+    )?;
+    socket.bind(&link_address(0, libc::ETH_P_ALL as u16)?)?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_is_lost_only_at_the_port_that_has_served_it() {
+        let (web, tls): (SocketAddr, SocketAddr) =
+            (([10, 0, 0, 100], 80).into(), ([10, 0, 0, 100], 443).into());
+        let nodes = [IpAddr::from([10, 0, 0, 12])].into();
+        let mut watched =
+            Watched { sockets: [(web, VipId(1)), (tls, VipId(1))].into(), nodes, ..Watched::default() };
+        let request = |host, to| (Syn { from: ([10, 0, 0, host], 5000).into(), to, is_answer: false }, false);
+        let answer = |host, from| (Syn { from, to: ([10, 0, 0, host], 5000).into(), is_answer: true }, true);
+        let mut seen = |packets: &[(Syn, bool)]| watched.evaluate(packets).remove(&VipId(1));
+        assert_eq!(seen(&[request(12, tls)]), Some(Traffic::NodeIgnored));
+        assert_eq!(seen(&[request(12, tls), request(7, tls), answer(7, tls)]), Some(Traffic::ClientServed));
+        assert_eq!(seen(&[request(7, web), request(8, tls)]), Some(Traffic::ClientIgnored));
+        assert_eq!(seen(&[request(7, tls), request(8, tls)]), Some(Traffic::ClientLost));
+        assert_eq!(seen(&[request(7, ([10, 0, 0, 100], 22).into())]), None);
+    }
+}

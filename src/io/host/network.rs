@@ -1,0 +1,75 @@
+//! Finds out which hosts in one of this host's subnets answer, and how far a connection to them gets.
+
+use super::interfaces::Interfaces;
+use super::verify::Responses;
+use crate::engine::acks::Peer;
+use crate::io::locked;
+use crate::io::sys::neighbor;
+use crate::io::sys::netlink::Kernel;
+use futures::future::join_all;
+use haclusterd_proto::MacAddr;
+use haclusterd_proto::reach::Access;
+use ipnet::IpNet;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// How long to wait for an answer. A single lost packet can make an attempt fail, so the engine requests several.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of neighbors that are asked to find out whether this host still reaches its network: of those that the
+/// kernel knows, gateways first, and as many that have asked for a VIP.
+const MAX_NEIGHBORS: usize = 4;
+
+/// An interface of this host.
+pub(super) struct Network {
+    ifindex: u32,
+    mac: MacAddr,
+    /// This host's own addresses there.
+    own: Vec<IpNet>,
+    /// Hosts there that have asked for a VIP.
+    askers: Vec<Peer>,
+}
+
+impl Network {
+    /// `None`: there is no such interface, or it has no MAC address.
+    pub fn new(ifindex: u32, interfaces: &Interfaces, responses: &Mutex<Responses>) -> Option<Network> {
+        let mac = interfaces.links.values().find(|link| link.index == ifindex)?.mac?;
+        let own: Vec<IpNet> =
+            interfaces.host_addresses.iter().filter(|(at, _)| *at == ifindex).map(|(_, net)| *net).collect();
+        let responses = locked(responses);
+        let askers = own.iter().flat_map(|net| responses.askers_in(net).take(MAX_NEIGHBORS)).collect();
+        Some(Network { ifindex, mac, own, askers })
+    }
+
+    /// Whether the address is in a subnet of this interface.
+    pub fn is_near(&self, addr: IpAddr) -> bool {
+        self.own.iter().any(|net| net.contains(&addr))
+    }
+
+    /// Whether a host answers ARP requests or neighbor solicitations for this address.
+    pub async fn answers(&self, addr: IpAddr) -> bool {
+        let from = self.own.iter().find(|net| net.contains(&addr)).map(IpNet::addr);
+        neighbor::answers(self.ifindex, self.mac, from, addr, ANSWER_TIMEOUT).await.unwrap_or(false)
+    }
+
+    /// Whether a neighbor answers that is not the host with the address `except`.
+    pub async fn has_neighbor(&self, except: Option<IpAddr>, kernel: &Kernel) -> bool {
+        let known = kernel.neighbors(self.ifindex).await.unwrap_or_default();
+        let excepted = known.iter().find(|peer| Some(peer.addr) == except).and_then(|peer| peer.mac);
+        let counts = |peer: &&Peer| Some(peer.addr) != except && (peer.mac.is_none() || peer.mac != excepted);
+        let others = known.iter().filter(counts).take(MAX_NEIGHBORS).chain(self.askers.iter().filter(counts));
+        join_all(others.map(|peer| self.answers(peer.addr))).await.into_iter().any(|answers| answers)
+    }
+}
+
+/// Connects, and closes the connection at once. A missing answer is [`Access::Dropped`], also if the host is gone.
+pub(super) async fn connect(socket: SocketAddr) -> Access {
+    match timeout(ANSWER_TIMEOUT, TcpStream::connect(socket)).await {
+        Ok(Ok(_)) => Access::Accepted,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Access::Refused,
+        _ => Access::Dropped,
+    }
+}
