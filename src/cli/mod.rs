@@ -339,10 +339,12 @@ pub fn main() -> u8 {
         Command::Run(args) => run(args, &paths),
         Command::Init(args) => init::run(&args, &paths),
         Command::Join(args) => join::run(&args, &paths),
-        Command::Leave(confirmation) => confirmation
-            .then("Leave the cluster for good, and delete this node's key?", || {
+        Command::Leave(confirmation) => {
+            simulate::warn_of_outage(None, &paths.socket);
+            confirmation.then("Leave the cluster for good, and delete this node's key?", || {
                 ask::request_and_print(&paths.socket, &Request::Leave, LEAVE_TIMEOUT)
-            }),
+            })
+        }
         Command::Top => top::run(&paths.socket),
         Command::Config(command) => config::run(&command, &paths),
         Command::Reset(confirmation) => reset::run(&confirmation, &paths),

@@ -1,6 +1,7 @@
 //! `haclusterd standby`, `unstandby`, `move` and `reload`.
 
-use super::{ANSWER_TIMEOUT, ask, complete, explain, fail, no_daemon, print, settings, status};
+use super::prompt::{CANCELED, Confirmation};
+use super::{ANSWER_TIMEOUT, ask, complete, explain, fail, no_daemon, print, settings, simulate, status};
 use crate::io::api::control;
 use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot, Vip};
 use std::path::Path;
@@ -27,7 +28,9 @@ impl Target {
 /// Hand over all VIPs of a node, and let it own none until `unstandby`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The node still votes. It stays in standby after a restart, too.
+The node still votes. It stays in standby after a restart, too. If a VIP would have no
+owner once its host is stopped, this warns and asks, but the exit code does not change.
+So a script must also run `haclusterd simulate --down NODE` before it stops the host.
 
 Example: haclusterd standby lb2 --wait
 
@@ -44,6 +47,8 @@ pub(super) struct Standby {
     /// Continue even if a VIP then has no owner
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 /// Move a VIP to a node, whatever the priorities and preferences are.
@@ -70,9 +75,28 @@ pub(super) struct Move {
     /// End the move after this time, for example 1h
     #[arg(long = "for", value_name = "TIME", value_parser = super::config_parser(humantime::parse_duration))]
     lasts: Option<Duration>,
+    /// Move it even if other nodes cannot connect to that node
+    #[arg(long)]
+    force: bool,
 }
 
 pub(super) fn standby(args: &Standby, socket: &Path) -> u8 {
+    let node = args.target.node.as_deref();
+    if simulate::warn_of_outage(node, socket)
+        && !args.force
+        && !args.confirmation.agrees("Put it in standby anyway?")
+    {
+        return fail(&CANCELED);
+    }
+    let code = enter_standby(args, socket);
+    // Another node may have failed meanwhile, and the last line is the one that an operator acts on.
+    if code == 0 && args.wait {
+        simulate::warn_of_outage(node, socket);
+    }
+    code
+}
+
+fn enter_standby(args: &Standby, socket: &Path) -> u8 {
     let node = args.target.node.as_deref();
     let request = ask::on(node, Request::Node(NodeCommand::Standby { on: true, force: args.force }));
     let text = match ask::request_change(socket, &request, ANSWER_TIMEOUT) {
@@ -158,7 +182,10 @@ pub(super) fn move_vip(args: &Move, socket: &Path) -> u8 {
     };
     let to = (args.node != AUTO).then(|| args.node.clone());
     let for_s = args.lasts.map(|span| u32::try_from(span.as_secs()).unwrap_or(u32::MAX).max(1));
-    let request = Request::Node(NodeCommand::Move { vip: vip.clone(), to: to.clone(), for_s });
+    let request = Request::Node(match to.clone() {
+        Some(to) if args.force => NodeCommand::ForcedMove { vip: vip.clone(), to, for_s },
+        to => NodeCommand::Move { vip: vip.clone(), to, for_s },
+    });
     let is_moved = |snapshot: &Snapshot| {
         snapshot.vips.iter().any(|one| one.name == vip && one.owner == to && has_arrived(one))
     };

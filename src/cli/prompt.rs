@@ -5,6 +5,8 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+pub(super) const CANCELED: &str = "canceled; nothing has changed";
+
 /// The option of commands that ask before they act.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct Confirmation {
@@ -16,11 +18,12 @@ pub(super) struct Confirmation {
 impl Confirmation {
     /// Runs `action` unless the operator declines. Returns the exit code.
     pub fn then(&self, question: &str, action: impl FnOnce() -> u8) -> u8 {
-        if self.yes || ask(question).unwrap_or(true) {
-            action()
-        } else {
-            fail(&"canceled; nothing has changed")
-        }
+        if self.agrees(question) { action() } else { fail(&CANCELED) }
+    }
+
+    /// Returns false if the operator declines.
+    pub fn agrees(&self, question: &str) -> bool {
+        self.yes || ask(question).unwrap_or(true)
     }
 }
 

@@ -46,6 +46,9 @@ pub(super) fn run(confirmation: &Confirmation, paths: &Paths) -> u8 {
         (true, false) => format!("Leave the cluster of {} for good, and remove", others.join(", ")),
         (false, _) => "Remove".to_owned(),
     };
+    if snapshot.is_some() && !others.is_empty() {
+        super::simulate::warn_of_outage(None, &paths.socket);
+    }
     confirmation.then(&format!("{what} this node's configuration and key? A copy is kept."), || {
         let copy = match reset(&files, snapshot.as_ref(), paths) {
             Ok(copy) => copy,

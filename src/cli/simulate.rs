@@ -3,6 +3,7 @@
 use super::print::{self, Output};
 use super::table::{self, Cell, Tone};
 use super::{ANSWER_TIMEOUT, ask};
+use crate::io::api::control;
 use crate::old_names;
 use haclusterd_proto::control::{Forecast, Request, Response};
 use std::path::Path;
@@ -46,6 +47,40 @@ pub(super) fn run(args: &Args, socket: &Path) -> u8 {
         _ => render(&args.down, &forecast, print::color()),
     });
     if forecast.vips.iter().any(|vip| vip.new_owner.is_none()) { UNOWNED } else { 0 }
+}
+
+/// Why the node must not be stopped. `None`: no VIP would lose its owner, or the daemon does not say.
+pub(super) fn outage_without(name: &str, socket: &Path) -> Option<String> {
+    match control::ask(socket, &Request::Forecast { down: vec![name.into()] }, ANSWER_TIMEOUT) {
+        Ok(Response::Forecast(forecast)) => outage(name, &forecast),
+        _ => None,
+    }
+}
+
+/// Prints why the node must not be stopped, and returns true if there is a reason. `None` stands for this node.
+pub(super) fn warn_of_outage(node: Option<&str>, socket: &Path) -> bool {
+    let own = || control::snapshot(socket, ANSWER_TIMEOUT).ok().map(|snapshot| snapshot.node);
+    let warning = node.map(str::to_owned).or_else(own).and_then(|name| outage_without(&name, socket));
+    warning.inspect(|warning| print::error(&table::printable(warning))).is_some()
+}
+
+fn outage(name: &str, forecast: &Forecast) -> Option<String> {
+    let Forecast { voters, needed, vips } = forecast;
+    let mut lost = vips.iter().filter(|vip| vip.owner.is_some() && vip.new_owner.is_none());
+    let first = &lost.next()?.name;
+    let vips = match lost.count() {
+        0 => first.clone(),
+        more => format!("{first} and {more} more"),
+    };
+    let why = if voters < needed {
+        format!("too few voters would be left for a majority ({voters}, needed: {needed})")
+    } else {
+        "no other node could take over".into()
+    };
+    Some(format!(
+        "WARNING: DO NOT STOP {name}: without it, {vips} would have no owner, because {why}; first repair what \
+         `haclusterd status` shows, until `haclusterd simulate --down {name}` exits with 0"
+    ))
 }
 
 fn render(down: &[String], forecast: &Forecast, color: bool) -> String {

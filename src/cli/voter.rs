@@ -151,6 +151,7 @@ pub(super) fn run(command: &Command, socket: &Path) -> u8 {
 
 pub(super) fn remove(args: &Remove, socket: &Path) -> u8 {
     let Remove { name, force, answers: Answers { powered_off, confirmation } } = args;
+    super::simulate::warn_of_outage(Some(name), socket);
     confirmation.then(&format!("Remove {name} for good? It can only return with a new join token."), || {
         let question = format!(
             "No adverts are received from {name}. If it still runs, a VIP can get two owners. \
