@@ -4,7 +4,6 @@ use super::print::{self, Output};
 use super::table::{Tone, paint, printable};
 use super::{ANSWER_TIMEOUT, FAILED, ask, human};
 use crate::io::api::control;
-use crate::io::sys::clock;
 use haclusterd_proto::control::{LoggedEvent, MemberState, Request, Response};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -29,9 +28,9 @@ pub(super) struct Args {
     /// Show the events of all nodes, by this node's clock
     #[arg(short, long)]
     all: bool,
-    /// Only events of this last time span, for example 12h
-    #[arg(long, value_name = "TIME", value_parser = super::config_parser(humantime::parse_duration))]
-    since: Option<Duration>,
+    /// Only events from this time on, for example 12h, yesterday or 22:30
+    #[arg(long, value_name = "TIME", value_parser = super::when::parse)]
+    since: Option<u64>,
     /// Number of events to show [default: 50; all with --since]
     #[arg(short = 'n', long, value_name = "N")]
     lines: Option<usize>,
@@ -115,17 +114,16 @@ pub(super) fn run(args: &Args, socket: &Path) -> u8 {
         Ok(found) => found,
         Err(error) => return super::no_daemon(&error),
     };
-    let age = |one: &NodeEvent| Duration::from_millis(clock::wall_ms().saturating_sub(one.event.unix_ms));
     for node in reader.last.keys() {
         if let Some(oldest) = events.iter().find(|one| one.node == *node)
             && oldest.event.id > 1
-            && args.since.is_some_and(|since| age(oldest) < since)
+            && args.since.is_some_and(|since| oldest.event.unix_ms > since)
         {
             let (name, time) = (node.as_deref().unwrap_or("this node"), human::time(oldest.event.unix_ms));
             print::error(&format!("warning: the events of {name} before {time} are only in its log"));
         }
     }
-    events.retain(|one| args.since.is_none_or(|since| age(one) <= since));
+    events.retain(|one| args.since.is_none_or(|since| one.event.unix_ms >= since));
     let lines = args.lines.unwrap_or(if args.since.is_some() { usize::MAX } else { 50 });
     let width = reader.last.keys().flatten().map(String::len).max().unwrap_or_default();
     let line = |one: &NodeEvent| match args.output {

@@ -13,6 +13,7 @@ mod container;
 mod doctor;
 mod events;
 mod explain;
+mod history;
 pub mod human;
 mod import;
 mod init;
@@ -39,6 +40,7 @@ mod token;
 mod top;
 mod vip;
 mod voter;
+mod when;
 
 #[cfg(test)]
 mod sample;
@@ -212,6 +214,10 @@ Exit codes:
     Services(services::Args),
     Explain(explain::Args),
     Events(events::Args),
+    History(history::Args),
+    /// Test the alerts.
+    #[command(subcommand, after_help = "Example: haclusterd alert test")]
+    Alert(AlertCommand),
     Simulate(simulate::Args),
     Standby(orders::Standby),
     /// Let a node own VIPs again, after `haclusterd standby`.
@@ -282,6 +288,21 @@ Exit codes:
     Completions(packaging::Completions),
     #[command(hide = true)]
     Man(packaging::Man),
+}
+
+#[derive(Debug, Subcommand)]
+enum AlertCommand {
+    /// Send a test alert from this node to each of its receivers.
+    #[command(after_help = "\
+Any node can be the one that sends an alert, so run this on each.
+
+Example: haclusterd alert test
+
+Exit codes:
+  0  each receiver has accepted it
+  1  one has not, or there is none
+  3  the daemon does not answer")]
+    Test,
 }
 
 #[derive(Debug, Default, Args)]
@@ -358,6 +379,10 @@ pub fn main() -> u8 {
         Command::Services(args) => services::run(&args, &paths.socket),
         Command::Replay(args) => replay::run(&args),
         Command::Events(args) => events::run(&args, &paths.socket),
+        Command::History(args) => history::run(&args, &paths.socket),
+        Command::Alert(AlertCommand::Test) => {
+            ask::request_and_print(&paths.socket, &Request::TestAlert, ask::CHANGE_TIMEOUT)
+        }
         Command::Simulate(args) => simulate::run(&args, &paths.socket),
         Command::Standby(args) => orders::standby(&args, &paths.socket),
         Command::Unstandby(node) => {

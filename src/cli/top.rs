@@ -1,9 +1,11 @@
 //! `haclusterd top`: a live view of the cluster in the terminal. It shows the tables of `status` and `members`.
 
 use super::table::{Tone, printable};
-use super::{ANSWER_TIMEOUT, ask, explain, fail, human, members, status};
+use super::{ANSWER_TIMEOUT, ask, explain, fail, history, human, members, simulate, status};
 use crate::io::api::control;
 use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot};
+use haclusterd_proto::history::OwnerChange;
+use jiff::tz::TimeZone;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize};
@@ -15,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-const KEYS: &str = "↑↓ select  Tab VIPs/nodes  m move  a auto  s standby  e explain  q quit";
+const KEYS: &str = "↑↓ select  Tab switch  m move  a auto  s standby  e explain  h history  q quit";
 
 #[derive(Debug, Clone, Default, PartialEq)]
 enum Mode {
@@ -30,6 +32,16 @@ enum Mode {
     Confirm(Request),
 }
 
+/// What the last part of the screen shows.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Details {
+    /// The last moves, and below them this node's events.
+    Events,
+    /// Of the selected VIP.
+    Explanation,
+    History,
+}
+
 struct View {
     snapshot: Snapshot,
     /// Why the snapshot is out of date. `None`: it is not.
@@ -38,8 +50,9 @@ struct View {
     /// Positions of the selected VIP and node.
     vip: usize,
     node: usize,
-    /// The explanation of the selected VIP replaces the events.
-    explains: bool,
+    details: Details,
+    /// The history of owners, the oldest change first.
+    moves: Vec<OwnerChange>,
     /// The result of the last command.
     result: String,
 }
@@ -65,13 +78,17 @@ impl View {
             mode: Mode::Vips,
             vip: 0,
             node: 0,
-            explains: false,
+            details: Details::Events,
+            moves: Vec::new(),
             result: String::new(),
         }
     }
 
     fn run(mut self, mut terminal: DefaultTerminal, socket: &Path) -> io::Result<()> {
         loop {
+            if let Ok(Response::Owners(moves)) = control::ask(socket, &Request::Owners, REFRESH_INTERVAL) {
+                self.moves = moves;
+            }
             terminal.draw(|frame| self.draw(frame))?;
             if event::poll(REFRESH_INTERVAL)?
                 && let Event::Key(key) = event::read()?
@@ -89,6 +106,11 @@ impl View {
                     Some(Err(error)) => error.to_string(),
                     _ => String::new(),
                 };
+                if let Mode::Confirm(Request::On { node, request }) = &self.mode
+                    && matches!(**request, Request::Node(NodeCommand::Standby { on: true, .. }))
+                {
+                    self.result = simulate::outage_without(node, socket).unwrap_or_default();
+                }
             }
             let refreshed =
                 control::snapshot(socket, REFRESH_INTERVAL).map(|snapshot| self.snapshot = snapshot);
@@ -103,6 +125,10 @@ impl View {
         *selected = selected.saturating_add_signed(rows);
         self.vip = self.vip.min(self.snapshot.vips.len().saturating_sub(1));
         self.node = self.node.min(self.snapshot.members.len().saturating_sub(1));
+    }
+
+    fn toggle(&mut self, details: Details) {
+        self.details = if self.details == details { Details::Events } else { details };
     }
 
     /// Handles a key. Returns the request that the operator has confirmed with it.
@@ -121,8 +147,12 @@ impl View {
             }
             (Mode::Vips, KeyCode::Tab) => self.mode = Mode::Nodes,
             (_, KeyCode::Tab) => self.mode = Mode::Vips,
-            (_, KeyCode::Esc) => (self.mode, self.explains) = (Mode::Vips, false),
-            (_, KeyCode::Char('e')) => self.explains = !self.explains,
+            (_, KeyCode::Esc) => {
+                self.mode = Mode::Vips;
+                self.details = Details::Events;
+            }
+            (_, KeyCode::Char('e')) => self.toggle(Details::Explanation),
+            (_, KeyCode::Char('h')) => self.toggle(Details::History),
             (_, KeyCode::Char('a')) => self.mode = Mode::Confirm(move_to(vip?.name.clone(), None)),
             (mode, KeyCode::Char('m')) => {
                 let vip = vip?;
@@ -174,16 +204,36 @@ impl View {
             &members::render(snapshot, false, false),
             (self.node, self.mode != Mode::Vips),
         );
-        let events = snapshot
-            .events
-            .iter()
-            .map(|event| format!("{:>5}  {}\n", human::duration(event.age_ms), printable(&event.text)));
-        let (title, text) = match snapshot.vips.get(self.vip).filter(|_| self.explains) {
-            Some(vip) => ("Explanation", explain::render(vip, snapshot, false)),
-            None => ("Events of this node", events.collect()),
-        };
-        frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }).block(section(title)), details);
+        self.draw_details(frame, details);
         frame.render_widget(Paragraph::new(footer).wrap(Wrap { trim: false }), bottom);
+    }
+
+    fn draw_details(&self, frame: &mut Frame<'_>, area: Rect) {
+        let snapshot = &self.snapshot;
+        let paragraph =
+            |title, text: String| Paragraph::new(text).wrap(Wrap { trim: false }).block(section(title));
+        if let Some(vip) = snapshot.vips.get(self.vip).filter(|_| self.details == Details::Explanation) {
+            return frame
+                .render_widget(paragraph("Explanation", explain::render(vip, snapshot, false)), area);
+        }
+        let room = if self.details == Details::History { area.height } else { area.height / 2 };
+        let text = history::render(self.moves.iter().rev().take(room.into()), false, &TimeZone::system());
+        let lines = u16::try_from(text.lines().count() + 1).unwrap_or(room);
+        let height = if self.details == Details::History { room } else { lines.min(room) };
+        let [moves, rest] = Layout::vertical([Constraint::Length(height), Constraint::Fill(1)]).areas(area);
+        // Only the whole history wraps its lines, so that a narrow screen still shows several moves.
+        if self.details == Details::History {
+            frame.render_widget(paragraph("History", text), moves);
+        } else {
+            frame.render_widget(Paragraph::new(text).block(section("History")), moves);
+        }
+        let event = |event: &haclusterd_proto::control::Event| {
+            format!("{:>5}  {}\n", human::duration(event.age_ms), printable(&event.text))
+        };
+        frame.render_widget(
+            paragraph("Events of this node", snapshot.events.iter().map(event).collect()),
+            rest,
+        );
     }
 
     fn health(&self) -> Text<'static> {
@@ -256,11 +306,19 @@ mod tests {
     fn small_terminal_shows_all_parts() {
         let screen = |width, height| {
             let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-            terminal.draw(|frame| View::new(sample::lb3_failed()).draw(frame)).unwrap();
+            let view = View { moves: sample::moves(), ..View::new(sample::lb3_failed()) };
+            terminal.draw(|frame| view.draw(frame)).unwrap();
             terminal.backend().to_string()
         };
         let text = screen(80, 24);
-        for part in ["DEGRADED", "> web", "10.0.0.13:7946  failed", "41s  lb3 failed", "q quit"] {
+        for part in [
+            "DEGRADED",
+            "> web",
+            "10.0.0.13:7946  failed",
+            "lb1 stopped answering",
+            "41s  lb3 failed",
+            "q quit",
+        ] {
             assert!(text.contains(part), "{text}");
         }
         screen(1, 1);
