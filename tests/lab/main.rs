@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod alerts;
 mod announce;
 mod bench;
 mod bgp;
@@ -49,6 +50,7 @@ mod secure;
 mod services;
 mod settings;
 mod sites;
+mod truth;
 mod two_networks;
 mod voting;
 mod vrrp;

@@ -71,6 +71,10 @@ fn status_page_shows_the_owner_and_updates_itself() {
             "{}",
             browser.text()
         );
+        lab.until("the page shows the move, and the time of each owner", |_| {
+            browser.text().contains("lb1 → lb2: an operator moved it to lb2")
+                && browser.text().contains("had an owner ")
+        });
         lab.until("the page begins with OK", |_| browser.text().starts_with("OK"));
         let check = "\n[[check]]\nname = 'app'\nkind = 'tcp'\naddress = '127.0.0.1:1'\n";
         lab.nodes[2].set_config(&(lab.nodes[2].config() + check));
