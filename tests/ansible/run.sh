@@ -110,6 +110,13 @@ sed -i 's/haclusterd_config: |/&\n      [cluster]\n      profile = "wan"\n/' "$t
 play site.yml
 at lb2 haclusterd config show | grep -q '^lease = "2s" *# cluster settings' || fail "the timers are not in force"
 
+step "a node that the cluster needs does not leave"
+at lb2 systemctl stop haclusterd
+if play leave.yml -e node=lb1; then fail "lb1 has left although lb2 was down"; fi
+at lb1 systemctl is-active --quiet haclusterd || fail "the daemon of lb1 was stopped"
+at lb2 systemctl start haclusterd
+play site.yml
+
 step "the first node leaves"
 play leave.yml -e node=lb1
 at lb2 haclusterd members

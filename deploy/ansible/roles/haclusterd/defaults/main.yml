@@ -9,3 +9,4 @@ haclusterd_interface: ""
 haclusterd_config: ""
 haclusterd_issuer: "{{ groups['haclusterd'] | first }}"
 haclusterd_first: "{{ haclusterd_issuer }}"
+haclusterd_force_leave: false
