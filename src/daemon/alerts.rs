@@ -196,7 +196,8 @@ impl Channel {
     }
 }
 
-/// The situation without the problems of planned maintenance. If these are the only ones, it is still as last `told`.
+/// The situation without the problems of planned maintenance. If these are the only ones, it is still as last `told`, unless
+/// that was an outage.
 fn situation(snapshot: &Snapshot, told: &Told) -> Situation {
     let summary = snapshot.summary();
     let mut subjects = Vec::new();
@@ -212,7 +213,7 @@ fn situation(snapshot: &Snapshot, told: &Told) -> Situation {
         };
         subjects.push((name, weight));
     }
-    if subjects.is_empty() && summary.state != State::Ok {
+    if subjects.is_empty() && summary.state != State::Ok && told.situation.state() != State::Down {
         return told.situation.clone();
     }
     Situation::new(summary.state, subjects)

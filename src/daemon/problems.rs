@@ -20,6 +20,11 @@ impl ProblemAges {
     }
 }
 
+/// Whether each node learns of the problem by adverts. A report of it would only be late.
+pub(super) fn is_known_to_all(problem: &Problem) -> bool {
+    problem.text.split_once(' ').is_some_and(|(_, rest)| rest.starts_with("is held down for"))
+}
+
 /// Lists each problem once, with its greatest age. It begins with the nodes that report it, unless all do, or it is about a
 /// node that it names. `reports`: each node's name and problems, by name. `members`: the names of all nodes.
 pub(super) fn merge(reports: &[(&str, Vec<Problem>)], members: &[&str]) -> Vec<Problem> {
@@ -40,8 +45,7 @@ pub(super) fn merge(reports: &[(&str, Vec<Problem>)], members: &[&str]) -> Vec<P
     }
     let complete = |(mut problem, names): (Problem, Vec<&str>)| {
         let named = members.iter().copied().find(|member| problem.text.split(' ').next() == Some(member));
-        let is_general = names.len() == reports.len() && names.len() > 1;
-        problem.subject = named.or((!is_general).then_some(names[0])).map(str::to_owned);
+        problem.subject = named.or((names.len() == 1).then_some(names[0])).map(str::to_owned);
         if names.len() < reports.len() && (named.is_none() || problem.text.contains("this node")) {
             problem.text = format!("{}: {}", names.join(", "), problem.text);
         }
@@ -75,7 +79,7 @@ mod tests {
         let expected = [
             ("no fence", 5, None),
             ("lb3 is held down for 9 s", 2, Some("lb3")),
-            ("lb2, lb3: hook a fails", 7, Some("lb2")),
+            ("lb2, lb3: hook a fails", 7, None),
         ];
         assert_eq!(merged, expected);
     }

@@ -155,7 +155,8 @@ impl ControlApi {
     /// Reports this node's own problems, and adds the differences between the nodes. Returns the problems of all alive
     /// members.
     pub(super) fn share_problems(&self, own: Vec<Problem>, snapshot: &mut Snapshot) -> Vec<Problem> {
-        self.change_report(|report| report.warnings.clone_from(&own));
+        let reported = own.iter().filter(|problem| !problems::is_known_to_all(problem)).cloned().collect();
+        self.change_report(|report| report.warnings = reported);
         let reports = locked(&self.reports);
         let all: Vec<_> = of_alive_members(&reports, snapshot).collect();
         // A report has only the first problems.

@@ -112,6 +112,9 @@ pub struct Alerter {
     /// The last alerts, and when this node learned of each. `None`: it has only ended a problem.
     recent: VecDeque<(Instant, Option<Situation>)>,
     situation: Situation,
+    /// The receiver has learned of the situation. If another node then tells it something else, this one does not contradict
+    /// that, because the two would never stop.
+    is_told: bool,
     moves: BTreeSet<(String, u64)>,
     /// When the situation has last changed or a VIP has moved, and how often since the last alert.
     changed_at: Instant,
@@ -130,6 +133,7 @@ impl Alerter {
             cluster,
             situation: told.situation.clone(),
             told,
+            is_told: false,
             recent: VecDeque::new(),
             moves: BTreeSet::new(),
             changed_at: now,
@@ -157,11 +161,11 @@ impl Alerter {
             self.changed_at = now;
             self.changes += 1;
         }
+        self.is_told =
+            (self.is_told && situation == self.situation) || !situation.is_news_after(&self.told.situation);
         self.situation = situation;
         self.moves.extend(moves.iter().take(MAX_MOVES.saturating_sub(self.moves.len())).cloned());
-        let has_news = self.told.is_flapping
-            || !self.moves.is_empty()
-            || self.situation.is_news_after(&self.told.situation);
+        let has_news = self.told.is_flapping || !self.moves.is_empty() || !self.is_told;
         self.news_since = has_news.then(|| self.news_since.unwrap_or(now));
         if !has_news {
             self.changes = 0;
@@ -224,8 +228,9 @@ impl Alerter {
     /// The receiver has accepted this alert.
     pub fn delivered(&mut self, draft: Draft, now: Instant) {
         let later = &self.moves - &draft.moves;
+        let is_told = draft.told.situation == self.situation;
         self.adopt(draft.told, now);
-        self.moves = later;
+        (self.moves, self.is_told) = (later, is_told);
     }
 
     /// The receiver has not accepted an alert.
@@ -234,13 +239,15 @@ impl Alerter {
         self.retry = Some((now + delay, delay));
     }
 
-    /// Notes the last alert that another node knows. That node had seen the same moves as this one.
+    /// Notes the last alert that another node knows. That node had seen the same moves as this one, and the same
+    /// problems from its own side.
     pub fn adopt(&mut self, told: Told, now: Instant) {
         if (told.number, told.id) <= (self.told.number, self.told.id) {
             return;
         }
         self.recent.truncate(MAX_RECENT - 1);
         self.recent.push_front((now, self.topic(&told.situation)));
+        self.is_told |= told.situation.state == self.situation.state;
         self.told = told;
         self.moves.clear();
         self.changes = 0;

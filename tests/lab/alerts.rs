@@ -76,6 +76,20 @@ fn reboot_in_standby_is_no_alert() {
 }
 
 #[test]
+fn end_of_an_outage_is_an_alert_even_during_maintenance() {
+    in_parallel(|| {
+        let (mut lab, dir) = (Lab::form(&["member", "member", "witness"], VIP), tempfile::tempdir().unwrap());
+        let alerts = record_alerts(&lab, dir.path());
+        let last_is = |verdict: &str| alerts().last().is_some_and(|last| last["verdict"] == verdict);
+        lab.nodes[1].must(&["standby"]);
+        lab.node(1).kill_nginx();
+        lab.until("the outage is reported", |_| last_is("DOWN"));
+        lab.node(1).start_nginx();
+        lab.until("its end is reported", |_| last_is("DEGRADED"));
+    });
+}
+
+#[test]
 fn alertmanager_has_an_alert_while_a_backup_is_down() {
     in_parallel(|| {
         let (mut lab, dir) = (Lab::form(THREE, VIP), tempfile::tempdir().unwrap());

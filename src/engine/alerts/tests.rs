@@ -122,3 +122,20 @@ fn flapping_is_summed_up_but_does_not_delay_a_new_problem() {
     assert_eq!(pair.states()[6..], [State::Ok]);
     assert!(!pair.nodes[1].told().is_flapping);
 }
+
+#[test]
+fn nodes_that_disagree_for_good_do_not_answer_each_other() {
+    for (other, alerts) in [(degraded(&[("lb3", 0)]), 1), (Situation::new(State::Down, [("web", 0)]), 2)] {
+        let mut pair = Pair::new();
+        for _ in 0..1200 {
+            pair.now = pair.now + Duration::from_secs(1);
+            for (at, situation) in [degraded(&[("lb1", 0)]), other.clone()].into_iter().enumerate() {
+                pair.nodes[at].observe(situation, &[], pair.now);
+                pair.send(at);
+            }
+        }
+        assert_eq!(pair.sent.len(), alerts);
+        pair.run(&ok(), 30);
+        assert_eq!(pair.states()[alerts..], [State::Ok]);
+    }
+}
