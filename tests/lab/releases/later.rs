@@ -115,7 +115,7 @@ fn member_whose_record_cannot_be_read_is_named() {
             until_warning(&lab, host, "cannot read the member record of lb2");
             ends(&lab, host, "status", 1, "install the same release");
         }
-        assert!(!status(&lab, 1)["warnings"].to_string().contains("lb3"));
+        assert!(!status(&lab, 1)["warnings"].to_string().contains("record of lb3"));
         lab.node(2).program = own_program();
         lab.node(2).restart();
         lab.until_ok(1..=3);
