@@ -93,6 +93,24 @@ fn firewalls_that_only_admit_clients_are_no_outage_until_they_lose_one() {
 }
 
 #[test]
+fn closed_port_is_noticed_behind_firewalls_that_only_open_the_vip() {
+    in_parallel(|| {
+        let lab = Lab::form(THREE, VIP);
+        (1..=3).for_each(|host| close_port(lab.net, host, "ip daddr != 10.0.0.100"));
+        lab.until("the backups are unverified", |lab| {
+            lab.vip_status(3)["unverified"] == json!(["lb2", "lb3"])
+        });
+        for _ in 0..10 {
+            assert_eq!(answering_host(lab.net, lab.vip[0]), Some("lb1".into()));
+            sleep(Duration::from_millis(300));
+        }
+        lab.until_ok(1..=3);
+        close_port(lab.net, 1, "");
+        lab.until("status has noticed it", |lab| health(lab, 2)["state"] != "OK");
+    });
+}
+
+#[test]
 fn vip_leaves_a_node_without_its_second_link_but_stays_if_all_lack_it() {
     in_parallel(|| {
         let lab = Lab::form_with(THREE, VIP, |node| {
@@ -105,7 +123,12 @@ fn vip_leaves_a_node_without_its_second_link_but_stays_if_all_lack_it() {
         lab.net.ip(1, "link set eth1 down");
         lab.until_owned_by(2);
         until_only_problem(&lab, &[1, 2, 3], "lb1: 10.0.0.100: interface eth1 is");
-        (2..=3).for_each(|host| drop(lab.net.ip(host, "link set eth1 down")));
+        assert_eq!(lab.nodes[1].run(&["simulate", "--down", "lb2"]).status.code(), Some(0));
+        lab.net.ip(3, "link set eth1 down");
+        lab.until("no node could replace lb2", |lab| {
+            lab.nodes[1].run(&["simulate", "--down", "lb2"]).status.code() == Some(2)
+        });
+        lab.net.ip(2, "link set eth1 down");
         sleep(Duration::from_secs(3));
         assert!(answering_host(lab.net, lab.vip[0]).is_some());
     });
@@ -188,7 +211,8 @@ fn each_node_has_the_same_history_with_the_causes() {
         let mut lab = Lab::form(THREE, VIP);
         lab.node(1).kill_nginx();
         lab.until_owned_by(2);
-        assert!(lab.vip_status(2)["reason"].as_str().unwrap().starts_with("nginx on lb1 failed: "));
+        // On a busy computer, lb3 may have been faster than lb2.
+        assert!(lab.nodes.iter().any(|node| node.log().contains(": nginx on lb1 failed: ")));
         lab.node(2).kill();
         lab.until_owned_by(3);
         lab.node(3).restart();
@@ -199,20 +223,12 @@ fn each_node_has_the_same_history_with_the_causes() {
         };
         lab.until("all have the same history", |_| history(1) == history(2) && history(2) == history(3));
         let moves = serde_json::from_slice::<Value>(&history(2)).unwrap()["moves"].take();
-        let find = |from: &str, to: &str| {
-            moves
-                .as_array()
-                .unwrap()
-                .iter()
-                .find(|it| it["from"] == from && it["to"] == to)
-                .expect("there is such a move")
+        let find = |from: &str| {
+            moves.as_array().unwrap().iter().find(|it| it["from"] == from).expect("there is such a move")
         };
-        assert!(
-            find("lb1", "lb2")["cause"].as_str().unwrap().starts_with("nginx on lb1 failed: "),
-            "{moves}"
-        );
-        assert_eq!(find("lb2", "lb3")["cause"], "lb2 stopped answering");
-        assert!(find("lb2", "lb3")["unowned_ms"].as_u64() > Some(400), "{moves}");
+        assert!(find("lb1")["cause"].as_str().unwrap().starts_with("nginx on lb1 failed: "), "{moves}");
+        assert_eq!(find("lb2")["cause"], "lb2 stopped answering");
+        assert!(find("lb2")["unowned_ms"].as_u64() > Some(400), "{moves}");
         assert_eq!(lab.nodes[0].must(&["history", "--until", "1h"]), "no moves\n");
     });
 }

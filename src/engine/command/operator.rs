@@ -125,7 +125,13 @@ impl Engine {
         };
         let view = self.view(now);
         let can_own = |vip: &Vip, node| {
-            voters >= needed && !down.contains(&node) && vip.failure(node, &view) != Some(Degree::Down)
+            let is_blocked = |node| vip.blockage(node, &view).is_some();
+            let is_worse =
+                is_blocked(node) && vip.owner_and_term(&view).is_some_and(|(owner, _)| !is_blocked(owner));
+            voters >= needed
+                && !down.contains(&node)
+                && !is_worse
+                && vip.failure(node, &view) != Some(Degree::Down)
         };
         let vip = |vip: &Vip| VipForecast {
             name: vip.name().to_owned(),

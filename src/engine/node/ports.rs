@@ -198,6 +198,12 @@ impl PortTable {
         self.best.get(&port.key()).copied().unwrap_or(port.access)
     }
 
+    /// Whether no firewall closes this port on some node in the subnet of this address.
+    pub fn is_open_somewhere(&self, socket: SocketAddr) -> bool {
+        let is_same = |(net, port): &(IpNet, u16)| *port == socket.port() && net.contains(&socket.ip());
+        self.best.iter().any(|(key, access)| is_same(key) && access.is_open())
+    }
+
     /// The ports that a node accepts, each with its subnet.
     pub fn accepted(&self) -> impl Iterator<Item = (IpNet, u16)> {
         self.best.iter().filter(|(_, access)| **access == Access::Accepted).map(|(key, _)| *key)

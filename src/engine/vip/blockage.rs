@@ -36,6 +36,12 @@ impl Vip {
         ports.filter(|(_, port)| *port > 0).flat_map(sockets).collect()
     }
 
+    /// The VIP's addresses with the ports that are more open on another node than on this one.
+    pub(super) fn worse_sockets(&self, node: NodeId, view: &View) -> Vec<SocketAddr> {
+        let is_worse = |port: &&Port| port.access.is_worse_than(view.node.ports.table.best_like(port));
+        self.sockets_in(self.ports_of(node, view).filter(is_worse).map(|port| (port.net, port.port)))
+    }
+
     /// The node's own addresses in the VIP's subnets.
     pub(super) fn addresses_of(&self, node: NodeId, view: &View) -> Vec<IpAddr> {
         let nets: Vec<IpNet> = match view.reach_of(node) {

@@ -21,7 +21,7 @@ use std::time::Duration;
 const WATCH_TIME: Duration = Duration::from_secs(3);
 
 /// An owner has sent its first verdict by this time after the first observer has missed the VIP.
-const VERDICT_TIME: Duration = Duration::from_millis(1500);
+pub(super) const VERDICT_TIME: Duration = Duration::from_millis(1500);
 
 /// What the owner knows about its clients.
 #[derive(Clone, Default)]
@@ -41,6 +41,8 @@ struct Watch {
     seen: Option<Traffic>,
     /// A connection without an answer, and when it came. It counts after [`WATCH_TIME`].
     pending: Option<(Traffic, Instant)>,
+    /// A client was lost since the last one was served. The sample may only have missed its answer, so it takes two.
+    has_lost_one: bool,
 }
 
 /// What the other nodes report about the owner.
@@ -55,8 +57,12 @@ struct Signs {
 impl Watch {
     fn note(&mut self, traffic: Traffic, now: Instant) {
         if traffic >= Traffic::NodeServed {
+            self.has_lost_one = false;
             self.seen = self.seen.max(Some(traffic));
             self.pending = None;
+            return;
+        }
+        if traffic == Traffic::ClientLost && !std::mem::replace(&mut self.has_lost_one, true) {
             return;
         }
         // A firewall is meant to keep some out. So only a lost client contradicts one that was served.
@@ -159,10 +165,7 @@ impl Vip {
 
     /// The ports that are more open on another node. If there are none, all that the service has.
     fn sockets_to_watch(&self, view: &View) -> Vec<SocketAddr> {
-        let table = &view.node.ports.table;
-        let worse =
-            self.ports_of(view.me(), view).filter(|port| port.access.is_worse_than(table.best_like(port)));
-        let worse = self.sockets_in(worse.map(|port| (port.net, port.port)));
+        let worse = self.worse_sockets(view.me(), view);
         if !worse.is_empty() || self.config.ignores_nginx {
             return worse;
         }
@@ -233,7 +236,8 @@ mod tests {
     fn only_a_lost_client_contradicts_one_that_was_served() {
         let after_served = |traffic| seen(&[ClientServed, traffic, traffic, NodeIgnored, traffic]);
         assert_eq!([NodeIgnored, ClientIgnored].map(after_served), [Some(ClientServed); 2]);
-        assert_eq!(after_served(ClientLost), Some(ClientLost));
+        assert_eq!(seen(&[&[ClientServed][..], &[ClientLost; 5]].concat()), Some(ClientLost));
+        assert_eq!(seen(&[&[ClientServed, ClientLost][..], &[NodeIgnored; 9]].concat()), Some(ClientServed));
         assert_eq!(seen(&[ClientLost, ClientLost, ClientServed, ClientLost, ClientLost]), Some(ClientServed));
     }
 }

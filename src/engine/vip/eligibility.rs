@@ -115,8 +115,12 @@ impl Vip {
             return None;
         }
         let priority = self.second_owner.advertised(self.candidate_priority(view)?);
-        // Nodes of earlier releases only learn of the link by this.
-        Some(if self.link_down().is_some() { Priority(1) } else { priority })
+        // Nodes of earlier releases only learn of a blockage by this. They would hand the VIP over again and again.
+        Some(if self.link_down().is_some() || self.blockage(view.me(), view).is_some() {
+            Priority(1)
+        } else {
+            priority
+        })
     }
 
     // The ranking.

@@ -8,6 +8,7 @@
 pub use crate::interface::reach::{Attempt, PortTarget, Traffic};
 
 use super::Vip;
+use super::clients::VERDICT_TIME;
 use super::conflicts::PROBE_INTERVAL;
 use crate::election::peers::{self, Peer};
 use crate::event::VipNotice;
@@ -23,7 +24,7 @@ use haclusterd_proto::{MacAddr, NodeId};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 use std::hash::Hasher;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 const MAX_OBSERVERS: usize = 3;
@@ -149,7 +150,10 @@ impl Vip {
             return;
         }
         let serving = self.serving(view);
-        self.observations.was_open &= serving != Some(Serving::Yes);
+        // An earlier verdict may be older than the owner's knowledge of the misses.
+        if serving == Some(Serving::Yes) && self.observations.missed_for(now) >= VERDICT_TIME {
+            self.observations.was_open = false;
+        }
         let is_unreachable = serving == Some(Serving::No);
         if self.observations.unreachable_since.is_some() == is_unreachable {
             return;
@@ -193,7 +197,10 @@ impl Vip {
         // Up to 255 ms, which depend on the node's ID, keep the observers of a VIP from trying it at the same time.
         let offset = Duration::from_millis(view.me().0[15].into());
         self.observations.next = view.now + interval * 3 / 4 + offset;
-        let open = self.sockets_in(view.node.ports.table.accepted());
+        let mut open = self.sockets_in(view.node.ports.table.accepted());
+        // A service that only listens on the VIP accepts no port test, but a firewall still makes a difference.
+        let could_be_open = |socket: &SocketAddr| view.node.ports.table.is_open_somewhere(*socket);
+        open.extend(self.worse_sockets(owner, view).into_iter().filter(could_be_open));
         outbox.push(Action::TryVip { vip: self.id(), sockets, members, open, instead });
     }
 

@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 const SAMPLE_TIME: Duration = Duration::from_millis(500);
 /// A sample ends after so many packets, so that a flood costs little.
 const MAX_PACKETS: usize = 512;
+/// The answer to a request may be missing if fewer packets than this follow it in a full sample.
+const ANSWER_DISTANCE: usize = 128;
 /// Pause after a full sample, and after one in which all VIPs have served a client.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Number of served clients that are remembered, the latest ones.
@@ -144,7 +146,7 @@ impl Watched {
     /// A request counts as ignored, unless the same sample has an answer, which outranks it.
     fn evaluate(&mut self, packets: &[(Syn, bool)]) -> BTreeMap<VipId, Traffic> {
         let mut seen: BTreeMap<VipId, Traffic> = BTreeMap::new();
-        for (syn, is_sent) in packets {
+        for (at, (syn, is_sent)) in packets.iter().enumerate() {
             let (client, server) =
                 if syn.is_answer { (syn.to.ip(), syn.from) } else { (syn.from.ip(), syn.to) };
             let Some(&vip) = self.sockets.get(&server) else { continue };
@@ -155,7 +157,7 @@ impl Watched {
                 (self.nodes.binary_search(&client).is_ok(), self.served.contains(&(client, server)));
             // This host sends a request when it balances the connection.
             let traffic = match (*is_sent, is_node) {
-                (false, _) if syn.is_answer => continue,
+                (false, _) if syn.is_answer || at >= MAX_PACKETS - ANSWER_DISTANCE => continue,
                 (true, true) => Traffic::NodeServed,
                 (true, false) => Traffic::ClientServed,
                 (false, true) => Traffic::NodeIgnored,
@@ -248,5 +250,8 @@ mod tests {
         assert_eq!(seen(&[request(7, web), request(8, tls)]), Some(Traffic::ClientIgnored));
         assert_eq!(seen(&[request(7, tls), request(8, tls)]), Some(Traffic::ClientLost));
         assert_eq!(seen(&[request(7, ([10, 0, 0, 100], 22).into())]), None);
+        let mut full: Vec<_> = (1..MAX_PACKETS).map(|_| request(7, ([10, 0, 0, 101], 80).into())).collect();
+        full.push(request(7, tls));
+        assert_eq!(seen(&full), None, "its answer would have been the next packet");
     }
 }
