@@ -195,6 +195,8 @@ impl Vip {
             self.pin.deadline(now),
             self.observations.handover_at(),
             self.second_owner.deadline(),
+            // A virtual router keeps the addresses during a release, so that can outlast the lease.
+            self.until.filter(|_| !self.is_owned_here()),
             routine.map(|at| at.max(now) + MAX_ROUTINE_DELAY),
         ];
         let deadlines = urgent.chain(changes).flatten();
