@@ -70,10 +70,10 @@ impl Access {
         self >= Access::NotListening
     }
 
-    /// Whether more was in the way than for `other`.
+    /// Whether more was in the way than for `other`. A firewall that drops is no worse than one that refuses.
     #[must_use]
     pub fn is_worse_than(self, other: Access) -> bool {
-        self < other && !self.is_open()
+        self < other && !self.is_open() && (self == Access::Silent || other.is_open())
     }
 }
 

@@ -68,9 +68,9 @@ impl Vip {
         let table = &view.node.ports.table;
         let is_serving = matches!(self.serving(view), None | Some(Serving::Yes));
         let owner = self.ownership.node().filter(|_| is_serving);
-        let is_closed = |port: &&Port| {
-            let of_owner = || owner.and_then(|owner| table.same_on(owner, port));
-            !port.access.is_open() && port.access < of_owner().unwrap_or_else(|| table.best_like(port))
+        let is_closed = |port: &&Port| match owner.and_then(|owner| table.same_on(owner, port)) {
+            Some(of_owner) => !port.access.is_open() && port.access < of_owner,
+            None => port.access.is_worse_than(table.best_like(port)),
         };
         let Port { net, port, .. } = *self.ports_of(node, view).find(is_closed)?;
         // Observers test an owner at the VIP itself. At its limit of connections, nginx answers only some.
