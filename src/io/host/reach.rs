@@ -18,6 +18,8 @@ use std::sync::{Arc, Mutex};
 /// The port if the VIP's ports are not known. No service is needed: if the host refuses the connection, it is
 /// reachable.
 const ANY_PORT: u16 = 9;
+/// Maximum number of members' addresses that are asked for by ARP or neighbor discovery.
+const MAX_ASKED: usize = 4;
 
 /// Makes each attempt in a task of its own, which sends the result to the engine.
 pub(crate) struct Tester {
@@ -133,18 +135,24 @@ impl Address {
             return Attempt::Answered;
         }
         let port = self.sockets.first().map_or(ANY_PORT, |(socket, _)| socket.port());
-        let members =
-            members.iter().filter(|(_, addr)| self.network.is_near(*addr)).map(async |(node, addr)| {
-                (connect(SocketAddr::new(*addr, port)).await > Access::Dropped).then_some(*node)
-            });
+        let near = || members.iter().filter(|(_, addr)| self.network.is_near(*addr));
+        let members = near().map(async |(node, addr)| {
+            (connect(SocketAddr::new(*addr, port)).await > Access::Dropped).then_some(*node)
+        });
         let is_there = async { !self.sockets.is_empty() && self.network.answers(self.ip).await };
         let (reaches, is_there) = join(join_all(members), is_there).await;
         let reaches: Vec<NodeId> = reaches.into_iter().flatten().collect();
         if is_there && !is_missed {
             return Attempt::Closed { reaches };
         }
-        if !is_there && reaches.is_empty() && !self.network.has_neighbor(Some(self.ip), kernel).await {
-            return Attempt::Unknown;
+        if !is_there && reaches.is_empty() {
+            // The members' firewalls may drop connections.
+            let members = join_all(near().take(MAX_ASKED).map(|(_, addr)| self.network.answers(*addr)));
+            let (members, has_neighbor) =
+                join(members, self.network.has_neighbor(Some(self.ip), kernel)).await;
+            if !has_neighbor && !members.contains(&true) {
+                return Attempt::Unknown;
+            }
         }
         Attempt::Missed { reaches }
     }

@@ -204,8 +204,13 @@ pub async fn answers(
 ) -> Result<bool, NeighborError> {
     let answered = Arc::new(Notify::new());
     let answer_notify = answered.clone();
-    let neighbor =
-        Neighbor::open(ifindex, mac, [addr].into(), Arc::new(move |_: Claim| answer_notify.notify_one()))?;
+    // A host that receives nothing still sends questions of its own. Only the answer to a probe can look like one.
+    let note = move |claim: Claim| {
+        if claim.kind == ClaimKind::Answer || from.is_none() {
+            answer_notify.notify_one();
+        }
+    };
+    let neighbor = Neighbor::open(ifindex, mac, [addr].into(), Arc::new(note))?;
     match from {
         Some(from) => _ = neighbor.ask(&[Question { ifindex, from, to: addr, mac: None }]),
         None => neighbor.probe(addr)?,
