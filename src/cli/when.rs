@@ -23,6 +23,17 @@ fn parse_at(text: &str, now: &Zoned) -> Option<Timestamp> {
     if let Ok(time) = text.parse::<Timestamp>() {
         return Some(time);
     }
+    // `history` prints times with their zone.
+    if let Some(time) = text.strip_suffix(" UTC").and_then(|time| format!("{time}Z").parse().ok()) {
+        return Some(time);
+    }
+    if let Some((time, zone)) = text.rsplit_once(' ')
+        && let Some(time) =
+            time.parse::<DateTime>().ok().and_then(|time| time.to_zoned(now.time_zone().clone()).ok())
+        && time.strftime("%Z").to_string() == zone
+    {
+        return Some(time.timestamp());
+    }
     // A span is case-sensitive: 1M is a month.
     let span = text.trim_start_matches('-').trim_end_matches(" ago");
     if let Ok(span) = humantime::parse_duration(span).or_else(|_| humantime::parse_duration(&one_unit(span)))
@@ -123,6 +134,8 @@ mod tests {
             ("2026-10-01", "09-30T22:00"),
             ("2026-10-01 3:05", "10-01T01:05"),
             ("2026-10-01T03:05:00", "10-01T01:05"),
+            ("2026-10-01 03:05:00 CEST", "10-01T01:05"),
+            ("2026-10-01 03:05:00 UTC", "10-01T03:05"),
             ("2026-10-01 03:05:00Z", "10-01T03:05"),
         ] {
             assert_eq!(parse_at(text, &now), format!("2026-{utc}:00Z").parse().ok(), "{text}");

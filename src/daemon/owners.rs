@@ -1,7 +1,7 @@
 //! Exchanges the history of owners, so that each node has the same one, also for the time in which it was down.
 //!
 //! A message is one QUIC stream: the byte `H`, and JSON that is compressed with zstd. A new owner sends its notes to all
-//! members. A voter sends its last changes to each node that connects.
+//! members. A voter sends its last changes to each node that connects or returns.
 
 use super::control_api::ControlApi;
 use super::packed;
@@ -83,6 +83,12 @@ impl ControlApi {
 
     /// Handles a message that begins with [`OWNERS`].
     pub(super) fn receive_owners(&self, bytes: &[u8]) {
-        self.owners.add(Message::decode(bytes, clock::wall_ms()).unwrap_or_default());
+        let changes = Message::decode(bytes, clock::wall_ms()).unwrap_or_default();
+        // A new owner that has just started does not know what was before.
+        let better = self.owners.better_than(&changes);
+        for (node, _) in self.transport.connected() {
+            self.send_owners(node, &better);
+        }
+        self.owners.add(changes);
     }
 }

@@ -5,6 +5,8 @@ use super::alerts::Alerts;
 use super::control_api::ControlApi;
 use super::state_writer::StateWriter;
 use crate::io::cluster::state;
+use haclusterd_proto::control::MemberState;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,11 +22,20 @@ pub(super) fn start(api: Arc<ControlApi>, writer: StateWriter) -> impl Future<Ou
     api.owners.add(state::load_owners(&api.state_dir));
     let (mut stored, mut alerts) = (api.owners.version(), Alerts::new(api.clone(), writer.clone()));
     async move {
-        let mut factor = 1;
+        let (mut factor, mut failed) = (1, BTreeSet::new());
         loop {
             tokio::time::sleep(BUSY_INTERVAL * factor).await;
             let Some(snapshot) = api.snapshot().await else { continue };
             let is_busy = alerts.step(&snapshot, &api.spread_owners());
+            // A connection can outlast a failure, in which streams were lost.
+            for member in &snapshot.members {
+                if member.state == MemberState::Failed {
+                    failed.insert(member.id.clone());
+                } else if let (true, Ok(node)) = (failed.remove(&member.id), member.id.parse()) {
+                    api.catch_up(node);
+                    api.send_report(node, true);
+                }
+            }
             if std::mem::replace(&mut stored, api.owners.version()) != stored {
                 store_owners(&api, &writer);
             }

@@ -75,7 +75,7 @@ pub(crate) enum Blockage {
 pub(crate) enum Cause {
     #[error("{0} stopped answering")]
     Silent(String),
-    #[error("{0} could not renew its lease")]
+    #[error("{0} could not renew its lease with a majority of the voters")]
     Lease(String),
     #[error("{check} on {node} failed: {why}")]
     Check { node: String, check: String, why: String },
@@ -87,8 +87,8 @@ pub(crate) enum Cause {
     Unable(String, Handover),
     #[error("{0}")]
     Outranked(String),
-    #[error("it had no owner when {0} began to run it")]
-    First(String),
+    #[error("the VIP is new, or the daemons were not running")]
+    First,
 }
 
 /// Why an owner stops serving a VIP.

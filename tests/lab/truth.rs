@@ -206,6 +206,20 @@ fn commands_warn_if_the_host_must_not_be_stopped() {
 }
 
 #[test]
+fn nodes_that_return_learn_of_the_outage_that_they_have_caused() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIP);
+        (2..=3).for_each(|host| lab.node(host).kill());
+        sleep(Duration::from_secs(3));
+        (2..=3).for_each(|host| lab.node(host).start());
+        lab.until_ok(1..=3);
+        let knows =
+            |node: &crate::node::Node| node.must(&["history"]).contains("lb1 could not renew its lease");
+        lab.until("all know the cause", |lab| lab.nodes.iter().all(knows));
+    });
+}
+
+#[test]
 fn each_node_has_the_same_history_with_the_causes() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);

@@ -37,7 +37,12 @@ impl Vip {
 
     /// Tells all nodes why this one hands the VIP over.
     pub(super) fn announce_release(&mut self, why: &Handover, view: &View, outbox: &mut Outbox) {
-        let Some(owner @ (_, term)) = self.ownership.owner() else { return };
+        // If the lease has expired, this node has already noted the loss.
+        let lost = self.last_loss.loss.map(|loss| loss.owner);
+        let Some(owner @ (_, term)) = self.ownership.owner().or(lost).filter(|(node, _)| *node == view.me())
+        else {
+            return;
+        };
         let cause = cause_of(why, view.name_of(view.me()), view);
         let (text, is_outranked) = (cause.to_string(), matches!(cause, Cause::Outranked(_)));
         self.note_release(owner, &text, is_outranked);
@@ -100,7 +105,7 @@ impl Vip {
         let cause = match (self.cause(view), loss) {
             (Some((cause, _)), _) => cause,
             (None, Some(_)) => self.owner_reason(view).to_string(),
-            (None, None) => Cause::First(view.name_of(node)).to_string(),
+            (None, None) => Cause::First.to_string(),
         };
         let unowned = |loss: Loss| ms(view.now.since(loss.noticed_at) + loss.silence.unwrap_or_default());
         outbox.push(Action::Record(Box::new(OwnerChange {

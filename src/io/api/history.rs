@@ -47,6 +47,16 @@ impl History {
         }
     }
 
+    /// The notes that name the previous owner, for those of these changes that do not.
+    #[must_use]
+    pub fn better_than(&self, changes: &[OwnerChange]) -> Vec<OwnerChange> {
+        let known = locked(&self.0);
+        let vague = changes.iter().filter(|change| change.from.is_none());
+        let own =
+            vague.filter_map(|change| known.all.get(&(change.vip.clone(), change.term, change.to.clone())));
+        own.filter(|change| change.from.is_some()).cloned().collect()
+    }
+
     /// The newest `count` changes, the oldest one first.
     #[must_use]
     pub fn last(&self, count: usize) -> Vec<OwnerChange> {
