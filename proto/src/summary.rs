@@ -307,6 +307,12 @@ fn member_problem(member: &Member) -> Option<Problem> {
         let text = format!("{name} counts as failed: no readable adverts are received from it");
         return Some(Problem { text, age_ms: member.last_advert_ms, fix: None, subject });
     }
+    if is_missing(member) && member.standby {
+        let text =
+            format!("{name} is down for maintenance: it is in standby, and no adverts are received from it");
+        let fix = Some(format!("afterwards, on {name}: systemctl start haclusterd && haclusterd unstandby"));
+        return Some(Problem { text, age_ms: member.last_advert_ms, fix, subject });
+    }
     if is_missing(member) {
         let word = if *state == MemberState::Suspect { "is suspect" } else { "has failed" };
         return Some(Problem {

@@ -93,7 +93,8 @@ impl Alerts {
             change.from.as_ref().is_some_and(|from| !in_standby(from) && !in_standby(&change.to))
         };
         let moves: Vec<_> = changes.iter().filter(is_news).map(|it| (it.vip.clone(), it.term)).collect();
-        let start_delay = if self.in_standby.contains_key(&api.name) { RETURN_TIME } else { START_DELAY };
+        let start_delay =
+            if self.in_standby.get(&api.name) == Some(&now) { RETURN_TIME } else { START_DELAY };
         for receiver in receivers.iter() {
             let label = receiver.label();
             let channel = self.channels.entry(label.clone()).or_insert_with(|| {
@@ -150,7 +151,11 @@ impl Channel {
             }
             (Ok(()), None) => {}
             (Err(error), _) => {
-                tracing::warn!("cannot send an alert to {label}: {error}");
+                let text = format!("cannot send an alert to {label}: {error}");
+                tracing::warn!("{text}");
+                if self.failure.is_none() {
+                    api.events.note(true, &text);
+                }
                 self.alerter.failed(now);
                 self.failure = Some((self.failure.as_ref().map_or(now, |(since, _)| *since), error));
                 return;

@@ -7,7 +7,7 @@ use crate::config::hooks::{AlertFormat, Deed, Hook, Mail};
 use haclusterd_proto::control::Snapshot;
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::line;
-use haclusterd_proto::summary::{State, Summary};
+use haclusterd_proto::summary::{Problem, State, Summary};
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
 
@@ -19,6 +19,8 @@ const MAX_LISTED: usize = 10;
 const MAX_TITLE: usize = 150;
 const MAX_LINE: usize = 600;
 const MAX_TEXT: usize = 3900;
+/// A problem is new for this long. That of a receiver has lasted 30 s when it is first reported.
+const NEW_MS: u64 = 35_000;
 /// Alertmanager ends an alert that is not repeated within this time.
 const ALERTMANAGER_TIME: Duration = Duration::from_secs(300);
 
@@ -78,7 +80,11 @@ impl Alert {
             1 => describe(last),
             count => format!("{count} moves; {}", describe(last)),
         });
-        let problem = self.summary.problems.first().map(|problem| problem.text.clone());
+        // An older problem was in an earlier alert.
+        let problems = &self.summary.problems;
+        let is_new =
+            |problem: &&Problem| self.summary.state == State::Degraded && problem.age_ms < Some(NEW_MS);
+        let problem = problems.iter().find(is_new).or(problems.first()).map(|problem| problem.text.clone());
         let what = match self.summary.state {
             _ if self.is_test => return format!("TEST: alerts from {} arrive here", self.node),
             _ if self.summary.cut_off => format!("{} is cut off from the cluster", self.node),
@@ -151,7 +157,8 @@ impl Alert {
             State::Down => ("urgent", "rotating_light"),
         };
         // A header must be ASCII. ntfy would decode words that begin with `=?`.
-        let title = self.title().replace(|char: char| !char.is_ascii(), "?").replace("=?", "= ?");
+        let title =
+            self.title().replace('…', "...").replace(|char: char| !char.is_ascii(), "?").replace("=?", "= ?");
         let headers = vec![("title", title), ("priority", priority.into()), ("tags", tag.into())];
         Post { content_type: "text/plain; charset=utf-8", headers, body: self.details().join("\n").into() }
     }
@@ -261,7 +268,6 @@ impl Receiver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use haclusterd_proto::summary::Problem;
 
     fn alert(state: State, problems: Vec<Problem>) -> Alert {
         let summary = Summary { state, text: "1 of 1 VIPs served".into(), problems, cut_off: false };
