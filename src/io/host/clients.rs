@@ -6,6 +6,7 @@
 use crate::engine::Input;
 use crate::engine::observers::Traffic;
 use crate::io::sys::neighbor::link_address;
+use crate::io::sys::segment::{ACK, HEAD_LEN, SYN, Segment, TCP};
 use crate::io::{Inputs, locked};
 use haclusterd_proto::VipId;
 use nix::errno::Errno;
@@ -28,11 +29,6 @@ const ANSWER_DISTANCE: usize = 128;
 const PAUSE: Duration = Duration::from_secs(2);
 /// Number of served clients that are remembered, the latest ones.
 const MAX_CLIENTS: usize = 1024;
-/// Enough bytes for the longest IPv4 header, and the TCP header up to its flags.
-const HEAD_LEN: usize = 76;
-const TCP: u8 = 6;
-const SYN: u8 = 0x02;
-const ACK: u8 = 0x10;
 
 /// Runs a thread while there is something to watch.
 pub(crate) struct ClientWatcher {
@@ -48,15 +44,6 @@ struct Watched {
     /// Each client with the socket at which it was served.
     served: VecDeque<(IpAddr, SocketAddr)>,
     has_thread: bool,
-}
-
-/// A TCP packet with the flag SYN.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Syn {
-    from: SocketAddr,
-    to: SocketAddr,
-    /// It also has the flag ACK.
-    is_answer: bool,
 }
 
 impl ClientWatcher {
@@ -122,7 +109,7 @@ fn run(shared: &Mutex<Watched>, inputs: &Inputs) {
 }
 
 /// Returns the packets of one sample, each with whether this host has sent it.
-fn sample(socket: &Socket) -> io::Result<Vec<(Syn, bool)>> {
+fn sample(socket: &Socket) -> io::Result<Vec<(Segment, bool)>> {
     let (end, mut packets, mut head) = (Instant::now() + SAMPLE_TIME, Vec::new(), [0; HEAD_LEN]);
     while packets.len() < MAX_PACKETS {
         let left = end.saturating_duration_since(Instant::now());
@@ -133,7 +120,9 @@ fn sample(socket: &Socket) -> io::Result<Vec<(Syn, bool)>> {
         match recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut head) {
             Ok((length, link)) => {
                 let is_sent = link.is_some_and(|link| link.pkttype() == libc::PACKET_OUTGOING);
-                packets.extend(Syn::parse(&head[..length]).map(|syn| (syn, is_sent)));
+                packets.extend(
+                    Segment::parse(&head[..length]).filter(|one| one.has(SYN)).map(|syn| (syn, is_sent)),
+                );
             }
             Err(Errno::EAGAIN | Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
@@ -144,11 +133,11 @@ fn sample(socket: &Socket) -> io::Result<Vec<(Syn, bool)>> {
 
 impl Watched {
     /// A request counts as ignored, unless the same sample has an answer, which outranks it.
-    fn evaluate(&mut self, packets: &[(Syn, bool)]) -> BTreeMap<VipId, Traffic> {
+    fn evaluate(&mut self, packets: &[(Segment, bool)]) -> BTreeMap<VipId, Traffic> {
         let mut seen: BTreeMap<VipId, Traffic> = BTreeMap::new();
         for (at, (syn, is_sent)) in packets.iter().enumerate() {
             let (client, server) =
-                if syn.is_answer { (syn.to.ip(), syn.from) } else { (syn.from.ip(), syn.to) };
+                if syn.has(ACK) { (syn.to.ip(), syn.from) } else { (syn.from.ip(), syn.to) };
             let Some(&vip) = self.sockets.get(&server) else { continue };
             if client == server.ip() || client.is_loopback() {
                 continue;
@@ -157,7 +146,7 @@ impl Watched {
                 (self.nodes.binary_search(&client).is_ok(), self.served.contains(&(client, server)));
             // This host sends a request when it balances the connection.
             let traffic = match (*is_sent, is_node) {
-                (false, _) if syn.is_answer || at >= MAX_PACKETS - ANSWER_DISTANCE => continue,
+                (false, _) if syn.has(ACK) || at >= MAX_PACKETS - ANSWER_DISTANCE => continue,
                 (true, true) => Traffic::NodeServed,
                 (true, false) => Traffic::ClientServed,
                 (false, true) => Traffic::NodeIgnored,
@@ -172,32 +161,6 @@ impl Watched {
         }
         seen
     }
-}
-
-impl Syn {
-    /// Parses the beginning of an IP packet. `None`: it is something else, or has IPv6 extension headers.
-    pub(crate) fn parse(packet: &[u8]) -> Option<Syn> {
-        let (from, to, protocol, header): (IpAddr, IpAddr, _, _) = match packet.first()? >> 4 {
-            4 => (
-                bytes::<4>(packet, 12)?.into(),
-                bytes::<4>(packet, 16)?.into(),
-                packet[9],
-                usize::from(packet[0] & 0xf) * 4,
-            ),
-            6 => (bytes::<16>(packet, 8)?.into(), bytes::<16>(packet, 24)?.into(), packet[6], 40),
-            _ => return None,
-        };
-        let [a, b, c, d, .., flags] = bytes::<14>(packet, header)?;
-        (protocol == TCP && flags & SYN != 0).then(|| Syn {
-            from: SocketAddr::new(from, u16::from_be_bytes([a, b])),
-            to: SocketAddr::new(to, u16::from_be_bytes([c, d])),
-            is_answer: flags & ACK != 0,
-        })
-    }
-}
-
-fn bytes<const N: usize>(packet: &[u8], at: usize) -> Option<[u8; N]> {
-    packet.get(at..)?.first_chunk().copied()
 }
 
 /// A socket for the TCP packets with SYN on all interfaces, in both directions.
@@ -242,9 +205,10 @@ mod tests {
         let nodes = [IpAddr::from([10, 0, 0, 12])].into();
         let mut watched =
             Watched { sockets: [(web, VipId(1)), (tls, VipId(1))].into(), nodes, ..Watched::default() };
-        let request = |host, to| (Syn { from: ([10, 0, 0, host], 5000).into(), to, is_answer: false }, false);
-        let answer = |host, from| (Syn { from, to: ([10, 0, 0, host], 5000).into(), is_answer: true }, true);
-        let mut seen = |packets: &[(Syn, bool)]| watched.evaluate(packets).remove(&VipId(1));
+        let request = |host, to| (Segment { from: ([10, 0, 0, host], 5000).into(), to, flags: SYN }, false);
+        let answer =
+            |host, from| (Segment { from, to: ([10, 0, 0, host], 5000).into(), flags: SYN | ACK }, true);
+        let mut seen = |packets: &[(Segment, bool)]| watched.evaluate(packets).remove(&VipId(1));
         assert_eq!(seen(&[request(12, tls)]), Some(Traffic::NodeIgnored));
         assert_eq!(seen(&[request(12, tls), request(7, tls), answer(7, tls)]), Some(Traffic::ClientServed));
         assert_eq!(seen(&[request(7, web), request(8, tls)]), Some(Traffic::ClientIgnored));

@@ -10,6 +10,7 @@ pub mod name_service;
 pub mod neighbor;
 pub mod netlink;
 pub mod realtime;
+pub mod segment;
 pub mod signals;
 pub mod sockets;
 pub mod sysctl;
