@@ -22,6 +22,8 @@ pub struct Reach {
     pub vips: Vec<(VipId, Serving)>,
     /// The VIPs of which an address or a route has an interface that is down, ordered by ID.
     pub links_down: Vec<VipId>,
+    /// It has a fence, so a new owner may send it copies of packets.
+    pub is_fenced: bool,
 }
 
 /// The result of an attempt to connect to a node's own address.

@@ -117,6 +117,8 @@ pub struct Node {
     pub seeds: Vec<SocketAddr>,
     /// Run the threads that renew leases with real-time priority, before other work on this host.
     pub realtime: bool,
+    /// Let the next candidate know each connection, and store those of other owners.
+    pub track_connections: bool,
     /// File with the API token for Hetzner Cloud or DigitalOcean.
     pub cloud_token_file: PathBuf,
 }
@@ -321,6 +323,7 @@ impl Config {
             ("node.second_listen", old.second_listen != new.second_listen),
             ("node.role", old.role != new.role),
             ("node.realtime", old.realtime != new.realtime),
+            ("node.track_connections", old.track_connections != new.track_connections),
         ]
         .into_iter()
         .find_map(|(key, changed)| changed.then_some(key))

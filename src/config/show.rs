@@ -48,6 +48,7 @@ impl Sources<'_> {
         own.or_default("role", node.role.as_str());
         own.or_default("priority", i64::from(node.priority.0));
         own.or_default("realtime", node.realtime);
+        own.or_default("track_connections", node.track_connections);
         let mut tables = vec![own.finish("node", false)];
         let mut shared =
             self.shared(&Table::of_cluster(cluster, self.shared_text().get("cluster")), &CLUSTER_KEYS);

@@ -14,6 +14,7 @@ use crate::io::cluster::list_cache::Unread;
 use crate::io::cluster::quic::{self, Transport};
 use crate::io::cluster::unreadable::{Part, Unreadable};
 use crate::io::fence::thread::FenceThread;
+use crate::io::finishing::tracking::Tracker;
 use crate::io::sys::clock::{self, Alarm};
 use crate::io::sys::local;
 use crate::io::sys::netlink::{Kernel, LOOPBACK};
@@ -21,8 +22,10 @@ use crate::io::sys::realtime;
 use crate::io::vrrp::no_accept;
 use crate::io::vrrp::virtual_macs::{self, VirtualMacs};
 use haclusterd_journal::{Header, Recorder};
+use haclusterd_proto::Role;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::{NodeCommand, Snapshot};
+use haclusterd_proto::tracked::Changes;
 use haclusterd_proto::{VipId, codec};
 use socket2::Socket;
 use std::collections::{BTreeMap, VecDeque};
@@ -126,7 +129,11 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
     let resident = config.node.realtime && realtime::stay_resident();
     // First, because it binds the UDP port: a second daemon on this host must fail before it removes the first one's
     // addresses.
-    let transport = start_transport(&config, &args.identity, &sender, &background)?;
+    let (tracker, tracking) = Tracker::new()?;
+    let transport = start_transport(&config, &args.identity, &sender, &background, tracker.clone())?;
+    if config.node.track_connections && config.node.role == Role::Member {
+        tracking.start(transport.clone());
+    }
     let kernel_events = sender.clone();
     let kernel = Kernel::start(Arc::new(move |event| kernel_events.send(ToCore::Kernel(event)))).await?;
     let keep =
@@ -156,6 +163,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
     virtual_macs::sweep(&keep.virtual_macs).await?;
     // Only now: until the old addresses are removed, the previous fence must guard them.
     let fence = FenceThread::start(&keep.fence_entries, &[config.cluster.timers.holder(), SELF_LEASE]);
+    fence.add_extras(if resumed.is_empty() { Duration::ZERO } else { config.cluster.timers.lease * 2 });
     let has_fence = fence.missing().is_none();
     let (inputs, result_sender) = (sender.clone(), sender.clone());
     let (work, events) = (background.clone(), background.clone());
@@ -165,7 +173,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
     );
     let executor = Executor::new(
         &config,
-        transport.clone(),
+        (transport.clone(), tracker),
         kernel,
         fence,
         VirtualMacs::new(
@@ -207,6 +215,7 @@ fn start_transport(
     identity: &Arc<Identity>,
     sender: &QueueSender<ToCore>,
     background: &QueueSender<ToBackground>,
+    tracker: Tracker,
 ) -> Result<Transport, DaemonError> {
     let mut settings = quic::Settings::of(identity, config.node.listen)?;
     settings.second_bind = config.node.second_listen;
@@ -222,6 +231,9 @@ fn start_transport(
         quic::Event::Datagram { from, bytes } => core.send_from_network(ToCore::Message { from, bytes }),
         quic::Event::Stream { from, bytes, .. } if bytes.first() == Some(&codec::VERSION) => {
             core.send_from_network(ToCore::Message { from, bytes: bytes.into() });
+        }
+        quic::Event::Stream { bytes, .. } if bytes.first() == Some(&Changes::FIRST_BYTE) => {
+            tracker.receive(bytes)
         }
         // Gossip messages begin with another byte than the protocol version.
         quic::Event::Stream { from, addr, bytes } => {

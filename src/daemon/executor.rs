@@ -22,8 +22,9 @@ use crate::io::cloud::Clouds;
 use crate::io::cluster::list_cache::{ListCache, Parcel, Unread};
 use crate::io::cluster::quic::Transport;
 use crate::io::fence::thread::FenceThread;
-use crate::io::finishing::connections::{self, Command, ConnectionThread};
+use crate::io::finishing::connections::{self, Command};
 use crate::io::finishing::finisher::Finisher;
+use crate::io::finishing::tracking::{self, Tracker};
 use crate::io::host::announcer::Announcer;
 use crate::io::host::batch::Batch;
 use crate::io::host::clients::ClientWatcher;
@@ -96,7 +97,7 @@ impl std::fmt::Debug for Executor {
 impl Executor {
     pub fn new(
         config: &Config,
-        transport: Transport,
+        (transport, tracker): (Transport, Tracker),
         kernel: Kernel,
         fence: FenceThread,
         virtual_macs: VirtualMacs,
@@ -113,7 +114,7 @@ impl Executor {
             tester: Tester { kernel: kernel.clone(), inputs: inputs.clone(), responses: responses.clone() },
             clients: ClientWatcher::new(inputs.clone()),
             installer: Installer::new(kernel, fence),
-            finisher: Finisher::new(ConnectionThread::start(inputs.clone())),
+            finisher: Finisher::new(inputs.clone(), tracker),
             interfaces: Interfaces::new(config, virtual_macs, responses, inputs),
             transport,
             lists: ListCache::default(),
@@ -136,6 +137,10 @@ impl Executor {
         }
         if !batch.awaited.is_empty() {
             installer.expect_connections(&batch.awaited, interfaces);
+        }
+        // The previous owner could be a real server, whose resets pass its fence.
+        if !self.real_server.has_services() {
+            installer.copy_packets(&batch.copied, interfaces);
         }
         if !batch.resets.is_empty() {
             inputs.extend(finisher.reset(&mut batch, installer, interfaces).await);
@@ -299,6 +304,11 @@ impl Executor {
                 let _ = no_accept::turn(&[]);
             }
             self.installer.fence.remove();
+            let present = self.interfaces.host_addresses.iter().map(|(_, net)| net.addr()).collect();
+            let removed = &self.finisher.removed - &present;
+            if !removed.is_empty() {
+                connections::reset_own(&removed);
+            }
             drop(self.finisher);
             connections::remove_table();
             self.interfaces.virtual_macs.close();
@@ -348,6 +358,7 @@ impl Executor {
     /// Performs an action that has no result.
     fn perform_now(&mut self, action: Action) {
         let Executor { interfaces, installer, finisher, announcer, .. } = self;
+        let addrs_of = |vip| interfaces.vip(vip).map(|vip| vip.ips().collect()).unwrap_or_default();
         match action {
             Action::Send { to, message }
                 if message.level() > Level::FIRST && self.transport.level(to) < Some(message.level()) => {}
@@ -403,13 +414,21 @@ impl Executor {
                 }
                 (self.work)(Work::Note(event));
             }
+            Action::TrackConnections { addresses, heir } => {
+                finisher.tracker.send(tracking::Command::Track(addresses, heir))
+            }
+            Action::ResetStale { vip, which } => finisher.connections.send(Command::ResetStale(vip, which)),
             Action::ShareConnections(vip) => {
+                finisher.tracker.send(tracking::Command::TookOver(addrs_of(vip)));
                 finisher
                     .connections
                     .send(Command::Share(vip, installer.addresses_of(vip).into_iter().collect()));
             }
             Action::StoreConnections { owner, connections } => finisher.store(owner, connections, interfaces),
-            Action::ResetClients(vip) => finisher.connections.send(Command::ResetClients(vip)),
+            Action::ResetClients(vip) => {
+                finisher.tracker.send(tracking::Command::ResetClients(addrs_of(vip)));
+                finisher.connections.send(Command::ResetClients(vip));
+            }
             Action::Balance { vip, servers, draining } => {
                 announcer
                     .verifier
@@ -419,7 +438,10 @@ impl Executor {
                 finisher.connections.set_balanced(true, self.real_server.spared(interfaces));
             }
             Action::Drain(vip) => finisher.drain(vip, interfaces),
-            Action::ListConnections(vip) => finisher.connections.send(Command::List(vip)),
+            Action::ListConnections(vip) => {
+                finisher.tracker.send(tracking::Command::HandedOver(addrs_of(vip)));
+                finisher.connections.send(Command::List(vip));
+            }
             Action::Forward { to, connections } => {
                 announcer.verifier.acks.leave_out(connections.vip, &connections.next_hops);
                 finisher.forward(to, connections, interfaces);
@@ -430,6 +452,7 @@ impl Executor {
             | Action::Remove(_)
             | Action::Quiesce(_)
             | Action::AwaitConnections(_)
+            | Action::CopyPackets { .. }
             | Action::Finish { .. }
             | Action::ExtendFinish(_)
             | Action::ResetConnections { .. }

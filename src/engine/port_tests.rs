@@ -93,6 +93,7 @@ impl Engine {
             incarnation: self.node.config.record.incarnation,
             addresses: self.node.ports.subnets.iter().map(|net| (net.addr(), net.prefix_len())).collect(),
             tests: self.node.ports.results(self.me()),
+            is_fenced: self.node.config.fenced,
             ..Reach::default()
         }
     }

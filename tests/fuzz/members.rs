@@ -237,6 +237,7 @@ pub mod seeds {
                     access: Access::Dropped,
                 }],
                 vips: vec![(vip, Serving::No)],
+                is_fenced: true,
                 links_down: vec![vip],
             }),
             Message::Cloud(haclusterd_proto::cloud::CloudReport {

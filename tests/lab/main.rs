@@ -11,6 +11,7 @@ mod announce;
 mod bench;
 mod bgp;
 mod cases;
+mod clients;
 mod cloud;
 mod compare;
 mod crowd;

@@ -183,6 +183,7 @@ fn node(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Node> 
         section.report(problems, "seeds", fault);
     }
     let realtime = section.read(problems, "realtime", boolean).unwrap_or(true);
+    let track_connections = section.read(problems, "track_connections", boolean).unwrap_or(true);
     let cloud_token_file = section
         .read(problems, "cloud_token_file", text(absolute))
         .unwrap_or_else(|| "/etc/haclusterd/cloud-token".into());
@@ -196,6 +197,7 @@ fn node(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Node> 
         interface,
         seeds,
         realtime,
+        track_connections,
         cloud_token_file,
     })
 }

@@ -17,7 +17,8 @@ const KEEPALIVED_KEYS: [(&str, &str); 8] = [
     ("script", "command"),
 ];
 /// Keys that are true by default, and the beginnings with which people write their opposites.
-const SWITCHES: [&str; 5] = ["preempt", "realtime", "strict_health", "nonlocal_bind", "accept"];
+const SWITCHES: [&str; 6] =
+    ["preempt", "realtime", "track_connections", "strict_health", "nonlocal_bind", "accept"];
 const NEGATIONS: [&str; 7] = ["no_", "no", "non_", "non", "not_", "dont_", "disable_"];
 
 #[derive(Clone)]

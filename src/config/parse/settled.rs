@@ -90,6 +90,7 @@ fn any_node() -> Node {
         interface: None,
         seeds: Vec::new(),
         realtime: false,
+        track_connections: false,
         cloud_token_file: PathBuf::new(),
     }
 }

@@ -326,6 +326,29 @@ pub enum Action {
     },
     /// Report the long-lived connections of the VIP, which this node owns. Another owner needs them if this host fails.
     ShareConnections(VipId),
+    /// Let the next candidate know each connection of a VIP that this node owns, beginning with all that it has.
+    TrackConnections {
+        /// The VIP's addresses.
+        addresses: Vec<IpAddr>,
+        /// The next candidate. `None`: there is none, or this node no longer owns the VIP.
+        heir: Option<NodeId>,
+    },
+    /// Until `EndFinish`, reset the connections of this kind, which this host finishes in vain.
+    ResetStale {
+        /// The VIP.
+        vip: VipId,
+        /// The kind.
+        which: Stale,
+    },
+    /// Also send the VIP's packets to its previous owner, which has not listed its connections yet.
+    CopyPackets {
+        /// The VIP.
+        vip: VipId,
+        /// The addresses of the previous owner.
+        to: Vec<IpAddr>,
+        /// When the copies end.
+        until: Instant,
+    },
     /// Keep these connections of another node's VIP, in case that node fails.
     StoreConnections {
         /// The owner.
@@ -510,4 +533,13 @@ impl Config {
     pub fn base(&self) -> Priority {
         Priority(self.record.base_priority)
     }
+}
+
+/// A kind of connection that is better reset now than at the end of the time for finishing it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Stale {
+    /// The service has not read the client's request.
+    Unread,
+    /// The service has answered the last request.
+    Idle,
 }

@@ -9,8 +9,8 @@
 //!   reports changes at least every second -----------> Forward
 //!   EndFinish: none is left, or the time is up         StopForwarding
 //! ```
-//! If an owner fails, nobody finishes its connections. So each owner shares a list of them with all members. The next owner then makes the
-//! clients notice that their server is gone.
+//! If an owner fails, nobody finishes its connections. So each owner lets the next candidate know all of them, and all members the
+//! long-lived ones. The next owner then makes the clients notice that their server is gone.
 //!
 //! A host that finishes connections is bound to the voters like an owner: if it loses contact with their majority, the fence drops its
 //! packets within a lease.
@@ -20,13 +20,13 @@ use super::candidacy::Phase;
 use super::decider::Decider;
 use crate::election::peers::Peer;
 use crate::event::VipNotice;
-use crate::interface::Action;
+use crate::interface::{Action, Stale};
 use crate::node::ShutdownPhase;
 use crate::outbox::Outbox;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::cluster::{Connections, Message};
-use haclusterd_proto::control;
+use haclusterd_proto::control::{self, Degree};
 use haclusterd_proto::{Incarnation, NodeId, Term};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -36,10 +36,15 @@ use std::time::Duration;
 const UNHEALTHY_LIMIT: Duration = Duration::from_secs(5);
 /// A node that stops finishes its connections for at most this long.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(5);
+/// After that, it has this long to reset each connection between two requests.
+const IDLE_TIME: Duration = Duration::from_millis(600);
 /// The time for finishing connections is extended at least this often.
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time that the kernel gets to reset the connections that are left.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
+/// A previous owner gets copies of packets for this long after its release. Only its fence keeps it from routing them, and
+/// a daemon that stops removes its fence after 200 ms at the earliest.
+const COPY_TIME: Duration = Duration::from_millis(180);
 /// An owner forwards no packets to a node whose last report is older than this. Reports come every second.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -50,6 +55,9 @@ pub(super) struct Leftovers {
     finishing: Option<Finishing>,
     /// The nodes that finish connections of the VIP, which this node has taken over.
     forwarding: BTreeMap<NodeId, Forwarding>,
+    /// The node in the last [`Action::TrackConnections`], with its incarnation. No decision depends on it.
+    #[serde(skip)]
+    heir: Option<(NodeId, Option<Incarnation>)>,
 }
 
 impl Leftovers {
@@ -72,6 +80,9 @@ struct Finishing {
     reported_to: Option<(NodeId, Term, Incarnation)>,
     /// When the connections that were left were reset.
     reset_at: Option<Instant>,
+    /// The last [`Action::ResetStale`]. No decision depends on it.
+    #[serde(skip)]
+    stale: Option<Stale>,
 }
 
 /// Another node finishes connections of a VIP that this node has taken over.
@@ -94,10 +105,15 @@ impl Forwarding {
 impl Finishing {
     /// When the connections that are left are reset.
     fn ends_at(&self, view: &View) -> Instant {
-        match view.node.shutdown {
-            Some(ShutdownPhase::Stopping { since }) => self.ends_at.min(since + SHUTDOWN_LIMIT),
-            _ => self.ends_at,
-        }
+        idle_reset_at(view).map_or(self.ends_at, |at| self.ends_at.min(at + IDLE_TIME))
+    }
+}
+
+/// From when on connections are reset between two requests. `None`: this node does not stop.
+fn idle_reset_at(view: &View) -> Option<Instant> {
+    match view.node.shutdown {
+        Some(ShutdownPhase::Stopping { since }) => Some(since + SHUTDOWN_LIMIT),
+        _ => None,
     }
 }
 
@@ -119,8 +135,14 @@ impl Vip {
             return false;
         }
         let (ends_at, renew_at) = (view.now + limit, view.now);
-        self.leftovers.finishing =
-            Some(Finishing { ends_at, renew_at, remaining: None, reported_to: None, reset_at: None });
+        self.leftovers.finishing = Some(Finishing {
+            ends_at,
+            renew_at,
+            remaining: None,
+            reported_to: None,
+            reset_at: None,
+            stale: None,
+        });
         true
     }
 
@@ -134,6 +156,7 @@ impl Vip {
             }
             continues
         });
+        self.name_heir(view, outbox);
         let Some(mut finishing) = self.leftovers.finishing else { return };
         match self.candidacy.phase() {
             // The addresses have not been moved yet.
@@ -147,6 +170,12 @@ impl Vip {
         let (Some(until), false) = (Decider::of(view).contact_until(view), is_done || is_reset) else {
             return self.end_finishing(&finishing, outbox, now);
         };
+        let is_down = self.standing(view.me(), view).failure == Some(Degree::Down);
+        let is_late = idle_reset_at(view).is_some_and(|at| at <= now);
+        let stale = is_late.then_some(Stale::Idle).or(is_down.then_some(Stale::Unread));
+        if let Some(which) = stale.filter(|which| finishing.stale.replace(*which) != Some(*which)) {
+            outbox.push(Action::ResetStale { vip, which });
+        }
         if finishing.ends_at(view) <= now && finishing.reset_at.is_none() {
             finishing.reset_at = Some(now);
             outbox.push(Action::ResetConnections { vip, until: None });
@@ -163,6 +192,21 @@ impl Vip {
             outbox.push(Action::ListConnections(vip));
         }
         self.leftovers.finishing = Some(finishing);
+    }
+
+    /// Tells the daemon if another node would take the VIP over, or if that node has lost what it knew.
+    fn name_heir(&mut self, view: &View, outbox: &mut Outbox) {
+        let is_tracked = self.is_owned_here() && view.node.config.fenced && !self.has_router();
+        let next = || self.ranking(true, view).into_iter().find(|node| *node != view.me());
+        let incarnation = |node| view.election.peers.get(node).and_then(Peer::incarnation);
+        self.set_heir(is_tracked.then(next).flatten().map(|node| (node, incarnation(node))), outbox);
+    }
+
+    fn set_heir(&mut self, heir: Option<(NodeId, Option<Incarnation>)>, outbox: &mut Outbox) {
+        if std::mem::replace(&mut self.leftovers.heir, heir) != heir {
+            let addresses = self.config.ips.to_vec();
+            outbox.push(Action::TrackConnections { addresses, heir: heir.map(|(node, _)| node) });
+        }
     }
 
     /// Removes the VIP completely. Its connections have ended, or this node has lost contact with the voters.
@@ -188,6 +232,7 @@ impl Vip {
     /// Called when the VIP is removed from the configuration.
     pub(super) fn forget_connections(&mut self, outbox: &mut Outbox) {
         self.abort_finishing(outbox);
+        self.set_heir(None, outbox);
         for to in std::mem::take(&mut self.leftovers.forwarding).into_keys() {
             outbox.push(Action::StopForwarding { vip: self.id(), to });
         }
@@ -205,8 +250,18 @@ impl Vip {
     /// Has this host reset no unknown connections for a moment, if another node may still finish some.
     pub(super) fn await_connections(&self, view: &View, outbox: &mut Outbox) {
         let may_finish = |(node, end)| view.now.since(end) < self.config.finish && view.is_alive(node);
-        if view.node.config.fenced && self.ownership.earlier_owners().any(may_finish) {
-            outbox.push(Action::AwaitConnections(self.id()));
+        if !view.node.config.fenced || !self.ownership.earlier_owners().any(may_finish) {
+            return;
+        }
+        outbox.push(Action::AwaitConnections(self.id()));
+        // A real server's resets pass its fence, so it must not get the packets of other hosts' connections.
+        let last = self.ownership.earlier_owners().max_by_key(|(_, end)| *end);
+        let Some((node, end)) = last.filter(|last| may_finish(*last) && !self.config.balanced) else {
+            return;
+        };
+        if view.now < end + COPY_TIME && view.reach_of(node).is_some_and(|reach| reach.is_fenced) {
+            let to = self.addresses_of(node, view);
+            outbox.push(Action::CopyPackets { vip: self.id(), to, until: end + COPY_TIME });
         }
     }
 
@@ -269,7 +324,7 @@ impl Vip {
 
     /// The nodes that finish connections of this VIP, as far as this node knows.
     pub(super) fn finishing_nodes(&self, view: &View) -> Vec<control::Finishing> {
-        let Leftovers { finishing, forwarding } = &self.leftovers;
+        let Leftovers { finishing, forwarding, .. } = &self.leftovers;
         let here = finishing.map(|finishing| (view.me(), finishing.remaining));
         let others = forwarding.iter().map(|(node, forwarding)| (*node, Some(forwarding.remaining)));
         let all = here.into_iter().chain(others).filter(|(_, connections)| *connections != Some(0));

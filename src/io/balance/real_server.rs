@@ -91,6 +91,11 @@ impl RealServer {
         Ports(sockets.filter(|socket| own().any(|place| place == (LOOPBACK, socket.ip()))).collect())
     }
 
+    /// Whether this node has a `[[service]]`.
+    pub fn has_services(&self) -> bool {
+        !self.services.is_empty()
+    }
+
     /// Performs [`Action::Balance`](crate::engine::Action::Balance).
     pub fn balance(&mut self, vip: VipId, servers: Vec<NodeServer>, draining: bool) {
         self.balanced.insert(vip, (servers, draining));

@@ -31,6 +31,15 @@ pub fn add_for(batch: &mut Batch, set: Set, addrs: &[(IpAddr, Duration)]) {
     add_messages(batch, NFT_MSG_NEWSETELEM, set, addrs.iter().map(|(addr, timeout)| (*addr, Some(*timeout))));
 }
 
+/// Like [`add_for`], for a set of another table. `set`: names of the table and of the set.
+pub fn add_to_table(batch: &mut Batch, set: (&str, &str), addrs: &[(IpAddr, Duration)]) {
+    for part in addrs.chunks(MAX_ADDRESSES_PER_MESSAGE) {
+        add_message(batch, NFT_MSG_NEWSETELEM, set, |list| {
+            part.iter().for_each(|(addr, timeout)| add_element(list, &address_bytes(*addr), Some(*timeout)));
+        });
+    }
+}
+
 /// Adds addresses to a set, without a timeout.
 pub fn add(batch: &mut Batch, set: Set, addrs: &[IpAddr]) {
     add_messages(batch, NFT_MSG_NEWSETELEM, set, addrs.iter().map(|addr| (*addr, None)));

@@ -28,8 +28,11 @@
 //!   machine that gets too little processor time.
 //! - Root can remove it.
 
+mod copies;
 pub(super) mod elements;
 mod error;
+mod extras;
+pub(super) mod packet_log;
 pub(super) mod plain;
 mod renewal;
 pub(super) mod rules;
@@ -46,13 +49,14 @@ use crate::engine::time::Instant;
 use crate::io::sys::clock;
 use crate::io::sys::netlink::LOOPBACK;
 use crate::io::sys::sockets::Ports;
+use extras::Extras;
 use renewal::{Renewal, Renewals};
 use rustix::io::Errno;
 use socket::{Refusal, Socket};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::time::Duration;
-use table::{Fingerprint, Set};
+use table::{Family, Features, Fingerprint, Set};
 use wire::Batch;
 
 /// How long an address stays guarded after its last renewal. By then, the kernel has long removed the address, whose
@@ -119,8 +123,11 @@ pub struct Fence {
     extra_interfaces: BTreeSet<u32>,
     /// Index and name of the interfaces that have chains.
     devices: BTreeMap<u32, String>,
-    /// The kernel can check in a netdev chain whether an address belongs to this host.
-    can_match_local: bool,
+    features: Features,
+    /// The address families for which the kernel can copy packets.
+    copyable: Vec<Family>,
+    /// Addresses whose packets are copied: to which previous owner, and until when.
+    copied: HashMap<IpAddr, (IpAddr, Instant)>,
     /// The ruleset's generation after our last transaction. `None`: another program has changed the ruleset since.
     generation: Option<u32>,
     /// The table as it was after it was built.
@@ -196,11 +203,13 @@ impl Fence {
             balanced: Ports::default(),
             extra_interfaces: BTreeSet::new(),
             devices: BTreeMap::new(),
-            can_match_local: false,
+            features: Features::default(),
+            copyable: Vec::new(),
+            copied: HashMap::new(),
             generation: None,
             built_table: Fingerprint::new(),
         };
-        fence.can_match_local = fence.test_local_match();
+        fence.features.match_local = extras::can_match_local(&mut fence.socket);
         fence.record(keep, |entry, _| Access::Own(entry.until))?;
         match fence.build() {
             // The next renewal opens the entries that were too late.
@@ -305,7 +314,7 @@ impl Fence {
     ) -> Result<(), FenceError> {
         fence_entries.retain(|entry| {
             let is_finishing = || self.access(&entry.addr) == Access::Finishing;
-            self.can_match_local || present.contains(&entry.addr) || is_finishing()
+            self.features.match_local || present.contains(&entry.addr) || is_finishing()
         });
         if fence_entries.is_empty() {
             return Ok(());
@@ -347,11 +356,25 @@ impl Fence {
         self.build()
     }
 
-    fn test_local_match(&mut self) -> bool {
-        let Some(loopback) = self.socket.device(LOOPBACK) else { return false };
-        let mut batch = Batch::begin(None);
-        table::test_local_match(&mut batch, &loopback);
-        self.socket.commit(batch).is_ok()
+    /// Uses these features from now on.
+    fn set_extras(&mut self, Extras { can_log, copyable }: Extras) -> Result<(), FenceError> {
+        (self.features.log, self.copyable) = (can_log, copyable);
+        self.build()
+    }
+
+    /// Also sends the packets of each address to a previous owner, until the given time: see [`copies`].
+    pub fn copy_packets(&mut self, pairs: &[(IpAddr, (IpAddr, Instant))]) -> Result<(), FenceError> {
+        let now = clock::now();
+        self.copied.retain(|_, (_, end)| *end > now);
+        self.copied.extend(pairs.iter().copied());
+        let mut all = copies::Copies::new();
+        for (addr, (to, end)) in &self.copied {
+            all.entry(*to).or_default().extend(remaining(Some(*end), now).map(|timeout| (*addr, timeout)));
+        }
+        Ok(self.commit(|fence, batch, _| {
+            let is_used = |family: &&Family| pairs.iter().any(|(addr, _)| Family::of(*addr) == **family);
+            fence.copyable.iter().filter(is_used).for_each(|family| copies::replace(batch, *family, &all));
+        })?)
     }
 
     /// Removes the entries of these addresses at once. They stay guarded, so all their packets are dropped. This is the
@@ -407,7 +430,7 @@ impl Fence {
 
     /// These addresses are no longer on this host. If possible, they stay guarded, in case another program adds them.
     pub fn release(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
-        if self.can_match_local { Ok(()) } else { self.forget(addrs) }
+        if self.features.match_local { Ok(()) } else { self.forget(addrs) }
     }
 
     /// These addresses are no longer on this host, so they need no guard.
@@ -450,6 +473,7 @@ impl Fence {
     pub fn remove(mut self) -> Result<(), FenceError> {
         let mut batch = Batch::begin(None);
         table::remove(&mut batch);
+        self.copyable.iter().for_each(|family| copies::replace(&mut batch, *family, &copies::Copies::new()));
         Ok(self.socket.commit(batch)?)
     }
 
@@ -738,11 +762,11 @@ impl Fence {
             &mut batch,
             timeouts,
             self.socket.device(LOOPBACK).as_deref(),
-            self.can_match_local,
+            self.features,
             &self.balanced,
         );
         for (ifindex, name) in &self.devices {
-            table::hook(&mut batch, *ifindex, name);
+            table::hook(&mut batch, *ifindex, name, self.features);
         }
         self.add_elements(&mut batch, all, now);
         for renewal in [Renewal::Common, Renewal::Finish] {

@@ -22,7 +22,7 @@ pub fn replace(name: &str, hook: &Hook, all: &[Rule<'_>]) -> Result<(), FenceErr
     }
     for (ifindex, device) in present(&socket, all.iter().map(|(ifindex, _)| *ifindex)) {
         let chain = format!("{}-{ifindex}", hook.name);
-        table::new_chain(&mut batch, name, hook, &chain, &device);
+        table::new_chain(&mut batch, name, hook, &chain, Some(&device));
         for (_, fill) in all.iter().filter(|(other, _)| *other == ifindex) {
             rules::add_rule(&mut batch, name, &chain, |list| fill(list));
         }
@@ -40,5 +40,13 @@ pub fn remove(batch: &mut Batch, name: &str) {
 pub fn new_table(batch: &mut Batch, name: &str) {
     batch.add(NFT_MSG_NEWTABLE, NLM_F_CREATE, TABLE_STEP, |table| {
         table.text(NFTA_TABLE_NAME, name);
+    });
+}
+
+/// Creates a table that only this socket can change, and that ends with it.
+pub fn new_owned_table(batch: &mut Batch, name: &str) {
+    const NFT_TABLE_F_OWNER: u32 = 2;
+    batch.add(NFT_MSG_NEWTABLE, NLM_F_CREATE, TABLE_STEP, |table| {
+        table.text(NFTA_TABLE_NAME, name).number(table::NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER);
     });
 }

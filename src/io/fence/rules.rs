@@ -3,9 +3,11 @@
 //! A rule is a list of expressions. The functions whose names begin with `require` end the rule for packets that do not
 //! match.
 
+use super::packet_log;
 use super::renewal::{self, Renewal};
-use super::table::{ALIVE, Family, NAME, Set};
+use super::table::{ALIVE, Family, Features, NAME, Set};
 use super::wire::{Batch, Bytes, NLM_F_APPEND, NLM_F_CREATE, address_bytes};
+pub use crate::io::sys::segment::{ACK, FIN, RST, SYN, TCP};
 use crate::io::sys::sockets::Ports;
 use haclusterd_proto::MacAddr;
 use std::net::IpAddr;
@@ -74,6 +76,11 @@ const NFTA_LOOKUP_DREG: u16 = 3;
 const NFTA_LOOKUP_FLAGS: u16 = 5;
 const NFT_LOOKUP_F_INV: u32 = 1;
 
+const NFTA_LIMIT_RATE: u16 = 1;
+const NFTA_LIMIT_UNIT: u16 = 2;
+const NFTA_LIMIT_BURST: u16 = 3;
+const NFTA_LOG_GROUP: u16 = 1;
+
 const NF_DROP: i32 = 0;
 const NFT_JUMP: i32 = -3;
 const NFT_RETURN: i32 = -5;
@@ -86,14 +93,10 @@ const ARP: u16 = 0x0806;
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;
 /// Protocol numbers.
-pub const TCP: u8 = 6;
 pub const ICMP: u8 = 1;
 pub const ICMPV6: u8 = 58;
-/// TCP flags, with their offset in bytes from the start of the TCP header.
+/// Where the TCP header has its flags, in bytes from its start.
 pub const FLAGS_OFFSET: u32 = 13;
-pub const SYN: u8 = 0x02;
-pub const RST: u8 = 0x04;
-pub const ACK: u8 = 0x10;
 /// The element of [`ALIVE`] whose timeout ends the time for finishing connections. No packet has this ethertype.
 pub const FINISH_KEY: u16 = renewal::ETHERTYPE;
 /// The ethertypes of packets that can contain a fenced address.
@@ -172,13 +175,29 @@ impl AddressField {
         add_rule(batch, NAME, chain, |list| self.fence_expressions(list));
     }
 
-    /// Adds a rule that drops new connections to an address that takes none.
-    pub fn add_quiet_rule(&self, batch: &mut Batch, chain: &str) {
+    /// Adds rules that log and drop new connections to an address that takes none.
+    pub fn add_quiet_rules(&self, batch: &mut Batch, chain: &str, features: Features) {
+        let actions: [fn(&mut Bytes); 2] = [log_packet, drop_packet];
+        for action in actions.into_iter().skip(usize::from(!features.log)) {
+            add_rule(batch, NAME, chain, |list| {
+                require_flags(list, SYN | ACK, SYN);
+                self.load_address(list);
+                require_in_set(list, Set::Quiet.name(self.family));
+                action(list);
+            });
+        }
+    }
+
+    /// Adds a rule that logs the packets with which this host accepts or ends a connection, and the resets of clients.
+    /// A client that has sent FIN may still wait for an answer.
+    pub fn add_log_rule(&self, batch: &mut Batch, chain: &str) {
+        let Some(side) = self.checked_as else { return };
         add_rule(batch, NAME, chain, |list| {
+            load_flags(list, if side == SOURCE { SYN | FIN | RST } else { RST });
+            require_different(list, &[0]);
             self.load_address(list);
-            require_in_set(list, Set::Quiet.name(self.family));
-            require_flags(list, SYN | ACK, SYN);
-            set_verdict(list, NF_DROP, None);
+            require_in_set(list, Set::Guard.name(self.family));
+            log_packet(list);
         });
     }
 
@@ -196,9 +215,9 @@ impl AddressField {
     }
 
     /// Adds the rules of the decision chain. Addresses with the common end pass until then, all others are dropped.
-    /// With `can_match_local`, packets that the host only forwards also pass, for example for containers or routed
-    /// clients.
-    pub fn fill_decision_chain(&self, batch: &mut Batch, can_match_local: bool, balanced: &Ports) {
+    /// With [`Features::match_local`], packets that the host only forwards also pass, for example for containers or
+    /// routed clients.
+    pub fn fill_decision_chain(&self, batch: &mut Batch, features: Features, balanced: &Ports) {
         add_rule(batch, NAME, self.decision_chain, |list| {
             load_ethertype(list);
             require_in_set(list, ALIVE);
@@ -208,8 +227,23 @@ impl AddressField {
         });
         self.add_finish_rules(batch);
         self.add_real_server_rules(batch, balanced);
+        if features.log && self.checked_as == Some(DESTINATION) {
+            add_rule(batch, NAME, self.decision_chain, |list| {
+                require_flags(list, SYN | ACK, SYN);
+                log_packet(list);
+            });
+        }
+        if self.checked_as == Some(DESTINATION) {
+            // A copy from the new owner, for which this host has no use.
+            add_rule(batch, NAME, self.decision_chain, |list| {
+                load(list, self.family.ttl_offset(), 1);
+                require_equal(list, &[1]);
+                require_flags(list, SYN, 0);
+                drop_packet(list);
+            });
+        }
         add_rule(batch, NAME, self.decision_chain, |list| {
-            if let Some(address) = self.checked_as.filter(|_| can_match_local) {
+            if let Some(address) = self.checked_as.filter(|_| features.match_local) {
                 require_local(list, address);
             }
             set_verdict(list, NF_DROP, None);
@@ -358,11 +392,27 @@ pub fn require_local(list: &mut Bytes, address: AddressOffset) {
 
 /// Matches TCP packets in which, of the flags `among`, exactly those in `set` are set.
 pub fn require_flags(list: &mut Bytes, among: u8, set: u8) {
+    load_flags(list, among);
+    require_equal(list, &[set]);
+}
+
+/// Loads these flags of a TCP packet. Ends the rule for other packets.
+fn load_flags(list: &mut Bytes, among: u8) {
     load_meta(list, NFT_META_L4PROTO);
     require_equal(list, &[TCP]);
     load_payload(list, NFT_REG_1, NFT_PAYLOAD_TRANSPORT_HEADER, FLAGS_OFFSET, 1);
     change_bits(list, NFT_REG_1, &[among], &[0]);
-    require_equal(list, &[set]);
+}
+
+/// Passes the packet to the [`packet_log`]. Ends the rule if there are too many.
+pub fn log_packet(list: &mut Bytes) {
+    expression(list, "limit", |limit| {
+        limit.long(NFTA_LIMIT_RATE, packet_log::MAX_RATE).long(NFTA_LIMIT_UNIT, 1);
+        limit.number(NFTA_LIMIT_BURST, (packet_log::MAX_RATE / 10) as u32);
+    });
+    expression(list, "log", |log| {
+        log.bytes(NFTA_LOG_GROUP, &packet_log::GROUP.to_be_bytes());
+    });
 }
 
 /// Clears all bits of the value in the register except those in `kept`, and then changes those in `flipped`.
@@ -489,7 +539,7 @@ pub fn look_up(list: &mut Bytes, map: &str, from: u32, to: u32) {
 }
 
 /// Matches if the set has the loaded value.
-fn require_in_set(list: &mut Bytes, set: &str) {
+pub fn require_in_set(list: &mut Bytes, set: &str) {
     expression(list, "lookup", |lookup| {
         lookup.number(NFTA_LOOKUP_SREG, NFT_REG_1).text(NFTA_LOOKUP_SET, set);
     });

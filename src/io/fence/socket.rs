@@ -15,7 +15,7 @@ use std::ops::ControlFlow::{Break, Continue};
 
 /// Size of the send buffer in bytes. A transaction is sent as one message, with about 270 bytes for each address.
 const SEND_BUFFER_SIZE: usize = 4 * 1024 * 1024;
-/// Maximum length of a list. The fence has two chains and seven rules for each interface, so a longer list is not from
+/// Maximum length of a list. The fence has two chains and 16 rules for each interface, so a longer list is not from
 /// its table.
 const MAX_ANSWERS: usize = 16 * 1024;
 

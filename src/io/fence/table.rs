@@ -9,6 +9,8 @@
 //!         meta protocol @alive ip daddr @kept4 return
 //!         0x88b5 @alive ip daddr @finish4 tcp flags & syn == 0 return       (and ICMP)
 //!         ip daddr 10.0.0.100 th dport 80 return          (if the host is a real server; and ICMP errors)
+//!         tcp flags & (syn | ack) == syn limit rate 100000/second log group 7946
+//!         ip ttl 1 tcp flags & syn == 0 drop              (see `copies`)
 //!         fib daddr type local drop                       (packets that the host only forwards pass)
 //!     }                                                   (and to6)
 //!     chain from4 {
@@ -31,9 +33,10 @@
 //!     }
 //!     chain ingress-2 {
 //!         type filter hook ingress device "eth0" priority -1000; policy accept;
-//!         ip daddr @quiet4 tcp flags & (syn | ack) == syn drop        (and the same for IPv6)
+//!         ip daddr @quiet4 tcp flags & (syn | ack) == syn drop        (and the same for IPv6; logged first)
 //!         ip daddr @guard4 ip daddr != @lease4 jump to4
 //!         ip6 daddr @guard6 ip6 daddr != @lease6 jump to6
+//!         tcp flags & rst != 0 ip daddr @guard4 limit … log …         (and the same for IPv6)
 //!     }
 //!     chain egress-2 {
 //!         type filter hook egress device "eth0" priority 1000; policy accept;
@@ -42,12 +45,15 @@
 //!         ip saddr @guard4 ip saddr != @lease4 jump from4
 //!         ip6 saddr @guard6 ip6 saddr != @lease6 jump from6
 //!         (a neighbor advertisement's target) @guard6 (the target) != @lease6 jump na
+//!         tcp flags & (fin | syn | rst) != 0 ip saddr @guard4 limit … log …       (and the same for IPv6)
 //!     }
 //! }
 //! ```
 //! Incoming ARP packets and neighbor solicitations pass: they show which other hosts use a VIP. The kernel's answers to
 //! them are dropped on their way out. The ingress chain is the first to see a packet and the egress chain the last, so
 //! that no other program rewrites an address in between.
+//!
+//! The logged packets let the next owner know all clients (`src/io/finishing/tracking`).
 //!
 //! An address may pass until its element in a lease set times out. Addresses whose leases end at about the same time
 //! are in a kept set instead: they pass as long as the set `alive` has elements. So a renewal costs the
@@ -76,7 +82,7 @@ const NFT_MSG_NEWSET: u8 = 9;
 const NFT_MSG_GETSET: u8 = 10;
 
 pub const NFTA_TABLE_NAME: u16 = 1;
-const NFTA_TABLE_FLAGS: u16 = 2;
+pub const NFTA_TABLE_FLAGS: u16 = 2;
 const NFTA_TABLE_HANDLE: u16 = 4;
 const NFTA_TABLE_USERDATA: u16 = 6;
 
@@ -186,6 +192,11 @@ impl Family {
         if self == Family::V4 { 7 } else { 8 }
     }
 
+    /// Where a packet has its TTL or hop limit, in bytes from the start of the network header.
+    pub fn ttl_offset(self) -> u32 {
+        if self == Family::V4 { 8 } else { 7 }
+    }
+
     /// Length of an address in bytes.
     pub fn length(self) -> u32 {
         match self {
@@ -226,12 +237,12 @@ pub fn delete_table(batch: &mut Batch, name: &str) {
 /// Creates the table, with empty sets and without chains for interfaces.
 ///
 /// `timeouts`: number and timeout of each renewal rule. `loopback`: name of the loopback interface, if there is one.
-/// `can_match_local`: see [`test_local_match`]. `balanced`: the ports for which this host is a real server.
+/// `balanced`: the ports for which this host is a real server.
 pub fn make(
     batch: &mut Batch,
     timeouts: impl Iterator<Item = (u8, Duration)>,
     loopback: Option<&str>,
-    can_match_local: bool,
+    features: Features,
     balanced: &Ports,
 ) {
     new_table(batch);
@@ -246,12 +257,12 @@ pub fn make(
     new_plain_chain(batch, RENEW);
     timeouts.for_each(|(number, timeout)| rules::add_renewal_rules(batch, RENEW, number, timeout));
     if let Some(loopback) = loopback {
-        new_chain(batch, NAME, &EGRESS, RENEWALS, loopback);
+        new_chain(batch, NAME, &EGRESS, RENEWALS, Some(loopback));
         rules::add_renewal_jump(batch, RENEWALS, RENEW);
     }
     for field in rules::INGRESS.iter().chain(rules::EGRESS) {
         new_plain_chain(batch, field.decision_chain);
-        field.fill_decision_chain(batch, can_match_local, balanced);
+        field.fill_decision_chain(batch, features, balanced);
     }
 }
 
@@ -263,15 +274,17 @@ fn new_plain_chain(batch: &mut Batch, name: &str) {
 }
 
 /// Creates both chains of one interface, with their rules.
-pub fn hook(batch: &mut Batch, ifindex: u32, device: &str) {
+pub fn hook(batch: &mut Batch, ifindex: u32, device: &str, features: Features) {
     let chain = format!("ingress-{ifindex}");
-    new_chain(batch, NAME, &INGRESS, &chain, device);
-    rules::INGRESS.iter().for_each(|field| field.add_quiet_rule(batch, &chain));
+    new_chain(batch, NAME, &INGRESS, &chain, Some(device));
+    rules::INGRESS.iter().for_each(|field| field.add_quiet_rules(batch, &chain, features));
     rules::INGRESS.iter().for_each(|field| field.add_fence_rule(batch, &chain));
+    rules::INGRESS.iter().filter(|_| features.log).for_each(|field| field.add_log_rule(batch, &chain));
     let chain = format!("egress-{ifindex}");
-    new_chain(batch, NAME, &EGRESS, &chain, device);
+    new_chain(batch, NAME, &EGRESS, &chain, Some(device));
     rules::EGRESS.iter().for_each(|field| field.add_await_rule(batch, &chain));
     rules::EGRESS.iter().for_each(|field| field.add_fence_rule(batch, &chain));
+    rules::EGRESS.iter().filter(|_| features.log).for_each(|field| field.add_log_rule(batch, &chain));
 }
 
 /// Creates empty chains, which the following [`remove`] deletes again. The kernel refuses the transaction if it cannot
@@ -279,17 +292,25 @@ pub fn hook(batch: &mut Batch, ifindex: u32, device: &str) {
 pub fn test_hooks(batch: &mut Batch, device: &str) {
     new_table(batch);
     for hook in [&INGRESS, &EGRESS] {
-        new_chain(batch, NAME, hook, &format!("trial-{}", hook.name), device);
+        new_chain(batch, NAME, hook, &format!("trial-{}", hook.name), Some(device));
     }
 }
 
-/// Creates a table and deletes it again. The kernel refuses the transaction if its netdev chains cannot check whether
-/// an address belongs to this host (CONFIG_NFT_FIB_NETDEV).
-pub fn test_local_match(batch: &mut Batch, device: &str) {
+/// What the kernel can do in netdev chains, and the fence can do without.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Features {
+    /// Check whether an address belongs to this host (CONFIG_NFT_FIB_NETDEV).
+    pub match_local: bool,
+    /// Pass packets to the daemon, at a limited rate (CONFIG_NFT_LOG, CONFIG_NETFILTER_NETLINK_LOG, CONFIG_NFT_LIMIT).
+    pub log: bool,
+}
+
+/// Creates a table with this rule, and deletes it again. The kernel refuses the transaction if it lacks an expression.
+pub fn test_rule(batch: &mut Batch, device: &str, rule: impl FnOnce(&mut Bytes)) {
     const TRIAL: &str = "haclusterd-trial";
     super::plain::new_table(batch, TRIAL);
-    new_chain(batch, TRIAL, &INGRESS, "trial", device);
-    rules::add_rule(batch, TRIAL, "trial", |list| rules::require_local(list, rules::DESTINATION));
+    new_chain(batch, TRIAL, &INGRESS, "trial", Some(device));
+    rules::add_rule(batch, TRIAL, "trial", rule);
     delete_table(batch, TRIAL);
 }
 
@@ -355,15 +376,17 @@ pub fn new_set(
     });
 }
 
-/// Creates a chain that sees the packets of an interface.
-pub fn new_chain(batch: &mut Batch, table: &str, hook: &Hook, chain: &str, device: &str) {
+/// Creates a chain that sees the packets of an interface. `None`: of all, which the family netdev does not allow.
+pub fn new_chain(batch: &mut Batch, table: &str, hook: &Hook, chain: &str, device: Option<&str>) {
     batch.add(NFT_MSG_NEWCHAIN, NLM_F_CREATE, hook.step, |new| {
         new.text(NFTA_CHAIN_TABLE, table).text(NFTA_CHAIN_NAME, chain).text(NFTA_CHAIN_TYPE, "filter").nest(
             NFTA_CHAIN_HOOK,
             |at| {
                 at.number(NFTA_HOOK_HOOKNUM, hook.number)
-                    .bytes(NFTA_HOOK_PRIORITY, &hook.priority.to_be_bytes())
-                    .text(NFTA_HOOK_DEV, device);
+                    .bytes(NFTA_HOOK_PRIORITY, &hook.priority.to_be_bytes());
+                if let Some(device) = device {
+                    at.text(NFTA_HOOK_DEV, device);
+                }
             },
         );
     });

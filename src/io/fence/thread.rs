@@ -9,6 +9,7 @@
 //!
 //! If there is no fence, only the lifetimes of the addresses, in whole seconds, end a VIP when the daemon cannot.
 
+use super::extras::Extras;
 use super::{EventSocket, Fence, FenceEntry, FenceError};
 use crate::engine::time::Instant;
 use crate::io::locked;
@@ -88,6 +89,20 @@ impl FenceThread {
             tracing::warn!("no fence: {reason}");
         }
         FenceThread { thread, counters }
+    }
+
+    /// Lets the fence log and copy packets, as soon as a thread has found out whether the kernel can. `delay`: time that
+    /// a restarted daemon needs to renew its leases.
+    pub fn add_extras(&self, delay: Duration) {
+        let Ok(thread) = &self.thread else { return };
+        let (commands, counters) = (thread.commands.clone(), self.counters.clone());
+        let test = move || {
+            std::thread::sleep(delay);
+            let Ok(extras) = super::socket().map(|mut socket| Extras::test(&mut socket)) else { return };
+            counters.pending.fetch_add(1, Ordering::Relaxed);
+            let _ = commands.send(Command::Run(Box::new(|fence| fence.set_extras(extras)), None));
+        };
+        let _ = std::thread::Builder::new().name("fence-extras".into()).spawn(test);
     }
 
     /// Why there is no fence. `None`: there is one.
@@ -208,6 +223,11 @@ impl FenceThread {
     /// See [`Fence::expect_connections`]. Call this before [`FenceThread::open`], which waits for both.
     pub fn expect_connections(&self, addrs: Vec<IpAddr>) {
         self.queue(None, move |fence| fence.expect_connections(&addrs));
+    }
+
+    /// See [`Fence::copy_packets`]. Call this before [`FenceThread::open`], which waits for both.
+    pub fn copy_packets(&self, pairs: Vec<(IpAddr, (IpAddr, Instant))>) {
+        self.queue(None, move |fence| fence.copy_packets(&pairs));
     }
 
     /// Removes the entries of these addresses, so that all their packets are dropped. If that fails, they end with the

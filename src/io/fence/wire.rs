@@ -8,7 +8,7 @@
 //! +--------+---------+-------------+--------------+
 //! ```
 
-use super::table::NFT_MSG_DELTABLE;
+use super::table::{Family, NFT_MSG_DELTABLE};
 pub use crate::io::sys::netlink::attributes::{Bytes, attribute, attributes, octets, text};
 pub use crate::io::sys::netlink::blocking::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
 use crate::io::sys::netlink::blocking::{Requests, messages};
@@ -21,7 +21,9 @@ const NFNL_MSG_BATCH_END: u16 = 17;
 const NFNL_BATCH_GENID: u16 = 1;
 
 const NFPROTO_UNSPEC: u8 = 0;
+const NFPROTO_IPV4: u8 = 2;
 const NFPROTO_NETDEV: u8 = 5;
+const NFPROTO_IPV6: u8 = 10;
 
 /// Length of the header that messages of netfilter have before their attributes.
 pub const FAMILY_HEADER_LENGTH: usize = 4;
@@ -32,8 +34,12 @@ fn nf_tables(kind: u8) -> u16 {
 
 /// Adds a message about tables of the family netdev.
 pub fn add(requests: &mut Requests, kind: u8, flags: u16, fill: impl FnOnce(&mut Bytes)) {
+    add_for_family(requests, NFPROTO_NETDEV, kind, flags, fill);
+}
+
+fn add_for_family(requests: &mut Requests, family: u8, kind: u8, flags: u16, fill: impl FnOnce(&mut Bytes)) {
     requests.add(nf_tables(kind), flags, |bytes| {
-        bytes.0.extend([NFPROTO_NETDEV, 0, 0, 0]);
+        bytes.0.extend([family, 0, 0, 0]);
         fill(bytes);
     });
 }
@@ -58,6 +64,8 @@ pub struct Batch {
     requests: Requests,
     /// What each message does, in words that can follow "the kernel refused to".
     steps: Vec<&'static str>,
+    /// The family of the tables in the next messages.
+    family: u8,
 }
 
 impl Batch {
@@ -66,12 +74,19 @@ impl Batch {
     pub fn begin(generation: Option<u32>) -> Batch {
         let mut requests = Requests::default();
         add_boundary(&mut requests, NFNL_MSG_BATCH_BEGIN, generation);
-        Batch { requests, steps: vec![BEGIN_STEP] }
+        Batch { requests, steps: vec![BEGIN_STEP], family: NFPROTO_NETDEV }
+    }
+
+    /// Lets the messages that `fill` adds be about tables of the family ip or ip6, instead of netdev.
+    pub fn in_family(&mut self, family: Family, fill: impl FnOnce(&mut Batch)) {
+        self.family = if family == Family::V4 { NFPROTO_IPV4 } else { NFPROTO_IPV6 };
+        fill(self);
+        self.family = NFPROTO_NETDEV;
     }
 
     /// Adds a message. `step`: what it does, in words that can follow "the kernel refused to".
     pub fn add(&mut self, kind: u8, flags: u16, step: &'static str, fill: impl FnOnce(&mut Bytes)) {
-        add(&mut self.requests, kind, flags, fill);
+        add_for_family(&mut self.requests, self.family, kind, flags, fill);
         self.steps.push(step);
     }
 

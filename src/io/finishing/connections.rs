@@ -8,8 +8,9 @@
 //! A host can have very many connections, so the core thread never waits for a list of them. A second thread resets them: the fence only
 //! lets the resets pass until the lease ends.
 
-use super::forwarding::ForwardingTable;
-use crate::engine::Input;
+use super::forwarder::{Forwarder, MAX_FORWARDED};
+use super::tracking::{self, Tracker};
+use crate::engine::{Input, Stale};
 use crate::io::Inputs;
 use crate::io::sys::ipvs::connections::{self as ipvs, Importer};
 use crate::io::sys::sockets::{self, Ports};
@@ -39,15 +40,16 @@ const MAX_SHARED: usize = 10_000;
 const MAX_STORED: usize = 100_000;
 /// Time between two parts of a long list, so that the core thread can do other work.
 const PART_INTERVAL: Duration = Duration::from_millis(1);
-/// Maximum number of connections that this host forwards, and that it gives IPVS after a takeover. Each takes some hundred bytes.
-const MAX_FORWARDED: usize = 256 * 1024;
 /// Maximum number of connections that the core thread resets itself, which takes it about 15 ms.
 const MAX_RESET_AT_ONCE: usize = 500;
 /// The thread's niceness. It still gets a tenth of a busy processor.
 const NICENESS: i32 = 10;
 /// When clients are challenged after a takeover: once they know the new owner's hardware address, and again in case a
-/// packet was lost.
-const CHALLENGE_TIMES: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(1500)];
+/// packet was lost. Linux answers one challenge in 500 ms.
+pub(super) const CHALLENGE_TIMES: [Duration; 3] =
+    [Duration::from_millis(10), Duration::from_millis(600), Duration::from_millis(1500)];
+/// A request is unread if nothing has happened on its connection for this long.
+const UNREAD_TIME: Duration = Duration::from_millis(500);
 /// How long the table of an earlier incarnation stays, until the nodes that finish connections have listed them again.
 const LEFTOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time for listing the connections of IPVS: for the next owner, which waits for a second, and to share them.
@@ -80,6 +82,10 @@ pub(crate) enum Command {
     Drain { vip: VipId, addrs: BTreeSet<IpAddr>, next_hops: Vec<IpAddr> },
     /// Report all connections of the VIP again.
     List(VipId),
+    /// Before each list of the VIP's connections, reset those of this kind.
+    ResetStale(VipId, Stale),
+    /// Reset the connections of this host's own programs with these addresses, which it no longer has.
+    ResetOwn(BTreeSet<IpAddr>),
     /// Report the connections of the VIP no longer.
     End(VipId),
     /// Forward the packets of these connections, which arrive at this interface.
@@ -101,7 +107,7 @@ pub struct ConnectionThread {
 impl ConnectionThread {
     /// `report` gets each [`Input::Connections`]. It must not block.
     #[must_use]
-    pub fn start(report: Inputs) -> ConnectionThread {
+    pub fn start(report: Inputs, tracker: Tracker) -> ConnectionThread {
         let (commands, received) = sync_channel(MAX_QUEUED_COMMANDS);
         let (resets, to_reset) = sync_channel(1);
         let balanced: Arc<ArcSwap<Balanced>> = Arc::default();
@@ -109,7 +115,7 @@ impl ConnectionThread {
         let list = move || {
             // A list takes the kernel some milliseconds, and nginx must not wait for that.
             let _ = rustix::process::setpriority_process(None, NICENESS);
-            State::new(report, shared).run(&received);
+            State::new(report, shared, tracker).run(&received);
         };
         let reset = move || {
             for (addrs, spared) in to_reset {
@@ -163,6 +169,14 @@ impl ConnectionThread {
     }
 }
 
+/// See [`Command::ResetOwn`].
+pub fn reset_own(addrs: &BTreeSet<IpAddr>) {
+    let is_own = |one: &Connection, _| addrs.contains(&one.client.ip()) && addrs.contains(&one.server.ip());
+    if let Err(error) = sockets::reset_if(is_own) {
+        tracing::warn!("this host's own connections cannot be reset, so they may wait in vain: {error}");
+    }
+}
+
 /// Has the kernel stop forwarding packets. Call this after the thread has ended, if this node owns nothing any longer.
 pub fn remove_table() {
     Forwarder::default().remove();
@@ -178,6 +192,9 @@ struct State {
     /// Clients to challenge, and when.
     challenges: Vec<(Instant, BTreeSet<Connection>)>,
     forwarder: Forwarder,
+    tracker: Tracker,
+    /// The addresses of the last [`Command::ResetOwn`].
+    removed: BTreeSet<IpAddr>,
     balanced: Arc<ArcSwap<Balanced>>,
     /// With the time when it is stopped.
     importer: Option<(Importer, Instant)>,
@@ -198,6 +215,8 @@ struct ReportedVip {
     /// `None`: the next report must contain all connections.
     last_report: Option<LastReport>,
     handover: Handover,
+    /// The kinds of connections that are reset before each list.
+    stale: Vec<Stale>,
 }
 
 /// The next owner continues the connections that IPVS balances without this host, so it only needs them once.
@@ -220,11 +239,21 @@ struct LastReport {
 }
 
 impl State {
-    fn new(report: Inputs, balanced: Arc<ArcSwap<Balanced>>) -> State {
-        let forwarder =
-            Forwarder { remove_at: Some(Instant::now() + LEFTOVER_TIMEOUT), ..Forwarder::default() };
-        let (reported, stored, challenges) = Default::default();
-        State { report, reported, stored, challenges, forwarder, balanced, importer: None, imported: 0 }
+    fn new(report: Inputs, balanced: Arc<ArcSwap<Balanced>>, tracker: Tracker) -> State {
+        let forwarder = Forwarder::new(Instant::now() + LEFTOVER_TIMEOUT);
+        let (reported, stored, challenges, removed) = Default::default();
+        State {
+            report,
+            reported,
+            stored,
+            challenges,
+            forwarder,
+            tracker,
+            removed,
+            balanced,
+            importer: None,
+            imported: 0,
+        }
     }
 
     fn run(mut self, commands: &Receiver<Command>) {
@@ -245,6 +274,9 @@ impl State {
             // One list is enough for all VIPs that move together.
             commands.try_iter().take(MAX_QUEUED_COMMANDS).for_each(|command| self.carry_out(command));
             self.list_connections();
+            if !self.removed.is_empty() {
+                reset_own(&std::mem::take(&mut self.removed));
+            }
             let now = Instant::now();
             self.importer.take_if(|(_, end)| *end <= now);
             let due: Vec<_> = self.challenges.extract_if(.., |(at, _)| *at <= now).collect();
@@ -260,6 +292,7 @@ impl State {
     fn carry_out(&mut self, command: Command) {
         match command {
             Command::Share(vip, addrs) => {
+                self.removed.retain(|addr| !addrs.contains(addr));
                 // The previous owner sends no list if it has lost its lease.
                 if let Some((_, connections)) = self.stored.remove(&vip) {
                     self.import(connections);
@@ -301,6 +334,13 @@ impl State {
                     }
                 }
             }
+            Command::ResetStale(vip, stale) => {
+                if let Some(vip) = self.reported.get_mut(&vip) {
+                    vip.stale.push(stale);
+                    vip.list_at = Instant::now();
+                }
+            }
+            Command::ResetOwn(addrs) => self.removed.extend(addrs),
             Command::End(vip) => drop(self.reported.remove(&vip)),
             Command::Forward { to, ifindex, connections } => {
                 let open = self.import(connections.open);
@@ -358,6 +398,29 @@ impl State {
         }
     }
 
+    /// Resets the stale connections of the VIPs that are due.
+    fn reset_stale(&self, now: Instant) {
+        let due = self.reported.values().filter(|vip| vip.list_at <= now && !vip.stale.is_empty());
+        let kinds: BTreeMap<IpAddr, &[Stale]> =
+            due.flat_map(|vip| vip.addrs.iter().map(|addr| (*addr, &vip.stale[..]))).collect();
+        if kinds.is_empty() {
+            return;
+        }
+        let spared = &self.balanced.load().spared;
+        let is_stale = |connection: &Connection, activity: sockets::Activity| {
+            let sockets::Activity { has_unread, has_unconfirmed, since_sent, since_received } = activity;
+            let is = |kind: &Stale| match kind {
+                Stale::Unread => has_unread && since_received.min(since_sent) >= UNREAD_TIME,
+                Stale::Idle => !has_unread && !has_unconfirmed && since_sent <= since_received,
+            };
+            !spared.contains(connection.server)
+                && kinds.get(&connection.server.ip()).is_some_and(|all| all.iter().any(is))
+        };
+        if let Err(error) = sockets::reset_if(is_stale) {
+            tracing::debug!("cannot reset stale connections: {error}");
+        }
+    }
+
     /// Lists the connections of all VIPs for which that is due, and reports what has changed.
     fn list_connections(&mut self) {
         let now = Instant::now();
@@ -367,6 +430,7 @@ impl State {
         if addrs.is_empty() {
             return;
         }
+        self.reset_stale(now);
         let all = sockets::connections(&addrs);
         if let Err(error) = &all {
             tracing::warn!("cannot list this host's connections: {error}");
@@ -379,6 +443,9 @@ impl State {
                     vip.handover = Handover::Done;
                 }
             }
+        }
+        if let (Ok(all), true) = (all, self.reported.values().any(|vip| vip.last_list.is_some())) {
+            self.tracker.send(tracking::Command::Listed(addrs, all, now));
         }
         // With very many connections, all this takes long. Then the thread must still have time for commands.
         let (end, pause) = (Instant::now(), (now.elapsed() * 4).min(REPORT_INTERVAL));
@@ -409,6 +476,7 @@ impl ReportedVip {
             known,
             last_report: None,
             handover: Handover::Waiting,
+            stale: Vec::new(),
         }
     }
 
@@ -486,104 +554,4 @@ impl ReportedVip {
 fn next_list() -> u64 {
     let time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// Forwards packets to the nodes that finish connections.
-#[derive(Default)]
-struct Forwarder {
-    /// `None`: there is none, or only that of an earlier incarnation.
-    table: Option<ForwardingTable>,
-    /// The interfaces at which packets arrive.
-    ifindexes: BTreeSet<u32>,
-    /// The connections that each node finishes for a VIP, with that node's address.
-    connections: BTreeMap<(VipId, NodeId), BTreeMap<Connection, IpAddr>>,
-    /// Number of the latest list of each node.
-    lists: BTreeMap<(VipId, NodeId), u64>,
-    /// The reason why there is no table was logged.
-    has_warned: bool,
-    /// When the table of an earlier incarnation is removed. `None`: there is none any longer.
-    remove_at: Option<Instant>,
-}
-
-impl Forwarder {
-    /// Applies a report of the node `to`.
-    fn apply(&mut self, to: NodeId, ifindex: u32, report: &Connections) {
-        let count: usize = self.connections.values().map(BTreeMap::len).sum();
-        let room = MAX_FORWARDED.saturating_sub(count);
-        let source = (report.vip, to);
-        let is_new_list = self.lists.insert(source, report.list) != Some(report.list);
-        // A client can have a connection to two hosts from the same port, if it has repeated its first packet during a
-        // switchover. The map has room for one.
-        let others = self.connections.iter().filter(|(other, _)| **other != source);
-        let elsewhere: BTreeSet<Connection> = others
-            .flat_map(|(_, others)| report.open.iter().filter(|one| others.contains_key(one)))
-            .copied()
-            .collect();
-        let known = self.connections.entry(source).or_default();
-        let hop = |connection: &Connection| {
-            report.next_hops.iter().copied().find(|hop| hop.is_ipv4() == connection.server.is_ipv4())
-        };
-        let open: BTreeMap<Connection, IpAddr> =
-            report.open.iter().filter_map(|connection| Some((*connection, hop(connection)?))).collect();
-        let closed: BTreeSet<&Connection> = report.closed.iter().collect();
-        let is_over = |connection: &Connection| match is_new_list {
-            true => !open.contains_key(connection),
-            false => closed.contains(connection),
-        };
-        let removed: Vec<_> =
-            known.iter().filter(|(one, _)| is_over(one)).map(|(one, hop)| (*one, *hop)).collect();
-        known.retain(|one, _| !is_over(one));
-        let mut added: Vec<_> = open
-            .into_iter()
-            .filter(|(one, _)| !known.contains_key(one) && !elsewhere.contains(one))
-            .take(room)
-            .collect();
-        known.extend(added.iter().copied());
-        if added.is_empty() {
-            // Adding a known connection again changes nothing, but shows whether the table still exists.
-            added.extend(known.first_key_value().map(|(one, hop)| (*one, *hop)));
-        }
-        self.remove_at = None;
-        let is_known = !self.ifindexes.insert(ifindex);
-        let change = |table: &mut ForwardingTable| {
-            table.change(&removed, false).and_then(|()| table.change(&added, true)).is_ok()
-        };
-        if !is_known || !self.table.as_mut().is_some_and(change) {
-            self.build();
-        }
-    }
-
-    /// Stops forwarding packets to this node. Returns the connections that it has not finished.
-    fn stop(&mut self, who: (VipId, NodeId)) -> BTreeSet<Connection> {
-        self.lists.remove(&who);
-        let left: Vec<_> = self.connections.remove(&who).unwrap_or_default().into_iter().collect();
-        if self.connections.is_empty() {
-            self.remove();
-        } else if self.table.as_mut().is_none_or(|table| table.change(&left, false).is_err()) {
-            self.build();
-        }
-        left.into_iter().map(|(connection, _)| connection).collect()
-    }
-
-    /// Builds the table with all connections.
-    fn build(&mut self) {
-        let all: Vec<_> = self.connections.values().flatten().map(|(one, hop)| (*one, *hop)).collect();
-        let built = ForwardingTable::create(&self.ifindexes, &all);
-        if let Err(error) = &built
-            && !std::mem::replace(&mut self.has_warned, true)
-        {
-            tracing::warn!("connections of previous owners are reset: {error}");
-        }
-        self.table = built.ok();
-    }
-
-    /// Removes the table, also that of an earlier incarnation.
-    fn remove(&mut self) {
-        self.remove_at = None;
-        self.ifindexes.clear();
-        self.table = None;
-        if let Err(error) = ForwardingTable::remove() {
-            tracing::debug!("cannot remove the table for forwarded connections: {error}");
-        }
-    }
 }

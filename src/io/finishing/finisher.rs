@@ -2,8 +2,10 @@
 
 use super::connections::{Command, ConnectionThread};
 use super::loopback_arp::LoopbackArp;
+use super::tracking::Tracker;
 use crate::engine::Input;
 use crate::engine::time::Instant;
+use crate::io::Inputs;
 use crate::io::fence::FenceEntry;
 use crate::io::host::batch::Batch;
 use crate::io::host::installer::Installer;
@@ -23,6 +25,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Tracks the VIPs whose connections this host finishes or resets. The [`Installer`] changes their addresses.
 pub(crate) struct Finisher {
     pub connections: ConnectionThread,
+    pub tracker: Tracker,
     loopback_arp: LoopbackArp,
     /// VIPs whose addresses are not on the loopback interface yet.
     to_move: BTreeMap<VipId, Vec<IpAddr>>,
@@ -30,16 +33,20 @@ pub(crate) struct Finisher {
     moved: BTreeMap<VipId, Instant>,
     /// VIPs whose many connections are being reset, and since when.
     resetting: BTreeMap<VipId, Instant>,
+    /// The addresses that were ever removed. The daemon can end before the thread has reset their connections.
+    pub removed: BTreeSet<IpAddr>,
 }
 
 impl Finisher {
-    pub fn new(connections: ConnectionThread) -> Finisher {
+    pub fn new(inputs: Inputs, tracker: Tracker) -> Finisher {
         Finisher {
-            connections,
+            connections: ConnectionThread::start(inputs, tracker.clone()),
+            tracker,
             loopback_arp: LoopbackArp::default(),
             to_move: BTreeMap::new(),
             moved: BTreeMap::new(),
             resetting: BTreeMap::new(),
+            removed: BTreeSet::new(),
         }
     }
 
@@ -106,7 +113,13 @@ impl Finisher {
         installer: &mut Installer,
         interfaces: &mut Interfaces,
     ) -> Vec<Input> {
+        let mut addrs: BTreeSet<IpAddr> = ids.iter().flat_map(|id| installer.addresses_of(*id)).collect();
         let inputs = installer.remove(ids, interfaces).await;
+        addrs.retain(|addr| !installer.has_copy(*addr) && !interfaces.operator_copies.contains(addr));
+        if !addrs.is_empty() {
+            self.removed.extend(&addrs);
+            self.connections.send(Command::ResetOwn(addrs));
+        }
         for id in ids {
             self.to_move.remove(id);
             self.connections.send(Command::End(*id));

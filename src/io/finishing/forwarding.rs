@@ -18,7 +18,8 @@
 //!   with forged packets.
 //! - `fwd ip to` lowers the TTL. Not all kernels then drop a packet whose TTL has reached zero, so these rules do.
 //!
-//! This is a table of its own, so that rebuilding the fence does not cut connections.
+//! This is a table of its own, so that rebuilding the fence does not cut connections. It exists twice, because a single
+//! packet that is not forwarded resets its connection: see [`Lifetime`].
 
 use crate::io::fence::elements::{self, NFT_MSG_DELSETELEM, NFT_MSG_NEWSETELEM};
 use crate::io::fence::plain::{self, INGRESS};
@@ -32,7 +33,6 @@ use haclusterd_proto::cluster::Connection;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-const NAME: &str = "haclusterd-forward";
 /// Maximum number of connections in one transaction. It takes the kernel some hundred microseconds, in which the fence
 /// cannot be renewed.
 const MAX_CONNECTIONS_PER_TRANSACTION: usize = 256;
@@ -54,38 +54,59 @@ fn hops(family: Family) -> &'static str {
     if family == Family::V4 { "hops4" } else { "hops6" }
 }
 
+/// What a table outlasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lifetime {
+    /// A restart of the daemon.
+    Restart,
+    /// `nft flush ruleset`. The kernel removes the table with its [`ForwardingTable`]. Needs Linux 5.12.
+    Flush,
+}
+
+impl Lifetime {
+    fn table(self) -> &'static str {
+        if self == Lifetime::Restart { "haclusterd-forward" } else { "haclusterd-forward-owned" }
+    }
+}
+
 /// The table. It exists from [`ForwardingTable::create`] to [`ForwardingTable::remove`].
 #[derive(Debug)]
 pub struct ForwardingTable {
     socket: Socket,
+    name: &'static str,
 }
 
 impl ForwardingTable {
     /// Creates the table, or replaces it. `ifindexes`: the interfaces at which packets arrive. For `connections`, see
     /// [`ForwardingTable::change`].
     pub fn create(
+        lifetime: Lifetime,
         ifindexes: &BTreeSet<u32>,
         connections: &[(Connection, IpAddr)],
     ) -> Result<ForwardingTable, FenceError> {
-        let mut forwarding = ForwardingTable { socket: socket()? };
+        let name = lifetime.table();
+        let mut forwarding = ForwardingTable { socket: socket()?, name };
         // The first ones are there from the start, so that their packets always have a way.
         let (first, rest) = connections.split_at(connections.len().min(MAX_CONNECTIONS_PER_TRANSACTION));
         let mut batch = Batch::begin(None);
-        plain::remove(&mut batch, NAME);
-        plain::new_table(&mut batch, NAME);
+        plain::remove(&mut batch, name);
+        match lifetime {
+            Lifetime::Restart => plain::new_table(&mut batch, name),
+            Lifetime::Flush => plain::new_owned_table(&mut batch, name),
+        }
         for (family, id) in [(Family::V4, 1), (Family::V6, 2)] {
             let (address_type, length) = (family.address_type(), family.length());
             // nft numbers a combined type with 6 bits for each part. 13 is a port.
             let key_type = address_type << 18 | 13 << 12 | address_type << 6 | 13;
             let key = (key_type, 2 * (length + 4));
-            table::new_set(&mut batch, NAME, hops(family), id, key, SetKind::Map(address_type, length));
+            table::new_set(&mut batch, name, hops(family), id, key, SetKind::Map(address_type, length));
         }
         for (ifindex, device) in present(&forwarding.socket, ifindexes.iter().copied()) {
             let chain = format!("{}-{ifindex}", INGRESS.name);
-            table::new_chain(&mut batch, NAME, &INGRESS, &chain, &device);
-            Family::BOTH.iter().for_each(|family| add_rules(&mut batch, &chain, *family, ifindex));
+            table::new_chain(&mut batch, name, &INGRESS, &chain, Some(&device));
+            Family::BOTH.iter().for_each(|family| add_rules(&mut batch, name, &chain, *family, ifindex));
         }
-        put(&mut batch, first, true);
+        put(&mut batch, name, first, true);
         forwarding.socket.commit(batch)?;
         forwarding.change(rest, true)?;
         Ok(forwarding)
@@ -93,7 +114,7 @@ impl ForwardingTable {
 
     /// Removes the table if there is one.
     pub fn remove() -> Result<(), FenceError> {
-        plain::replace(NAME, &INGRESS, &[])
+        plain::replace(Lifetime::Restart.table(), &INGRESS, &[])
     }
 
     /// Adds connections, each with the address of the node that serves it, or removes them. Only existing ones can be
@@ -101,19 +122,30 @@ impl ForwardingTable {
     pub fn change(&mut self, connections: &[(Connection, IpAddr)], add: bool) -> Result<(), FenceError> {
         for part in connections.chunks(MAX_CONNECTIONS_PER_TRANSACTION) {
             let mut batch = Batch::begin(None);
-            put(&mut batch, part, add);
+            put(&mut batch, self.name, part, add);
             self.socket.commit(batch)?;
         }
         Ok(())
     }
 }
 
-fn put(batch: &mut Batch, connections: &[(Connection, IpAddr)], add: bool) {
+impl Drop for ForwardingTable {
+    /// If the kernel removed an owned table with its socket, the fence would have to wait until all elements are freed.
+    fn drop(&mut self) {
+        if self.name == Lifetime::Flush.table() {
+            let mut batch = Batch::begin(None);
+            table::delete_table(&mut batch, self.name);
+            let _ = self.socket.commit(batch);
+        }
+    }
+}
+
+fn put(batch: &mut Batch, name: &str, connections: &[(Connection, IpAddr)], add: bool) {
     let kind = if add { NFT_MSG_NEWSETELEM } else { NFT_MSG_DELSETELEM };
     for family in Family::BOTH {
         let mut all = connections.iter().filter(|(_, hop)| Family::of(*hop) == family).peekable();
         if all.peek().is_some() {
-            elements::add_message(batch, kind, (NAME, hops(family)), |list| {
+            elements::add_message(batch, kind, (name, hops(family)), |list| {
                 all.for_each(|(connection, hop)| {
                     elements::add_pair(list, &key(connection), &address_bytes(*hop))
                 });
@@ -130,7 +162,7 @@ fn key(connection: &Connection) -> Vec<u8> {
     [part(connection.client), part(connection.server)].concat()
 }
 
-fn add_rules(batch: &mut Batch, chain: &str, family: Family, ifindex: u32) {
+fn add_rules(batch: &mut Batch, name: &str, chain: &str, family: Family, ifindex: u32) {
     const NETWORK: u32 = NFT_PAYLOAD_NETWORK_HEADER;
     const TRANSPORT: u32 = NFT_PAYLOAD_TRANSPORT_HEADER;
     // An ICMP error has 8 bytes of its own, and then the packet that could not be delivered: one from the VIP.
@@ -148,21 +180,21 @@ fn add_rules(batch: &mut Batch, chain: &str, family: Family, ifindex: u32) {
             [(TRANSPORT, 8 + 24), (TRANSPORT, 8 + 40 + 2), (TRANSPORT, 8 + 8), (TRANSPORT, 8 + 40)],
         ),
     };
-    rules::add_rule(batch, NAME, chain, |list| {
+    rules::add_rule(batch, name, chain, |list| {
         rules::require_family(list, family);
         rules::require_flags(list, SYN | ACK, SYN);
         look_up_hop(list, family, places);
         replace_syn(list);
         forward(list, family, ifindex);
     });
-    rules::add_rule(batch, NAME, chain, |list| {
+    rules::add_rule(batch, name, chain, |list| {
         rules::require_family(list, family);
         rules::load_meta(list, rules::NFT_META_L4PROTO);
         rules::require_equal(list, &[TCP]);
         look_up_hop(list, family, places);
         forward(list, family, ifindex);
     });
-    rules::add_rule(batch, NAME, chain, |list| {
+    rules::add_rule(batch, name, chain, |list| {
         rules::require_family(list, family);
         rules::load_meta(list, rules::NFT_META_L4PROTO);
         rules::require_equal(list, &[icmp.0]);
@@ -177,8 +209,7 @@ fn add_rules(batch: &mut Batch, chain: &str, family: Family, ifindex: u32) {
 
 /// Loads the address of the node that serves the connection into [`NFT_REG_1`]. Ends the rule if there is none.
 fn look_up_hop(list: &mut Bytes, family: Family, places: Places) {
-    let ttl_offset = if family == Family::V4 { 8 } else { 7 };
-    rules::load(list, ttl_offset, 1);
+    rules::load(list, family.ttl_offset(), 1);
     rules::require_different(list, &[1]);
     let mut register = KEY_REGISTER;
     for ((header, offset), length) in places.into_iter().zip([family.length(), 2, family.length(), 2]) {

@@ -3,5 +3,7 @@
 
 pub mod connections;
 pub(crate) mod finisher;
+mod forwarder;
 pub mod forwarding;
 mod loopback_arp;
+pub mod tracking;

@@ -5,12 +5,14 @@ use crate::engine::Action;
 use crate::engine::time::Instant;
 use haclusterd_proto::{Term, VipId};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// The actions by their kind. Addresses are added last.
 #[derive(Default)]
 pub(crate) struct Batch {
     pub quiesced: Vec<VipId>,
     pub awaited: Vec<VipId>,
+    pub copied: Vec<(VipId, Vec<IpAddr>, Instant)>,
     pub resets: Vec<VipId>,
     pub reset_ends: Vec<(VipId, Instant)>,
     pub removals: Vec<VipId>,
@@ -49,6 +51,7 @@ impl Batch {
             }
             Action::Quiesce(vip) => self.quiesced.push(vip),
             Action::AwaitConnections(vip) => self.awaited.push(vip),
+            Action::CopyPackets { vip, to, until } => self.copied.push((vip, to, until)),
             Action::Remove(vip) => self.removals.push(vip),
             Action::EndFinish(vip) => self.ended.push(vip),
             Action::Finish { vip, until } => self.finishes.push((vip, until)),

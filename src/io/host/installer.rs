@@ -184,6 +184,23 @@ impl Installer {
         self.fence.expect_connections(vips.flat_map(|vip| vip.all().map(|address| address.ip())).collect());
     }
 
+    /// Performs [`Action::CopyPackets`](crate::engine::Action::CopyPackets). A copy only goes to a neighbor on the
+    /// VIP's interface: a router would send it back.
+    pub fn copy_packets(&self, all: &[(VipId, Vec<IpAddr>, Instant)], interfaces: &Interfaces) {
+        let mut pairs = Vec::new();
+        for (id, hosts, until) in all {
+            let Some((vip, link)) = interfaces.vip_and_link(*id) else { continue };
+            let subnets = || interfaces.host_addresses.iter().filter(|(at, _)| *at == link.index);
+            let near = || hosts.iter().copied().filter(|host| subnets().any(|(_, net)| net.contains(host)));
+            let pair =
+                |addr: IpAddr| Some((addr, (near().find(|host| host.is_ipv4() == addr.is_ipv4())?, *until)));
+            pairs.extend(vip.ips().filter(|_| interfaces.next_hops(vip).is_some()).filter_map(pair));
+        }
+        if !pairs.is_empty() {
+            self.fence.copy_packets(pairs);
+        }
+    }
+
     /// Lets these VIPs take no new connections, shortly before they are removed.
     pub fn quiesce(&self, ids: &[VipId]) {
         self.fence.quiesce(ids.iter().flat_map(|id| self.addresses_of(*id)).collect());

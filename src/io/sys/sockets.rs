@@ -1,12 +1,14 @@
 //! Lists this host's TCP connections and resets them (linux/sock_diag.h, linux/inet_diag.h).
 
+use super::netlink::attributes::{attribute, octets};
 use super::netlink::blocking::{BlockingSocket, NETLINK_SOCK_DIAG, NLM_F_ACK, NLM_F_DUMP};
+use super::segment::{ACK, SYN};
 use haclusterd_proto::checksum::Sum;
 use haclusterd_proto::cluster::Connection;
 use netlink_packet_core::{Emitable, Parseable};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, StateFlags};
 use netlink_packet_sock_diag::{
-    IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_ESTABLISHED, TCP_FIN_WAIT2,
+    IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_FIN_WAIT2,
 };
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -15,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 /// Lists the connections of both families. Newer requests list only one, and cost as much.
 const TCPDIAG_GETSOCK: u16 = 18;
@@ -89,6 +92,47 @@ pub fn reset(of: &BTreeSet<IpAddr>, spared: &Ports, max: usize) -> io::Result<bo
         if requests.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     let is_complete = requests.len() < max;
+    destroy(requests).map(|()| is_complete)
+}
+
+/// What has happened on a connection lately.
+#[derive(Debug, Clone, Copy)]
+pub struct Activity {
+    /// The program has not read all that has arrived.
+    pub has_unread: bool,
+    /// The other end has not confirmed all that the program has written.
+    pub has_unconfirmed: bool,
+    /// Time since data was last sent, and received.
+    pub since_sent: Duration,
+    pub since_received: Duration,
+}
+
+/// Resets the open connections for which `is_wanted` returns true. Their `server` is this host's end.
+pub fn reset_if(is_wanted: impl Fn(&Connection, Activity) -> bool) -> io::Result<()> {
+    // From linux/inet_diag.h and linux/tcp.h.
+    const HEADER_LENGTH: usize = 72;
+    const INET_DIAG_INFO: u16 = 2;
+    const LAST_DATA_SENT_OFFSET: usize = 44;
+    const LAST_DATA_RECV_OFFSET: usize = 52;
+    let mut requests = Vec::new();
+    dump_with(open_states(), 1 << (INET_DIAG_INFO - 1), |answer, bytes| {
+        let info =
+            bytes.get(HEADER_LENGTH..).and_then(|rest| attribute(rest, INET_DIAG_INFO)).unwrap_or_default();
+        let age = |at| Duration::from_millis(octets(info, at).map_or(0, u32::from_ne_bytes).into());
+        let (since_sent, since_received) = (age(LAST_DATA_SENT_OFFSET), age(LAST_DATA_RECV_OFFSET));
+        // A FIN counts as one byte.
+        let has_unread = answer.recv_queue > u32::from(answer.state == TCP_CLOSE_WAIT);
+        let activity =
+            Activity { has_unread, has_unconfirmed: answer.send_queue > 0, since_sent, since_received };
+        if connection(answer).is_some_and(|connection| is_wanted(&connection, activity)) {
+            requests.push(SocketId::of(answer).0);
+        }
+        ControlFlow::Continue(())
+    })?;
+    destroy(requests)
+}
+
+fn destroy(requests: Vec<Vec<u8>>) -> io::Result<()> {
     let mut socket = BlockingSocket::open(NETLINK_SOCK_DIAG)?;
     for request in requests {
         match socket.request(SOCK_DESTROY, NLM_F_ACK, &request, |_| ControlFlow::Continue(())) {
@@ -96,7 +140,12 @@ pub fn reset(of: &BTreeSet<IpAddr>, spared: &Ports, max: usize) -> io::Result<bo
             _ => {}
         }
     }
-    Ok(is_complete)
+    Ok(())
+}
+
+/// The states in which a client can still miss something.
+fn open_states() -> StateFlags {
+    !(StateFlags::LISTEN | StateFlags::SYN_SENT | StateFlags::TIME_WAIT | StateFlags::CLOSE)
 }
 
 /// Passes each open connection of a client with these addresses to `found`, with its socket, until it breaks.
@@ -104,9 +153,7 @@ fn list(
     of: &BTreeSet<IpAddr>,
     mut found: impl FnMut(Connection, &InetResponseHeader) -> ControlFlow<()>,
 ) -> io::Result<()> {
-    // In all other states, a client can still miss something.
-    let not_open = StateFlags::LISTEN | StateFlags::SYN_SENT | StateFlags::TIME_WAIT | StateFlags::CLOSE;
-    dump(!not_open, |answer| {
+    dump(open_states(), |answer| {
         let is_client = |connection: &Connection| {
             of.contains(&connection.server.ip()) && !of.contains(&connection.client.ip())
         };
@@ -119,10 +166,19 @@ fn list(
 
 /// Passes each TCP socket in one of these states to `found`, until it breaks.
 fn dump(states: StateFlags, mut found: impl FnMut(&InetResponseHeader) -> ControlFlow<()>) -> io::Result<()> {
+    dump_with(states, 0, |socket, _| found(socket))
+}
+
+/// Like [`dump`], but also passes the whole answer, which has these `extensions`.
+fn dump_with(
+    states: StateFlags,
+    extensions: u8,
+    mut found: impl FnMut(&InetResponseHeader, &[u8]) -> ControlFlow<()>,
+) -> io::Result<()> {
     // An `inet_diag_req`, which the library does not have.
-    let request = [&[0; 52][..], &states.bits().to_ne_bytes(), &[0; 4]].concat();
+    let request = [&[0, 0, 0, extensions][..], &[0; 48], &states.bits().to_ne_bytes(), &[0; 4]].concat();
     BlockingSocket::open(NETLINK_SOCK_DIAG)?.request(TCPDIAG_GETSOCK, NLM_F_DUMP, &request, |answer| {
-        InetResponseHeader::parse(answer).map_or(ControlFlow::Continue(()), |socket| found(&socket))
+        InetResponseHeader::parse(answer).map_or(ControlFlow::Continue(()), |socket| found(&socket, answer))
     })
 }
 
@@ -177,8 +233,20 @@ impl SocketId {
 /// Each client gets a packet with a wrong sequence number, which it answers with the right one (RFC 9293, 3.10.7.4).
 /// This host must have the address of the VIP.
 pub fn challenge<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> io::Result<()> {
+    send_wrong_numbers(connections, ACK)
+}
+
+/// Like [`challenge`], for clients whose SYN got no answer. Linux then repeats it at once. This packet also has the flag
+/// SYN, so that this host's connection tracking ignores it. Otherwise, it could take the next SYN for invalid.
+pub fn challenge_syn(connections: &[Connection]) -> io::Result<()> {
+    send_wrong_numbers(connections, SYN | ACK)
+}
+
+fn send_wrong_numbers<'a>(
+    connections: impl IntoIterator<Item = &'a Connection>,
+    flags: u8,
+) -> io::Result<()> {
     const HEADER_WORDS: u8 = 5;
-    const ACK: u8 = 0x10;
     const CHECKSUM_OFFSET: usize = 16;
     let mut sockets: BTreeMap<IpAddr, Socket> = BTreeMap::new();
     for Connection { client, server, .. } in connections {
@@ -194,7 +262,7 @@ pub fn challenge<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> i
         };
         let mut segment = [server.port().to_be_bytes(), client.port().to_be_bytes()].concat();
         segment.extend([0; 8]);
-        segment.extend([HEADER_WORDS << 4, ACK, 0, 0, 0, 0, 0, 0]);
+        segment.extend([HEADER_WORDS << 4, flags, 0, 0, 0, 0, 0, 0]);
         let sum = Sum::default().pseudo_header(server.ip(), client.ip(), IPPROTO_TCP, segment.len());
         let checksum = sum.bytes(&segment).checksum();
         segment[CHECKSUM_OFFSET..][..2].copy_from_slice(&checksum.to_be_bytes());

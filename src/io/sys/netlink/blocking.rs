@@ -152,7 +152,7 @@ impl AsFd for BlockingSocket {
 pub struct Message<'a> {
     pub kind: u16,
     sequence: u32,
-    reply: Reply<'a>,
+    pub reply: Reply<'a>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,120 @@
+//! Keeps the kernel's tables in line with the reports of the nodes that finish connections.
+
+use super::forwarding::{ForwardingTable, Lifetime};
+use haclusterd_proto::cluster::{Connection, Connections};
+use haclusterd_proto::{NodeId, VipId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Instant;
+
+/// Maximum number of connections that this host forwards, and that it gives IPVS after a takeover. Each takes some hundred bytes.
+pub(super) const MAX_FORWARDED: usize = 256 * 1024;
+
+/// Forwards packets to the nodes that finish connections.
+#[derive(Default)]
+pub(super) struct Forwarder {
+    /// Empty: there is none, or only that of an earlier incarnation.
+    tables: Vec<ForwardingTable>,
+    /// The interfaces at which packets arrive.
+    ifindexes: BTreeSet<u32>,
+    /// The connections that each node finishes for a VIP, with that node's address.
+    connections: BTreeMap<(VipId, NodeId), BTreeMap<Connection, IpAddr>>,
+    /// Number of the latest list of each node.
+    lists: BTreeMap<(VipId, NodeId), u64>,
+    /// The reason why there is no table was logged.
+    has_warned: bool,
+    /// When the table of an earlier incarnation is removed. `None`: there is none any longer.
+    pub remove_at: Option<Instant>,
+}
+
+impl Forwarder {
+    /// Leaves the table of an earlier incarnation as it is until then.
+    pub fn new(remove_at: Instant) -> Forwarder {
+        Forwarder { remove_at: Some(remove_at), ..Forwarder::default() }
+    }
+
+    /// Applies a report of the node `to`.
+    pub fn apply(&mut self, to: NodeId, ifindex: u32, report: &Connections) {
+        let count: usize = self.connections.values().map(BTreeMap::len).sum();
+        let room = MAX_FORWARDED.saturating_sub(count);
+        let source = (report.vip, to);
+        let is_new_list = self.lists.insert(source, report.list) != Some(report.list);
+        // A client can have a connection to two hosts from the same port, if it has repeated its first packet during a
+        // switchover. The map has room for one.
+        let others = self.connections.iter().filter(|(other, _)| **other != source);
+        let elsewhere: BTreeSet<Connection> = others
+            .flat_map(|(_, others)| report.open.iter().filter(|one| others.contains_key(one)))
+            .copied()
+            .collect();
+        let known = self.connections.entry(source).or_default();
+        let hop = |connection: &Connection| {
+            report.next_hops.iter().copied().find(|hop| hop.is_ipv4() == connection.server.is_ipv4())
+        };
+        let open: BTreeMap<Connection, IpAddr> =
+            report.open.iter().filter_map(|connection| Some((*connection, hop(connection)?))).collect();
+        let closed: BTreeSet<&Connection> = report.closed.iter().collect();
+        let is_over = |connection: &Connection| match is_new_list {
+            true => !open.contains_key(connection),
+            false => closed.contains(connection),
+        };
+        let removed: Vec<_> =
+            known.iter().filter(|(one, _)| is_over(one)).map(|(one, hop)| (*one, *hop)).collect();
+        known.retain(|one, _| !is_over(one));
+        let mut added: Vec<_> = open
+            .into_iter()
+            .filter(|(one, _)| !known.contains_key(one) && !elsewhere.contains(one))
+            .take(room)
+            .collect();
+        known.extend(added.iter().copied());
+        if added.is_empty() {
+            // Adding a known connection again changes nothing, but shows whether the table still exists.
+            added.extend(known.first_key_value().map(|(one, hop)| (*one, *hop)));
+        }
+        self.remove_at = None;
+        let is_known = !self.ifindexes.insert(ifindex);
+        let change = |table: &mut ForwardingTable| {
+            table.change(&removed, false).and_then(|()| table.change(&added, true)).is_ok()
+        };
+        if !is_known || self.tables.is_empty() || !self.tables.iter_mut().all(change) {
+            self.build();
+        }
+    }
+
+    /// Stops forwarding packets to this node. Returns the connections that it has not finished.
+    pub fn stop(&mut self, who: (VipId, NodeId)) -> BTreeSet<Connection> {
+        self.lists.remove(&who);
+        let left: Vec<_> = self.connections.remove(&who).unwrap_or_default().into_iter().collect();
+        if self.connections.is_empty() {
+            self.remove();
+        } else if self.tables.is_empty()
+            || self.tables.iter_mut().any(|table| table.change(&left, false).is_err())
+        {
+            self.build();
+        }
+        left.into_iter().map(|(connection, _)| connection).collect()
+    }
+
+    /// Builds the tables with all connections.
+    fn build(&mut self) {
+        let all: Vec<_> = self.connections.values().flatten().map(|(one, hop)| (*one, *hop)).collect();
+        let built = ForwardingTable::create(Lifetime::Restart, &self.ifindexes, &all);
+        if let Err(error) = &built
+            && !std::mem::replace(&mut self.has_warned, true)
+        {
+            tracing::warn!("connections of previous owners are reset: {error}");
+        }
+        // Only now, so that one table is always complete.
+        self.tables = built.into_iter().collect();
+        self.tables.extend(ForwardingTable::create(Lifetime::Flush, &self.ifindexes, &all));
+    }
+
+    /// Removes the table, also that of an earlier incarnation.
+    pub fn remove(&mut self) {
+        self.remove_at = None;
+        self.ifindexes.clear();
+        self.tables.clear();
+        if let Err(error) = ForwardingTable::remove() {
+            tracing::debug!("cannot remove the table for forwarded connections: {error}");
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! What clients feel: none hangs after a failover, and none stalls in a planned move.
+
+use crate::in_parallel;
+use crate::lab::{ClientThread, Lab};
+use crate::net::CLIENT;
+use rustix::process::Signal;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{JoinHandle, sleep, spawn};
+use std::time::{Duration, Instant};
+
+const VIPS: &str = "10.0.0.100/24,fd00::100/64";
+const THREE: &[&str] = &["member"; 3];
+const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n";
+const MOMENT: Duration = Duration::from_millis(300);
+/// A client gives up after this time. An unhealthy node would only reset it after 5 s.
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Sends a request, and reads its answer.
+fn ask(mut stream: &TcpStream) -> io::Result<()> {
+    stream.write_all(REQUEST)?;
+    let mut answer = [0; 1000];
+    let length = stream.read(&mut answer)?;
+    if answer[..length].starts_with(b"HTTP/1.1 200") { Ok(()) } else { Err(ErrorKind::UnexpectedEof.into()) }
+}
+
+/// Opens `count` connections from a host to each address. Each has had an answer.
+fn connect(lab: &Lab, host: usize, addrs: &[IpAddr], count: usize) -> Vec<TcpStream> {
+    let all = addrs.repeat(count);
+    let open = |to: &IpAddr| {
+        let stream = TcpStream::connect_timeout(&SocketAddr::new(*to, 80), TIMEOUT).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        ask(&stream).unwrap();
+        stream
+    };
+    lab.net.inside(host, move || all.iter().map(open).collect()).join().unwrap()
+}
+
+/// What happens to a client that only waits.
+fn fate(mut stream: &TcpStream) -> Result<usize, ErrorKind> {
+    stream.read(&mut [0]).map_err(|error| error.kind())
+}
+
+fn assert_reset(streams: &[TcpStream]) {
+    for stream in streams {
+        assert_eq!(fate(stream), Err(ErrorKind::ConnectionReset), "{stream:?}");
+    }
+}
+
+/// Asks on each connection with this pause, until the returned function is called. That returns the errors.
+fn keep_busy(streams: Vec<TcpStream>, pause: Duration) -> impl FnOnce() -> Vec<String> {
+    let is_over = Arc::new(AtomicBool::new(false));
+    let start = |stream: TcpStream| {
+        let is_over = is_over.clone();
+        spawn(move || {
+            while !is_over.load(Ordering::Relaxed) {
+                ask(&stream)?;
+                sleep(pause);
+            }
+            Ok(())
+        })
+    };
+    let threads: Vec<JoinHandle<io::Result<()>>> = streams.into_iter().map(start).collect();
+    move || {
+        is_over.store(true, Ordering::Relaxed);
+        threads
+            .into_iter()
+            .filter_map(|thread| thread.join().unwrap().err())
+            .map(|error| error.to_string())
+            .collect()
+    }
+}
+
+#[test]
+fn young_connections_are_reset_by_the_next_candidate_of_each_vip() {
+    in_parallel(|| {
+        let lab = Lab::form(THREE, VIPS);
+        lab.nodes[0].must(&["vip", "add", "10.0.0.101/24", "--name", "z", "--prefer", "lb1,lb3"]);
+        lab.until("lb3 is next for the second VIP", |lab| {
+            let status = lab.nodes[0].ask("status").unwrap_or_default();
+            let is_ready = |vip: &serde_json::Value| vip["next_owner"] == "lb3" && vip["owned_here"] == true;
+            status["vips"].as_array().is_some_and(|all| all.iter().any(is_ready))
+        });
+        let streams = connect(&lab, CLIENT, &[&lab.vip[..], &[[10, 0, 0, 101].into()]].concat(), 20);
+        sleep(MOMENT);
+        lab.net.cut(1);
+        assert_reset(&streams);
+    });
+}
+
+#[test]
+fn candidate_that_has_restarted_gets_the_connections_again() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIPS);
+        let streams = connect(&lab, CLIENT, &lab.vip, 2);
+        lab.node(2).restart();
+        lab.until_ok(1..=3);
+        lab.until("lb2 is next", |lab| lab.vip_status(1)["next_owner"] == "lb2");
+        sleep(MOMENT * 3);
+        lab.net.cut(1);
+        assert_reset(&streams);
+    });
+}
+
+#[test]
+fn tracking_can_be_turned_off() {
+    in_parallel(|| {
+        let lab = Lab::form_with(THREE, VIPS, |node| {
+            node.config_changes.push(("[node]", "[node]\ntrack_connections = false".into()));
+        });
+        let streams = connect(&lab, CLIENT, &lab.vip[..1], 1);
+        lab.net.cut(1);
+        assert_eq!(fate(&streams[0]), Err(ErrorKind::WouldBlock));
+    });
+}
+
+#[test]
+fn new_owner_copies_packets_to_the_previous_one_for_a_moment() {
+    in_parallel(|| {
+        let lab = Lab::form(THREE, VIPS);
+        let end = keep_busy(connect(&lab, CLIENT, &lab.vip, 5), Duration::from_millis(5));
+        let rules = "table ip count { counter copies {}; chain in { type filter hook prerouting priority 0; \
+                     ip daddr 10.0.0.100 ip ttl 1 counter name copies; }; }";
+        lab.net.nft(1, rules);
+        // Until the nodes have exchanged their addresses.
+        sleep(MOMENT);
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        // These are lb2's own. Their copies must not disturb them.
+        let end_of_new = keep_busy(connect(&lab, CLIENT, &lab.vip, 2), Duration::from_millis(5));
+        sleep(MOMENT * 5);
+        let copies = || lab.net.must(1, "nft list counter ip count copies");
+        let before = copies();
+        sleep(MOMENT);
+        assert!(!before.contains("packets 0 ") && copies() == before, "{before}");
+        assert_eq!([end(), end_of_new()].concat(), [""; 0]);
+    });
+}
+
+/// Hosts with containers are routers. An ICMP error would make `connect` fail.
+#[test]
+fn previous_owner_does_not_answer_copies_as_a_router() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIPS);
+        for host in 1..=3 {
+            lab.net.must(host, "sysctl -qw net.ipv4.ip_forward=1");
+        }
+        lab.net.nft(
+            CLIENT,
+            "table ip count { counter errors {}; chain in { type filter hook input priority 0; \
+                             icmp type time-exceeded counter name errors; }; }",
+        );
+        let client = ClientThread::start(lab.net, lab.vip[0], Duration::from_millis(500));
+        lab.nodes[0].must(&["standby", "--wait"]);
+        sleep(MOMENT);
+        lab.node(2).stop();
+        sleep(MOMENT * 4);
+        client.end();
+        let errors = lab.net.must(CLIENT, "nft list counter ip count errors");
+        assert!(errors.contains("packets 0 "), "{errors}");
+    });
+}
+
+#[test]
+fn client_whose_syn_was_flooded_repeats_it_at_the_takeover() {
+    in_parallel(|| {
+        let lab = Lab::form(THREE, VIPS);
+        drop(connect(&lab, CLIENT, &lab.vip, 1));
+        let firewall =
+            "table inet firewall { chain in { type filter hook input priority 0; ct state invalid drop; }; }";
+        lab.net.nft(2, firewall);
+        lab.net.ip(1, "link set eth0 down");
+        sleep(MOMENT / 2);
+        // The client must answer a challenge with a reset, and then repeat its SYN. Its NAT router may drop the reset.
+        lab.net.nft(
+            CLIENT,
+            "table inet count { counter resets {}; chain out { type filter hook output priority 0; \
+                             tcp dport 80 tcp flags rst counter name resets drop; }; }",
+        );
+        drop(connect(&lab, CLIENT, &lab.vip[..1], 1));
+        assert!(!lab.net.must(CLIENT, "nft list counter inet count resets").contains("packets 0 "));
+    });
+}
+
+#[test]
+fn requests_that_a_hung_nginx_has_not_read_are_reset_with_the_move() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIPS);
+        let streams = connect(&lab, CLIENT, &lab.vip, 2);
+        lab.node(1).signal_nginx(Signal::STOP);
+        streams.iter().for_each(|mut stream| stream.write_all(REQUEST).unwrap());
+        lab.until("lb2 has the address", |lab| lab.net.has_address(2, lab.vip[0]));
+        let moved = Instant::now();
+        assert_reset(&streams);
+        assert!(moved.elapsed() < Duration::from_secs(3), "{:?}", moved.elapsed());
+        lab.node(1).signal_nginx(Signal::CONT);
+    });
+}
+
+#[test]
+fn stop_resets_an_idle_connection_before_a_waiting_one() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIPS);
+        let [idle, mut waiting] = connect(&lab, CLIENT, &lab.vip[..1], 2).try_into().unwrap();
+        sleep(MOMENT);
+        waiting.write_all(b"GET / HT").unwrap();
+        lab.node(1).signal(Signal::TERM);
+        sleep(TIMEOUT);
+        assert_reset(&[idle]);
+        let first = Instant::now();
+        assert_reset(&[waiting]);
+        assert!(first.elapsed() > Duration::from_millis(50), "{:?}", first.elapsed());
+        lab.node(1).reap();
+    });
+}
+
+#[test]
+fn own_clients_of_the_owner_do_not_hang_after_a_move_or_a_stop() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIPS);
+        let assert_ended = |streams: Vec<TcpStream>| {
+            for stream in streams {
+                let fate = fate(&stream);
+                assert!(
+                    matches!(fate, Err(ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted)),
+                    "{fate:?}"
+                );
+            }
+        };
+        let streams = connect(&lab, 1, &lab.vip, 1);
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        assert_ended(streams);
+        let streams = connect(&lab, 2, &lab.vip, 1);
+        lab.node(2).stop();
+        assert_ended(streams);
+    });
+}
+
+#[test]
+fn firewall_reload_on_the_new_owner_resets_no_connection() {
+    in_parallel(|| {
+        let lab = Lab::form(THREE, VIPS);
+        // nginx ends a connection after 1,000 requests.
+        let end = keep_busy(connect(&lab, CLIENT, &lab.vip, 10), Duration::from_millis(12));
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        for _ in 0..3 {
+            sleep(MOMENT * 5);
+            lab.net.nft(2, "flush ruleset");
+        }
+        sleep(MOMENT);
+        assert_eq!(end(), [""; 0]);
+    });
+}
