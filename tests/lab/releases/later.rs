@@ -115,7 +115,10 @@ fn member_whose_record_cannot_be_read_is_named() {
             until_warning(&lab, host, "cannot read the member record of lb2");
             ends(&lab, host, "status", 1, "install the same release");
         }
-        assert!(!status(&lab, 1)["warnings"].to_string().contains("record of lb3"));
+        // Only lb2 cannot read that of lb3.
+        let warnings: Vec<String> = serde_json::from_value(status(&lab, 1)["warnings"].take()).unwrap();
+        let mut about_lb3 = warnings.iter().filter(|text| text.contains("record of lb3"));
+        assert!(about_lb3.all(|text| text.starts_with("lb2: ")), "{warnings:?}");
         lab.node(2).program = own_program();
         lab.node(2).restart();
         lab.until_ok(1..=3);
