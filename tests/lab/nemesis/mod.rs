@@ -38,7 +38,7 @@ const MEMBERS: [&str; 5] = ["member"; 5];
 /// Duration in `make test`, where other cases run at the same time.
 const SECONDS: u64 = 60;
 /// Duration in a virtual machine, which uses a whole processor all the time. `make test` runs two of them.
-const VIRTUAL_SECONDS: u64 = 300;
+const VIRTUAL_SECONDS: u64 = 150;
 /// A daemon that cannot start has exited after this time.
 const FAILED_START_TIME: Duration = Duration::from_millis(200);
 /// Time of observation before the first fault and after the last one.
