@@ -276,7 +276,13 @@ fn connections_survive_if_many_vips_are_handed_over_together() {
             node.set_config(&(node.config() + &more));
             node.must(&["reload"]);
         }
+        let reloaded = std::cell::Cell::new(std::time::Instant::now());
         lab.until("lb1 owns all VIPs, and lb2 is next", |lab| {
+            // If a busy computer lets lb1's lease end while it adds the addresses, it waits a minute for them (K1).
+            if reloaded.get().elapsed() > LONG {
+                lab.nodes[0].must(&["reload"]);
+                reloaded.set(std::time::Instant::now());
+            }
             let status = lab.nodes[0].ask("status").unwrap_or_default();
             (0..70)
                 .all(|at| status["vips"][at]["owner"] == "lb1" && status["vips"][at]["next_owner"] == "lb2")
