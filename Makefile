@@ -1,5 +1,5 @@
 # All commands for developers. CI runs `make test`. tests/README.md explains them.
-.PHONY: demo test fmt shellcheck lint unit sim model lab lab-releases vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-course bench-scale bench-load bench-finish bench-planned bench-routed bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb install release test-package test-dashboard test-cloud test-ansible test-patroni test-kubernetes
+.PHONY: demo test fmt shellcheck lint unit sim model lab lab-releases lab-old-kernel vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-clients bench-cost bench-course bench-scale bench-load bench-finish bench-planned bench-routed bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb install release test-package test-dashboard test-cloud test-ansible test-patroni test-kubernetes
 
 CARGO ?= cargo
 # Cargo's target directory.
@@ -46,6 +46,12 @@ lab-releases:
 	tests/released/build.sh a03b87d
 	tests/run.sh '^lab releases::'
 
+# Runs the lab's main cases on Linux 5.10, in qemu. CASES: parts of other cases' names.
+CASES = hosts:: cases::killed_daemon cases::paused_daemon cases::isolated_owner cases::planned_stop cases::restart_within \
+	cases::fence_is_restored cases::ipv4_and_ipv6 finishing::connections_survive_several finishing::download clients::young
+lab-old-kernel:
+	$(CARGO) test --locked --config 'target."cfg(all())".runner = "tests/vm/old-kernel.sh"' --test lab -- --test-threads 1 $(CASES)
+
 # Builds the kernel for tests in virtual time, once. Takes 15 minutes on two cores.
 vm-kernel:
 	tests/vm/build.sh
@@ -77,13 +83,21 @@ test-docker:
 	$(CARGO) build --release --locked -p haclusterd -p vipclient
 	tests/docker.sh $(TARGET)
 
-# Compares haclusterd with keepalived for each fault, in at most 15 minutes, and writes the results to docs/development/benchmarks.
+# Compares haclusterd with keepalived for each fault, in about 25 minutes, and writes the results to docs/development/benchmarks.
 # `bench-quick` runs one round, and writes to the target directory. BENCH_ROUNDS (20). BENCH_SYSTEM, BENCH_FAULT: part of a name.
 # Uses the release build. Run it on an idle machine. Needs keepalived.
 bench bench-quick:
 	$(CARGO) build --release --locked --bin haclusterd
 	$(if $(filter bench-quick,$@),BENCH_ROUNDS=1 )LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
 	$(CARGO) test --locked --test lab bench::failover -- --exact --ignored --nocapture
+	$(if $(filter bench,$@),$(MAKE) bench-clients bench-cost)
+
+# The other parts of `make bench`. bench-clients: how long ordinary clients wait, in about 6 minutes. bench-cost: the processor time
+# for each packet and connection.
+bench-clients bench-cost:
+	$(CARGO) build --release --locked --bin haclusterd
+	LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
+	$(CARGO) test --locked --test lab $(if $(filter bench-cost,$@),bench::cost,bench::felt) -- --ignored --nocapture --test-threads 1
 
 # bench-course: how long each step of a failover takes.
 # bench-scale: the cost of more nodes and VIPs. SCALE='NODES VIPS': only this size.

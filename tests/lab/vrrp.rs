@@ -2,7 +2,7 @@
 
 mod adverts;
 mod bench;
-mod cpu;
+pub mod cpu;
 mod elections;
 mod group;
 mod pair;

@@ -72,6 +72,8 @@ pub struct Report {
     pub gap: Duration,
     /// Number of requests without an answer.
     pub failed: usize,
+    /// Their different errors.
+    pub errors: std::collections::BTreeSet<String>,
     /// Number of requests.
     pub requests: usize,
     /// The hosts that answered, in the order of the requests, without repetitions.
@@ -97,6 +99,7 @@ pub fn report(all: &[Request]) -> Report {
     let (answered, since) = turns.into_iter().unzip();
     Report {
         gap,
+        errors: all.iter().filter_map(|a| a.answer.clone().err()).collect(),
         failed: all.iter().filter(|a| a.answer.is_err()).count(),
         requests: all.len(),
         answered,

@@ -7,8 +7,10 @@
 //! times between two adverts. A client sends a request to the VIP every millisecond, each over a new connection. Every
 //! 5 ms, the switch asks all hosts who has the VIP, also those that are cut off.
 
+mod cost;
 mod course;
 mod fault;
+mod felt;
 mod finish;
 mod growth;
 mod load;

@@ -69,6 +69,10 @@ pub trait System {
     fn start(&mut self, host: usize);
     /// Stops the program as systemd does.
     fn stop(&mut self, host: usize);
+    /// Moves the VIP away, as before maintenance.
+    fn hand_over(&mut self, host: usize) {
+        self.stop(host);
+    }
     /// Restarts the program as for an upgrade, as well as the system supports it.
     fn restart(&mut self, host: usize);
     /// Returns true if all hosts run and are healthy, as far as the system can tell.
@@ -128,6 +132,10 @@ impl System for Lab {
     fn stop(&mut self, host: usize) {
         self.node(host).signal(Signal::TERM);
         self.node(host).reap();
+    }
+
+    fn hand_over(&mut self, host: usize) {
+        self.node(host).must(&["standby"]);
     }
 
     fn restart(&mut self, host: usize) {
