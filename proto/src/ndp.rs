@@ -195,6 +195,8 @@ impl<'a> Packet<'a> {
 impl Repr {
     /// Flag S of an advertisement: it answers a solicitation.
     pub const SOLICITED: u32 = 1 << 30;
+    /// The flag R: the sender is a router.
+    pub const ROUTER: u32 = 1 << 31;
     /// Flag O of an advertisement: neighbors replace the hardware address that they know.
     pub const OVERRIDE: u32 = 1 << 29;
 

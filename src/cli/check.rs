@@ -13,6 +13,7 @@ use crate::engine::health::Outcome;
 use crate::io::checks::{self, First};
 use crate::io::cluster::identity::{Identity, IdentityError, StoreError};
 use crate::io::cluster::state;
+use crate::io::fence;
 use crate::io::sys::{local, netlink};
 use haclusterd_proto::Role;
 use std::collections::BTreeSet;
@@ -104,7 +105,9 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     let (vips, checks, name) = (config.all_vips().count(), config.checks.len(), &config.node.name);
     let path = options.config.path().display();
     print::text(&format!("{path} is valid: node {name}, {vips} VIPs, {checks} checks\n"));
-    let of_host = [config.lacks.clone(), missing_on_host(&config), programs::problems(&config)].concat();
+    let of_host =
+        [config.lacks.clone(), missing_on_host(&config), kernel_lacks(&config), programs::problems(&config)]
+            .concat();
     for warning in advice.iter().chain(&warnings).chain(&of_host) {
         print::text(&format!("warning: {warning}\n"));
     }
@@ -112,6 +115,11 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
         print::text(&format!("note: {note}\n"));
     }
     0
+}
+
+/// Warnings about features that the kernel lacks. A witness needs none of them.
+pub(super) fn kernel_lacks(config: &Config) -> Vec<String> {
+    if config.node.role == Role::Member { fence::missing_features() } else { Vec::new() }
 }
 
 /// Warnings about addresses and interfaces that this host does not have.
@@ -129,8 +137,8 @@ fn missing_on_host(config: &Config) -> Vec<String> {
     missing.chain(local::missing_addresses(&config.node)).collect()
 }
 
-/// Returns the configuration, and the warnings about the state directory. A configuration can also be checked before `init`,
-/// and by a user who may not read the state, unless `needs_state` is set.
+/// Returns the configuration, and the warnings about the state directory. Unless `needs_state` is set, a state that is
+/// missing or that this user may not read is no error.
 fn read(options: &Options, needs_state: bool) -> Result<(Configured, Vec<String>), DaemonError> {
     let dir = &options.state_dir;
     let warnings = match Identity::load(dir) {

@@ -2,6 +2,7 @@
 //! the VRIDs that are used on the link.
 
 mod daemon;
+mod firewall;
 mod host;
 mod services;
 
@@ -61,6 +62,10 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
         return survey(args, config);
     }
     let snapshot = control::snapshot(&paths.socket, ANSWER_TIMEOUT).map_err(|error| absent::describe(&error));
+    // Members that are in contact prove that the port is open.
+    let is_open = snapshot.as_ref().is_ok_and(daemon::reaches_other_members);
+    let firewall =
+        config.as_ref().ok().filter(|_| !is_open).and_then(|config| firewall::advice(&config.node));
     let problems = match config {
         Ok(config) => {
             let of_host =
@@ -77,7 +82,7 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
         print::text("no problems found\n");
     }
     problems.iter().for_each(|problem| print::text(&format!("{}\n", table::printable(problem))));
-    for note in snapshot.iter().flat_map(|snapshot| &snapshot.cluster.differences) {
+    for note in snapshot.iter().flat_map(|snapshot| &snapshot.cluster.differences).chain(&firewall) {
         print::text(&format!("note: {}\n", table::printable(note)));
     }
     if let Some(suggestion) = snapshot.as_ref().ok().and_then(daemon::suggestion) {

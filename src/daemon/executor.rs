@@ -28,10 +28,12 @@ use crate::io::finishing::tracking::{self, Tracker};
 use crate::io::host::announcer::Announcer;
 use crate::io::host::batch::Batch;
 use crate::io::host::clients::ClientWatcher;
+use crate::io::host::copies;
 use crate::io::host::installer::{InstallRequest, Installer};
 use crate::io::host::interfaces::{Interfaces, Link};
 use crate::io::host::reach::{Tester, VipTest};
 use crate::io::host::verify::{self, Verifier};
+use crate::io::sys::clock;
 use crate::io::sys::netlink::{self, Kernel};
 use crate::io::vrrp::no_accept;
 use crate::io::vrrp::virtual_macs::{InterfaceResult, VirtualMacs};
@@ -42,6 +44,7 @@ use haclusterd_proto::{Level, NodeId, Term, VipId};
 use ipnet::IpNet;
 use socket2::Socket;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -159,6 +162,9 @@ impl Executor {
         if !batch.installs.is_empty() {
             inputs.push(self.install(&batch.installs).await);
         }
+        if !batch.heirs.is_empty() {
+            self.installer.fence.set_heirs(batch.heirs);
+        }
         self.finisher.forget_ended(&self.installer);
         self.route_subnets().await;
         inputs
@@ -229,15 +235,18 @@ impl Executor {
             }
             netlink::Event::LinkGone { index, name } => {
                 interfaces.link_gone(&name, index);
-                interfaces.states_of(&name)
+                let macs = interfaces.update_macs(&installer.fence);
+                interfaces.states_of(&name).into_iter().chain(macs).collect()
             }
             netlink::Event::AddressGone { index, net } => {
+                installer.prefixes.removed((index, net));
                 let mut inputs = self.host_address_changed((index, net), false);
                 inputs.extend(self.installer.address_lost((index, net)).into_iter().map(Input::AddressLost));
                 inputs.extend(self.interfaces.source_inputs(index));
                 inputs
             }
             netlink::Event::AddressAdded { index, net, ours, tentative } => {
+                installer.prefixes.added((index, net), ours);
                 let mut inputs = self.host_address_changed((index, net), !ours && !tentative);
                 inputs.extend(self.interfaces.source_inputs(index));
                 inputs
@@ -272,7 +281,7 @@ impl Executor {
         self.real_server.reconfigure(config);
         self.clouds.reconfigure(config);
         self.clients.retain(|vip| self.interfaces.vip(vip).is_some());
-        self.interfaces.operator_copies = self.real_server.configured_ports(&self.interfaces).addresses();
+        self.update_copies();
         self.installer.rename(continued);
         self.announcer.verifier.forget_other_addresses(&self.interfaces.vips);
         self.installer.subnets.changed = true;
@@ -289,10 +298,28 @@ impl Executor {
         self.interfaces.all_states(&self.installer.fence)
     }
 
-    /// Tries again to open sockets that could not be opened. Returns inputs that report the interfaces where this
-    /// succeeded.
+    /// Does what no event of the kernel causes: opens sockets that could not be opened, renews rules, and notices changed
+    /// settings. Call it about once a second. Returns the engine's inputs that result.
     pub fn retry_sockets(&mut self) -> Vec<Input> {
-        self.interfaces.retry_sockets()
+        self.interfaces.renew_no_accept(&self.installer.fence, clock::now());
+        let changed = self.update_copies();
+        let mut inputs = self.interfaces.retry_sockets();
+        inputs.extend(changed.into_iter().flat_map(|addr| self.interfaces.unmanaged_address_inputs(addr)));
+        inputs
+    }
+
+    /// Finds the copies of VIPs that may stay on other interfaces. Returns the addresses for which that has changed.
+    fn update_copies(&mut self) -> BTreeSet<IpAddr> {
+        let of_services = self.real_server.configured_ports(&self.interfaces).addresses();
+        let silent = &copies::silent(&self.interfaces) - &of_services;
+        let all = &silent | &of_services;
+        let changed = &all ^ &self.interfaces.operator_copies;
+        self.interfaces.operator_copies = all;
+        self.interfaces.silent_copies = silent;
+        if !changed.is_empty() {
+            self.installer.unguard_copies(&self.interfaces);
+        }
+        changed
     }
 
     /// Ends the executor. If addresses are still installed, the fence stays: for the next incarnation, or until the
@@ -300,10 +327,10 @@ impl Executor {
     pub fn close(self) -> Vec<Socket> {
         let packet_sockets = self.interfaces.packet_sockets();
         if self.installer.is_empty() {
+            self.installer.fence.remove();
             if self.interfaces.routers.iter().any(|router| !router.accept) {
                 let _ = no_accept::turn(&[]);
             }
-            self.installer.fence.remove();
             let present = self.interfaces.host_addresses.iter().map(|(_, net)| net.addr()).collect();
             let removed = &self.finisher.removed - &present;
             if !removed.is_empty() {
@@ -414,7 +441,7 @@ impl Executor {
                 }
                 (self.work)(Work::Note(event));
             }
-            Action::TrackConnections { addresses, heir } => {
+            Action::TrackConnections { addresses, heir, .. } => {
                 finisher.tracker.send(tracking::Command::Track(addresses, heir))
             }
             Action::ResetStale { vip, which } => finisher.connections.send(Command::ResetStale(vip, which)),
@@ -477,10 +504,8 @@ impl Executor {
         }
         self.installer.subnets.changed = true;
         self.real_server.host_changed();
-        let copies = self.real_server.configured_ports(&self.interfaces).addresses();
-        let mut changed = &copies ^ &self.interfaces.operator_copies;
+        let mut changed = self.update_copies();
         changed.insert(address.1.addr());
-        self.interfaces.operator_copies = copies;
         let mut inputs: Vec<Input> =
             changed.into_iter().flat_map(|addr| self.interfaces.unmanaged_address_inputs(addr)).collect();
         inputs.extend(self.interfaces.update_macs(&self.installer.fence));

@@ -7,6 +7,7 @@
 mod client;
 mod random;
 mod repair;
+mod saved;
 mod stopped;
 
 use crate::netns::{OURS, PEERS, Seen, isolated, run, wired};
@@ -17,10 +18,8 @@ use haclusterd::io::fence::{Fence, FenceEntry, FenceError};
 use haclusterd::io::sys::clock;
 use haclusterd::io::sys::neighbor::{Claim, ClaimKind, Neighbor};
 use haclusterd::io::sys::realtime;
-use haclusterd_proto::ndp;
-use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
@@ -229,13 +228,20 @@ fn guard_undoes_changes_of_the_sets_by_other_programs() {
 
 #[test]
 fn entries_are_renewed_together_and_closed_separately() {
-    wired(|| async { keep_open_together(&[]) });
+    wired(|| async { keep_open_together(Fence::start, &[]) });
 }
 
 #[test]
 fn entries_are_renewed_without_transactions() {
-    wired(|| async { keep_open_together(&[LEASE * 3, LEASE]) });
+    wired(|| async { keep_open_together(Fence::start, &[LEASE * 3, LEASE]) });
 }
+
+#[test]
+fn entries_are_renewed_and_closed_without_the_egress_hook() {
+    wired(|| async { keep_open_together(Fence::start_without_egress, &[LEASE * 3, LEASE]) });
+}
+
+type Start = fn(&[FenceEntry], &[Duration]) -> Result<Fence, FenceError>;
 
 /// S8: a third voter shortens the leases of a two-node cluster.
 #[test]
@@ -357,9 +363,9 @@ fn only_renewals_can_do_without_a_transaction() {
     });
 }
 
-fn keep_open_together(leases: &[Duration]) {
+fn keep_open_together(start: Start, leases: &[Duration]) {
     let v0 = host();
-    let mut fence = Fence::start(&[], leases).unwrap();
+    let mut fence = start(&[], leases).unwrap();
     // On a busy machine, it takes a while until the clients ask.
     let _ = fence.open(&fence_entries(v0, clock::now() + LEASE * 3)).unwrap();
     let before = clients(PACE);
@@ -496,29 +502,18 @@ fn claims_of_other_hosts_are_reported_while_the_fence_is_closed() {
     });
 }
 
-/// Sends this host's announcements, and an advertisement for the VIP from another address, as proxies send it.
 #[test]
 fn closed_entry_drops_announcements_of_the_vip() {
     wired(|| async {
         let v0 = host();
-        run("ip addr add fd00::1/64 dev v0 nodad");
-        let by_proxy = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)).unwrap();
-        by_proxy.bind(&SocketAddr::from((ip("fd00::1"), 0)).into()).unwrap();
-        by_proxy.set_multicast_hops_v6(255).unwrap();
-        by_proxy.set_multicast_if_v6(v0).unwrap();
-        let advertisement = ndp::Repr::unsolicited(OURS, V6.parse().unwrap()).emit()[54..].to_vec();
-        let everybody = SocketAddr::from((ip("ff02::1"), 0)).into();
-
         let (ours, _) = neighbor(v0);
         let announce = || {
             ours.announce(ip(V4)).unwrap_or(());
             ours.announce(ip(V6)).unwrap_or(());
-            // If the fence drops it, the kernel may report an error.
-            let _ = by_proxy.send_to(&advertisement, &everybody);
         };
         let mut fence = Fence::start(&[], &[]).unwrap();
         let _ = fence.open(&fence_entries(v0, clock::now() + LONG)).unwrap();
-        assert_eq!(client::claims_during(announce), [V4, V4, V6, V6].map(ip));
+        assert_eq!(client::claims_during(announce), [V4, V4, V6].map(ip));
         fence.close(&vips()).unwrap();
         assert_eq!(client::claims_during(announce), [] as [IpAddr; 0]);
     });

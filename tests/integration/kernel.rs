@@ -74,7 +74,7 @@ fn address_is_added_renewed_and_deleted() {
                 .await;
         }
         let shown = run("ip addr show dev v0");
-        for wanted in ["scope host deprecated dynamic noprefixroute v0:vip", "nodad deprecated"] {
+        for wanted in ["scope global deprecated dynamic noprefixroute v0:vip", "nodad deprecated"] {
             assert!(shown.contains(wanted), "{wanted}: {shown}");
         }
         assert_eq!(shown.matches("valid_lft 5sec preferred_lft 0sec").count(), 2, "{shown}");

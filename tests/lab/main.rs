@@ -27,6 +27,7 @@ mod health;
 mod hooks;
 #[path = "../hostile/mod.rs"]
 mod hostile;
+mod hosts;
 mod lab;
 mod membership;
 mod memory;
@@ -108,7 +109,9 @@ fn has_ipvs() -> bool {
 
 fn run<Case: FnOnce()>(machine: Machine, case: Case) {
     let text = netns::isolated_on(machine, &PID_NAMESPACE, case);
-    text.lines().filter(|line| line.contains("| gap")).for_each(|line| println!("{line}"));
+    text.lines()
+        .filter(|line| line.contains("| gap") || line.contains("NOT RUN: "))
+        .for_each(|line| println!("{line}"));
 }
 
 /// Runs a case while no other case runs on this machine, and prints its output immediately.

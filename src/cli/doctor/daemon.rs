@@ -43,6 +43,13 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     problems
 }
 
+/// Whether there are other members, and all of them are alive.
+pub(super) fn reaches_other_members(snapshot: &Snapshot) -> bool {
+    let others =
+        || snapshot.members.iter().filter(|member| !member.is_self && member.state != MemberState::Left);
+    others().next().is_some() && others().all(|member| member.state == MemberState::Alive)
+}
+
 /// The first VIP whose `prefer` or `only` names a node that is not a member, for example one that was removed.
 fn unknown_nodes(snapshot: &Snapshot) -> Option<String> {
     let is_member = |name: &String| {

@@ -1,5 +1,6 @@
 //! Problems of this host, which are found without the daemon.
 
+use super::{check, firewall};
 use crate::config::{Config, Vip};
 use crate::io::cloud;
 use crate::io::sys::{clock, local, netlink, sysctl};
@@ -21,6 +22,8 @@ pub(super) fn problems(config: &Config, state_dir: &Path) -> Vec<String> {
         .into_iter()
         .chain(local::missing_addresses(&config.node))
         .chain(state_dir)
+        .chain(check::kernel_lacks(config))
+        .chain(firewall::saved_fence())
         .chain(interfaces)
         .chain(cloud::missing(config))
         .chain(clock_problem())

@@ -225,7 +225,7 @@ impl Names {
             Action::ShareConnections(vip) => {
                 (Some(*vip), false, format!("share the connections of {}", self.vip(*vip)))
             }
-            Action::TrackConnections { addresses, heir } => {
+            Action::TrackConnections { addresses, heir, .. } => {
                 let heir = heir.map_or("nobody".into(), |node| self.node(node));
                 (None, true, format!("report the connections of {} addresses to {heir}", addresses.len()))
             }

@@ -332,6 +332,8 @@ pub enum Action {
         addresses: Vec<IpAddr>,
         /// The next candidate. `None`: there is none, or this node no longer owns the VIP.
         heir: Option<NodeId>,
+        /// Its own addresses, to which the fence sends SYNs if this daemon dies. Empty: it could not use them.
+        hops: Vec<IpAddr>,
     },
     /// Until `EndFinish`, reset the connections of this kind, which this host finishes in vain.
     ResetStale {

@@ -30,6 +30,7 @@ use haclusterd_proto::control::{self, Degree};
 use haclusterd_proto::{Incarnation, NodeId, Term};
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// An unhealthy node finishes its connections for at most this long, because an nginx that hangs never answers.
@@ -55,9 +56,17 @@ pub(super) struct Leftovers {
     finishing: Option<Finishing>,
     /// The nodes that finish connections of the VIP, which this node has taken over.
     forwarding: BTreeMap<NodeId, Forwarding>,
-    /// The node in the last [`Action::TrackConnections`], with its incarnation. No decision depends on it.
+    /// The node in the last [`Action::TrackConnections`], with what this node knew of it. No decision depends on it.
     #[serde(skip)]
-    heir: Option<(NodeId, Option<Incarnation>)>,
+    heir: Option<Heir>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Heir {
+    node: NodeId,
+    incarnation: Option<Incarnation>,
+    /// Number of the addresses that it has reported, if it has a fence.
+    addresses: usize,
 }
 
 impl Leftovers {
@@ -198,14 +207,21 @@ impl Vip {
     fn name_heir(&mut self, view: &View, outbox: &mut Outbox) {
         let is_tracked = self.is_owned_here() && view.node.config.fenced && !self.has_router();
         let next = || self.ranking(true, view).into_iter().find(|node| *node != view.me());
-        let incarnation = |node| view.election.peers.get(node).and_then(Peer::incarnation);
-        self.set_heir(is_tracked.then(next).flatten().map(|node| (node, incarnation(node))), outbox);
+        let heir = is_tracked.then(next).flatten().map(|node| Heir {
+            node,
+            incarnation: view.election.peers.get(node).and_then(Peer::incarnation),
+            addresses: view.reach_of(node).filter(|it| it.is_fenced).map_or(0, |it| it.addresses.len()),
+        });
+        if heir != self.leftovers.heir {
+            let hops = heir.filter(|heir| heir.addresses > 0).map(|heir| self.addresses_of(heir.node, view));
+            self.set_heir(heir, hops.unwrap_or_default(), outbox);
+        }
     }
 
-    fn set_heir(&mut self, heir: Option<(NodeId, Option<Incarnation>)>, outbox: &mut Outbox) {
+    fn set_heir(&mut self, heir: Option<Heir>, hops: Vec<IpAddr>, outbox: &mut Outbox) {
         if std::mem::replace(&mut self.leftovers.heir, heir) != heir {
             let addresses = self.config.ips.to_vec();
-            outbox.push(Action::TrackConnections { addresses, heir: heir.map(|(node, _)| node) });
+            outbox.push(Action::TrackConnections { addresses, heir: heir.map(|heir| heir.node), hops });
         }
     }
 
@@ -232,7 +248,7 @@ impl Vip {
     /// Called when the VIP is removed from the configuration.
     pub(super) fn forget_connections(&mut self, outbox: &mut Outbox) {
         self.abort_finishing(outbox);
-        self.set_heir(None, outbox);
+        self.set_heir(None, Vec::new(), outbox);
         for to in std::mem::take(&mut self.leftovers.forwarding).into_keys() {
             outbox.push(Action::StopForwarding { vip: self.id(), to });
         }
@@ -255,8 +271,8 @@ impl Vip {
         }
         outbox.push(Action::AwaitConnections(self.id()));
         // A real server's resets pass its fence, so it must not get the packets of other hosts' connections.
-        let last = self.ownership.earlier_owners().max_by_key(|(_, end)| *end);
-        let Some((node, end)) = last.filter(|last| may_finish(*last) && !self.config.balanced) else {
+        let Some((node, end)) = self.last_owner().filter(|last| may_finish(*last) && !self.config.balanced)
+        else {
             return;
         };
         if view.now < end + COPY_TIME && view.reach_of(node).is_some_and(|reach| reach.is_fenced) {
@@ -265,11 +281,15 @@ impl Vip {
         }
     }
 
+    /// The node that has owned the VIP last, and until when.
+    fn last_owner(&self) -> Option<(NodeId, Instant)> {
+        self.ownership.earlier_owners().max_by_key(|(_, end)| *end)
+    }
+
     /// Called when the addresses have been added to this host. If the previous owner does not finish its connections,
     /// its clients are told. Otherwise, those that only wait would wait forever.
     pub(super) fn begin_serving(&self, view: &View, outbox: &mut Outbox) {
-        let last_owner = self.ownership.earlier_owners().max_by_key(|(_, end)| *end);
-        if last_owner.is_some_and(|(node, _)| self.config.finish.is_zero() || !view.is_alive(node)) {
+        if self.last_owner().is_some_and(|(node, _)| self.config.finish.is_zero() || !view.is_alive(node)) {
             outbox.push(Action::ResetClients(self.id()));
         }
         outbox.push(Action::ShareConnections(self.id()));

@@ -1,4 +1,4 @@
-//! After a planned move, copies the VIP's packets to the previous owner, while its list of connections is on its way.
+//! After a planned move, copies packets of a VIP to its previous owners: see [`Purpose`].
 //!
 //! ```text
 //! table ip haclusterd-copy {                                      (and the same for ip6)
@@ -15,7 +15,7 @@
 
 use super::elements;
 use super::plain;
-use super::rules::{self, NFT_PAYLOAD_NETWORK_HEADER, NFT_REG_1, SYN};
+use super::rules::{self, NFT_META_IIF, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, SYN};
 use super::table::{self, Family, Hook, SetKind};
 use super::wire::{Batch, address_bytes};
 use crate::io::sys::netlink::LOOPBACK;
@@ -23,55 +23,67 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-const NAME: &str = "haclusterd-copy";
 const INPUT: Hook =
     Hook { name: "input", number: 1, priority: -300, step: "add nftables rules that copy packets" };
 
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
-const NFT_META_IIF: u32 = 4;
 const NFTA_DUP_SREG_ADDR: u16 = 1;
 
 /// By the address of each previous owner: the addresses whose packets it gets, each with the time for which it does.
 pub type Copies = BTreeMap<IpAddr, Vec<(IpAddr, Duration)>>;
 
+/// Which packets a table copies.
+#[derive(Clone, Copy)]
+pub enum Purpose {
+    /// TCP packets without SYN, while the previous owner's list of connections is on its way.
+    Connections,
+    /// ICMP errors, which may concern a connection that a previous owner finishes.
+    Errors,
+    /// None: it only shows whether the kernel can copy.
+    Trial,
+}
+
 /// Replaces the table of a family. Without copies of this family, it is only removed.
-pub fn replace(batch: &mut Batch, family: Family, copies: &Copies) {
-    batch.in_family(family, |batch| {
-        plain::remove(batch, NAME);
+pub fn replace(batch: &mut Batch, purpose: Purpose, family: Family, copies: &Copies) {
+    let name = match purpose {
+        Purpose::Connections => "haclusterd-copy",
+        Purpose::Errors => "haclusterd-errors",
+        Purpose::Trial => "haclusterd-trial",
+    };
+    batch.in_family(family.into(), |batch| {
+        plain::remove(batch, name);
         for (id, (to, addrs)) in (0..).zip(copies.iter().filter(|(to, _)| Family::of(**to) == family)) {
             if id == 0 {
-                plain::new_table(batch, NAME);
-                table::new_chain(batch, NAME, &INPUT, INPUT.name, None);
+                plain::new_table(batch, name);
+                table::new_chain(batch, name, &INPUT, INPUT.name, None);
             }
             let set = format!("of{id}");
-            table::new_set(
-                batch,
-                NAME,
-                &set,
-                id + 1,
-                (family.address_type(), family.length()),
-                SetKind::TimesOut,
-            );
-            elements::add_to_table(batch, (NAME, &set), addrs);
-            add_rule(batch, &set, *to);
+            table::new_set(batch, name, &set, family.key(), SetKind::TimesOut);
+            elements::add_to_table(batch, (name, &set), addrs);
+            add_rule(batch, purpose, (name, &set), *to);
         }
     });
 }
 
-fn add_rule(batch: &mut Batch, set: &str, to: IpAddr) {
-    let (destination, ttl) = (if to.is_ipv4() { 16 } else { 24 }, Family::of(to).ttl_offset());
-    rules::add_rule(batch, NAME, INPUT.name, |list| {
-        rules::load(list, destination, Family::of(to).length());
+fn add_rule(batch: &mut Batch, purpose: Purpose, (name, set): (&str, &str), to: IpAddr) {
+    let family = Family::of(to);
+    rules::add_rule(batch, name, INPUT.name, |list| {
+        if let Purpose::Errors = purpose {
+            let (icmp, error) = family.icmp();
+            rules::load_meta(list, rules::NFT_META_L4PROTO);
+            rules::require_equal(list, &[icmp]);
+            rules::load_payload(list, NFT_REG_1, NFT_PAYLOAD_TRANSPORT_HEADER, 0, 1);
+            rules::require_equal(list, &[error]);
+        } else {
+            rules::require_flags(list, SYN, 0);
+        }
+        rules::DESTINATION.load(list, family);
         rules::require_in_set(list, set);
         rules::load_meta(list, NFT_META_IIF);
         rules::require_different(list, &LOOPBACK.to_ne_bytes());
-        rules::require_flags(list, SYN, 0);
-        rules::load(list, ttl, 1);
-        rules::require_different(list, &[1]);
-        // The kernel has already verified the header's checksum, and computes that of the copy.
-        rules::load_value_into(list, NFT_REG_1, &[2]);
-        rules::store(list, NFT_REG_1, NFT_PAYLOAD_NETWORK_HEADER, ttl, 1);
-        rules::load_value_into(list, NFT_REG_1, &address_bytes(to));
+        rules::require_further_hop(list, family);
+        rules::limit_to_one_hop(list, family);
+        rules::load_value(list, &address_bytes(to));
         rules::expression(list, "dup", |dup| {
             dup.number(NFTA_DUP_SREG_ADDR, NFT_REG_1);
         });

@@ -1,11 +1,11 @@
 //! Adds addresses to the sets of the fence's table, removes them, and reads how long they stay.
 
 use super::MAX_JIFFY;
-use super::rules::{self, NFTA_DATA_VALUE, NFTA_LIST_ELEM, add_value};
+use super::rules::{NFTA_DATA_VALUE, NFTA_LIST_ELEM, add_value};
 use super::socket::{Refusal, Socket};
 use super::table::{self, ALIVE, Family, NAME, Set};
-use super::wire::{self, Batch, Bytes, NLM_F_CREATE, address_bytes};
-use std::collections::BTreeSet;
+use super::wire::{self, Batch, Bytes, NLM_F_CREATE, TableFamily, address_bytes};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const NFTA_SET_ELEM_DATA: u16 = 2;
 const NFTA_SET_ELEM_TIMEOUT: u16 = 4;
 const NFTA_SET_ELEM_EXPIRATION: u16 = 5;
 
-/// An attribute can have 64 KiB, and an address takes up to 44 bytes of it.
+/// An attribute can have 64 KiB, and an address takes up to 52 bytes of it.
 const MAX_ADDRESSES_PER_MESSAGE: usize = 1024;
 
 /// Adds addresses to a set whose elements time out, each with the time after which it leaves the set. That does not change the timeout of
@@ -60,23 +60,70 @@ fn add_messages(
     for family in Family::BOTH {
         let of_family: Vec<_> = elements.clone().filter(|(addr, _)| Family::of(*addr) == family).collect();
         for part in of_family.chunks(MAX_ADDRESSES_PER_MESSAGE) {
-            add_message(batch, kind, (NAME, set.name(family)), |list| {
-                part.iter().for_each(|(addr, timeout)| add_element(list, &address_bytes(*addr), *timeout));
+            batch.in_each_table(|batch| {
+                add_message(batch, kind, (NAME, set.name(family)), |list| {
+                    part.iter()
+                        .for_each(|(addr, timeout)| add_element(list, &address_bytes(*addr), *timeout));
+                });
             });
         }
     }
 }
 
-/// Sets the time after which these elements leave the set [`ALIVE`]. `None`: now.
-pub fn set_end(batch: &mut Batch, keys: &[u16], timeout: Option<Duration>) {
-    let all = |timeout: Option<Duration>| {
-        move |list: &mut Bytes| keys.iter().for_each(|key| add_element(list, &key.to_be_bytes(), timeout))
-    };
-    add_message(batch, NFT_MSG_NEWSETELEM, (NAME, ALIVE), all(None));
-    add_message(batch, NFT_MSG_DELSETELEM, (NAME, ALIVE), all(None));
-    if timeout.is_some() {
-        add_message(batch, NFT_MSG_NEWSETELEM, (NAME, ALIVE), all(timeout));
+/// Lets a timer end after this time. `None`: now. `timer`: names of the table and of the set.
+///
+/// `longest`: the longest time to which a rule may restart it. That becomes the element's timeout, because the kernel
+/// refuses a saved ruleset in which an element has more time left than its timeout.
+pub fn set_timer(batch: &mut Batch, timer: (&str, &str), remaining: Option<Duration>, longest: Duration) {
+    const KEY: [u8; 4] = [0; 4];
+    add_message(batch, NFT_MSG_NEWSETELEM, timer, |list| add_element(list, &KEY, None));
+    add_message(batch, NFT_MSG_DELSETELEM, timer, |list| add_element(list, &KEY, None));
+    let Some(remaining) = remaining else { return };
+    add_message(batch, NFT_MSG_NEWSETELEM, timer, |list| {
+        list.nest(NFTA_LIST_ELEM, |element| {
+            element.long(NFTA_SET_ELEM_TIMEOUT, millis(longest.max(remaining)));
+            element.long(NFTA_SET_ELEM_EXPIRATION, millis(remaining));
+            add_value(element, NFTA_SET_ELEM_KEY, &KEY);
+        });
+    });
+}
+
+/// Adds an element with a remaining time, but without a timeout. A kernel that knows this attribute refuses that if the
+/// set's elements cannot time out.
+pub fn add_with_only_expiration(batch: &mut Batch, set: (&str, &str), key: &[u8]) {
+    add_message(batch, NFT_MSG_NEWSETELEM, set, |list| {
+        list.nest(NFTA_LIST_ELEM, |element| {
+            element.long(NFTA_SET_ELEM_EXPIRATION, 1000);
+            add_value(element, NFTA_SET_ELEM_KEY, key);
+        });
+    });
+}
+
+/// The time that a timer of the fence has left. `None`: it does not run, or cannot be read.
+pub fn time_left(socket: &mut Socket, family: TableFamily, timer: &str) -> Option<Duration> {
+    elements(socket, family, timer).ok()??.first()?.1
+}
+
+/// Replaces the elements of the maps of [heirs](table::heirs).
+pub fn set_heirs(batch: &mut Batch, heirs: &BTreeMap<IpAddr, IpAddr>) {
+    for family in Family::BOTH {
+        let map = table::heirs(family);
+        batch.add(NFT_MSG_DELSETELEM, 0, "empty an nftables map", |message| {
+            message.text(NFTA_SET_ELEM_LIST_TABLE, NAME).text(NFTA_SET_ELEM_LIST_SET, map);
+        });
+        let pairs: Vec<_> = heirs.iter().filter(|(addr, _)| Family::of(**addr) == family).collect();
+        for part in pairs.chunks(MAX_ADDRESSES_PER_MESSAGE) {
+            add_message(batch, NFT_MSG_NEWSETELEM, (NAME, map), |list| {
+                part.iter()
+                    .for_each(|(addr, heir)| add_pair(list, &address_bytes(**addr), &address_bytes(**heir)));
+            });
+        }
     }
+}
+
+fn millis(timeout: Duration) -> u64 {
+    assert!(timeout >= MAX_JIFFY, "H3: an element with a timeout of {timeout:?} could stay forever");
+    u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Adds a message that adds elements to a set or removes them. `set`: names of the table and of the set.
@@ -96,8 +143,7 @@ pub fn add_message(batch: &mut Batch, kind: u8, set: (&str, &str), fill: impl Fn
 fn add_element(list: &mut Bytes, key: &[u8], timeout: Option<Duration>) {
     list.nest(NFTA_LIST_ELEM, |element| {
         if let Some(timeout) = timeout {
-            assert!(timeout >= MAX_JIFFY, "H3: an element with a timeout of {timeout:?} could stay forever");
-            element.long(NFTA_SET_ELEM_TIMEOUT, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+            element.long(NFTA_SET_ELEM_TIMEOUT, millis(timeout));
         }
         add_value(element, NFTA_SET_ELEM_KEY, key);
     });
@@ -114,13 +160,15 @@ pub fn add_pair(list: &mut Bytes, key: &[u8], value: &[u8]) {
 /// The addresses that the fence lets pass, each with the remaining time. An address can be listed twice. `None`: the
 /// sets changed while they were read.
 pub fn open_addresses(socket: &mut Socket) -> Result<Option<Vec<(IpAddr, Duration)>>, Refusal> {
-    let Some(alive) = elements(socket, ALIVE)? else { return Ok(None) };
-    let is_common = |key: &[u8]| key != rules::FINISH_KEY.to_be_bytes();
+    let Some(alive) = elements(socket, TableFamily::Netdev, ALIVE)? else { return Ok(None) };
+    // In the table of a03b87d, this key has the time for finishing connections.
+    let is_common = |key: &[u8]| key != [0x88, 0xb5];
     let common_end =
         alive.iter().filter(|(key, _)| is_common(key)).filter_map(|(_, remaining)| *remaining).min();
     let mut open = Vec::new();
     for family in Family::BOTH {
-        let sets = [Set::Lease, Set::Kept, Set::Finish].map(|set| elements(socket, set.name(family)));
+        let sets = [Set::Lease, Set::Kept, Set::Finish]
+            .map(|set| elements(socket, TableFamily::Netdev, set.name(family)));
         let [leases, kept, finishing] = sets;
         let (Some(leases), Some(mut kept), Some(finishing)) = (leases?, kept?, finishing?) else {
             return Ok(None);
@@ -138,8 +186,8 @@ pub fn open_addresses(socket: &mut Socket) -> Result<Option<Vec<(IpAddr, Duratio
 type Elements = Vec<(Vec<u8>, Option<Duration>)>;
 
 /// `None`: the set changed while it was read.
-fn elements(socket: &mut Socket, set: &str) -> Result<Option<Elements>, Refusal> {
-    let parts = table::list(socket, NFT_MSG_GETSETELEM, |question| {
+fn elements(socket: &mut Socket, family: TableFamily, set: &str) -> Result<Option<Elements>, Refusal> {
+    let parts = table::list(socket, family, NFT_MSG_GETSETELEM, |question| {
         question.text(NFTA_SET_ELEM_LIST_SET, set);
     })?;
     let Some(parts) = parts else { return Ok(None) };

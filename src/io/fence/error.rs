@@ -35,12 +35,12 @@ pub enum FenceError {
 impl From<Refusal> for FenceError {
     fn from(refusal: Refusal) -> FenceError {
         let Refusal { errno, step, text } = refusal;
-        let is_chain = matches!(step, table::INGRESS_STEP | table::EGRESS_STEP);
+        let is_chain = matches!(step, table::INGRESS_STEP | table::EGRESS_STEP | table::OUTPUT_STEP);
         let is_request = matches!(step, table::LIST_STEP | socket::GENERATION_STEP);
         match errno {
             Errno::PERM if is_request || step == wire::BEGIN_STEP => FenceError::Capability,
             Errno::AGAIN if step == socket::ANSWER_STEP => FenceError::NoAnswer,
-            Errno::OPNOTSUPP | Errno::PROTONOSUPPORT => FenceError::unsupported(step),
+            Errno::OPNOTSUPP | Errno::PROTONOSUPPORT | Errno::AFNOSUPPORT => FenceError::unsupported(step),
             // The kernel does not know this kind of chain. A missing interface is not the reason, because then the
             // fence tries again without that interface.
             Errno::NOENT if is_chain => FenceError::unsupported(step),
@@ -56,10 +56,14 @@ impl From<Refusal> for FenceError {
 
 impl FenceError {
     /// The error for a step that the kernel does not support.
-    fn unsupported(step: &'static str) -> FenceError {
+    pub(super) fn unsupported(step: &'static str) -> FenceError {
         let needs = match step {
             table::EGRESS_STEP => "CONFIG_NETFILTER_EGRESS, available since Linux 5.16",
             table::INGRESS_STEP => "CONFIG_NETFILTER_INGRESS and CONFIG_NF_TABLES_NETDEV",
+            table::OUTPUT_STEP => {
+                "CONFIG_NETFILTER_EGRESS, or CONFIG_NF_TABLES_INET and CONFIG_NF_TABLES_ARP"
+            }
+            table::EXPIRATION_STEP => "Linux 5.3",
             table::TABLE_STEP => "CONFIG_NF_TABLES_NETDEV",
             _ => "CONFIG_NF_TABLES",
         };

@@ -4,7 +4,7 @@
 //!
 //! Each address that may be served has an *entry*, which times out by itself, to a jiffy. Entries that end at
 //! about the same time share the *common end*, which is renewed for all of them at once. Packets to and from
-//! a *guarded* address without an entry are dropped. [`table`] shows the rules.
+//! a *guarded* address without an entry are dropped. [`chains`] shows the rules.
 //!
 //! Each command first records what the table must contain. Then it replaces all elements of the addresses that
 //! have changed, whatever the sets had before.
@@ -15,7 +15,7 @@
 //!   itself.
 //! - A table of the family arp would not block clients that have the address in their ARP cache.
 //!
-//! This needs Linux 5.16. The daemon needs 5.18 anyway, to mark addresses as its own.
+//! That hook exists since Linux 5.16. [`table`] says what takes its place in older kernels.
 //!
 //! The table has no owner flag, because it must outlive this process. So any program can change or remove it. Each
 //! renewal notices that: it names the ruleset's generation, which the kernel compares. If anything has changed, the
@@ -28,10 +28,12 @@
 //!   machine that gets too little processor time.
 //! - Root can remove it.
 
-mod copies;
+mod chains;
+pub(super) mod copies;
 pub(super) mod elements;
 mod error;
 mod extras;
+pub mod others;
 pub(super) mod packet_log;
 pub(super) mod plain;
 mod renewal;
@@ -43,12 +45,14 @@ pub(super) mod wire;
 
 pub use super::old_paths::fence::*;
 pub use error::FenceError;
+pub use extras::missing_features;
 pub use socket::EventSocket;
 
 use crate::engine::time::Instant;
 use crate::io::sys::clock;
 use crate::io::sys::netlink::LOOPBACK;
 use crate::io::sys::sockets::Ports;
+use copies::Purpose;
 use extras::Extras;
 use renewal::{Renewal, Renewals};
 use rustix::io::Errno;
@@ -128,6 +132,8 @@ pub struct Fence {
     copyable: Vec<Family>,
     /// Addresses whose packets are copied: to which previous owner, and until when.
     copied: HashMap<IpAddr, (IpAddr, Instant)>,
+    /// The own address of the next candidate for each address that this host owns.
+    heirs: BTreeMap<IpAddr, IpAddr>,
     /// The ruleset's generation after our last transaction. `None`: another program has changed the ruleset since.
     generation: Option<u32>,
     /// The table as it was after it was built.
@@ -193,8 +199,19 @@ impl Fence {
     /// # Errors
     /// If the kernel lacks a feature, the process lacks a capability, or there are too many addresses.
     pub fn start(keep: &[FenceEntry], leases: &[Duration]) -> Result<Fence, FenceError> {
+        Fence::start_with(keep, leases, true)
+    }
+
+    /// Like [`Fence::start`], but as on a kernel without the egress hook.
+    pub fn start_without_egress(keep: &[FenceEntry], leases: &[Duration]) -> Result<Fence, FenceError> {
+        Fence::start_with(keep, leases, false)
+    }
+
+    fn start_with(keep: &[FenceEntry], leases: &[Duration], use_egress: bool) -> Result<Fence, FenceError> {
+        let mut socket = socket()?;
+        let features = extras::test_layout(&mut socket, use_egress)?;
         let mut fence = Fence {
-            socket: socket()?,
+            socket,
             renewals: Renewals::open(leases).ok(),
             guarded: HashMap::new(),
             common_end: None,
@@ -203,13 +220,13 @@ impl Fence {
             balanced: Ports::default(),
             extra_interfaces: BTreeSet::new(),
             devices: BTreeMap::new(),
-            features: Features::default(),
+            features,
+            heirs: BTreeMap::new(),
             copyable: Vec::new(),
             copied: HashMap::new(),
             generation: None,
             built_table: Fingerprint::new(),
         };
-        fence.features.match_local = extras::can_match_local(&mut fence.socket);
         fence.record(keep, |entry, _| Access::Own(entry.until))?;
         match fence.build() {
             // The next renewal opens the entries that were too late.
@@ -343,10 +360,32 @@ impl Fence {
         self.socket.generation().map_or(true, |generation| Some(generation) != self.generation)
     }
 
-    /// From the next renewal on, the fence also covers these interfaces, because packets for a VIP can arrive there as
-    /// well.
-    pub fn set_extra_interfaces(&mut self, interfaces: BTreeSet<u32>) {
+    /// Lets the fence also cover these interfaces, because packets for a VIP can arrive there as well. It no longer covers
+    /// the others: one that has become a bridge's port passes the packets of other hosts.
+    pub fn set_extra_interfaces(&mut self, interfaces: BTreeSet<u32>) -> Result<(), FenceError> {
         self.extra_interfaces = interfaces;
+        if self.wanted_devices() == self.devices { Ok(()) } else { self.build() }
+    }
+
+    /// Index and name of the interfaces that must have chains.
+    fn wanted_devices(&self) -> BTreeMap<u32, String> {
+        let own = self.guarded.values().map(|guarded| guarded.ifindex);
+        present(
+            &self.socket,
+            own.chain(self.extra_interfaces.iter().copied().filter(|_| !self.guarded.is_empty())),
+        )
+    }
+
+    /// Names the neighbor that gets the SYNs of each address, if its entry ends while it is on this host. `None`: none.
+    pub fn set_heirs(&mut self, changes: &[(IpAddr, Option<IpAddr>)]) -> Result<(), FenceError> {
+        for (addr, heir) in changes {
+            match heir {
+                Some(heir) => self.heirs.insert(*addr, *heir),
+                None => self.heirs.remove(addr),
+            };
+        }
+        let heirs = self.heirs.clone();
+        self.commit_if_built(|batch| elements::set_heirs(batch, &heirs))
     }
 
     /// Lets these ports pass without an entry, because this host is their real server. It still answers neither ARP requests nor neighbor
@@ -357,8 +396,10 @@ impl Fence {
     }
 
     /// Uses these features from now on.
-    fn set_extras(&mut self, Extras { can_log, copyable }: Extras) -> Result<(), FenceError> {
-        (self.features.log, self.copyable) = (can_log, copyable);
+    fn set_extras(&mut self, extras: Extras) -> Result<(), FenceError> {
+        extras::lacks(self.features, &extras).iter().for_each(|lack| tracing::warn!("{lack}"));
+        self.features = Features { log: extras.can_log, forward: extras.can_forward, ..self.features };
+        self.copyable = extras.copyable;
         self.build()
     }
 
@@ -373,7 +414,11 @@ impl Fence {
         }
         Ok(self.commit(|fence, batch, _| {
             let is_used = |family: &&Family| pairs.iter().any(|(addr, _)| Family::of(*addr) == **family);
-            fence.copyable.iter().filter(is_used).for_each(|family| copies::replace(batch, *family, &all));
+            fence
+                .copyable
+                .iter()
+                .filter(is_used)
+                .for_each(|family| copies::replace(batch, Purpose::Connections, *family, &all));
         })?)
     }
 
@@ -471,9 +516,11 @@ impl Fence {
 
     /// Removes the table.
     pub fn remove(mut self) -> Result<(), FenceError> {
-        let mut batch = Batch::begin(None);
+        let mut batch = self.begin(None);
         table::remove(&mut batch);
-        self.copyable.iter().for_each(|family| copies::replace(&mut batch, *family, &copies::Copies::new()));
+        for family in &self.copyable {
+            copies::replace(&mut batch, Purpose::Connections, *family, &copies::Copies::new());
+        }
         Ok(self.socket.commit(batch)?)
     }
 
@@ -575,7 +622,9 @@ impl Fence {
         let end = self.end(renewal);
         let outcome = send_in_time(clock::now, |now| {
             if !self.send_frame(renewal, remaining(end, now)) {
-                self.commit(|_, batch, now| elements::set_end(batch, renewal.keys(), remaining(end, now)))?;
+                self.commit(|fence, batch, now| {
+                    renewal.set(batch, remaining(end, now), fence.renewals.as_ref())
+                })?;
             }
             Ok(())
         });
@@ -583,17 +632,15 @@ impl Fence {
             self.common_end = if outcome.is_ok() { end } else { None };
         }
         if let Err(FenceError::Late { .. }) = outcome {
-            self.commit(|_, batch, _| elements::set_end(batch, renewal.keys(), None))?;
+            self.commit(|_, batch, _| renewal.set(batch, None, None))?;
         }
         outcome
     }
 
     /// Restarts a timeout without a transaction. Returns false if that is not possible.
-    fn send_frame(&self, renewal: Renewal, remaining: Option<Duration>) -> bool {
-        self.renewals
-            .as_ref()
-            .zip(remaining)
-            .is_some_and(|(renewals, remaining)| renewals.send(renewal, remaining))
+    fn send_frame(&mut self, renewal: Renewal, remaining: Option<Duration>) -> bool {
+        let (Some(renewals), Some(remaining)) = (&mut self.renewals, remaining) else { return false };
+        renewals.send(renewal, remaining, self.features, &mut self.socket)
     }
 
     /// Sends the changes of these addresses, in transactions that are small enough to be quick. If one fails, the
@@ -655,12 +702,16 @@ impl Fence {
         elements::add(batch, Set::Finish, &finishing);
     }
 
+    fn begin(&self, generation: Option<u32>) -> Batch {
+        Batch::for_fence(generation, self.features.families())
+    }
+
     /// Makes a transaction, on the condition that nobody has changed the ruleset. If somebody has, repeats it without
     /// that condition, and the next command checks the table. `fill` gets the time
     /// of each attempt, because the last one may have waited for a lock.
     fn commit(&mut self, fill: impl Fn(&Fence, &mut Batch, Instant)) -> Result<(), Refusal> {
         for generation in [self.generation, None] {
-            let mut batch = Batch::begin(generation);
+            let mut batch = self.begin(generation);
             fill(self, &mut batch, clock::now());
             if batch.is_empty() {
                 return Ok(());
@@ -688,7 +739,7 @@ impl Fence {
         }
         for _ in 0..MAX_ATTEMPTS {
             let generation = self.socket.generation()?;
-            let fingerprint = table::fingerprint(&mut self.socket)?;
+            let fingerprint = table::fingerprint(&mut self.socket, self.features)?;
             if generation == self.socket.generation()? {
                 let is_built = |table: &Fingerprint| !table.is_empty() && *table == self.built_table;
                 let is_intact = fingerprint.as_ref().is_some_and(is_built);
@@ -710,7 +761,7 @@ impl Fence {
         let all: Vec<_> = self.guarded.keys().copied().collect();
         let before = self.socket.generation()?;
         self.replace(&all)?;
-        let fingerprint = table::fingerprint(&mut self.socket)?;
+        let fingerprint = table::fingerprint(&mut self.socket, self.features)?;
         // If the generation rose by more than one, another program may have changed the table before it was read.
         if self.socket.generation()? == next(before) {
             self.generation = Some(next(before));
@@ -722,7 +773,7 @@ impl Fence {
         }
         self.common_end = None;
         let mut outcome = Ok(());
-        for renewal in [Renewal::Common, Renewal::Finish] {
+        for renewal in Renewal::BOTH {
             if self.end(renewal) > Some(now) {
                 outcome = outcome.and(self.send_end(renewal));
             }
@@ -734,9 +785,7 @@ impl Fence {
     fn replace(&mut self, all: &[IpAddr]) -> Result<(), FenceError> {
         let mut attempt = 1;
         loop {
-            let own = self.guarded.values().map(|guarded| guarded.ifindex);
-            let extra_interfaces = self.extra_interfaces.iter().copied().filter(|_| !self.guarded.is_empty());
-            self.devices = present(&self.socket, own.chain(extra_interfaces));
+            self.devices = self.wanted_devices();
             let batch = self.whole_table_batch(all, clock::now());
             match self.socket.commit(batch) {
                 // An interface disappeared after we had looked.
@@ -750,27 +799,17 @@ impl Fence {
 
     /// The transaction that creates the whole table.
     fn whole_table_batch(&self, all: &[IpAddr], now: Instant) -> Batch {
-        let mut batch = Batch::begin(None);
-        if self.devices.is_empty()
-            && let Some(loopback) = self.socket.device(LOOPBACK)
-        {
-            table::test_hooks(&mut batch, &loopback);
-        }
+        let mut batch = self.begin(None);
         table::remove(&mut batch);
-        let timeouts = self.renewals.iter().flat_map(Renewals::timeouts);
-        table::make(
-            &mut batch,
-            timeouts,
-            self.socket.device(LOOPBACK).as_deref(),
-            self.features,
-            &self.balanced,
-        );
+        let loopback = self.socket.device(LOOPBACK).unwrap_or_default();
+        table::make(&mut batch, self.renewals.as_ref(), &loopback, self.features, &self.balanced);
+        elements::set_heirs(&mut batch, &self.heirs);
         for (ifindex, name) in &self.devices {
             table::hook(&mut batch, *ifindex, name, self.features);
         }
         self.add_elements(&mut batch, all, now);
-        for renewal in [Renewal::Common, Renewal::Finish] {
-            elements::set_end(&mut batch, renewal.keys(), remaining(self.end(renewal), now));
+        for renewal in Renewal::BOTH {
+            renewal.set(&mut batch, remaining(self.end(renewal), now), self.renewals.as_ref());
         }
         let awaited: Vec<_> = self
             .awaited

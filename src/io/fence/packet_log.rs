@@ -28,6 +28,7 @@ const NFULNL_CFG_CMD_BIND: u8 = 1;
 const NFULNL_COPY_PACKET: u8 = 2;
 const NFULA_PACKET_HDR: u16 = 1;
 const NFULA_PAYLOAD: u16 = 9;
+const NF_NETDEV_INGRESS: u8 = 0;
 const NF_NETDEV_EGRESS: u8 = 1;
 
 /// While this exists, the kernel passes on the packets.
@@ -74,9 +75,10 @@ fn packets(datagram: &[u8]) -> impl Iterator<Item = (Segment, bool)> {
         let Reply::Answer { content, .. } = message.reply else { return None };
         let attributes = content.get(FAMILY_HEADER_LENGTH..)?;
         let [high, low, hook] = octets(attribute(attributes, NFULA_PACKET_HDR)?, 0)?;
-        let (packet, is_sent) = (attribute(attributes, NFULA_PAYLOAD)?, hook == NF_NETDEV_EGRESS);
-        // An outgoing packet already has the header of its link.
-        let has_header = is_sent && octets(packet, ETHERNET_HEADER_LENGTH - 2) == Some([high, low]);
+        let (packet, is_sent) = (attribute(attributes, NFULA_PAYLOAD)?, hook != NF_NETDEV_INGRESS);
+        // At the egress hook, a packet already has the header of its link.
+        let has_header =
+            hook == NF_NETDEV_EGRESS && octets(packet, ETHERNET_HEADER_LENGTH - 2) == Some([high, low]);
         Some((Segment::parse(&packet[if has_header { ETHERNET_HEADER_LENGTH } else { 0 }..])?, is_sent))
     })
 }

@@ -3,10 +3,15 @@
 
 use super::table::{self, Hook, INGRESS_STEP, NFT_MSG_NEWTABLE, NFTA_TABLE_NAME, TABLE_STEP};
 use super::wire::{Batch, Bytes, NLM_F_CREATE};
-use super::{FenceError, present, rules, socket};
+use super::{FenceError, elements, present, rules, socket};
+use std::time::Duration;
 
 /// Where these tables receive packets: behind the fence's chains.
 pub const INGRESS: Hook = Hook { name: "ingress", number: 0, priority: -900, step: INGRESS_STEP };
+
+/// Rules that can cut clients off end after this time. A table can outlast the daemon, also in a saved ruleset.
+pub const LIFETIME: Duration = Duration::from_secs(30);
+const CURRENT: &str = "current";
 
 /// A rule for the packets of one interface: the interface's index, and a function that writes the rule's expressions.
 pub type Rule<'a> = (u32, Box<dyn Fn(&mut Bytes) + 'a>);
@@ -19,6 +24,7 @@ pub fn replace(name: &str, hook: &Hook, all: &[Rule<'_>]) -> Result<(), FenceErr
     remove(&mut batch, name);
     if !all.is_empty() {
         new_table(&mut batch, name);
+        new_lifetime(&mut batch, name);
     }
     for (ifindex, device) in present(&socket, all.iter().map(|(ifindex, _)| *ifindex)) {
         let chain = format!("{}-{ifindex}", hook.name);
@@ -28,6 +34,22 @@ pub fn replace(name: &str, hook: &Hook, all: &[Rule<'_>]) -> Result<(), FenceErr
         }
     }
     Ok(socket.commit(batch)?)
+}
+
+/// Creates the table's timer for [`require_current`], and starts it.
+pub fn new_lifetime(batch: &mut Batch, name: &str) {
+    table::new_timer(batch, name, CURRENT);
+    renew(batch, name);
+}
+
+/// Starts the table's [`LIFETIME`] again.
+pub fn renew(batch: &mut Batch, name: &str) {
+    elements::set_timer(batch, (name, CURRENT), Some(LIFETIME), LIFETIME);
+}
+
+/// Matches within the table's [`LIFETIME`].
+pub fn require_current(list: &mut Bytes) {
+    rules::require_running(list, CURRENT);
 }
 
 /// Removes the table if there is one.

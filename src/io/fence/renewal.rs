@@ -5,25 +5,43 @@
 //!   With twenty renewals per second, it could never load a large set on a host that owns a VIP.
 //! - While nft commits, it keeps the ruleset locked, for longer than a lease.
 //!
-//! Instead, this module sends a frame on the loopback interface. A rule there restarts the timeout of the elements of
-//! [`super::table::ALIVE`] and drops the frame. The kernel reports the drop to the sender, which proves that the rule
-//! exists. A rule has a fixed timeout, so there is one rule for each of several timeouts.
+//! Instead, this module sends a frame on the loopback interface, for each of the fence's tables. A rule there restarts a
+//! timer and drops the frame. A rule has a fixed timeout, so there is one rule for each of several timeouts. Another
+//! program's chain may drop the frame first, so the daemon reads the timer afterwards.
 
-use super::{LOOPBACK, rules};
+use super::socket::Socket as Netlink;
+use super::table::{self, ALIVE, FINISHING, Features, Hook, NAME};
+use super::wire::{Batch, TableFamily};
+use super::{LOOPBACK, MAX_JIFFY, elements, rules};
+use crate::io::sys::clock;
 use crate::io::sys::neighbor::link_address;
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::time::Duration;
 
-/// IEEE's first ethertype for local experiments. No other program expects such frames.
-pub const ETHERTYPE: u16 = 0x88b5;
+/// IEEE's first ethertype for local experiments, and IANA's first protocol number for them. No other program expects
+/// such frames.
+const ETHERTYPE: u16 = 0x88b5;
+const PROTOCOL: u8 = 253;
+/// The first bytes of a frame for the tables arp and inet, which only see packets with a valid header.
+const ARP_HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
+const IP_HEADER: [u8; 20] = [0x45, 0, 0, 28, 0, 0, 0, 0, 1, PROTOCOL, 0xba, 0xe3, 127, 0, 0, 1, 127, 0, 0, 1];
+const FRAME_LENGTH: usize = 28;
+/// Where a frame has the number of its rule.
+const NUMBER_OFFSET: usize = 20;
+
 /// Number of timeouts for each lease. They fall in steps of 1/32 of the lease, from the whole lease to two thirds of
 /// it.
 const TIMEOUTS_PER_LEASE: u32 = 12;
 const STEPS_PER_LEASE: u32 = 32;
-
 /// Added to the number of a rule that extends the time for finishing connections.
 const FINISH_BIT: u8 = 0x80;
+/// The chain with the rules that restart timers.
+const RENEW: &str = "renew";
+/// Before the chains of nearly all other programs.
+const PRIORITY: i32 = -100_000;
+/// After this many lost frames in a row, the daemon warns.
+const MAX_LOST: u32 = 20;
 
 /// An end that several addresses share, and that a renewal frame extends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,30 +53,66 @@ pub enum Renewal {
 }
 
 impl Renewal {
-    /// The elements of [`super::table::ALIVE`] that time out at this end.
-    pub fn keys(self) -> &'static [u16] {
-        match self {
-            Renewal::Common => &rules::ETHERTYPES,
-            Renewal::Finish => &[rules::FINISH_KEY],
-        }
+    pub const BOTH: [Renewal; 2] = [Renewal::Common, Renewal::Finish];
+
+    /// The timer that has this end.
+    fn timer(self) -> &'static str {
+        if self == Renewal::Common { ALIVE } else { FINISHING }
     }
 
-    /// The first byte of the frame for the rule with this number.
-    pub fn frame(self, number: u8) -> u8 {
-        match self {
-            Renewal::Common => number,
-            Renewal::Finish => number | FINISH_BIT,
+    /// What a frame has for the timeout with this number.
+    fn rule(self, number: u8) -> u8 {
+        if self == Renewal::Common { number } else { number | FINISH_BIT }
+    }
+
+    /// Sets this end in a transaction. `None`: it is now.
+    pub fn set(self, batch: &mut Batch, remaining: Option<Duration>, renewals: Option<&Renewals>) {
+        let longest = renewals.map(Renewals::longest).unwrap_or_default();
+        batch.in_each_table(|batch| elements::set_timer(batch, (NAME, self.timer()), remaining, longest));
+    }
+}
+
+/// Creates the chains that receive the frames for the batch's present table.
+pub fn add_chains(batch: &mut Batch, renewals: Option<&Renewals>, loopback: &str, features: Features) {
+    table::new_plain_chain(batch, RENEW);
+    for (renewals, renewal) in renewals.iter().flat_map(|it| Renewal::BOTH.map(|renewal| (it, renewal))) {
+        for (number, timeout) in renewals.timeouts() {
+            rules::add_rule(batch, NAME, RENEW, |list| {
+                rules::load(list, NUMBER_OFFSET as u32, 1);
+                rules::require_equal(list, &[renewal.rule(number)]);
+                rules::restart_timer(list, renewal.timer(), timeout, renewals.longest());
+                rules::drop_packet(list);
+            });
         }
     }
+    // Only the egress hook certainly sees a frame before the call that sends it returns. The first hook of each family
+    // has the number 0.
+    let family = batch.family();
+    let hook = Hook { priority: PRIORITY, ..if features.egress { table::EGRESS } else { table::INGRESS } };
+    table::new_chain(batch, NAME, &hook, "renewals", (family == TableFamily::Netdev).then_some(loopback));
+    rules::add_rule(batch, NAME, "renewals", |list| {
+        if family == TableFamily::Netdev {
+            rules::require_ethertype(list, ETHERTYPE);
+        } else {
+            rules::load_meta(list, rules::NFT_META_IIF);
+            rules::require_equal(list, &LOOPBACK.to_ne_bytes());
+        }
+        if family == TableFamily::Inet {
+            rules::load_meta(list, rules::NFT_META_L4PROTO);
+            rules::require_equal(list, &[PROTOCOL]);
+        }
+        rules::jump(list, RENEW);
+    });
 }
 
 /// Sends renewal frames.
 #[derive(Debug)]
 pub struct Renewals {
     socket: Socket,
-    loopback: SockAddr,
     /// The timeouts of the rules, longest first.
     timeouts: Vec<Duration>,
+    /// Number of frames in a row that have not restarted their timer.
+    lost: u32,
 }
 
 impl Renewals {
@@ -73,24 +127,60 @@ impl Renewals {
         timeouts.sort_unstable_by(|a, b| b.cmp(a));
         // Protocol 0: this socket receives nothing.
         let socket = Socket::new(Domain::PACKET, Type::DGRAM.cloexec(), Some(Protocol::from(0)))?;
-        Ok(Renewals { socket, loopback: link_address(LOOPBACK, ETHERTYPE)?, timeouts })
+        Ok(Renewals { socket, timeouts, lost: 0 })
     }
 
     /// Number and timeout of each rule.
-    pub fn timeouts(&self) -> impl Iterator<Item = (u8, Duration)> {
+    fn timeouts(&self) -> impl Iterator<Item = (u8, Duration)> {
         (0..FINISH_BIT).zip(self.timeouts.iter().copied())
     }
 
-    /// Sends the frame for the rule with the longest timeout up to `remaining`. Returns false if even that is
-    /// more than 10% shorter, or if no rule dropped the frame.
-    pub fn send(&self, renewal: Renewal, remaining: Duration) -> bool {
+    fn longest(&self) -> Duration {
+        self.timeouts.first().copied().unwrap_or_default()
+    }
+
+    /// Sends the frames for the rule with the longest timeout up to `remaining`. Returns false if even that is more than
+    /// 10% shorter, or if a timer does not have that time afterwards.
+    pub fn send(
+        &mut self,
+        renewal: Renewal,
+        remaining: Duration,
+        features: Features,
+        netlink: &mut Netlink,
+    ) -> bool {
         let Some((number, timeout)) = self.timeouts().find(|(_, timeout)| *timeout <= remaining) else {
             return false;
         };
         if timeout * 10 < remaining * 9 {
             return false;
         }
-        let sent = self.socket.send_to(&[renewal.frame(number); 8], &self.loopback);
-        sent.is_err_and(|error| error.raw_os_error() == Some(libc::ENOBUFS))
+        let has_arrived = features.families().iter().all(|family| {
+            let sent_at = clock::now();
+            self.send_frame(*family, renewal.rule(number));
+            let left = elements::time_left(netlink, *family, renewal.timer());
+            let least = timeout.saturating_sub(clock::now().since(sent_at) + MAX_JIFFY * 2);
+            left.is_some_and(|left| (least..=timeout).contains(&left))
+        });
+        self.lost = if has_arrived { 0 } else { self.lost.saturating_add(1) };
+        if self.lost == MAX_LOST {
+            tracing::warn!(
+                "the frames that renew the fence are lost on lo, so each renewal changes the nftables ruleset, which \
+                 can keep `nft -f` from finishing; set lo up, and let other programs' chains accept its frames"
+            );
+        }
+        has_arrived
+    }
+
+    fn send_frame(&self, family: TableFamily, rule: u8) {
+        let (ethertype, header): (u16, &[u8]) = match family {
+            TableFamily::Arp => (rules::ARP, &ARP_HEADER),
+            TableFamily::Inet => (rules::IPV4, &IP_HEADER),
+            _ => (ETHERTYPE, &[]),
+        };
+        let mut frame = [0; FRAME_LENGTH];
+        frame[..header.len()].copy_from_slice(header);
+        frame[NUMBER_OFFSET] = rule;
+        // A frame that the egress hook drops causes an error too.
+        let _ = link_address(LOOPBACK, ethertype).and_then(|to| self.socket.send_to(&frame, &to));
     }
 }

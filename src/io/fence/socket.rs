@@ -1,6 +1,6 @@
 //! The netlink sockets for nf_tables.
 
-use super::wire::{self, Batch, Bytes};
+use super::wire::{self, Batch, Bytes, TableFamily};
 pub(super) use crate::io::sys::netlink::ANSWER_TIMEOUT;
 use crate::io::sys::netlink::blocking::{
     BlockingSocket, NETLINK_NETFILTER, RECEIVE_BUFFER_SIZE, Reply, Requests,
@@ -15,7 +15,7 @@ use std::ops::ControlFlow::{Break, Continue};
 
 /// Size of the send buffer in bytes. A transaction is sent as one message, with about 270 bytes for each address.
 const SEND_BUFFER_SIZE: usize = 4 * 1024 * 1024;
-/// Maximum length of a list. The fence has two chains and 16 rules for each interface, so a longer list is not from
+/// Maximum length of a list. The fence has two chains and 13 rules for each interface, so a longer list is not from
 /// its table.
 const MAX_ANSWERS: usize = 16 * 1024;
 
@@ -43,13 +43,13 @@ impl EventSocket {
         Ok(EventSocket(netlink))
     }
 
-    /// Returns once a table was deleted, or events were lost.
+    /// Returns once a table was deleted, a rule was added to the fence, or events were lost.
     pub fn wait_for_deletion(&self) -> io::Result<()> {
         let mut buffer = Vec::with_capacity(RECEIVE_BUFFER_SIZE);
         loop {
             buffer.clear();
             match recv(&self.0, spare_capacity(&mut buffer), RecvFlags::empty()) {
-                Ok(_) if wire::has_deleted_table(&buffer) => return Ok(()),
+                Ok(_) if wire::may_concern_fence(&buffer) => return Ok(()),
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(Errno::NOBUFS) => return Ok(()),
                 Err(error) => return Err(error.into()),
@@ -105,16 +105,19 @@ impl Socket {
     /// Requests a list. Returns the attributes of each of its members, or `None` if the list changed while it was read.
     pub fn list(
         &mut self,
+        family: TableFamily,
         kind: u8,
         step: &'static str,
         fill: impl FnOnce(&mut Bytes),
     ) -> Result<Option<Vec<Vec<u8>>>, Refusal> {
-        self.request(kind, wire::NLM_F_DUMP, step, fill)
+        self.request(family, kind, wire::NLM_F_DUMP, step, fill)
     }
 
     /// The generation of the ruleset. Each transaction of any program raises it by one.
     pub fn generation(&mut self) -> Result<u32, Refusal> {
-        let answer = self.request(NFT_MSG_GETGEN, 0, GENERATION_STEP, |_| ())?.unwrap_or_default();
+        let answer = self
+            .request(TableFamily::Netdev, NFT_MSG_GETGEN, 0, GENERATION_STEP, |_| ())?
+            .unwrap_or_default();
         let number = answer.iter().find_map(|answer| wire::octets(wire::attribute(answer, NFTA_GEN_ID)?, 0));
         number.map(u32::from_be_bytes).ok_or(Refusal::of(Errno::BADMSG, GENERATION_STEP))
     }
@@ -122,13 +125,14 @@ impl Socket {
     /// Sends a request and collects the answers: one, unless it requests a list. `None`: the list changed while it was read.
     fn request(
         &mut self,
+        family: TableFamily,
         kind: u8,
         flags: u16,
         step: &'static str,
         fill: impl FnOnce(&mut Bytes),
     ) -> Result<Option<Vec<Vec<u8>>>, Refusal> {
         let mut requests = Requests::default();
-        wire::add(&mut requests, kind, flags, fill);
+        wire::add(&mut requests, family, kind, flags, fill);
         self.0.send(requests).map_err(|errno| Refusal::of(errno, step))?;
         let (mut answers, mut is_consistent) = (Vec::new(), true);
         let outcome = self.0.receive(|_, reply| match reply {

@@ -204,10 +204,22 @@ impl FenceThread {
 
     /// See [`Fence::set_extra_interfaces`].
     pub fn set_extra_interfaces(&self, interfaces: BTreeSet<u32>) {
-        self.queue(None, |fence| {
-            fence.set_extra_interfaces(interfaces);
-            Ok(())
-        });
+        self.queue(None, |fence| fence.set_extra_interfaces(interfaces));
+    }
+
+    /// See [`Fence::set_heirs`].
+    pub fn set_heirs(&self, changes: Vec<(IpAddr, Option<IpAddr>)>) {
+        self.queue(None, move |fence| fence.set_heirs(&changes));
+    }
+
+    /// See [`Fence::forget`].
+    pub fn forget(&self, addrs: Vec<IpAddr>) {
+        self.queue(None, move |fence| fence.forget(&addrs));
+    }
+
+    /// Changes another table in the fence's thread, because that may have to wait for the ruleset's lock.
+    pub fn change_other_table(&self, change: impl FnOnce() -> Result<(), FenceError> + Send + 'static) {
+        self.queue(None, |_| change());
     }
 
     /// See [`Fence::set_balanced`].

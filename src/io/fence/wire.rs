@@ -8,10 +8,11 @@
 //! +--------+---------+-------------+--------------+
 //! ```
 
-use super::table::{Family, NFT_MSG_DELTABLE};
+use super::rules::NFT_MSG_NEWRULE;
+use super::table::{Family, NAME, NFT_MSG_DELTABLE, NFTA_TABLE_NAME};
 pub use crate::io::sys::netlink::attributes::{Bytes, attribute, attributes, octets, text};
 pub use crate::io::sys::netlink::blocking::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
-use crate::io::sys::netlink::blocking::{Requests, messages};
+use crate::io::sys::netlink::blocking::{Reply, Requests, messages};
 use std::net::IpAddr;
 
 // The kernel's names and numbers.
@@ -21,9 +22,22 @@ const NFNL_MSG_BATCH_END: u16 = 17;
 const NFNL_BATCH_GENID: u16 = 1;
 
 const NFPROTO_UNSPEC: u8 = 0;
-const NFPROTO_IPV4: u8 = 2;
-const NFPROTO_NETDEV: u8 = 5;
-const NFPROTO_IPV6: u8 = 10;
+
+/// The family of a table, with the kernel's number for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TableFamily {
+    Inet = 1,
+    Ip = 2,
+    Arp = 3,
+    Netdev = 5,
+    Ip6 = 10,
+}
+
+impl From<Family> for TableFamily {
+    fn from(family: Family) -> TableFamily {
+        if family == Family::V4 { TableFamily::Ip } else { TableFamily::Ip6 }
+    }
+}
 
 /// Length of the header that messages of netfilter have before their attributes.
 pub const FAMILY_HEADER_LENGTH: usize = 4;
@@ -32,14 +46,16 @@ fn nf_tables(kind: u8) -> u16 {
     NFNL_SUBSYS_NFTABLES << 8 | u16::from(kind)
 }
 
-/// Adds a message about tables of the family netdev.
-pub fn add(requests: &mut Requests, kind: u8, flags: u16, fill: impl FnOnce(&mut Bytes)) {
-    add_for_family(requests, NFPROTO_NETDEV, kind, flags, fill);
-}
-
-fn add_for_family(requests: &mut Requests, family: u8, kind: u8, flags: u16, fill: impl FnOnce(&mut Bytes)) {
+/// Adds a message about tables of a family.
+pub fn add(
+    requests: &mut Requests,
+    family: TableFamily,
+    kind: u8,
+    flags: u16,
+    fill: impl FnOnce(&mut Bytes),
+) {
     requests.add(nf_tables(kind), flags, |bytes| {
-        bytes.0.extend([family, 0, 0, 0]);
+        bytes.0.extend([family as u8, 0, 0, 0]);
         fill(bytes);
     });
 }
@@ -65,7 +81,9 @@ pub struct Batch {
     /// What each message does, in words that can follow "the kernel refused to".
     steps: Vec<&'static str>,
     /// The family of the tables in the next messages.
-    family: u8,
+    family: TableFamily,
+    /// The families in which the fence has a table.
+    fence_families: &'static [TableFamily],
 }
 
 impl Batch {
@@ -74,19 +92,36 @@ impl Batch {
     pub fn begin(generation: Option<u32>) -> Batch {
         let mut requests = Requests::default();
         add_boundary(&mut requests, NFNL_MSG_BATCH_BEGIN, generation);
-        Batch { requests, steps: vec![BEGIN_STEP], family: NFPROTO_NETDEV }
+        Batch { requests, steps: vec![BEGIN_STEP], family: TableFamily::Netdev, fence_families: &[] }
     }
 
-    /// Lets the messages that `fill` adds be about tables of the family ip or ip6, instead of netdev.
-    pub fn in_family(&mut self, family: Family, fill: impl FnOnce(&mut Batch)) {
-        self.family = if family == Family::V4 { NFPROTO_IPV4 } else { NFPROTO_IPV6 };
+    /// Like [`Batch::begin`], for changes of a fence with tables of these families.
+    pub fn for_fence(generation: Option<u32>, fence_families: &'static [TableFamily]) -> Batch {
+        Batch { fence_families, ..Batch::begin(generation) }
+    }
+
+    /// Calls `fill` for each of the fence's tables.
+    pub fn in_each_table(&mut self, fill: impl Fn(&mut Batch)) {
+        for family in self.fence_families {
+            self.in_family(*family, &fill);
+        }
+    }
+
+    /// The family of the tables in the next messages.
+    pub fn family(&self) -> TableFamily {
+        self.family
+    }
+
+    /// Lets the messages that `fill` adds be about tables of this family, instead of netdev.
+    pub fn in_family(&mut self, family: TableFamily, fill: impl FnOnce(&mut Batch)) {
+        self.family = family;
         fill(self);
-        self.family = NFPROTO_NETDEV;
+        self.family = TableFamily::Netdev;
     }
 
     /// Adds a message. `step`: what it does, in words that can follow "the kernel refused to".
     pub fn add(&mut self, kind: u8, flags: u16, step: &'static str, fill: impl FnOnce(&mut Bytes)) {
-        add_for_family(&mut self.requests, self.family, kind, flags, fill);
+        add(&mut self.requests, self.family, kind, flags, fill);
         self.steps.push(step);
     }
 
@@ -99,8 +134,13 @@ impl Batch {
         (self.requests, self.steps)
     }
 
+    /// Number of messages.
+    pub fn len(&self) -> u32 {
+        self.steps.len() as u32 - 1
+    }
+
     pub fn is_empty(&self) -> bool {
-        self.steps.len() == 1
+        self.len() == 0
     }
 }
 
@@ -112,9 +152,14 @@ pub fn address_bytes(addr: IpAddr) -> Vec<u8> {
     }
 }
 
-/// Whether one of these events says that a table was deleted.
-pub fn has_deleted_table(datagram: &[u8]) -> bool {
-    messages(datagram).any(|message| message.kind == nf_tables(NFT_MSG_DELTABLE))
+/// Whether one of these events says that a table was deleted, or that a rule was added to the fence, as by a saved ruleset.
+pub fn may_concern_fence(datagram: &[u8]) -> bool {
+    messages(datagram).any(|message| {
+        let Reply::Answer { content, .. } = message.reply else { return false };
+        let table = || text(attribute(content.get(FAMILY_HEADER_LENGTH..)?, NFTA_TABLE_NAME)?);
+        message.kind == nf_tables(NFT_MSG_DELTABLE)
+            || message.kind == nf_tables(NFT_MSG_NEWRULE) && table() == Some(NAME)
+    })
 }
 
 #[cfg(test)]

@@ -1,14 +1,20 @@
 //! Keeps the kernel's tables in line with the reports of the nodes that finish connections.
 
 use super::forwarding::{ForwardingTable, Lifetime};
+use crate::io::fence::copies::{self, Copies, Purpose};
+use crate::io::fence::table::Family;
+use crate::io::fence::wire::Batch;
 use haclusterd_proto::cluster::{Connection, Connections};
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Maximum number of connections that this host forwards, and that it gives IPVS after a takeover. Each takes some hundred bytes.
 pub(super) const MAX_FORWARDED: usize = 256 * 1024;
+
+/// For how long a node gets copies of ICMP errors, unless it has finished earlier.
+const ERROR_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Forwards packets to the nodes that finish connections.
 #[derive(Default)]
@@ -21,6 +27,8 @@ pub(super) struct Forwarder {
     connections: BTreeMap<(VipId, NodeId), BTreeMap<Connection, IpAddr>>,
     /// Number of the latest list of each node.
     lists: BTreeMap<(VipId, NodeId), u64>,
+    /// Each node that gets copies of ICMP errors, with the address of the VIP.
+    error_copies: BTreeSet<(IpAddr, IpAddr)>,
     /// The reason why there is no table was logged.
     has_warned: bool,
     /// When the table of an earlier incarnation is removed. `None`: there is none any longer.
@@ -78,6 +86,26 @@ impl Forwarder {
         if !is_known || self.tables.is_empty() || !self.tables.iter_mut().all(change) {
             self.build();
         }
+        let before = self.error_copies.len();
+        self.error_copies.extend(added.iter().map(|(one, hop)| (*hop, one.server.ip())));
+        if self.error_copies.len() > before {
+            self.copy_errors();
+        }
+    }
+
+    /// Lets the nodes get errors such as "packet too big". nft cannot print a rule that looks up the connection in such
+    /// an error, so each node gets all of them.
+    fn copy_errors(&self) {
+        let mut all = Copies::new();
+        for (hop, addr) in &self.error_copies {
+            all.entry(*hop).or_default().push((*addr, ERROR_TIME));
+        }
+        for family in Family::BOTH {
+            let mut batch = Batch::begin(None);
+            copies::replace(&mut batch, Purpose::Errors, family, &all);
+            // The fence warns if the kernel cannot copy.
+            let _ = crate::io::fence::socket().map(|mut socket| socket.commit(batch));
+        }
     }
 
     /// Stops forwarding packets to this node. Returns the connections that it has not finished.
@@ -106,6 +134,8 @@ impl Forwarder {
         // Only now, so that one table is always complete.
         self.tables = built.into_iter().collect();
         self.tables.extend(ForwardingTable::create(Lifetime::Flush, &self.ifindexes, &all));
+        self.error_copies = all.iter().map(|(one, hop)| (*hop, one.server.ip())).collect();
+        self.copy_errors();
     }
 
     /// Removes the table, also that of an earlier incarnation.
@@ -113,6 +143,8 @@ impl Forwarder {
         self.remove_at = None;
         self.ifindexes.clear();
         self.tables.clear();
+        self.error_copies.clear();
+        self.copy_errors();
         if let Err(error) = ForwardingTable::remove() {
             tracing::debug!("cannot remove the table for forwarded connections: {error}");
         }

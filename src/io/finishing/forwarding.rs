@@ -6,9 +6,8 @@
 //!                                                                                             (and hops6)
 //!     chain ingress-2 {
 //!         type filter hook ingress device "eth0" priority -900; policy accept;
-//!         tcp flags & (syn | ack) == syn tcp flags set ack fwd ip to (as below)
-//!         ip ttl != 1 fwd ip to ip saddr . tcp sport . ip daddr . tcp dport map @hops4 device "eth0"
-//!         (the same for "destination unreachable" and "packet too big", by the addresses in the returned packet)
+//!         tcp flags == syn tcp flags set ack fwd ip to (as below)
+//!         ip ttl != 1 fwd ip to ip saddr . tcp sport . ip daddr . tcp dport map @hops4 device iif
 //!     }
 //! }
 //! ```
@@ -17,18 +16,20 @@
 //!   its next SYN opens a new one. If a SYN removed its connection from the map instead, anybody could cut connections
 //!   with forged packets.
 //! - `fwd ip to` lowers the TTL. Not all kernels then drop a packet whose TTL has reached zero, so these rules do.
+//! - Each report of a node renews the rules' [lifetime](plain::LIFETIME).
 //!
 //! This is a table of its own, so that rebuilding the fence does not cut connections. It exists twice, because a single
 //! packet that is not forwarded resets its connection: see [`Lifetime`].
 
 use crate::io::fence::elements::{self, NFT_MSG_DELSETELEM, NFT_MSG_NEWSETELEM};
 use crate::io::fence::plain::{self, INGRESS};
-use crate::io::fence::rules::{self, ACK, ICMP, ICMPV6, NFT_REG_1, SYN, TCP};
+use crate::io::fence::rules::{self, ACK, NFT_REG_1, SYN, TCP};
 use crate::io::fence::rules::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER};
 use crate::io::fence::socket::Socket;
 use crate::io::fence::table::{self, Family, SetKind};
 use crate::io::fence::wire::{Batch, Bytes, address_bytes};
 use crate::io::fence::{FenceError, present, socket};
+use crate::io::sys::clock;
 use haclusterd_proto::cluster::Connection;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -37,18 +38,12 @@ use std::net::{IpAddr, SocketAddr};
 /// cannot be renewed.
 const MAX_CONNECTIONS_PER_TRANSACTION: usize = 256;
 
-// The kernel's names and numbers, from linux/netfilter/nf_tables.h.
-const NFTA_FWD_SREG_DEV: u16 = 1;
-const NFTA_FWD_SREG_ADDR: u16 = 2;
-const NFTA_FWD_NFPROTO: u16 = 3;
+/// The flags with which a SYN asks for explicit congestion notification (RFC 3168).
+const ECN_FLAGS: u8 = 0xc0;
 /// The first of the registers with 4 bytes each, of which there are 16. `NFT_REG_1` has the same place as the first four.
 const NFT_REG32_00: u32 = 8;
 /// Where the key of a connection begins.
 const KEY_REGISTER: u32 = NFT_REG32_00 + 4;
-
-/// Places of a connection's parts in a packet: the header from which they count, and four offsets in bytes, for the
-/// client's address and port and for the VIP's address and port.
-type Places = [(u32, u32); 4];
 
 fn hops(family: Family) -> &'static str {
     if family == Family::V4 { "hops4" } else { "hops6" }
@@ -64,8 +59,12 @@ pub enum Lifetime {
 }
 
 impl Lifetime {
-    fn table(self) -> &'static str {
-        if self == Lifetime::Restart { "haclusterd-forward" } else { "haclusterd-forward-owned" }
+    /// The kernel refuses a saved ruleset that has the name of an existing owned table, so each gets a new one.
+    fn table(self) -> String {
+        match self {
+            Lifetime::Restart => "haclusterd-forward".into(),
+            Lifetime::Flush => format!("haclusterd-forward-{}", clock::now().micros()),
+        }
     }
 }
 
@@ -73,7 +72,8 @@ impl Lifetime {
 #[derive(Debug)]
 pub struct ForwardingTable {
     socket: Socket,
-    name: &'static str,
+    name: String,
+    lifetime: Lifetime,
 }
 
 impl ForwardingTable {
@@ -84,8 +84,8 @@ impl ForwardingTable {
         ifindexes: &BTreeSet<u32>,
         connections: &[(Connection, IpAddr)],
     ) -> Result<ForwardingTable, FenceError> {
-        let name = lifetime.table();
-        let mut forwarding = ForwardingTable { socket: socket()?, name };
+        let name = &lifetime.table();
+        let mut forwarding = ForwardingTable { socket: socket()?, name: name.clone(), lifetime };
         // The first ones are there from the start, so that their packets always have a way.
         let (first, rest) = connections.split_at(connections.len().min(MAX_CONNECTIONS_PER_TRANSACTION));
         let mut batch = Batch::begin(None);
@@ -94,17 +94,18 @@ impl ForwardingTable {
             Lifetime::Restart => plain::new_table(&mut batch, name),
             Lifetime::Flush => plain::new_owned_table(&mut batch, name),
         }
-        for (family, id) in [(Family::V4, 1), (Family::V6, 2)] {
+        plain::new_lifetime(&mut batch, name);
+        for family in Family::BOTH {
             let (address_type, length) = (family.address_type(), family.length());
             // nft numbers a combined type with 6 bits for each part. 13 is a port.
             let key_type = address_type << 18 | 13 << 12 | address_type << 6 | 13;
             let key = (key_type, 2 * (length + 4));
-            table::new_set(&mut batch, name, hops(family), id, key, SetKind::Map(address_type, length));
+            table::new_set(&mut batch, name, hops(family), key, SetKind::Map(address_type, length));
         }
         for (ifindex, device) in present(&forwarding.socket, ifindexes.iter().copied()) {
             let chain = format!("{}-{ifindex}", INGRESS.name);
             table::new_chain(&mut batch, name, &INGRESS, &chain, Some(&device));
-            Family::BOTH.iter().for_each(|family| add_rules(&mut batch, name, &chain, *family, ifindex));
+            Family::BOTH.iter().for_each(|family| add_rules(&mut batch, name, &chain, *family));
         }
         put(&mut batch, name, first, true);
         forwarding.socket.commit(batch)?;
@@ -114,7 +115,7 @@ impl ForwardingTable {
 
     /// Removes the table if there is one.
     pub fn remove() -> Result<(), FenceError> {
-        plain::replace(Lifetime::Restart.table(), &INGRESS, &[])
+        plain::replace(&Lifetime::Restart.table(), &INGRESS, &[])
     }
 
     /// Adds connections, each with the address of the node that serves it, or removes them. Only existing ones can be
@@ -122,7 +123,8 @@ impl ForwardingTable {
     pub fn change(&mut self, connections: &[(Connection, IpAddr)], add: bool) -> Result<(), FenceError> {
         for part in connections.chunks(MAX_CONNECTIONS_PER_TRANSACTION) {
             let mut batch = Batch::begin(None);
-            put(&mut batch, self.name, part, add);
+            put(&mut batch, &self.name, part, add);
+            plain::renew(&mut batch, &self.name);
             self.socket.commit(batch)?;
         }
         Ok(())
@@ -132,9 +134,9 @@ impl ForwardingTable {
 impl Drop for ForwardingTable {
     /// If the kernel removed an owned table with its socket, the fence would have to wait until all elements are freed.
     fn drop(&mut self) {
-        if self.name == Lifetime::Flush.table() {
+        if self.lifetime == Lifetime::Flush {
             let mut batch = Batch::begin(None);
-            table::delete_table(&mut batch, self.name);
+            table::delete_table(&mut batch, &self.name);
             let _ = self.socket.commit(batch);
         }
     }
@@ -162,85 +164,49 @@ fn key(connection: &Connection) -> Vec<u8> {
     [part(connection.client), part(connection.server)].concat()
 }
 
-fn add_rules(batch: &mut Batch, name: &str, chain: &str, family: Family, ifindex: u32) {
-    const NETWORK: u32 = NFT_PAYLOAD_NETWORK_HEADER;
-    const TRANSPORT: u32 = NFT_PAYLOAD_TRANSPORT_HEADER;
-    // An ICMP error has 8 bytes of its own, and then the packet that could not be delivered: one from the VIP.
-    let (places, icmp, inner_protocol, inner): (Places, _, _, Places) = match family {
-        Family::V4 => (
-            [(NETWORK, 12), (TRANSPORT, 0), (NETWORK, 16), (TRANSPORT, 2)],
-            (ICMP, 3), // destination unreachable
-            8 + 9,
-            [(TRANSPORT, 8 + 16), (TRANSPORT, 8 + 20 + 2), (TRANSPORT, 8 + 12), (TRANSPORT, 8 + 20)],
-        ),
-        Family::V6 => (
-            [(NETWORK, 8), (TRANSPORT, 0), (NETWORK, 24), (TRANSPORT, 2)],
-            (ICMPV6, 2), // packet too big
-            8 + 6,
-            [(TRANSPORT, 8 + 24), (TRANSPORT, 8 + 40 + 2), (TRANSPORT, 8 + 8), (TRANSPORT, 8 + 40)],
-        ),
-    };
-    rules::add_rule(batch, name, chain, |list| {
-        rules::require_family(list, family);
-        rules::require_flags(list, SYN | ACK, SYN);
-        look_up_hop(list, family, places);
-        replace_syn(list);
-        forward(list, family, ifindex);
-    });
+fn add_rules(batch: &mut Batch, name: &str, chain: &str, family: Family) {
+    // nft cannot read a rule that changes only some of the flags.
+    for flags in [SYN, SYN | ECN_FLAGS] {
+        rules::add_rule(batch, name, chain, |list| {
+            rules::require_family(list, family);
+            rules::require_flags(list, u8::MAX, flags);
+            look_up_hop(list, family);
+            replace_syn(list, flags);
+            rules::forward(list, family);
+        });
+    }
     rules::add_rule(batch, name, chain, |list| {
         rules::require_family(list, family);
         rules::load_meta(list, rules::NFT_META_L4PROTO);
         rules::require_equal(list, &[TCP]);
-        look_up_hop(list, family, places);
-        forward(list, family, ifindex);
-    });
-    rules::add_rule(batch, name, chain, |list| {
-        rules::require_family(list, family);
-        rules::load_meta(list, rules::NFT_META_L4PROTO);
-        rules::require_equal(list, &[icmp.0]);
-        rules::load_payload(list, NFT_REG_1, TRANSPORT, 0, 1);
-        rules::require_equal(list, &[icmp.1]);
-        rules::load_payload(list, NFT_REG_1, TRANSPORT, inner_protocol, 1);
-        rules::require_equal(list, &[TCP]);
-        look_up_hop(list, family, inner);
-        forward(list, family, ifindex);
+        look_up_hop(list, family);
+        rules::forward(list, family);
     });
 }
 
 /// Loads the address of the node that serves the connection into [`NFT_REG_1`]. Ends the rule if there is none.
-fn look_up_hop(list: &mut Bytes, family: Family, places: Places) {
-    rules::load(list, family.ttl_offset(), 1);
-    rules::require_different(list, &[1]);
+fn look_up_hop(list: &mut Bytes, family: Family) {
+    rules::require_further_hop(list, family);
+    plain::require_current(list);
+    let (source, length) = (if family == Family::V4 { 12 } else { 8 }, family.length());
     let mut register = KEY_REGISTER;
-    for ((header, offset), length) in places.into_iter().zip([family.length(), 2, family.length(), 2]) {
-        rules::load_payload(list, register, header, offset, length);
-        register += length.div_ceil(4);
+    for (address, port) in [(source, 0), (source + length, 2)] {
+        rules::load_payload(list, register, NFT_PAYLOAD_NETWORK_HEADER, address, length);
+        rules::load_payload(list, register + length / 4, NFT_PAYLOAD_TRANSPORT_HEADER, port, 2);
+        register += length / 4 + 1;
     }
     rules::look_up(list, hops(family), KEY_REGISTER, NFT_REG_1);
 }
 
-/// Makes an ACK of a SYN.
-fn replace_syn(list: &mut Bytes) {
+/// Makes an ACK of a SYN that has these flags.
+fn replace_syn(list: &mut Bytes, flags: u8) {
     const TRANSPORT: u32 = NFT_PAYLOAD_TRANSPORT_HEADER;
     const URGENT_POINTER_OFFSET: u32 = 18;
-    rules::load_payload(list, KEY_REGISTER, TRANSPORT, rules::FLAGS_OFFSET, 1);
-    rules::change_bits(list, KEY_REGISTER, &[0xff], &[SYN | ACK]);
+    rules::load_value_into(list, KEY_REGISTER, &[ACK]);
     rules::store(list, KEY_REGISTER, TRANSPORT, rules::FLAGS_OFFSET, 1);
     // The kernel can only update the checksum for pairs of bytes, and new kernels refuse to write the byte before the flags. So the urgent
     // pointer, which is zero and unused, makes up for the difference (RFC 1071).
-    rules::load_value_into(list, KEY_REGISTER, &(!u16::from(ACK - SYN)).to_be_bytes());
+    let difference = if flags < ACK { !u16::from(ACK - flags) } else { u16::from(flags - ACK) };
+    rules::load_value_into(list, KEY_REGISTER, &difference.to_be_bytes());
     rules::store(list, KEY_REGISTER, TRANSPORT, URGENT_POINTER_OFFSET, 2);
-}
-
-/// Sends the packet to the loaded address, by the interface at which it has arrived.
-fn forward(list: &mut Bytes, family: Family, ifindex: u32) {
-    const DEVICE_REGISTER: u32 = KEY_REGISTER;
-    const NFPROTO_IPV4: u32 = 2;
-    const NFPROTO_IPV6: u32 = 10;
-    rules::load_value_into(list, DEVICE_REGISTER, &ifindex.to_ne_bytes());
-    rules::expression(list, "fwd", |fwd| {
-        fwd.number(NFTA_FWD_SREG_DEV, DEVICE_REGISTER)
-            .number(NFTA_FWD_SREG_ADDR, NFT_REG_1)
-            .number(NFTA_FWD_NFPROTO, if family == Family::V4 { NFPROTO_IPV4 } else { NFPROTO_IPV6 });
-    });
 }

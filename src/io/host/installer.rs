@@ -2,6 +2,7 @@
 
 use super::announcer::Announcer;
 use super::interfaces::{INTERFACE_GONE, Interfaces};
+use super::prefixes::{Prefixes, is_only_source};
 use super::routing::RoutingEntries;
 use super::subnets::Subnets;
 use crate::engine::Input;
@@ -50,6 +51,7 @@ pub(crate) struct Installer {
     pub fence: FenceThread,
     pub routing: RoutingEntries,
     pub subnets: Subnets,
+    pub prefixes: Prefixes,
     installed_vips: BTreeMap<VipId, InstalledVip>,
     /// Addresses that were removed to be added again. The kernel reports their removal only afterwards.
     withdrawn: Vec<(u32, IpNet)>,
@@ -64,6 +66,7 @@ impl Installer {
             fence,
             routing: RoutingEntries::default(),
             subnets: Subnets::default(),
+            prefixes: Prefixes::default(),
             installed_vips: BTreeMap::new(),
             withdrawn: Vec::new(),
             copies: BTreeSet::new(),
@@ -138,7 +141,10 @@ impl Installer {
             let places = places(&request.addresses);
             let old = self.installed_vips.remove(&id).map(|old| old.places);
             let is_stale = |place: &(u32, IpNet)| !places.contains(place) && !self.is_copy(place);
-            let stale: Vec<_> = old.iter().flatten().copied().filter(is_stale).collect();
+            // An earlier incarnation may have chosen another prefix length.
+            let resumed = places.iter().filter(|_| old.is_none());
+            let resumed = resumed.flat_map(|(ifindex, net)| self.prefixes.present(*ifindex, net.addr()));
+            let stale: Vec<_> = old.iter().flatten().copied().chain(resumed).filter(is_stale).collect();
             if let Err(error) = outcome {
                 // The next attempt must remove the stale ones.
                 let places = [places, stale].concat();
@@ -210,9 +216,22 @@ impl Installer {
     pub fn guard(&self, ids: &[VipId], interfaces: &Interfaces) {
         let now = clock::now();
         let known = ids.iter().filter_map(|id| interfaces.vip_and_link(*id));
-        let fence_entries = known.flat_map(|(vip, _)| interfaces.fence_entries_of(vip, now)).collect();
+        let all = known.flat_map(|(vip, _)| interfaces.fence_entries_of(vip, now));
+        let fence_entries = all.filter(|entry| !interfaces.silent_copies.contains(&entry.addr)).collect();
         let present = interfaces.host_addresses.iter().map(|(_, net)| net.addr()).collect();
         self.fence.guard(fence_entries, present);
+    }
+
+    /// Lets this host use its silent copies of the VIPs that it does not have, for example for its containers.
+    pub fn unguard_copies(&self, interfaces: &Interfaces) {
+        let is_installed = |addr: &IpAddr| {
+            self.installed_vips.values().flat_map(|vip| &vip.places).any(|(_, net)| net.addr() == *addr)
+        };
+        let free: Vec<IpAddr> =
+            interfaces.silent_copies.iter().copied().filter(|addr| !is_installed(addr)).collect();
+        if !free.is_empty() {
+            self.fence.forget(free);
+        }
     }
 
     /// Extends the fence entries of these VIPs until the given times.
@@ -369,6 +388,7 @@ impl Installer {
             self.installed_vips.remove(id);
             interfaces.virtual_macs.remove(*id);
         }
+        self.unguard_copies(interfaces);
         if !remaining_addrs.is_empty() && self.fence.silence(remaining_addrs).await {
             let silenced = remaining.iter().map(|(id, _)| *id).collect();
             return vec![Input::Removed(results), Input::Silenced(silenced)];
@@ -379,9 +399,10 @@ impl Installer {
     /// A VIP that this incarnation has not installed can still be on this host, if its lease ended while the daemon was resuming it.
     fn adopt_leftover(&mut self, id: VipId, interfaces: &Interfaces) {
         let Some(vip) = interfaces.vip(id).filter(|_| !self.installed_vips.contains_key(&id)) else { return };
-        let all = vip
-            .all()
-            .filter_map(|address| Some((interfaces.index_for(vip, address)?, IpNet::from(address.ip()))));
+        let all = vip.all().filter_map(|address| {
+            let (ifindex, addr) = (interfaces.index_for(vip, address)?, address.ip());
+            self.prefixes.present(ifindex, addr).next().or(Some((ifindex, addr.into())))
+        });
         let places = all.filter(|(_, net)| self.served_addresses().all(|addr| addr != net.addr())).collect();
         self.installed_vips.insert(id, InstalledVip { places, complete: false, is_served: true });
     }
@@ -424,7 +445,7 @@ impl Installer {
     /// Finds out which addresses the kernel must add, and their fence entries. `None`: the VIP first needs an interface
     /// with a virtual MAC, which is being created.
     fn prepare(
-        &self,
+        &mut self,
         install: &InstallRequest,
         interfaces: &mut Interfaces,
     ) -> Result<Option<(AddressRequest, Vec<FenceEntry>)>, String> {
@@ -443,12 +464,12 @@ impl Installer {
         // Addresses whose interface does not exist are left out.
         let addresses = vip.all().filter_map(|address| {
             let ifindex = interfaces.index_for(vip, address)?;
-            let is_other = |(at, own): &(u32, IpNet)| *at == ifindex && own.addr().is_ipv4();
-            let only = !interfaces.host_addresses.iter().any(is_other);
+            let own = interfaces.host_addresses.iter().map(|(_, own)| *own);
+            let only = ifindex != LOOPBACK && is_only_source(address.net, own);
             let real_server = interfaces.operator_copies.contains(&address.ip());
             Some(Address {
                 ifindex,
-                net: address.ip().into(),
+                net: self.prefixes.choose(ifindex, address.net),
                 label: address.label.clone(),
                 valid_for,
                 only,

@@ -53,8 +53,13 @@ pub(crate) struct Interfaces {
     /// The addresses that haclusterd has not added, with their interface indexes, in the order in which they were
     /// reported.
     pub host_addresses: Vec<(u32, IpNet)>,
-    /// Addresses of VIPs that an operator has added to the loopback interface, because this host is a real server.
+    /// Addresses of VIPs that may stay on other interfaces: on the loopback interface of a real server, and all
+    /// `silent_copies`.
     pub operator_copies: BTreeSet<IpAddr>,
+    /// See [`silent`](super::copies::silent). The fence does not guard these while the VIP is elsewhere.
+    pub silent_copies: BTreeSet<IpAddr>,
+    /// When the rules for `accept = false` were last sent. `None`: they must be sent.
+    no_accept_sent_at: Option<Instant>,
     /// The MAC addresses that were last reported to the engine.
     reported_macs: Vec<MacAddr>,
     /// `links` or `host_addresses` have changed.
@@ -95,6 +100,8 @@ impl Interfaces {
             adverts: Adverts::new(config.routers.clone(), inputs.clone()),
             host_addresses: Vec::new(),
             operator_copies: BTreeSet::new(),
+            silent_copies: BTreeSet::new(),
+            no_accept_sent_at: None,
             reported_macs: Vec::new(),
             has_changed: true,
             reported_subnets: Vec::new(),
@@ -405,7 +412,9 @@ impl Interfaces {
 
     /// Tells the engine whether the host has an address of the VIP that haclusterd has not added.
     fn unmanaged_address_input(&self, vip: &Vip) -> Input {
-        let is_copy = |index, addr| index == LOOPBACK && self.operator_copies.contains(&addr);
+        let is_copy = |index, addr| {
+            index == LOOPBACK && self.operator_copies.contains(&addr) || self.silent_copies.contains(&addr)
+        };
         let others = || self.host_addresses.iter().filter(|(index, net)| !is_copy(*index, net.addr()));
         let own = |address: &Address| others().find(|(_, net)| net.addr() == address.ip());
         let place = vip.all().find_map(own).map(|(index, net)| {
@@ -418,16 +427,29 @@ impl Interfaces {
     /// Tells the kernel which addresses must take no packets. This also applies to addresses that are not on this host
     /// yet.
     fn update_no_accept(&self) {
+        if let Err(error) = no_accept::turn(&self.no_accept_addresses())
+            && self.routers.iter().any(|router| !router.accept)
+        {
+            tracing::warn!("addresses with accept = false accept packets anyway: {error}");
+        }
+    }
+
+    /// Keeps the rules of [`Interfaces::update_no_accept`] from ending.
+    pub fn renew_no_accept(&mut self, fence: &FenceThread, now: Instant) {
+        let is_due = self.no_accept_sent_at.is_none_or(|at| now.since(at) >= no_accept::INTERVAL);
+        if is_due && self.routers.iter().any(|router| !router.accept) {
+            self.no_accept_sent_at = Some(now);
+            let addresses = self.no_accept_addresses();
+            fence.change_other_table(move || no_accept::turn(&addresses));
+        }
+    }
+
+    fn no_accept_addresses(&self) -> Vec<(u32, IpAddr)> {
         let no_accept = self.routers.iter().filter(|router| !router.accept).map(|router| &router.vip);
         let each = no_accept.flat_map(|vip| vip.all().map(move |address| (vip, address)));
         let place =
             |(vip, address): (&Vip, &Address)| Some((self.link_of(vip, address)?.index, address.ip()));
-        let addresses: Vec<(u32, IpAddr)> = each.filter_map(place).collect();
-        if let Err(error) = no_accept::turn(&addresses)
-            && !addresses.is_empty()
-        {
-            tracing::warn!("addresses with accept = false accept packets anyway: {error}");
-        }
+        each.filter_map(place).collect()
     }
 
     /// Whether all sockets that this interface needs are open.

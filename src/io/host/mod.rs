@@ -3,9 +3,11 @@
 pub(crate) mod announcer;
 pub(crate) mod batch;
 pub(crate) mod clients;
+pub(crate) mod copies;
 pub(crate) mod installer;
 pub(crate) mod interfaces;
 mod network;
+mod prefixes;
 pub(crate) mod reach;
 mod routing;
 mod subnets;

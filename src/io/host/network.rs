@@ -6,6 +6,7 @@ use crate::engine::acks::Peer;
 use crate::io::locked;
 use crate::io::sys::neighbor;
 use crate::io::sys::netlink::Kernel;
+use crate::io::sys::netlink::vrf::Vrf;
 use futures::future::join_all;
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::reach::Access;
@@ -14,7 +15,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 use std::time::Duration;
-use tokio::net::TcpStream;
+use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 /// How long to wait for an answer. A single lost packet can make an attempt fail, so the engine requests several.
@@ -26,6 +27,7 @@ const MAX_NEIGHBORS: usize = 4;
 /// An interface of this host.
 pub(super) struct Network {
     ifindex: u32,
+    vrf: Option<Vrf>,
     mac: MacAddr,
     /// This host's own addresses there.
     own: Vec<IpNet>,
@@ -41,7 +43,9 @@ impl Network {
             interfaces.host_addresses.iter().filter(|(at, _)| *at == ifindex).map(|(_, net)| *net).collect();
         let responses = locked(responses);
         let askers = own.iter().flat_map(|net| responses.askers_in(net).take(MAX_NEIGHBORS)).collect();
-        Some(Network { ifindex, mac, own, askers })
+        let is_enslaved = interfaces.links.values().any(|link| link.index == ifindex && link.enslaved);
+        let vrf = if is_enslaved { Vrf::of_interface(ifindex) } else { None };
+        Some(Network { ifindex, mac, own, askers, vrf })
     }
 
     /// Whether the address is in a subnet of this interface.
@@ -63,13 +67,18 @@ impl Network {
         let others = known.iter().filter(counts).take(MAX_NEIGHBORS).chain(self.askers.iter().filter(counts));
         join_all(others.map(|peer| self.answers(peer.addr))).await.into_iter().any(|answers| answers)
     }
-}
 
-/// Connects, and closes the connection at once. A missing answer is [`Access::Dropped`], also if the host is gone.
-pub(super) async fn connect(socket: SocketAddr) -> Access {
-    match timeout(ANSWER_TIMEOUT, TcpStream::connect(socket)).await {
-        Ok(Ok(_)) => Access::Accepted,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Access::Refused,
-        _ => Access::Dropped,
+    /// Connects, and closes the connection at once. A missing answer is [`Access::Dropped`], also if the host is gone.
+    pub async fn connect(&self, to: SocketAddr) -> Access {
+        let connection = async {
+            let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            self.vrf.map_or(Ok(()), |vrf| vrf.enter(&socket))?;
+            socket.connect(to).await
+        };
+        match timeout(ANSWER_TIMEOUT, connection).await {
+            Ok(Ok(_)) => Access::Accepted,
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Access::Refused,
+            _ => Access::Dropped,
+        }
     }
 }

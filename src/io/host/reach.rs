@@ -1,7 +1,7 @@
 //! Connects to VIPs that other nodes own, and to the nodes' own addresses, as a client does.
 
 use super::interfaces::Interfaces;
-use super::network::{Network, connect};
+use super::network::Network;
 use super::verify::Responses;
 use crate::config::Vip;
 use crate::engine::Input;
@@ -109,7 +109,7 @@ async fn test_target(target: &PortTarget, network: &Network) -> Vec<PortTest> {
     let test =
         |port, access| PortTest { node: target.node, socket: SocketAddr::new(target.address, port), access };
     let mut tests = join_all(target.ports.iter().map(async |&(port, listens)| {
-        match connect(SocketAddr::new(target.address, port)).await {
+        match network.connect(SocketAddr::new(target.address, port)).await {
             Access::Refused if !listens => test(port, Access::NotListening),
             access => test(port, access),
         }
@@ -125,7 +125,7 @@ impl Address {
     /// If the address cannot be reached, this also tries members and neighbors, to find out whether this host itself is
     /// cut off.
     async fn attempt(&self, members: &[(NodeId, IpAddr)], kernel: &Kernel) -> Attempt {
-        let results = join_all(self.sockets.iter().map(|(socket, _)| connect(*socket))).await;
+        let results = join_all(self.sockets.iter().map(|(socket, _)| self.network.connect(*socket))).await;
         let is_missed =
             self.sockets.iter().zip(&results).any(|((_, is_open), got)| *is_open && *got != Access::Accepted);
         if !is_missed && results.contains(&Access::Accepted) {
@@ -137,7 +137,7 @@ impl Address {
         let port = self.sockets.first().map_or(ANY_PORT, |(socket, _)| socket.port());
         let near = || members.iter().filter(|(_, addr)| self.network.is_near(*addr));
         let members = near().map(async |(node, addr)| {
-            (connect(SocketAddr::new(*addr, port)).await > Access::Dropped).then_some(*node)
+            (self.network.connect(SocketAddr::new(*addr, port)).await > Access::Dropped).then_some(*node)
         });
         let is_there = async { !self.sockets.is_empty() && self.network.answers(self.ip).await };
         let (reaches, is_there) = join(join_all(members), is_there).await;

@@ -1,11 +1,12 @@
 //! Adds routes to the subnets of the VIPs on this host.
 //!
-//! A VIP is installed as a single address, so the kernel adds no route to its subnet. If the host has another address
+//! The kernel adds no route to the subnet of a VIP. If the host has another address
 //! in that subnet, it has such a route anyway. Otherwise, haclusterd adds one with the highest possible metric, so that
 //! every other route to the same subnet is preferred.
 
 use super::installer::InstalledVip;
 use super::interfaces::Interfaces;
+use super::prefixes::overlap;
 use super::routing::MAIN_TABLE;
 use crate::config::{Hop, Route, RouteKind};
 use crate::io::sys::netlink::Kernel;
@@ -69,10 +70,7 @@ fn wanted_routes(
     installed_vips: &BTreeMap<VipId, InstalledVip>,
     interfaces: &Interfaces,
 ) -> BTreeMap<IpNet, RoutingEntry> {
-    let has_address_in = |subnet: IpNet| {
-        let mut own = interfaces.host_addresses.iter();
-        own.any(|(_, own)| subnet.contains(&own.addr()) || own.contains(&subnet))
-    };
+    let has_address_in = |subnet| interfaces.host_addresses.iter().any(|(_, own)| overlap(*own, subnet));
     let mut wanted = BTreeMap::new();
     for vip in &interfaces.vips {
         let in_subnet = vip.all().filter(|address| address.net.prefix_len() < address.net.max_prefix_len());

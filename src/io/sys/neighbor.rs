@@ -6,8 +6,9 @@
 //! Each call sends once. The caller repeats it as needed. While the interface is down, calls fail, but the sockets stay
 //! open and work again afterwards. If the interface is deleted, they stop working for good.
 
+use super::{netlink, sysctl};
 use crate::engine::acks::Question;
-use crate::io::watch_descriptor;
+use crate::io::{locked, watch_descriptor};
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::arp::{self, Operation};
 use haclusterd_proto::ethernet::BadFrame;
@@ -18,9 +19,9 @@ use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, T
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice, Read};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
@@ -93,6 +94,8 @@ pub struct Neighbor {
     ndp: Arc<AsyncFd<Socket>>,
     malformed: Arc<AtomicU64>,
     readers: JoinSet<()>,
+    /// The last result of [`Neighbor::is_router`], and its time.
+    is_router: Mutex<Option<(bool, Instant)>>,
 }
 
 impl Neighbor {
@@ -115,6 +118,7 @@ impl Neighbor {
             ndp: Arc::new(ndp),
             malformed: Arc::default(),
             readers: JoinSet::new(),
+            is_router: Mutex::default(),
         };
         for (socket, decode) in
             [(&neighbor.arp, decode_arp as Decoder), (&neighbor.ndp, decode_ndp as Decoder)]
@@ -153,8 +157,28 @@ impl Neighbor {
                 self.send(&self.arp, &arp::Repr::gratuitous_request(self.mac, addr).emit())?;
                 self.send(&self.arp, &arp::Repr::gratuitous_reply(self.mac, addr).emit())
             }
-            IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::unsolicited(self.mac, addr).emit()),
+            IpAddr::V6(addr) => {
+                let mut advertisement = ndp::Repr::unsolicited(self.mac, addr);
+                // Without this flag, hosts remove their default route by this address (RFC 4861, 7.2.5).
+                if self.is_router() {
+                    advertisement.flags |= ndp::Repr::ROUTER;
+                }
+                self.send(&self.ndp, &advertisement.emit())
+            }
         }
+    }
+
+    /// Whether this host forwards IPv6. The announcements of many addresses share one answer.
+    fn is_router(&self) -> bool {
+        let (now, mut known) = (Instant::now(), locked(&self.is_router));
+        known.take_if(|(_, at)| now - *at > Duration::from_millis(100));
+        let read = || {
+            let forwards = |name: &str| {
+                sysctl::read(&format!("net/ipv6/conf/{name}/forwarding")).is_ok_and(|it| it != "0")
+            };
+            (forwards("all") || netlink::name_of(self.ifindex).is_some_and(|name| forwards(&name)), now)
+        };
+        known.get_or_insert_with(read).0
     }
 
     /// Sends these questions, each to one neighbor. Returns how many were sent. The neighbor learns where the asking

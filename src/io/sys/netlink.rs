@@ -2,7 +2,8 @@
 //! rtnetlink, because its API changes every few months.
 //!
 //! The daemon's addresses differ from others in two ways:
-//! - They are marked with [`IFA_PROTO`], so that the daemon never changes an address that somebody else has added.
+//! - They are marked with [`IFA_PROTO`], so that the daemon never changes an address that somebody else has added. Before
+//!   Linux 5.18, the kernel drops that mark, and [`looks_like_ours`] decides.
 //! - They have a short lifetime, so that the kernel removes them if the daemon no longer renews them.
 //!
 //! Each command opens a new socket, which takes about 30 µs. So no command has to reconnect, none gets another one's
@@ -18,6 +19,7 @@ mod monitor;
 pub(in crate::io) mod namespaces;
 mod neighbors;
 pub mod routing;
+pub mod vrf;
 
 use crate::io::locked;
 use blocking::{BlockingSocket, NETLINK_ROUTE};
@@ -55,18 +57,15 @@ const MAX_CONCURRENT_REQUESTS: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
     pub ifindex: u32,
-    /// A single address (/32 or /128). With the prefix length of its subnet, the kernel could make an IPv4 address the
-    /// subnet's primary one. The host would then use it for its own connections, and lose its other addresses together
-    /// with it.
+    /// Usually a single address (/32 or /128): see `src/io/host/prefixes.rs`.
     pub net: IpNet,
     /// Name for the address, with at most 15 bytes. Only for IPv4.
     pub label: Option<String>,
     /// Seconds until the kernel removes the address, unless it is renewed. At least 1. The kernel can take 0.6 s more.
     pub valid_for: u32,
-    /// The interface has no other IPv4 address. So this one must be the source of packets that the host forwards there
-    /// with masquerading.
+    /// Only for IPv6: the host has no other address for this purpose, so the kernel may choose this one as a source.
     pub only: bool,
-    /// This host is a real server for the address, so an operator may have added it to the loopback interface.
+    /// Another interface may have a copy of the address, for example because this host is a real server.
     pub real_server: bool,
     /// A BGP daemon must export the address with this metric.
     pub metric: Option<u32>,
@@ -314,8 +313,10 @@ impl HostAddresses {
     /// Returns an error if another program has added one of the addresses.
     fn allow(&self, request: &AddressRequest) -> Result<(), KernelError> {
         for address in request.addresses.iter().filter(|_| !request.present) {
-            let is_allowed =
-                |other: &HostAddress| other.ours || address.real_server && other.ifindex == LOOPBACK;
+            let is_allowed = |other: &HostAddress| {
+                other.ours
+                    || address.real_server && (other.ifindex != address.ifindex || other.ifindex == LOOPBACK)
+            };
             if let Some(other) = self.at(address).iter().find(|other| !is_allowed(other)) {
                 return Err(KernelError::Foreign { ifindex: other.ifindex, address: other.net });
             }
@@ -341,8 +342,9 @@ impl HostAddress {
         // On a point-to-point link, IFA_ADDRESS is the address of the other end.
         let local = find(|a| if let AddressAttribute::Local(ip) = a { Some(*ip) } else { None });
         let address = find(|a| if let AddressAttribute::Address(ip) = a { Some(*ip) } else { None });
-        let ours =
-            message.attributes.contains(&AddressAttribute::Protocol(AddressProtocol::Other(IFA_PROTO)));
+        let mark = message.attributes.iter().find(|it| matches!(it, AddressAttribute::Protocol(_)));
+        let own_mark = AddressAttribute::Protocol(AddressProtocol::Other(IFA_PROTO));
+        let ours = mark.map_or_else(|| looks_like_ours(message), |mark| *mark == own_mark);
         let net = IpNet::new(local.or(address)?, message.header.prefix_len).ok()?;
         let tentative = message.attributes.iter().any(|attribute| match attribute {
             AddressAttribute::Flags(flags) => flags.contains(AddressFlags::Tentative),
@@ -350,6 +352,28 @@ impl HostAddress {
         });
         Some(HostAddress { ifindex: message.header.index, net, ours, tentative })
     }
+}
+
+/// Whether an address without a mark has what [`new_address_message`] gives it. No other program adds an address for a few
+/// seconds that is deprecated from the start, or that skips the search for duplicates.
+fn looks_like_ours(message: &AddressMessage) -> bool {
+    /// In seconds. The daemon's lifetimes are at most 12 s.
+    const MAX_LIFETIME: u32 = 15;
+    let (mut flags, mut lifetime, mut has_metric) = (AddressFlags::empty(), None, false);
+    for attribute in &message.attributes {
+        match attribute {
+            AddressAttribute::Flags(all) => flags = *all,
+            AddressAttribute::CacheInfo(times) => lifetime = Some(times),
+            AddressAttribute::RoutePriority(_) => has_metric = true,
+            _ => {}
+        }
+    }
+    let Some(lifetime) = lifetime.filter(|times| times.ifa_valid <= MAX_LIFETIME) else { return false };
+    let is_typical = match message.header.family {
+        AddressFamily::Inet => lifetime.ifa_preferred == 0,
+        _ => message.header.prefix_len == 128 && flags.contains(AddressFlags::Nodad),
+    };
+    is_typical && (has_metric || flags.contains(AddressFlags::Noprefixroute))
 }
 
 fn connect() -> Result<rtnetlink::Handle, KernelError> {
@@ -405,8 +429,7 @@ fn message(ifindex: u32, net: IpNet) -> AddressMessage {
     message
 }
 
-/// The message that adds an address. Nothing else on this host depends on the address, and the host does not use it for
-/// its own connections.
+/// The message that adds an address.
 fn new_address_message(address: &Address) -> AddressMessage {
     let mut message = message(address.ifindex, address.net);
     // FRR 10 does not export an address that has this flag.
@@ -414,8 +437,9 @@ fn new_address_message(address: &Address) -> AddressMessage {
         if address.metric.is_some() { AddressFlags::empty() } else { AddressFlags::Noprefixroute };
     message.attributes.extend(address.metric.map(AddressAttribute::RoutePriority));
     match address.net.addr() {
-        // The kernel does not choose an address with this scope as a source. Clients can connect to it anyway.
-        IpAddr::V4(_) if !address.only => message.header.scope = AddressScope::Host,
+        // The kernel never chooses an address with this scope as a source. But it lists it before all others, and some
+        // programs take the first address of a network card for the host's own.
+        IpAddr::V4(_) if address.ifindex == LOOPBACK => message.header.scope = AddressScope::Host,
         IpAddr::V4(_) => {}
         // Without this flag, the address could not be used for a second, while the kernel looks for duplicates. The
         // daemon has done that already.
@@ -423,8 +447,8 @@ fn new_address_message(address: &Address) -> AddressMessage {
     }
     let mut lifetime = CacheInfo::default();
     lifetime.ifa_valid = address.valid_for;
-    // Deprecated from the start: incoming connections work, but the kernel does not choose it for outgoing ones.
-    lifetime.ifa_preferred = 0;
+    // Deprecated from the start: incoming connections work, but IPv6 does not choose it for outgoing ones.
+    lifetime.ifa_preferred = if address.only && address.net.addr().is_ipv6() { address.valid_for } else { 0 };
     message.attributes.extend([
         AddressAttribute::Flags(flags),
         AddressAttribute::Protocol(AddressProtocol::Other(IFA_PROTO)),
@@ -462,7 +486,6 @@ fn refusal(errno: Errno, verb: &'static str, ifindex: u32, address: IpNet) -> Ke
         Errno::ACCESS | Errno::OPNOTSUPP if address.addr().is_ipv6() => {
             "; IPv6 is switched off there, see net.ipv6.conf.*.disable_ipv6"
         }
-        Errno::INVAL => "; haclusterd needs Linux 5.18 or newer to mark its addresses",
         _ => "",
     };
     KernelError::Refused { verb, address, source: errno.into(), remedy }

@@ -11,16 +11,19 @@
 //!     }
 //! }
 //! ```
-//! ARP requests and neighbor solicitations are not dropped (RFC 9568, 6.1). On a host that does not have the address,
-//! the rules match nothing.
+//! ARP requests and neighbor solicitations are not dropped (RFC 9568, 6.1). The rules end by themselves, so
+//! [`turn`] must be called again after [`INTERVAL`].
 
 use crate::io::fence::FenceError;
 use crate::io::fence::plain::{self, INGRESS};
 use crate::io::fence::rules::{self, ICMPV6};
 use crate::io::fence::wire::Bytes;
 use std::net::IpAddr;
+use std::time::Duration;
 
 const NAME: &str = "haclusterd-deaf";
+/// The rest of the rules' lifetime is longer than that of an address.
+pub const INTERVAL: Duration = Duration::from_secs(plain::LIFETIME.as_secs() / 3);
 
 /// Where an IPv6 packet has the next header and the ICMPv6 type, in bytes from the start of the network header.
 const NEXT_HEADER_OFFSET: u32 = 6;
@@ -46,6 +49,7 @@ pub fn turn(addresses: &[(u32, IpAddr)]) -> Result<(), FenceError> {
 fn drop_if(list: &mut Bytes, addr: IpAddr, when: fn(&mut Bytes)) {
     rules::require_address(list, addr, rules::DESTINATION);
     when(list);
+    plain::require_current(list);
     rules::drop_packet(list);
 }
 

@@ -54,6 +54,9 @@ struct Guarded {
     is_flushed: bool,
 }
 
+/// The only key of a timer.
+const TIMER: &str = "0x00000000";
+
 /// The elements of all sets, each with the time that it has left. The key has the set's name without its
 /// family.
 struct Listing {
@@ -89,13 +92,13 @@ impl Listing {
         self.elements.get(&(set.to_owned(), key.to_string())).copied()
     }
 
-    /// For how long the rules let all packets of this type and address pass, if it is guarded.
-    fn open_for(&self, addr: IpAddr, ethertype: &str) -> Option<Duration> {
-        self.left("lease", addr).max(self.left("kept", addr).and(self.left("alive", ethertype)))
+    /// For how long the rules let all packets of this address pass, if it is guarded.
+    fn open_for(&self, addr: IpAddr) -> Option<Duration> {
+        self.left("lease", addr).max(self.left("kept", addr).and(self.left("alive", TIMER)))
     }
 
     fn finishing_for(&self, addr: IpAddr) -> Option<Duration> {
-        self.left("finish", addr).and(self.left("alive", "0x88b5"))
+        self.left("finish", addr).and(self.left("finishing", TIMER))
     }
 
     /// Compares the time that the kernel has `left` with the lease. Returns true if packets had to pass.
@@ -318,9 +321,11 @@ impl Trial {
                 State::Open(lease) => (Some(lease), None),
                 State::Finishing => (None, self.finish),
             };
-            let ethertypes: &[&str] = if addr.is_ipv4() { &["arp", "ip"] } else { &["ip6"] };
-            let all = ethertypes.iter().map(|kind| (*kind, listing.open_for(*addr, kind), open));
-            for (kind, left, lease) in all.chain([("finishing", listing.finishing_for(*addr), finish)]) {
+            let all = [
+                ("open", listing.open_for(*addr), open),
+                ("finishing", listing.finishing_for(*addr), finish),
+            ];
+            for (kind, left, lease) in all {
                 match listing.compare(left, lease, !must_be_guarded) {
                     Ok(must_pass) => had_to_pass |= must_pass,
                     Err(fault) => panic!("{addr} ({kind}) {fault}: {guarded:?}"),

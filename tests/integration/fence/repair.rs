@@ -185,6 +185,27 @@ fn flushed_set_is_filled_even_if_another_command_notices_the_change_first() {
 }
 
 #[test]
+fn entries_are_renewed_although_another_chain_drops_the_frames() {
+    wired(|| async {
+        let mut fence = Fence::start(&[], &[LEASE * 3]).unwrap();
+        let _ = fence.open(&fence_entries(host(), clock::now() + LEASE * 3)).unwrap();
+        nft("add table netdev other");
+        nft(
+            "add chain netdev other lo { type filter hook egress device lo priority -200000 ; policy drop ; }",
+        );
+        let clients = clients(PACE);
+        for _ in 0..50 {
+            let until = clock::now() + LEASE * 3;
+            if !fence.try_keep(until) {
+                fence.keep(until).unwrap();
+            }
+            sleep(LEASE / 10);
+        }
+        all_answered(clients);
+    });
+}
+
+#[test]
 fn tables_of_other_programs_do_not_change() {
     wired(|| async {
         let v0 = host();

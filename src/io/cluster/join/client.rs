@@ -5,6 +5,7 @@ use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::identity::tls::{SERVER_NAME, client_config_for_join};
 use crate::io::cluster::identity::{Identity, IdentityError, refuse_existing};
 use crate::io::cluster::state::{StoredCluster, keep_cluster};
+use crate::io::sys::netlink::vrf::Vrf;
 use haclusterd_proto::Role;
 use haclusterd_proto::codec;
 use haclusterd_proto::document::Document;
@@ -13,9 +14,11 @@ use haclusterd_proto::join::{
 };
 use haclusterd_proto::token::Token;
 use haclusterd_proto::units::check_name;
+use socket2::{Domain, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -149,7 +152,10 @@ async fn ask_to_join(
     let deadline = Instant::now() + JOIN_TIMEOUT;
     let config = client_config_for_join(identity)?;
     let no_path = |what: String| JoinError::NoPath { peer, bind, what };
-    let endpoint = quinn::Endpoint::client(bind).map_err(|error| no_path(error.to_string()))?;
+    let runtime = Arc::new(quinn::TokioRuntime);
+    let endpoint =
+        open_socket(bind).and_then(|socket| quinn::Endpoint::new(Default::default(), None, socket, runtime));
+    let endpoint = endpoint.map_err(|error| no_path(error.to_string()))?;
     let connecting =
         endpoint.connect_with(config, peer, SERVER_NAME).map_err(|error| no_path(error.to_string()))?;
     let connection = tokio::select! {
@@ -245,11 +251,18 @@ fn keep(
     Ok(Joined { identity, document, peers, settings })
 }
 
+fn open_socket(bind: SocketAddr) -> io::Result<std::net::UdpSocket> {
+    let socket = Socket::new(Domain::for_address(bind), Type::DGRAM.nonblocking(), None)?;
+    Vrf::of_address(bind.ip()).map_or(Ok(()), |vrf| vrf.enter(&socket))?;
+    socket.bind(&bind.into())?;
+    Ok(socket.into())
+}
+
 /// Returns as soon as the peer's host reports that the UDP port is closed. QUIC does not notice this and would wait
 /// until the timeout. If the host reports nothing, this never returns.
 async fn nothing_listens(peer: SocketAddr, bind: SocketAddr) -> JoinError {
     let refused = async {
-        let socket = UdpSocket::bind((bind.ip(), 0)).await.ok()?;
+        let socket = UdpSocket::from_std(open_socket((bind.ip(), 0).into()).ok()?).ok()?;
         socket.connect(peer).await.ok()?;
         // One byte is not a QUIC packet, so a peer that listens ignores it.
         socket.send(&[0]).await.ok()?;

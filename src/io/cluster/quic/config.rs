@@ -3,6 +3,7 @@
 use super::first_packets::{Filter, KeyedIds};
 use super::timer_slack::SlackRuntime;
 use super::{Path, Settings, TransportError};
+use crate::io::sys::netlink::vrf::Vrf;
 use quinn::congestion::{Controller, ControllerFactory};
 use quinn::{AckFrequencyConfig, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use ring::{hkdf, hmac};
@@ -105,6 +106,7 @@ impl Config {
                 // Linux applies this option to IPv6 sockets too.
                 sockopt::set_ip_freebind(&socket, true)?;
             }
+            Vrf::of_address(addr.ip()).map_or(Ok(()), |vrf| vrf.enter(&socket))?;
             socket.bind(&addr.into())?;
             // Without CAP_NET_ADMIN, the kernel's default size stays.
             let _ = sockopt::set_socket_recv_buffer_size_force(&socket, KERNEL_BUFFER);

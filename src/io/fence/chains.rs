@@ -1,0 +1,380 @@
+//! The fence's rules for packets, as nft(8) would show them. IPv6 has the same ones, and [`table`] has the sets.
+//!
+//! ```text
+//! chain ingress-2 {                                   (one for each interface)
+//!     tcp flags & (syn | rst) != 0 jump flags-in4
+//!     ip daddr @kept4 @alive accept                   (the short path for nearly all packets of a VIP)
+//!     ip daddr @guard4 ip daddr != @lease4 jump to4
+//! }
+//! chain flags-in4 {
+//!     ip daddr @quiet4 tcp flags & (syn | ack) == syn drop        (logged first)
+//!     ip daddr @guard4 tcp flags & rst != 0 log
+//! }
+//! chain to4 {
+//!     @alive ip daddr @kept4 accept
+//!     @finishing ip daddr @finish4 tcp flags & syn == 0 accept    (and ICMP)
+//!     ip daddr 10.0.0.100 th dport 80 accept                      (if the host is a real server; and ICMP errors)
+//!     tcp flags & (syn | ack) == syn log
+//!     ip ttl 1 meta l4proto tcp drop                              (from another node: see `copies`, and below)
+//!     tcp flags & (syn | ack) == syn ip ttl set 2 fwd ip to ip daddr map @heir4
+//!     fib daddr type local drop                                   (packets that the host only forwards pass)
+//! }
+//! chain egress-2 {
+//!     tcp flags & (fin | syn | rst) != 0 jump flags-out4
+//!     ip saddr @kept4 @alive accept
+//!     ip saddr @guard4 ip saddr != @lease4 jump from4
+//!     arp saddr ip @guard4 arp saddr ip != @lease4 jump from-arp
+//! }
+//! chain flags-out4 {
+//!     ip saddr @await4 tcp flags & (rst | ack) == rst drop
+//!     ip saddr @guard4 log
+//! }
+//! chain from4 {
+//!     @alive ip saddr @kept4 accept
+//!     @finishing ip saddr @finish4 tcp flags & ack == ack accept
+//!     ip saddr 10.0.0.100 th sport 80 accept
+//!     fib saddr type local drop                                   (and all neighbor advertisements)
+//! }
+//! chain from-arp {
+//!     @alive arp saddr ip @kept4 accept
+//!     @finishing arp saddr ip @finish4 arp operation request arp saddr ip set 0.0.0.0 accept
+//!     drop
+//! }
+//! ```
+//! Incoming ARP packets and neighbor solicitations pass: they show which other hosts use a VIP. The kernel's answers to
+//! them are dropped on their way out. The logged packets let the next owner know all clients
+//! (`src/io/finishing/tracking`). So do the SYNs that it gets from an owner whose daemon has died.
+
+use super::rules::{self, ACK, AddressOffset, DESTINATION, FIN, ICMPV6, RST, SOURCE, SYN, TCP};
+use super::rules::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1};
+use super::rules::{drop_packet, pass_packet, require_equal, require_in_set};
+use super::table::{self, ALIVE, FINISHING, Family, Features, NAME, Set};
+use super::wire::{Batch, Bytes, TableFamily, address_bytes};
+use crate::io::sys::sockets::Ports;
+
+/// Where an ARP packet has its operation and its sender's address, in bytes.
+const ARP_OPERATION_OFFSET: u32 = 6;
+const ARP_SENDER_OFFSET: u32 = 14;
+const ARP_REQUEST: u16 = 1;
+const NEIGHBOR_ADVERTISEMENT: u8 = 136;
+
+/// A kind of packet with an address that may be fenced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    In(Family),
+    Out(Family),
+    /// Only outgoing ones.
+    Arp,
+}
+
+pub const INCOMING: [Kind; 2] = [Kind::In(Family::V4), Kind::In(Family::V6)];
+pub const OUTGOING: [Kind; 3] = [Kind::Out(Family::V4), Kind::Out(Family::V6), Kind::Arp];
+
+/// Creates the chains that all interfaces share for these kinds of packets. `balanced`: the ports for which this host is a
+/// real server.
+pub fn add_shared_chains(batch: &mut Batch, kinds: &[Kind], features: Features, balanced: &Ports) {
+    for kind in kinds {
+        table::new_plain_chain(batch, kind.decision_chain());
+        kind.fill_decision_chain(batch, features, balanced);
+        if let Some(chain) = kind.flags_chain() {
+            table::new_plain_chain(batch, chain);
+            kind.fill_flags_chain(batch, chain, features);
+        }
+    }
+}
+
+/// Fills a chain that sees all packets of these kinds.
+pub fn add_hook_rules(batch: &mut Batch, chain: &str, kinds: &[Kind]) {
+    for &kind in kinds {
+        if let Some(flags_chain) = kind.flags_chain() {
+            kind.add_rule(batch, chain, |list| {
+                kind.load_flags(list, if kind.side() == SOURCE { SYN | FIN | RST } else { SYN | RST });
+                rules::require_different(list, &[0]);
+                rules::jump(list, flags_chain);
+            });
+            kind.add_rule(batch, chain, |list| {
+                // This lookup is the cheapest one, and ends the rule for the host's other traffic.
+                kind.require_in(list, Set::Kept);
+                kind.require_common_end(list);
+                pass_packet(list);
+            });
+        }
+        kind.add_rule(batch, chain, |list| {
+            kind.require_in(list, Set::Guard);
+            rules::require_not_in_set(list, Set::Lease.name(kind.family()));
+            rules::jump(list, kind.decision_chain());
+        });
+    }
+}
+
+impl Kind {
+    fn family(self) -> Family {
+        match self {
+            Kind::In(family) | Kind::Out(family) => family,
+            Kind::Arp => Family::V4,
+        }
+    }
+
+    fn side(self) -> AddressOffset {
+        if matches!(self, Kind::In(_)) { DESTINATION } else { SOURCE }
+    }
+
+    /// The chain that decides about packets whose address has no entry of its own.
+    fn decision_chain(self) -> &'static str {
+        match self {
+            Kind::In(Family::V4) => "to4",
+            Kind::In(Family::V6) => "to6",
+            Kind::Out(Family::V4) => "from4",
+            Kind::Out(Family::V6) => "from6",
+            Kind::Arp => "from-arp",
+        }
+    }
+
+    /// The chain for packets that begin or end a connection.
+    fn flags_chain(self) -> Option<&'static str> {
+        match self {
+            Kind::In(Family::V4) => Some("flags-in4"),
+            Kind::In(Family::V6) => Some("flags-in6"),
+            Kind::Out(Family::V4) => Some("flags-out4"),
+            Kind::Out(Family::V6) => Some("flags-out6"),
+            Kind::Arp => None,
+        }
+    }
+
+    /// Adds a rule for packets of this kind. nft only names their fields in a rule that tests the protocol.
+    fn add_rule(self, batch: &mut Batch, chain: &str, expressions: impl FnOnce(&mut Bytes)) {
+        let is_inet = batch.family() == TableFamily::Inet;
+        rules::add_rule(batch, NAME, chain, |list| {
+            match self {
+                _ if is_inet => {
+                    rules::load_meta(list, rules::NFT_META_NFPROTO);
+                    require_equal(list, &[TableFamily::from(self.family()) as u8]);
+                }
+                Kind::Arp => rules::require_ethertype(list, rules::ARP),
+                _ => rules::require_family(list, self.family()),
+            }
+            expressions(list);
+        });
+    }
+
+    fn load_address(self, list: &mut Bytes) {
+        match self {
+            Kind::Arp => rules::load(list, ARP_SENDER_OFFSET, 4),
+            _ => self.side().load(list, self.family()),
+        }
+    }
+
+    fn require_in(self, list: &mut Bytes, set: Set) {
+        self.load_address(list);
+        require_in_set(list, set.name(self.family()));
+    }
+
+    /// The timer comes first. Otherwise, an address could be closed between both lookups, and the timer be started for
+    /// another one.
+    fn require_common_end(self, list: &mut Bytes) {
+        rules::require_running(list, ALIVE);
+        self.require_in(list, Set::Kept);
+    }
+
+    fn require_finishing(self, list: &mut Bytes) {
+        rules::require_running(list, FINISHING);
+        self.require_in(list, Set::Finish);
+    }
+
+    /// Loads the number of the transport protocol.
+    fn load_protocol(self, list: &mut Bytes) {
+        match self {
+            Kind::Out(Family::V4) => rules::load(list, 9, 1),
+            Kind::Out(Family::V6) => rules::load(list, 6, 1),
+            _ => rules::load_meta(list, rules::NFT_META_L4PROTO),
+        }
+    }
+
+    fn require_protocol(self, list: &mut Bytes, protocol: u8) {
+        self.load_protocol(list);
+        require_equal(list, &[protocol]);
+    }
+
+    /// Loads bytes of the transport header. Before Linux 6.1.72, the egress hook looks for it in the wrong place. So this
+    /// assumes that the host's own packets have no IP options.
+    fn load_transport(self, list: &mut Bytes, offset: u32, length: u32) {
+        match self {
+            Kind::Out(Family::V4) => rules::load(list, 20 + offset, length),
+            Kind::Out(Family::V6) => rules::load(list, 40 + offset, length),
+            _ => rules::load_payload(list, NFT_REG_1, NFT_PAYLOAD_TRANSPORT_HEADER, offset, length),
+        }
+    }
+
+    /// Loads these flags of a TCP packet. Ends the rule for other packets.
+    fn load_flags(self, list: &mut Bytes, among: u8) {
+        self.require_protocol(list, TCP);
+        self.load_transport(list, rules::FLAGS_OFFSET, 1);
+        rules::change_bits(list, NFT_REG_1, &[among], &[0]);
+    }
+
+    fn require_flags(self, list: &mut Bytes, among: u8, set: u8) {
+        self.load_flags(list, among);
+        require_equal(list, &[set]);
+    }
+
+    fn fill_flags_chain(self, batch: &mut Batch, chain: &str, features: Features) {
+        let mut add = |set: Set, (among, flags): (u8, u8), action: fn(&mut Bytes)| {
+            self.add_rule(batch, chain, |list| {
+                self.require_flags(list, among, flags);
+                self.require_in(list, set);
+                action(list);
+            });
+        };
+        if self.side() == SOURCE {
+            // Resets of unknown connections are the only ones without ACK. Another host may finish these connections.
+            add(Set::Await, (RST | ACK, RST), drop_packet);
+            if features.log {
+                self.add_rule(batch, chain, |list| {
+                    self.require_in(list, Set::Guard);
+                    rules::log_packet(list);
+                });
+            }
+            return;
+        }
+        if features.log {
+            // A client that has only sent FIN may still wait for an answer.
+            add(Set::Guard, (RST, RST), rules::log_packet);
+            add(Set::Quiet, (SYN | ACK, SYN), rules::log_packet);
+        }
+        add(Set::Quiet, (SYN | ACK, SYN), drop_packet);
+    }
+
+    /// Addresses with the common end pass until then, all others are dropped. With [`Features::match_local`], packets that
+    /// the host only forwards also pass, for example for containers or routed clients.
+    fn fill_decision_chain(self, batch: &mut Batch, features: Features, balanced: &Ports) {
+        let chain = self.decision_chain();
+        self.add_rule(batch, chain, |list| {
+            self.require_common_end(list);
+            pass_packet(list);
+        });
+        self.add_finish_rules(batch);
+        if self == Kind::Arp {
+            return self.add_rule(batch, chain, drop_packet);
+        }
+        self.add_real_server_rules(batch, balanced);
+        if self.side() == DESTINATION {
+            self.add_rules_for_waiting_clients(batch, features);
+        }
+        if self == Kind::Out(Family::V6) {
+            // The daemon sends these from a packet socket, so the address need not be on this host.
+            self.add_rule(batch, chain, |list| {
+                self.require_protocol(list, ICMPV6);
+                self.load_transport(list, 0, 1);
+                require_equal(list, &[NEIGHBOR_ADVERTISEMENT]);
+                drop_packet(list);
+            });
+        }
+        if features.match_local && self.side() == DESTINATION {
+            self.add_rule(batch, chain, |list| {
+                rules::require_local_on_interface(list);
+                drop_packet(list);
+            });
+        }
+        self.add_rule(batch, chain, |list| {
+            self.require_local(list, features);
+            drop_packet(list);
+        });
+    }
+
+    /// Without [`Features::match_local`], an address is only guarded while this host has it.
+    fn require_local(self, list: &mut Bytes, features: Features) {
+        if features.match_local {
+            rules::require_local(list, self.side());
+        }
+    }
+
+    /// Lets the next owner know the SYNs that get no answer.
+    fn add_rules_for_waiting_clients(self, batch: &mut Batch, features: Features) {
+        let (chain, family) = (self.decision_chain(), self.family());
+        if features.log {
+            self.add_rule(batch, chain, |list| {
+                self.require_flags(list, SYN | ACK, SYN);
+                rules::log_packet(list);
+            });
+        }
+        // A router would answer these with an ICMP error, which makes a client's `connect` fail.
+        self.add_rule(batch, chain, |list| {
+            rules::load(list, family.ttl_offset(), 1);
+            require_equal(list, &[1]);
+            self.require_protocol(list, TCP);
+            drop_packet(list);
+        });
+        if features.forward {
+            self.add_rule(batch, chain, |list| {
+                self.require_flags(list, SYN | ACK, SYN);
+                rules::require_own_frame(list);
+                self.require_local(list, features);
+                rules::limit_to_one_hop(list, family);
+                self.load_address(list);
+                rules::look_up(list, table::heirs(family), NFT_REG_1, NFT_REG_1);
+                rules::forward(list, family);
+            });
+        }
+    }
+
+    /// Lets the packets of connections pass that this host only finishes. It takes no new connections, does not answer
+    /// for the address, and does not reset connections that it does not know, because the owner may have them.
+    fn add_finish_rules(self, batch: &mut Batch) {
+        let mut pass_if = |condition: &dyn Fn(&mut Bytes)| {
+            self.add_rule(batch, self.decision_chain(), |list| {
+                self.require_finishing(list);
+                condition(list);
+                pass_packet(list);
+            });
+        };
+        match self {
+            Kind::In(family) => {
+                pass_if(&|list| self.require_flags(list, SYN, 0));
+                // For example "packet too big", without which a connection can hang.
+                pass_if(&|list| self.require_protocol(list, family.icmp().0));
+            }
+            // All packets of a connection have ACK, and so does a reset by this host's programs.
+            Kind::Out(_) => pass_if(&|list| self.require_flags(list, ACK, ACK)),
+            // The host must still ask for its clients' hardware addresses, but not in the name of the VIP.
+            Kind::Arp => pass_if(&|list| {
+                rules::load(list, ARP_OPERATION_OFFSET, 2);
+                require_equal(list, &ARP_REQUEST.to_be_bytes());
+                rules::load_value(list, &[0; 4]);
+                rules::store(list, NFT_REG_1, NFT_PAYLOAD_NETWORK_HEADER, ARP_SENDER_OFFSET, 4);
+            }),
+        }
+    }
+
+    /// Lets the packets of ports pass for which this host is a real server.
+    fn add_real_server_rules(self, batch: &mut Batch, balanced: &Ports) {
+        let (icmp, error) = self.family().icmp();
+        let mut pass_if = |addr, condition: &dyn Fn(&mut Bytes)| {
+            if Family::of(addr) == self.family() {
+                self.add_rule(batch, self.decision_chain(), |list| {
+                    self.load_address(list);
+                    require_equal(list, &address_bytes(addr));
+                    condition(list);
+                    pass_packet(list);
+                });
+            }
+        };
+        for socket in &balanced.0 {
+            pass_if(socket.ip(), &|list| {
+                self.load_protocol(list);
+                rules::require_different(list, &[icmp]);
+                // Port 0 stands for all ports.
+                if socket.port() != 0 {
+                    self.load_transport(list, if self.side() == SOURCE { 0 } else { 2 }, 2);
+                    require_equal(list, &socket.port().to_be_bytes());
+                }
+            });
+        }
+        for addr in balanced.addresses().into_iter().filter(|_| self.side() == DESTINATION) {
+            pass_if(addr, &|list| {
+                self.require_protocol(list, icmp);
+                self.load_transport(list, 0, 1);
+                require_equal(list, &[error]);
+            });
+        }
+    }
+}
