@@ -159,10 +159,10 @@ test-patroni test-kubernetes:
 deny:
 	tests/deny.sh
 
-# Writes the man pages, shell completions, license notices and the Debian changelog to target/packaging. Installs cargo-deb.
+# Writes the man pages, shell completions, license notices and the Debian changelog to target/packaging. Installs cargo-deb and Zig.
 packaging:
 	$(CARGO) deb --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-deb@3.8.0
-	$(CARGO) build --release --locked --bin haclusterd
+	deploy/release/compile.sh
 	deploy/packaging.sh $(TARGET)/release/haclusterd
 
 # Builds the Debian package in target/dist.

@@ -42,7 +42,7 @@ package() {
     fi
     cargo rustc --release --locked --bin haclusterd -- -C target-feature=+crt-static
     cp "$binary" "$dist/haclusterd-$version-$machine-static"
-    cargo build --release --locked --bin haclusterd
+    deploy/release/compile.sh
     cargo deb --no-build --no-strip --deb-version "$package_version" ${CARGO_BUILD_TARGET:+--target "$CARGO_BUILD_TARGET"} --output "$deb"
     ln "$deb" "$dist/apt/pool/"
     dpkg-deb --extract "$deb" "$root"
