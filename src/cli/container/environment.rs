@@ -6,7 +6,7 @@ use haclusterd_proto::{Priority, Role};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 /// Variables of a node of a cluster.
@@ -22,15 +22,18 @@ const CLUSTER: [&str; 9] = [
     "HACLUSTERD_VIP",
 ];
 /// Variables of a virtual router, with the names that container images with keepalived use.
-const VRRP: [&str; 8] = [
+const VRRP: [&str; 11] = [
     "KEEPALIVED_ADVERT_INT",
     "KEEPALIVED_AUTH_PASS",
     "KEEPALIVED_INTERFACE",
+    "KEEPALIVED_PASSWORD",
     "KEEPALIVED_PRIORITY",
     "KEEPALIVED_ROUTER_ID",
     "KEEPALIVED_ROUTE_ID",
     "KEEPALIVED_STATE",
+    "KEEPALIVED_UNICAST_PEERS",
     "KEEPALIVED_VIP",
+    "KEEPALIVED_VIRTUAL_IPS",
 ];
 /// Variables of both, and of the command line.
 const BOTH: [&str; 7] = [
@@ -76,7 +79,24 @@ pub(super) struct Router {
     /// Advert interval in seconds.
     pub interval: i64,
     pub password: Option<String>,
+    pub preempt: bool,
+    /// The hosts of the group, possibly with this one.
+    pub peers: Vec<IpAddr>,
 }
+
+/// What an image with keepalived has in its configuration, unless a variable changes it.
+struct Image {
+    vrid: i64,
+    priority: i64,
+    interval: i64,
+    password: Option<&'static str>,
+    preempt: bool,
+}
+
+const PLAIN: Image = Image { vrid: 51, priority: 100, interval: 1, password: None, preempt: true };
+/// The image in which `KEEPALIVED_ROUTE_ID` is the router's name.
+const WITH_NAME: Image = Image { vrid: 151, interval: 2, password: Some("1111"), ..PLAIN };
+const OSIXIA: Image = Image { priority: 150, password: Some("d0cker"), preempt: false, ..PLAIN };
 
 /// Parses the variables, and collects the mistakes.
 struct Reader {
@@ -147,19 +167,35 @@ impl Reader {
     }
 
     fn router(&mut self) -> Router {
-        let vrid = self.take("KEEPALIVED_ROUTE_ID", number(1..=255));
-        let addresses = self.take("KEEPALIVED_VIP", |text| addresses(text, is_separator));
+        let has_name =
+            self.values.get("KEEPALIVED_ROUTE_ID").is_some_and(|id| id.trim().parse::<i64>().is_err());
+        let image = match () {
+            () if self.values.contains_key("KEEPALIVED_VIRTUAL_IPS") => OSIXIA,
+            () if has_name => WITH_NAME,
+            () => PLAIN,
+        };
+        let vrid = if has_name { None } else { self.take("KEEPALIVED_ROUTE_ID", number(1..=255)) };
+        let list = |text: &str| addresses(&plain_list(text), is_separator);
+        let addresses =
+            self.take("KEEPALIVED_VIP", list).or_else(|| self.take("KEEPALIVED_VIRTUAL_IPS", list));
+        let own_password = self
+            .take("KEEPALIVED_AUTH_PASS", password)
+            .or_else(|| self.take("KEEPALIVED_PASSWORD", password));
+        // IPv6 has no authentication.
+        let is_ipv4 = addresses.iter().flatten().all(|net| net.addr().is_ipv4());
         if addresses.is_none() && self.mistakes.is_empty() {
             self.mistakes
                 .push("KEEPALIVED_VIP is missing: set it to the VIP, for example 10.0.0.100/24".into());
         }
         Router {
-            vrid: vrid.or_else(|| self.take("KEEPALIVED_ROUTER_ID", number(1..=255))).unwrap_or(51),
-            priority: self.take("KEEPALIVED_PRIORITY", number(1..=255)).unwrap_or(100),
+            vrid: vrid.or_else(|| self.take("KEEPALIVED_ROUTER_ID", number(1..=255))).unwrap_or(image.vrid),
+            priority: self.take("KEEPALIVED_PRIORITY", number(1..=255)).unwrap_or(image.priority),
             master: self.take("KEEPALIVED_STATE", state).unwrap_or_default(),
             addresses: addresses.unwrap_or_default(),
-            interval: self.take("KEEPALIVED_ADVERT_INT", number(1..=255)).unwrap_or(1),
-            password: self.take("KEEPALIVED_AUTH_PASS", password),
+            interval: self.take("KEEPALIVED_ADVERT_INT", number(1..=255)).unwrap_or(image.interval),
+            password: own_password.or(image.password.filter(|_| is_ipv4).map(str::to_owned)),
+            preempt: image.preempt,
+            peers: self.take("KEEPALIVED_UNICAST_PEERS", peers).unwrap_or_default(),
         }
     }
 
@@ -183,6 +219,17 @@ fn text(text: &str) -> Result<String, String> {
 fn addresses(text: &str, is_separator: fn(char) -> bool) -> Result<Vec<IpNet>, String> {
     let all = text.split(is_separator).filter(|address| !address.is_empty());
     all.map(|address| config::vip_address(address).map_err(|fault| fault.to_string())).collect()
+}
+
+/// Removes what makes a list of Python in osixia's variables: `#PYTHON2BASH:['10.0.0.1', '10.0.0.2']`.
+fn plain_list(text: &str) -> String {
+    text.trim_matches(['\'', '"']).trim_start_matches("#PYTHON2BASH:").replace(['[', ']', '\'', '"'], " ")
+}
+
+fn peers(text: &str) -> Result<Vec<IpAddr>, String> {
+    let list = plain_list(text);
+    let all = list.split(is_separator).filter(|peer| !peer.is_empty());
+    all.map(|peer| peer.parse().map_err(|_| format!("expected an IP address, got {peer:?}"))).collect()
 }
 
 /// Parses VIPs. Spaces separate VIPs, and commas separate the addresses of one VIP.
@@ -270,13 +317,26 @@ mod tests {
     }
 
     #[test]
+    fn each_image_has_its_own_defaults() {
+        let router = |variables: &[(&str, &str)]| read(variables).unwrap().router.unwrap();
+        let named = router(&[("KEEPALIVED_VIP", "10.0.0.100"), ("KEEPALIVED_ROUTE_ID", "master")]);
+        assert_eq!((named.vrid, named.interval, named.password.as_deref()), (151, 2, Some("1111")));
+        let osixia = router(&[
+            ("KEEPALIVED_VIRTUAL_IPS", "#PYTHON2BASH:['10.0.0.100', '10.0.0.101']"),
+            ("KEEPALIVED_UNICAST_PEERS", "#PYTHON2BASH:['10.0.0.11','10.0.0.12']"),
+        ]);
+        assert_eq!((osixia.vrid, osixia.priority, osixia.preempt), (51, 150, false));
+        assert_eq!((osixia.addresses.len(), osixia.peers.len()), (2, 2));
+    }
+
+    #[test]
     fn each_mistake_names_its_variable() {
         let mistakes = [
             ("HACLUSTERD_PRIORTY", "1", "known are HACLUSTERD_INTERFACE, "),
             ("HACLUSTERD_PRIORITY", "300", "HACLUSTERD_PRIORITY: expected a number from 1 to 254, got 300"),
             ("HACLUSTERD_INVITE", "lb2:boss", "HACLUSTERD_INVITE: lb2:boss: "),
             ("HACLUSTERD_VIP", "10.0.0.0/24", "HACLUSTERD_VIP: "),
-            ("KEEPALIVED_ROUTE_ID", "nginx", "expected a number from 1 to 255, got \"nginx\""),
+            ("KEEPALIVED_ROUTE_ID", "300", "expected a number from 1 to 255, got \"300\""),
             ("SERVERS", "10.0.0.21", "expected \"server ADDRESS"),
             ("SERVERS", "server a; } events {", "expected \"server ADDRESS"),
             ("SERVERS", "server a; include /etc/shadow", "expected \"server ADDRESS"),

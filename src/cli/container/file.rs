@@ -91,6 +91,15 @@ fn router_table(router: &Router) -> Table {
     ]
     .into_iter()
     .collect();
+    // With `state MASTER`, keepalived ignores `nopreempt`.
+    if !router.preempt && !router.master {
+        table.insert("preempt", value(false));
+    }
+    let peers = router.peers.iter().filter(|peer| !crate::io::sys::local::has_address(**peer));
+    let peers: Array = peers.map(ToString::to_string).collect();
+    if !peers.is_empty() {
+        table.insert("unicast_peers", value(peers));
+    }
     if let Some(password) = &router.password {
         table.insert("password", value(password));
     }
