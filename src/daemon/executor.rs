@@ -87,6 +87,8 @@ pub struct Executor {
     lists: ListCache,
     /// Number of messages to other nodes that were too long to send.
     oversize: u64,
+    /// Addresses that others have added or removed since the last [`Executor::network_changes`].
+    changed_addresses: BTreeSet<IpAddr>,
     /// Sends work to the background thread.
     work: Box<dyn Fn(Work) + Send>,
 }
@@ -122,6 +124,7 @@ impl Executor {
             transport,
             lists: ListCache::default(),
             oversize: 0,
+            changed_addresses: BTreeSet::new(),
             work,
         }
     }
@@ -259,7 +262,11 @@ impl Executor {
         if !std::mem::take(&mut self.interfaces.has_changed) {
             return Vec::new();
         }
-        self.interfaces.update_subnets().into_iter().chain(self.interfaces.update_links()).collect()
+        let changed = &std::mem::take(&mut self.changed_addresses) | &self.update_copies();
+        let mut inputs: Vec<Input> =
+            changed.into_iter().flat_map(|addr| self.interfaces.unmanaged_address_inputs(addr)).collect();
+        inputs.extend(self.interfaces.update_subnets().into_iter().chain(self.interfaces.update_links()));
+        inputs
     }
 
     /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns.
@@ -317,7 +324,8 @@ impl Executor {
         self.interfaces.operator_copies = all;
         self.interfaces.silent_copies = silent;
         if !changed.is_empty() {
-            self.installer.unguard_copies(&self.interfaces);
+            // An earlier incarnation's addresses keep their fence entries too.
+            self.installer.unguard_copies(&self.interfaces, &self.installer.prefixes.own_addresses());
         }
         changed
     }
@@ -504,11 +512,8 @@ impl Executor {
         }
         self.installer.subnets.changed = true;
         self.real_server.host_changed();
-        let mut changed = self.update_copies();
-        changed.insert(address.1.addr());
-        let mut inputs: Vec<Input> =
-            changed.into_iter().flat_map(|addr| self.interfaces.unmanaged_address_inputs(addr)).collect();
-        inputs.extend(self.interfaces.update_macs(&self.installer.fence));
-        inputs
+        self.changed_addresses.insert(address.1.addr());
+        self.interfaces.has_changed = true;
+        self.interfaces.update_macs(&self.installer.fence).into_iter().collect()
     }
 }

@@ -116,7 +116,9 @@ fn copy_that_answers_no_arp_prevents_no_failover() {
         }
         let is_next = |lab: &Lab| lab.vip_status(1)["next_owner"] == "lb2";
         lab.until("the copies are conflicts", |lab| !is_next(lab));
-        (1..=3).for_each(|host| drop(lab.net.must(host, "sysctl -qw net.ipv4.conf.all.arp_ignore=1")));
+        for host in 1..=3 {
+            lab.net.must(host, "sysctl -qw net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2");
+        }
         lab.until("lb2 is next", is_next);
         lab.until_ok(1..=3);
         // Containers of lb3 can use its copy.

@@ -260,8 +260,8 @@ impl Kind {
         if self.side() == DESTINATION {
             self.add_rules_for_waiting_clients(batch, features);
         }
-        if self == Kind::Out(Family::V6) {
-            // The daemon sends these from a packet socket, so the address need not be on this host.
+        if self == Kind::Out(Family::V6) && features.egress {
+            // The daemon sends these from a packet socket, so the address need not be on this host. Only the egress hook sees them.
             self.add_rule(batch, chain, |list| {
                 self.require_protocol(list, ICMPV6);
                 self.load_transport(list, 0, 1);

@@ -4,24 +4,28 @@ use super::interfaces::Interfaces;
 use crate::io::sys::sysctl;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The addresses of VIPs that another program has added, but for which this host answers neither ARP requests nor
 /// neighbor solicitations.
 pub fn silent(interfaces: &Interfaces) -> BTreeSet<IpAddr> {
     let mut silent = BTreeSet::new();
-    let own: BTreeSet<IpAddr> = interfaces.host_addresses.iter().map(|(_, net)| net.addr()).collect();
-    let mut mute = None;
-    for vip in &interfaces.vips {
-        // With `balance`, the fence must stay, and the daemon has copies of its own.
-        for address in vip.all().filter(|address| own.contains(&address.ip()) && vip.balance.is_empty()) {
-            let Some(name) = vip.link_of(address) else { continue };
+    let mut copies: BTreeMap<IpAddr, Vec<u32>> = BTreeMap::new();
+    for (index, net) in &interfaces.host_addresses {
+        copies.entry(net.addr()).or_default().push(*index);
+    }
+    let (mut mute, mut strict) = (None, BTreeMap::new());
+    // With `balance`, the fence must stay, and the daemon has copies of its own.
+    for vip in interfaces.vips.iter().filter(|vip| vip.balance.is_empty()) {
+        for address in vip.all() {
+            let (Some(copies), Some(name)) = (copies.get(&address.ip()), vip.link_of(address)) else {
+                continue;
+            };
             let mute = mute.get_or_insert_with(|| mute_links(interfaces));
             let own_link = interfaces.link_of(vip, address).map(|link| link.index);
-            let mut copies = interfaces.host_addresses.iter().filter(|(_, net)| net.addr() == address.ip());
-            if copies.all(|(index, _)| mute.contains(index) && Some(*index) != own_link)
-                && (address.ip().is_ipv6() || answers_only_for_itself(name))
+            if copies.iter().all(|index| mute.contains(index) && Some(*index) != own_link)
+                && (address.ip().is_ipv6() || *strict.entry(name).or_insert_with(|| has_strict_arp(name)))
             {
                 silent.insert(address.ip());
             }
@@ -40,10 +44,12 @@ fn mute_links(interfaces: &Interfaces) -> BTreeSet<u32> {
     mute.map(|(_, link)| link.index).collect()
 }
 
-/// By default, an interface answers ARP requests for the addresses of all others too.
-fn answers_only_for_itself(interface: &str) -> bool {
+/// By default, an interface answers ARP requests for the addresses of all others too, and names them in its own requests.
+fn has_strict_arp(interface: &str) -> bool {
     // The kernel uses the higher of the two values.
-    let values =
-        ["all", interface].map(|name| sysctl::read(&format!("net/ipv4/conf/{name}/arp_ignore")).ok());
-    values.iter().flatten().max().is_some_and(|value| value == "1" || value == "2")
+    let value = |key: &str| {
+        let values = ["all", interface].map(|name| sysctl::read(&format!("net/ipv4/conf/{name}/{key}")).ok());
+        values.into_iter().flatten().max().unwrap_or_default()
+    };
+    matches!(value("arp_ignore").as_str(), "1" | "2") && value("arp_announce") == "2"
 }

@@ -135,7 +135,7 @@ impl Installer {
                 return results;
             }
         };
-        let mut to_route = Vec::new();
+        let (mut to_route, mut all_stale, mut gone) = (Vec::new(), Vec::new(), Vec::new());
         for ((install, request), outcome) in prepared.into_iter().zip(requests).zip(outcomes) {
             let InstallRequest { vip: id, term, .. } = *install;
             let places = places(&request.addresses);
@@ -152,14 +152,9 @@ impl Installer {
                 results.push((id, Err(error.to_string())));
                 continue;
             }
-            if !stale.is_empty() {
-                let is_gone = |addr: &IpAddr| places.iter().all(|(_, net)| net.addr() != *addr);
-                let gone: Vec<IpAddr> = stale.iter().map(|(_, net)| net.addr()).filter(is_gone).collect();
-                self.fence.close(gone.clone());
-                if self.kernel.delete(&stale).await.is_ok_and(|left| left.is_empty()) {
-                    self.fence.release(gone);
-                }
-            }
+            let is_gone = |addr: &IpAddr| places.iter().all(|(_, net)| net.addr() != *addr);
+            gone.extend(stale.iter().map(|(_, net)| net.addr()).filter(is_gone));
+            all_stale.extend(stale);
             // When the engine requested the announcement of the VIP, these addresses were not on this host yet.
             if let Some(old) = old.filter(|old| *old != places)
                 && let Some((vip, _)) = interfaces.vip_and_link(id)
@@ -175,6 +170,13 @@ impl Installer {
             // If the fence is late, it may not know that the lease is shorter now. Then a renewal fails, but a new
             // address is served anyway.
             results.push((id, if fence_renewed || is_new { Ok(()) } else { Err(FENCE_LATE.into()) }));
+        }
+        if !all_stale.is_empty() {
+            self.fence.close(gone.clone());
+            if self.kernel.delete(&all_stale).await.is_ok_and(|left| left.is_empty()) {
+                self.fence.release(gone);
+            }
+            self.subnets.changed = true;
         }
         // First, because the kernel only accepts a gateway if there is a route to it.
         self.route_subnets(interfaces).await;
@@ -223,14 +225,14 @@ impl Installer {
     }
 
     /// Lets this host use its silent copies of the VIPs that it does not have, for example for its containers.
-    pub fn unguard_copies(&self, interfaces: &Interfaces) {
-        let is_installed = |addr: &IpAddr| {
-            self.installed_vips.values().flat_map(|vip| &vip.places).any(|(_, net)| net.addr() == *addr)
-        };
-        let free: Vec<IpAddr> =
-            interfaces.silent_copies.iter().copied().filter(|addr| !is_installed(addr)).collect();
+    pub fn unguard_copies(&self, interfaces: &Interfaces, except: &BTreeSet<IpAddr>) {
+        let places = self.installed_vips.values().flat_map(|vip| &vip.places);
+        let mut free = &interfaces.silent_copies - except;
+        for (_, net) in places {
+            free.remove(&net.addr());
+        }
         if !free.is_empty() {
-            self.fence.forget(free);
+            self.fence.forget(free.into_iter().collect());
         }
     }
 
@@ -388,7 +390,7 @@ impl Installer {
             self.installed_vips.remove(id);
             interfaces.virtual_macs.remove(*id);
         }
-        self.unguard_copies(interfaces);
+        self.unguard_copies(interfaces, &BTreeSet::new());
         if !remaining_addrs.is_empty() && self.fence.silence(remaining_addrs).await {
             let silenced = remaining.iter().map(|(id, _)| *id).collect();
             return vec![Input::Removed(results), Input::Silenced(silenced)];
@@ -467,14 +469,20 @@ impl Installer {
             let own = interfaces.host_addresses.iter().map(|(_, own)| *own);
             let only = ifindex != LOOPBACK && is_only_source(address.net, own);
             let real_server = interfaces.operator_copies.contains(&address.ip());
+            let metric = vip.bgp_metric(term);
             Some(Address {
                 ifindex,
-                net: self.prefixes.choose(ifindex, address.net),
+                // A routing daemon would announce a shorter prefix.
+                net: if metric.is_some() {
+                    address.ip().into()
+                } else {
+                    self.prefixes.choose(ifindex, address.net)
+                },
                 label: address.label.clone(),
                 valid_for,
                 only,
                 real_server,
-                metric: vip.bgp_metric(term),
+                metric,
             })
         });
         let addresses: Vec<Address> = addresses.collect();

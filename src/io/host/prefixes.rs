@@ -21,7 +21,7 @@ const MAX_SUBNETS: usize = 1024;
 /// Interface index and address.
 type Place = (u32, IpNet);
 
-/// What is known about the host's IPv4 addresses.
+/// What is known about the daemon's addresses, and about the host's IPv4 addresses.
 #[derive(Default)]
 pub(crate) struct Prefixes {
     /// The daemon's addresses and all others. Those with a lower number were added earlier.
@@ -36,7 +36,7 @@ pub(crate) struct Prefixes {
 
 impl Prefixes {
     pub fn added(&mut self, place: Place, is_ours: bool) {
-        if place.1.addr().is_ipv6() {
+        if place.1.addr().is_ipv6() && !is_ours {
             return;
         }
         self.removed(place);
@@ -66,7 +66,13 @@ impl Prefixes {
         }
         let first_own = self.others.range(of_interface(ifindex)).map(|(_, number)| number).min();
         let is_first = self.ours.get(&(ifindex, single)).zip(first_own).is_some_and(|(vip, own)| vip < own);
-        if is_first { IpNet::new_assert(single.addr(), 31) } else { single }
+        // Two VIPs can share a /31.
+        if is_first && self.promotes(ifindex) { IpNet::new_assert(single.addr(), 31) } else { single }
+    }
+
+    /// The addresses that the kernel has reported as the daemon's.
+    pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
+        self.ours.keys().map(|(_, net)| net.addr()).collect()
     }
 
     /// The places at which the daemon has this IPv4 address on an interface, with any length.

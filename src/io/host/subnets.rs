@@ -74,10 +74,14 @@ fn wanted_routes(
     let mut wanted = BTreeMap::new();
     for vip in &interfaces.vips {
         let in_subnet = vip.all().filter(|address| address.net.prefix_len() < address.net.max_prefix_len());
-        for address in in_subnet.filter(|address| !has_address_in(address.net.trunc())) {
+        for address in in_subnet {
             let Some(installed) = installed_vips.get(&vip.id) else { break };
             let subnet = address.net.trunc();
             let at = installed.places.iter().find(|(_, net)| net.addr() == address.ip());
+            // While the VIP has the subnet's length, a later address of the host is secondary, and gets no route.
+            if has_address_in(subnet) && at.is_none_or(|(_, net)| net.trunc() != subnet) {
+                continue;
+            }
             let link =
                 at.and_then(|(index, _)| interfaces.links.iter().find(|(_, link)| link.index == *index));
             if let Some((name, _)) = link.filter(|(name, _)| *name != "lo") {
