@@ -165,10 +165,11 @@ packaging:
 	deploy/release/compile.sh
 	deploy/packaging.sh $(TARGET)/release/haclusterd
 
-# Builds the Debian package in target/dist.
+# Builds the Debian packages in target/dist.
 deb: packaging
 	rm -rf target/dist
 	$(CARGO) deb --no-build --deb-version "$$(cat target/packaging/version)" --output target/dist/
+	deploy/keepalived/build.sh "$$(cat target/packaging/version)" target/dist
 
 # Builds the Debian package, and installs it on this host. Needs root.
 install:
@@ -187,6 +188,7 @@ test-package: release
 	$(CARGO) build --release --locked -p vipclient
 	tests/released/build.sh --deb a03b87d
 	tests/package.sh $(TARGET)/release target/dist target/released/a03b87d/haclusterd.deb
+	PACKAGE_CASE=keepalived tests/package.sh $(TARGET)/release target/dist target/released/a03b87d/haclusterd.deb
 
 # Validates the Grafana dashboard. Needs PyPI.
 test-dashboard:

@@ -3,6 +3,7 @@
 # network manager. They run the lines of README, with a local web server. A client sends a request to the VIP every 5 ms while hosts fail,
 # and while the package is restarted, killed, reinstalled, stopped, removed and purged. Before that, they upgrade from OLD.deb
 # (released/upgrade.sh). DIRECTORY contains vipclient. `make test-package` builds everything.
+# With PACKAGE_CASE=keepalived, it runs package-keepalived.sh instead.
 #
 # Needs root, 1 GB of disk space below target/ and, for the first run, a Debian mirror. Changes nothing else on this machine.
 set -euo pipefail
@@ -14,14 +15,16 @@ if [ "$(id -u)" -ne 0 ]; then
 fi
 bin=$(realpath "${1:?usage: package.sh DIRECTORY RELEASE OLD.deb}")
 release=$(realpath "$2") old=$(realpath "$3") tests=$(dirname "$(realpath "$0")")
-base=$(dirname "$bin")/package-test/bookworm
+suite=bookworm packages=network-manager,ifupdown,rpm
+[ "${PACKAGE_CASE-}" != keepalived ] || suite=bullseye packages=keepalived,psmisc,procps
+base=$(dirname "$bin")/package-test/$suite
 
 . "$(dirname "$0")/need.sh" systemd-nspawn:systemd-container mmdebstrap:mmdebstrap ip:iproute2 pgrep:procps \
     python3:python3 qemu-aarch64-static:qemu-user-static
 if [ ! -d "$base" ]; then
     echo "installing a minimal Debian in $base for this and later runs"
     mkdir -p "$(dirname "$base")"
-    mmdebstrap --quiet --variant=minbase --include=systemd-sysv,dbus,nginx-light,iproute2,curl,network-manager,ifupdown,rpm bookworm "$base.new"
+    mmdebstrap --quiet --variant=minbase --include="systemd-sysv,dbus,nginx-light,iproute2,curl,$packages" "$suite" "$base.new"
     mv "$base.new" "$base"
 fi
 
@@ -50,7 +53,7 @@ wait_for() { for _ in $(seq 150); do "$@" && return; sleep 0.1; done; fail "not 
 
 # configure_network ROOT ADDRESS MANAGER
 configure_network() {
-    systemctl --quiet --root "$1" disable NetworkManager networking 2>/dev/null
+    systemctl --quiet --root "$1" disable NetworkManager networking 2>/dev/null || true
     systemctl --quiet --root "$1" enable "$3" 2>/dev/null
     case $3 in
         systemd-networkd) printf '[Match]\nName=eth0\n[Network]\nAddress=%s/24\nIPv6AcceptRA=no\n' "$2" >"$1/etc/systemd/network/eth0.network" ;;
@@ -106,6 +109,11 @@ observe() {
     grep -q "answered by $answered;" seen || fail "during '$*', the client expected answers from $answered"
 }
 is_healthy() { for node in lb1 lb2 lb3; do quietly_at $node haclusterd status | sed -n "1p;/mode quorum/p" | tr -d "\n" | grep "^OK.*quorum" || return; done; } >/dev/null 2>&1
+
+if [ "${PACKAGE_CASE-}" = keepalived ]; then
+    . "$tests/package-keepalived.sh"
+    exit
+fi
 
 say "Starting four containers with systemd, and a client that also serves the release"
 plug client 10.0.0.10

@@ -56,6 +56,8 @@ package() {
     mv "$work/rpm/RPMS/$machine"/*.rpm "$dist/haclusterd-$version.$machine.rpm"
 }
 for arch in $archs; do (package "$arch"); done
+deploy/keepalived/build.sh "$package_version" "$dist"
+ln "$dist"/haclusterd-keepalived_*.deb "$dist/apt/pool/"
 
 cp target/packaging/{THIRD-PARTY-NOTICES.txt,sbom.cdx.json} "$dist"
 sed "s|^\( *url=\)[^;]*;|\1$url;|" README.md >"$dist/README.md"

@@ -24,7 +24,7 @@ sign --armor --detach-sign SHA256SUMS
 
 cd apt
 rm -rf dists
-archs=$(for deb in pool/*.deb; do dpkg-deb --field "$deb" Architecture; done | sort -u | xargs)
+archs=$(for deb in pool/*.deb; do dpkg-deb --field "$deb" Architecture; done | grep -vx all | sort -u | xargs)
 for arch in $archs; do
     mkdir -p "dists/stable/main/binary-$arch"
     apt-ftparchive --arch "$arch" packages pool >"dists/stable/main/binary-$arch/Packages"

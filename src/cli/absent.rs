@@ -1,6 +1,6 @@
 //! Explains why the daemon does not run, and what to do.
 
-use super::{Paths, SourceArgs, human, import};
+use super::{Paths, SourceArgs, human};
 use crate::daemon::failure;
 use crate::daemon::start::Files;
 use crate::io::api::control::ControlError;
@@ -24,7 +24,7 @@ fn cause(paths: &Paths) -> Option<String> {
     if std::fs::read_dir(dir).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
         return None;
     }
-    let runs_keepalived_conf = dir.join(import::STATE_SUBDIRECTORY).exists();
+    let runs_keepalived_conf = dir.join(crate::daemon::keepalived::migration::ALONE).exists();
     if state::is_unused(dir) && !runs_keepalived_conf {
         let reset = if paths.config.exists() {
             "first run `haclusterd reset`, unless `init` or `join` is to use its file (--use-config); then "
@@ -39,7 +39,8 @@ fn cause(paths: &Paths) -> Option<String> {
             paths.socket.display()
         ));
     }
-    let mistake = Files::read(&SourceArgs::default().options(paths)).err().filter(|_| !runs_keepalived_conf);
+    let mistake =
+        Files::read(&SourceArgs::default().options(paths).ok()?).err().filter(|_| !runs_keepalived_conf);
     if let Some(error) = mistake {
         return Some(format!("it cannot start:\n{error}"));
     }

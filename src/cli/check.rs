@@ -60,6 +60,10 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
         Some(Ok(((paths, run), user))) => (run.source.options(&paths), user),
         Some(Err(error)) => return fail(&error),
     };
+    let options = match options {
+        Ok(options) => options,
+        Err(error) => return fail(&error),
+    };
     let (configured, mut warnings) = match read(&options, args.daemon.is_some()) {
         Ok(found) => found,
         Err(error) => {

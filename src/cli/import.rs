@@ -5,11 +5,12 @@ use super::init::create_cluster;
 use super::{FAILED, fail, print};
 use crate::config::file::{replace_config, write_config};
 use crate::config::keepalived::{Findings, Kind, Mode, Node, Read, Tolerated, read, read_stream, to_toml};
-use crate::config::{self, Source};
+use crate::config::{self, ProgramRules, Source};
 use crate::daemon::Options;
+use crate::daemon::keepalived::{INSTEAD_OF_STOPPING, STOPS_KEEPALIVED, migration, stops_keepalived};
 use crate::io::cluster::identity::{self, Identity};
 use crate::io::cluster::state::load_cluster;
-use crate::io::sys::command::{Account, trust};
+use crate::io::sys::command::{Account, check, first_line_fault};
 use crate::io::sys::local::interface_with;
 use haclusterd_proto::Role;
 use std::fs::File;
@@ -20,9 +21,8 @@ use std::path::{Path, PathBuf};
 /// Listen address of a node that only has virtual routers. No other node needs to reach it.
 pub(super) const LOCAL_ONLY: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), config::DEFAULT_PORT);
-/// Directory below the state directory for the identity of a node that runs a keepalived.conf. So the identity of a
-/// cluster node on the same host stays unchanged.
-pub(super) const STATE_SUBDIRECTORY: &str = "keepalived";
+/// The same with a keepalived.conf. Docker's swarm mode, which often runs beside keepalived, takes the default port.
+const WITHOUT_CLUSTER: SocketAddr = SocketAddr::new(LOCAL_ONLY.ip(), 17946);
 
 /// Convert a keepalived.conf into a haclusterd.toml.
 #[derive(Debug, clap::Args)]
@@ -30,7 +30,7 @@ pub(super) const STATE_SUBDIRECTORY: &str = "keepalived";
 Modes:
   vrrp     virtual routers, which work with keepalived on other hosts
   cluster  VIPs of a cluster
-  both     virtual routers that will become VIPs of the cluster
+  both     virtual routers and VIPs with their addresses; VRRP decides
 
 Prints on standard error what differs from keepalived, each with file, line and
 what to do:
@@ -113,22 +113,26 @@ fn read_input(path: &Path, id: &str) -> Read {
     read(path, id)
 }
 
-/// Adds a finding for each script that is missing on this host, or that the daemon would refuse to run.
+/// Adds a finding for each script that would not work with the written file on this host.
 fn check_programs(read: &mut Read) {
     let of_servers = read.model.virtual_servers.iter().flat_map(|server| server.commands());
     for command in read.model.commands().chain(of_servers) {
-        let Some(program) = command.words.first().map(Path::new).filter(|path| path.is_absolute()) else {
-            continue; // found in the system's directories
-        };
-        if program.symlink_metadata().is_err() {
-            let problem = format!("{} does not exist on this host", program.display());
+        if let Some(script) = stops_keepalived(&command.words) {
             read.findings.add(
-                Kind::Note,
+                Kind::Differs,
                 &command.at,
-                problem,
-                "copy it to the host that runs this configuration",
+                format!("{script} {STOPS_KEEPALIVED}"),
+                INSTEAD_OF_STOPPING,
             );
-        } else if let Err(refusal) = trust(&command.words, command.user.as_deref().unwrap_or_default()) {
+        }
+        // Others are looked for in the system's directories.
+        let Some(program) = command.words.first().filter(|program| program.starts_with('/')) else {
+            continue;
+        };
+        let user = command.user.as_deref().unwrap_or_default();
+        if let Some(refusal) =
+            check(&command.words, user, ProgramRules::Strict).err().or_else(|| first_line_fault(program))
+        {
             read.findings.add(Kind::Missing, &command.at, refusal.what, refusal.detail);
         }
     }
@@ -147,7 +151,7 @@ fn report(findings: &Findings, quiet: bool) -> usize {
             Kind::Note if quiet => continue,
             Kind::Note => "note",
         };
-        print::error(&format!("{level}: {finding}"));
+        print::plain_error(&format!("{level}: {finding}"));
     }
     if findings.more > 0 {
         print::error(&format!(
@@ -158,15 +162,20 @@ fn report(findings: &Findings, quiet: bool) -> usize {
     warnings
 }
 
-/// The configuration source and the state directory of a node that runs a keepalived.conf without a cluster.
-pub(super) fn without_cluster(path: PathBuf, id: Option<String>, state_dir: &Path) -> (Source, PathBuf) {
-    let state = state_dir.join(STATE_SUBDIRECTORY);
+/// The configuration source and the state directory of a node that runs a keepalived.conf.
+pub(super) fn source(
+    path: PathBuf,
+    id: Option<String>,
+    state_dir: &Path,
+) -> Result<(Source, PathBuf), String> {
+    let state = state_dir.join(migration::ALONE);
     // If the state cannot be read, the start says why.
     let stored =
         || Some(load_cluster(&state).ok()?.newest.document.name_of(Identity::load(&state).ok()?.node));
     let name = stored().or_else(node_name).unwrap_or_else(|| "node".into());
-    let (id, node) = (id.unwrap_or_else(host_name), node(name, LOCAL_ONLY));
-    (Source::Keepalived { path, id, node, tolerated: Tolerated::default() }, state)
+    let (id, node) = (id.unwrap_or_else(host_name), node(name, WITHOUT_CLUSTER));
+    let member = migration::as_member(&path, &id, &node, &state)?;
+    Ok(member.unwrap_or((Source::Keepalived { path, id, node, tolerated: Tolerated::default() }, state)))
 }
 
 /// Creates the identity of a node that runs a keepalived.conf, at its first start.
@@ -175,12 +184,12 @@ pub(super) fn create_identity(options: &Options) -> Result<(), String> {
         Source::Keepalived { node, .. } if identity::refuse_existing(&options.state_dir).is_ok() => {
             create_cluster(&options.state_dir, &node.name, Role::Member, |_| ()).map(drop)
         }
-        Source::Keepalived { .. } | Source::Toml(_) => Ok(()),
+        Source::Keepalived { .. } | Source::Migrated { .. } | Source::Toml(_) => Ok(()),
     }
 }
 
 /// This host's name, up to the first dot.
-fn host_name() -> String {
+pub(super) fn host_name() -> String {
     let uname = rustix::system::uname();
     uname.nodename().to_string_lossy().split('.').next().unwrap_or_default().to_owned()
 }
@@ -190,6 +199,6 @@ pub(super) fn node_name() -> Option<String> {
     config::name(&host_name().to_ascii_lowercase()).ok()
 }
 
-fn node(name: String, listen: SocketAddr) -> Node {
+pub(super) fn node(name: String, listen: SocketAddr) -> Node {
     Node { name, listen, has_account: |user| Account::find(user).is_ok(), interface_with }
 }

@@ -1,6 +1,6 @@
 //! `haclusterd join`: makes this host a member of a cluster.
 
-mod member;
+pub(super) mod member;
 
 use super::{FAILED, NodeArgs, Paths, init, new_node, new_vip, print};
 use crate::config::edit::{self, Shared};
@@ -113,7 +113,7 @@ fn add_seeds(path: &Path, seeds: &[SocketAddr]) -> (String, Result<(), String>) 
     (text, written)
 }
 
-fn read_token(file: Option<&str>) -> Result<Token, String> {
+pub(super) fn read_token(file: Option<&str>) -> Result<Token, String> {
     let text = match file {
         Some("-") => read_from("standard input", std::io::stdin())?,
         Some(path) => {

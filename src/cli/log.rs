@@ -28,18 +28,35 @@ pub enum LogFormat {
 
 /// Starts the log. Dropping the returned guard writes the lines that are still queued.
 pub fn start(format: LogFormat) -> WorkerGuard {
-    let (writer, guard) =
-        NonBlockingBuilder::default().buffered_lines_limit(MAX_QUEUED_LINES).finish(std::io::stderr());
-    let filter = std::env::var("RUST_LOG").ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| {
+    let (writer, guard) = queue(std::io::stderr());
+    tracing_subscriber::registry().with(log_layer(format, writer).with_filter(filter())).init();
+    guard
+}
+
+/// Like [`start`], but each line goes to `sink` in one call, and begins with its level, such as `<4>`.
+pub fn start_with_levels(sink: impl std::io::Write + Send + 'static) -> WorkerGuard {
+    let (writer, guard) = queue(sink);
+    let layer = tracing_subscriber::fmt::layer()
+        .with_writer(writer)
+        .with_ansi(false)
+        .event_format(SystemdFormat(message_only()));
+    tracing_subscriber::registry().with(layer.with_filter(filter())).init();
+    guard
+}
+
+fn queue(sink: impl std::io::Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
+    NonBlockingBuilder::default().buffered_lines_limit(MAX_QUEUED_LINES).finish(sink)
+}
+
+fn filter() -> Targets {
+    std::env::var("RUST_LOG").ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| {
         let quiet = [
             ("quinn", LevelFilter::WARN),
             ("quinn_proto", LevelFilter::WARN),
             ("chitchat", LevelFilter::ERROR),
         ];
         Targets::new().with_default(LevelFilter::INFO).with_targets(quiet)
-    });
-    tracing_subscriber::registry().with(log_layer(format, writer).with_filter(filter)).init();
-    guard
+    })
 }
 
 fn log_layer<S>(format: LogFormat, writer: NonBlocking) -> Box<dyn Layer<S> + Send + Sync>

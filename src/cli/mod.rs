@@ -18,8 +18,10 @@ pub mod human;
 mod import;
 mod init;
 mod join;
+mod keepalived;
 mod log;
 pub mod members;
+mod migrate;
 mod new_node;
 mod new_vip;
 mod orders;
@@ -46,8 +48,9 @@ mod when;
 mod sample;
 
 use crate::config::{Config, ConfigError, Source};
+use crate::daemon::keepalived::migration;
 use crate::daemon::start::Configured;
-use crate::daemon::{self, Options};
+use crate::daemon::{self, End, Options};
 use crate::io::api::{control, web};
 use crate::io::checks;
 use crate::old_names::{self, CommandLine};
@@ -108,7 +111,10 @@ impl Paths {
     /// Loads the configuration as a reload would: with the cluster settings, if there are any. A user who cannot read
     /// the state directory gets the configuration without them.
     fn load(&self) -> Result<Config, ConfigError> {
-        Configured::read(&Source::Toml(self.config.clone()), &self.state_dir)
+        let migrated = migrate::member(&self.socket).filter(|_| !self.config.exists());
+        let (source, state_dir) =
+            migrated.unwrap_or((Source::Toml(self.config.clone()), self.state_dir.clone()));
+        Configured::read(&source, &state_dir)
             .map(|read| read.edited.and_then(Result::ok).map_or(read.config, |edited| edited.config))
     }
 }
@@ -279,6 +285,7 @@ Exit codes:
     Doctor(doctor::Args),
     Replay(replay::Args),
     Import(import::Args),
+    Migrate(migrate::Args),
     Container(container::Args),
     /// Let nginx listen on VIPs that this host does not have, if its configuration needs that.
     // `haclusterd-nginx.service` runs this before nginx starts.
@@ -321,7 +328,7 @@ struct RunArgs {
 /// Options of `run` and `check` that replace the configuration file.
 #[derive(Debug, Clone, Default, Args)]
 struct SourceArgs {
-    /// Use this keepalived.conf as virtual routers, without a cluster
+    /// Use this keepalived.conf as it is
     #[arg(long, value_name = "FILE")]
     keepalived_conf: Option<PathBuf>,
     /// Apply its `@id` lines for ID [default: host name up to the first dot]
@@ -331,13 +338,13 @@ struct SourceArgs {
 
 impl SourceArgs {
     /// The files with which the daemon starts.
-    fn options(self, paths: &Paths) -> Options {
+    fn options(self, paths: &Paths) -> Result<Options, String> {
         let Paths { config, state_dir, socket } = paths.clone();
         let (config, state_dir) = match self.keepalived_conf {
             None => (Source::Toml(config), state_dir),
-            Some(file) => import::without_cluster(file, self.config_id, &state_dir),
+            Some(file) => import::source(file, self.config_id, &state_dir)?,
         };
-        Options { config, state_dir, socket, journal: None }
+        Ok(Options { config, state_dir, socket, journal: None })
     }
 }
 
@@ -352,6 +359,9 @@ fn config_parser<T: 'static, E: std::fmt::Display + 'static>(
 #[must_use]
 pub fn main() -> u8 {
     crate::io::sys::name_service::limit_if_static();
+    if keepalived::is_own_name() {
+        return keepalived::main();
+    }
     complete::answer_shell();
     let CommandLine { words, is_release } = old_names::command_line(std::env::args_os());
     let Cli { paths, command } = Cli::parse_from(words);
@@ -399,6 +409,7 @@ pub fn main() -> u8 {
         Command::Explain(args) => explain::run(&args, &paths.socket),
         Command::Check(args) => check::run(&args, &paths),
         Command::Import(args) => import::run(&args),
+        Command::Migrate(args) => migrate::run(&args, &paths),
         Command::Container(args) => container::run(args, &paths),
         Command::Doctor(args) => doctor::run(&args, &paths),
         Command::Vip(command) => vip::run(&command, &paths),
@@ -407,13 +418,13 @@ pub fn main() -> u8 {
 }
 
 fn run(args: RunArgs, paths: &Paths) -> u8 {
-    let _flush = log::start(args.log);
-    let options = Options { journal: args.journal, ..args.source.options(paths) };
-    if let Err(error) = import::create_identity(&options) {
-        return fail(&error);
-    }
-    match daemon::run(options) {
-        Ok(()) => 0,
+    let log = log::start(args.log);
+    match run_daemon(args, paths) {
+        Ok(End::Continued) => {
+            drop(log);
+            fail(&start_again())
+        }
+        Ok(End::Stopped | End::Restarted) => 0,
         Err(error) => {
             let code = fail(&error);
             if std::env::var_os("NOTIFY_SOCKET").is_some() {
@@ -422,6 +433,27 @@ fn run(args: RunArgs, paths: &Paths) -> u8 {
             code
         }
     }
+}
+
+fn run_daemon(args: RunArgs, paths: &Paths) -> Result<End, String> {
+    if args.source.keepalived_conf.is_some() {
+        migration::remove_ended(&paths.state_dir.join(migration::ALONE));
+    }
+    let options = Options { journal: args.journal, ..args.source.options(paths)? };
+    import::create_identity(&options)?;
+    daemon::run_to_end(options).map_err(|error| error.to_string())
+}
+
+/// Replaces this process by one with the same command line. Only returns if that fails.
+fn start_again() -> String {
+    use std::os::unix::process::CommandExt;
+    let mut words = std::env::args_os();
+    // After an upgrade, only this link leads to the running program.
+    let program =
+        std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into());
+    let mut command = std::process::Command::new(program);
+    command.arg0(words.next().unwrap_or_default()).args(words).env(crate::io::sys::command::CONTINUES, "1");
+    format!("cannot start the daemon again: {}", command.exec())
 }
 
 fn prepare_nginx(paths: &Paths) -> u8 {

@@ -87,6 +87,11 @@ pub fn error(text: &str) {
     let _ = writeln!(io::stderr(), "haclusterd: {text}");
 }
 
+/// Prints a line to standard error without the program's name, for programs that parse it.
+pub fn plain_error(text: &str) {
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
 /// Whether standard output gets colors: only in a terminal, and not if `NO_COLOR` is set (<https://no-color.org>).
 pub fn color() -> bool {
     let is_refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());

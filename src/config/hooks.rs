@@ -45,6 +45,15 @@ pub struct Fifo {
     pub user: Option<String>,
 }
 
+/// `[[setup]]`: programs that prepare the host when the daemon starts, and undo that when it stops.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Setup {
+    pub start: Option<Words>,
+    pub stop: Option<Words>,
+    pub user: Option<String>,
+    pub timeout: Duration,
+}
+
 /// `[[hook]]`: a program or webhook that runs at each change of state until it succeeds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hook {

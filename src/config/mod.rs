@@ -38,7 +38,7 @@ pub use parse::values::{address, as_typed, interface, name, node_address, priori
 pub use place::Address;
 pub use placement::Placement;
 pub use routing::{Action, Hop, Preference, Route, RouteKind, Rule};
-pub use source::Source;
+pub use source::{Membership, Source};
 pub use vrrp::{Hmac, VirtualMac, Vrrp};
 pub use write::{NewNode, SETTINGS_HEADER, vip_section};
 
@@ -47,7 +47,7 @@ use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::service::{Protocol, Target};
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{AddrId, Level, Priority, Role, VipId};
-use hooks::{Fifo, Group, Hook, Mail, Notify};
+use hooks::{Fifo, Group, Hook, Mail, Notify, Setup};
 use service::{Ipvs, Service};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -72,6 +72,8 @@ pub struct Config {
     pub vips: Vec<Vip>,
     /// `[[vrrp]]`: VRRP elects their masters.
     pub routers: Vec<Vrrp>,
+    /// Virtual routers that send no adverts, because the cluster has taken over. Their notifications follow their VIPs.
+    pub followers: Vec<Vrrp>,
     pub checks: Vec<Check>,
     /// Shared, because there can be thousands.
     pub services: Arc<[Service]>,
@@ -79,6 +81,8 @@ pub struct Config {
     /// `[[group]]`: virtual routers that are also notified about as a whole.
     pub groups: Vec<Group>,
     pub fifo: Option<Fifo>,
+    pub setups: Vec<Setup>,
+    pub program_rules: ProgramRules,
     pub hooks: Vec<Hook>,
     pub mail: Option<Mail>,
     pub web: Option<Web>,
@@ -90,6 +94,17 @@ pub struct Config {
     pub withheld: Vec<(VipId, Notify)>,
     /// New timers of the cluster settings that take effect at the next start. `None`: the timers have not changed.
     pub later: Option<Timers>,
+}
+
+/// Which programs the daemon runs, and how.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProgramRules {
+    /// Only those that no other user can change, with an empty environment.
+    Strict,
+    /// As keepalived does, with the daemon's environment. Root runs none that every user can change.
+    Keepalived,
+    /// The same with `enable_script_security`: root runs none that another user can change.
+    SecureKeepalived,
 }
 
 /// `[web]`: the HTTP server for metrics and health.
@@ -297,6 +312,17 @@ impl Config {
     /// The VIPs of the cluster and of all virtual routers.
     pub fn all_vips(&self) -> impl Iterator<Item = &Vip> {
         self.vips.iter().chain(self.routers.iter().map(|router| &router.vip))
+    }
+
+    /// Makes followers of the virtual routers whose addresses are in VIPs, or the other way round.
+    pub fn let_cluster_decide(&mut self, decides: bool) {
+        let all = std::mem::take(&mut self.routers).into_iter().chain(std::mem::take(&mut self.followers));
+        (self.followers, self.routers) = all.partition(|router| decides && router.part_of.is_some());
+    }
+
+    /// The virtual routers and the followers.
+    pub fn instances(&self) -> impl Iterator<Item = &Vrrp> {
+        self.routers.iter().chain(&self.followers)
     }
 
     /// This configuration, to replace `running` without a restart. Timers that the cluster settings have changed take effect

@@ -20,6 +20,12 @@ pub struct Address {
 }
 
 impl Address {
+    /// Whether it is an IPv6 address that only has a meaning on its link.
+    #[must_use]
+    pub fn is_link_local(&self) -> bool {
+        matches!(self.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local())
+    }
+
     #[must_use]
     pub fn ip(&self) -> IpAddr {
         self.net.addr()
@@ -169,7 +175,7 @@ mod tests {
             ),
             (
                 "addresses = ['10.0.0.9']\nexcluded = ['10.0.0.8']\n[[vip]]\naddresses = ['10.0.0.9']",
-                "vrrp.excluded: differs from the VIP",
+                "vrrp.addresses: some, but not all, are in the VIP",
             ),
             (
                 "addresses = ['10.0.0.9 dev eth1']\n[[vip]]\naddresses = ['10.0.0.9']",

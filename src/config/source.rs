@@ -3,6 +3,7 @@
 use super::keepalived::{self, Node, Tolerated};
 use super::{Config, ConfigError, error};
 use haclusterd_proto::settings::Settings;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone)]
@@ -15,13 +16,32 @@ pub enum Source {
         node: Node,
         tolerated: Tolerated,
     },
+    /// The same on a member of a cluster, after `haclusterd migrate`.
+    Migrated {
+        path: PathBuf,
+        id: String,
+        node: Node,
+        tolerated: Tolerated,
+        membership: Membership,
+    },
+}
+
+/// What a member of a cluster needs besides its keepalived.conf.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Membership {
+    pub listen: SocketAddr,
+    pub seeds: Vec<SocketAddr>,
+    /// Number of hosts in the VRRP group.
+    pub hosts: usize,
+    /// All of them have joined, so the cluster elects the owners. Otherwise VRRP does.
+    pub is_complete: bool,
 }
 
 impl Source {
     #[must_use]
     pub fn path(&self) -> &Path {
         match self {
-            Source::Toml(path) | Source::Keepalived { path, .. } => path,
+            Source::Toml(path) | Source::Keepalived { path, .. } | Source::Migrated { path, .. } => path,
         }
     }
 
@@ -29,7 +49,7 @@ impl Source {
     #[must_use]
     pub fn for_next_start(&self) -> Source {
         let mut source = self.clone();
-        if let Source::Keepalived { tolerated, .. } = &mut source {
+        if let Source::Keepalived { tolerated, .. } | Source::Migrated { tolerated, .. } = &mut source {
             *tolerated = Tolerated::default();
         }
         source
@@ -40,7 +60,7 @@ impl Source {
     pub fn text(&self) -> Result<String, ConfigError> {
         match self {
             Source::Toml(path) => error::read(path),
-            Source::Keepalived { .. } => Ok(String::new()),
+            Source::Keepalived { .. } | Source::Migrated { .. } => Ok(String::new()),
         }
     }
 
@@ -56,6 +76,9 @@ impl Source {
                 (config, advice)
             }),
             Source::Keepalived { path, id, node, tolerated } => keepalived::load(path, id, node, tolerated),
+            Source::Migrated { path, id, node, tolerated, membership } => {
+                keepalived::load_as_member(path, id, node, tolerated, membership)
+            }
         }
     }
 }

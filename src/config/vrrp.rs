@@ -4,16 +4,23 @@ use super::{Address, Vip};
 use crate::engine::health::Track;
 use crate::engine::routers::UnicastPeer;
 use crate::engine::vrrp::Version;
-use haclusterd_proto::MacAddr;
 use haclusterd_proto::vrrp::hmac::HmacKey;
+use haclusterd_proto::{MacAddr, VipId};
 use std::net::IpAddr;
 use std::time::Duration;
+
+/// Added to the name of a virtual router if a VIP has its addresses.
+pub(super) const ROUTER_END: &str = "-vrrp";
 
 /// One virtual router. All its addresses in adverts have the same family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vrrp {
     /// Its addresses, and how they are announced.
     pub vip: Vip,
+    /// The addresses in its adverts. One may be there twice.
+    pub listed: Vec<IpAddr>,
+    /// The `[[vip]]` that has its addresses. The first of that VIP's virtual routers moves all of them, and has its ID.
+    pub part_of: Option<VipId>,
     pub vrid: u8,
     pub version: Version,
     /// 255: the address owner of RFC 9568, which always has the addresses.
@@ -30,6 +37,12 @@ pub struct Vrrp {
     pub hmac: Option<Hmac>,
     /// Hosts to which adverts are sent. Empty: multicast.
     pub peers: Vec<UnicastPeer>,
+    /// Multicast group of the adverts. `None`: that of the standard.
+    pub multicast_group: Option<IpAddr>,
+    /// Time after the daemon's start before this router waits for a master.
+    pub startup_delay: Duration,
+    /// The router is in fault while its interface is down.
+    pub tracks_link: bool,
     /// Source address of this node's adverts. `None`: the first address of the interface.
     pub source: Option<IpAddr>,
     /// Version 3 with IPv4: the checksum includes the pseudo-header, as in keepalived.
@@ -66,10 +79,17 @@ impl Vrrp {
     /// Whether its adverts are sent by IPv6. If they name no address, the source or the peers decide that.
     #[must_use]
     pub fn is_ipv6(&self) -> bool {
-        match self.vip.addresses.as_slice() {
+        match self.listed.as_slice() {
             [] => self.source.or(self.peers.first().map(|peer| peer.addr)).is_some_and(|ip| ip.is_ipv6()),
-            _ => self.vip.is_ipv6(),
+            listed => listed.iter().any(IpAddr::is_ipv6),
         }
+    }
+
+    /// The name that notify programs get: without the end by which it differs from the name of a VIP.
+    #[must_use]
+    pub fn instance_name(&self) -> &str {
+        let name = self.vip.name.as_str();
+        name.strip_suffix(ROUTER_END).filter(|_| self.part_of.is_some()).unwrap_or(name)
     }
 
     /// Whether `next` sends its adverts on the same interface and by the same protocol, so that this virtual router can

@@ -5,14 +5,16 @@ use super::cluster_document::ClusterDocument;
 use super::commands::CommandLog;
 use super::control_api::{Change, ControlApi};
 use super::directory::Directory;
+use super::keepalived::AS_KEEPALIVED;
+use super::keepalived::dumps::Cleared;
 use super::reload::Reloads;
 use super::remote::{self, Remote};
 use super::settings::earlier;
 use super::start::Files;
 use super::state_writer::StateWriter;
-use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, Start, ToBackground, ToCore};
+use super::{CommandResult, DaemonError, End, QueueReceiver, QueueSender, Start, ToBackground, ToCore};
 use super::{alerts, joins, owners, reports};
-use crate::config::Config;
+use crate::config::{Config, Source};
 use crate::daemon::executor::Work;
 use crate::engine::terms::StoredTerm;
 use crate::engine::time::Timers;
@@ -24,9 +26,9 @@ use crate::io::cluster::gossip::{self, Gossip};
 use crate::io::cluster::join::JoinServer;
 use crate::io::cluster::quic::Transport;
 use crate::io::cluster::{saved_state, state};
-use crate::io::hooks::Hooks;
+use crate::io::hooks::{Hooks, setup};
 use crate::io::sys::signals::{DaemonSignal, Signals};
-use crate::io::sys::{clock, local, systemd};
+use crate::io::sys::{clock, command, local, systemd};
 use crate::io::{cloud, locked};
 use futures::FutureExt;
 use haclusterd_proto::control::SettingsRequest;
@@ -43,6 +45,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// Interval at which the daemon looks on which sockets nginx listens, and for what the settings need but the host lacks.
 const SOCKETS_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which a daemon with a keepalived.conf looks whether `haclusterd migrate` needs a step.
+const MIGRATION_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a node asks another one whether it has a newer cluster document.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which a node repeats its report.
@@ -59,7 +63,7 @@ const FINAL_MESSAGE_TIME: Duration = Duration::from_millis(200);
 pub(super) struct Background {
     pub start: Start,
     pub transport: Transport,
-    core: QueueSender<ToCore>,
+    pub core: QueueSender<ToCore>,
     pub gossip: Arc<Gossip>,
     /// Gossip messages from other members.
     gossip_sender: mpsc::Sender<(NodeId, SocketAddr, Vec<u8>)>,
@@ -76,6 +80,9 @@ pub(super) struct Background {
     pub writer: StateWriter,
     checks: Running,
     hooks: Hooks,
+    /// How the core thread was asked to end. `None`: it was not, or by `haclusterd leave`.
+    pub ending: Option<End>,
+    pub cleared: Cleared,
     web: web::Running,
     pub control_api: Arc<ControlApi>,
     /// Changes of the configuration that operators request through the control socket.
@@ -97,7 +104,7 @@ pub(super) async fn run(
     transport: Transport,
     handle: CoreHandle,
     server: control::Server,
-) -> Result<(), DaemonError> {
+) -> Result<End, DaemonError> {
     let CoreHandle { core, work, ended: core_end, signals } = handle;
     // Becomes true once the core thread has ended. `haclusterd leave` waits for it.
     let (end_sender, end) = watch::channel(false);
@@ -126,7 +133,7 @@ pub(super) async fn run(
         engine.earlier_lease,
     ));
     let leaving = background.directory.leaving.clone();
-    background.serve(work, core_end, signals).await?;
+    let end = background.serve(work, core_end, signals).await?;
     let _ = end_sender.send(true);
     if leaving.load(std::sync::atomic::Ordering::Relaxed) {
         tokio::time::sleep(FINAL_MESSAGE_TIME).await;
@@ -134,7 +141,7 @@ pub(super) async fn run(
     control_server.abort();
     ready.abort();
     watch.abort();
-    Ok(())
+    Ok(end)
 }
 
 impl Background {
@@ -238,6 +245,8 @@ impl Background {
             refused_settings: None,
             checks,
             hooks,
+            ending: None,
+            cleared: Cleared::default(),
             web: web::Running::default(),
             control_api,
             changes,
@@ -250,7 +259,7 @@ impl Background {
         mut work: QueueReceiver<ToBackground>,
         mut core_end: oneshot::Receiver<()>,
         mut signals: Signals,
-    ) -> Result<(), DaemonError> {
+    ) -> Result<End, DaemonError> {
         let mut comparison_tick = tokio::time::interval(COMPARISON_INTERVAL);
         let mut newest_document = self.document.watch();
         newest_document.mark_changed();
@@ -259,6 +268,8 @@ impl Background {
         let mut abstaining = self.document.abstaining.clone();
         let mut sockets_tick = tokio::time::interval(SOCKETS_INTERVAL);
         let mut report_tick = tokio::time::interval(REPORT_INTERVAL);
+        let mut migration_tick = tokio::time::interval(MIGRATION_INTERVAL);
+        let has_keepalived_conf = !matches!(self.start.reader.source, Source::Toml(_));
         let mut sockets = Vec::new();
         loop {
             tokio::select! {
@@ -268,7 +279,11 @@ impl Background {
                     self.propose_waiting_key();
                 }
                 _ = report_tick.tick() => self.control_api.send_reports(),
-                Ok(()) = newest_document.changed() => self.document_changed(),
+                Ok(()) = newest_document.changed() => {
+                    self.document_changed();
+                    self.follow_migration().await;
+                }
+                _ = migration_tick.tick(), if has_keepalived_conf => self.follow_migration().await,
                 Ok(()) = second_addresses.changed() => {
                     let named = second_addresses.borrow_and_update().clone();
                     self.directory.update_second_addresses(&named);
@@ -290,12 +305,7 @@ impl Background {
                     result.map_err(|_| DaemonError::CoreEnded)?;
                     break;
                 }
-                signal = signals.next() => match signal {
-                    DaemonSignal::Terminate => self.handle_sigterm().await,
-                    DaemonSignal::Restart => self.restart(),
-                    DaemonSignal::Stop => self.stop(),
-                    DaemonSignal::Reload => self.reload_and_log(),
-                },
+                signal = signals.next() => self.handle(signal).await,
                 Some((change, answer)) = self.changes.recv() => {
                     let result = match change {
                         Change::Reload => {
@@ -356,23 +366,41 @@ impl Background {
         }
         self.hooks.stop().await;
         let _ = tokio::time::timeout(FINAL_MESSAGE_TIME, self.writer.flush()).await;
-        Ok(())
+        // A host that leaves the cluster of `haclusterd migrate` returns to VRRP.
+        let is_migrated = matches!(self.start.reader.source, Source::Migrated { .. });
+        let end = self.ending.unwrap_or(if is_migrated { End::Continued } else { End::Stopped });
+        if end == End::Stopped {
+            setup::change(&self.start.config.setups, &[]);
+        }
+        Ok(end)
     }
 
-    /// Handles SIGTERM, which systemd sends both to stop and to restart the daemon.
-    async fn handle_sigterm(&self) {
-        match systemd::restarts().await {
-            true => self.restart(),
-            false => self.stop(),
+    pub(super) fn is_ending(&self) -> bool {
+        self.ending.is_some() || self.directory.leaving.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    async fn handle(&mut self, signal: DaemonSignal) {
+        let is_keepalived = AS_KEEPALIVED.get().is_some();
+        match signal {
+            DaemonSignal::Reload => self.reload_and_log(),
+            // systemd sends it both to stop and to restart the daemon. Scripts restart keepalived to cause a failover.
+            DaemonSignal::Terminate if !is_keepalived && systemd::restarts().await => self.restart(),
+            DaemonSignal::Terminate | DaemonSignal::Stop => self.stop(),
+            _ if is_keepalived => self.dump(signal).await,
+            DaemonSignal::Restart => self.restart(),
+            DaemonSignal::Data | DaemonSignal::Json | DaemonSignal::ClearStatistics => {}
         }
     }
 
     /// Ends the daemon so that its next incarnation can resume the leases. If that could not start, because the
     /// configuration or the state directory is invalid, the VIPs are handed over instead: otherwise they would have no owner until their
     /// leases expire.
-    fn restart(&self) {
+    fn restart(&mut self) {
         match Files::read(&self.start.options.for_next_start()) {
-            Ok(_) => self.core.send(ToCore::Input(Input::Restart)),
+            Ok(_) => {
+                self.ending.get_or_insert(End::Restarted);
+                self.core.send(ToCore::Input(Input::Restart));
+            }
             Err(error) => {
                 tracing::error!(
                     "cannot load the configuration or the state, so a restart would fail; handing the VIPs over \
@@ -384,7 +412,8 @@ impl Background {
     }
 
     /// Hands the VIPs over and ends the daemon.
-    fn stop(&self) {
+    fn stop(&mut self) {
+        self.ending = Some(End::Stopped);
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
         self.core.send(ToCore::Input(Input::Shutdown { leave: false }));
     }
@@ -523,6 +552,11 @@ impl Background {
 
     /// Applies a valid configuration to all parts of the daemon.
     pub(super) fn apply_config(&mut self, config: Config) {
+        command::set_rules(config.program_rules);
+        let [old, new] = [&self.start.config, &config].map(|config| setup::reversible(&config.setups));
+        if old != new {
+            tokio::task::spawn_blocking(move || setup::change(&old, &new));
+        }
         self.core.send(ToCore::Reload(Box::new(config.clone())));
         update_checks(&mut self.checks, &config, &self.core);
         self.hooks.reconfigure(&config);

@@ -162,7 +162,7 @@ impl ControlApi {
 
     /// Asks the core thread. `question` makes the message from the sender for the answer. `None`: the core thread does
     /// not answer.
-    async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> ToCore) -> Option<T> {
+    pub async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> ToCore) -> Option<T> {
         let (answer_sender, answer) = oneshot::channel();
         self.core.send(question(answer_sender));
         tokio::time::timeout(CORE_ANSWER_TIMEOUT, answer).await.ok()?.ok()

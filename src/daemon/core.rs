@@ -372,6 +372,7 @@ impl Core {
                 }
             }
             ToCore::Snapshot(answer) => drop(answer.send(self.snapshot())),
+            ToCore::Instances(answer) => drop(answer.send(self.engine.instance_reports(clock::now()))),
             ToCore::Voters(request, answer) => {
                 let result = self.engine.validate_voter_request(&request, clock::now()).map(|(_, text)| text);
                 self.answer_and_apply(result, answer, Input::ChangeVoters(request)).await;
@@ -446,6 +447,13 @@ impl Core {
             let reason = match new_vips.get(&old.id) {
                 Some(new) if place(new) == place(old) => continue,
                 Some(_) => "its interface or addresses changed in the configuration",
+                // Its group must not notice the end of a virtual router whose addresses belong to a VIP.
+                None if self.config.routers.iter().any(|it| {
+                    it.vip.id == old.id && it.part_of.is_some_and(|vip| new_vips.contains_key(&vip))
+                }) =>
+                {
+                    continue;
+                }
                 None => "it is no longer in the configuration",
             };
             displaced.push((old.id, reason.to_owned()));

@@ -18,6 +18,7 @@ pub mod executor;
 pub mod failure;
 mod history;
 mod joins;
+pub mod keepalived;
 mod lateness;
 mod new_key;
 pub(crate) mod owners;
@@ -44,15 +45,17 @@ use crate::io::cluster::gossip::GossipError;
 use crate::io::cluster::identity::IdentityError;
 use crate::io::cluster::quic::{Transport, TransportError};
 use crate::io::cluster::state::StateError;
+use crate::io::hooks::setup;
 use crate::io::sys::netlink::macvlan::MacvlanError;
 use crate::io::sys::netlink::{self, KernelError};
-use crate::io::sys::realtime;
 use crate::io::sys::signals::Signals;
+use crate::io::sys::{command, realtime};
 use crate::io::vrrp::virtual_macs::InterfaceResult;
 use bytes::Bytes;
 use haclusterd_journal::{Recorder, Writing};
-use haclusterd_proto::NodeId;
 use haclusterd_proto::control::{Forecast, NodeCommand, Snapshot, VoterRequest};
+use haclusterd_proto::{NodeId, VipId};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -125,6 +128,16 @@ pub enum DaemonError {
     CoreEnded,
 }
 
+/// How the daemon has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    Stopped,
+    /// It has left its VIPs to the next process.
+    Restarted,
+    /// It has entered or left the cluster of `haclusterd migrate`. The caller must start it again at once.
+    Continued,
+}
+
 /// What was done for an operator, or why it was refused.
 type CommandResult = Result<String, String>;
 
@@ -140,6 +153,7 @@ enum ToCore {
     /// An interface with a virtual MAC address is ready, or could not be created.
     InterfaceResult(InterfaceResult),
     Snapshot(oneshot::Sender<Snapshot>),
+    Instances(oneshot::Sender<BTreeMap<VipId, engine::vrrp::InstanceReport>>),
     /// An operator's command, and where to send the result.
     Voters(VoterRequest, oneshot::Sender<CommandResult>),
     NodeCommand(NodeCommand, oneshot::Sender<CommandResult>),
@@ -232,6 +246,11 @@ impl<T> QueueReceiver<T> {
 /// If it cannot start, for example because of the configuration, a missing capability or a second daemon; or if one of
 /// its threads fails.
 pub fn run(options: Options) -> Result<(), DaemonError> {
+    run_to_end(options).map(drop)
+}
+
+/// Like [`run`], and returns how the daemon has ended.
+pub fn run_to_end(options: Options) -> Result<End, DaemonError> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(2).build()?;
     let socket = options.socket.clone();
@@ -246,6 +265,11 @@ pub fn run(options: Options) -> Result<(), DaemonError> {
         // Before the core thread starts: a second daemon with this socket must fail before it removes the first one's
         // addresses.
         let server = crate::io::api::control::Server::bind(&start.options.socket)?;
+        keepalived::migration::Running::store(&start.options);
+        command::set_rules(start.config.program_rules);
+        if std::env::var_os(command::CONTINUES).is_none() {
+            setup::change(&[], &start.config.setups);
+        }
         let (ready, started) = oneshot::channel::<Result<Transport, DaemonError>>();
         let (end_sender, ended) = oneshot::channel();
         let (journal, writing) = start_journal(start.options.journal.as_deref());

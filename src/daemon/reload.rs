@@ -211,9 +211,9 @@ impl Background {
         let inherited = inherited.iter().map(|what| {
             format!("{what} stays, because the cluster settings have it; see `haclusterd settings edit`")
         });
-        for warning in
-            merged.kept.into_iter().chain(inherited).chain(advice).chain(start.config.lacks.clone())
-        {
+        let lacks: Vec<String> =
+            start.config.lacks.iter().filter(|lack| !advice.contains(lack)).cloned().collect();
+        for warning in merged.kept.into_iter().chain(inherited).chain(advice).chain(lacks) {
             tracing::warn!("{warning}");
             lines.push(format!("warning: {warning}"));
         }

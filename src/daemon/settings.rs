@@ -65,7 +65,9 @@ impl Background {
     /// Makes the configuration again, if a program or a subnet that the host has lacked may be there now.
     pub(super) fn look_for_missing_parts(&mut self) {
         let config = &self.start.config;
+        // A keepalived.conf would be read again, with edits that wait for a reload.
         if config.lacks.len() > config.withheld.len()
+            && !self.start.file.is_empty()
             && let Ok((config, _)) = self.start.reader.parse(&self.start.file, self.start.settings.as_ref())
             && config.lacks != self.start.config.lacks
         {

@@ -384,6 +384,7 @@ impl Engine {
         let installed: BTreeMap<VipId, VipAddresses> = of_vips.chain(of_routers).filter_map(take).collect();
         self.vips.reconfigure(&config.vips, self.election.ceiling.first, &mut self.outbox, now);
         self.routers.reconfigure(&config.routers, &mut self.outbox, now);
+        self.routers.adopt(&self.vips, now);
         self.routers.link(&mut self.vips);
         for (id, addresses) in installed {
             match local_of(&mut self.vips, &mut self.routers, id) {

@@ -55,6 +55,26 @@ impl fmt::Display for At {
     }
 }
 
+/// Characters that editors and web pages leave in a file, and that look like a space or like nothing.
+const INVISIBLE: [(char, &str); 5] = [
+    ('\u{feff}', "a byte order mark (BOM, U+FEFF); save the file without it"),
+    ('\u{a0}', "a no-break space (U+00A0); replace it with a space"),
+    ('\u{202f}', "a narrow no-break space (U+202F); replace it with a space"),
+    ('\u{3000}', "a full-width space (U+3000); replace it with a space"),
+    ('\u{200b}', "a zero-width space (U+200B); remove it"),
+];
+
+impl Finding {
+    /// If the text quotes such a character, that is the cause, and no other remedy helps.
+    fn name_invisible_character(&mut self) {
+        let found = INVISIBLE.iter().find(|(c, _)| self.kind >= Kind::Invalid && self.what.contains(*c));
+        if let Some((c, name)) = found {
+            self.what = self.what.replace(*c, &format!("<U+{:04X}>", u32::from(*c)));
+            self.remedy = format!("keepalived cannot read this either: the line has {name}");
+        }
+    }
+}
+
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.remedy.is_empty() { "" } else { "; " };
@@ -82,7 +102,8 @@ impl Findings {
             self.more += 1;
             return;
         }
-        let finding = Finding { kind, at: at.clone(), what: what.into(), remedy: remedy.into() };
+        let mut finding = Finding { kind, at: at.clone(), what: what.into(), remedy: remedy.into() };
+        finding.name_invisible_character();
         if !self.all.contains(&finding) {
             self.all.push(finding);
         }

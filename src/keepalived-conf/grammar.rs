@@ -29,8 +29,6 @@ pub struct Level {
 
 const NO_EFFECT: &str = "it has no effect in keepalived either";
 const LVS: Reason = NoEquivalent("virtual servers run without it; see docs/balancing.md");
-const HOST: Reason =
-    NoEquivalent("set it in the host's network configuration (ifupdown, netplan, systemd-networkd)");
 const LINK: Reason = NotNeeded("the kernel reports changes of a link at once");
 const PROCESS: Reason = NotNeeded("haclusterd is one process, and sends adverts from a real-time thread");
 const BUFFER: Reason = NotNeeded("haclusterd does not need larger socket buffers");
@@ -38,9 +36,9 @@ const ANNOUNCES: Reason = NotNeeded("a new master announces each address ten tim
 const SNMP: Reason = NoEquivalent("use `haclusterd status -o json` instead");
 const DBUS: Reason = NoEquivalent("use the command line, for example `haclusterd status -o json`");
 const FIREWALL: Reason = NotNeeded("haclusterd has its own nftables table");
-const BFD: Reason = NoEquivalent("watch the uplink with a [[check]] of kind \"gateway\"");
+pub const INSTEAD_OF_BFD: &str = "watch the uplink with a vrrp_script that runs ping";
+const BFD: Reason = NoEquivalent(INSTEAD_OF_BFD);
 const STATUS: Reason = NotNeeded("`haclusterd status -o json` needs no file");
-const SCRIPTS: Reason = NoEquivalent("start it from a systemd unit, with ExecStartPre= or ExecStopPost=");
 
 pub const ROOT: Level = Level {
     name: "the file",
@@ -55,17 +53,17 @@ pub const ROOT: Level = Level {
         "virtual_server",
         "virtual_server_group",
         "bfd_instance",
+        "static_ipaddress",
+        "static_routes",
+        "static_rules",
     ],
     untranslated: &[
         ("SSL", LVS),
         ("garp_group", ANNOUNCES),
-        ("interface_up_down_delays", NoEquivalent("set fall in a [[check]] of kind \"interface\"")),
+        ("interface_up_down_delays", NoEquivalent("test the interface in a vrrp_script with rise and fall")),
         ("linkbeat_interfaces", LINK),
         ("linkbeat_use_polling", LINK),
-        ("static_ipaddress", HOST),
-        ("static_routes", HOST),
-        ("static_rules", HOST),
-        ("track_group", HOST),
+        ("track_group", NoEquivalent("name the interface in track_interface of each instance")),
         (
             "net_namespace",
             NoEquivalent(
@@ -115,6 +113,11 @@ pub const GLOBAL: Level = Level {
         "vrrp_garp_master_refresh_repeat",
         "enable_script_security",
         "include_check",
+        "startup_script",
+        "startup_script_timeout",
+        "shutdown_script",
+        "shutdown_script_timeout",
+        "vrrp_startup_delay",
         "v3_checksum_as_v2",
     ],
     untranslated: &[
@@ -125,10 +128,6 @@ pub const GLOBAL: Level = Level {
         ("vrrp_process_name", PROCESS),
         ("checker_process_name", PROCESS),
         ("bfd_process_name", PROCESS),
-        ("startup_script", SCRIPTS),
-        ("startup_script_timeout", SCRIPTS),
-        ("shutdown_script", SCRIPTS),
-        ("shutdown_script_timeout", SCRIPTS),
         ("smtp_alert_checker", LVS),
         ("checker_log_all_failures", LVS),
         ("lvs_flush", LVS),
@@ -142,7 +141,7 @@ pub const GLOBAL: Level = Level {
         ("rs_init_notifies", LVS),
         ("no_checker_emails", LVS),
         ("vrrp_min_garp", ANNOUNCES),
-        ("vrrp_garp_extra_if", NotNeeded("announce_refresh uses the interface of each address")),
+        ("vrrp_garp_extra_if", NotNeeded("garp_master_refresh uses the interface of each address")),
         (
             "vrrp_lower_prio_no_advert",
             NotNeeded("a master answers an advert with lower priority with its own (RFC 9568 6.4.3)"),
@@ -157,7 +156,7 @@ pub const GLOBAL: Level = Level {
         ("disable_local_igmp", NotNeeded("haclusterd sets up its macvlan interfaces itself")),
         (
             "vrrp_check_unicast_src",
-            NotNeeded("with unicast_peers, adverts from other hosts are always rejected"),
+            NotNeeded("with unicast_peer, adverts from other hosts are always rejected"),
         ),
         (
             "vrrp_skip_check_adv_addr",
@@ -169,7 +168,7 @@ pub const GLOBAL: Level = Level {
         ),
         (
             "fifo_write_vrrp_states_on_reload",
-            NoEquivalent("use a [[hook]] with reconcile, which runs again regularly"),
+            NoEquivalent("let the reader ask `haclusterd status -o json` after a reload"),
         ),
         ("max_auto_priority", PROCESS),
         ("min_auto_priority_delay", PROCESS),
@@ -215,14 +214,13 @@ pub const GLOBAL: Level = Level {
         ("vrrp_rx_bufs_policy", BUFFER),
         ("vrrp_rx_bufs_multiplier", BUFFER),
         ("umask", NotNeeded("only the daemon's user can read its files")),
-        ("vrrp_startup_delay", NoEquivalent("order the systemd unit after the units that it must wait for")),
         (
             "vrrp_delay_after_boot",
             NoEquivalent("order the systemd unit after the units that it must wait for"),
         ),
         ("log_unknown_vrids", NotNeeded("`haclusterd doctor --vrid` shows all VRIDs on the link")),
-        ("vmac_prefix", NoEquivalent("set each name with virtual_mac_interface")),
-        ("vmac_addr_prefix", NoEquivalent("set each name with virtual_mac_interface")),
+        ("vmac_prefix", NoEquivalent("write each name after use_vmac")),
+        ("vmac_addr_prefix", NoEquivalent("write each name after use_vmac")),
         ("random_seed", PROCESS),
         ("reload_check_config", NotNeeded("a reload applies the whole file or nothing")),
         ("reload_time_file", NoEquivalent("run `systemctl reload haclusterd` from a systemd timer")),
@@ -270,6 +268,7 @@ pub const INSTANCE: Level = Level {
         "auth_hmac",
         "native_ipv6",
         "no_virtual_ipaddress",
+        "dont_track_primary",
         "nopreempt",
         "preempt",
         "preempt_delay",
@@ -306,16 +305,12 @@ pub const INSTANCE: Level = Level {
             "use_vmac_addr",
             NoEquivalent("write a separate virtual router for the addresses of other interfaces"),
         ),
-        (
-            "dont_track_primary",
-            NoEquivalent("a virtual router is always in fault while its interface is down"),
-        ),
         ("track_bfd", BFD),
         ("track_src_ip", NotNeeded("a virtual router is always in fault while it has no source address")),
-        ("check_unicast_src", NotNeeded("with unicast_peers, adverts from other hosts are always rejected")),
+        ("check_unicast_src", NotNeeded("with unicast_peer, adverts from other hosts are always rejected")),
         ("old_unicast_checksum", NotNeeded("haclusterd accepts both checksums")),
-        ("garp_extra_if", NotNeeded("announce_refresh uses the interface of each address")),
-        ("vmac_garp_intvl", NotNeeded("announce_refresh uses the interface of each address")),
+        ("garp_extra_if", NotNeeded("garp_master_refresh uses the interface of each address")),
+        ("vmac_garp_intvl", NotNeeded("garp_master_refresh uses the interface of each address")),
         (
             "lower_prio_no_advert",
             NotNeeded("a master answers an advert with lower priority with its own (RFC 9568 6.4.3)"),
@@ -331,7 +326,7 @@ pub const INSTANCE: Level = Level {
         ("notify_deleted", NoEquivalent("use notify_stop, which also runs when a virtual router is removed")),
         (
             "notify_master_rx_lower_pri",
-            NoEquivalent("use a [[hook]] with reconcile, to restore what another master has changed"),
+            NoEquivalent("let a vrrp_script restore what another master has changed"),
         ),
         ("notify_priority_changes", NoEquivalent("`haclusterd explain` shows how the priority is made up")),
         ("kernel_rx_buf_size", BUFFER),
@@ -408,7 +403,7 @@ const BOOLEANS: [&str; 7] = [
 ];
 
 /// Untranslated keywords without whose value keepalived does not start.
-const WITH_VALUE: [&str; 23] = [
+const WITH_VALUE: [&str; 22] = [
     "bfd_process_name",
     "bfd_rlimit_rtime",
     "bfd_rlimit_rttime",
@@ -431,7 +426,6 @@ const WITH_VALUE: [&str; 23] = [
     "vrrp_process_name",
     "vrrp_rlimit_rtime",
     "vrrp_rlimit_rttime",
-    "vrrp_startup_delay",
 ];
 
 /// Reports a keyword that is not translated, or is unknown.
@@ -482,7 +476,10 @@ pub fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
 }
 
 /// Blocks that are lists and have no name before their brace.
-const LISTS: [&str; 11] = [
+const LISTS: [&str; 14] = [
+    "static_ipaddress",
+    "static_routes",
+    "static_rules",
     "notification_email",
     "group",
     "virtual_ipaddress",

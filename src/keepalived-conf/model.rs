@@ -28,6 +28,12 @@ pub struct Model {
     pub server_groups: Vec<ServerGroup>,
     /// Names of all `bfd_instance`, which have no equivalent in haclusterd.
     pub bfd_instances: Vec<String>,
+    /// `static_ipaddress`.
+    pub static_addresses: Vec<Address>,
+    /// `static_routes`.
+    pub static_routes: Vec<RoutingEntry>,
+    /// `static_rules`. Each has a priority.
+    pub static_rules: Vec<RoutingEntry>,
     /// Comments at the end of the file, and above blocks that are not translated.
     pub comments: Vec<String>,
 }
@@ -65,6 +71,20 @@ pub struct Global {
     pub fifo: Option<String>,
     /// `notify_fifo_script`: the program that reads the FIFO.
     pub fifo_script: Option<Command>,
+    /// `enable_script_security`.
+    pub script_security: bool,
+    /// `default_interface`: that of static addresses which name none.
+    pub default_interface: Option<String>,
+    /// `vrrp_startup_delay`.
+    pub startup_delay: Option<Duration>,
+    /// `startup_script`.
+    pub startup_script: Option<Command>,
+    /// `startup_script_timeout`.
+    pub startup_timeout: Option<Duration>,
+    /// `shutdown_script`.
+    pub shutdown_script: Option<Command>,
+    /// `shutdown_script_timeout`.
+    pub shutdown_timeout: Option<Duration>,
 }
 
 /// Settings for mails in `global_defs`.
@@ -106,6 +126,10 @@ pub struct Tracker {
     pub weight: Option<i32>,
     /// `weight N reverse`: subtract the weight instead.
     pub reverse: bool,
+    /// `fork_delay` of a process: how long it must run before that counts.
+    pub fork_delay: Duration,
+    /// `terminate_delay` of a process: how long it must be missing before that counts.
+    pub terminate_delay: Duration,
     /// What it watches.
     pub watch: Watch,
 }
@@ -292,6 +316,8 @@ pub struct Instance {
     pub native_ipv6: Option<At>,
     /// `no_virtual_ipaddress`: the instance has no address on purpose.
     pub has_no_address: bool,
+    /// `dont_track_primary`.
+    pub ignores_link: bool,
     /// `nopreempt`.
     pub nopreempt: Option<At>,
     /// `preempt_delay`.
@@ -433,7 +459,8 @@ impl Model {
         let notify = self.instances.iter().map(|instance| &instance.notify);
         let notify = notify.chain(self.groups.iter().map(|group| &group.notify));
         let programs = notify.flat_map(|notify| notify.programs.iter().map(|(_, command)| command));
-        scripts.chain(programs).chain(&self.global.fifo_script)
+        let Global { fifo_script, startup_script, shutdown_script, .. } = &self.global;
+        scripts.chain(programs).chain(fifo_script).chain(startup_script).chain(shutdown_script)
     }
 }
 
@@ -455,8 +482,8 @@ impl Watch {
     #[must_use]
     pub fn default_weight(&self) -> i32 {
         match self {
-            Watch::Script { .. } => 0,
-            Watch::Process { .. } | Watch::File { .. } => 1,
+            Watch::Script { .. } | Watch::Process { .. } => 0,
+            Watch::File { .. } => 1,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::command::escape;
 use crate::finding::{At, Findings, Kind};
-use crate::grammar::ROOT;
+use crate::grammar::{ROOT, is_list};
 use crate::lines::{Line, is_space};
 
 /// Maximum depth of nested blocks. keepalived uses four: virtual server, real server, check, URL.
@@ -42,7 +42,7 @@ struct Builder<'f> {
     may_open: bool,
 }
 
-/// Builds the tree. An open quote is a finding of the kind `Invalid`, an unmatched brace is a fatal one.
+/// Builds the tree. An unmatched brace is only fatal if it is unclear to which block the lines after it belong.
 pub fn build(lines: Vec<Line>, findings: &mut Findings) -> Vec<Statement> {
     let mut builder = Builder { findings, levels: vec![Vec::new()], comments: Vec::new(), may_open: false };
     let mut last = None;
@@ -63,11 +63,15 @@ pub fn build(lines: Vec<Line>, findings: &mut Findings) -> Vec<Statement> {
         let owner =
             owner.map_or(String::new(), |one| format!(" to close {} in line {}", one.key, one.at.line));
         // A keyword inside a block that is only valid outside all blocks shows where the brace is missing.
-        let remedy = match builder.levels[1..].iter().flatten().find(|inner| is_top_level(&inner.key)) {
-            Some(first) => format!("add }} above {} in line {}", first.words(), first.at.line),
-            None => "add it".to_owned(),
+        let (kind, remedy) = match builder.levels[1..].iter().flatten().find(|inner| is_top_level(&inner.key))
+        {
+            Some(first) => (Kind::Fatal, format!("add }} above {} in line {}", first.words(), first.at.line)),
+            None => (Kind::Invalid, "add it".to_owned()),
         };
-        builder.findings.add(Kind::Fatal, &at, format!("missing }}{owner}"), remedy);
+        builder.findings.add(kind, &at, format!("missing }}{owner}"), remedy);
+        while builder.levels.len() > 1 {
+            builder.close(&at);
+        }
     }
     builder.levels.swap_remove(0)
 }
@@ -93,11 +97,28 @@ impl Builder<'_> {
 
     /// Ends a statement, if there are any words.
     fn end(&mut self, at: &At, words: Vec<Word>) {
+        if !words.is_empty() {
+            self.open_list();
+        }
         let mut words = words.into_iter();
         let (Some(key), Some(level)) = (words.next(), self.levels.last_mut()) else { return };
         let comments = std::mem::take(&mut self.comments);
         level.push(Statement { at: at.clone(), key: key.text, args: words.collect(), body: None, comments });
         self.may_open = true;
+    }
+
+    /// Opens the block of a list that lacks its brace. keepalived takes all lines up to the next `}` for the list.
+    fn open_list(&mut self) {
+        let mut owners = self.levels.iter().rev().filter_map(|level| level.last());
+        let (last, in_list) = (owners.next(), owners.next().is_some_and(|outer| is_list(&outer.key)));
+        let Some(list) =
+            last.filter(|last| self.may_open && !in_list && is_list(&last.key) && last.args.is_empty())
+        else {
+            return;
+        };
+        let at = list.at.clone();
+        self.findings.add(Kind::Invalid, &at, format!("missing {{ after {}", list.key), "add it");
+        self.open(&at);
     }
 
     fn open(&mut self, at: &At) {
@@ -115,7 +136,12 @@ impl Builder<'_> {
     fn close(&mut self, at: &At) {
         self.may_open = false;
         if self.levels.len() < 2 {
-            return self.findings.add(Kind::Fatal, at, "} without {", "remove it");
+            return self.findings.add(
+                Kind::Invalid,
+                at,
+                "} without {",
+                "remove it; keepalived ignores it too",
+            );
         }
         let body = self.levels.pop();
         if let Some(owner) = self.levels.last_mut().and_then(|level| level.last_mut()) {
@@ -270,18 +296,17 @@ mod tests {
 
     #[test]
     fn unmatched_braces_are_reported_with_their_line() {
-        for (text, message) in [
-            ("a {\n b {\n c\n", "k.conf:3: missing } to close b in line 2; "),
-            ("a\n}\n", "k.conf:2: } without {; "),
-            ("{\n}\n", "k.conf:1: { without a keyword; "),
-            ("a {\n{\n}\n}", "k.conf:2: { without a keyword; "),
+        for (text, message, kept) in [
+            ("a {\n b {\n c\n", "k.conf:3: missing } to close b in line 2; ", Some("a[b[c]]")),
+            ("a\n}\nb", "k.conf:2: } without {; ", Some("a;b")),
+            ("unicast_peer\n a\n}\nb", "k.conf:1: missing { after unicast_peer; ", Some("unicast_peer[a];b")),
+            ("a {\nglobal_defs {\n}", "k.conf:3: missing } to close a in line 1; add } above", None),
+            ("{\n}\n", "k.conf:1: { without a keyword; ", None),
+            ("a {\n{\n}\n}", "k.conf:2: { without a keyword; ", None),
         ] {
-            let (_, findings) = built(text);
-            assert!(
-                findings.is_fatal() && findings.all[0].to_string().starts_with(message),
-                "{:?}",
-                findings.all
-            );
+            let (statements, findings) = built(text);
+            assert!(findings.all[0].to_string().starts_with(message), "{:?}", findings.all);
+            assert_eq!((!findings.is_fatal()).then(|| show(&statements)).as_deref(), kept);
         }
         assert!(built(&"a {\n".repeat(100)).1.is_fatal());
     }

@@ -38,6 +38,7 @@ fn router(vip: VipId, priority: u8, address: &str) -> RouterConfig {
         preempt: true,
         preempt_delay: Duration::ZERO,
         eager: false,
+        startup_delay: Duration::ZERO,
     };
     RouterConfig {
         vip,

@@ -15,7 +15,14 @@ const MS: Duration = Duration::from_millis(1);
 const ME: [u8; 4] = [10, 0, 0, 11];
 
 fn settings(version: Version) -> Settings {
-    Settings { version, interval: SECOND, preempt: true, preempt_delay: Duration::ZERO, eager: false }
+    Settings {
+        version,
+        interval: SECOND,
+        preempt: true,
+        preempt_delay: Duration::ZERO,
+        eager: false,
+        startup_delay: Duration::ZERO,
+    }
 }
 
 /// A virtual router, its clock, and the priorities of the adverts that it has sent.

@@ -89,6 +89,12 @@ fn checks_of_the_vip_run_with_a_warning() {
 }
 
 #[test]
+fn other_multicast_group_is_used() {
+    let (config, _) = keepalived_source(old_file("other-multicast-group.conf")).parse("", None).unwrap();
+    assert!(config.routers[0].multicast_group.is_some());
+}
+
+#[test]
 fn keepalived_files_of_7d0ca8e_run_with_a_warning() {
     for (name, warning, addresses) in [
         ("address-in-two-instances.conf", "is already used", &["192.0.2.100", "192.0.2.101"][..]),
@@ -98,7 +104,6 @@ fn keepalived_files_of_7d0ca8e_run_with_a_warning() {
         ("ipv6-without-address.conf", "would be sent by IPv4", &["192.0.2.100"]),
         ("list-without-braces.conf", "track_interface has no block", &["192.0.2.100"]),
         ("no-instance.conf", "would do nothing", &[]),
-        ("other-multicast-group.conf", "cannot be sent to 224.0.0.19", &["192.0.2.100"]),
     ] {
         let config = load_with_warning(name, warning);
         let of_routers: Vec<String> =
@@ -121,10 +126,10 @@ fn reload_may_keep_a_refused_line_but_not_add_one() {
         fs::write(file.path(), text).unwrap();
         source.clone().parse("", None).map(drop).map_err(|error| error.to_string())
     };
-    let text = fs::read_to_string(old_file("other-multicast-group.conf")).unwrap();
+    let text = fs::read_to_string(old_file("address-in-two-instances.conf")).unwrap();
     assert_eq!(load(&text), Ok(()));
     assert_eq!(load(&format!("# another line number\n{text}")), Ok(()));
-    assert!(load(&text.replace("224.0.0.19", "224.0.0.20")).unwrap_err().contains("224.0.0.20"));
+    assert!(load(&text.replace("192.0.2.100", "192.0.2.77")).unwrap_err().contains("192.0.2.77"));
     assert!(source.for_next_start().parse("", None).is_ok());
     assert!(load("").unwrap_err().contains("would do nothing"));
 }

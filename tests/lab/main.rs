@@ -8,6 +8,7 @@
 
 mod alerts;
 mod announce;
+mod as_keepalived;
 mod bench;
 mod bgp;
 mod cases;

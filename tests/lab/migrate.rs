@@ -190,7 +190,7 @@ fn host_can_change_to_haclusterd_and_back() {
 }
 
 #[test]
-fn two_keepalived_hosts_become_a_cluster() {
+fn two_keepalived_hosts_become_a_cluster_with_imported_files() {
     in_parallel(|| {
         let mut hosts = Hosts::form();
         let seen = hosts.observe("backup creates a cluster", |hosts| {
@@ -201,6 +201,7 @@ fn two_keepalived_hosts_become_a_cluster() {
             sleep(SECOND);
         });
         assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[1][..], 0), "{seen:?}");
+        assert!(hosts.nodes[1].run(&["status"]).stdout.starts_with(b"OK"), "keepalived serves the VIP");
         hosts.join(3, 2, &["--name", "lb3", "--listen", "10.0.0.13", "--role", "witness"]);
         hosts.start_node(3);
         let seen = hosts.observe("master joins the cluster", |hosts| {
@@ -208,12 +209,17 @@ fn two_keepalived_hosts_become_a_cluster() {
             hosts.join(1, 2, &["--use-config"]);
             hosts.stop_keepalived(1);
             hosts.start_node(1);
+            hosts.until_owned_by("lb1");
+        });
+        seen.ends_with(1);
+        let seen = hosts.observe("weighted check fails while VRRP decides", |hosts| {
+            hosts.nodes[0].kill_nginx();
             hosts.until_owned_by("lb2");
         });
-        // A virtual router does not take away a VIP that the cluster has granted. So lb1, with the higher priority,
-        // gets it when VRRP is removed.
+        seen.never_two();
         assert_eq!(seen.holding.order, [1, 2], "{seen:?}");
-        seen.ends_with(2);
+        hosts.nodes[0].nginx.start();
+        hosts.until_owned_by("lb1");
         let seen = hosts.observe("VRRP removed", |hosts| {
             for host in [1, 2] {
                 hosts.import(host, "cluster", &["--force"]);
@@ -222,7 +228,7 @@ fn two_keepalived_hosts_become_a_cluster() {
             }
             hosts.until_owned_by("lb1");
         });
-        assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[2, 1][..], 0), "{seen:?}");
+        assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[1][..], 0), "{seen:?}");
         let seen = hosts.observe("nginx of the owner killed", |hosts| {
             hosts.nodes[0].kill_nginx();
             hosts.until_vip_on(2);

@@ -23,7 +23,7 @@ fn vip_follows_its_virtual_router() {
         world.run_until(world.now + 5 * SECOND);
         let [owner] = world.holders(vip)[..] else { panic!("{}", world.log.join("\n")) };
         assert!(matches!(world.engine(owner).owner(vip, world.local(owner)), Owner::Us { .. }));
-        assert_eq!(world.violations, [""; 0]);
+        assert_eq!(world.violations, [""; 0], "{}", world.log.join("\n"));
     }
 }
 

@@ -453,8 +453,10 @@ impl World {
                 preempt: true,
                 preempt_delay: Duration::ZERO,
                 eager: false,
+                startup_delay: Duration::ZERO,
             },
-            priority: record.base_priority,
+            // With equal priorities, VRRP has two masters for a moment.
+            priority: record.base_priority - 10 * at as u8,
             addresses: vec![ROUTER_ADDRESS.into()],
             peers: Vec::new(),
             group: None,

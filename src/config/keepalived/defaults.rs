@@ -15,9 +15,9 @@ pub fn set(model: &mut Model, node: &Node, findings: &mut Findings) {
         instance.interface = instance.source.as_ref().and_then(|(_, source)| (node.interface_with)(*source));
     }
     let usual = if (node.has_account)(SCRIPT_USER) { SCRIPT_USER } else { "root" };
-    let default = model.global.script_user.as_deref().unwrap_or(usual);
+    let default = model.global.script_user.clone().unwrap_or_else(|| usual.to_owned());
     let set_user = |command: &mut Command, findings: &mut Findings| {
-        let user = command.user.get_or_insert_with(|| default.to_owned());
+        let user = command.user.get_or_insert_with(|| default.clone());
         let exists = (node.has_account)(user);
         if !exists {
             let what = format!("{} is left out: there is no user {user}", command.words.join(" "));
@@ -69,5 +69,9 @@ pub fn set(model: &mut Model, node: &Node, findings: &mut Findings) {
             real.checkers.iter_mut().for_each(|checker| set_users(&mut checker.settings));
         }
     }
-    model.global.fifo_script.take_if(|command| !set_user(command, findings));
+    let global = &mut model.global;
+    global.fifo_script.take_if(|command| !set_user(command, findings));
+    for script in [&mut global.startup_script, &mut global.shutdown_script] {
+        script.take_if(|command| !set_user(command, findings));
+    }
 }

@@ -6,7 +6,7 @@ mod write;
 pub use keepalived_conf::{Finding, Findings, Kind, Read, read, read_stream, read_text};
 pub use write::{Mode, Node};
 
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, Membership, ProgramRules};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
@@ -29,8 +29,39 @@ pub fn load(
     node: &Node,
     tolerated: &Tolerated,
 ) -> Result<(Config, Vec<String>), ConfigError> {
-    let mut read = read(path, id);
-    let (_, config) = translate(&mut read, Mode::Vrrp, node);
+    load_in(Mode::Vrrp, read(path, id), node, tolerated)
+}
+
+/// Like [`load`], but with a VIP of the cluster for each instance or sync group.
+pub(super) fn load_as_member(
+    path: &Path,
+    id: &str,
+    node: &Node,
+    tolerated: &Tolerated,
+    membership: &Membership,
+) -> Result<(Config, Vec<String>), ConfigError> {
+    let node = Node { listen: membership.listen, ..node.clone() };
+    let (mut config, warnings) = load_in(Mode::Both, read(path, id), &node, tolerated)?;
+    config.node.seeds.clone_from(&membership.seeds);
+    // Only priorities decide, as in keepalived.
+    config.cluster.strict_health = false;
+    config.let_cluster_decide(membership.is_complete);
+    Ok((config, warnings))
+}
+
+fn load_in(
+    mode: Mode,
+    mut read: Read,
+    node: &Node,
+    tolerated: &Tolerated,
+) -> Result<(Config, Vec<String>), ConfigError> {
+    let (_, config) = translate(&mut read, mode, node);
+    let program_rules = if read.model.global.script_security {
+        ProgramRules::SecureKeepalived
+    } else {
+        ProgramRules::Keepalived
+    };
+    let config = config.map(|config| Config { program_rules, ..config });
     let findings = || read.findings.all.iter();
     let refused = findings().filter(|finding| finding.kind == Kind::Refused);
     let tolerated = tolerated.0.get_or_init(|| refused.map(|finding| finding.what.clone()).collect());

@@ -1,11 +1,11 @@
-//! `notify…`, `[[group]]`, `[notify]`, `[[hook]]` and `[mail]`.
+//! `notify…`, `[[group]]`, `[notify]`, `[[setup]]`, `[[hook]]` and `[mail]`.
 
 use super::check::{command_line, short_text};
 use super::section::{Section, boolean, text, texts};
 use super::{SECOND, absolute, optional_table, time, values, vip_name};
 use crate::config::error::{Fault, Problems};
 use crate::config::hooks::{
-    AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Program, Security, Webhook, Words,
+    AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Program, Security, Setup, Webhook, Words,
 };
 use std::time::Duration;
 use toml::de::DeValue;
@@ -54,6 +54,21 @@ pub(super) fn fifo(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Optio
     let user = s.read(problems, "user", text(short_text));
     s.report_unknown_keys(problems);
     Some(Fifo { path: path?, script, user })
+}
+
+pub(super) fn setups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Setup> {
+    let mut setups = Vec::new();
+    for mut s in file.tables(problems, "setup") {
+        let (start, stop) = (s.read(problems, "start", program), s.read(problems, "stop", program));
+        let user = s.read(problems, "user", text(short_text));
+        let timeout = s.read(problems, "timeout", time(SECOND..=SECOND * 1000)).unwrap_or(SECOND * 10);
+        if !s.has("start") && !s.has("stop") {
+            s.report(problems, "start", Fault::new("missing", "write start = [\"/PATH\", …], stop, or both"));
+        }
+        s.report_unknown_keys(problems);
+        setups.push(Setup { start, stop, user, timeout });
+    }
+    setups
 }
 
 /// `vips` are the names that a hook may use. `None`: any, because the cluster settings may add VIPs later.

@@ -83,6 +83,7 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
     track::report_unknown(&mut problems, &seen.tracked, &checks);
     let groups = hooks::groups(&mut file, &mut problems);
     let fifo = hooks::fifo(&mut file, &mut problems);
+    let setups = hooks::setups(&mut file, &mut problems);
     let names: Vec<String> =
         vips.iter().chain(routers.iter().map(|r| &r.vip)).map(|vip| vip.name.clone()).collect();
     // The cluster settings may add a VIP later that a hook already names.
@@ -103,6 +104,9 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
         ipvs,
         groups,
         fifo,
+        setups,
+        followers: Vec::new(),
+        program_rules: super::ProgramRules::Strict,
         hooks,
         mail,
         web,
@@ -346,6 +350,9 @@ struct Seen {
     /// All `[[vip]]`. Filled before any `[[vrrp]]` is read: a virtual router may have the addresses of a VIP while the VIP
     /// is moved from VRRP to the cluster.
     vips: Vec<Vip>,
+    router_addresses: BTreeSet<IpAddr>,
+    /// The link-local addresses of virtual routers, with their interfaces.
+    link_local: BTreeSet<(IpAddr, Option<String>)>,
 }
 
 impl Seen {
@@ -376,12 +383,12 @@ fn vip(
             addresses.iter().flatten().filter_map(|address| values::not_a_network(address.net).err());
         faults.for_each(|fault| section.report(problems, key::ADDRESSES, fault));
     }
-    let nets = |all: &[Address]| all.iter().map(|address| address.net).collect::<Vec<_>>();
-    let own_nets = addresses.as_deref().map(nets);
-    // True for a virtual router with the addresses of a `[[vip]]`.
-    let is_also_vip = seen.vips.iter().any(|vip| Some(nets(&vip.addresses)) == own_nets);
+    // True for a virtual router with addresses of a `[[vip]]`.
+    let is_of_vip = |address: &Address| seen.vips.iter().any(|vip| vip.ips().any(|ip| ip == address.ip()));
+    let is_also_vip = is_router && addresses.iter().flatten().chain(&excluded).any(is_of_vip);
     let first = addresses.iter().flatten().chain(&excluded).next();
-    let first = first.map(|first| format!("{}{}", first.ip(), if is_also_vip { "-vrrp" } else { "" }));
+    let first = first
+        .map(|first| format!("{}{}", first.ip(), if is_also_vip { super::vrrp::ROUTER_END } else { "" }));
     let name = section.read(problems, key::NAME, text(vip_name)).or(first).unwrap_or_default();
     let own = section.read(problems, "interface", text(values::interface));
     let announce = if is_router {
@@ -413,11 +420,17 @@ fn vip(
         let fault = Fault::new("no valid address", "write addresses = [\"10.0.0.100/24\"]");
         section.report(problems, key::ADDRESSES, fault);
     }
-    for address in addresses.iter().flatten().filter(|_| !is_also_vip) {
-        report_repeated_address(section, problems, seen, (key::ADDRESSES, address.ip()), &name);
-    }
-    for address in &excluded {
-        report_repeated_address(section, problems, seen, ("excluded", address.ip()), &name);
+    let mut own = BTreeSet::new();
+    let listed = addresses.iter().flatten().filter(|address| own.insert(address.ip()) || !is_router);
+    let listed: Vec<_> = listed.map(|address| (key::ADDRESSES, address)).collect();
+    for (key, address) in listed.into_iter().chain(excluded.iter().map(|address| ("excluded", address))) {
+        let (ip, link) = (address.ip(), address.interface.clone().or(interface.clone()));
+        let is_first_router = is_router && seen.router_addresses.insert(ip);
+        let is_on_new_link = is_router && address.is_link_local() && seen.link_local.insert((ip, link));
+        let may_repeat = if is_first_router { is_also_vip } else { is_on_new_link };
+        if !may_repeat {
+            report_repeated_address(section, problems, seen, (key, ip), &name);
+        }
     }
     if name.is_empty() && addresses.is_some() {
         section.report(

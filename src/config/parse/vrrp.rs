@@ -29,14 +29,28 @@ pub(super) fn routers(
     let vip_addresses = seen.addresses.len();
     for mut section in file.tables(problems, "vrrp") {
         let router = router(&mut section, problems, node, seen);
-        for router in router.map(split_families).unwrap_or_default() {
+        for mut router in router.map(split_families).unwrap_or_default() {
             check_vrid(&section, problems, &routers, &router);
-            check_same_vip(&section, problems, seen, &router);
+            // The same link-local address can be on several interfaces.
+            if routers.iter().any(|other| other.vip.id == router.vip.id) {
+                router.vip.id =
+                    id_without_address(router.vrid, router.vip.interface.as_deref().unwrap_or_default());
+            }
+            join_vip(&section, problems, seen, &routers, &mut router);
             check_virtual_mac(&section, problems, &routers, &router);
             check_combinations(&section, problems, &router);
             routers.push(router);
         }
         section.report_unknown_keys(problems);
+    }
+    for vip in seen.vips.iter().filter(|vip| routers.iter().any(|router| router.part_of == Some(vip.id))) {
+        let is_routed = |ip| seen.router_addresses.contains(&ip);
+        let what = match vip.ips().find(|ip| !is_routed(*ip)) {
+            Some(ip) => format!("{ip} of the VIP {} is in no virtual router", vip.name),
+            None if routers.iter().any(|router| router.vip.id == vip.id) => continue,
+            None => format!("no virtual router of the VIP {} is on its interface", vip.name),
+        };
+        file.report(problems, "vrrp", Fault::new(what, "write the same addresses and interface in both"));
     }
     if routers.len() > MAX_ROUTERS {
         let what = format!("{} virtual routers", routers.len());
@@ -72,7 +86,8 @@ fn split_families(router: Vrrp) -> Vec<Vrrp> {
         let mut vip = Vip { id, name, addresses, excluded, virtual_mac, ..router.vip.clone() };
         vip.routes.retain(|route| route.to.addr().is_ipv6() == ipv6);
         vip.rules.retain(|rule| rule.ipv6 == ipv6);
-        Vrrp { vip, peers, group, ..router.clone() }
+        let listed = router.listed.iter().copied().filter(|ip| ip.is_ipv6() == ipv6).collect();
+        Vrrp { vip, listed, peers, group, ..router.clone() }
     };
     let both = router.vip.ips().any(|ip| ip.is_ipv4()) && router.is_ipv6();
     if both { vec![part(false), part(true)] } else { vec![router] }
@@ -87,28 +102,64 @@ fn check_vrid(section: &Section<'_>, problems: &mut Problems<'_>, others: &[Vrrp
     }
 }
 
-/// A virtual router can have the addresses of a `[[vip]]`, while the VIP is moved from VRRP to the cluster. Reports
-/// differences between the two: the addresses must not change their place when VRRP is removed.
-fn check_same_vip(section: &Section<'_>, problems: &mut Problems<'_>, seen: &Seen, router: &Vrrp) {
-    let shares = |vip: &&Vip| vip.ips().any(|ip| router.vip.ips().any(|own| own == ip));
+/// A `[[vip]]` can have the addresses of a virtual router, or of a group, while it is moved from VRRP to the cluster.
+/// Reports differences between the two: the addresses must not change their place when VRRP is removed.
+fn join_vip(
+    section: &Section<'_>,
+    problems: &mut Problems<'_>,
+    seen: &Seen,
+    others: &[Vrrp],
+    router: &mut Vrrp,
+) {
+    let shares = |vip: &&Vip| vip.ips().any(|ip| router.vip.all().any(|own| own.ip() == ip));
     let Some(vip) = seen.vips.iter().find(shares) else { return };
-    if vip.id != router.vip.id {
+    let own = &router.vip;
+    let twin = |address: &Address| vip.all().find(|other| other.ip() == address.ip());
+    if own.all().any(|address| twin(address).is_none()) {
         let what = format!("some, but not all, are in the VIP {}", vip.name);
-        let remedy = "write the same addresses in both, with one [[vip]] for each address family";
-        return section.report(problems, key::ADDRESSES, Fault::new(what, remedy));
+        return section.report(
+            problems,
+            key::ADDRESSES,
+            Fault::new(what, "write the same addresses in both"),
+        );
     }
+    let pairs = || own.all().filter_map(|address| Some((address, twin(address)?)));
+    let mut siblings = others.iter().filter(|other| other.part_of == Some(vip.id));
+    // A virtual router that has all addresses must also have all routes and rules.
+    let is_alone = own.all().count() == vip.addresses.len() && router.group.is_none();
     let differences = [
-        ("interface", vip.interface != router.vip.interface),
-        (key::ADDRESSES, vip.addresses != router.vip.addresses),
-        (key::ROUTES, vip.routes != router.vip.routes),
-        (key::RULES, vip.rules != router.vip.rules),
-        ("excluded", !router.vip.excluded.is_empty()),
-        ("virtual_mac", router.vip.virtual_mac.is_some()),
+        ("interface", is_alone && own.interface != vip.interface),
+        (key::ADDRESSES, pairs().any(|(address, twin)| own.link_of(address) != vip.link_of(twin))),
+        (
+            key::ADDRESSES,
+            pairs().any(|(address, twin)| (address.net, &address.label) != (twin.net, &twin.label)),
+        ),
+        (
+            key::ROUTES,
+            is_alone && own.routes.len() != vip.routes.len()
+                || own.routes.iter().any(|route| !vip.routes.contains(route)),
+        ),
+        (
+            key::RULES,
+            is_alone && own.rules.len() != vip.rules.len()
+                || own.rules.iter().any(|rule| !vip.rules.contains(rule)),
+        ),
+        ("group", siblings.any(|other| other.group.is_none() || other.group != router.group)),
+        ("virtual_mac", own.virtual_mac.is_some()),
     ];
     for (key, _) in differences.into_iter().filter(|(_, differs)| *differs) {
         let what = format!("differs from the VIP {}, which has the same addresses", vip.name);
-        let remedy = "make both equal, without excluded and virtual_mac";
+        let remedy = "make both equal, without virtual_mac; the virtual routers of one VIP need one group";
         section.report(problems, key, Fault::new(what, remedy));
+    }
+    let is_first = own.interface == vip.interface && others.iter().all(|other| other.vip.id != vip.id);
+    router.part_of = Some(vip.id);
+    let own = &mut router.vip;
+    own.excluded.clear();
+    (own.addresses, own.routes, own.rules) = Default::default();
+    if is_first {
+        (own.id, own.addresses, own.routes, own.rules) =
+            (vip.id, vip.addresses.clone(), vip.routes.clone(), vip.rules.clone());
     }
 }
 
@@ -152,6 +203,10 @@ fn router(
     let hmac = super::hmac::hmac(s, problems, interval.unwrap_or(SECOND));
     let peers = s.read(problems, "unicast_peers", texts(unicast_peer)).unwrap_or_default();
     let source = s.read(problems, "source", text(ip));
+    let multicast_group = s.read(problems, "multicast_group", text(ip));
+    let startup_delay =
+        s.read(problems, "startup_delay", time(Duration::ZERO..=SECOND * 4294)).unwrap_or_default();
+    let tracks_link = s.read(problems, "track_link", boolean).unwrap_or(true);
     let pseudo_header = s.read(problems, "checksum_pseudo_header", boolean).unwrap_or(true);
     let accept = s.read(problems, "accept", boolean).unwrap_or(true);
     let group = s.read(problems, "group", text(vip_name));
@@ -165,6 +220,11 @@ fn router(
     }
     let vrid = u8::try_from(vrid?).ok()?;
     let mut vip = vip?;
+    // keepalived lists an address as often as its file has it, and rejects adverts with another number of addresses.
+    let listed: Vec<IpAddr> = vip.ips().collect();
+    let mut distinct = std::collections::BTreeSet::new();
+    vip.addresses.retain(|address| distinct.insert(address.ip()));
+    vip.id = super::id(&vip.addresses, &vip.excluded);
     let both_families = vip.is_ipv6() && vip.ips().any(|ip| ip.is_ipv4());
     if both_families && (source.is_some() || mac_interface.is_some()) {
         let key = if source.is_some() { "source" } else { "virtual_mac_interface" };
@@ -185,6 +245,11 @@ fn router(
     }
     let mut router = Vrrp {
         vip,
+        listed,
+        part_of: None,
+        multicast_group,
+        startup_delay,
+        tracks_link,
         vrid,
         version,
         priority: u8::try_from(priority).ok()?,
@@ -262,6 +327,13 @@ fn check_combinations(s: &Section<'_>, problems: &mut Problems<'_>, router: &Vrr
     if !router.source.iter().all(same_family) {
         let remedy = "write an address of this host, of the same family as addresses";
         report("source", "wrong address family", remedy);
+    }
+    if !router.multicast_group.iter().all(|group| same_family(group) && group.is_multicast()) {
+        report(
+            "multicast_group",
+            "not a group of this address family",
+            "write an address such as 224.0.0.18 or ff02::12",
+        );
     }
     if !preempt_delay.is_zero() && !preempt {
         report(key::PREEMPT_DELAY, "has no effect with preempt = false", "remove one of the two");
@@ -383,6 +455,26 @@ mod tests {
     }
 
     #[test]
+    fn first_router_of_a_group_moves_all_addresses_of_their_vip() {
+        let second = "[[vrrp]]\nvrid = 52\ninterface = 'eth1'\naddresses = ['10.1.0.100']\ngroup = 'g'\n";
+        let vip = "[[vip]]\nname = 'g'\naddresses = ['10.0.0.100/24', '10.1.0.100 dev eth1']";
+        let routers = parse(&format!("{second}{WEB}group = 'g'\n{vip}")).unwrap();
+        let shown: Vec<_> =
+            routers.iter().map(|r| (r.instance_name(), r.listed.len(), r.vip.addresses.len())).collect();
+        assert_eq!(shown, [("10.1.0.100", 1, 0), ("10.0.0.100", 1, 2)]);
+        assert!(parse(&format!("{second}{WEB}{vip}")).unwrap_err().contains("need one group"));
+    }
+
+    #[test]
+    fn link_local_address_can_be_on_two_interfaces() {
+        let on = |name: &str| {
+            format!("[[vrrp]]\nvrid = 1\nname = '{name}'\ninterface = '{name}'\naddresses = ['fe80::1']\n")
+        };
+        let routers = parse(&(on("eth1") + &on("eth2"))).unwrap();
+        assert_ne!(routers[0].vip.id, routers[1].vip.id);
+    }
+
+    #[test]
     fn virtual_mac_has_its_own_interface() {
         let own = |text: &str| parse(text).unwrap().remove(0).vip.virtual_mac.unwrap();
         let four = own(&format!("{WEB}virtual_mac = true"));
@@ -425,14 +517,19 @@ mod tests {
                 "vrrp.unicast_peers: no peer for one of the two address families",
             ),
             (
-                "[[vrrp]]\nvrid = 52\naddresses = ['10.0.0.101', 'fd00::1']\n[[vip]]\naddresses = ['10.0.0.101', 'fd00::1']",
+                "[[vrrp]]\nvrid = 52\naddresses = ['10.0.0.101', '10.0.0.102']\n[[vip]]\naddresses = ['10.0.0.101']",
                 "vrrp.addresses: some, but not all, are in the VIP 10.0.0.101",
             ),
             (
                 "[[vrrp]]\nvrid = 0\naddresses = ['10.0.0.101']",
                 "vrrp.vrid: expected a number from 1 to 255, got 0",
             ),
-            ("[[vip]]\naddresses = ['10.0.0.100', '10.0.0.101']", "is already in the VIP"),
+            (
+                "[[vip]]\naddresses = ['10.0.0.100', '10.0.0.101']",
+                "10.0.0.101 of the VIP 10.0.0.100 is in no virtual router",
+            ),
+            ("multicast_group = '10.0.0.9'", "vrrp.multicast_group: not a group of this address family"),
+            ("[[vrrp]]\nvrid = 52\nname = 'b'\naddresses = ['10.0.0.100/24']", "is already in the VIP"),
             (
                 "virtual_mac = true\n[[vip]]\naddresses = ['10.0.0.100/24']",
                 "vrrp.virtual_mac: differs from the VIP 10.0.0.100, which has the same addresses",

@@ -39,7 +39,8 @@ impl Reader {
         file: &str,
         settings: Option<&Settings>,
     ) -> Result<(Config, Vec<String>), ConfigError> {
-        let (mut config, advice) = self.source.parse(file, settings)?;
+        let (mut config, mut advice) = self.source.parse(file, settings)?;
+        crate::daemon::keepalived::fit_to_host(&mut config, &mut advice);
         earlier::allow_programs(&mut config, &self.inherited);
         earlier::keep_interfaces(&mut config, &self.inherited, file);
         if config.vips.iter().any(Vip::is_placed_by_subnet) {

@@ -109,6 +109,9 @@ pub struct Settings {
     pub preempt_delay: Duration,
     /// Takes over after one interval if no advert arrives: keepalived's `state MASTER`.
     pub eager: bool,
+    /// Time after the daemon's start before it waits for a master.
+    #[serde(default)]
+    pub startup_delay: Duration,
 }
 
 /// An advert for a virtual router of this node. The message itself is valid.

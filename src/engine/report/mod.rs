@@ -39,7 +39,7 @@ impl Engine {
             vips: self
                 .vips
                 .iter()
-                .map(|vip| vip.status(&view))
+                .map(|vip| self.routers.with_master(vip.status(&view), &view, &self.vips))
                 .chain(self.routers.status(&view, &self.vips))
                 .collect(),
             warnings: self.warnings(&view),

@@ -59,6 +59,11 @@ impl LastNotified {
 }
 
 impl Vip {
+    pub fn instance_report(&self, view: &View) -> crate::vrrp::InstanceReport {
+        let priority = self.priority(view).map_or(0, |priority| priority.0);
+        crate::vrrp::InstanceReport { state: self.last_notified.state(), priority, ..Default::default() }
+    }
+
     /// Runs the hooks if the state has changed since the last call.
     pub fn notify(&mut self, view: &View, outbox: &mut Outbox) {
         let Some(state) = self.last_notified.update(self.hook_state(view), view) else { return };

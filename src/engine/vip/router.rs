@@ -1,7 +1,7 @@
 //! A VIP that also has a virtual router, while a site moves from VRRP to the cluster.
 //!
-//! Its addresses follow the virtual router, and only the master is a candidate. Once the VIP has an owner in the
-//! cluster, no virtual router takes it from that owner, even if the owner no longer sends VRRP adverts. The master may
+//! Its addresses follow the virtual router, and only the master is a candidate. No virtual router takes the VIP from an
+//! owner in the cluster whose VRRP adverts do not arrive, for example because it no longer sends any. The master may
 //! be a keepalived, so such a VIP has no conflicts and no observers, and the fence does not guard it.
 
 use super::Vip;
@@ -22,6 +22,10 @@ pub(crate) struct RouterLink {
 impl Vip {
     /// Returns true if the router's state has changed.
     pub fn set_router(&mut self, link: Option<RouterLink>) -> bool {
+        // Notify programs now follow the VIP, and must learn its state.
+        if self.router.is_some() && link.is_none() {
+            self.last_notified = Default::default();
+        }
         std::mem::replace(&mut self.router, link) != link
     }
 
@@ -34,7 +38,7 @@ impl Vip {
         self.router.is_some_and(|router| !router.is_master).then_some(Ineligible::NotMaster)
     }
 
-    /// Whether this node's virtual router must not be the master.
+    /// Whether this node's virtual router must not be the master, unless it hears another one.
     pub fn keeps_router_back(&self, view: &View) -> bool {
         matches!(self.owner(view), Owner::Peer(_))
     }

@@ -5,4 +5,5 @@ mod report;
 mod router;
 pub mod routers;
 
+pub use report::{InstanceReport, RouterCounts};
 pub use router::*;

@@ -104,7 +104,7 @@ impl RouterConfig {
                 format!("arrived with TTL {} instead of 255: no router may forward it", heard.hops)
             }
             RejectReason::Ttl => {
-                format!("arrived with TTL {}, outside min_ttl and max_ttl in unicast_peers", heard.hops)
+                format!("arrived with TTL {}, outside min_ttl and max_ttl of that peer", heard.hops)
             }
             RejectReason::Version => {
                 format!(
@@ -113,10 +113,10 @@ impl RouterConfig {
                 )
             }
             RejectReason::Sender if heard.multicast => {
-                "arrived by multicast: set unicast_peers on all hosts, or on none".into()
+                "arrived by multicast: list unicast peers on all hosts, or on none".into()
             }
             RejectReason::Sender => {
-                "arrived by unicast, but its sender is not in unicast_peers: add it there".into()
+                "arrived by unicast, but its sender is not among the unicast peers: add it there".into()
             }
             RejectReason::AddressOwner if heard.priority == ADDRESS_OWNER => {
                 "has priority 255, like this host: only the host that owns the addresses may have it".into()
@@ -148,7 +148,7 @@ impl RouterConfig {
         let ours: BTreeSet<IpAddr> = self.addresses.iter().copied().collect();
         if theirs != ours {
             return Some(format!(
-                "lists {}, but this host has {}: set `addresses` to the same value on all hosts",
+                "lists {}, but this host has {}: write the same addresses on all hosts",
                 list(&theirs),
                 list(&ours)
             ));
@@ -162,7 +162,7 @@ impl RouterConfig {
 
     fn interval_text(&self, heard: &ReceivedAdvert) -> String {
         format!(
-            "has an interval of {:?}, but this host has {:?}: set advert_interval to the same value on all hosts",
+            "has an interval of {:?}, but this host has {:?}: set the same advert interval on all hosts",
             heard.interval, self.settings.interval
         )
     }
@@ -194,6 +194,7 @@ mod tests {
             preempt: true,
             preempt_delay: Duration::ZERO,
             eager: false,
+            startup_delay: Duration::ZERO,
         };
         RouterConfig {
             vip: VipId(1),
@@ -242,11 +243,11 @@ mod tests {
             (&ours(), |heard| heard.hops = 254, "arrived with TTL 254 instead of 255"),
             (&ours(), |heard| heard.version = Version::V2, "has version 2: set `version`"),
             (&ours(), |heard| heard.multicast = false, "its sender is not in unicast_peers"),
-            (&unicast, |_| {}, "arrived by multicast: set unicast_peers on all hosts"),
+            (&unicast, |_| {}, "arrived by multicast: list unicast peers on all hosts"),
             (
                 &near,
                 |heard| (heard.multicast, heard.hops) = (false, 254),
-                "arrived with TTL 254, outside min_ttl and max_ttl in unicast_peers",
+                "arrived with TTL 254, outside min_ttl and max_ttl of that peer",
             ),
             (&ours(), |heard| heard.authentic = false, "has a different password"),
             (&ours(), |heard| heard.interval = SECOND * 2, "has an interval of 2s, but this host has 1s"),

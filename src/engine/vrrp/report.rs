@@ -1,23 +1,85 @@
 //! What hooks and operators are shown about the virtual routers and their groups.
 
+use super::receive::RejectReason;
 use super::router::State;
 use super::routers::{RouterState, VirtualRouters};
 use crate::hooks::{HookState, Kind, StateChange};
 use crate::interface::Action;
 use crate::outbox::Outbox;
 use crate::reason::RouterReason;
-use crate::time::ms;
+use crate::time::{Instant, ms};
 use crate::view::View;
 use crate::vip::Vips;
+use haclusterd_proto::VipId;
 use haclusterd_proto::control::{Vip, VipState};
 use std::collections::BTreeMap;
 
 /// The last known master counts until so many of its adverts are missing.
 const MASTER_ADVERTS: u32 = 4;
 
+/// What has happened to a virtual router since it was configured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RouterCounts {
+    /// Adverts that have arrived, also rejected ones.
+    pub received: u64,
+    /// Adverts that it has sent.
+    pub sent: u64,
+    /// Accepted adverts with priority 0.
+    pub leaving_received: u64,
+    /// Own adverts with priority 0.
+    pub leaving_sent: u64,
+    /// Changes to the state master.
+    pub became_master: u64,
+    /// Changes from the state master.
+    pub released_master: u64,
+}
+
+/// A virtual router or a VIP, as keepalived's monitoring knows an instance.
+#[derive(Clone, Debug, Default)]
+pub struct InstanceReport {
+    /// What its hooks were last told. `None`: nothing yet.
+    pub state: Option<HookState>,
+    /// The priority with the weights of checks. 0: there is none.
+    pub priority: u8,
+    /// Zero for a VIP.
+    pub counts: RouterCounts,
+    /// Number of rejected adverts.
+    pub rejected: BTreeMap<RejectReason, u64>,
+}
+
+impl crate::Engine {
+    /// A report for each VIP and virtual router. If both have the same ID, that of the virtual router.
+    #[must_use]
+    pub fn instance_reports(&self, now: Instant) -> BTreeMap<VipId, InstanceReport> {
+        let view = self.view(now);
+        let of_vips = self.vips.iter().map(|vip| (vip.id(), vip.instance_report(&view)));
+        let of_router = |router: &RouterState| InstanceReport {
+            state: router.last_notified.state(),
+            priority: router.router.priority(),
+            counts: router.counts,
+            rejected: router.rejected.clone(),
+        };
+        of_vips.chain(self.routers.iter().map(|router| (router.id(), of_router(router)))).collect()
+    }
+}
+
 impl VirtualRouters {
+    /// Shows a VIP without an owner as served if its virtual router has a master, which may be outside the cluster.
+    pub fn with_master(&self, vip: Vip, view: &View, vips: &Vips) -> Vip {
+        let at = self
+            .iter()
+            .position(|router| vip.state == VipState::Unowned && router.id().to_string() == vip.id);
+        match at.map(|at| self.status_of(at, view, vips)).filter(|router| router.owner.is_some()) {
+            Some(router) => Vip { name: vip.name, ..router },
+            None => vip,
+        }
+    }
+
     /// Runs the hooks for the virtual routers and groups whose state has changed since the last call.
     pub fn notify(&mut self, view: &View, vips: &Vips, outbox: &mut Outbox) {
+        if self.is_adopting() {
+            return;
+        }
         let mut has_any_changed = false;
         for at in 0..self.list.len() {
             let state = self.list[at].hook_state(view, vips);

@@ -71,6 +71,8 @@ pub struct Router {
     advertised_at: Instant,
     /// An earlier incarnation was the master, and no other router takes over before this time.
     resumes_until: Instant,
+    /// When the daemon has started.
+    started_at: Instant,
 }
 
 impl Router {
@@ -88,6 +90,7 @@ impl Router {
             lower_master_since: None,
             advertised_at: Instant::default(),
             resumes_until: Instant::default(),
+            started_at: Instant::default(),
         }
     }
 
@@ -95,6 +98,11 @@ impl Router {
     /// and the other routers wait until then.
     pub fn inherit(&mut self, until: Instant) {
         self.resumes_until = until;
+    }
+
+    /// Lets [`Settings::startup_delay`] begin.
+    pub fn note_start(&mut self, now: Instant) {
+        self.started_at = now;
     }
 
     /// The present state.
@@ -152,7 +160,7 @@ impl Router {
         }
         self.state = State::Backup;
         let wait = if self.settings.eager { self.eager_wait() } else { self.down_interval() };
-        self.timer = Some(now + wait);
+        self.timer = Some(now.max(self.started_at + self.settings.startup_delay) + wait);
         None
     }
 

@@ -6,6 +6,7 @@
 pub use crate::interface::vrrp::{RouterConfig, UnicastPeer};
 
 use super::receive::{ReceivedAdvert, RejectReason};
+use super::report::RouterCounts;
 use super::router::{ADDRESS_OWNER, Advert, LEAVING, Router, Send, State};
 use crate::addresses::Target;
 use crate::event::{Notice, VipNotice};
@@ -25,6 +26,8 @@ use std::time::Duration;
 
 /// Time for which a warning is shown after its cause was last seen.
 const WARNING_TTL: Duration = Duration::from_secs(15);
+/// Time after which a new router's interface should have an address. IPv6 first tests it for a second.
+const ADDRESS_DELAY: Duration = Duration::from_secs(2);
 /// Maximum number of warnings for one virtual router. Older ones are dropped.
 const MAX_WARNINGS: usize = 8;
 
@@ -40,12 +43,20 @@ pub(crate) struct RouterState {
     interface: Result<MacAddr, Ineligible>,
     /// The address from which adverts are sent. `None`: the interface has none.
     primary: Option<IpAddr>,
+    /// Whether `primary` was reported yet.
+    #[serde(skip)] // the model has no virtual router
+    knows_primary: bool,
+    /// A reload has just added it to a VIP. True: this node owns that VIP.
+    #[serde(skip)] // the model has no virtual router
+    adopts: Option<bool>,
+    #[serde(skip)] // decisions do not depend on it
+    pub(super) counts: RouterCounts,
     /// The last accepted advert of another router, and when it arrived.
     pub(super) master: Option<(Advert, Instant)>,
     /// Since when the router has its present state.
     pub(super) since: Instant,
     /// Number of rejected adverts.
-    rejected: BTreeMap<RejectReason, u64>,
+    pub(super) rejected: BTreeMap<RejectReason, u64>,
     /// Mistakes that an operator should correct, and when each was last seen.
     warnings: Vec<(String, Instant)>,
     /// The fault that was last logged.
@@ -66,7 +77,8 @@ pub(crate) struct VirtualRouters {
 
 impl VirtualRouters {
     pub fn new(configs: &[RouterConfig], now: Instant) -> VirtualRouters {
-        let list = configs.iter().map(|config| RouterState::new(config.clone(), now)).collect();
+        let mut list: Vec<_> = configs.iter().map(|config| RouterState::new(config.clone(), now)).collect();
+        list.iter_mut().for_each(|state| state.router.note_start(now));
         VirtualRouters { list, groups: BTreeMap::new() }
     }
 
@@ -105,6 +117,24 @@ impl VirtualRouters {
             let sent = router.router.stop();
             router.send(sent, outbox);
         }
+    }
+
+    /// Prepares the routers that a reload has added to VIPs, and their groups. Where this node owns the VIP, they start as
+    /// master, so that the addresses stay.
+    pub fn adopt(&mut self, vips: &Vips, now: Instant) {
+        for at in 0..self.list.len() {
+            let vip = self.group_of(at).find_map(|router| vips.get(router.id()));
+            let router = &mut self.list[at];
+            router.adopts = vip.filter(|_| !router.knows_primary).map(Vip::is_owned_here);
+            if router.adopts == Some(true) {
+                router.resume(now + router.config.settings.interval);
+            }
+        }
+    }
+
+    /// Whether such routers wait for the states of their interfaces, which follow a new configuration at once.
+    pub(super) fn is_adopting(&self) -> bool {
+        self.iter().any(|router| router.adopts.is_some() && !router.knows_primary)
     }
 
     /// Tells each VIP whether it has a virtual router.
@@ -154,6 +184,7 @@ impl VirtualRouters {
         let Some(at) = self.iter().position(|router| router.id() == heard.vip) else { return };
         let (router, now) = (&mut self.list[at], view.now);
         let verdict = router.config.validate(heard);
+        router.counts.received += 1;
         if let Some(text) = router.config.misconfiguration(heard, verdict) {
             router.note_warning(&text, now);
             outbox.warn_once(Notice::Misconfigured(text), now);
@@ -163,6 +194,7 @@ impl VirtualRouters {
             return;
         }
         let advert = Advert { source: heard.source, priority: heard.priority, interval: heard.interval };
+        router.counts.leaving_received += u64::from(advert.priority == LEAVING);
         router.master = (advert.priority != LEAVING).then_some((advert, now));
         let (was_master, primary) = (router.leads(), router.primary);
         self.change(at, view, vips, outbox, |router| router.heard(&advert, primary, now));
@@ -174,6 +206,10 @@ impl VirtualRouters {
 
     /// Lets each virtual router do what is due, and updates its addresses.
     pub fn step(&mut self, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
+        if self.is_adopting() {
+            return;
+        }
+        self.iter_mut().for_each(|router| router.adopts = None);
         let (all, now) = (0..self.list.len(), view.now);
         for at in all.clone() {
             let priority = self.priority(at, view, vips);
@@ -197,8 +233,10 @@ impl VirtualRouters {
             }
         }
         for router in &mut self.list {
-            let (target, interval) =
-                (router.router.until().map_or(Target::Gone, Target::Held), router.renewal_interval(view));
+            // A master that has preempted an owner in the cluster waits until that one has released the VIP.
+            let is_free = vips.get(router.id()).is_none_or(|vip| !vip.keeps_router_back(view));
+            let target = router.router.until().filter(|_| is_free).map_or(Target::Gone, Target::Held);
+            let interval = router.renewal_interval(view);
             let actions = router.used_mut(vips).addresses.follow(target, interval, now);
             outbox.change_addresses(router.id(), Term::default(), Duration::ZERO, actions);
         }
@@ -232,6 +270,8 @@ impl VirtualRouters {
             return;
         }
         router.since = now;
+        router.counts.became_master += u64::from(router.leads());
+        router.counts.released_master += u64::from(before == State::Master);
         outbox.due.state_changed();
         let name = router.config.name.clone();
         match (router.router.state(), router.master) {
@@ -274,6 +314,9 @@ impl RouterState {
             local: Local::new(&config.name, config.announce_refresh),
             interface: Err(Ineligible::UnknownInterface),
             primary: None,
+            knows_primary: false,
+            adopts: None,
+            counts: RouterCounts::default(),
             master: None,
             since: now,
             rejected: BTreeMap::new(),
@@ -315,7 +358,7 @@ impl RouterState {
 
     /// See [`Input::Primary`](crate::Input::Primary).
     pub fn set_primary(&mut self, address: Option<IpAddr>) {
-        self.primary = address;
+        (self.primary, self.knows_primary) = (address, true);
     }
 
     /// Stays the master until then, as the previous incarnation was.
@@ -324,7 +367,10 @@ impl RouterState {
     }
 
     fn link(&self) -> RouterLink {
-        RouterLink { is_master: self.leads(), interval: self.config.settings.interval }
+        RouterLink {
+            is_master: self.leads() || self.adopts == Some(true),
+            interval: self.config.settings.interval,
+        }
     }
 
     /// The addresses that follow this router: those of the VIP with the same ID, or its own.
@@ -336,8 +382,10 @@ impl RouterState {
         vips.follow_router(self.id(), self.link()).unwrap_or(&mut self.local)
     }
 
+    /// While adverts of another master arrive, VRRP decides: that master gives the VIP up when it is preempted.
     fn is_kept_back(&self, view: &View, vips: &Vips) -> bool {
-        vips.get(self.id()).is_some_and(|vip| vip.keeps_router_back(view))
+        let hears_master = self.master.is_some_and(|(advert, at)| view.now.since(at) < advert.interval * 2);
+        !hears_master && vips.get(self.id()).is_some_and(|vip| vip.keeps_router_back(view))
     }
 
     /// Interval at which the end of the addresses is extended: at least one advert interval, because only an advert
@@ -348,7 +396,8 @@ impl RouterState {
 
     /// Why the router is ineligible, apart from this node's checks. `None`: it is eligible.
     fn fault(&self, now: Instant) -> Option<Ineligible> {
-        let no_address = self.primary.is_none().then_some(Ineligible::NoSourceAddress);
+        let why = if self.knows_primary { Ineligible::NoSourceAddress } else { Ineligible::UnknownInterface };
+        let no_address = self.primary.is_none().then_some(why);
         self.interface.clone().err().or(no_address).or_else(|| self.local.recent_failure(now))
     }
 
@@ -379,8 +428,10 @@ impl RouterState {
         })
     }
 
-    fn send(&self, sent: Option<Send>, outbox: &mut Outbox) {
+    fn send(&mut self, sent: Option<Send>, outbox: &mut Outbox) {
         if let Some(Send(priority)) = sent {
+            self.counts.sent += 1;
+            self.counts.leaving_sent += u64::from(priority == LEAVING);
             outbox.push(Action::Vrrp { vip: self.id(), priority });
         }
     }
@@ -389,7 +440,11 @@ impl RouterState {
     fn log_fault(&mut self, outbox: &mut Outbox, now: Instant) {
         let is_known =
             |fault: &Ineligible| self.router.state() == State::Init && *fault != Ineligible::UnknownInterface;
-        let fault = self.fault(now).filter(is_known);
+        // At the start, an interface is reported before its addresses.
+        let is_early = |fault: &Ineligible| {
+            *fault == Ineligible::NoSourceAddress && now.since(self.since) < ADDRESS_DELAY
+        };
+        let fault = self.fault(now).filter(|fault| is_known(fault) && !is_early(fault));
         if std::mem::replace(&mut self.logged_fault, fault.clone()) != fault
             && let Some(fault) = fault
         {

@@ -1,7 +1,7 @@
 //! Runs a program of the operator. The check passes if the program exits with 0.
 
 use super::worker::BlockingWorker;
-use crate::config::{Check, Script};
+use crate::config::{Check, ProgramRules, Script};
 use crate::engine::health::Outcome;
 use crate::io::sys::command::{self, Account, Invocation, RunResult};
 use std::time::Duration;
@@ -39,7 +39,11 @@ fn run(script: &Script, timeout: Duration, result: &UnboundedSender<Outcome>) {
         Ok(account) => account,
         Err(refusal) => return drop(result.send(Outcome::Fail(refusal.into()))),
     };
-    let (reason, program) = match command::run(&Invocation::new(&script.command, Some(account), timeout)) {
+    // keepalived's scripts may leave programs in the background that go on writing.
+    let is_strict = command::rules() == ProgramRules::Strict;
+    let invocation =
+        Invocation { read_output: is_strict, ..Invocation::new(&script.command, Some(account), timeout) };
+    let (reason, program) = match command::run(&invocation) {
         RunResult::Exited { status, .. } if status.success() => return drop(result.send(Outcome::Pass)),
         RunResult::Exited { status, .. } if script.sets_weight && status.code() >= Some(WEIGHT_OFFSET) => {
             return drop(result.send(Outcome::Number(status.code().unwrap_or_default() - WEIGHT_OFFSET)));
@@ -47,6 +51,11 @@ fn run(script: &Script, timeout: Duration, result: &UnboundedSender<Outcome>) {
         RunResult::Exited { status, output } if output.is_empty() => (command::describe_exit(status), None),
         RunResult::Exited { status, output } => {
             (format!("{}: {output}", command::describe_exit(status)), None)
+        }
+        RunResult::NotStarted(reason) if !is_strict => {
+            return drop(
+                result.send(Outcome::Warn(format!("does not run, and passes as in keepalived: {reason}"))),
+            );
         }
         RunResult::NotStarted(reason) => (reason, None),
         RunResult::TimedOut(program) => {

@@ -29,7 +29,7 @@ pub mod moves;
 pub mod side_files;
 pub mod tokens;
 
-pub(in crate::io) use format::load;
+pub(crate) use format::load;
 pub use format::set_aside;
 
 use super::identity::store::{StateDir, read_private};

@@ -5,6 +5,7 @@ mod tell;
 
 use self::tell::applies_to;
 use super::fifo::{self, FifoWriter};
+use super::instances::Told;
 use super::ledger::{self, Ledger};
 use super::mail::Mailer;
 use super::message::{self, Message};
@@ -46,6 +47,7 @@ pub(super) struct Dispatcher {
     records: BTreeMap<Key, HookRecord>,
     /// The last change of each VIP, virtual router and group.
     last_changes: BTreeMap<Key, StateChange>,
+    told: Told,
     ledger: Ledger,
     /// Number of the ledger's newest version.
     ledger_version: u64,
@@ -89,6 +91,7 @@ impl Dispatcher {
             hooks: Queue::default(),
             records,
             last_changes: BTreeMap::new(),
+            told: Told::default(),
             ledger: Ledger::open(state_dir),
             ledger_version: 0,
             mailer: Mailer::open(counters.clone()),

@@ -3,6 +3,8 @@
 //! * `alert`: messages about the whole cluster.
 //! * `dispatcher`: decides what to run for each change, and when.
 //! * `run`: runs a program or sends a webhook, in a separate thread.
+//! * `setup`: runs the programs for the daemon's start and stop.
+//! * `instances`: translates changes into those that keepalived's notifications know.
 //! * `message`: the contents of all kinds of messages.
 //! * `ledger`: stores which hooks must still run, so that they do after a crash.
 //! * `fifo`, `mail`, `webhook`: the ways to send a message.
@@ -12,10 +14,12 @@
 pub mod alert;
 mod dispatcher;
 mod fifo;
+mod instances;
 mod ledger;
 mod mail;
 mod message;
 mod run;
+pub mod setup;
 #[cfg(test)]
 mod tests;
 mod webhook;

@@ -57,7 +57,11 @@ pub(crate) fn run_programs(all: &[Program], timed_out: &dyn Fn(&str)) -> Result<
     if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
 }
 
-fn run_program(invocation: Invocation, user: Option<&str>, timed_out: &dyn Fn(&str)) -> Result<(), String> {
+pub(super) fn run_program(
+    invocation: Invocation,
+    user: Option<&str>,
+    timed_out: &dyn Fn(&str),
+) -> Result<(), String> {
     let account = user.map(Account::find).transpose()?;
     let invocation = Invocation { account, ..invocation };
     match command::run(&invocation) {

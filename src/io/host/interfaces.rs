@@ -184,7 +184,7 @@ impl Interfaces {
             let ifindex = self.link_of(vip, address)?.index;
             Some(FenceEntry { ifindex, addr: address.ip(), until, follows_router })
         };
-        vip.all().filter_map(entry).collect()
+        vip.all().filter(|address| is_fenced(&self.routers, address)).filter_map(entry).collect()
     }
 
     /// If the VIP needs an interface with a virtual MAC, has it created. Returns true if nothing needs to be created.
@@ -396,6 +396,7 @@ impl Interfaces {
         let name = vip.interface.as_deref().unwrap_or("none");
         let state = match self.links.get(name) {
             None => Err(format!("interface {name} does not exist")),
+            Some(Link { up: false, mac: Some(mac), .. }) if self.ignores_link(vip) => Ok(*mac),
             Some(Link { up: false, .. }) => Err(format!("interface {name} is down or has no carrier")),
             Some(Link { mac: None, .. }) => Err(format!("interface {name} has no MAC address")),
             Some(link) if !self.has_sockets(name, link) => {
@@ -404,6 +405,12 @@ impl Interfaces {
             Some(Link { mac: Some(mac), .. }) => Ok(*mac),
         };
         (vip.id, state)
+    }
+
+    fn ignores_link(&self, vip: &Vip) -> bool {
+        self.routers
+            .iter()
+            .any(|router| router.vip.id == vip.id && !router.tracks_link && router.part_of.is_none())
     }
 
     fn source_input(&self, router: &Vrrp) -> Input {
@@ -416,7 +423,12 @@ impl Interfaces {
             index == LOOPBACK && self.operator_copies.contains(&addr) || self.silent_copies.contains(&addr)
         };
         let others = || self.host_addresses.iter().filter(|(index, net)| !is_copy(*index, net.addr()));
-        let own = |address: &Address| others().find(|(_, net)| net.addr() == address.ip());
+        let is_on_its_link = |address: &Address, index: u32| {
+            !address.is_link_local() || self.link_of(vip, address).is_some_and(|link| link.index == index)
+        };
+        let own = |address: &Address| {
+            others().find(|(index, net)| net.addr() == address.ip() && is_on_its_link(address, *index))
+        };
         let place = vip.all().find_map(own).map(|(index, net)| {
             let name = self.links.iter().find(|(_, link)| link.index == *index).map(|(name, _)| name);
             name.map_or_else(|| net.to_string(), |name| format!("{net} dev {name}"))
@@ -485,6 +497,12 @@ impl Interfaces {
             Err(error) => tracing::warn!("{name}: {error}"),
         }
     }
+}
+
+/// The fence knows an address without its interface. So a link-local one that is on several only ends with its lifetime.
+pub fn is_fenced(routers: &[Vrrp], address: &Address) -> bool {
+    let all = routers.iter().flat_map(|router| router.vip.all());
+    !address.is_link_local() || all.filter(|other| other.ip() == address.ip()).count() < 2
 }
 
 /// Whether at least one address of the VIP is on this interface.

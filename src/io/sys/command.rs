@@ -6,12 +6,15 @@ mod program;
 
 pub use program::is_program;
 
+use crate::config::ProgramRules;
+use crate::io::locked;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 use std::io::{PipeReader, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Maximum length of a program's output in bytes. The rest is read and discarded.
@@ -20,6 +23,23 @@ const MAX_OUTPUT: usize = 4096;
 const SIGTERM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Directories in which programs are searched, whatever `PATH` the daemon itself has.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Variables that are only meant for the daemon.
+const OWN_VARIABLES: [&str; 5] =
+    ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "HACLUSTERD_TOKEN", CONTINUES];
+/// Is set for a daemon that has replaced another one in the same process.
+pub const CONTINUES: &str = "HACLUSTERD_CONTINUES";
+
+/// The rules of the daemon's configuration. They apply to all programs of this process.
+static RULES: Mutex<ProgramRules> = Mutex::new(ProgramRules::Strict);
+
+pub fn set_rules(rules: ProgramRules) {
+    *locked(&RULES) = rules;
+}
+
+pub(in crate::io) fn rules() -> ProgramRules {
+    *locked(&RULES)
+}
 
 /// The user and group that a program runs as.
 #[derive(Debug, Clone, Copy)]
@@ -57,7 +77,7 @@ pub(in crate::io) struct Invocation {
     /// The user who runs it. `None`: the daemon's own.
     pub account: Option<Account>,
     pub timeout: Duration,
-    /// Environment variables besides `PATH`. The daemon's own are not passed on.
+    /// Environment variables besides `PATH`. The daemon's own are only passed on with a keepalived.conf.
     pub environment: Vec<(&'static str, String)>,
     /// Standard input. It must fit into a pipe (64 KiB), because the program may not read it.
     pub input: Vec<u8>,
@@ -129,13 +149,43 @@ pub fn trust(words: &[String], user: &str) -> Result<(), Refusal> {
     program::find(words, Account::find(user)?).map(drop)
 }
 
+/// Like [`trust`] with these rules, and also checks that the program is executable.
+pub fn check(words: &[String], user: &str, rules: ProgramRules) -> Result<(), Refusal> {
+    let path = std::path::Path::new(&words[0]);
+    if path.is_absolute() && !path.exists() {
+        return Err(Refusal::new(format!("{} does not exist", words[0]), "install it, or correct the path"));
+    }
+    if path.is_absolute() && !is_program(path) {
+        return Err(Refusal::new(
+            format!("{} is not executable", words[0]),
+            format!("run `chmod +x {}`", words[0]),
+        ));
+    }
+    program::find_by(words, Account::find(user)?, rules).map(drop)
+}
+
+/// Why the kernel cannot start this script, although it is executable. `None`: no reason is known.
+#[must_use]
+pub fn first_line_fault(script: &str) -> Option<Refusal> {
+    let line = program::interpreter_of(std::path::Path::new(script))?;
+    if line.ends_with('\r') {
+        let what = format!("{script} has Windows line ends (CRLF)");
+        return Some(Refusal::new(what, format!("run `sed -i 's/\\r$//' {script}`")));
+    }
+    let interpreter = line.split_whitespace().next().filter(|path| !std::path::Path::new(path).exists())?;
+    Some(Refusal::new(
+        format!("{script} needs {interpreter}, which does not exist"),
+        "install it, or correct the first line",
+    ))
+}
+
 /// Checks a program and returns a command for it, which the caller must start at once. All programs that the daemon starts pass
 /// through this function.
 ///
 /// # Errors
 /// If the program is missing, or users other than root, the daemon's and `account` can change it.
 pub fn command(words: &[String], account: Account) -> Result<Command, String> {
-    let mut command = Command::new(program::find(words, account)?);
+    let mut command = Command::new(program::find_by(words, account, rules())?);
     command.arg0(&words[0]).args(&words[1..]);
     Ok(command)
 }
@@ -158,7 +208,16 @@ impl Invocation {
     /// The same as for [`command`].
     pub fn command(&self) -> Result<Command, String> {
         let mut command = command(&self.words, self.account.unwrap_or_else(Account::own))?;
-        command.process_group(0).env_clear().env("PATH", PATH).current_dir("/");
+        if rules() == ProgramRules::Strict {
+            command.env_clear();
+        }
+        if rules() == ProgramRules::Strict || std::env::var_os("PATH").is_none() {
+            command.env("PATH", PATH);
+        }
+        for name in OWN_VARIABLES {
+            command.env_remove(name);
+        }
+        command.process_group(0).current_dir("/");
         command.envs(self.environment.iter().map(|(key, value)| (key, value)));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         if let Some(Account { uid, gid }) = self.account {
@@ -177,7 +236,12 @@ pub(in crate::io) fn run(invocation: &Invocation) -> RunResult {
     };
     let (mut child, mut pipe, pidfd) = match start(invocation, command) {
         Ok(started) => started,
-        Err(error) => return RunResult::NotStarted(format!("{}: {error}", invocation.words[0])),
+        Err(error) => {
+            let cause = first_line_fault(&invocation.words[0]).map(String::from);
+            return RunResult::NotStarted(
+                cause.unwrap_or_else(|| format!("{}: {error}", invocation.words[0])),
+            );
+        }
     };
     let mut output = Vec::new();
     loop {

@@ -263,7 +263,9 @@ impl Kernel {
         }
         let handle = self.connect();
         let ours: BTreeSet<_> = ours(&handle).await?.into_iter().collect();
-        let present: Vec<_> = addresses.iter().copied().filter(|address| ours.contains(address)).collect();
+        // The last ones come first: without a subnet's first address, the kernel rebuilds the routes of all others.
+        let present: Vec<_> =
+            addresses.iter().rev().copied().filter(|address| ours.contains(address)).collect();
         Ok(remove(&handle, &present).await)
     }
 
@@ -315,6 +317,8 @@ impl HostAddresses {
         for address in request.addresses.iter().filter(|_| !request.present) {
             let is_allowed = |other: &HostAddress| {
                 other.ours
+                    || other.ifindex != address.ifindex
+                        && matches!(other.net.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local())
                     || address.real_server && (other.ifindex != address.ifindex || other.ifindex == LOOPBACK)
             };
             if let Some(other) = self.at(address).iter().find(|other| !is_allowed(other)) {

@@ -12,9 +12,19 @@ pub enum DaemonSignal {
     Stop,
     /// SIGHUP: reload the configuration.
     Reload,
-    /// SIGUSR2: stop, and leave the VIPs to the next process.
+    /// SIGUSR2: stop, and leave the VIPs to the next process. keepalived writes its statistics instead.
     Restart,
+    /// SIGUSR1: keepalived writes its state.
+    Data,
+    /// keepalived writes both as JSON.
+    Json,
+    /// keepalived writes its statistics, and resets them.
+    ClearStatistics,
 }
+
+/// The numbers of keepalived's real-time signals, with glibc: SIGRTMIN+2 and SIGRTMAX-1.
+pub const JSON: i32 = 36;
+pub const CLEAR_STATISTICS: i32 = 63;
 
 #[derive(Debug)]
 pub struct Signals {
@@ -22,6 +32,9 @@ pub struct Signals {
     interrupt: Signal,
     hangup: Signal,
     user2: Signal,
+    user1: Signal,
+    json: Signal,
+    clear: Signal,
 }
 
 impl Signals {
@@ -32,6 +45,9 @@ impl Signals {
             interrupt: signal(SignalKind::interrupt())?,
             hangup: signal(SignalKind::hangup())?,
             user2: signal(SignalKind::user_defined2())?,
+            user1: signal(SignalKind::user_defined1())?,
+            json: signal(SignalKind::from_raw(JSON))?,
+            clear: signal(SignalKind::from_raw(CLEAR_STATISTICS))?,
         })
     }
 
@@ -42,6 +58,9 @@ impl Signals {
             _ = self.interrupt.recv() => DaemonSignal::Stop,
             _ = self.hangup.recv() => DaemonSignal::Reload,
             _ = self.user2.recv() => DaemonSignal::Restart,
+            _ = self.user1.recv() => DaemonSignal::Data,
+            _ = self.json.recv() => DaemonSignal::Json,
+            _ = self.clear.recv() => DaemonSignal::ClearStatistics,
         }
     }
 }

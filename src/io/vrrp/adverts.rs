@@ -14,10 +14,11 @@ use crate::engine::vrrp_receive::ReceivedAdvert;
 use crate::io::Inputs;
 use crate::io::locked;
 use crate::io::sys::clock;
+use haclusterd_proto::VipId;
 use haclusterd_proto::vrrp::{
     Auth, Coverage, Flaw, Password, Repr, Version as Wired, Vrid, VrrpPriority, ah, hmac,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::num::NonZeroU16;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -40,6 +41,9 @@ pub struct Adverts {
     sequence: AtomicU32,
     /// The sequence numbers of adverts with an HMAC.
     sequences: Arc<Mutex<Sequences>>,
+    /// The virtual routers that have heard a peer in the standard's multicast group. Releases up to a03b87d use it whatever
+    /// a keepalived.conf says, so a router with another group then sends to both.
+    heard_in_standard_group: Arc<Mutex<BTreeSet<VipId>>>,
     inputs: Inputs,
 }
 
@@ -63,6 +67,7 @@ impl Adverts {
             counts: DropCounts::default(),
             sequence: AtomicU32::new(0),
             sequences: Arc::default(),
+            heard_in_standard_group: Arc::default(),
             inputs,
         }
     }
@@ -82,9 +87,11 @@ impl Adverts {
             if routers.is_empty() || self.sockets.contains_key(&(ifindex, wire)) {
                 continue;
             }
+            let groups: BTreeSet<IpAddr> =
+                routers.iter().filter_map(|router| router.multicast_group).collect();
             let handler = self.packet_handler(routers);
             let sockets = Sockets {
-                listener: Listener::open(ifindex, wire, handler)?,
+                listener: Listener::open_with_groups(ifindex, wire, &groups, handler)?,
                 sender: Sender::open(ifindex, wire)?,
             };
             self.sockets.insert((ifindex, wire), sockets);
@@ -100,6 +107,7 @@ impl Adverts {
     /// The function that handles packets for these virtual routers.
     fn packet_handler(&self, routers: Vec<Vrrp>) -> PacketHandler {
         let (counts, inputs, sequences) = (self.counts.clone(), self.inputs.clone(), self.sequences.clone());
+        let in_standard_group = self.heard_in_standard_group.clone();
         Arc::new(move |packet| match heard(&routers, &packet) {
             Ok(Some(mut heard)) => {
                 let router = routers.iter().find(|router| router.vip.id == heard.vip);
@@ -108,6 +116,9 @@ impl Adverts {
                     let verdict = hmac::verify(&packet.message, packet.source, &hmac.keys);
                     let sender = (router.vrid, packet.source);
                     heard.authentic &= locked(&sequences).accept(hmac, sender, verdict, SystemTime::now());
+                }
+                if heard.authentic && is_standard_group(&packet) {
+                    locked(&in_standard_group).insert(heard.vip);
                 }
                 inputs(Input::Vrrp(Box::new(heard)));
             }
@@ -156,7 +167,12 @@ impl Adverts {
             sender.send(source, to, &message).is_ok()
         };
         match router.peers.as_slice() {
-            [] => send(To::Multicast),
+            [] if router.multicast_group.is_some()
+                && locked(&self.heard_in_standard_group).contains(&router.vip.id) =>
+            {
+                send(destination(router)) & send(To::Multicast)
+            }
+            [] => send(destination(router)),
             // If one peer cannot be reached, the others still get the advert.
             peers => peers.iter().filter(|peer| !send(To::Unicast(peer.addr))).count() == 0,
         }
@@ -222,9 +238,15 @@ fn is_authentic(packet: &VrrpPacket, key: &Password) -> bool {
 /// Decodes an advert for one of these virtual routers. `Ok(None)`: it belongs to another virtual router on this link.
 pub fn heard(routers: &[Vrrp], packet: &VrrpPacket) -> Result<Option<ReceivedAdvert>, Flaw> {
     let advert = read(packet)?;
-    let ours = routers.iter().find(|router| router.vrid == advert.vrid.get());
+    // Another group of hosts can use the same VRID with another multicast group.
+    let is_its_group = |router: &Vrrp| {
+        is_standard_group(packet) && advert.addresses.iter().any(|address| router.listed.contains(address))
+            || !packet.destination.is_multicast()
+            || packet.destination == destination(router).address(packet.source)
+    };
+    let ours = routers.iter().find(|router| router.vrid == advert.vrid.get() && is_its_group(router));
     let Some(router) = ours else { return Ok(None) };
-    if advert.addresses.is_empty() && !router.vip.addresses.is_empty() {
+    if advert.addresses.is_empty() && !router.listed.is_empty() {
         return Err(Flaw::Count);
     }
     let (version, authentic) = match advert.version {
@@ -265,6 +287,15 @@ pub fn wire_of(router: &Vrrp) -> Wire {
     }
 }
 
+fn is_standard_group(packet: &VrrpPacket) -> bool {
+    packet.destination == To::Multicast.address(packet.source)
+}
+
+/// Where a virtual router without peers sends its adverts.
+fn destination(router: &Vrrp) -> To {
+    router.multicast_group.map_or(To::Multicast, To::Group)
+}
+
 fn key(router: &Vrrp) -> Password {
     Password::new(router.password.as_deref().unwrap_or_default().as_bytes())
 }
@@ -291,7 +322,7 @@ fn advert(router: &Vrrp, priority: u8) -> Option<Repr> {
         version,
         vrid: Vrid::new(router.vrid)?,
         priority: VrrpPriority(priority),
-        addresses: router.vip.ips().collect(),
+        addresses: router.listed.clone(),
     })
 }
 

@@ -25,6 +25,7 @@ use nix::libc::in6_pktinfo;
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrIn6, sendmsg, setsockopt, sockopt};
 use rustix::io::Errno;
 use socket2::{Domain, InterfaceIndexOrAddress, Protocol, Socket, Type};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4, SocketAddrV6};
@@ -59,7 +60,9 @@ pub enum Wire {
 /// Where to send a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum To {
+    /// The multicast group of the standard.
     Multicast,
+    Group(IpAddr),
     Unicast(IpAddr),
 }
 
@@ -68,7 +71,7 @@ impl To {
     #[must_use]
     pub fn address(self, source: IpAddr) -> IpAddr {
         match (self, source) {
-            (To::Unicast(address), _) => address,
+            (To::Unicast(address) | To::Group(address), _) => address,
             (To::Multicast, IpAddr::V4(_)) => GROUP_V4.into(),
             (To::Multicast, IpAddr::V6(_)) => GROUP_V6.into(),
         }
@@ -152,7 +155,17 @@ struct Counts {
 /// Opens the socket. `handler` gets each packet.
 impl Listener {
     pub fn open(ifindex: u32, wire: Wire, handler: PacketHandler) -> Result<Listener, VrrpError> {
-        let socket = open_listener(ifindex, wire)
+        Listener::open_with_groups(ifindex, wire, &BTreeSet::new(), handler)
+    }
+
+    /// Like [`Listener::open`], and also receives the packets to these multicast groups.
+    pub fn open_with_groups(
+        ifindex: u32,
+        wire: Wire,
+        groups: &BTreeSet<IpAddr>,
+        handler: PacketHandler,
+    ) -> Result<Listener, VrrpError> {
+        let socket = open_listener(ifindex, wire, groups)
             .map_err(|source| VrrpError::of("receive VRRP packets", ifindex, source))?;
         let counts = Arc::new(Counts::default());
         let mut reader = JoinSet::new();
@@ -173,7 +186,7 @@ impl Listener {
     }
 }
 
-fn open_listener(ifindex: u32, wire: Wire) -> io::Result<AsyncFd<Socket>> {
+fn open_listener(ifindex: u32, wire: Wire, groups: &BTreeSet<IpAddr>) -> io::Result<AsyncFd<Socket>> {
     let socket = wire.socket()?;
     bind(&socket, ifindex)?;
     socket.set_recv_buffer_size(RECEIVE_BUFFER_SIZE)?;
@@ -188,6 +201,14 @@ fn open_listener(ifindex: u32, wire: Wire) -> io::Result<AsyncFd<Socket>> {
             socket.join_multicast_v6(&GROUP_V6, ifindex)?;
             setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
             setsockopt(&socket, sockopt::Ipv6RecvHopLimit, &true)?;
+        }
+    }
+    for group in groups.iter().filter(|group| **group != GROUP_V4 && **group != GROUP_V6) {
+        match group {
+            IpAddr::V4(group) => {
+                socket.join_multicast_v4_n(group, &InterfaceIndexOrAddress::Index(ifindex))?
+            }
+            IpAddr::V6(group) => socket.join_multicast_v6(group, ifindex)?,
         }
     }
     watch_descriptor(socket)

@@ -25,12 +25,16 @@ fn keyword(global: &mut Global, s: &Statement, findings: &mut Findings) {
             "lvs_timeouts" | "lvs_sync_daemon" => crate::lvs::global(global, s, findings),
             "vrrp_strict" => global.strict = true,
             "script_user" => global.script_user = text(findings, s).and_then(|_| user(&s.args)),
-            "enable_script_security" => {
-                let explanation = "haclusterd never runs a program that other users can change";
-                findings.add(Kind::Note, &s.at, "enable_script_security is not needed", explanation);
+            "enable_script_security" => global.script_security = true,
+            "vrrp_startup_delay" => global.startup_delay = seconds(findings, s, 0.001..=4294.0),
+            "startup_script" => global.startup_script = global.startup_script.take().or(command(findings, s)),
+            "shutdown_script" => {
+                global.shutdown_script = global.shutdown_script.take().or(command(findings, s))
             }
+            "startup_script_timeout" => global.startup_timeout = seconds(findings, s, 1.0..=1000.0),
+            "shutdown_script_timeout" => global.shutdown_timeout = seconds(findings, s, 1.0..=1000.0),
             "include_check" => include_check(s, findings),
-            "default_interface" => {} // Of static_ipaddress, which is reported.
+            "default_interface" => global.default_interface = s.arg(0).map(str::to_owned),
             "notify_fifo" | "vrrp_notify_fifo" => fifo(global, s, findings),
             "notify_fifo_script" | "vrrp_notify_fifo_script" => {
                 if global.fifo_script.is_some() {

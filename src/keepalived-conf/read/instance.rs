@@ -40,8 +40,8 @@ pub fn read(model: &mut Model, statement: &Statement, findings: &mut Findings) {
 }
 
 fn needs_block(key: &str) -> bool {
-    // These two are blocks, but not lists in all places.
-    is_list(key) || matches!(key, "authentication" | "track_file")
+    // These are blocks, but not lists in all places.
+    is_list(key) || matches!(key, "authentication" | "auth_hmac" | "track_file")
 }
 
 fn keyword(instance: &mut Instance, s: &Statement, findings: &mut Findings) {
@@ -93,6 +93,7 @@ fn keyword(instance: &mut Instance, s: &Statement, findings: &mut Findings) {
         "auth_hmac" => instance.auth_hmac = Some(auth_hmac(s, findings)),
         "native_ipv6" => instance.native_ipv6 = Some(s.at.clone()),
         "no_virtual_ipaddress" => instance.has_no_address = true,
+        "dont_track_primary" => instance.ignores_link = true,
         "nopreempt" => instance.nopreempt = Some(s.at.clone()),
         "preempt" => instance.nopreempt = None,
         "preempt_delay" => {

@@ -8,7 +8,7 @@ mod tracking;
 
 use crate::bfd;
 use crate::finding::{Findings, Kind};
-use crate::grammar::{GROUP, Level, ROOT, check_block, report_untranslated};
+use crate::grammar::{GROUP, INSTEAD_OF_BFD, Level, ROOT, check_block, report_untranslated};
 use crate::lvs;
 use crate::model::{Group, Model, Notify, Target};
 use crate::tree::Statement;
@@ -47,8 +47,27 @@ pub fn model(mut statements: Vec<Statement>, findings: &mut Findings) -> Model {
             "bfd_instance" => {
                 bfd::check(statement, findings);
                 model.bfd_instances.extend(name(statement, findings).map(str::to_owned));
-                let remedy = "watch the uplink with a [[check]] of kind \"gateway\"";
-                findings.add(Kind::Missing, &statement.at, "a bfd_instance has no equivalent", remedy);
+                findings.add(
+                    Kind::Missing,
+                    &statement.at,
+                    "a bfd_instance has no equivalent",
+                    INSTEAD_OF_BFD,
+                );
+            }
+            "static_ipaddress" => {
+                model
+                    .static_addresses
+                    .extend(statement.inner().iter().filter_map(|line| address::read(line, findings)));
+            }
+            "static_routes" => {
+                model
+                    .static_routes
+                    .extend(statement.inner().iter().filter_map(|line| routing::route(line, findings)));
+            }
+            "static_rules" => {
+                model
+                    .static_rules
+                    .extend(statement.inner().iter().filter_map(|line| routing::rule(line, findings)));
             }
             _ => tracking::tracker(&mut model, statement, findings),
         }

@@ -161,6 +161,7 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
         match word {
             "no_track" => is_tracked = false,
             "inet" | "inet6" | "append" => {}
+            "track_group" => _ = line.value(word),
             "to" => match line.value(word) {
                 value if is_destination(value) => to = Some(value),
                 value => line.reject(format!("expected a destination after to, got {value}")),
@@ -204,7 +205,10 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
                     }
                     has_dev |= *translated == "dev" && !after_nexthop;
                     value = value.trim();
-                    rest.extend([(*translated).to_owned(), value.to_owned()]);
+                    // The daemon knows its routes by a protocol of its own.
+                    if word != "protocol" {
+                        rest.extend([(*translated).to_owned(), value.to_owned()]);
+                    }
                 }
                 // If there are two destinations, the last one counts.
                 None if is_destination(word) => to = Some(word),
@@ -253,6 +257,7 @@ pub fn rule(statement: &Statement, findings: &mut Findings) -> Option<RoutingEnt
     while let Some(word) = line.words.next() {
         match word {
             "no_track" | "inet" | "inet6" | "type" => {}
+            "protocol" | "track_group" => _ = line.value(word),
             "not" => translated.push(word.to_owned()),
             "goto" => {
                 let target = line.value(word);

@@ -20,6 +20,8 @@ pub fn tracker(model: &mut Model, statement: &Statement, findings: &mut Findings
         name: name.to_owned(),
         weight: None,
         reverse: false,
+        fork_delay: Duration::ZERO,
+        terminate_delay: Duration::ZERO,
         watch: empty(kind),
     };
     for inner in statement.inner() {
@@ -129,10 +131,12 @@ fn keyword(tracker: &mut Tracker, s: &Statement, findings: &mut Findings) {
                 findings.add(Kind::Missing, &s.at, what, "write all arguments, or only the program");
             }
             "delay" | "fork_delay" | "terminate_delay" => {
-                if seconds(findings, s, 0.0..=3600.0).is_some() {
-                    let what = format!("{} has no equivalent: a change counts at once", s.key);
-                    let remedy = "for nginx, use a [[check]] of kind \"nginx\", which recognizes reloads";
-                    findings.add(Kind::Missing, &s.at, what, remedy);
+                let Some(delay) = seconds(findings, s, 0.0..=3600.0) else { return };
+                if s.key != "terminate_delay" {
+                    tracker.fork_delay = delay;
+                }
+                if s.key != "fork_delay" {
+                    tracker.terminate_delay = delay;
                 }
             }
             _ => report_untranslated(&PROCESS_LEVEL, s, findings),
@@ -185,7 +189,7 @@ fn tcp_address(s: &Statement, findings: &mut Findings) -> Option<SocketAddr> {
     let host = if host == "localhost" { "127.0.0.1" } else { host };
     let socket = SocketAddr::new(host.parse().ok()?, port.parse().ok().filter(|port| *port > 0)?);
     let what = format!("keepalived reads a file /dev/tcp/{host}/{port}, so this script always fails there");
-    findings.add(Kind::Differs, &s.at, what, "haclusterd uses a check of kind \"tcp\" instead");
+    findings.add(Kind::Differs, &s.at, what, "haclusterd connects to that port instead");
     Some(socket)
 }
 
@@ -212,6 +216,13 @@ pub fn read_tracks(
         if tracks.iter().any(|track| track.kind == kind && track.name == line.key) {
             let what = format!("{} is tracked twice", line.key);
             invalid(findings, line, what, "remove one; keepalived uses the first one");
+            continue;
+        }
+        if let Some(word) = line.arg(0).filter(|word| *word != "weight") {
+            let what = format!("unknown word {word}, so {} is not tracked", line.key);
+            let remedy =
+                "write one name per line: NAME [weight N [reverse]]; keepalived ignores the line too";
+            invalid(findings, line, what, remedy);
             continue;
         }
         let (weight, reverse) = weight(line, kind, findings);

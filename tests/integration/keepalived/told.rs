@@ -182,14 +182,12 @@ fn what_would_create_a_second_master_is_refused() {
     let only_ipv6 =
         "vrrp_instance A {\n interface eth0\n virtual_router_id 51\n native_ipv6\n no_virtual_ipaddress\n}"
             .to_owned();
-    let group = format!("global_defs {{\n vrrp_mcast_group4 224.0.0.19\n}}\n{INSTANCE}}}");
     let ipv6 = INSTANCE.replace("192.0.2.100/24", "2001:db8::9")
         + " version 2\n authentication {\n auth_type PASS\n auth_pass a\n }\n}";
     for (text, part) in [
         (repeated, "k.conf:9: 192.0.2.100 is already used"),
         (hmac, "k.conf:5: A: auth_hmac cannot be used: active_key names no key"),
         (only_ipv6, "k.conf:4: A: adverts without addresses would be sent by IPv4"),
-        (group, "k.conf:2: A: adverts cannot be sent to 224.0.0.19"),
         (ipv6, "A: keepalived crashes when it receives a password by IPv6"),
     ] {
         let mut read = read_text(&text, Path::new("k.conf"), "lb1");
@@ -200,6 +198,35 @@ fn what_would_create_a_second_master_is_refused() {
             refused.len() == 1 && refused[0].contains(part) && refused[0].contains("two masters");
         assert!(is_reported, "{part} is not refused: {:?}", read.findings.all);
         assert!(read.findings.is_fatal());
+    }
+}
+
+#[test]
+fn tracked_process_has_the_defaults_and_delays_of_keepalived() {
+    let text = format!(
+        "vrrp_track_process p {{\n process webd\n terminate_delay 2\n}}\n{INSTANCE} track_process {{ p }}\n}}"
+    );
+    check(&text, Mode::Vrrp, &[], &["weight = 0", "interval = \"200ms\"", "rise = 1", "fall = 11"]);
+}
+
+#[test]
+fn unknown_word_after_a_tracked_script_drops_the_line() {
+    let text =
+        format!("vrrp_script c {{\n script /bin/false\n}}\n{INSTANCE} track_script {{ c weight=0 }}\n}}");
+    let mut read = read_text(&text, Path::new("k.conf"), "lb1");
+    assert!(to_toml(&mut read, Mode::Vrrp, &node()).contains("track = []"));
+    assert!(read.findings.all[0].what.contains("c is not tracked"), "{:?}", read.findings.all);
+}
+
+#[test]
+fn invisible_characters_are_named() {
+    for (before, after, name) in [
+        ("\u{feff}", "", "BOM"),
+        ("", "\u{a0}priority 9\n", "no-break space"),
+        ("", "priority\u{3000}9\n", "full-width"),
+    ] {
+        let read = read_text(&format!("{before}{INSTANCE}{after}}}"), Path::new("k.conf"), "lb1");
+        assert!(read.findings.all[0].remedy.contains(name), "{:?}", read.findings.all);
     }
 }
 

@@ -110,7 +110,9 @@ fn our_instance(router: &Vrrp) -> String {
         let label = label.as_ref().map(|label| format!(" label {label}")).unwrap_or_default();
         text += &format!("\n  {list}: {shown} dev {interface}{label}");
     };
-    vip.addresses.iter().for_each(|address| add("Virtual IP", address));
+    let listed =
+        router.listed.iter().filter_map(|ip| vip.addresses.iter().find(|address| address.ip() == *ip));
+    listed.for_each(|address| add("Virtual IP", address));
     vip.excluded.iter().for_each(|address| add("Virtual IP Excluded", address));
     router.peers.iter().for_each(|peer| text += &format!("\n  Unicast Peer: {}", peer.addr));
     text

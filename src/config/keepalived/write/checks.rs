@@ -7,8 +7,9 @@ use keepalived_conf::{At, Kind};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The name of each check in the haclusterd.toml, by its kind and its name in the keepalived.conf.
-pub struct Names(BTreeMap<(u8, String), String>);
+/// The name of each check in the haclusterd.toml, by its kind and its name in the keepalived.conf; and whether
+/// the checks have the weights of their first tracks.
+pub struct Names(BTreeMap<(u8, String), String>, bool);
 
 impl Names {
     /// The name of the tracked check. `None`: it is left out.
@@ -25,7 +26,7 @@ impl Names {
                 let mut table = toml::Table::new();
                 table.insert("check".into(), name.clone().into());
                 weight.map(|weight| table.insert("weight".into(), i64::from(weight).into()));
-                track.reverse.then(|| table.insert("reverse".into(), true.into()));
+                (track.reverse || self.1).then(|| table.insert("reverse".into(), track.reverse.into()));
                 table.into()
             }
         };
@@ -64,6 +65,7 @@ impl Doc<'_> {
         tracks.retain(|track| {
             track.kind != TrackKind::Interface
                 || track.weight.is_some()
+                || instance.ignores_link
                 || Some(&track.name) != instance.interface.as_ref()
         });
         tracks
@@ -115,7 +117,7 @@ impl Doc<'_> {
             }
             names.insert(key(track.kind, &track.name), name);
         }
-        Names(names)
+        Names(names, with_weights)
     }
 
     /// Writes one check. The weight in `track` replaces its own.
@@ -130,6 +132,7 @@ impl Doc<'_> {
                     true => self.key("command", words.clone()),
                     false => self.key("program", words[0].chars().take(15).collect::<String>()),
                 }
+                self.process_delays(tracker);
                 self.key("quorum", i64::from(*quorum));
                 if let Some(max) = quorum_max {
                     self.key("quorum_max", i64::from(*max));
@@ -145,6 +148,20 @@ impl Doc<'_> {
         self.reverse(
             track.map_or(tracker.reverse, |track| track.reverse || own.is_none() && tracker.reverse),
         );
+    }
+
+    /// Writes the delays as numbers of results. The first one comes at once, and the others in steps of the interval.
+    fn process_delays(&mut self, tracker: &Tracker) {
+        let longest = tracker.fork_delay.max(tracker.terminate_delay);
+        if longest.is_zero() {
+            return;
+        }
+        let interval = (longest.as_millis().div_ceil(99)).max(200);
+        self.time("interval", Duration::from_millis(u64::try_from(interval).unwrap_or(u64::MAX)));
+        self.time("timeout", Duration::from_secs(1));
+        for (key, delay) in [("rise", tracker.fork_delay), ("fall", tracker.terminate_delay)] {
+            self.key(key, i64::try_from(1 + delay.as_millis().div_ceil(interval)).unwrap_or(1));
+        }
     }
 
     fn script(&mut self, tracker: &Tracker) {
@@ -178,7 +195,8 @@ impl Doc<'_> {
         }
         if command.words.iter().any(|word| word.contains("nginx")) {
             let what = format!("{} checks nginx", tracker.name);
-            let remedy = "use a [[check]] of kind \"nginx\" instead, which notices more failures, and sooner";
+            let remedy =
+                "haclusterd's own check of nginx notices more failures, and sooner; see docs/keepalived.md";
             self.add(Kind::Note, &tracker.at, what, remedy);
         }
     }

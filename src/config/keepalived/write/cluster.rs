@@ -10,25 +10,10 @@ use keepalived_conf::Kind;
 use keepalived_conf::model::{Group, Instance, Model, Notify, RoutingEntry, Track, TrackKind};
 use std::time::Duration;
 
-/// Added to the name of a virtual router if there is a VIP with its name.
-const ROUTER_END: &str = "-vrrp";
-
 pub fn write(doc: &mut Doc<'_>, model: &Model) {
-    let (instances, has_mail) = begin(doc, model);
-    let mut written = Vec::new();
-    for (at, vip) in group_instances(doc, model, &instances).into_iter().enumerate() {
-        if at == MAX_VIPS {
-            let what = format!("only the first {MAX_VIPS} VIPs are written, the maximum of a cluster");
-            let remedy = "put addresses that move together into one VIP";
-            doc.add(Kind::Missing, &vip.instances[0].at, what, remedy);
-            break;
-        }
-        if write_vip(doc, &vip, has_mail && model.global.smtp_alert.unwrap_or(false)) {
-            write_priority(doc, &vip.instances, instances[0]);
-            let tracks = tracks(doc, model, &vip);
-            written.push(Written { end: doc.text.len(), instance: vip.instances[0], tracks });
-        }
-    }
+    let (instances, has_mail) = begin(doc, model, |_| true);
+    let written =
+        write_vips(doc, model, &instances, Some(has_mail && model.global.smtp_alert.unwrap_or(false)));
     let all: Vec<Track> = written.iter().flat_map(|vip| vip.tracks.clone()).collect();
     if let Some(track) = all.iter().find(|track| effect(model, track).0 != 0) {
         let what = "a node with a failed check ranks after all healthy nodes, whatever the weights";
@@ -37,53 +22,75 @@ pub fn write(doc: &mut Doc<'_>, model: &Model) {
         doc.add(Kind::Note, &track.at, what, remedy);
     }
     let names = doc.checks(model, all.iter(), true);
-    add_checks(doc, model, &written, &all, &names, true);
+    add_checks(doc, model, &written, &all, &names);
 }
 
 /// Writes VIPs and virtual routers with the same addresses. Only the virtual routers get notifications, because VRRP decides
 /// until they are removed.
 pub fn write_both(doc: &mut Doc<'_>, model: &Model) {
-    let (instances, has_mail) = begin(doc, model);
+    for instance in model.instances.iter().filter(|instance| stays_router(model, instance)) {
+        let what = format!("{} stays a virtual router", instance.name);
+        let remedy = "a VIP of a cluster needs an address; remove use_vmac, no_accept and vrrp_strict from it and its sync group";
+        doc.add(Kind::Missing, &instance.at, what, remedy);
+    }
+    let (instances, has_mail) = begin(doc, model, |instance| !stays_router(model, instance));
+    let written = write_vips(doc, model, &instances, None);
+    doc.addresses = [doc.node.listen.ip()].into();
+    let of_vips: Vec<Track> = written.iter().flat_map(|vip| vip.tracks.clone()).collect();
+    let (all, names) = vrrp::routers(doc, model, has_mail, Some(&of_vips));
+    add_checks(doc, model, &written, &all, &names);
+}
+
+/// Whether the instance, or another one of its sync group, needs something that a VIP of a cluster lacks.
+pub fn stays_router(model: &Model, instance: &Instance) -> bool {
+    let group = model.groups.iter().find(|group| group.has(&instance.name));
+    let is_with_it =
+        |other: &&Instance| other.name == instance.name || group.is_some_and(|group| group.has(&other.name));
+    let shares_address = |i: &Instance| {
+        let mut others =
+            model.instances.iter().filter(|other| other.name != i.name).flat_map(|other| &other.addresses);
+        others.any(|other| i.addresses.iter().any(|own| own.net.addr() == other.net.addr()))
+    };
+    model.instances.iter().filter(is_with_it).any(|i| {
+        let accepts = i.accept.unwrap_or(!i.strict.unwrap_or(model.global.strict)) || i.own_priority() == 255;
+        let has_address = !i.addresses.is_empty() || !i.excluded.is_empty();
+        i.vmac.is_some() || i.vrid.is_none() || !accepts || !has_address || i.is_ipv6() && shares_address(i)
+    })
+}
+
+/// Writes the VIPs. `alert` is the default of `smtp_alert`. `None`: they get no notifications.
+fn write_vips<'m>(
+    doc: &mut Doc<'_>,
+    model: &Model,
+    instances: &[&'m Instance],
+    alert: Option<bool>,
+) -> Vec<Written<'m>> {
     let mut written = Vec::new();
-    for &instance in &instances {
-        let moves_alone =
-            model.groups.iter().all(|group| group.has_single_member() || !group.has(&instance.name));
-        let has_routing = !instance.routes.is_empty() || !instance.rules.is_empty();
-        let has_plain_addresses =
-            instance.excluded.is_empty() && !instance.addresses.is_empty() && instance.vmac.is_none();
-        if !moves_alone || has_routing || !has_plain_addresses {
-            let what =
-                format!("{} is written only as a virtual router, and moves with an outage", instance.name);
-            let remedy =
-                "to avoid that, remove its sync group, use_vmac, excluded addresses, routes and rules";
-            doc.add(Kind::Missing, &instance.at, what, remedy);
-            continue;
+    for (at, vip) in group_instances(doc, model, instances, alert.is_some()).into_iter().enumerate() {
+        if at == MAX_VIPS {
+            let what = format!("only the first {MAX_VIPS} VIPs are written, the maximum of a cluster");
+            let remedy = "put addresses that move together into one VIP";
+            doc.add(Kind::Missing, &vip.instances[0].at, what, remedy);
+            break;
         }
-        let addresses = doc.addresses(&instance.addresses, instance.interface.as_deref());
-        for address in &instance.addresses {
-            doc.addresses.remove(&address.net.addr());
+        if write_vip(doc, &vip, alert) {
+            write_priority(doc, &vip.instances, instances[0]);
+            let tracks = tracks(doc, model, &vip);
+            written.push(Written { end: doc.text.len(), instance: vip.instances[0], tracks });
         }
-        doc.table("[[vip]]", &[]);
-        let name = doc.name(&instance.at, &instance.name, MAX_NAME - ROUTER_END.len(), is_vip_name);
-        doc.key("name", name);
-        doc.key(key::ADDRESSES, addresses);
-        doc.key("interface", instance.interface.clone().unwrap_or_default());
-        write_priority(doc, &[instance], instances[0]);
-        written.push(Written { end: doc.text.len(), instance, tracks: Vec::new() });
     }
-    let (routers, names) = vrrp::routers(doc, model, has_mail, ROUTER_END);
-    for vip in &mut written {
-        let router = routers.iter().find(|(instance, _)| std::ptr::eq(*instance, vip.instance));
-        vip.tracks = router.map(|(_, tracks)| tracks.clone()).unwrap_or_default();
-    }
-    let all: Vec<Track> = routers.into_iter().flat_map(|(_, tracks)| tracks).collect();
-    add_checks(doc, model, &written, &all, &names, false);
+    written
 }
 
 /// Writes everything above the VIPs. Returns the instances to write, and whether there is a mail server.
-fn begin<'m>(doc: &mut Doc<'_>, model: &'m Model) -> (Vec<&'m Instance>, bool) {
+fn begin<'m>(
+    doc: &mut Doc<'_>,
+    model: &'m Model,
+    is_vip: impl Fn(&Instance) -> bool,
+) -> (Vec<&'m Instance>, bool) {
     doc.head(model);
-    let instances: Vec<&Instance> = usable(doc, &model.instances);
+    let mut instances: Vec<&Instance> = usable(doc, &model.instances);
+    instances.retain(|instance| is_vip(instance));
     node_keys(doc, &instances);
     let _ = std::fmt::Write::write_str(
         &mut doc.text,
@@ -139,6 +146,13 @@ fn node_keys(doc: &mut Doc<'_>, instances: &[&Instance]) {
             let remedy = "clients learn the new MAC address by gratuitous ARP; to keep it, use --mode vrrp";
             report(Kind::Missing, "a VIP of a cluster has no virtual MAC", remedy);
         }
+        if instance.ignores_link {
+            report(
+                Kind::Differs,
+                "a VIP of a cluster leaves a host whose link is down",
+                "remove dont_track_primary",
+            );
+        }
         if instance.accept == Some(false) {
             let remedy = "reject the packets in the firewall";
             report(Kind::Missing, "a VIP of a cluster always accepts packets", remedy);
@@ -170,13 +184,18 @@ struct Vip<'m> {
     notify: Notify,
 }
 
-/// Makes one VIP from the instances of each sync group, and one from each other instance.
-fn group_instances<'m>(doc: &mut Doc<'_>, model: &Model, instances: &[&'m Instance]) -> Vec<Vip<'m>> {
+/// Makes one VIP from the instances of each sync group, and one from each other instance. `notifies`: the VIPs run the notify programs.
+fn group_instances<'m>(
+    doc: &mut Doc<'_>,
+    model: &Model,
+    instances: &[&'m Instance],
+    notifies: bool,
+) -> Vec<Vip<'m>> {
     let mut vips: Vec<Vip<'m>> = Vec::new();
     for instance in instances {
         let group = model.groups.iter().find(|group| group.has(&instance.name));
         if let Some(group) = group.filter(|group| group.has_single_member()) {
-            vips.push(single_instance(doc, instance, group));
+            vips.push(single_instance(doc, instance, group, notifies));
             continue;
         }
         let name = group.map_or(&instance.name, |group| &group.name);
@@ -194,8 +213,9 @@ fn group_instances<'m>(doc: &mut Doc<'_>, model: &Model, instances: &[&'m Instan
 }
 
 /// The VIP of a sync group with one instance. It gets the notifications of both.
-fn single_instance<'m>(doc: &mut Doc<'_>, instance: &'m Instance, group: &Group) -> Vip<'m> {
-    for (key, command) in group.notify.programs.iter().filter(|(key, _)| instance.notify.has(key)) {
+fn single_instance<'m>(doc: &mut Doc<'_>, instance: &'m Instance, group: &Group, notifies: bool) -> Vip<'m> {
+    for (key, command) in group.notify.programs.iter().filter(|(key, _)| notifies && instance.notify.has(key))
+    {
         let what = format!(
             "{key} of the sync group {} is left out, because {} has one too",
             group.name, instance.name
@@ -210,18 +230,21 @@ fn single_instance<'m>(doc: &mut Doc<'_>, instance: &'m Instance, group: &Group)
     }
 }
 
-/// Writes one `[[vip]]`. `alert` is the default of `smtp_alert`. Returns false if the VIP is left out.
-fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: bool) -> bool {
+/// Writes one `[[vip]]`. `alert`: as for [`write_vips`]. Returns false if the VIP is left out.
+fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: Option<bool>) -> bool {
     let first = vip.instances[0];
     let interface = first.interface.as_deref();
     let mut addresses = Vec::new();
     for instance in &vip.instances {
-        for address in instance.addresses.iter().chain(&instance.excluded) {
+        let mut seen = std::collections::BTreeSet::new();
+        for address in
+            instance.addresses.iter().chain(&instance.excluded).filter(|it| seen.insert(it.net.addr()))
+        {
             let mut address = address.clone();
             address.interface = address.interface.or_else(|| instance.interface.clone());
             addresses.extend(doc.address(&address, interface, false));
         }
-        if vip.instances.len() > 1 && !instance.notify.programs.is_empty() {
+        if alert.is_some() && vip.instances.len() > 1 && !instance.notify.programs.is_empty() {
             let what = format!("the notify programs of {} are left out", instance.name);
             let remedy = "combine them with those of the sync group, which are kept";
             doc.add(Kind::Missing, &instance.at, what, remedy);
@@ -254,7 +277,9 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: bool) -> bool {
     };
     let ipv6 = vip.instances.iter().all(|instance| instance.is_ipv6());
     doc.routing(&all(|instance| &instance.routes), &all(|instance| &instance.rules), ipv6);
-    doc.notify(&vip.notify, alert);
+    if let Some(alert) = alert {
+        doc.notify(&vip.notify, alert);
+    }
     true
 }
 
@@ -292,15 +317,8 @@ struct Written<'m> {
 }
 
 /// Adds `checks` to the VIPs, unless each one tracks `all` checks in the same way. The result does not depend on the order
-/// of the instances, because it must be the same on every host. `with_weights`: as for [`Doc::checks`].
-fn add_checks(
-    doc: &mut Doc<'_>,
-    model: &Model,
-    vips: &[Written<'_>],
-    all: &[Track],
-    names: &Names,
-    with_weights: bool,
-) {
+/// of the instances, because it must be the same on every host.
+fn add_checks(doc: &mut Doc<'_>, model: &Model, vips: &[Written<'_>], all: &[Track], names: &Names) {
     let has_two_effects = |track: &Track| {
         all.iter().any(|other| is_same_check(track, other) && effect(model, track) != effect(model, other))
     };
@@ -318,8 +336,7 @@ fn add_checks(
     doc.add(Kind::Note, &first.at, what, remedy);
     let entry = |track: &Track| {
         let (weight, reverse) = effect(model, track);
-        let is_in_check = with_weights || track.weight.is_none() && !track.reverse;
-        let is_explicit = has_two_effects(track) || !is_in_check;
+        let is_explicit = has_two_effects(track);
         // Larger weights of a file have the same effect as these.
         let weight = i16::try_from(weight.clamp(-254, 254)).ok();
         Some(health::Track {

@@ -4,6 +4,7 @@ mod checks;
 mod cluster;
 mod legal;
 mod services;
+mod setup;
 mod tell;
 mod vrrp;
 
@@ -53,8 +54,14 @@ const TWO_MASTERS: &str = "next to keepalived, there would be two masters";
 /// Returns a text that [`Config::parse`] accepts, and the configuration that it gives. `None`: too much of the file cannot
 /// be translated, which is a fatal finding.
 pub fn write(model: &Model, mode: Mode, node: &Node, findings: &mut Findings) -> (String, Option<Config>) {
-    let mut doc =
-        Doc { text: String::new(), node, findings, addresses: BTreeSet::new(), names: BTreeSet::new() };
+    let mut doc = Doc {
+        text: String::new(),
+        node,
+        findings,
+        addresses: BTreeSet::new(),
+        link_local: None,
+        names: BTreeSet::new(),
+    };
     doc.addresses.insert(node.listen.ip());
     match mode {
         Mode::Vrrp => vrrp::write(&mut doc, model),
@@ -62,10 +69,13 @@ pub fn write(model: &Model, mode: Mode, node: &Node, findings: &mut Findings) ->
         Mode::Both => cluster::write_both(&mut doc, model),
     }
     services::write(&mut doc, model);
+    setup::write(&mut doc, model);
     doc.comments(&model.comments);
     let text = doc.text;
     let (text, config) = legal::remove_invalid(text, &model.file, findings);
-    let is_empty = |config: &Config| config.all_vips().next().is_none() && config.services.is_empty();
+    let is_empty = |config: &Config| {
+        config.all_vips().next().is_none() && config.services.is_empty() && config.setups.is_empty()
+    };
     if config.as_ref().is_some_and(is_empty) && !findings.is_fatal() {
         let at = At { file: Rc::new(model.file.clone()), line: 0 };
         let remedy = "correct what the other messages name, or add a vrrp_instance";
@@ -81,6 +91,8 @@ struct Doc<'a> {
     findings: &'a mut Findings,
     /// Addresses that are already in the file, and the node's own.
     addresses: BTreeSet<IpAddr>,
+    /// The link-local addresses of virtual routers, with their interfaces. `None` while VIPs are written.
+    link_local: Option<BTreeSet<(IpAddr, Option<String>)>>,
     /// Names of VIPs, virtual routers and checks that are already in the file.
     names: BTreeSet<String>,
 }
@@ -161,7 +173,10 @@ impl Doc<'_> {
     /// `is_advertised`: the address is in VRRP adverts, so it must not be left out.
     fn address(&mut self, address: &Address, interface: Option<&str>, is_advertised: bool) -> Option<String> {
         let ip = address.net.addr();
-        let (what, remedy) = if !self.addresses.insert(ip) {
+        let link = address.interface.as_deref().or(interface).map(str::to_owned);
+        let is_on_new_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+            && self.link_local.as_mut().is_some_and(|all| all.insert((ip, link)));
+        let (what, remedy) = if !self.addresses.insert(ip) && !is_on_new_link {
             (
                 format!("{ip} is already used, or is this host's own address"),
                 "remove one; an address can be in only one VIP".to_owned(),
@@ -230,18 +245,25 @@ impl Doc<'_> {
         self.texts(key, valid);
     }
 
-    /// The command with the absolute path of its program, which haclusterd requires. keepalived looks in the usual directories.
+    /// The command with the absolute path of its program, which haclusterd requires. keepalived looks in its `PATH`.
     fn command(&mut self, command: &Command) -> Vec<String> {
         let Some((program, rest)) = command.words.split_first() else { return Vec::new() };
         if program.starts_with('/') {
             return command.words.clone();
         }
-        let paths = PROGRAM_DIRS.iter().map(|dir| format!("{dir}/{program}"));
+        let own = std::env::var("PATH").unwrap_or_default();
+        let dirs = PROGRAM_DIRS.into_iter().chain(own.split(':').filter(|dir| dir.starts_with('/')));
+        let paths = dirs.map(|dir| format!("{dir}/{program}"));
         let found = paths.filter(|_| !program.contains('/')).find(|path| Path::new(path).is_file());
         let path = found.unwrap_or_else(|| {
             let guess = format!("/usr/bin/{}", program.trim_start_matches("./"));
             let what = format!("{program} is not on this host, so {guess} is written");
-            self.add(Kind::Differs, &command.at, what, "write its absolute path");
+            self.add(
+                Kind::Differs,
+                &command.at,
+                what,
+                "write its absolute path; keepalived does not run it either",
+            );
             guess
         });
         std::iter::once(path).chain(rest.iter().cloned()).collect()

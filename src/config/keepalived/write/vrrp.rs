@@ -1,11 +1,13 @@
 //! Writes a virtual router for each instance (`haclusterd import --mode vrrp`).
 
-use super::checks::{Names, weight};
+use super::checks::{Names, effect, is_same_check, weight};
+use super::cluster::stays_router;
 use super::{Doc, MAX_NAME, TWO_MASTERS, is_vip_name};
 use crate::config::key;
 use crate::config::parse::MAX_NODE_ADDRESSES;
 use crate::config::parse::hmac::key;
 use crate::config::parse::vrrp::MAX_EXCLUDED;
+use crate::config::vrrp::ROUTER_END;
 use crate::engine::routers::UnicastPeer;
 use haclusterd_proto::vrrp::{GROUP_V4, GROUP_V6};
 use keepalived_conf::Kind;
@@ -16,20 +18,36 @@ pub fn write(doc: &mut Doc<'_>, model: &Model) {
     doc.head(model);
     let has_mail = doc.mail(model);
     doc.fifo(model);
-    routers(doc, model, has_mail, "");
+    routers(doc, model, has_mail, None);
 }
 
-/// Writes the checks, groups and virtual routers. `has_mail`: there is a mail server. `end` is added to the names of the
-/// virtual routers. Returns each instance with what it tracks, and the names of the checks.
-pub fn routers<'m>(
+/// Writes the checks, groups and virtual routers. `has_mail`: there is a mail server. `of_vips`: what the VIPs with the same
+/// addresses track. Returns all that is tracked, and the names of the checks.
+pub fn routers(
     doc: &mut Doc<'_>,
-    model: &'m Model,
+    model: &Model,
     has_mail: bool,
-    end: &str,
-) -> (Vec<(&'m Instance, Vec<Track>)>, Names) {
+    of_vips: Option<&[Track]>,
+) -> (Vec<Track>, Names) {
+    doc.link_local = Some(Default::default());
     let instances: Vec<&Instance> = usable(doc, &model.instances);
-    let tracks: Vec<Vec<Track>> = instances.iter().map(|instance| tracks(doc, model, instance)).collect();
-    let names = doc.checks(model, tracks.iter().flatten(), false);
+    let mut tracks: Vec<Vec<Track>> = instances.iter().map(|instance| tracks(doc, model, instance)).collect();
+    let mut all = of_vips.unwrap_or_default().to_vec();
+    let others: Vec<Track> = tracks
+        .iter()
+        .flatten()
+        .filter(|own| !all.iter().any(|track| is_same_check(own, track)))
+        .cloned()
+        .collect();
+    all.extend(others);
+    let names = doc.checks(model, all.iter(), of_vips.is_some());
+    for track in tracks.iter_mut().flatten().filter(|_| of_vips.is_some()) {
+        let (weight, reverse) = effect(model, track);
+        let first = all.iter().find(|first| is_same_check(first, track));
+        let differs = first.is_some_and(|first| effect(model, first) != (weight, reverse));
+        (track.weight, track.reverse) = (differs.then_some(weight.clamp(-254, 254)), differs && reverse);
+    }
+    let end = if of_vips.is_some() { ROUTER_END } else { "" };
     let alert = has_mail && model.global.smtp_alert.unwrap_or(false);
     for group in model.groups.iter().filter(|group| !group.members.is_empty()) {
         let notify = &group.notify;
@@ -40,9 +58,10 @@ pub fn routers<'m>(
         }
     }
     for (instance, tracks) in instances.iter().zip(&tracks) {
+        let end = if stays_router(model, instance) { "" } else { end };
         router(doc, model, instance, (tracks, &names), alert, end);
     }
-    (instances.into_iter().zip(tracks).collect(), names)
+    (all, names)
 }
 
 /// What the instance tracks. With priority 255, checks with a weight are reported and left out: that priority never changes.
@@ -111,8 +130,17 @@ fn router(
         );
         doc.add(Kind::Missing, &first.at, what, remedy);
     }
-    let advertised = i.addresses.iter().filter_map(|address| doc.address(address, interface, true));
-    let addresses: Vec<String> = advertised.collect();
+    let mut addresses: Vec<String> = Vec::new();
+    let mut written = std::collections::BTreeMap::<_, Option<String>>::new();
+    for address in &i.addresses {
+        // An address that is given twice is twice in the adverts.
+        addresses.extend(
+            written
+                .entry(address.net.addr())
+                .or_insert_with(|| doc.address(address, interface, true))
+                .clone(),
+        );
+    }
     let excluded = doc.addresses(excluded, interface);
     let has_family = !i.addresses.is_empty() || !i.peers.is_empty() || i.source.is_some();
     if let Some(at) = i.native_ipv6.as_ref().filter(|_| !has_family) {
@@ -155,11 +183,17 @@ fn router(
     }
     peers(doc, global, i);
     preemption(doc, i, global, priority);
+    if let Some(delay) = global.startup_delay {
+        doc.time("startup_delay", Duration::from_millis(u64::try_from(delay.as_millis()).unwrap_or(0)));
+    }
+    if i.ignores_link {
+        doc.key("track_link", false);
+    }
     if !i.accept.unwrap_or(!strict) && priority != 255 {
         doc.key("accept", false);
         if strict && i.accept.is_none() {
             let what = format!("{}: strict mode accepts no packets for the addresses", i.name);
-            let remedy = "if clients use the addresses, for example with nginx, write accept = true";
+            let remedy = "if clients use the addresses, for example with nginx, write accept in the instance, or remove vrrp_strict";
             doc.add(Kind::Differs, &i.at, what, remedy);
         }
     }
@@ -291,8 +325,13 @@ fn peers(doc: &mut Doc<'_>, global: &Global, i: &Instance) {
     let group = i.multicast_group.as_ref().or(default.as_ref());
     let is_other = |group: &std::net::IpAddr| *group != GROUP_V4 && *group != GROUP_V6;
     if let Some((at, group)) = group.filter(|(_, group)| peers.is_empty() && is_other(group)) {
-        let what = format!("{}: adverts cannot be sent to {group}: {TWO_MASTERS}", i.name);
-        doc.add(Kind::Refused, at, what, "remove this line on all hosts, or use unicast_peer");
+        match group.is_multicast() && same_family(group) {
+            true => doc.key("multicast_group", group.to_string()),
+            false => {
+                let what = format!("{}: {group} is no multicast group of its address family", i.name);
+                doc.add(Kind::Invalid, at, what, "correct or remove it; keepalived ignores it too");
+            }
+        }
     }
     doc.texts("unicast_peers", peers);
     match &i.source {

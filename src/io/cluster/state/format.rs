@@ -48,7 +48,7 @@ pub(super) fn json(content: &impl Serialize) -> Vec<u8> {
 }
 
 /// Reads a file. `None`: it does not exist. Fields that this release does not know are ignored.
-pub(in crate::io) fn load<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StateError> {
+pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StateError> {
     Ok(read(path)?.map(|(parsed, _)| parsed))
 }
 

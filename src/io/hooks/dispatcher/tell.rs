@@ -4,8 +4,8 @@ use super::super::fifo::FifoWriter;
 use super::super::mail::QueuedMail;
 use super::super::message;
 use super::{Dispatcher, Key};
-use crate::config::Config;
 use crate::config::hooks::{Hook, Notify};
+use crate::config::{Config, ProgramRules};
 use crate::engine::hooks::{HookState, Kind, Policy, StateChange};
 use crate::engine::time::Instant;
 use crate::io::cluster::state::HookRecord;
@@ -21,15 +21,17 @@ impl Dispatcher {
             return;
         }
         let config = self.config.clone();
-        if config.fifo.is_some() {
-            self.write_to_fifo(message::fifo_line(changed));
-        }
-        let key = (format!("{:?}", changed.kind), changed.name.clone());
-        let is_first = self.last_changes.insert(key.clone(), changed.clone()).is_none();
-        if let Some(notify) = message::notify_of(&config, changed) {
+        let key = |changed: &StateChange| (format!("{:?}", changed.kind), changed.name.clone());
+        let is_first = self.last_changes.insert(key(changed), changed.clone()).is_none();
+        for changed in &self.told.translate(&config, changed) {
+            log_as_keepalived(&config, changed);
+            if config.fifo.is_some() {
+                self.write_to_fifo(message::fifo_line(changed));
+            }
+            let Some(notify) = message::notify_of(&config, changed) else { continue };
             self.send_mail(notify, changed, is_first);
             if !message::programs(notify, changed).is_empty() {
-                self.notifies.tell(key, changed.clone(), Policy::default(), now);
+                self.notifies.tell(key(changed), changed.clone(), Policy::default(), now);
             }
         }
         let is_concerned = |hook: &&Hook| changed.kind != Kind::Group && hook.is_for(&changed.name);
@@ -102,6 +104,15 @@ impl Dispatcher {
             self.fifo_reader = JoinSet::new();
             self.open_fifo(Duration::ZERO);
         }
+    }
+}
+
+/// Logs the lines that people and programs look for in keepalived's log.
+fn log_as_keepalived(config: &Config, StateChange { kind, name, part, .. }: &StateChange) {
+    match kind {
+        _ if config.program_rules == ProgramRules::Strict || *part == HookState::Stop => {}
+        Kind::Group => tracing::info!("VRRP_Group({name}) Syncing instances to {} state", part.vrrp()),
+        Kind::Router | Kind::Vip => tracing::info!("({name}) Entering {} STATE", part.vrrp()),
     }
 }
 

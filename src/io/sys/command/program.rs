@@ -5,6 +5,7 @@
 //! Started by a descriptor, a script would see another `$0`, and `ps` would show another name.
 
 use super::{Account, PATH, Refusal};
+use crate::config::ProgramRules;
 use rustix::fs::{CWD, FileType, Mode, OFlags, fstat, openat, readlinkat};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
@@ -78,10 +79,19 @@ const RUNNERS: [Runner; 17] = [
 /// If there is no such program, or if users other than root, the daemon's and `account` can change it, its interpreter, or
 /// the script that its arguments name.
 pub(super) fn find(words: &[String], account: Account) -> Result<PathBuf, Refusal> {
+    find_by(words, account, ProgramRules::Strict)
+}
+
+/// Like [`find`], which has the strict rules.
+pub(super) fn find_by(words: &[String], account: Account, rules: ProgramRules) -> Result<PathBuf, Refusal> {
     let name = words.first().ok_or_else(|| Refusal::new("the command is empty", "name a program"))?;
     let owners = [0, rustix::process::geteuid().as_raw(), account.uid];
     let path = look_up(name).filter(|_| !name.is_empty());
-    let is_there = path.as_ref().map(|path| Check { owners }.program(path, words, MAX_NESTED)).transpose()?;
+    if rules != ProgramRules::Strict && account.uid != 0 {
+        return path.ok_or_else(|| Refusal::new(name, Errno::NOENT));
+    }
+    let is_there =
+        path.as_ref().map(|path| Check { owners, rules }.program(path, words, MAX_NESTED)).transpose()?;
     path.filter(|_| is_there == Some(true)).ok_or_else(|| Refusal::new(name, Errno::NOENT))
 }
 
@@ -103,6 +113,7 @@ pub fn is_program(file: &Path) -> bool {
 struct Check {
     /// IDs of the users who may be able to change these files.
     owners: [u32; 3],
+    rules: ProgramRules,
 }
 
 impl Check {
@@ -190,7 +201,7 @@ impl Check {
         let mut found = root().map_err(failed)?;
         let (mut rest, mut links) = (parts(path), 0);
         while let Some(part) = rest.pop() {
-            found.refuse_foreign(&self.owners).map_err(refused)?;
+            found.refuse_foreign(self).map_err(refused)?;
             let next = match Found::open(&found.file, &part) {
                 Err(Errno::NOENT) if found.is_shared() => {
                     let what =
@@ -204,7 +215,7 @@ impl Check {
                 found = next;
                 continue;
             }
-            next.refuse_foreign(&self.owners).map_err(refused)?;
+            next.refuse_foreign(self).map_err(refused)?;
             links += 1;
             let target = readlinkat(&next.file, "", Vec::new()).map_err(failed)?.into_bytes();
             let target = PathBuf::from(OsString::from_vec(target));
@@ -216,7 +227,7 @@ impl Check {
             }
             rest.extend(parts(&target));
         }
-        found.refuse_foreign(&self.owners).map_err(refused)?;
+        found.refuse_foreign(self).map_err(refused)?;
         Ok(Some(found))
     }
 }
@@ -232,13 +243,14 @@ struct Found {
     file: OwnedFd,
     mode: u32,
     owner: u32,
+    group: u32,
 }
 
 impl Found {
     fn open(dir: impl AsFd, name: &OsStr) -> Result<Found, Errno> {
         let file = openat(dir, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
         let stat = fstat(&file)?;
-        Ok(Found { file, mode: stat.st_mode, owner: stat.st_uid })
+        Ok(Found { file, mode: stat.st_mode, owner: stat.st_uid, group: stat.st_gid })
     }
 
     fn kind(&self) -> FileType {
@@ -250,16 +262,19 @@ impl Found {
         self.kind() == FileType::Directory && self.mode & 0o1000 != 0 && self.mode & 0o022 != 0
     }
 
-    /// Fails if a user other than `owners` can change this file.
-    fn refuse_foreign(&self, owners: &[u32]) -> Result<(), Refusal> {
+    /// Fails if a user can change this file whom the rules do not allow that.
+    fn refuse_foreign(&self, Check { owners, rules }: &Check) -> Result<(), Refusal> {
         let shown = || self.path().display().to_string();
-        if !owners.contains(&self.owner) {
+        if *rules != ProgramRules::Keepalived && !owners.contains(&self.owner) {
             let what = format!("{} belongs to user {}", shown(), self.owner);
             return Err(Refusal::new(what, format!("run `chown -h root {}`", shown())));
         }
         // All users may write to devices such as /dev/null, and the mode of a link means nothing.
         let can_change = matches!(self.kind(), FileType::RegularFile | FileType::Directory);
-        if can_change && self.mode & 0o022 != 0 && !self.is_shared() {
+        let allows_group =
+            *rules == ProgramRules::Keepalived || *rules == ProgramRules::SecureKeepalived && self.group == 0;
+        let writable = if allows_group { 0o002 } else { 0o022 };
+        if can_change && self.mode & writable != 0 && !self.is_shared() {
             let what = format!("other users can change {} (mode {:04o})", shown(), self.mode & 0o7777);
             return Err(Refusal::new(what, format!("run `chmod go-w {}`", shown())));
         }
@@ -281,12 +296,17 @@ impl Found {
             return None;
         }
         // A user's own script may be unreadable to the daemon. Its interpreter then runs with that user's rights only.
-        let script = std::fs::File::open(self.by_descriptor()).ok()?;
-        let mut start = Vec::new();
-        script.take(FIRST_LINE).read_to_end(&mut start).ok()?;
-        let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
-        Some(String::from_utf8_lossy(line).into_owned())
+        interpreter_of(Path::new(&self.by_descriptor()))
     }
+}
+
+/// See [`Found::interpreter`].
+pub(super) fn interpreter_of(script: &Path) -> Option<String> {
+    let script = std::fs::File::open(script.is_file().then_some(script)?).ok()?;
+    let mut start = Vec::new();
+    script.take(FIRST_LINE).read_to_end(&mut start).ok()?;
+    let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    Some(String::from_utf8_lossy(line).into_owned())
 }
 
 impl Runner {

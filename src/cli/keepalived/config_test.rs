@@ -1,0 +1,74 @@
+//! `keepalived -t`, with keepalived's exit codes, and `-d`.
+
+use super::super::{fail, import, print};
+use super::BAD_CONFIG;
+use crate::config::ProgramRules;
+use crate::config::keepalived::{Kind, Mode, Read, read, to_toml};
+use crate::io::sys::{command, netlink};
+use keepalived_conf::At;
+use std::path::Path;
+
+/// The file has mistakes, but the daemon would start.
+const MISTAKES: u8 = 5;
+/// It has scripts without `enable_script_security`.
+const INSECURE: u8 = 6;
+
+fn translate(file: &Path, id: &str) -> (Read, String) {
+    let mut read = read(file, id);
+    let text = to_toml(&mut read, Mode::Vrrp, &import::node("keepalived".into(), import::LOCAL_ONLY));
+    (read, text)
+}
+
+/// Logs the translated configuration, without its secrets.
+pub(super) fn log_translation(file: &Path, id: &str) {
+    let is_shown =
+        |line: &&str| !line.is_empty() && !line.starts_with("password") && !line.starts_with("hmac_keys");
+    translate(file, id).1.lines().filter(is_shown).for_each(|line| tracing::info!("{line}"));
+}
+
+/// Prints the mistakes, or writes them to `output`. Returns the exit code.
+pub(super) fn run(file: &Path, id: &str, output: Option<&Path>) -> u8 {
+    let (Read { model, mut findings }, _) = translate(file, id);
+    for instance in &model.instances {
+        if let Some(name) = instance.interface.as_ref().filter(|name| netlink::index_of(name).is_none()) {
+            findings.add(
+                Kind::Invalid,
+                &instance.at,
+                format!("interface {name} does not exist"),
+                "correct its name",
+            );
+        }
+    }
+    let rules =
+        if model.global.script_security { ProgramRules::SecureKeepalived } else { ProgramRules::Keepalived };
+    let commands: Vec<_> =
+        model.commands().chain(model.virtual_servers.iter().flat_map(|server| server.commands())).collect();
+    for own in &commands {
+        if let Err(refusal) = command::check(&own.words, own.user.as_deref().unwrap_or("root"), rules) {
+            findings.add(Kind::Invalid, &own.at, refusal.what, refusal.detail);
+        }
+    }
+    let has_mistakes = findings.all.iter().any(|finding| finding.kind == Kind::Invalid);
+    let insecure: Option<&At> = commands.first().filter(|_| !model.global.script_security).map(|own| &own.at);
+    if let Some(at) = insecure {
+        findings.add(
+            Kind::Invalid,
+            at,
+            "scripts run without enable_script_security",
+            "write that in global_defs",
+        );
+    }
+    let shown = findings.all.iter().filter(|finding| finding.kind >= Kind::Invalid);
+    let text: String = shown.map(|finding| format!("{finding}\n")).collect();
+    match output.map(|path| (path, std::fs::write(path, &text))) {
+        Some((path, Err(error))) => return fail(&format!("cannot write {}: {error}", path.display())),
+        None if !text.is_empty() => print::plain_error(text.trim_end()),
+        _ => {}
+    }
+    match () {
+        () if findings.is_unusable() => BAD_CONFIG,
+        () if insecure.is_some() => INSECURE,
+        () if has_mistakes => MISTAKES,
+        () => 0,
+    }
+}

@@ -1,0 +1,186 @@
+//! Moves a daemon that runs a keepalived.conf into a cluster, and back.
+//!
+//! `haclusterd migrate` creates a second state directory, with a [`Membership`]. The daemon notices that, and starts again
+//! as a member, without releasing its addresses. VRRP still decides then. Once all hosts have joined and each VIP has an
+//! owner, the virtual routers end. They return if a host leaves, because that one uses VRRP again.
+
+use super::super::background::Background;
+use super::super::start::Files;
+use super::super::{Options, ToCore};
+use crate::config::keepalived::{Node, Tolerated};
+use crate::config::{Membership, Source};
+use crate::engine::Input;
+use crate::io::cluster::identity::Identity;
+use crate::io::cluster::identity::store::StateDir;
+use crate::io::cluster::state;
+use haclusterd_proto::Role;
+use haclusterd_proto::control::{MemberState, Snapshot, VipState};
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+
+/// Directories below the state directory, for a node that runs a keepalived.conf alone, and as a member. So the identity of a
+/// node with a haclusterd.toml on the same host stays unchanged.
+pub const ALONE: &str = "keepalived";
+const AS_MEMBER: &str = "keepalived-cluster";
+const MEMBERSHIP: &str = "membership.json";
+
+/// With which keepalived.conf the daemon runs. It is stored beside the control socket, for commands.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Running {
+    pub path: PathBuf,
+    pub id: String,
+    pub name: String,
+    /// One of the two state directories.
+    pub state_dir: PathBuf,
+}
+
+impl Running {
+    /// `None`: the daemon has a haclusterd.toml, or has not run.
+    #[must_use]
+    pub fn load(socket: &Path) -> Option<Running> {
+        serde_json::from_slice(&std::fs::read(socket.with_extension("source")).ok()?).ok()
+    }
+
+    /// If this fails, only `haclusterd migrate` does not work.
+    pub(in crate::daemon) fn store(Options { config, state_dir, socket, .. }: &Options) {
+        let file = socket.with_extension("source");
+        let _ = std::fs::remove_file(&file);
+        if let Source::Keepalived { path, id, node, .. } | Source::Migrated { path, id, node, .. } = config {
+            let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+            let running = Running {
+                path: absolute(path),
+                id: id.clone(),
+                name: node.name.clone(),
+                state_dir: absolute(state_dir),
+            };
+            let _ = std::fs::write(file, serde_json::to_vec(&running).unwrap_or_default());
+        }
+    }
+}
+
+/// The state directory of the member. `other`: that one, or the one of the node alone.
+#[must_use]
+pub fn directory(other: &Path) -> PathBuf {
+    other.with_file_name(AS_MEMBER)
+}
+
+/// The source and the state directory of a member. `Ok(None)`: this host is none.
+///
+/// # Errors
+/// If its file cannot be read. Then it must not run as a virtual router, which would hear no master.
+pub fn as_member(
+    path: &Path,
+    id: &str,
+    node: &Node,
+    other_dir: &Path,
+) -> Result<Option<(Source, PathBuf)>, String> {
+    let dir = directory(other_dir);
+    let Some(membership) = state::load(&dir.join(MEMBERSHIP)).map_err(|error| error.to_string())? else {
+        return Ok(None);
+    };
+    let stored =
+        || Some(state::load_cluster(&dir).ok()?.newest.document.name_of(Identity::load(&dir).ok()?.node));
+    let node = Node { name: stored().unwrap_or_else(|| node.name.clone()), ..node.clone() };
+    Ok(Some((
+        Source::Migrated {
+            path: path.into(),
+            id: id.into(),
+            node,
+            tolerated: Tolerated::default(),
+            membership,
+        },
+        dir,
+    )))
+}
+
+/// Stores the membership. For a daemon that runs alone, this is the signal to become a member.
+pub fn store(dir: &Path, membership: &Membership) -> Result<(), String> {
+    let bytes = serde_json::to_vec(membership).unwrap_or_default();
+    StateDir::lock(dir).and_then(|state| state.replace(MEMBERSHIP, &bytes)).map_err(|error| error.to_string())
+}
+
+/// For a member that runs, this is the signal to run alone again.
+pub fn end(dir: &Path) -> std::io::Result<()> {
+    std::fs::remove_file(dir.join(MEMBERSHIP))
+}
+
+/// Removes the member's state directory if its membership has ended. No daemon may use it.
+pub fn remove_ended(other_dir: &Path) {
+    let dir = directory(other_dir);
+    if state::refuse_left(&dir).is_err() || state::is_unused(&dir) {
+        let _ = std::fs::remove_dir_all(dir);
+    }
+}
+
+/// Whether the cluster can take over: all hosts are there and agree, and a member owns each VIP.
+fn is_ready(snapshot: &Snapshot, hosts: usize, vips: usize) -> bool {
+    let members = snapshot.members.iter().filter(|member| member.role == Role::Member);
+    let members: Vec<_> =
+        members.filter(|member| member.state == MemberState::Alive && !member.config_differs).collect();
+    // A master of VRRP has no term.
+    let owned = snapshot.vips.iter().filter(|vip| vip.state == VipState::Active && vip.term > 0);
+    members.len() >= hosts && owned.count() >= vips
+}
+
+impl Background {
+    /// Takes the next step of a migration, if one is due.
+    pub(in crate::daemon) async fn follow_migration(&mut self) {
+        let options = &self.start.options;
+        match &self.start.reader.source {
+            _ if self.is_ending() => {}
+            Source::Toml(_) => {}
+            Source::Keepalived { path, id, node, .. } => {
+                let Ok(Some((config, state_dir))) = as_member(path, id, node, &options.state_dir) else {
+                    return;
+                };
+                match Files::read(&Options { config, state_dir, ..options.clone() }) {
+                    Ok(_) => self.start_again(),
+                    Err(error) => tracing::error!("cannot become a member of the cluster: {error}"),
+                }
+            }
+            Source::Migrated { .. }
+                if matches!(options.state_dir.join(MEMBERSHIP).try_exists(), Ok(false)) =>
+            {
+                self.start_again()
+            }
+            Source::Migrated { membership, .. } => {
+                let (hosts, was_complete) = (membership.hosts, membership.is_complete);
+                let Some(snapshot) = self.control_api.snapshot().await else { return };
+                let has_left = |name: &String| {
+                    snapshot.members.iter().any(|it| it.name == *name && it.state == MemberState::Left)
+                };
+                let document = &self.document.newest().document;
+                let present =
+                    document.members.iter().filter(|it| it.role == Role::Member && !has_left(&it.name));
+                let is_complete = present.count() >= hosts
+                    && (was_complete || is_ready(&snapshot, hosts, self.start.config.vips.len()));
+                if is_complete != was_complete {
+                    self.set_complete(is_complete);
+                }
+            }
+        }
+    }
+
+    fn start_again(&mut self) {
+        self.ending = Some(super::super::End::Continued);
+        self.core.send(ToCore::Input(Input::Restart));
+    }
+
+    /// Ends the virtual routers, or starts them again. The file is not read again, because it may be half edited.
+    fn set_complete(&mut self, is_complete: bool) {
+        let Source::Migrated { membership, .. } = &mut self.start.reader.source else { return };
+        membership.is_complete = is_complete;
+        if let Err(error) = store(&self.start.options.state_dir, membership) {
+            tracing::warn!("{error}");
+        }
+        let mut config = self.start.config.clone();
+        config.let_cluster_decide(is_complete);
+        self.apply_config(config);
+        let text = match is_complete {
+            true => "all hosts have joined: the cluster now elects the owners, and VRRP has ended",
+            false => "a host has left the cluster: VRRP elects the owners again",
+        };
+        tracing::info!("{text}");
+        self.control_api.events.note(false, text);
+    }
+}

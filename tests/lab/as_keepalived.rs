@@ -1,0 +1,346 @@
+//! Hosts whose keepalived was replaced by haclusterd under that name: its command line, its files, and `haclusterd migrate`.
+
+use crate::in_parallel;
+use crate::lab::{self, Observation};
+use crate::net::Net;
+use crate::node::{Node, own_program};
+use crate::rival::{Keepalived, VIP};
+use serde_json::Value;
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::PathBuf;
+use std::process::Output;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+struct Site {
+    net: Net,
+    nodes: Vec<Node>,
+    dir: tempfile::TempDir,
+}
+
+/// An instance on eth0 that is quick to elect a master.
+fn instance(name: &str, vrid: u8, priority: u8, addresses: &str, more: &str) -> String {
+    format!(
+        "vrrp_instance {name} {{\n interface eth0\n virtual_router_id {vrid}\n priority {priority}\n version 3\n advert_int 0.4\n \
+         virtual_ipaddress {{\n{addresses}\n}}\n{more}\n}}\n"
+    )
+}
+
+impl Site {
+    fn new(hosts: usize) -> Site {
+        let (dir, net) = (tempfile::tempdir().unwrap(), Net::new(hosts));
+        symlink(own_program(), dir.path().join("keepalived")).unwrap();
+        let nodes =
+            (1..=hosts).map(|host| Node::new(net, dir.path().join(format!("lb{host}")), host)).collect();
+        Site { net, nodes, dir }
+    }
+
+    fn path(&self, host: usize, name: &str) -> PathBuf {
+        self.dir.path().join(format!("lb{host}/{name}"))
+    }
+
+    fn read(&self, host: usize, name: &str) -> String {
+        fs::read_to_string(self.path(host, name)).unwrap_or_default()
+    }
+
+    /// Writes a file, and returns its path.
+    fn write(&self, host: usize, name: &str, mode: u32, text: &str) -> String {
+        let path = self.path(host, name);
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+        path.display().to_string()
+    }
+
+    /// Runs `keepalived` with the host's files.
+    fn keepalived(&self, host: usize, options: &[&str]) -> Output {
+        let mut command = self.net.command(host, self.dir.path().join("keepalived").to_str().unwrap());
+        command.current_dir(self.path(host, "")).args(["-G", "-f", "conf", "-p", "pid"]).args(options);
+        command
+            .env("HACLUSTERD_STATE_DIR", self.path(host, "state"))
+            .env("HACLUSTERD_SOCKET", self.path(host, "socket"));
+        command.env("TMPDIR", self.path(host, "")).env("SITE", "lab").output().unwrap()
+    }
+
+    fn start(&self, host: usize, conf: &str) {
+        self.write(host, "conf", 0o644, conf);
+        let started = self.keepalived(host, &[]);
+        assert!(started.status.success(), "{started:?}");
+    }
+
+    /// `name`: as for `--signum`.
+    fn signal(&self, host: usize, name: &str) {
+        let number = String::from_utf8(self.keepalived(host, &[&format!("--signum={name}")]).stdout).unwrap();
+        self.net.must(host, &format!("kill -{} {}", number.trim(), self.read(host, "pid").trim()));
+    }
+
+    /// Has the daemon write a dump, and returns it.
+    fn dump(&self, host: usize, signal: &str, file: &str) -> String {
+        let _ = fs::remove_file(self.path(host, file));
+        self.signal(host, signal);
+        self.until(file, || !self.read(host, file).is_empty());
+        self.read(host, file)
+    }
+
+    fn until(&self, what: &str, is_true: impl Fn() -> bool) {
+        let limit = Instant::now() + Duration::from_secs(20);
+        while !is_true() {
+            assert!(Instant::now() < limit, "never: {what}\n{}", self.about());
+            sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn about(&self) -> String {
+        let of = |node: &Node| {
+            ["status", "events"].map(|it| String::from_utf8(node.run(&[it]).stdout).unwrap()).concat()
+        };
+        self.nodes.iter().map(of).collect()
+    }
+
+    fn until_vip_on(&self, host: usize) {
+        self.until("the VIP is on one host", || {
+            self.net.has_address_alone(self.nodes.len().min(2), host, VIP)
+        });
+    }
+
+    fn observe(&self, case: &str, steps: impl FnOnce()) -> Observation {
+        let seen = lab::observe(self.net, &[1, 2], &[VIP], || {
+            steps();
+            sleep(Duration::from_secs(2));
+        });
+        lab::record(case, &seen);
+        seen
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        for host in 1..=self.nodes.len() {
+            let pid = self.read(host, "pid").trim().parse().ok().and_then(rustix::process::Pid::from_raw);
+            let _ = pid.map(|pid| rustix::process::kill_process(pid, rustix::process::Signal::KILL));
+        }
+        self.net.end();
+    }
+}
+
+#[test]
+fn command_line_signals_and_dumps_are_those_of_keepalived() {
+    in_parallel(|| {
+        let site = Site::new(1);
+        let conf = instance("VI_1", 51, 150, "10.0.0.100/24", "");
+        for (text, code) in [
+            ("", 0),
+            ("vrrp_script s {\n script /bin/true\n}", 6),
+            ("no_such_word", 5),
+            ("global_defs {\n vrrp_version\n}", 2),
+        ] {
+            site.write(1, "conf", 0o644, &format!("{conf}{text}\n"));
+            assert_eq!(site.keepalived(1, &["-t"]).status.code(), Some(code), "{text}");
+        }
+        assert!(site.keepalived(1, &["--version"]).stderr.starts_with(b"Keepalived v2.2.7 (haclusterd "));
+        site.start(1, &conf);
+        let pid = site.read(1, "pid");
+        assert_eq!(fs::read_to_string(format!("/proc/{}/comm", pid.trim())).unwrap(), "keepalived\n");
+        assert_eq!(site.keepalived(1, &[]).stderr, b"daemon is already running\n");
+        site.until_vip_on(1);
+
+        site.write(1, "victim", 0o644, "");
+        symlink("victim", site.path(1, "keepalived.json")).unwrap();
+        site.signal(1, "JSON");
+        site.until("the link is replaced", || !site.read(1, "keepalived.json").is_empty());
+        assert_eq!(site.read(1, "victim"), "");
+        let json: Value = serde_json::from_str(&site.read(1, "keepalived.json")).unwrap();
+        assert_eq!(
+            (&json[0]["data"]["state"], &json[0]["stats"]["become_master"]),
+            (&2.into(), &1.into()),
+            "{json}"
+        );
+        assert_eq!(json[0]["data"]["vips"][0], "10.0.0.100/24 dev eth0 scope global set");
+        assert!(site.dump(1, "DATA", "keepalived.data").contains("\n   State = MASTER\n"));
+        assert!(site.dump(1, "STATS_CLEAR", "keepalived.stats").contains("\n  Became master: 1\n"));
+        assert!(site.dump(1, "STATS", "keepalived.stats").contains("\n  Became master: 0\n"));
+
+        site.signal(1, "STOP");
+        site.until("the pid file is gone", || !site.path(1, "pid").exists());
+        assert!(!site.net.has_address(1, VIP));
+    });
+}
+
+#[test]
+fn scripts_that_cannot_run_keep_no_host_from_serving() {
+    in_parallel(|| {
+        let site = Site::new(1);
+        let ran = site.path(1, "ran").display().to_string();
+        let scripts = [
+            site.write(1, "group", 0o775, &format!("#!/bin/sh\necho $SITE >{ran}\n")),
+            site.write(1, "everybody", 0o777, &format!("#!/bin/sh\ntouch {ran}-unsafe\nexit 1\n")),
+            site.write(1, "plain", 0o644, "#!/bin/sh\nexit 1\n"),
+            site.write(1, "windows", 0o755, "#!/bin/sh\r\nexit 1\r\n"),
+            "not-in-path".to_owned(),
+        ];
+        let conf = |scripts: &[String]| {
+            let blocks =
+                scripts.iter().zip(0..).map(|(path, n)| format!("vrrp_script s{n} {{\n script {path}\n}}\n"));
+            let names: String = (0..scripts.len()).map(|n| format!("s{n}\n")).collect();
+            blocks.collect::<String>()
+                + &instance("VI_1", 51, 150, "10.0.0.100/24", &format!("track_script {{\n{names}}}"))
+        };
+        site.start(1, &conf(&scripts));
+        site.until_vip_on(1);
+        let status = || String::from_utf8(site.nodes[0].run(&["status"]).stdout).unwrap();
+        site.until("status names each", || {
+            ["chmod go-w", "chmod +x", "CRLF", "not-in-path"].iter().all(|text| status().contains(text))
+        });
+        assert_eq!(site.read(1, "ran"), "lab\n");
+        assert!(!site.path(1, "ran-unsafe").exists());
+        for script in scripts {
+            let file = site.write(1, "one", 0o644, &conf(std::slice::from_ref(&script)));
+            assert_eq!(site.nodes[0].run(&["import", "--strict", &file]).status.code(), Some(1), "{script}");
+        }
+    });
+}
+
+#[test]
+fn unusual_file_elects_one_master_with_keepalived() {
+    in_parallel(|| {
+        let site = Site::new(2);
+        let conf = |host: usize, priority: u8| {
+            let touch =
+                |name: &str| format!("{name}_script \"/usr/bin/touch {}\"", site.path(host, name).display());
+            let routes = "virtual_routes {\n 10.5.0.0/16 dev eth0 protocol static\n}";
+            format!(
+                "global_defs {{\n vrrp_mcast_group4 224.0.100.7\n {}\n {}\n notification_email\n a@example.com\n}}\n}}\n}}\n\
+                 static_ipaddress {{\n 10.7.0.{host}/24 dev eth0\n}}\nstatic_routes {{\n 10.8.0.0/16 via 10.7.0.9 dev eth0\n}}\n{}",
+                touch("startup"),
+                touch("shutdown"),
+                instance("VI_1", 51, priority, "10.0.0.100\n10.0.0.100 label eth0:1", routes),
+            )
+        };
+        let other = Keepalived::start(site.net, site.path(2, "etc"), 2, &conf(2, 100));
+        site.until_vip_on(2);
+        site.start(1, &conf(1, 150));
+        site.until_vip_on(1);
+        let routes = || site.net.must(1, "ip route");
+        assert!(
+            routes().contains("10.5.0.0/16") && routes().contains("10.8.0.0/16 via 10.7.0.9"),
+            "{}",
+            routes()
+        );
+        assert_eq!(["startup", "shutdown"].map(|name| site.path(1, name).exists()), [true, false]);
+        other.reload("priority 100", "priority 200");
+        site.until_vip_on(2);
+        site.signal(1, "STOP");
+        site.until("the shutdown script has run", || site.path(1, "shutdown").exists());
+        assert!(!routes().contains("10.7.0."), "{}", routes());
+    });
+}
+
+#[test]
+fn link_local_address_is_served_on_two_links_and_outlasts_a_carrier() {
+    in_parallel(|| {
+        let site = Site::new(1);
+        site.net.must(1, "ip link add a0 up type veth peer name b0");
+        site.net.must(1, "ip link set b0 up");
+        let on_other = instance("B", 52, 100, "fe80::1/64", "dont_track_primary").replace("eth0", "a0");
+        let started = Instant::now();
+        site.start(
+            1,
+            &format!(
+                "global_defs {{\n vrrp_startup_delay 4\n}}\n{}{on_other}",
+                instance("A", 51, 100, "fe80::1/64", "")
+            ),
+        );
+        let is_on =
+            |link: &str| site.net.must(1, &format!("ip address show dev {link}")).contains("fe80::1/");
+        site.until("both links have it", || is_on("eth0") && is_on("a0"));
+        assert!(started.elapsed() > Duration::from_secs(4));
+        site.net.must(1, "ip link set b0 down");
+        site.net.set_carrier(1, false);
+        site.until("the tracked link has lost it", || !is_on("eth0"));
+        sleep(Duration::from_secs(1));
+        assert!(is_on("a0"));
+    });
+}
+
+#[test]
+fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
+    in_parallel(|| {
+        let site = Site::new(2);
+        for (host, priority) in [(1, 150), (2, 100)] {
+            let [told, fail] = ["told", "fail"].map(|name| site.path(host, name).display().to_string());
+            let notify = format!(
+                "notify {}",
+                site.write(host, "notify", 0o755, &format!("#!/bin/sh\necho $1 $2 $3 >>{told}\n"))
+            );
+            let tracks = format!("{notify}\ntrack_script {{\n web weight -60\n}}");
+            let conf = format!(
+                "vrrp_script web {{\n script \"/usr/bin/test ! -e {fail}\"\n}}\n\
+                 vrrp_sync_group G {{\n group {{\n A\n B\n}}\n sync_group_tracking_weight\n {notify}\n}}\n{}{}",
+                instance(
+                    "A",
+                    52,
+                    priority,
+                    "10.0.0.101/24",
+                    &format!("{tracks}\nvirtual_routes {{\n 10.5.0.0/16 dev eth0\n}}")
+                ),
+                instance("B", 51, priority, "10.0.0.100/24", &tracks),
+            );
+            site.start(host, &conf);
+        }
+        let until_master = |master: usize| {
+            site.until_vip_on(master);
+            for (host, state) in [(master, "MASTER"), (3 - master, "BACKUP")] {
+                for name in ["INSTANCE A", "INSTANCE B", "GROUP G"] {
+                    let last = || {
+                        site.read(host, "told")
+                            .lines()
+                            .rfind(|line| line.starts_with(name))
+                            .map(str::to_owned)
+                    };
+                    site.until(&format!("{name} {state}"), || last() == Some(format!("{name} {state}")));
+                }
+                assert_eq!(site.net.must(host, "ip route").contains("10.5.0.0"), host == master);
+            }
+        };
+        let fail_over = || {
+            site.write(1, "fail", 0o644, "");
+            until_master(2);
+            fs::remove_file(site.path(1, "fail")).unwrap();
+            until_master(1);
+        };
+        let step = |case: &str, host: usize, words: &[&str]| {
+            let (before, mut printed) = ([1, 2].map(|host| site.read(host, "told").len()), String::new());
+            let seen =
+                site.observe(case, || printed = site.nodes[host - 1].must(&[&["migrate"], words].concat()));
+            assert_eq!(
+                (seen.holding.order.as_slice(), seen.failed()),
+                (&[1][..], 0),
+                "{case}: {}",
+                site.about()
+            );
+            let new = |host: usize| site.read(host, "told").split_off(before[host - 1]);
+            assert!(
+                new(1).lines().all(|line| line.ends_with("MASTER")) && !new(2).contains("MASTER"),
+                "{case}: {}",
+                new(1)
+            );
+            for node in &site.nodes {
+                site.until("status is OK", || node.run(&["status"]).status.success());
+            }
+            printed
+        };
+        until_master(1);
+        let token = site.write(1, "token", 0o600, &step("backup migrates", 2, &["--name", "lb2"]));
+        fail_over();
+        step("master migrates", 1, &["10.0.0.12", "--name", "lb1", "--token-file", &token]);
+        site.until("VRRP has ended", || {
+            site.nodes.iter().all(|node| !node.must(&["status"]).contains("VRRP"))
+        });
+        fail_over();
+        assert_eq!(site.dump(1, "DATA", "keepalived.data").matches("   State = MASTER").count(), 2);
+        step("backup goes back", 2, &["--undo"]);
+        step("master goes back", 1, &["--undo"]);
+        fail_over();
+        assert!(!site.read(1, "told").contains("-vrrp"));
+    });
+}
