@@ -60,7 +60,7 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
         match (args.undo, running.state_dir == migration::directory(&running.state_dir)) {
             (true, true) => undo(&running, &before, &paths.socket),
             (true, false) => Ok("this host uses VRRP alone; there is nothing to undo\n".into()),
-            (false, true) => next_step(&paths.socket),
+            (false, true) => set_hosts(args.hosts, &paths.socket).and_then(|()| next_step(&paths.socket)),
             (false, false) => migrate(args, &running, &before, &paths.socket),
         }
     });
@@ -173,6 +173,20 @@ fn warn_of_differences(config: &Config, theirs: &str) {
     }
 }
 
+/// Corrects the number of hosts on a member.
+fn set_hosts(hosts: Option<u8>, socket: &Path) -> Result<(), u8> {
+    let Some((hosts, (Source::Migrated { membership, .. }, dir))) =
+        hosts.map(usize::from).zip(member(socket))
+    else {
+        return Ok(());
+    };
+    if hosts != membership.hosts {
+        migration::store(&dir, &Membership { hosts, ..membership }).map_err(|error| fail(&error))?;
+        print::text(&format!("On each other member, also run: haclusterd migrate --hosts {hosts}\n"));
+    }
+    Ok(())
+}
+
 /// Says how far the migration is, and what to run next.
 fn next_step(socket: &Path) -> Result<String, u8> {
     let membership = || match member(socket) {
@@ -202,7 +216,7 @@ fn next_step(socket: &Path) -> Result<String, u8> {
         wait(socket, "the cluster elects the owners", |_| membership().is_some_and(|now| now.is_complete));
     let snapshot = done.ok_or_else(|| {
         fail(&"all hosts have joined, but VRRP still decides; see `haclusterd status`. The keepalived.conf of all hosts must have the \
-               same addresses, nopreempt, preempt_delay and tracked checks. After a reload with these, the migration ends by itself")
+               same addresses, tracked checks, nopreempt and preempt_delay; the last two need state BACKUP on all. After a reload with these, the migration ends by itself")
     })?;
     let witness = match snapshot.cluster.voters.len() {
         ..3 => {
@@ -216,8 +230,20 @@ fn next_step(socket: &Path) -> Result<String, u8> {
 }
 
 fn undo(running: &Running, before: &Snapshot, socket: &Path) -> Result<String, u8> {
-    let mut others = before.members.iter().filter(|member| !member.is_self && member.role == Role::Member);
-    if others.any(|member| member.state != MemberState::Left) {
+    let Running { path, id, name, .. } = running;
+    let node = import::node(name.clone(), import::LOCAL_ONLY);
+    // The daemon will start again with this file.
+    config::keepalived::load(path, id, &node, &Tolerated::default()).map_err(|error| fail(&error))?;
+    let others = before.members.iter().filter(|member| !member.is_self && member.role == Role::Member);
+    let others: Vec<_> = others.filter(|member| member.state != MemberState::Left).collect();
+    if let Some(name) =
+        others.iter().find(|member| member.state != MemberState::Alive).map(|member| &member.name)
+    {
+        return Err(fail(&format!(
+            "{name} would not learn that VRRP decides again, and become a second owner: start it first. If it is gone for good: haclusterd remove {name}"
+        )));
+    }
+    if !others.is_empty() {
         ask::request_change(socket, &Request::Leave, LEAVE_TIMEOUT)?;
     } else {
         migration::end(&running.state_dir)

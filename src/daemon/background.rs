@@ -16,6 +16,7 @@ use super::{CommandResult, DaemonError, End, QueueReceiver, QueueSender, Start, 
 use super::{alerts, joins, owners, reports};
 use crate::config::{Config, Source};
 use crate::daemon::executor::Work;
+use crate::engine::hooks::{HookState, StateChange};
 use crate::engine::terms::StoredTerm;
 use crate::engine::time::Timers;
 use crate::engine::{Input, membership};
@@ -343,6 +344,9 @@ impl Background {
                         Change::ShowSettings => self.show_settings(),
                         Change::Priority(priority) => self.set_priority(Priority(priority)),
                         Change::DryRun(request) => self.try_settings(&request),
+                        Change::EditSettings(_) if self.start.file.is_empty() => {
+                            Err("this node runs a keepalived.conf, and uses no cluster settings; change that file".into())
+                        }
                         Change::EditSettings(request) => {
                             self.edit(request, answer);
                             continue;
@@ -352,10 +356,11 @@ impl Background {
                 }
             }
         }
+        let end = self.end();
         // The core thread's last notifications.
         for job in work.take_local() {
             if let ToBackground::Work(Work::Notify(change)) = job {
-                self.hooks.changed(change);
+                self.notify(change);
             }
         }
         if !locked(&self.control_api.new_owners).is_empty() {
@@ -366,13 +371,22 @@ impl Background {
         }
         self.hooks.stop().await;
         let _ = tokio::time::timeout(FINAL_MESSAGE_TIME, self.writer.flush()).await;
-        // A host that leaves the cluster of `haclusterd migrate` returns to VRRP.
-        let is_migrated = matches!(self.start.reader.source, Source::Migrated { .. });
-        let end = self.ending.unwrap_or(if is_migrated { End::Continued } else { End::Stopped });
         if end == End::Stopped {
             setup::change(&self.start.config.setups, &[]);
         }
         Ok(end)
+    }
+
+    /// How the daemon ends, if it does now. A host that leaves the cluster of `haclusterd migrate` returns to VRRP.
+    fn end(&self) -> End {
+        let is_migrated = matches!(self.start.reader.source, Source::Migrated { .. });
+        self.ending.unwrap_or(if is_migrated { End::Continued } else { End::Stopped })
+    }
+
+    fn notify(&self, change: Box<StateChange>) {
+        if change.part != HookState::Stop || self.end() != End::Continued {
+            self.hooks.changed(change);
+        }
     }
 
     pub(super) fn is_ending(&self) -> bool {
@@ -448,7 +462,7 @@ impl Background {
                 let wall = crate::io::sys::clock::wall();
                 self.writer.store("the moves", move |dir| state::moves::store(dir, &moves, wall));
             }
-            ToBackground::Work(Work::Notify(change)) => self.hooks.changed(change),
+            ToBackground::Work(Work::Notify(change)) => self.notify(change),
             ToBackground::Work(Work::Note(event)) => {
                 self.control_api.events.note(event.warning, &event.text);
                 self.control_api.look.notify_one();

@@ -320,7 +320,8 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
             );
             let new = |host: usize| site.read(host, "told").split_off(before[host - 1]);
             assert!(
-                new(1).lines().all(|line| line.ends_with("MASTER")) && !new(2).contains("MASTER"),
+                new(1).lines().all(|line| line.ends_with("MASTER"))
+                    && new(2).lines().all(|line| line.ends_with("BACKUP")),
                 "{case}: {}",
                 new(1)
             );
@@ -338,6 +339,13 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
         });
         fail_over();
         assert_eq!(site.dump(1, "DATA", "keepalived.data").matches("   State = MASTER").count(), 2);
+        // As in keepalived, a weight only lowers the priority.
+        [1, 2].iter().for_each(|host| drop(site.write(*host, "fail", 0o644, "")));
+        sleep(Duration::from_secs(3));
+        until_master(1);
+        [1, 2].iter().for_each(|host| fs::remove_file(site.path(*host, "fail")).unwrap());
+        sleep(Duration::from_secs(3));
+        until_master(1);
         step("backup goes back", 2, &["--undo"]);
         step("master goes back", 1, &["--undo"]);
         fail_over();

@@ -43,13 +43,20 @@ pub(super) fn run(file: &Path, id: &str, output: Option<&Path>) -> u8 {
         if model.global.script_security { ProgramRules::SecureKeepalived } else { ProgramRules::Keepalived };
     let commands: Vec<_> =
         model.commands().chain(model.virtual_servers.iter().flat_map(|server| server.commands())).collect();
-    for own in &commands {
-        if let Err(refusal) = command::check(&own.words, own.user.as_deref().unwrap_or("root"), rules) {
-            findings.add(Kind::Invalid, &own.at, refusal.what, refusal.detail);
+    let mut usable = Vec::new();
+    for own in commands {
+        match command::check(&own.words, own.user.as_deref().unwrap_or("root"), rules) {
+            Ok(()) => usable.push(own),
+            Err(refusal) => findings.add(
+                Kind::Invalid,
+                &own.at,
+                format!("the script cannot run: {}", refusal.what),
+                refusal.detail,
+            ),
         }
     }
     let has_mistakes = findings.all.iter().any(|finding| finding.kind == Kind::Invalid);
-    let insecure: Option<&At> = commands.first().filter(|_| !model.global.script_security).map(|own| &own.at);
+    let insecure: Option<&At> = usable.first().filter(|_| !model.global.script_security).map(|own| &own.at);
     if let Some(at) = insecure {
         findings.add(
             Kind::Invalid,

@@ -165,6 +165,7 @@ fn print_signal(name: &str) -> u8 {
 }
 
 fn start(args: &Args, file: PathBuf) -> u8 {
+    let _ = signals::ignore_until_listening();
     let log = log::start_with_levels(syslog::Sink::new(
         args.log_console,
         (!args.no_syslog).then_some(args.log_facility),

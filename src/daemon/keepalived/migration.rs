@@ -138,13 +138,13 @@ impl Background {
                     Err(error) => tracing::error!("cannot become a member of the cluster: {error}"),
                 }
             }
-            Source::Migrated { .. }
-                if matches!(options.state_dir.join(MEMBERSHIP).try_exists(), Ok(false)) =>
-            {
-                self.start_again()
-            }
             Source::Migrated { membership, .. } => {
-                let (hosts, was_complete) = (membership.hosts, membership.is_complete);
+                let was_complete = membership.is_complete;
+                let hosts = match state::load::<Membership>(&options.state_dir.join(MEMBERSHIP)) {
+                    Ok(Some(stored)) => stored.hosts,
+                    Ok(None) => return self.start_again(),
+                    Err(_) => membership.hosts,
+                };
                 let Some(snapshot) = self.control_api.snapshot().await else { return };
                 let has_left = |name: &String| {
                     snapshot.members.iter().any(|it| it.name == *name && it.state == MemberState::Left)
@@ -155,7 +155,7 @@ impl Background {
                 let is_complete = present.count() >= hosts
                     && (was_complete || is_ready(&snapshot, hosts, self.start.config.vips.len()));
                 if is_complete != was_complete {
-                    self.set_complete(is_complete);
+                    self.set_complete(hosts, is_complete);
                 }
             }
         }
@@ -167,9 +167,9 @@ impl Background {
     }
 
     /// Ends the virtual routers, or starts them again. The file is not read again, because it may be half edited.
-    fn set_complete(&mut self, is_complete: bool) {
+    fn set_complete(&mut self, hosts: usize, is_complete: bool) {
         let Source::Migrated { membership, .. } = &mut self.start.reader.source else { return };
-        membership.is_complete = is_complete;
+        (membership.hosts, membership.is_complete) = (hosts, is_complete);
         if let Err(error) = store(&self.start.options.state_dir, membership) {
             tracing::warn!("{error}");
         }
@@ -178,7 +178,7 @@ impl Background {
         self.apply_config(config);
         let text = match is_complete {
             true => "all hosts have joined: the cluster now elects the owners, and VRRP has ended",
-            false => "a host has left the cluster: VRRP elects the owners again",
+            false => "not all hosts are in the cluster: VRRP elects the owners again",
         };
         tracing::info!("{text}");
         self.control_api.events.note(false, text);

@@ -53,6 +53,15 @@ impl Engine {
         }
     }
 
+    /// The VIPs and virtual routers, as keepalived's monitoring knows its instances.
+    #[must_use]
+    pub fn instance_reports(
+        &self,
+        now: Instant,
+    ) -> BTreeMap<haclusterd_proto::VipId, crate::vrrp::InstanceReport> {
+        self.routers.instance_reports(&self.view(now), &self.vips)
+    }
+
     /// How well the present mode protects the VIPs against two owners and against none, for people to read.
     #[must_use]
     pub fn protection(&self) -> String {

@@ -59,9 +59,9 @@ impl LastNotified {
 }
 
 impl Vip {
-    pub fn instance_report(&self, view: &View) -> crate::vrrp::InstanceReport {
-        let priority = self.priority(view).map_or(0, |priority| priority.0);
-        crate::vrrp::InstanceReport { state: self.last_notified.state(), priority, ..Default::default() }
+    /// What the hooks were last told, and this node's priority, or 0.
+    pub fn state_and_priority(&self, view: &View) -> (Option<HookState>, u8) {
+        (self.last_notified.state(), self.priority(view).map_or(0, |priority| priority.0))
     }
 
     /// Runs the hooks if the state has changed since the last call.
@@ -113,6 +113,9 @@ impl Vip {
         let checks = &view.node.health.checks;
         let unhealthy =
             || self.priority(view).is_none().then(|| Ineligible::Reported(checks.reason_of(self.tracks())));
-        self.interface_fault(view).or_else(|| self.local.fault(view.now)).or_else(unhealthy)
+        self.interface_fault(view)
+            .or_else(|| self.link_down())
+            .or_else(|| self.local.fault(view.now))
+            .or_else(unhealthy)
     }
 }

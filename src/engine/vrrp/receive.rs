@@ -242,7 +242,7 @@ mod tests {
             (&ours(), |_| {}, ""),
             (&ours(), |heard| heard.hops = 254, "arrived with TTL 254 instead of 255"),
             (&ours(), |heard| heard.version = Version::V2, "has version 2: set `version`"),
-            (&ours(), |heard| heard.multicast = false, "its sender is not in unicast_peers"),
+            (&ours(), |heard| heard.multicast = false, "its sender is not among the unicast peers"),
             (&unicast, |_| {}, "arrived by multicast: list unicast peers on all hosts"),
             (
                 &near,
@@ -259,7 +259,7 @@ mod tests {
             (
                 &ours(),
                 |heard| heard.addresses.push("10.0.0.101".parse().unwrap()),
-                "lists 10.0.0.100, 10.0.0.101, but this host has 10.0.0.100: set `addresses`",
+                "lists 10.0.0.100, 10.0.0.101, but this host has 10.0.0.100: write the same addresses",
             ),
         ];
         for (ours, differ, part) in cases {

@@ -7,7 +7,7 @@ use crate::hooks::{HookState, Kind, StateChange};
 use crate::interface::Action;
 use crate::outbox::Outbox;
 use crate::reason::RouterReason;
-use crate::time::{Instant, ms};
+use crate::time::ms;
 use crate::view::View;
 use crate::vip::Vips;
 use haclusterd_proto::VipId;
@@ -47,23 +47,22 @@ pub struct InstanceReport {
     pub rejected: BTreeMap<RejectReason, u64>,
 }
 
-impl crate::Engine {
+impl VirtualRouters {
     /// A report for each VIP and virtual router. If both have the same ID, that of the virtual router.
-    #[must_use]
-    pub fn instance_reports(&self, now: Instant) -> BTreeMap<VipId, InstanceReport> {
-        let view = self.view(now);
-        let of_vips = self.vips.iter().map(|vip| (vip.id(), vip.instance_report(&view)));
+    pub fn instance_reports(&self, view: &View, vips: &Vips) -> BTreeMap<VipId, InstanceReport> {
+        let of_vips = vips.iter().map(|vip| {
+            let (state, priority) = vip.state_and_priority(view);
+            (vip.id(), InstanceReport { state, priority, ..InstanceReport::default() })
+        });
         let of_router = |router: &RouterState| InstanceReport {
             state: router.last_notified.state(),
             priority: router.router.priority(),
             counts: router.counts,
             rejected: router.rejected.clone(),
         };
-        of_vips.chain(self.routers.iter().map(|router| (router.id(), of_router(router)))).collect()
+        of_vips.chain(self.iter().map(|router| (router.id(), of_router(router)))).collect()
     }
-}
 
-impl VirtualRouters {
     /// Shows a VIP without an owner as served if its virtual router has a master, which may be outside the cluster.
     pub fn with_master(&self, vip: Vip, view: &View, vips: &Vips) -> Vip {
         let at = self

@@ -37,6 +37,16 @@ pub struct Signals {
     clear: Signal,
 }
 
+/// Keeps the signals that do not stop keepalived from ending this process before [`Signals::listen`].
+pub fn ignore_until_listening() -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let _entered = runtime.enter();
+    // A handler stays when its receiver is gone.
+    [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, JSON, CLEAR_STATISTICS]
+        .into_iter()
+        .try_for_each(|number| signal(SignalKind::from_raw(number)).map(drop))
+}
+
 impl Signals {
     /// Starts to receive signals. Call this first when the daemon starts: until then, each of these signals ends the process.
     pub fn listen() -> io::Result<Signals> {

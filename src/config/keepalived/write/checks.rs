@@ -92,6 +92,8 @@ impl Doc<'_> {
             }
         }
         let mut names = BTreeMap::new();
+        // A check may have the name of an instance.
+        let of_instances = std::mem::take(&mut self.names);
         for (count, track) in wanted.into_iter().enumerate() {
             if count == MAX_CHECKS {
                 let what = format!("{} and further checks are left out", track.name);
@@ -117,6 +119,7 @@ impl Doc<'_> {
             }
             names.insert(key(track.kind, &track.name), name);
         }
+        self.names = of_instances;
         Names(names, with_weights)
     }
 

@@ -93,7 +93,7 @@ struct Doc<'a> {
     addresses: BTreeSet<IpAddr>,
     /// The link-local addresses of virtual routers, with their interfaces. `None` while VIPs are written.
     link_local: Option<BTreeSet<(IpAddr, Option<String>)>>,
-    /// Names of VIPs, virtual routers and checks that are already in the file.
+    /// Names of VIPs and virtual routers, or of checks, that are already in the file.
     names: BTreeSet<String>,
 }
 

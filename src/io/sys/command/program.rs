@@ -211,6 +211,10 @@ impl Check {
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::NAMETOOLONG) => return Ok(None),
                 next => next.map_err(failed)?,
             };
+            // Any user can have created this, whatever the rules say about other files of that user.
+            if found.is_shared() && !self.owners.contains(&next.owner) {
+                next.refuse_foreign(&Check { rules: ProgramRules::Strict, ..*self }).map_err(refused)?;
+            }
             if next.kind() != FileType::Symlink {
                 found = next;
                 continue;
