@@ -53,10 +53,12 @@ use crate::daemon::start::Configured;
 use crate::daemon::{self, End, Options};
 use crate::io::api::{control, web};
 use crate::io::checks;
+use crate::io::sys::command;
 use crate::old_names::{self, CommandLine};
 use clap::{Args, Parser, Subcommand};
 use haclusterd_proto::control::{NodeCommand, Request};
 use new_node::NodeArgs;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -446,14 +448,7 @@ fn run_daemon(args: RunArgs, paths: &Paths) -> Result<End, String> {
 
 /// Replaces this process by one with the same command line. Only returns if that fails.
 fn start_again() -> String {
-    use std::os::unix::process::CommandExt;
-    let mut words = std::env::args_os();
-    // After an upgrade, only this link leads to the running program.
-    let program =
-        std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into());
-    let mut command = std::process::Command::new(program);
-    command.arg0(words.next().unwrap_or_default()).args(words).env(crate::io::sys::command::CONTINUES, "1");
-    format!("cannot start the daemon again: {}", command.exec())
+    format!("cannot start the daemon again: {}", command::this_program().env(command::CONTINUES, "1").exec())
 }
 
 fn prepare_nginx(paths: &Paths) -> u8 {

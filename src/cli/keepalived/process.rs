@@ -1,10 +1,10 @@
 //! The process as scripts know keepalived: its name, its pid files, and that it goes to the background.
 
 use super::NAME;
+use crate::io::sys::command::this_program;
 use std::fs;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 /// How long the first process waits for the daemon's pid file.
@@ -48,9 +48,8 @@ pub(super) fn runs(pid_file: &Path) -> bool {
 
 /// Starts the daemon as a process of its own, and waits for its pid file. Returns the exit code.
 pub(super) fn detach(pid_file: &Path) -> std::io::Result<u8> {
-    let mut words = std::env::args_os();
-    let mut command = Command::new(std::env::current_exe()?);
-    command.arg0(words.next().unwrap_or_default()).args(words).arg("--detached");
+    let mut command = this_program();
+    command.arg("--detached");
     let mut daemon = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let limit = Instant::now() + START_TIMEOUT;
     while !runs(pid_file) && Instant::now() < limit {

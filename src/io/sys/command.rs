@@ -196,6 +196,18 @@ pub fn run_on_terminal(words: &[String], file: &std::path::Path) -> std::io::Res
     Command::new(&words[0]).args(&words[1..]).arg(file).status()
 }
 
+/// Returns a command that starts this program again, with the same name and arguments.
+#[must_use]
+pub fn this_program() -> Command {
+    let mut words = std::env::args_os();
+    // After an upgrade, only this link leads to the running program.
+    let program =
+        std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into());
+    let mut command = Command::new(program);
+    command.arg0(words.next().unwrap_or_default()).args(words);
+    command
+}
+
 impl Invocation {
     pub fn new(words: &[String], account: Option<Account>, timeout: Duration) -> Invocation {
         let (environment, input) = Default::default();
