@@ -7,7 +7,7 @@ use crate::node::{Node, own_program};
 use crate::rival::{Keepalived, VIP};
 use serde_json::Value;
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::path::PathBuf;
 use std::process::Output;
 use std::thread::sleep;
@@ -163,6 +163,19 @@ fn command_line_signals_and_dumps_are_those_of_keepalived() {
         site.signal(1, "STOP");
         site.until("the pid file is gone", || !site.path(1, "pid").exists());
         assert!(!site.net.has_address(1, VIP));
+    });
+}
+
+#[test]
+fn device_that_is_named_as_a_pid_file_stays() {
+    in_parallel(|| {
+        let site = Site::new(1);
+        site.write(1, "conf", 0o644, &instance("VI_1", 51, 150, "10.0.0.100/24", ""));
+        // This number needs no privilege.
+        site.net.must(1, &format!("mknod {} c 0 0", site.path(1, "device").display()));
+        assert!(site.keepalived(1, &["-r", "device"]).status.success());
+        site.until_vip_on(1);
+        assert!(fs::metadata(site.path(1, "device")).unwrap().file_type().is_char_device());
     });
 }
 

@@ -3,6 +3,7 @@
 use super::NAME;
 use crate::io::sys::command::this_program;
 use std::fs;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -16,7 +17,10 @@ pub(super) struct PidFiles(Vec<PathBuf>);
 impl PidFiles {
     pub fn write(paths: impl Iterator<Item = PathBuf>) -> Result<PidFiles, String> {
         let mut files = PidFiles(Vec::new());
-        for path in paths {
+        // A device such as /dev/null means that no file is wanted. It must not be replaced.
+        let is_device =
+            |path: &PathBuf| path.symlink_metadata().is_ok_and(|it| it.file_type().is_char_device());
+        for path in paths.filter(|path| !is_device(path)) {
             // A link that another user has made must not be followed.
             let _ = fs::remove_file(&path);
             let line = format!("{}\n", std::process::id());
