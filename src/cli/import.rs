@@ -115,8 +115,7 @@ fn read_input(path: &Path, id: &str) -> Read {
 
 /// Adds a finding for each script that would not work with the written file on this host.
 fn check_programs(read: &mut Read) {
-    let of_servers = read.model.virtual_servers.iter().flat_map(|server| server.commands());
-    for command in read.model.commands().chain(of_servers) {
+    for command in read.model.all_commands() {
         if let Some(script) = stops_keepalived(&command.words) {
             read.findings.add(
                 Kind::Differs,

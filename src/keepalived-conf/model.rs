@@ -462,6 +462,11 @@ impl Model {
         let Global { fifo_script, startup_script, shutdown_script, .. } = &self.global;
         scripts.chain(programs).chain(fifo_script).chain(startup_script).chain(shutdown_script)
     }
+
+    /// [`Model::commands`], and those of the virtual servers.
+    pub fn all_commands(&self) -> impl Iterator<Item = &Command> {
+        self.commands().chain(self.virtual_servers.iter().flat_map(VirtualServer::commands))
+    }
 }
 
 impl VirtualServer {

@@ -75,15 +75,8 @@ fn problem(need: &Need<'_>) -> Option<String> {
             (words, user.map_or_else(|| Account::own().ids().0.to_string(), str::to_owned))
         }
     };
-    let path = std::path::Path::new(&words[0]);
-    if path.is_absolute() && !path.exists() {
-        return Some(format!("{} does not exist; install it, or correct the path", words[0]));
-    }
-    if path.is_absolute() && !command::is_program(path) {
-        return Some(format!(
-            "{0} is not an executable file; if it is the right one: chmod +x {0}",
-            words[0]
-        ));
+    if let Some(fault) = command::file_fault(&words[0]) {
+        return Some(format!("{}; {}", fault.what, fault.detail));
     }
     command::trust(words, &user).err().map(|refusal| refusal.to_string())
 }

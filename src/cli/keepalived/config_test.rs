@@ -2,8 +2,7 @@
 
 use super::super::{fail, import, print};
 use super::BAD_CONFIG;
-use crate::config::ProgramRules;
-use crate::config::keepalived::{Kind, Mode, Read, read, to_toml};
+use crate::config::keepalived::{Kind, Mode, Read, program_rules, read, to_toml};
 use crate::io::sys::{command, netlink};
 use keepalived_conf::At;
 use std::path::Path;
@@ -39,12 +38,9 @@ pub(super) fn run(file: &Path, id: &str, output: Option<&Path>) -> u8 {
             );
         }
     }
-    let rules =
-        if model.global.script_security { ProgramRules::SecureKeepalived } else { ProgramRules::Keepalived };
-    let commands: Vec<_> =
-        model.commands().chain(model.virtual_servers.iter().flat_map(|server| server.commands())).collect();
+    let rules = program_rules(&model);
     let mut usable = Vec::new();
-    for own in commands {
+    for own in model.all_commands() {
         match command::check(&own.words, own.user.as_deref().unwrap_or("root"), rules) {
             Ok(()) => usable.push(own),
             Err(refusal) => findings.add(

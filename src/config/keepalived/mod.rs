@@ -50,6 +50,12 @@ pub(super) fn load_as_member(
     Ok((config, warnings))
 }
 
+/// The rules by which the daemon runs the file's scripts.
+#[must_use]
+pub fn program_rules(model: &keepalived_conf::model::Model) -> ProgramRules {
+    if model.global.script_security { ProgramRules::SecureKeepalived } else { ProgramRules::Keepalived }
+}
+
 fn load_in(
     mode: Mode,
     mut read: Read,
@@ -57,12 +63,7 @@ fn load_in(
     tolerated: &Tolerated,
 ) -> Result<(Config, Vec<String>), ConfigError> {
     let (_, config) = translate(&mut read, mode, node);
-    let program_rules = if read.model.global.script_security {
-        ProgramRules::SecureKeepalived
-    } else {
-        ProgramRules::Keepalived
-    };
-    let config = config.map(|config| Config { program_rules, ..config });
+    let config = config.map(|config| Config { program_rules: program_rules(&read.model), ..config });
     let findings = || read.findings.all.iter();
     let refused = findings().filter(|finding| finding.kind == Kind::Refused);
     let tolerated = tolerated.0.get_or_init(|| refused.map(|finding| finding.what.clone()).collect());

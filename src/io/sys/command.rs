@@ -149,19 +149,24 @@ pub fn trust(words: &[String], user: &str) -> Result<(), Refusal> {
     program::find(words, Account::find(user)?).map(drop)
 }
 
-/// Like [`trust`] with these rules, and also checks that the program is executable.
+/// Like [`trust`] with these rules, and also reports a [`file_fault`].
 pub fn check(words: &[String], user: &str, rules: ProgramRules) -> Result<(), Refusal> {
-    let path = std::path::Path::new(&words[0]);
-    if path.is_absolute() && !path.exists() {
-        return Err(Refusal::new(format!("{} does not exist", words[0]), "install it, or correct the path"));
-    }
-    if path.is_absolute() && !is_program(path) {
-        return Err(Refusal::new(
-            format!("{} is not executable", words[0]),
-            format!("run `chmod +x {}`", words[0]),
-        ));
-    }
+    file_fault(&words[0]).map_or(Ok(()), Err)?;
     program::find_by(words, Account::find(user)?, rules).map(drop)
+}
+
+/// Whether a program with an absolute path is missing, or is not executable.
+#[must_use]
+pub fn file_fault(program: &str) -> Option<Refusal> {
+    let path = Some(std::path::Path::new(program)).filter(|path| path.is_absolute() && !is_program(path))?;
+    Some(if path.exists() {
+        Refusal::new(
+            format!("{program} is not an executable file"),
+            format!("if it is the right one: chmod +x {program}"),
+        )
+    } else {
+        Refusal::new(format!("{program} does not exist"), "install it, or correct the path")
+    })
 }
 
 /// Why the kernel cannot start this script, although it is executable. `None`: no reason is known.
