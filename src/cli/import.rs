@@ -8,8 +8,7 @@ use crate::config::keepalived::{Findings, Kind, Mode, Node, Read, Tolerated, rea
 use crate::config::{self, ProgramRules, Source};
 use crate::daemon::Options;
 use crate::daemon::keepalived::{INSTEAD_OF_STOPPING, STOPS_KEEPALIVED, migration, stops_keepalived};
-use crate::io::cluster::identity::{self, Identity};
-use crate::io::cluster::state::load_cluster;
+use crate::io::cluster::identity;
 use crate::io::sys::command::{Account, check, first_line_fault};
 use crate::io::sys::local::interface_with;
 use haclusterd_proto::Role;
@@ -169,9 +168,7 @@ pub(super) fn source(
 ) -> Result<(Source, PathBuf), String> {
     let state = state_dir.join(migration::ALONE);
     // If the state cannot be read, the start says why.
-    let stored =
-        || Some(load_cluster(&state).ok()?.newest.document.name_of(Identity::load(&state).ok()?.node));
-    let name = stored().or_else(node_name).unwrap_or_else(|| "node".into());
+    let name = migration::stored_name(&state).or_else(node_name).unwrap_or_else(|| "node".into());
     let (id, node) = (id.unwrap_or_else(host_name), node(name, WITHOUT_CLUSTER));
     let member = migration::as_member(&path, &id, &node, &state)?;
     Ok(member.unwrap_or((Source::Keepalived { path, id, node, tolerated: Tolerated::default() }, state)))

@@ -89,14 +89,25 @@ fn join_through(peer: SocketAddr, token: &Token, args: &Args, paths: &Paths) -> 
     let request = NodeRequest { name, role, listen, state_dir: paths.state_dir.clone() };
     let second = second_listen.filter(|second| local::is_source_to(second.ip(), peer.ip()));
     let bind = SocketAddr::new(second.unwrap_or(listen).ip(), 0);
+    let (joined, seeds) = ask_member(peer, bind, token, request)?;
+    finish(args, paths, &joined, new_node, seeds).map_err(failed)
+}
+
+/// Asks `peer` to add this node. Returns its answer, and the seeds for the next start.
+pub(super) fn ask_member(
+    peer: SocketAddr,
+    bind: SocketAddr,
+    token: &Token,
+    request: NodeRequest,
+) -> Result<(Joined, Vec<SocketAddr>), Failure> {
+    let listen = request.listen;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| failed(error.to_string()))?;
+    let runtime = runtime.map_err(|error| (FAILED, error.to_string()))?;
     let joined =
         super::prompt::waiting(&format!("for {peer}"), || runtime.block_on(join(peer, bind, token, request)));
     let joined = joined.map_err(|error| (error.exit_code(), error.to_string()))?;
-    drop(runtime);
     let seeds = joined.peers.iter().copied().filter(|peer| *peer != listen).take(8).collect();
-    finish(args, paths, &joined, new_node, seeds).map_err(failed)
+    Ok((joined, seeds))
 }
 
 /// Adds the addresses of the cluster's members to an existing configuration file, unless it has some. Returns the new text,

@@ -73,6 +73,12 @@ pub(super) fn member(socket: &Path) -> Option<(Source, PathBuf)> {
     migration::as_member(&path, &id, &import::node(name, import::LOCAL_ONLY), &state_dir).ok()?
 }
 
+/// The stored membership, and its directory.
+fn membership(socket: &Path) -> Option<(Membership, PathBuf)> {
+    let (Source::Migrated { membership, .. }, dir) = member(socket)? else { return None };
+    Some((membership, dir))
+}
+
 fn migrate(args: &Args, running: &Running, before: &Snapshot, socket: &Path) -> Result<String, u8> {
     let dir = migration::directory(&running.state_dir);
     // Only an attempt that has failed can have left it.
@@ -125,14 +131,9 @@ fn become_member(args: &Args, running: &Running, dir: &Path) -> Result<(), Strin
     if let Some(peer) = peer {
         let token = join::read_token(args.token_file.as_deref())?;
         let request = NodeRequest { name, role: Role::Member, listen, state_dir: dir.into() };
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| error.to_string())?;
-        let joining = crate::io::cluster::join::join(peer, SocketAddr::new(listen.ip(), 0), &token, request);
-        let joined = prompt::waiting(&format!("for {peer}"), || runtime.block_on(joining))
-            .map_err(|error| error.to_string())?;
-        membership.seeds = joined.peers.iter().copied().filter(|peer| *peer != listen).take(8).collect();
+        let (joined, seeds) = join::ask_member(peer, SocketAddr::new(listen.ip(), 0), &token, request)
+            .map_err(|(_, error)| error)?;
+        membership.seeds = seeds;
         warn_of_differences(&config, &joined.settings);
     } else {
         init::create_cluster(dir, &name, Role::Member, |_| ())?;
@@ -175,9 +176,7 @@ fn warn_of_differences(config: &Config, theirs: &str) {
 
 /// Corrects the number of hosts on a member.
 fn set_hosts(hosts: Option<u8>, socket: &Path) -> Result<(), u8> {
-    let Some((hosts, (Source::Migrated { membership, .. }, dir))) =
-        hosts.map(usize::from).zip(member(socket))
-    else {
+    let Some((hosts, (membership, dir))) = hosts.map(usize::from).zip(membership(socket)) else {
         return Ok(());
     };
     if hosts != membership.hosts {
@@ -189,13 +188,8 @@ fn set_hosts(hosts: Option<u8>, socket: &Path) -> Result<(), u8> {
 
 /// Says how far the migration is, and what to run next.
 fn next_step(socket: &Path) -> Result<String, u8> {
-    let membership = || match member(socket) {
-        Some((Source::Migrated { membership, .. }, _)) => Some(membership),
-        _ => None,
-    };
-    let Membership { listen, hosts, .. } =
-        membership().ok_or_else(|| fail(&"cannot read the state directory: run this as root"))?;
-    let dir = Running::load(socket).map(|running| running.state_dir).unwrap_or_default();
+    let (Membership { listen, hosts, .. }, dir) =
+        membership(socket).ok_or_else(|| fail(&"cannot read the state directory: run this as root"))?;
     let document =
         crate::io::cluster::state::load_cluster(&dir).map_err(|error| fail(&error))?.newest.document;
     let missing =
@@ -212,8 +206,9 @@ fn next_step(socket: &Path) -> Result<String, u8> {
              To go back: haclusterd migrate --undo\n"
         ));
     }
-    let done =
-        wait(socket, "the cluster elects the owners", |_| membership().is_some_and(|now| now.is_complete));
+    let done = wait(socket, "the cluster elects the owners", |_| {
+        membership(socket).is_some_and(|(now, _)| now.is_complete)
+    });
     let snapshot = done.ok_or_else(|| {
         fail(&"all hosts have joined, but VRRP still decides; see `haclusterd status`. The keepalived.conf of all hosts must have the \
                same addresses, tracked checks, nopreempt and preempt_delay; the last two need state BACKUP on all. After a reload with these, the migration ends by itself")

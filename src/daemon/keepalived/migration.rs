@@ -64,6 +64,12 @@ pub fn directory(other: &Path) -> PathBuf {
     other.with_file_name(AS_MEMBER)
 }
 
+/// The node's name in this state directory. `None`: it cannot be read.
+#[must_use]
+pub fn stored_name(dir: &Path) -> Option<String> {
+    Some(state::load_cluster(dir).ok()?.newest.document.name_of(Identity::load(dir).ok()?.node))
+}
+
 /// The source and the state directory of a member. `Ok(None)`: this host is none.
 ///
 /// # Errors
@@ -78,9 +84,7 @@ pub fn as_member(
     let Some(membership) = state::load(&dir.join(MEMBERSHIP)).map_err(|error| error.to_string())? else {
         return Ok(None);
     };
-    let stored =
-        || Some(state::load_cluster(&dir).ok()?.newest.document.name_of(Identity::load(&dir).ok()?.node));
-    let node = Node { name: stored().unwrap_or_else(|| node.name.clone()), ..node.clone() };
+    let node = Node { name: stored_name(&dir).unwrap_or_else(|| node.name.clone()), ..node.clone() };
     Ok(Some((
         Source::Migrated {
             path: path.into(),
