@@ -145,8 +145,7 @@ fn become_member(args: &Args, running: &Running, dir: &Path) -> Result<(), Strin
 fn own_address(config: &Config, member: Option<SocketAddr>) -> Option<SocketAddr> {
     let vips: Vec<IpAddr> = config.all_vips().flat_map(Vip::all).map(config::Address::ip).collect();
     let first = config.routers.first()?;
-    let is_usable =
-        |ip: &IpAddr| !vips.contains(ip) && !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    let is_usable = |ip: &IpAddr| !vips.contains(ip) && !config::is_link_local(*ip);
     let addresses =
         local::addresses().ok()?.into_iter().filter(|(name, _)| Some(name) == first.vip.interface.as_ref());
     let to_member = member.and_then(|member| local::source_to(member.ip()));

@@ -213,9 +213,7 @@ pub(super) fn addresses_on(interface: &str, vips: &[IpAddr]) -> Vec<IpNet> {
         .map(|(_, net)| net);
     let fleeting = lifetimes::fleeting();
     // keepalived may still have the VIP on this host.
-    let is_usable = |ip: &IpAddr| {
-        !vips.contains(ip) && !ip.is_loopback() && !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
-    };
+    let is_usable = |ip: &IpAddr| !vips.contains(ip) && !ip.is_loopback() && !config::is_link_local(*ip);
     let mut own: Vec<IpNet> = own
         .filter(|net| is_usable(&net.addr()) && fleeting.get(&net.addr()) != Some(&Fleeting::Temporary))
         .collect();

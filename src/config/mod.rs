@@ -35,7 +35,7 @@ pub use interfaces::interface_near;
 pub use parse::settled::{cluster_and_vips, counterparts, is_readable};
 pub use parse::shared::checks_of;
 pub use parse::values::{address, as_typed, interface, name, node_address, priority, url, vip_address};
-pub use place::Address;
+pub use place::{Address, is_link_local};
 pub use placement::Placement;
 pub use routing::{Action, Hop, Preference, Route, RouteKind, Rule};
 pub use source::{Membership, Source};

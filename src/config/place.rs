@@ -19,11 +19,17 @@ pub struct Address {
     pub label: Option<String>,
 }
 
+/// Whether it is an IPv6 address that only has a meaning on its link.
+#[must_use]
+pub fn is_link_local(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+}
+
 impl Address {
-    /// Whether it is an IPv6 address that only has a meaning on its link.
+    /// See [`is_link_local`].
     #[must_use]
     pub fn is_link_local(&self) -> bool {
-        matches!(self.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local())
+        is_link_local(self.ip())
     }
 
     #[must_use]

@@ -2,7 +2,7 @@
 //! Turns changes into inputs for the engine.
 
 use super::verify::{Listener, Responses};
-use crate::config::{Address, Config, Vip, Vrrp};
+use crate::config::{Address, Config, Vip, Vrrp, is_link_local};
 use crate::engine::Input;
 use crate::engine::time::Instant;
 use crate::io::Inputs;
@@ -508,8 +508,4 @@ pub fn is_fenced(routers: &[Vrrp], address: &Address) -> bool {
 /// Whether at least one address of the VIP is on this interface.
 fn is_on(vip: &Vip, name: &str) -> bool {
     vip.all().any(|address| vip.link_of(address) == Some(name))
-}
-
-fn is_link_local(addr: IpAddr) -> bool {
-    matches!(addr, IpAddr::V6(addr) if addr.is_unicast_link_local())
 }

@@ -317,8 +317,7 @@ impl HostAddresses {
         for address in request.addresses.iter().filter(|_| !request.present) {
             let is_allowed = |other: &HostAddress| {
                 other.ours
-                    || other.ifindex != address.ifindex
-                        && matches!(other.net.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local())
+                    || other.ifindex != address.ifindex && crate::config::is_link_local(other.net.addr())
                     || address.real_server && (other.ifindex != address.ifindex || other.ifindex == LOOPBACK)
             };
             if let Some(other) = self.at(address).iter().find(|other| !is_allowed(other)) {

@@ -174,7 +174,7 @@ impl Doc<'_> {
     fn address(&mut self, address: &Address, interface: Option<&str>, is_advertised: bool) -> Option<String> {
         let ip = address.net.addr();
         let link = address.interface.as_deref().or(interface).map(str::to_owned);
-        let is_on_new_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+        let is_on_new_link = crate::config::is_link_local(ip)
             && self.link_local.as_mut().is_some_and(|all| all.insert((ip, link)));
         let (what, remedy) = if !self.addresses.insert(ip) && !is_on_new_link {
             (
