@@ -113,7 +113,7 @@ impl Paths {
     /// Loads the configuration as a reload would: with the cluster settings, if there are any. A user who cannot read
     /// the state directory gets the configuration without them.
     fn load(&self) -> Result<Config, ConfigError> {
-        let migrated = migrate::member(&self.socket).filter(|_| !self.config.exists());
+        let migrated = if self.config.exists() { None } else { migrate::member(&self.socket) };
         let (source, state_dir) =
             migrated.unwrap_or((Source::Toml(self.config.clone()), self.state_dir.clone()));
         Configured::read(&source, &state_dir)

@@ -65,9 +65,10 @@ impl VirtualRouters {
 
     /// Shows a VIP without an owner as served if its virtual router has a master, which may be outside the cluster.
     pub fn with_master(&self, vip: Vip, view: &View, vips: &Vips) -> Vip {
-        let at = self
-            .iter()
-            .position(|router| vip.state == VipState::Unowned && router.id().to_string() == vip.id);
+        if vip.state != VipState::Unowned {
+            return vip;
+        }
+        let at = self.iter().position(|router| router.id().to_string() == vip.id);
         match at.map(|at| self.status_of(at, view, vips)).filter(|router| router.owner.is_some()) {
             Some(router) => Vip { name: vip.name, ..router },
             None => vip,

@@ -47,7 +47,6 @@ pub fn routers(
         let differs = first.is_some_and(|first| effect(model, first) != (weight, reverse));
         (track.weight, track.reverse) = (differs.then_some(weight.clamp(-254, 254)), differs && reverse);
     }
-    let end = if of_vips.is_some() { ROUTER_END } else { "" };
     let alert = has_mail && model.global.smtp_alert.unwrap_or(false);
     for group in model.groups.iter().filter(|group| !group.members.is_empty()) {
         let notify = &group.notify;
@@ -58,7 +57,7 @@ pub fn routers(
         }
     }
     for (instance, tracks) in instances.iter().zip(&tracks) {
-        let end = if stays_router(model, instance) { "" } else { end };
+        let end = if of_vips.is_some() && !stays_router(model, instance) { ROUTER_END } else { "" };
         router(doc, model, instance, (tracks, &names), alert, end);
     }
     (all, names)
