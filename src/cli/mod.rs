@@ -361,7 +361,7 @@ fn config_parser<T: 'static, E: std::fmt::Display + 'static>(
 #[must_use]
 pub fn main() -> u8 {
     crate::io::sys::name_service::limit_if_static();
-    if keepalived::is_own_name() {
+    if keepalived::is_program_name() {
         return keepalived::main();
     }
     complete::answer_shell();

@@ -110,7 +110,8 @@ struct Unused {
     umask: Option<String>,
 }
 
-pub(super) fn is_own_name() -> bool {
+/// Whether the program was started under keepalived's name.
+pub(super) fn is_program_name() -> bool {
     std::env::args_os()
         .next()
         .is_some_and(|name| Path::new(&name).file_name().is_some_and(|name| name == NAME))

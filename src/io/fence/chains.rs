@@ -33,7 +33,7 @@
 //!     @alive ip saddr @kept4 accept
 //!     @finishing ip saddr @finish4 tcp flags & ack == ack accept
 //!     ip saddr 10.0.0.100 th sport 80 accept
-//!     fib saddr type local drop                                   (and all neighbor advertisements)
+//!     fib saddr type local drop                                   (with the egress hook, also neighbor advertisements)
 //! }
 //! chain from-arp {
 //!     @alive arp saddr ip @kept4 accept

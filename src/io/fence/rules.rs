@@ -201,7 +201,7 @@ pub fn require_flags(list: &mut Bytes, among: u8, set: u8) {
 }
 
 /// Loads these flags of a TCP packet. Ends the rule for other packets.
-pub fn load_flags(list: &mut Bytes, among: u8) {
+fn load_flags(list: &mut Bytes, among: u8) {
     load_meta(list, NFT_META_L4PROTO);
     require_equal(list, &[TCP]);
     load_payload(list, NFT_REG_1, NFT_PAYLOAD_TRANSPORT_HEADER, FLAGS_OFFSET, 1);

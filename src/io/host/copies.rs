@@ -7,8 +7,8 @@ use nix::net::if_::InterfaceFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// The addresses of VIPs that another program has added, but for which this host answers neither ARP requests nor
-/// neighbor solicitations.
+/// The addresses of VIPs that another program has added. This host ignores ARP requests and neighbor solicitations
+/// for them.
 pub fn silent(interfaces: &Interfaces) -> BTreeSet<IpAddr> {
     let mut silent = BTreeSet::new();
     let mut copies: BTreeMap<IpAddr, Vec<u32>> = BTreeMap::new();

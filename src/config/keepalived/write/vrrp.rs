@@ -327,7 +327,8 @@ fn peers(doc: &mut Doc<'_>, global: &Global, i: &Instance) {
         match group.is_multicast() && same_family(group) {
             true => doc.key("multicast_group", group.to_string()),
             false => {
-                let what = format!("{}: {group} is no multicast group of its address family", i.name);
+                let what =
+                    format!("{}: expected a multicast group of its address family, got {group}", i.name);
                 doc.add(Kind::Invalid, at, what, "correct or remove it; keepalived ignores it too");
             }
         }
