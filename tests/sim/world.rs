@@ -456,7 +456,7 @@ impl World {
                 startup_delay: Duration::ZERO,
             },
             // With equal priorities, VRRP has two masters for a moment.
-            priority: record.base_priority - 10 * at as u8,
+            priority: 150 - 10 * at as u8,
             addresses: vec![ROUTER_ADDRESS.into()],
             peers: Vec::new(),
             group: None,
