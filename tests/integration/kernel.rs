@@ -88,7 +88,7 @@ fn address_is_added_renewed_and_deleted() {
 
         let gone = both.each_ref().map(|address| (v0, address.net));
         kernel.delete(&gone).await.unwrap();
-        for (index, net) in gone {
+        for (index, net) in gone.into_iter().rev() {
             events.soon(Event::AddressGone { index, net }).await;
         }
         assert!(kernel.delete(&gone).await.unwrap().is_empty(), "deleting a missing address succeeds");
