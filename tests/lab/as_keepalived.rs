@@ -1,10 +1,10 @@
 //! Hosts whose keepalived was replaced by haclusterd under that name: its command line, its files, and `haclusterd migrate`.
 
-use crate::in_parallel;
 use crate::lab::{self, Observation};
 use crate::net::Net;
 use crate::node::{Node, own_program};
 use crate::rival::{Keepalived, VIP};
+use crate::{in_parallel, on_this_kernel};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
@@ -277,7 +277,8 @@ fn link_local_address_is_served_on_two_links_and_outlasts_a_carrier() {
 
 #[test]
 fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
-    in_parallel(|| {
+    // The master must start again within three advert intervals.
+    on_this_kernel(|| {
         let site = Site::new(2);
         for (host, priority) in [(1, 150), (2, 100)] {
             let [told, fail] = ["told", "fail"].map(|name| site.path(host, name).display().to_string());
