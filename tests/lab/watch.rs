@@ -54,6 +54,8 @@ pub struct Holding {
 const LOOPBACK: u32 = 1;
 /// Interval at which a monitor measures its own delay.
 const TICK: Duration = Duration::from_millis(100);
+/// Enough for a second in which a monitor gets no processor. An event that it has missed lets all of them fail.
+const MAX_COMPARISONS: u32 = 20;
 
 impl AddressMonitor {
     pub fn new(net: Net, hosts: &[usize], addresses: &[IpAddr]) -> AddressMonitor {
@@ -73,18 +75,38 @@ impl AddressMonitor {
 
     /// Returns all changes as well, in order.
     pub fn finish(self, net: Net) -> (Holding, Vec<Change>) {
-        // The last events may still be on their way.
-        std::thread::sleep(Duration::from_millis(50));
+        let end = self.compare_with_iproute2(net);
         drop(self.stop);
         self.threads.into_iter().for_each(|thread| thread.join().unwrap());
-        let mut changes = std::mem::take(&mut *self.changes.lock().unwrap());
-        changes.sort_by_key(|change| change.at);
-        let holding = holding(&changes, Instant::now());
-        let has = |host: &usize| self.addresses.iter().any(|address| net.has_address(*host, *address));
-        let kernel: Vec<usize> = self.hosts.iter().copied().filter(has).collect();
-        assert_eq!(holding.holders, kernel, "the monitors and iproute2 disagree on which hosts have the VIP");
-        (holding, changes)
+        let changes = changes_until(&self.changes, end);
+        (holding(&changes, end), changes)
     }
+
+    /// Returns a time at which both agree. The daemons still run, so the VIP can move while iproute2 is asked.
+    fn compare_with_iproute2(&self, net: Net) -> Instant {
+        let has = |host: &usize| self.addresses.iter().any(|address| net.has_address(*host, *address));
+        let mut differences = Vec::new();
+        for _ in 0..MAX_COMPARISONS {
+            // The last events may still be on their way.
+            std::thread::sleep(Duration::from_millis(50));
+            let now = Instant::now();
+            let kernel: Vec<usize> = self.hosts.iter().copied().filter(has).collect();
+            let recorded = holding(&changes_until(&self.changes, now), now).holders;
+            if recorded == kernel {
+                return now;
+            }
+            differences.push((recorded, kernel));
+        }
+        panic!("the monitors and iproute2 disagree on which hosts have the VIP: {differences:?}");
+    }
+}
+
+/// The changes up to this time, in order.
+fn changes_until(all: &Mutex<Vec<Change>>, end: Instant) -> Vec<Change> {
+    let mut changes = all.lock().unwrap().clone();
+    changes.retain(|change| change.at <= end);
+    changes.sort_by_key(|change| change.at);
+    changes
 }
 
 fn holding(changes: &[Change], end: Instant) -> Holding {
