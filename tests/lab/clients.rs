@@ -238,7 +238,7 @@ fn syns_reach_the_next_candidate(mut lab: Lab) {
     lab.net.nft(2, rules);
     lab.until("lb1 knows the addresses of lb2", |lab| {
         let has = |map, addr| lab.net.fence_set(1, map).contains(addr);
-        has("heir4", "10.0.0.12") && has("heir6", "fd00::12")
+        has("heir4 ", "10.0.0.12") && has("heir6 ", "fd00::12")
     });
     let start = |vip: &IpAddr| ClientThread::start(lab.net, *vip, Duration::from_millis(10));
     let clients: Vec<_> = lab.vip.iter().map(start).collect();

@@ -104,8 +104,11 @@ pub const ALIVE: &str = "alive";
 pub const FINISHING: &str = "finishing";
 
 /// The map from each address that this host owns to the next candidate's own address.
+///
+/// The kernel refuses a saved ruleset that gives an existing key another value. nft drops the space at the end of the
+/// name, so such a file fills a map of its own.
 pub fn heirs(family: Family) -> &'static str {
-    if family == Family::V4 { "heir4" } else { "heir6" }
+    if family == Family::V4 { "heir4 " } else { "heir6 " }
 }
 
 impl Set {

@@ -12,10 +12,12 @@ use std::net::SocketAddr;
 use std::thread::sleep;
 use tempfile::NamedTempFile;
 
-fn save() -> NamedTempFile {
+const FLUSH: &str = "flush ruleset";
+
+fn save(first_line: &str) -> NamedTempFile {
     let file = NamedTempFile::new().unwrap();
     run("nft -j list ruleset");
-    std::fs::write(&file, format!("flush ruleset\n{}", run("nft list ruleset"))).unwrap();
+    std::fs::write(&file, format!("{first_line}\n{}", run("nft list ruleset"))).unwrap();
     file
 }
 
@@ -31,7 +33,7 @@ fn saved_fence_loads_and_ends(start: Start) {
     // The first end needs a transaction. A frame then gives the timer more time than that.
     let _ = fence.open(&fence_entries(v0, clock::now() + LEASE)).unwrap();
     assert!((0..10).any(|_| fence.try_keep(clock::now() + LEASE * 3)));
-    let file = save();
+    let file = save(FLUSH);
     fence.remove().unwrap();
     load(&file);
     sleep(LEASE * 3);
@@ -46,6 +48,23 @@ fn saved_fence_loads_and_lets_no_address_pass_for_longer_than_a_lease() {
 #[test]
 fn saved_fence_of_an_older_kernel_does_the_same() {
     wired(|| async { saved_fence_loads_and_ends(ip_layout::start) });
+}
+
+#[test]
+fn saved_fence_loads_on_top_of_one_with_another_next_candidate() {
+    wired(|| async {
+        let v0 = host();
+        for layout in [Layout::Netdev, Layout::Ip] {
+            let mut fence = Fence::start_in(layout, &fence_entries(v0, clock::now() + LONG), &[]).unwrap();
+            let heirs = |v4, v6| [(vips()[0], Some(ip(v4))), (vips()[1], Some(ip(v6)))];
+            fence.set_heirs(&heirs("10.9.0.2", "fd00::2")).unwrap();
+            let file = save("");
+            fence.set_heirs(&heirs("10.9.0.3", "fd00::3")).unwrap();
+            load(&file);
+            assert!(fence.repair().unwrap());
+            assert!(!run("nft list ruleset").contains("10.9.0.2"));
+        }
+    });
 }
 
 #[test]
@@ -69,7 +88,7 @@ fn saved_tables_end(layout: Layout) {
     let connections = [connection(vips()[0], "10.9.0.2"), connection(vips()[1], "fd00::2")];
     let tables = [Lifetime::Restart, Lifetime::Flush]
         .map(|it| ForwardingTable::create(it, layout, &[v0].into(), &connections));
-    let file = save();
+    let file = save(FLUSH);
     assert!(tables.into_iter().all(|table| table.is_ok()));
     // This spares the test the 30 s.
     let text = std::fs::read_to_string(&file).unwrap();
