@@ -5,13 +5,14 @@
 //! chain ingress-2 {                                   (one for each interface)
 //!     tcp flags & (syn | rst) != 0 jump flags-in4
 //!     ip daddr @kept4 @alive accept                   (the short path for nearly all packets of a VIP)
-//!     ip daddr @guard4 ip daddr != @lease4 jump to4
+//!     ip daddr @guard4 jump to4
 //! }
 //! chain flags-in4 {
 //!     ip daddr @quiet4 tcp flags & (syn | ack) == syn drop        (logged first)
 //!     ip daddr @guard4 tcp flags & rst != 0 log
 //! }
 //! chain to4 {
+//!     @leased ip daddr @lease4 accept
 //!     @alive ip daddr @kept4 accept
 //!     @finishing ip daddr @finish4 tcp flags & syn == 0 accept    (and ICMP)
 //!     ip daddr 10.0.0.100 th dport 80 accept                      (if the host is a real server; and ICMP errors)
@@ -23,20 +24,22 @@
 //! chain egress-2 {
 //!     tcp flags & (fin | syn | rst) != 0 jump flags-out4
 //!     ip saddr @kept4 @alive accept
-//!     ip saddr @guard4 ip saddr != @lease4 jump from4
-//!     arp saddr ip @guard4 arp saddr ip != @lease4 jump from-arp
+//!     ip saddr @guard4 jump from4
+//!     arp saddr ip @guard4 jump from-arp
 //! }
 //! chain flags-out4 {
 //!     ip saddr @await4 tcp flags & (rst | ack) == rst drop
 //!     ip saddr @guard4 log
 //! }
 //! chain from4 {
+//!     @leased ip saddr @lease4 accept
 //!     @alive ip saddr @kept4 accept
 //!     @finishing ip saddr @finish4 tcp flags & ack == ack accept
 //!     ip saddr 10.0.0.100 th sport 80 accept
 //!     fib saddr type local drop                                   (in netdev, also neighbor advertisements)
 //! }
 //! chain from-arp {
+//!     @leased arp saddr ip @lease4 accept
 //!     @alive arp saddr ip @kept4 accept
 //!     @finishing arp saddr ip @finish4 arp operation request arp saddr ip set 0.0.0.0 accept
 //!     drop
@@ -50,7 +53,7 @@ use super::layout::{self, Features, Host, Layout};
 use super::rules::{self, ACK, AddressOffset, DESTINATION, FIN, ICMPV6, RST, SOURCE, SYN, TCP};
 use super::rules::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1};
 use super::rules::{drop_packet, pass_packet, require_equal, require_in_set};
-use super::table::{self, ALIVE, FINISHING, Family, NAME, Set};
+use super::table::{self, ALIVE, FINISHING, Family, LEASED, NAME, Set};
 use super::wire::{Batch, Bytes, TableFamily, address_bytes};
 use crate::io::sys::sockets::Ports;
 
@@ -102,7 +105,6 @@ pub fn add_hook_rules(batch: &mut Batch, chain: &str, kinds: &[Kind]) {
         }
         kind.add_rule(batch, chain, |list| {
             kind.require_in(list, Set::Guard);
-            rules::require_not_in_set(list, Set::Lease.name(kind.family()));
             rules::jump(list, kind.decision_chain());
         });
     }
@@ -120,7 +122,7 @@ impl Kind {
         if matches!(self, Kind::In(_)) { DESTINATION } else { SOURCE }
     }
 
-    /// The chain that decides about packets whose address has no entry of its own.
+    /// The chain that decides about packets of guarded addresses.
     fn decision_chain(self) -> &'static str {
         match self {
             Kind::In(Family::V4) => "to4",
@@ -242,10 +244,15 @@ impl Kind {
         add(Set::Quiet, (SYN | ACK, SYN), drop_packet);
     }
 
-    /// Addresses with the common end pass until then, all others are dropped. With [`Features::match_local`], packets that
+    /// Addresses with an entry pass until it ends, all others are dropped. With [`Features::match_local`], packets that
     /// the host only forwards also pass, for example for containers or routed clients.
     fn fill_decision_chain(self, batch: &mut Batch, features: Features, balanced: &Ports) {
         let chain = self.decision_chain();
+        self.add_rule(batch, chain, |list| {
+            rules::require_running(list, LEASED);
+            self.require_in(list, Set::Lease);
+            pass_packet(list);
+        });
         self.add_rule(batch, chain, |list| {
             self.require_common_end(list);
             pass_packet(list);

@@ -3,7 +3,7 @@
 use super::MAX_JIFFY;
 use super::rules::{NFTA_DATA_VALUE, NFTA_LIST_ELEM, add_value};
 use super::socket::{Refusal, Socket};
-use super::table::{self, ALIVE, Family, NAME, Set};
+use super::table::{self, ALIVE, Family, LEASED, NAME, Set, TIMER_KEY};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE, TableFamily, address_bytes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -75,15 +75,14 @@ fn add_messages(
 /// `longest`: the longest time to which a rule may restart it. That becomes the element's timeout, because the kernel
 /// refuses a saved ruleset in which an element has more time left than its timeout.
 pub fn set_timer(batch: &mut Batch, timer: (&str, &str), remaining: Option<Duration>, longest: Duration) {
-    const KEY: [u8; 4] = [0; 4];
-    add_message(batch, NFT_MSG_NEWSETELEM, timer, |list| add_element(list, &KEY, None));
-    add_message(batch, NFT_MSG_DELSETELEM, timer, |list| add_element(list, &KEY, None));
+    add_message(batch, NFT_MSG_NEWSETELEM, timer, |list| add_element(list, &TIMER_KEY, None));
+    add_message(batch, NFT_MSG_DELSETELEM, timer, |list| add_element(list, &TIMER_KEY, None));
     let Some(remaining) = remaining else { return };
     add_message(batch, NFT_MSG_NEWSETELEM, timer, |list| {
         list.nest(NFTA_LIST_ELEM, |element| {
             element.long(NFTA_SET_ELEM_TIMEOUT, millis(longest.max(remaining)));
             element.long(NFTA_SET_ELEM_EXPIRATION, millis(remaining));
-            add_value(element, NFTA_SET_ELEM_KEY, &KEY);
+            add_value(element, NFTA_SET_ELEM_KEY, &TIMER_KEY);
         });
     });
 }
@@ -101,7 +100,7 @@ pub fn add_with_only_expiration(batch: &mut Batch, set: (&str, &str), key: &[u8]
 
 /// The time that a timer of the fence has left. `None`: it does not run, or cannot be read.
 pub fn time_left(socket: &mut Socket, family: TableFamily, timer: &str) -> Option<Duration> {
-    elements(socket, family, timer).ok()??.first()?.1
+    elements(socket, family, timer).ok()??.iter().find(|(key, _)| *key == TIMER_KEY)?.1
 }
 
 /// Replaces the elements of the maps of [heirs](table::heirs).
@@ -173,8 +172,10 @@ pub fn open_addresses(socket: &mut Socket) -> Result<Option<Vec<(IpAddr, Duratio
 
 fn open_in(socket: &mut Socket, table: TableFamily) -> Result<Option<Vec<(IpAddr, Duration)>>, Refusal> {
     let Some(alive) = elements(socket, table, ALIVE)? else { return Ok(None) };
-    // In the table of a03b87d, this key has the time for finishing connections.
-    let is_common = |key: &[u8]| key != [0x88, 0xb5];
+    // The table of a03b87d lacks this timer. Its keys are ethertypes, and one of them is for finishing connections.
+    let Some(has_leased) = table::has_set(socket, table, LEASED)? else { return Ok(None) };
+    let is_common = |key: &[u8]| if has_leased { key == TIMER_KEY } else { key != [0x88, 0xb5] };
+    let last_end = if has_leased { time_left(socket, table, LEASED) } else { Some(Duration::MAX) };
     let common_end =
         alive.iter().filter(|(key, _)| is_common(key)).filter_map(|(_, remaining)| *remaining).min();
     let mut open = Vec::new();
@@ -187,7 +188,9 @@ fn open_in(socket: &mut Socket, table: TableFamily) -> Result<Option<Vec<(IpAddr
         // The table of an earlier release can have an address in both sets. It does not pass then.
         let finishing: BTreeSet<_> = finishing.into_iter().map(|(key, _)| key).collect();
         kept.retain(|(key, _)| !finishing.contains(key));
-        open.extend(leases.iter().filter_map(|(key, remaining)| Some((address(key)?, (*remaining)?))));
+        open.extend(
+            leases.iter().filter_map(|(key, remaining)| Some((address(key)?, last_end.min(*remaining)?))),
+        );
         open.extend(kept.iter().filter_map(|(key, _)| Some((address(key)?, common_end?))));
     }
     Ok(Some(open))

@@ -59,7 +59,7 @@ use socket::{Refusal, Socket};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::time::Duration;
-use table::{Family, Fingerprint, Set};
+use table::{Family, Fingerprint, LEASED, NAME, Set};
 use wire::Batch;
 
 /// How long an address stays guarded after its last renewal. By then, the kernel has long removed the address, whose
@@ -752,6 +752,10 @@ impl Fence {
         }
         let guards: Vec<_> = addrs.iter().map(|addr| (*addr, GUARD_TTL)).collect();
         elements::add_for(batch, Set::Guard, &guards);
+        if !own.is_empty() {
+            let last = remaining(self.guarded.values().filter_map(Guarded::until).max(), now);
+            batch.in_each_table(|batch| elements::set_timer(batch, (NAME, LEASED), last, Duration::ZERO));
+        }
         elements::add_for(batch, Set::Lease, &own);
         elements::add(batch, Set::Kept, &common);
         elements::add(batch, Set::Finish, &finishing);

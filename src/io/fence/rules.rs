@@ -8,7 +8,7 @@
 //! place where its result is used, so that lookup must not be the condition for an earlier change of the packet.
 
 use super::packet_log;
-use super::table::Family;
+use super::table::{Family, TIMER_KEY};
 use super::wire::{Batch, Bytes, NLM_F_APPEND, NLM_F_CREATE, TableFamily, address_bytes};
 use crate::io::sys::netlink::LOOPBACK;
 pub use crate::io::sys::segment::{ACK, FIN, RST, SYN, TCP};
@@ -96,8 +96,6 @@ const NFTA_IMMEDIATE_DATA: u16 = 2;
 const NFTA_LOOKUP_SET: u16 = 1;
 const NFTA_LOOKUP_SREG: u16 = 2;
 const NFTA_LOOKUP_DREG: u16 = 3;
-const NFTA_LOOKUP_FLAGS: u16 = 5;
-const NFT_LOOKUP_F_INV: u32 = 1;
 
 const NFTA_LIMIT_RATE: u16 = 1;
 const NFTA_LIMIT_UNIT: u16 = 2;
@@ -306,10 +304,10 @@ fn compare(list: &mut Bytes, operation: u32, value: &[u8]) {
     });
 }
 
-/// Loads the key of a [timer](super::table::SetKind::Timer), which is zero.
+/// Loads the key of a [timer](super::table::SetKind::Timer).
 fn load_timer_key(list: &mut Bytes) {
     load_meta(list, NFT_META_MARK);
-    change_bits(list, NFT_REG_1, &[0; 4], &[0; 4]);
+    change_bits(list, NFT_REG_1, &[0; 4], &TIMER_KEY);
 }
 
 /// Matches while the timer runs.
@@ -426,14 +424,6 @@ pub fn require_key_in_set(list: &mut Bytes, set: &str, register: u32) {
     });
 }
 
-/// Matches if the set does not have the loaded value.
-pub fn require_not_in_set(list: &mut Bytes, set: &str) {
-    expression(list, "lookup", |lookup| {
-        lookup.number(NFTA_LOOKUP_SREG, NFT_REG_1).text(NFTA_LOOKUP_SET, set);
-        lookup.number(NFTA_LOOKUP_FLAGS, NFT_LOOKUP_F_INV);
-    });
-}
-
 pub fn drop_packet(list: &mut Bytes) {
     set_verdict(list, NF_DROP, None);
 }
@@ -470,8 +460,7 @@ fn set_verdict(list: &mut Bytes, code: i32, chain: Option<&str>) {
 mod tests {
     use super::*;
 
-    /// What nft 1.0.6 sends for `ip daddr @guard4 ip daddr != @lease4 jump to4`, except that nft loads the address
-    /// twice and adds the IDs of the sets.
+    /// What nft 1.0.6 sends for `ip daddr @guard4 jump to4`, except that nft adds the ID of the set.
     #[cfg(target_endian = "little")]
     #[test]
     fn fence_rule_has_the_bytes_that_nft_sends() {
@@ -480,15 +469,12 @@ mod tests {
                       34000180 0c000100 7061796c6f616400
                       24000280 08000100 00000001 08000200 00000001 08000300 00000010 08000400 00000004
                       28000180 0b000100 6c6f6f6b75700000 18000280 08000200 00000001 0b000100 6775617264340000
-                      30000180 0b000100 6c6f6f6b75700000 20000280 08000200 00000001 0b000100 6c65617365340000
-                      08000500 00000001
                       38000180 0e000100 696d6d656469617465000000
                       24000280 08000100 00000000 18000280 14000280 08000100 fffffffd 08000200 746f3400";
         let mut list = Bytes::default();
         require_family(&mut list, Family::V4);
         DESTINATION.load(&mut list, Family::V4);
         require_in_set(&mut list, "guard4");
-        require_not_in_set(&mut list, "lease4");
         jump(&mut list, "to4");
         let expected: String = expected.split_whitespace().collect();
         assert_eq!(data_encoding::HEXLOWER.encode(list.as_ref()), expected);

@@ -4,7 +4,7 @@
 //! table netdev haclusterd {
 //!     set guard4 { type ipv4_addr; flags timeout; }       (and the others of `Set`)
 //!     set kept4 { type ipv4_addr; size 4096; }            (and finish4)
-//!     set alive { type mark; flags timeout,dynamic; }     (and finishing: see `SetKind::Timer`)
+//!     set alive { type mark; flags timeout,dynamic; }     (and finishing, leased: see `SetKind::Timer`)
 //!     map heir4 { type ipv4_addr : ipv4_addr; }
 //! }
 //! ```
@@ -102,6 +102,12 @@ pub enum Set {
 pub const ALIVE: &str = "alive";
 /// The timer for the addresses in [`Set::Finish`].
 pub const FINISHING: &str = "finishing";
+/// The timer that runs until this host's last lease ends. [`Set::Lease`] only counts meanwhile, because a saved ruleset
+/// can bring its elements back.
+pub const LEASED: &str = "leased";
+
+/// The key of a [timer](SetKind::Timer)'s element.
+pub const TIMER_KEY: [u8; 4] = 1_u32.to_ne_bytes();
 
 /// The map from each address that this host owns to the next candidate's own address.
 ///
@@ -231,8 +237,9 @@ pub fn make(batch: &mut Batch, renewals: Option<&Renewals>, loopback: &str, feat
             let (address_type, length) = family.key();
             new_set(batch, NAME, heirs(family), family.key(), SetKind::Map(address_type, length));
         }
-        new_timer(batch, NAME, ALIVE);
-        new_timer(batch, NAME, FINISHING);
+        for timer in [ALIVE, FINISHING, LEASED] {
+            new_timer(batch, NAME, timer);
+        }
         renewal::add_chains(batch, renewals, loopback);
         layout::add_chains(batch, features, host);
     });
@@ -267,7 +274,8 @@ pub enum SetKind {
     Fixed(u32),
     /// Any number of elements, without timeouts.
     Growing,
-    /// One element with the key 0, which times out. The timer *runs* while it is there. Rules can restart it.
+    /// One element with the key [`TIMER_KEY`], which times out. The timer *runs* while it is there. Rules can restart it,
+    /// but a saved ruleset cannot: see [`byte_orders`].
     Timer,
     /// A value for each element. With the type of the values and their length in bytes.
     Map(u32, u32),
@@ -277,18 +285,14 @@ pub enum SetKind {
 const MARK_TYPE: u32 = 19;
 
 /// nft's user data with the byte orders of a set's keys and values. Without them, nft 1.1 aborts if a file uses the set.
+///
+/// A mark really has the host's byte order. So on a little-endian host, nft prints a timer's key reversed, and a file that
+/// is loaded later adds an element that no rule looks for. Otherwise, it would bring back the rest of a lease that has ended.
 fn byte_orders(key_type: u32) -> Vec<u8> {
-    const HOST: u32 = 1;
     const NETWORK: u32 = 2;
     let is_address = Family::BOTH.iter().any(|family| family.address_type() == key_type);
     // A combined type has none.
-    let of_key = if key_type == MARK_TYPE {
-        HOST
-    } else if is_address {
-        NETWORK
-    } else {
-        0
-    };
+    let of_key = if is_address || key_type == MARK_TYPE { NETWORK } else { 0 };
     [&[0, 4][..], &of_key.to_ne_bytes(), &[1, 4], &NETWORK.to_ne_bytes()].concat()
 }
 
@@ -378,6 +382,12 @@ pub fn fingerprint(socket: &mut Socket) -> Result<Option<Fingerprint>, Refusal> 
         }));
     }
     Ok(Some(fingerprint))
+}
+
+/// Whether our table has this set. `None`: its sets changed meanwhile.
+pub fn has_set(socket: &mut Socket, family: TableFamily, name: &str) -> Result<Option<bool>, Refusal> {
+    let is_named = |set: &Vec<u8>| wire::attribute(set, NFTA_SET_NAME).and_then(wire::text) == Some(name);
+    Ok(list(socket, family, NFT_MSG_GETSET, |_| ())?.map(|sets| sets.iter().any(is_named)))
 }
 
 /// Lists the parts of our table of one kind; none if there is no table. `None`: they changed meanwhile.

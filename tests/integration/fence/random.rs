@@ -54,8 +54,8 @@ struct Guarded {
     is_flushed: bool,
 }
 
-/// The only key of a timer.
-const TIMER: &str = "0x00000000";
+/// The only key of a timer, as nft prints it.
+const TIMER: &str = "0x01000000";
 
 /// The elements of all sets, each with the time that it has left. The key has the set's name without its
 /// family.
@@ -94,7 +94,9 @@ impl Listing {
 
     /// For how long the rules let all packets of this address pass, if it is guarded.
     fn open_for(&self, addr: IpAddr) -> Option<Duration> {
-        self.left("lease", addr).max(self.left("kept", addr).and(self.left("alive", TIMER)))
+        // The element alone must end in time, because the timer runs for all addresses.
+        let own = self.left("leased", TIMER).and(self.left("lease", addr));
+        own.max(self.left("kept", addr).and(self.left("alive", TIMER)))
     }
 
     fn finishing_for(&self, addr: IpAddr) -> Option<Duration> {

@@ -1,8 +1,8 @@
 //! People save `nft list ruleset` as their firewall, and load it later.
 
 use super::{LEASE, LONG, PACE, Start, V4, clients, fence_entries, finish, host, ip, last_answered};
-use super::{ip_layout, none_answered, run, vips, wired};
-use haclusterd::io::fence::{Fence, Layout};
+use super::{all_answered, ip_layout, none_answered, open_addresses, run, vips, wired};
+use haclusterd::io::fence::{Fence, FenceEntry, Layout};
 use haclusterd::io::finishing::forwarding::{ForwardingTable, Lifetime};
 use haclusterd::io::sys::clock;
 use haclusterd::io::sys::sockets::Ports;
@@ -64,6 +64,48 @@ fn saved_fence_loads_on_top_of_one_with_another_next_candidate() {
             assert!(fence.repair().unwrap());
             assert!(!run("nft list ruleset").contains("10.9.0.2"));
         }
+    });
+}
+
+/// The daemon hangs, so nothing replaces the loaded fence.
+fn saved_lease_does_not_return(start: Start) {
+    let v0 = host();
+    for (first_line, follows_router) in [("", false), ("", true), (FLUSH, false), (FLUSH, true)] {
+        let entries = |lease| {
+            fence_entries(v0, clock::now() + lease).map(|entry| FenceEntry { follows_router, ..entry })
+        };
+        let mut fence = start(&[], &[LONG]).unwrap();
+        fence.open(&entries(LONG)).unwrap();
+        let file = save(first_line);
+        fence.open(&entries(LEASE)).unwrap();
+        sleep(LEASE * 2);
+        load(&file);
+        none_answered();
+        assert!(open_addresses().is_empty(), "a new daemon would resume the lease");
+        fence.open(&entries(LONG)).unwrap();
+        assert_eq!(open_addresses(), vips());
+    }
+}
+
+#[test]
+fn saved_lease_lets_nothing_pass() {
+    wired(|| async { saved_lease_does_not_return(Fence::start) });
+}
+
+#[test]
+fn saved_lease_of_an_older_kernel_does_the_same() {
+    wired(|| async { saved_lease_does_not_return(ip_layout::start) });
+}
+
+#[test]
+fn saved_table_for_accept_false_blocks_nothing() {
+    wired(|| async {
+        let v0 = host();
+        no_accept::turn(&vips().map(|addr| (v0, addr))).unwrap();
+        load(&save(FLUSH));
+        let clients = clients(PACE);
+        sleep(LEASE);
+        all_answered(clients);
     });
 }
 
