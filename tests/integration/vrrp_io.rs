@@ -426,6 +426,23 @@ fn ping(address: &str) -> bool {
     Command::new("ip").args(words.split(' ')).output().unwrap().status.success()
 }
 
+/// The host may now have the addresses from another program, and a switch that only accepts its own MAC.
+#[test]
+fn saved_ruleset_changes_no_source_mac() {
+    wired(|| async {
+        add_addresses();
+        source_mac::wear(&[Mask { ifindex: v0(), addr: ip("10.9.0.1"), mac: VIRTUAL }]).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, run("nft list ruleset")).unwrap();
+        source_mac::wear(&[]).unwrap();
+        run(&format!("nft -f {}", file.path().display()));
+        let frames = at_peer(Frames::listen);
+        assert!(ping("10.9.0.1"));
+        let answer = frames.all().into_iter().find(|frame| is_answer(frame, ip("10.9.0.1"))).unwrap();
+        assert_eq!(answer[6..12], OURS.0);
+    });
+}
+
 /// RFC 9568, 8.1.2, with the strictest reverse path filter and empty neighbor tables.
 #[test]
 fn clients_only_learn_the_virtual_mac() {

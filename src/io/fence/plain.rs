@@ -14,7 +14,7 @@ use std::time::Duration;
 pub const INGRESS: Hook = Hook { priority: -900, ..table::INGRESS };
 pub const PREROUTING: Hook = Hook { priority: -900, ..layout::PREROUTING };
 
-/// Rules that can cut clients off end after this time. A table can outlast the daemon, also in a saved ruleset.
+/// Rules that can cut clients off end after this time. A table can outlast the daemon.
 pub const LIFETIME: Duration = Duration::from_secs(30);
 const CURRENT: &str = "current";
 
@@ -33,12 +33,20 @@ pub fn new_lifetime(batch: &mut Batch, name: &str) {
     renew(batch, name);
 }
 
+/// Like [`new_lifetime`], but the timer never ends. So it only keeps a saved copy of the table from having an effect.
+pub fn new_endless_lifetime(batch: &mut Batch, name: &str) {
+    table::new_timer(batch, name, CURRENT);
+    elements::add_message(batch, elements::NFT_MSG_NEWSETELEM, (name, CURRENT), |list| {
+        elements::add_element(list, &table::TIMER_KEY, None);
+    });
+}
+
 /// Starts the table's [`LIFETIME`] again.
 pub fn renew(batch: &mut Batch, name: &str) {
     elements::set_timer(batch, (name, CURRENT), Some(LIFETIME), LIFETIME);
 }
 
-/// Matches within the table's [`LIFETIME`].
+/// Matches within the table's lifetime, and never in a table from a saved ruleset.
 pub fn require_current(list: &mut Bytes) {
     rules::require_running(list, CURRENT);
 }

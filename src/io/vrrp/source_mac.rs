@@ -35,13 +35,18 @@ pub struct Mask {
 /// Replaces the list of addresses and their MACs. Those whose interface does not exist are left out.
 pub fn wear(masks: &[Mask]) -> Result<(), FenceError> {
     plain::replace(NAME, |batch, socket| {
-        for (ifindex, device) in present(socket, masks.iter().map(|mask| mask.ifindex)) {
-            let chain = format!("{}-{ifindex}", HOOK.name);
+        let devices = present(socket, masks.iter().map(|mask| mask.ifindex));
+        if !devices.is_empty() {
             plain::new_table(batch, NAME);
+            plain::new_endless_lifetime(batch, NAME);
+        }
+        for (ifindex, device) in devices {
+            let chain = format!("{}-{ifindex}", HOOK.name);
             table::new_chain(batch, NAME, &HOOK, &chain, Some(&device));
             for mask in masks.iter().filter(|mask| mask.ifindex == ifindex) {
                 rules::add_rule(batch, NAME, &chain, |list| {
                     rules::require_address(list, mask.addr, rules::SOURCE);
+                    plain::require_current(list);
                     rules::set_source_mac(list, mask.mac);
                 });
             }
