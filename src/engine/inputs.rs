@@ -290,7 +290,7 @@ impl Engine {
             .peers
             .get(node)
             .and_then(Peer::record)
-            .is_none_or(|old| old.sockets != record.sockets)
+            .is_none_or(|old| old.sockets != record.sockets || old.health != record.health)
         {
             self.node.ports.hurry(now);
         }

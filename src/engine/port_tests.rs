@@ -50,7 +50,10 @@ impl Engine {
             let mut addresses = view.reach_of(node).into_iter().flat_map(|reach| &reach.addresses);
             let Some(&(address, _)) = addresses.find(|(address, _)| own.contains(address)) else { continue };
             let mut ports: BTreeMap<u16, bool> = BTreeMap::new();
-            for socket in peer.record().into_iter().flat_map(|record| &record.sockets) {
+            // A service that is down refuses connections. Once it is back, those results would blame a firewall.
+            let is_down = self.vips.iter().all(|vip| vip.is_down_on(node, &view));
+            let record = if is_down { None } else { peer.record() };
+            for socket in record.into_iter().flat_map(|record| &record.sockets) {
                 let is_any = socket.ip().is_unspecified() && socket.is_ipv6() == address.is_ipv6();
                 if is_any || own.contains(&socket.ip()) {
                     *ports.entry(socket.port()).or_default() |= is_any;

@@ -225,3 +225,28 @@ fn command_for_a_failed_node_is_refused_at_once() {
         assert!(!world.engine(0).is_premature(&command, world.local(0)));
     }
 }
+
+#[test]
+fn firewall_is_not_blamed_for_a_service_that_was_down() {
+    let mut world = World::new(one_vip(1, 3));
+    world.adjust = |_, config| config.vips[0].ips = vec![[10, 0, 0, 100].into()];
+    for at in 0..3 {
+        world.start(at);
+        world.feed(at, Input::Subnets(vec![([10, 0, 0, 11 + at as u8].into(), 24)]));
+        world.feed(at, Input::Sockets(vec![([0; 4], 80).into()]));
+    }
+    world.run_until(12 * SECOND);
+    let is_blamed_soon = |world: &mut World| {
+        (0..400).any(|_| {
+            world.run_until(world.now + 10 * MS);
+            world.engine(0).snapshot(world.local(0)).warnings.concat().contains("firewall")
+        })
+    };
+    for is_closed in [false, true] {
+        world.set_health(1, false);
+        assert!(!is_blamed_soon(&mut world));
+        world.hosts[1].blocks_clients = is_closed;
+        world.set_health(1, true);
+        assert_eq!(is_blamed_soon(&mut world), is_closed, "{}", world.log.join("\n"));
+    }
+}

@@ -22,6 +22,7 @@ use haclusterd_proto::cluster::{Connections, Message, Refusal, Step, VoterSet, V
 use haclusterd_proto::control::{Mode, VoterRequest};
 use haclusterd_proto::document::{Split, Stamp};
 use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::reach::{Access, PortTest};
 use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Role, Term, VipId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -869,7 +870,22 @@ impl World {
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
             Action::Notify(_) | Action::Announce(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
-            Action::Guard(_) | Action::TestPorts { .. } | Action::WatchClients { .. } | Action::Record(_) => {
+            Action::Guard(_) | Action::WatchClients { .. } | Action::Record(_) => {}
+            Action::TestPorts { from, targets } => {
+                let mut tests = Vec::new();
+                for target in targets {
+                    let host = self.hosts.iter().find(|host| host.id() == target.node);
+                    let listens = host.is_some_and(|host| host.healthy && !host.blocks_clients);
+                    for port in target.ports.iter().map(|(port, _)| *port).chain([0]) {
+                        let access = if listens || port == 0 { Access::Accepted } else { Access::Refused };
+                        tests.push(PortTest {
+                            node: target.node,
+                            socket: (target.address, port).into(),
+                            access,
+                        });
+                    }
+                }
+                self.schedule_input(at, MS, Input::PortsTested { from, tests: Some(tests) });
             }
             Action::TryVip { vip, members, .. } => {
                 let owner = (0..self.hosts.len()).find(|other| self.serves(*other, vip));

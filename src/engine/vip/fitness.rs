@@ -73,6 +73,11 @@ impl Vip {
         self.severity_of_checks(node, view).max(self.blockage(node, view).map(severity))
     }
 
+    /// Whether the node's checks alone give it the last rank.
+    pub fn is_down_on(&self, node: NodeId, view: &View) -> bool {
+        self.severity_of_checks(node, view) == Some(Severity::WORST)
+    }
+
     /// An unhealthy node that has not reported the details counts as down.
     fn severity_of_checks(&self, node: NodeId, view: &View) -> Option<Severity> {
         let Standing { failure, is_last_resort, .. } = self.standing(node, view);
