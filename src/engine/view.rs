@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// Findings come with each advert to all members. They count until so many of those are missing.
 const FINDINGS_VALID_ADVERTS: u32 = 3;
+/// A node's adverts and its member record take different ways. They show the same change within this time.
+const MAX_ADVERT_LAG: Duration = Duration::from_millis(500);
 
 /// This node and the election at one moment.
 pub(crate) struct View<'a> {
@@ -130,6 +132,17 @@ impl<'a> View<'a> {
             Some(peer) => peer.record().map(|record| record.health),
             None => Some(self.node.health.checks.health()),
         }
+    }
+
+    /// Whether the node runs, but may be about to become a candidate, because a check has no result or has only just passed.
+    pub fn is_getting_ready(&self, node: NodeId) -> bool {
+        let is_recent = |peer: &Peer| self.now.since(peer.changed_at()) < MAX_ADVERT_LAG;
+        self.is_alive(node)
+            && match self.health_of(node) {
+                Some(Health::Unknown) => true,
+                Some(Health::Failed) => false,
+                _ => self.election.peers.get(node).is_some_and(is_recent),
+            }
     }
 
     /// Time between two regular adverts to all members.

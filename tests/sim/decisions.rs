@@ -3,6 +3,7 @@
 use super::edges::{isolate, one_vip, running, watch};
 use super::*;
 use haclusterd_engine::Input;
+use haclusterd_engine::health::{CheckConfig, Outcome};
 use haclusterd_proto::control::NodeCommand;
 
 #[test]
@@ -141,7 +142,7 @@ fn order(world: &mut World, at: usize, command: &NodeCommand) {
         world.run_until(world.now + MS);
     }
     let result = world.engine(at).validate_command(command, world.local(at));
-    assert!(result.is_ok(), "{result:?}: {}", world.log.join("\n"));
+    assert!(result.is_ok(), "{result:?} at {} ms: {}", world.now / MS, world.log.join("\n"));
     world.feed(at, Input::NodeCommand(command.clone()));
 }
 
@@ -223,6 +224,25 @@ fn command_for_a_failed_node_is_refused_at_once() {
     for command in [move_to("n1"), STANDBY] {
         assert!(world.engine(0).validate_command(&command, world.local(0)).is_err());
         assert!(!world.engine(0).is_premature(&command, world.local(0)));
+    }
+}
+
+#[test]
+fn command_waits_for_the_first_check_of_a_node_that_has_just_started() {
+    for seed in 0..20 {
+        let mut world = running(Plan { witness: true, ..one_vip(seed, 3) }, 3);
+        world.power_off(1);
+        world.run_until(world.now + 3 * SECOND);
+        world.adjust = |_, config| config.checks.push(CheckConfig::new("slow", 1, 2, 0));
+        world.start(1);
+        // No node can own a VIP within a lease of its start (H7).
+        world.run_until(world.now + SECOND);
+        let result = Input::Check { name: "slow".into(), part: String::new(), outcome: Outcome::Pass };
+        world.schedule_input(1, (1 + seed) * 25 * MS, result);
+        let commands = [move_to("n1"), NodeCommand::Standby { on: true, force: false }];
+        order(&mut world, 0, &commands[seed as usize % 2]);
+        world.run_until(world.now + 2 * SECOND);
+        assert_eq!(world.holders(world.vips()[0]), [1], "seed {seed}");
     }
 }
 

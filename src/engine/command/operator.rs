@@ -35,7 +35,7 @@ impl Engine {
     }
 
     /// Whether the command should wait a moment, because the VIP's next owner could not take over yet. That happens just after
-    /// a change of the owner or of the voters.
+    /// its start, or a change of the owner or of the voters.
     #[must_use]
     pub fn is_premature(&self, command: &NodeCommand, now: Instant) -> bool {
         let view = self.view(now);
@@ -44,7 +44,7 @@ impl Engine {
                 let (Ok(vip), Ok(node)) = (self.vips.named(vip), self.election.node_named(to)) else {
                     return false;
                 };
-                vip.ranking(false, &view).contains(&node)
+                (vip.ranking(false, &view).contains(&node) || view.is_getting_ready(node))
                     && !vip.ranking(true, &view).contains(&node)
                     && vip.standing(node, &view).failure != Some(Degree::Down)
             }

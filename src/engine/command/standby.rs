@@ -64,8 +64,10 @@ impl Engine {
 
     /// Whether a VIP of this node has a successor that could not take over at once.
     pub(crate) fn is_standby_premature(&self, view: &View) -> bool {
+        let is_any_starting = self.election.peers.iter().any(|(node, _)| view.is_getting_ready(node));
         let must_wait = |vip: &Vip| {
-            has_successor(vip, false, view) && !(view.admits_new_owners() && has_successor(vip, true, view))
+            (is_any_starting || has_successor(vip, false, view))
+                && !(view.admits_new_owners() && has_successor(vip, true, view))
         };
         self.vips.iter().any(|vip| vip.held_term().is_some() && must_wait(vip))
     }
