@@ -290,7 +290,7 @@ impl Engine {
             .peers
             .get(node)
             .and_then(Peer::record)
-            .is_none_or(|old| old.sockets != record.sockets || old.health != record.health)
+            .is_none_or(|old| old.sockets != record.sockets)
         {
             self.node.ports.hurry(now);
         }

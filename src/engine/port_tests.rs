@@ -7,7 +7,7 @@ use crate::vip::Vip;
 use crate::{Action, Engine};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Message;
-use haclusterd_proto::reach::{PortTest, Reach};
+use haclusterd_proto::reach::{Access, PortTest, Reach};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -50,10 +50,7 @@ impl Engine {
             let mut addresses = view.reach_of(node).into_iter().flat_map(|reach| &reach.addresses);
             let Some(&(address, _)) = addresses.find(|(address, _)| own.contains(address)) else { continue };
             let mut ports: BTreeMap<u16, bool> = BTreeMap::new();
-            // A service that is down refuses connections. Once it is back, those results would blame a firewall.
-            let is_down = self.vips.iter().all(|vip| vip.is_down_on(node, &view));
-            let record = if is_down { None } else { peer.record() };
-            for socket in record.into_iter().flat_map(|record| &record.sockets) {
+            for socket in peer.record().into_iter().flat_map(|record| &record.sockets) {
                 let is_any = socket.ip().is_unspecified() && socket.is_ipv6() == address.is_ipv6();
                 if is_any || own.contains(&socket.ip()) {
                     *ports.entry(socket.port()).or_default() |= is_any;
@@ -68,8 +65,13 @@ impl Engine {
     }
 
     /// Handles [`Input::PortsTested`](crate::Input::PortsTested).
-    pub(crate) fn ports_tested(&mut self, from: IpAddr, tests: Option<Vec<PortTest>>, now: Instant) {
-        let me = self.me();
+    pub(crate) fn ports_tested(&mut self, from: IpAddr, mut tests: Option<Vec<PortTest>>, now: Instant) {
+        let (me, view) = (self.me(), self.view(now));
+        if let Some(tests) = &mut tests {
+            // A service that is down refuses connections. Once it is back, those results would blame a firewall.
+            let is_down = |node| self.vips.iter().all(|vip| vip.expects_no_open_port(node, &view));
+            tests.retain(|test| test.access != Access::Refused || !is_down(test.node));
+        }
         self.node.ports.note(me, from, tests, now);
         if self.node.ports.results(me) != self.node.ports.sent.0.tests {
             self.outbox.due.members_must_know();

@@ -269,4 +269,7 @@ fn firewall_is_not_blamed_for_a_service_that_was_down() {
         world.set_health(1, true);
         assert_eq!(is_blamed_soon(&mut world), is_closed, "{}", world.log.join("\n"));
     }
+    world.set_health(1, false);
+    world.run_until(world.now + 4 * SECOND);
+    assert_eq!(world.engine(0).snapshot(world.local(0)).vips[0].blocked, ["n1"], "a known firewall stays");
 }

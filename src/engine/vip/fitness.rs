@@ -73,9 +73,9 @@ impl Vip {
         self.severity_of_checks(node, view).max(self.blockage(node, view).map(severity))
     }
 
-    /// Whether the node's checks alone give it the last rank.
-    pub fn is_down_on(&self, node: NodeId, view: &View) -> bool {
-        self.severity_of_checks(node, view) == Some(Severity::WORST)
+    /// Whether the node's ports do not matter for the VIP, or its checks alone give it the last rank.
+    pub fn expects_no_open_port(&self, node: NodeId, view: &View) -> bool {
+        self.config.ignores_nginx || self.severity_of_checks(node, view) == Some(Severity::WORST)
     }
 
     /// An unhealthy node that has not reported the details counts as down.
