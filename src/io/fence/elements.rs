@@ -100,7 +100,11 @@ pub fn add_with_only_expiration(batch: &mut Batch, set: (&str, &str), key: &[u8]
 
 /// The time that a timer of the fence has left. `None`: it does not run, or cannot be read.
 pub fn time_left(socket: &mut Socket, family: TableFamily, timer: &str) -> Option<Duration> {
-    elements(socket, family, timer).ok()??.iter().find(|(key, _)| *key == TIMER_KEY)?.1
+    time_of_timer(&elements(socket, family, timer).ok()??)
+}
+
+fn time_of_timer(elements: &Elements) -> Option<Duration> {
+    elements.iter().find(|(key, _)| *key == TIMER_KEY)?.1
 }
 
 /// Replaces the elements of the maps of [heirs](table::heirs).
@@ -172,12 +176,15 @@ pub fn open_addresses(socket: &mut Socket) -> Result<Option<Vec<(IpAddr, Duratio
 
 fn open_in(socket: &mut Socket, table: TableFamily) -> Result<Option<Vec<(IpAddr, Duration)>>, Refusal> {
     let Some(alive) = elements(socket, table, ALIVE)? else { return Ok(None) };
-    // The table of a03b87d lacks this timer. Its keys are ethertypes, and one of them is for finishing connections.
+    let Some(leased) = elements(socket, table, LEASED)? else { return Ok(None) };
     let Some(has_leased) = table::has_set(socket, table, LEASED)? else { return Ok(None) };
-    let is_common = |key: &[u8]| if has_leased { key == TIMER_KEY } else { key != [0x88, 0xb5] };
-    let last_end = if has_leased { time_left(socket, table, LEASED) } else { Some(Duration::MAX) };
-    let common_end =
-        alive.iter().filter(|(key, _)| is_common(key)).filter_map(|(_, remaining)| *remaining).min();
+    let (common_end, last_end) = if has_leased {
+        (time_of_timer(&alive), time_of_timer(&leased))
+    } else {
+        // The table of a03b87d. Its keys are ethertypes, and this one has the time for finishing connections.
+        let common = alive.iter().filter(|(key, _)| *key != [0x88, 0xb5]);
+        (common.filter_map(|(_, remaining)| *remaining).min(), Some(Duration::MAX))
+    };
     let mut open = Vec::new();
     for family in table.address_families() {
         let sets = [Set::Lease, Set::Kept, Set::Finish].map(|set| elements(socket, table, set.name(family)));
