@@ -21,6 +21,15 @@ fn save(first_line: &str) -> NamedTempFile {
     file
 }
 
+/// Like [`save`], but as an nft would that prints the true key of the timers. They must still end.
+fn save_with_timers() -> NamedTempFile {
+    let file = save(FLUSH);
+    let text = std::fs::read_to_string(&file).unwrap();
+    assert!(text.contains("{ 0x01000000"), "{text}");
+    std::fs::write(&file, text.replace("{ 0x01000000", "{ 0x00000001")).unwrap();
+    file
+}
+
 fn load(file: &NamedTempFile) {
     run(&format!("nft -f {}", file.path().display()));
 }
@@ -33,7 +42,7 @@ fn saved_fence_loads_and_ends(start: Start) {
     // The first end needs a transaction. A frame then gives the timer more time than that.
     let _ = fence.open(&fence_entries(v0, clock::now() + LEASE)).unwrap();
     assert!((0..10).any(|_| fence.try_keep(clock::now() + LEASE * 3)));
-    let file = save(FLUSH);
+    let file = save_with_timers();
     fence.remove().unwrap();
     load(&file);
     sleep(LEASE * 3);
@@ -130,7 +139,7 @@ fn saved_tables_end(layout: Layout) {
     let connections = [connection(vips()[0], "10.9.0.2"), connection(vips()[1], "fd00::2")];
     let tables = [Lifetime::Restart, Lifetime::Flush]
         .map(|it| ForwardingTable::create(it, layout, &[v0].into(), &connections));
-    let file = save(FLUSH);
+    let file = save_with_timers();
     assert!(tables.into_iter().all(|table| table.is_ok()));
     // This spares the test the 30 s.
     let text = std::fs::read_to_string(&file).unwrap();
