@@ -308,7 +308,7 @@ impl Executor {
     /// Does what no event of the kernel causes: opens sockets that could not be opened, renews rules, and notices changed
     /// settings. Call it about once a second. Returns the engine's inputs that result.
     pub fn retry_sockets(&mut self) -> Vec<Input> {
-        self.interfaces.renew_no_accept(&self.installer.fence, clock::now());
+        self.interfaces.renew_router_rules(&self.installer.fence, clock::now());
         let changed = self.update_copies();
         let mut inputs = self.interfaces.retry_sockets();
         inputs.extend(changed.into_iter().flat_map(|addr| self.interfaces.unmanaged_address_inputs(addr)));

@@ -5,11 +5,12 @@ use crate::net::{CLIENT, STRANGER};
 use crate::node::OLD_NFTABLES;
 use crate::two_networks::{CLIENTS, lose, until_second_addresses_are_stored, use_heartbeat_network};
 use crate::{alone, in_parallel};
+use haclusterd::io::vrrp::no_accept;
 use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const VIP: &str = "10.0.0.100/24";
 const THREE: &[&str] = &["member"; 3];
@@ -218,6 +219,32 @@ fn saved_ruleset_loads_before_the_hosts_interfaces_exist() {
             assert!(!saved.contains("device \"") && !saved.contains("devices"), "{saved}");
         }
         drop(open);
+    });
+}
+
+#[test]
+fn rules_of_a_virtual_router_return_after_a_reload_of_the_firewall() {
+    in_parallel(|| {
+        let lab = Lab::form_with(&["member"], VIP, |node| {
+            node.extra_config = "[[vrrp]]\nvrid = 9\ninterface = \"eth0\"\naddresses = [\"10.0.0.99/24\"]\n\
+                                 accept = false\nvirtual_mac = true\n"
+                .into();
+        });
+        lab.until("lb1 is master", |lab| lab.net.must(1, "ip address").contains("10.0.0.99"));
+        let tables = |lab: &Lab| {
+            let all = lab.net.nft(1, "list tables");
+            ["haclusterd-deaf", "haclusterd-mask"].map(|name| all.contains(name))
+        };
+        let before = tables(&lab);
+        assert!(before[0]);
+        let began = Instant::now();
+        for _ in 0..2 {
+            sleep(Duration::from_secs(1));
+            lab.net.nft(1, "flush ruleset");
+            lab.until("the tables are back", |lab| tables(lab) == before);
+        }
+        assert!(began.elapsed() < no_accept::INTERVAL, "only the regular renewal has restored them");
+        assert_eq!(answering_host(lab.net, "10.0.0.99".parse().unwrap()), None);
     });
 }
 

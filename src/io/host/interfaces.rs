@@ -60,6 +60,8 @@ pub(crate) struct Interfaces {
     pub silent_copies: BTreeSet<IpAddr>,
     /// When the rules for `accept = false` were last sent. `None`: they must be sent.
     no_accept_sent_at: Option<Instant>,
+    /// The number of the fence's repairs at the last call of [`Interfaces::renew_router_rules`].
+    fence_repairs: u64,
     /// The MAC addresses that were last reported to the engine.
     reported_macs: Vec<MacAddr>,
     /// `links` or `host_addresses` have changed.
@@ -102,6 +104,7 @@ impl Interfaces {
             operator_copies: BTreeSet::new(),
             silent_copies: BTreeSet::new(),
             no_accept_sent_at: None,
+            fence_repairs: 0,
             reported_macs: Vec::new(),
             has_changed: true,
             reported_subnets: Vec::new(),
@@ -455,8 +458,14 @@ impl Interfaces {
         }
     }
 
-    /// Keeps the rules of [`Interfaces::update_no_accept`] from ending.
-    pub fn renew_no_accept(&mut self, fence: &FenceThread, now: Instant) {
+    /// Keeps the rules of [`Interfaces::update_no_accept`] from ending. A firewall that has changed the fence has
+    /// probably also changed these rules and those for virtual MACs, so both are then written again.
+    pub fn renew_router_rules(&mut self, fence: &FenceThread, now: Instant) {
+        if self.fence_repairs != fence.repairs() {
+            self.fence_repairs = fence.repairs();
+            self.no_accept_sent_at = None;
+            self.virtual_macs.rewrite_rules();
+        }
         let is_due = self.no_accept_sent_at.is_none_or(|at| now.since(at) >= no_accept::INTERVAL);
         if is_due && self.routers.iter().any(|router| !router.accept) {
             self.no_accept_sent_at = Some(now);

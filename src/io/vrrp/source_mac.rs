@@ -7,7 +7,7 @@
 //! table netdev haclusterd-mask {
 //!     chain egress-2 {
 //!         type filter hook egress device "eth0" priority 900; policy accept;
-//!         ip saddr 10.9.0.100 ether saddr set 00:00:5e:00:01:33
+//!         ip saddr 10.9.0.100 @current ether saddr set 00:00:5e:00:01:33
 //!     }
 //! }
 //! ```

@@ -114,6 +114,11 @@ impl VirtualMacInterfaces {
         self.virtual_macs.remove(vip);
     }
 
+    /// See [`VirtualMacs::rewrite_rules`].
+    pub fn rewrite_rules(&self) {
+        self.virtual_macs.rewrite_rules();
+    }
+
     pub fn close(self) {
         self.virtual_macs.close();
     }

@@ -50,6 +50,7 @@ pub type ResultHandler = Arc<dyn Fn(InterfaceResult) + Send + Sync>;
 enum Command {
     Make(InterfaceRequest, u64),
     Remove(VipId),
+    RewriteRules,
 }
 
 /// Queues commands for the thread.
@@ -118,6 +119,14 @@ impl VirtualMacs {
         }
     }
 
+    /// Writes the source MAC rules again, because another program may have changed them.
+    pub fn rewrite_rules(&self) {
+        // A resumed interface is made again, so there are no rules without a thread.
+        if let Some(thread) = &self.thread {
+            let _ = thread.commands.try_send(Command::RewriteRules);
+        }
+    }
+
     /// Returns when all commands have been carried out.
     pub fn close(self) {
         if let Some(Thread { commands, handle }) = self.thread {
@@ -147,6 +156,7 @@ async fn run(resumed: Vec<InterfaceRequest>, mut inbox: Receiver<Command>, handl
     while inbox.recv_many(&mut commands, MAX_COMMANDS_PER_UPDATE).await > 0 {
         let before = interfaces.clone();
         let mut results = Vec::new();
+        let mut must_rewrite = false;
         for command in commands.drain(..) {
             match command {
                 Command::Make(request, ticket) => {
@@ -156,9 +166,10 @@ async fn run(resumed: Vec<InterfaceRequest>, mut inbox: Receiver<Command>, handl
                     interfaces.insert(request.vip, request);
                 }
                 Command::Remove(vip) => drop(interfaces.remove(&vip)),
+                Command::RewriteRules => must_rewrite = true,
             }
         }
-        if interfaces != before {
+        if must_rewrite || interfaces != before {
             update_source_macs(interfaces.values());
         }
         results.into_iter().for_each(|result| handle_result(result));
