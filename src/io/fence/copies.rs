@@ -52,6 +52,10 @@ pub fn replace(batch: &mut Batch, purpose: Purpose, family: Family, copies: &Cop
         for (id, (to, addrs)) in (0..).zip(copies.iter().filter(|(to, _)| Family::of(**to) == family)) {
             if id == 0 {
                 plain::new_table(batch, name);
+                if let Purpose::Errors = purpose {
+                    // A saved copy would otherwise last for a day.
+                    plain::new_endless_lifetime(batch, name);
+                }
                 table::new_chain(batch, name, &INPUT, INPUT.name, None);
             }
             let set = format!("of{id}");
@@ -71,6 +75,7 @@ fn add_rule(batch: &mut Batch, purpose: Purpose, (name, set): (&str, &str), to: 
             rules::require_equal(list, &[icmp]);
             rules::load_payload(list, NFT_REG_1, NFT_PAYLOAD_TRANSPORT_HEADER, 0, 1);
             rules::require_equal(list, &[error]);
+            plain::require_current(list);
         } else {
             rules::require_flags(list, SYN, 0);
         }
