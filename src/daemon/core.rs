@@ -163,6 +163,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
     virtual_macs::sweep(&keep.virtual_macs).await?;
     // Only now: until the old addresses are removed, the previous fence must guard them.
     let fence = FenceThread::start(&keep.fence_entries, &[config.cluster.timers.holder(), SELF_LEASE]);
+    fence.set_listener(Box::new(tracker.clone()));
     fence.add_extras(if resumed.is_empty() { Duration::ZERO } else { config.cluster.timers.lease * 2 });
     let has_fence = fence.missing().is_none();
     let (inputs, result_sender) = (sender.clone(), sender.clone());

@@ -206,15 +206,42 @@ fn client_whose_syn_was_flooded_repeats_it_at_the_takeover() {
         lab.net.nft(2, firewall);
         lab.net.ip(1, "link set eth0 down");
         sleep(MOMENT / 2);
-        // The client must answer a challenge with a reset, and then repeat its SYN. Its NAT router may drop the reset.
-        lab.net.nft(
-            CLIENT,
-            "table inet count { counter resets {}; chain out { type filter hook output priority 0; \
-                             tcp dport 80 tcp flags rst counter name resets drop; }; }",
-        );
+        count_challenges(&lab);
         drop(connect(&lab, CLIENT, &lab.vip[..1], 1));
-        assert!(!lab.net.must(CLIENT, "nft list counter inet count resets").contains("packets 0 "));
+        assert!(was_challenged(&lab));
     });
+}
+
+#[test]
+fn client_whose_syn_a_loaded_fence_has_dropped_repeats_it_at_the_repair() {
+    in_parallel(|| {
+        let mut lab = Lab::form_with(THREE, VIPS, |node| {
+            node.config_changes.push(("profile = \"lan\"", "profile = \"wan\"".into()));
+        });
+        drop(connect(&lab, CLIENT, &lab.vip, 1));
+        count_challenges(&lab);
+        let saved = lab.net.nft(1, "list ruleset");
+        lab.node(1).signal(Signal::STOP);
+        lab.net.nft(1, &format!("flush ruleset\n{saved}"));
+        let client = ClientThread::start(lab.net, lab.vip[0], Duration::from_millis(10));
+        sleep(Duration::from_millis(300));
+        lab.node(1).signal(Signal::CONT);
+        lab.until("the client is challenged", was_challenged);
+        client.end();
+    });
+}
+
+/// The client must answer a challenge with a reset, and then repeat its SYN. Its NAT router may drop the reset.
+fn count_challenges(lab: &Lab) {
+    lab.net.nft(
+        CLIENT,
+        "table inet count { counter resets {}; chain out { type filter hook output priority 0; \
+         tcp dport 80 tcp flags rst counter name resets drop; }; }",
+    );
+}
+
+fn was_challenged(lab: &Lab) -> bool {
+    !lab.net.must(CLIENT, "nft list counter inet count resets").contains("packets 0 ")
 }
 
 #[test]

@@ -101,6 +101,12 @@ pub struct FenceEntry {
     pub follows_router: bool,
 }
 
+/// Learns when the table has been replaced. The table before it, maybe from a saved ruleset, may have dropped packets.
+pub trait RebuildListener: std::fmt::Debug + Send {
+    /// `open`: the addresses that have an entry. Must not block.
+    fn rebuilt(&self, open: Vec<IpAddr>);
+}
+
 /// The fence of this host. Calls usually return within some microseconds, and after `ANSWER_TIMEOUT` if the
 /// kernel's answer is lost.
 ///
@@ -141,6 +147,7 @@ pub struct Fence {
     /// Another transaction, maybe of this daemon, came before the built table was read. So it is built again, but that does not
     /// count as a repair.
     is_unverified: bool,
+    listener: Option<Box<dyn RebuildListener>>,
 }
 
 /// What the table must contain for a guarded address.
@@ -238,6 +245,7 @@ impl Fence {
             generation: None,
             built_table: Fingerprint::new(),
             is_unverified: false,
+            listener: None,
         };
         fence.record(keep, |entry, _| Access::Own(entry.until))?;
         match fence.build() {
@@ -361,8 +369,7 @@ impl Fence {
             // The table for forwarded packets is probably gone too. It returns with the next report of the node that finishes
             // the connections.
             let end = clock::now() + AWAIT_TTL * 2;
-            let open = self.guarded.iter().filter(|(_, guarded)| guarded.until().is_some());
-            self.awaited.extend(open.map(|(addr, _)| (*addr, end)));
+            self.awaited.extend(self.with_entries().into_iter().map(|addr| (addr, end)));
             self.build()?;
         }
         Ok(was_known && !is_intact)
@@ -838,7 +845,17 @@ impl Fence {
                 outcome = outcome.and(self.send_end(renewal));
             }
         }
-        outcome.and(self.write(&all))
+        outcome = outcome.and(self.write(&all));
+        if let Some(listener) = &self.listener {
+            listener.rebuilt(self.with_entries());
+        }
+        outcome
+    }
+
+    /// The addresses that have an entry.
+    fn with_entries(&self) -> Vec<IpAddr> {
+        let open = self.guarded.iter().filter(|(_, guarded)| guarded.until().is_some());
+        open.map(|(addr, _)| *addr).collect()
     }
 
     /// Sends the whole table. If an interface disappears meanwhile, tries again without it.

@@ -11,7 +11,7 @@
 
 use super::extras::Extras;
 use super::layout::Features;
-use super::{EventSocket, Fence, FenceEntry, FenceError, GUARD_TTL};
+use super::{EventSocket, Fence, FenceEntry, FenceError, GUARD_TTL, RebuildListener};
 use crate::engine::time::Instant;
 use crate::io::locked;
 use crate::io::sys::sockets::Ports;
@@ -112,6 +112,14 @@ impl FenceThread {
             let _ = commands.send(Command::Run(Box::new(|fence| fence.set_extras(extras)), None));
         };
         let _ = std::thread::Builder::new().name("fence-extras".into()).spawn(test);
+    }
+
+    /// Reports each later rebuild of the table to the listener.
+    pub fn set_listener(&self, listener: Box<dyn RebuildListener>) {
+        self.queue(None, |fence| {
+            fence.listener = Some(listener);
+            Ok(())
+        });
     }
 
     /// Why there is no fence. `None`: there is one.

@@ -3,7 +3,7 @@
 //!
 //! The fence logs the packets that begin and end connections. An owner sends the changes to the heir ([`owned`]), which
 //! stores them ([`inherited`]). The thread also notes the SYNs that the fence has dropped. Their clients are challenged
-//! when the VIP has a new owner, which makes Linux repeat the SYN at once.
+//! when the VIP has a new owner or the fence is repaired, which makes Linux repeat the SYN at once.
 //!
 //! The engine only names the heirs. Nothing here has an effect on leases.
 
@@ -12,6 +12,7 @@ mod owned;
 
 use super::connections::CHALLENGE_TIMES;
 use crate::io::cluster::quic::Transport;
+use crate::io::fence::RebuildListener;
 use crate::io::fence::packet_log::PacketLog;
 use crate::io::sys::segment::{FIN, RST, SYN, Segment};
 use crate::io::sys::{conntrack, sockets};
@@ -55,6 +56,8 @@ pub(crate) enum Command {
     TookOver(Vec<IpAddr>),
     /// Another host has taken them over, and this one still has them on its loopback interface.
     HandedOver(Vec<IpAddr>),
+    /// This host owns them, and has rebuilt its fence.
+    Reopened(Vec<IpAddr>),
 }
 
 /// Sends commands and messages to the thread, which ends when the last clone is dropped.
@@ -98,6 +101,12 @@ impl Tracker {
 
     fn ring(&self) {
         let _ = rustix::io::write(&*self.bell, &1_u64.to_ne_bytes());
+    }
+}
+
+impl RebuildListener for Tracker {
+    fn rebuilt(&self, open: Vec<IpAddr>) {
+        self.send(Command::Reopened(open));
     }
 }
 
@@ -180,7 +189,7 @@ impl Thread {
         let _ = rustix::io::read(&*self.inbox.bell, &mut [0; 8]);
     }
 
-    /// Returns the addresses that have a new owner.
+    /// Returns the addresses whose SYNs get an answer again.
     fn carry_out(&mut self, command: Command, now: Instant) -> Vec<IpAddr> {
         match command {
             Command::Track(addrs, heir) => {
@@ -205,7 +214,7 @@ impl Thread {
                 self.inherited.take(&addrs);
                 return addrs;
             }
-            Command::HandedOver(addrs) => return addrs,
+            Command::HandedOver(addrs) | Command::Reopened(addrs) => return addrs,
         }
         Vec::new()
     }
