@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 
 const OF_7D0CA8E: &str = include_str!("../released/7d0ca8e/journal.jsonl");
 const OF_A03B87D: &str = include_str!("../released/a03b87d/journal.jsonl");
-/// The ID of 10.0.0.101 in both journals.
+const OF_C6F502C: &str = include_str!("../released/c6f502c/journal.jsonl");
+/// The ID of 10.0.0.101 in all journals.
 const SECOND_VIP: &str = "3115018181556409182";
 
 #[derive(Debug)]
@@ -51,7 +52,7 @@ fn with_schema(journal: &str, schema: u32) -> String {
     format!("{{\"schema\":{schema},{}", journal.split_once(',').unwrap().1)
 }
 
-/// Both released journals, and variants that no build can repeat. Each has the build that `replay` must name.
+/// The released journals, and variants that no build can repeat. Each has the build that `replay` must name.
 fn journals() -> Vec<(String, &'static str)> {
     let by = |journal: &str, version: &str| {
         journal.replacen("\"0.1.0\"", &format!("\"{version}\",\"exact_version\":true"), 1)
@@ -62,6 +63,7 @@ fn journals() -> Vec<(String, &'static str)> {
     vec![
         (OF_7D0CA8E.into(), "0.1.0+7d0ca8e"),
         (OF_A03B87D.into(), "0.1.0+a03b87d"),
+        (OF_C6F502C.into(), "0.1.0+c6f502c"),
         (with_schema(OF_7D0CA8E, 4), "0.1.0 (a commit between 7d0ca8e and a03b87d)"),
         (by(&with_schema(OF_A03B87D, 999), "9.0.0"), "9.0.0"),
         (by(&unknown_input, "0.1.0+1234567"), "0.1.0+1234567"),
@@ -103,7 +105,11 @@ fn exit_code_is_0_only_if_all_decisions_were_repeated() {
         let same: Option<Vec<bool>> = printed.json().iter().map(|entry| entry["same"].as_bool()).collect();
         let expected = same.as_ref().map_or(1, |same| if same.contains(&false) { 2 } else { 0 });
         assert_eq!(printed.code, expected, "{build}: {}", printed.errors);
-        assert_eq!(same.is_some(), journal == OF_A03B87D && haclusterd_journal::SCHEMA == 7, "{build}");
+        assert_eq!(
+            same.is_some(),
+            [OF_A03B87D, OF_C6F502C].contains(&journal.as_str()) && haclusterd_journal::SCHEMA == 7,
+            "{build}"
+        );
     }
 }
 

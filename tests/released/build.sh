@@ -50,7 +50,7 @@ if [ "$file" = haclusterd ]; then
 else
     # The package's changelog takes its date from git.
     GIT_DIR=$(git rev-parse --absolute-git-dir) make -C "$source" deb >&2
-    mv "$build"/dist/*.deb "$kept/$file"
+    mv "$build"/dist/haclusterd_*.deb "$kept/$file"
 fi
 rm -rf "$build"
 echo "$kept/$file"

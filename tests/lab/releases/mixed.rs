@@ -1,4 +1,4 @@
-//! Clusters with nodes of this release and of the unchanged a03b87d. `make lab-releases` builds that one, and runs these cases.
+//! Clusters with nodes of this release and of an unchanged earlier one. `make lab-releases` builds those, and runs these cases.
 
 use super::later::{NEXT_RELEASE, apply_with};
 use super::{THREE, VIP, status};
@@ -10,22 +10,23 @@ use crate::{alone, in_parallel};
 use std::path::Path;
 use std::time::Duration;
 
-/// Where `tests/released/build.sh` keeps it, whatever cargo's target directory is.
-const OLD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/a03b87d/haclusterd");
+/// Where `tests/released/build.sh` keeps them, whatever cargo's target directory is.
+const A03B87D: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/a03b87d/haclusterd");
+const C6F502C: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/c6f502c/haclusterd");
 const SECOND: Duration = Duration::from_secs(1);
 /// A failover of one release takes at most the lease of 500 ms.
 const MAX_GAP: Duration = Duration::from_millis(600);
 
-fn is_built() -> bool {
-    let exists = Path::new(OLD).exists();
+fn is_built(release: &str) -> bool {
+    let exists = Path::new(release).exists();
     if !exists {
-        println!("NOT RUN: the release a03b87d is not built; to build it: make lab-releases");
+        println!("NOT RUN: {release} is not built; to build it: make lab-releases");
     }
     exists
 }
 
-fn old_cluster(roles: &[&str]) -> Lab {
-    Lab::form_with(roles, VIP, |node| node.program = OLD.into())
+fn old_cluster(release: &str, roles: &[&str]) -> Lab {
+    Lab::form_with(roles, VIP, |node| node.program = release.into())
 }
 
 /// Installs a release on one host as a package does, while a client sends requests.
@@ -60,11 +61,11 @@ fn use_cluster(lab: &mut Lab) {
 }
 
 /// The owner is upgraded first and rolled back first, so each release fails over to the other one.
-fn upgrade_and_roll_back(roles: &[&str]) {
-    let mut lab = old_cluster(roles);
+fn upgrade_and_roll_back(release: &str, roles: &[&str]) {
+    let mut lab = old_cluster(release, roles);
     // In one of the two cases, the owner has tables that a03b87d does not know.
     lab.node(1).variables.extend((roles.len() == 2).then_some(OLD_NFTABLES));
-    for program in [own_program(), OLD.into()] {
+    for program in [own_program(), release.into()] {
         for host in 1..=roles.len() {
             install(&mut lab, host, &program);
             if host == 1 {
@@ -74,43 +75,58 @@ fn upgrade_and_roll_back(roles: &[&str]) {
     }
 }
 
-#[test]
-fn two_nodes_are_upgraded_and_rolled_back_one_at_a_time() {
-    if is_built() {
-        alone(|| upgrade_and_roll_back(&THREE[..2]));
-    }
+fn join_through_each_other(release: &str, version: &str) {
+    let mut lab = old_cluster(release, &["member", JOINS_LATER, JOINS_LATER]);
+    lab.node(2).program = own_program();
+    lab.join_through(1, 2, 100);
+    lab.until_in_contact(2, 2);
+    lab.join_through(2, 3, 90);
+    (1..=3).for_each(|host| lab.until_in_contact(host, 3));
+    lab.until_ok(1..=3);
+    ends(&lab, 2, "status", 0, &format!("releases {version} (lb1, lb3), "));
+    ends(&lab, 1, "members", 0, haclusterd::release::VERSION);
+    // To wait, each release reads the snapshot of the other one.
+    ends(&lab, 1, "standby lb2 --wait", 0, "standby");
+    ends(&lab, 2, "standby lb3 --wait", 0, "standby");
 }
 
-#[test]
-fn three_nodes_are_upgraded_and_rolled_back_one_at_a_time() {
-    if is_built() {
-        alone(|| upgrade_and_roll_back(THREE));
-    }
+macro_rules! cases_of_each_release {
+    ($($name:ident: $release:expr, $version:literal;)*) => {$(
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn two_nodes_are_upgraded_and_rolled_back_one_at_a_time() {
+                if is_built($release) {
+                    alone(|| upgrade_and_roll_back($release, &THREE[..2]));
+                }
+            }
+
+            #[test]
+            fn three_nodes_are_upgraded_and_rolled_back_one_at_a_time() {
+                if is_built($release) {
+                    alone(|| upgrade_and_roll_back($release, THREE));
+                }
+            }
+
+            #[test]
+            fn nodes_of_each_release_join_through_the_other_one() {
+                if is_built($release) {
+                    in_parallel(|| join_through_each_other($release, $version));
+                }
+            }
+        }
+    )*};
 }
 
-#[test]
-fn nodes_of_each_release_join_through_the_other_one() {
-    if is_built() {
-        in_parallel(|| {
-            let mut lab = old_cluster(&["member", JOINS_LATER, JOINS_LATER]);
-            lab.node(2).program = own_program();
-            lab.join_through(1, 2, 100);
-            lab.until_in_contact(2, 2);
-            lab.join_through(2, 3, 90);
-            (1..=3).for_each(|host| lab.until_in_contact(host, 3));
-            lab.until_ok(1..=3);
-            ends(&lab, 2, "status", 0, "releases 0.1.0 (lb1, lb3), ");
-            ends(&lab, 1, "members", 0, haclusterd::release::VERSION);
-            // To wait, each release reads the snapshot of the other one.
-            ends(&lab, 1, "standby lb2 --wait", 0, "standby");
-            ends(&lab, 2, "standby lb3 --wait", 0, "standby");
-        });
-    }
+cases_of_each_release! {
+    a03b87d: A03B87D, "0.1.0";
+    c6f502c: C6F502C, "0.1.0+c6f502c";
 }
 
 #[test]
 fn a03b87d_works_beside_nodes_with_second_addresses_and_reads_their_files() {
-    if is_built() {
+    if is_built(A03B87D) {
         in_parallel(|| {
             let mut lab = Lab::form_with(THREE, VIP, |node| {
                 use_heartbeat_network(node);
@@ -121,7 +137,7 @@ fn a03b87d_works_beside_nodes_with_second_addresses_and_reads_their_files() {
             // Without seeds, lb3 can only find the others by its file.
             let config = lab.nodes[2].config().replace("second_listen", "# ").replace("seeds", "# ");
             lab.nodes[2].set_config(&config);
-            install(&mut lab, 3, OLD);
+            install(&mut lab, 3, A03B87D);
             assert!(!lab.nodes[2].log().contains("10.0.0.11:7946"), "a03b87d must dial the first addresses");
             ends(&lab, 3, "vip add 10.0.0.101/24 --force", 0, "is in force");
             ends(&lab, 1, "clear-failures lb3", 0, "");
@@ -136,9 +152,9 @@ fn a03b87d_works_beside_nodes_with_second_addresses_and_reads_their_files() {
 
 #[test]
 fn a03b87d_holds_a_new_key_back_and_refuses_the_files_that_have_it() {
-    if is_built() {
+    if is_built(A03B87D) {
         in_parallel(|| {
-            let mut lab = old_cluster(THREE);
+            let mut lab = old_cluster(A03B87D, THREE);
             let apply = apply_with(&lab, "all_failed");
             for host in 1..=3 {
                 if host > 1 {
@@ -150,13 +166,13 @@ fn a03b87d_holds_a_new_key_back_and_refuses_the_files_that_have_it() {
             }
             ends(&lab, 1, &apply, 0, "version 1");
             lab.node(3).stop();
-            lab.node(3).program = OLD.into();
+            lab.node(3).program = A03B87D.into();
             ends(&lab, 3, "run", 1, "this cluster needs haclusterd");
             lab.node(3).program = own_program();
             lab.node(3).start();
             lab.until_ok(1..=3);
             ends(&lab, 1, "settings undo", 0, "version 2");
-            lab.node(3).program = OLD.into();
+            lab.node(3).program = A03B87D.into();
             lab.node(3).restart();
             lab.until_ok(1..=3);
             assert_eq!(status(&lab, 3)["cluster"]["settings_version"], 2);

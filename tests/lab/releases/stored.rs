@@ -51,7 +51,12 @@ impl Recorded {
         serde_json::from_slice(&fs::read(self.0.join("status.json")).unwrap()).unwrap()
     }
 
-    /// Asserts that the host has the recorded cluster and VIPs, and that it needs nothing that a03b87d lacks.
+    /// Releases that show no level have the first one.
+    fn level(&self) -> u64 {
+        self.status()["cluster"]["level"].as_u64().unwrap_or(1)
+    }
+
+    /// Asserts that the host has the recorded cluster and VIPs, and that it needs no higher level.
     fn assert_whole(&self, lab: &Lab, host: usize) {
         let (then, now) = (self.status(), status(lab, host));
         for field in ["id", "voters", "voters_version", "mode"] {
@@ -66,9 +71,9 @@ impl Recorded {
                 .collect()
         };
         assert_eq!(vips(&then), vips(&now));
-        assert_eq!(now["cluster"]["level"], 1);
+        assert_eq!(now["cluster"]["level"], self.level());
         let file: Value = serde_json::from_str(&stored(lab, host, "cluster.json")).unwrap();
-        assert!(file["newest"]["document"].is_object(), "{file}");
+        assert_eq!(file["newest"]["document"].is_object(), self.level() == 1, "{file}");
     }
 
     /// Asserts that the files which only 7d0ca8e reads are unchanged, so that it can start again.
@@ -111,7 +116,8 @@ fn four_nodes_open_whole(commit: &str) -> Lab {
         tokens.contains("ready") && tokens.contains("revoked")
     });
     lab.nodes[4].join_with(&recorded.0.join("token"), &lab.nodes[1], 50, "member");
-    ends(&lab, 2, "vip add 10.0.0.103/24", 0, "version 3");
+    let version = recorded.status()["cluster"]["settings_version"].as_u64().unwrap();
+    ends(&lab, 2, "vip add 10.0.0.103/24", 0, &format!("version {}", version + 1));
     lab.observe("stored cluster: owner cut off", Duration::from_secs(2), |lab| lab.net.cut(1)).ends_with(2);
     assert_eq!(answering_host(lab.net, "10.0.0.102".parse().unwrap()).as_deref(), Some("lb2"));
     lab
@@ -120,6 +126,11 @@ fn four_nodes_open_whole(commit: &str) -> Lab {
 #[test]
 fn cluster_of_a03b87d_opens_whole() {
     in_parallel(|| drop(four_nodes_open_whole("a03b87d")));
+}
+
+#[test]
+fn cluster_of_c6f502c_opens_whole() {
+    in_parallel(|| drop(four_nodes_open_whole("c6f502c")));
 }
 
 #[test]
@@ -138,7 +149,7 @@ fn cluster_of_7d0ca8e_opens_whole() {
 #[test]
 fn small_clusters_of_each_release_open_years_later() {
     in_parallel(|| {
-        for commit in [WITH_CA, "a03b87d"] {
+        for commit in [WITH_CA, "a03b87d", "c6f502c"] {
             for (cluster, hosts) in [("single", 1), ("pair", 2), ("keepalived", 1)] {
                 let recorded = Recorded::of(commit, cluster);
                 let mut lab = recorded.install(hosts, 3 * YEAR_S);
@@ -149,7 +160,9 @@ fn small_clusters_of_each_release_open_years_later() {
                 lab.until_ok(1..=hosts);
                 lab.until_owned_by(1);
                 assert_eq!(status(&lab, 1)["cluster"]["id"], recorded.status()["cluster"]["id"]);
-                lab.until("the cluster needs level 1", |lab| status(lab, 1)["cluster"]["level"] == 1);
+                lab.until("the cluster has its level", |lab| {
+                    status(lab, 1)["cluster"]["level"] == recorded.level()
+                });
             }
         }
     });
