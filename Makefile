@@ -167,21 +167,20 @@ test-firewalls:
 deny:
 	tests/deny.sh
 
-# Writes the man pages, shell completions, license notices and the Debian changelog to target/packaging. Installs cargo-deb and Zig.
-packaging:
-	$(CARGO) deb --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-deb@3.8.0
-	deploy/release/compile.sh
-	deploy/packaging.sh $(TARGET)/release/haclusterd
-
-# Builds the Debian packages in target/dist.
-deb: packaging
+deb: ## Build the Debian packages for this host, in target/dist
+	CARGO=$(firstword $(CARGO)) deploy/prerequisites.sh deb
+	deploy/release/inventory.py target/packaging
+	$(CARGO) build --release --locked --bin haclusterd
+	deploy/packaging.sh "$(TARGET)/release/haclusterd"
 	rm -rf target/dist
-	$(CARGO) deb --no-build --deb-version "$$(cat target/packaging/version)" --output target/dist/
-	deploy/keepalived/build.sh "$$(cat target/packaging/version)" target/dist
+	mkdir target/dist
+	version=$$(cat target/packaging/version) arch=$$(dpkg --print-architecture) && \
+	deploy/keepalived/build.sh "$$version" target/dist && \
+	deploy/debian/build.sh "$(TARGET)/release/haclusterd" "$$arch" "target/dist/haclusterd_$${version}_$$arch.deb"
 
-# Builds the Debian package, and installs it on this host. Needs root.
-install:
-	bash -c '. tests/need.sh python3:python3 git:git'
+install: ## Build the Debian package, and install it (root)
+	bash -c '. tests/need.sh python3:python3'
+	CARGO=$(firstword $(CARGO)) deploy/prerequisites.sh install
 	$(MAKE) deb
 	apt-get install --yes --reinstall --allow-downgrades ./target/dist/haclusterd_*.deb
 

@@ -4,5 +4,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=/dev/null
 . tests/need.sh shellcheck:shellcheck
-shellcheck deploy/release/{compile,package-version}.sh tests/{shellcheck,ruff}.sh tests/released/*.sh tests/recipes/*.sh tests/vm/old-kernel.sh \
+shellcheck deploy/release/{commit-time,compile,package-version}.sh deploy/prerequisites.sh deploy/debian/{build.sh,prerm} \
+    tests/{shellcheck,ruff}.sh tests/released/*.sh tests/recipes/*.sh tests/vm/old-kernel.sh \
     deploy/keepalived/{build.sh,init,postinst,prerm,postrm} tests/package-keepalived.sh tests/firewalls.sh

@@ -9,14 +9,18 @@ export CARGO_TARGET_DIR=$PWD/target
 dist=$PWD/target/dist work=$PWD/target/release-work
 archs=${RELEASE_ARCHS:-amd64 arm64}
 url=${RELEASE_URL:-$(sed -n 's/^ *url=\([^;]*\);.*/\1/p' README.md)}
-SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+SOURCE_DATE_EPOCH=$(deploy/release/commit-time.sh)
 export SOURCE_DATE_EPOCH
+# The smallest program, however long it takes to build.
+export CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
 
 . tests/need.sh rpmbuild:rpm python3:python3
 rm -rf "$dist" "$work"
 mkdir -p "$dist/apt/pool" "$work"
 
-make packaging
+deploy/release/inventory.py target/packaging
+deploy/release/compile.sh
+deploy/packaging.sh target/release/haclusterd
 version=$(target/release/haclusterd --version | cut -d ' ' -f 2)
 package_version=$(cat target/packaging/version)
 
@@ -43,7 +47,7 @@ package() {
     cargo rustc --release --locked --bin haclusterd -- -C target-feature=+crt-static
     cp "$binary" "$dist/haclusterd-$version-$machine-static"
     deploy/release/compile.sh
-    cargo deb --no-build --no-strip --deb-version "$package_version" ${CARGO_BUILD_TARGET:+--target "$CARGO_BUILD_TARGET"} --output "$deb"
+    deploy/debian/build.sh "$binary" "$1" "$deb"
     ln "$deb" "$dist/apt/pool/"
     dpkg-deb --extract "$deb" "$root"
     install -m 644 LICENSE-* "$root/usr/share/doc/haclusterd/"

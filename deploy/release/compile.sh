@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the program for packages: target/release/haclusterd, or that of CARGO_BUILD_TARGET.
+# Builds the program for a release: target/release/haclusterd, or that of CARGO_BUILD_TARGET.
 #
 # A program needs the glibc against which it was linked. Zig's linker knows the symbols of glibc 2.28, so the packages also run on
 # Debian 11 and RHEL 8. This script installs it from PyPI to target/zig.

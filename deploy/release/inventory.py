@@ -6,7 +6,6 @@ import pathlib
 import re
 import subprocess
 import sys
-import tomllib
 
 TARGETS = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"]
 HEAD = """\
@@ -54,9 +53,11 @@ def notices(crate):
 
 
 def main(directory):
+    directory.mkdir(parents=True, exist_ok=True)
     crates = linked_crates()
-    locked = tomllib.loads(pathlib.Path("Cargo.lock").read_text())["package"]
-    checksums = {(crate["name"], crate["version"]): crate.get("checksum") for crate in locked}
+    # Debian 11 and Ubuntu 22.04 have no tomllib.
+    locked = re.findall(r'name = "(.*)"\nversion = "(.*)"\nsource = .*\nchecksum = "(.*)"', pathlib.Path("Cargo.lock").read_text())
+    checksums = {(name, version): checksum for name, version, checksum in locked}
     components = [component(crate, checksums) for crate in crates]
     program = next(one for one in components if one["type"] == "application")
     components.remove(program)

@@ -35,14 +35,19 @@ fn error_of(dir: &Path, line: &str) -> String {
 fn repository() -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("main");
-    for name in [".gitattributes", "src/build.rs", "deploy/release/package-version.sh"] {
+    for name in [
+        ".gitattributes",
+        "src/build.rs",
+        "deploy/release/package-version.sh",
+        "deploy/release/commit-time.sh",
+    ] {
         fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
         fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join(name), root.join(name)).unwrap();
     }
     let manifest = "package = { name = 'a', version = '1.2.3', edition = '2024', build = 'src/build.rs' }";
     fs::write(root.join("Cargo.toml"), format!("{manifest}\n[workspace]\n")).unwrap();
     fs::write(root.join("src/main.rs"), "fn main() { print!(env!(\"BUILD_VERSION\")) }").unwrap();
-    fs::write(root.join("src/commit.txt"), "$Format:%H %D$\n").unwrap();
+    fs::write(root.join("src/commit.txt"), "$Format:%H %D$\n$Format:%ct$\n").unwrap();
     shell(&root, "git init -q -b main; git add .; git commit -qm first");
     (dir, root)
 }
@@ -95,11 +100,23 @@ fn versions_of_packages_rise_with_each_commit() {
     const SCRIPT: &str = "deploy/release/package-version.sh";
     let (dir, root) = repository();
     let next = |line: &str, version: &str| shell(&root, &format!("{line}; {SCRIPT} {version}"));
-    let versions = [next(COMMIT, "0.1.0+fffffff"), next("true", "0.1.0"), next(COMMIT, "0.1.0+0000000")];
-    assert_eq!(versions, ["0.1.0-2~fffffff", "0.1.0-2", "0.1.0-3~0000000"]);
+    let commit_at = |time: &str| format!("GIT_COMMITTER_DATE=2027-01-02T{time} {COMMIT}");
+    assert_eq!(next(&commit_at("12:00:00+02:00"), "0.2.0+fffffff"), "0.2.0-20270102100000~fffffff");
+    assert_eq!(next("true", "0.2.0"), "0.2.0-20270102100000");
+    assert_eq!(next(&commit_at("11:00:00Z"), "0.2.0+0000000"), "0.2.0-20270102110000~0000000");
 
     shell(dir.path(), "git clone -q --depth 1 \"file://$PWD/main\" shallow");
-    let shallow = dir.path().join("shallow");
-    assert!(error_of(&shallow, &format!("{SCRIPT} 0.1.0")).contains("git fetch --unshallow"));
-    assert_eq!(shell(&shallow, &format!("PACKAGE_NUMBER=450 {SCRIPT} 0.1.0")), "0.1.0-450");
+    shell(&root, "git archive --prefix export/ HEAD | tar -xC ..");
+    for copy in ["shallow", "export"] {
+        assert_eq!(shell(&dir.path().join(copy), &format!("{SCRIPT} 0.2.0")), "0.2.0-20270102110000");
+    }
+    assert_eq!(shell(&root, &format!("PACKAGE_NUMBER=450 {SCRIPT} 0.2.0")), "0.2.0-450");
+}
+
+#[test]
+fn all_missing_programs_are_named_before_a_build() {
+    let error = error_of(env!("CARGO_MANIFEST_DIR").as_ref(), "PATH=/nowhere deploy/prerequisites.sh deb");
+    for remedy in ["rustup", "install gcc", "install python3", "dpkg-deb"] {
+        assert!(error.contains(remedy), "{error}");
+    }
 }
