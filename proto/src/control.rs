@@ -510,6 +510,9 @@ pub struct Cluster {
     /// Why the last change of the voter set that was requested on this node was canceled. `None`: it was not.
     #[serde(default)]
     pub voters_change_canceled: Option<String>,
+    /// The voters have just changed, and no VIP gets a new owner until the earlier grants have ended.
+    #[serde(default)]
+    pub voters_settling: bool,
     /// The version of the cluster settings that this node uses. 0: its own configuration.
     pub settings_version: u64,
     /// Number of voters that accept this node's adverts, including itself.

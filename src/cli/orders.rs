@@ -104,8 +104,11 @@ pub(super) fn standby(args: &Standby, socket: &Path) -> u8 {
 
 fn enter_standby(args: &Standby, socket: &Path) -> u8 {
     let node = args.target.node.as_deref();
+    if let Err(code) = wait_for_voters(socket) {
+        return code;
+    }
     let request = ask::on(node, Request::Node(NodeCommand::Standby { on: true, force: args.force }));
-    let text = match ask::request_change(socket, &request, ANSWER_TIMEOUT) {
+    let text = match ask::request_change(socket, &request, ask::CHANGE_TIMEOUT) {
         Ok(text) => text,
         Err(code) => return code,
     };
@@ -132,6 +135,14 @@ fn enter_standby(args: &Standby, socket: &Path) -> u8 {
         )),
         Err(code) => code,
     }
+}
+
+/// Waits until VIPs can move again after a change of the voters. Another node could not wait that long with its answer.
+fn wait_for_voters(socket: &Path) -> Result<(), u8> {
+    if ask::snapshot(socket, None)?.cluster.voters_settling {
+        ask::wait_until(socket, "the new voters have settled", |now| !now.cluster.voters_settling, || ())?;
+    }
+    Ok(())
 }
 
 /// Like [`ask::wait_until`], but waits longer while a cloud is carrying out a move. `to`: the only VIP that counts, and its node.
@@ -221,9 +232,9 @@ pub(super) fn move_vip(args: &Move, socket: &Path) -> u8 {
         snapshot.vips.iter().any(|one| one.name == vip && one.owner == to && has_arrived(one))
     };
     // The request is repeated, because the daemon's message to the other nodes may have been lost.
-    let repeat = || drop(control::ask(socket, &request, ANSWER_TIMEOUT));
+    let repeat = || drop(control::ask(socket, &request, ask::CHANGE_TIMEOUT));
     let began = Instant::now();
-    match ask::request_change(socket, &request, ANSWER_TIMEOUT) {
+    match ask::request_change(socket, &request, ask::CHANGE_TIMEOUT) {
         Err(code) => code,
         Ok(text) if to.is_none() => ask::succeed(&text),
         Ok(text) => match wait_for_move(socket, Some((&vip, &args.node)), is_moved, repeat) {
@@ -247,7 +258,7 @@ pub(super) fn move_vip(args: &Move, socket: &Path) -> u8 {
 /// was not done, and returns the exit code.
 fn cancel_move(socket: &Path, vip: &str, node: &str, request: &Request, waited: Duration) -> u8 {
     // By now, the daemon may know why the node cannot own the VIP.
-    let reason = match control::ask(socket, request, ANSWER_TIMEOUT) {
+    let reason = match control::ask(socket, request, ask::CHANGE_TIMEOUT) {
         Ok(Response::Error(reason)) => reason,
         _ => "see `haclusterd status`".into(),
     };

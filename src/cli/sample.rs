@@ -29,6 +29,7 @@ pub fn three_nodes() -> Snapshot {
             voters_version: 3,
             witnesses: vec![],
             as_keepalived: false,
+            voters_settling: false,
             voters_chosen: false,
             voters_change: None,
             voters_change_canceled: None,

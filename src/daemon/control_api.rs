@@ -39,9 +39,8 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// How long a request waits for an answer of the core thread.
 const CORE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a command waits for a node that is not ready. With the trial of standby, that must end before a node that has
-/// passed the command on gives up.
-const MAX_READY_WAIT: Duration = Duration::from_millis(700);
+/// How long a command waits for a node that is not ready, even with the longest lease. The operator's program waits for 30 s.
+const MAX_READY_WAIT: Duration = Duration::from_secs(20);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const NO_ANSWER: &str =
     "the daemon's core thread does not answer; unless the daemon is stopping, see its log";
@@ -129,7 +128,7 @@ impl ControlApi {
                 let result = self.ask_for_result(|answer| ToCore::Voters(request, answer)).await;
                 result.map_or_else(Response::Error, Response::Done)
             }
-            Request::Node(node_command) => self.node_command(node_command).await,
+            Request::Node(node_command) => self.node_command(node_command, MAX_READY_WAIT).await,
             Request::Forecast { down } => {
                 let forecast = self.ask_for_result(|answer| ToCore::Forecast(down, answer)).await;
                 forecast.map_or_else(Response::Error, Response::Forecast)
@@ -236,7 +235,7 @@ impl ControlApi {
     }
 
     /// Carries out an operator's command for this node. Standby is also stored, so that it lasts over a restart.
-    async fn node_command(&self, node_command: NodeCommand) -> Response {
+    pub async fn node_command(&self, node_command: NodeCommand, max_wait: Duration) -> Response {
         if matches!(node_command, NodeCommand::ClearFailures) {
             self.change(Change::ClearFailures).await;
         }
@@ -244,7 +243,7 @@ impl ControlApi {
             NodeCommand::Standby { on, .. } => Some(*on),
             NodeCommand::Move { .. } | NodeCommand::ForcedMove { .. } | NodeCommand::ClearFailures => None,
         };
-        self.wait_while_premature(&node_command).await;
+        self.wait_while_premature(&node_command, max_wait).await;
         let result = self.ask_for_result(|answer| ToCore::NodeCommand(node_command, answer)).await;
         let (Ok(_), Some(on)) = (&result, standby) else {
             return result.map_or_else(Response::Error, Response::Done);
@@ -259,15 +258,14 @@ impl ControlApi {
         }
     }
 
-    /// Scripts give their next command sooner than the nodes are ready for it.
-    async fn wait_while_premature(&self, command: &NodeCommand) {
-        let wait = async {
-            while self.ask(|answer| ToCore::IsPremature(command.clone(), answer)).await == Some(true) {
-                tokio::time::sleep(READY_POLL_INTERVAL).await;
-            }
-        };
-        // After the limit, the command is refused with its reason.
-        let _ = tokio::time::timeout(MAX_READY_WAIT, wait).await;
+    /// Scripts give their next command sooner than the nodes are ready for it. After the limit, it is refused with its reason.
+    async fn wait_while_premature(&self, command: &NodeCommand, max_wait: Duration) {
+        let began = tokio::time::Instant::now();
+        while let Some(Some(limit)) = self.ask(|answer| ToCore::IsPremature(command.clone(), answer)).await
+            && began.elapsed() < limit.min(max_wait)
+        {
+            tokio::time::sleep(READY_POLL_INTERVAL).await;
+        }
     }
 
     /// Has the background thread's loop change the configuration.

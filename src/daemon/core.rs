@@ -388,7 +388,8 @@ impl Core {
                 }
             }
             ToCore::IsPremature(command, answer) => {
-                let _ = answer.send(self.engine.is_premature(&command, clock::now()));
+                let is_premature = self.engine.is_premature(&command, clock::now());
+                let _ = answer.send(is_premature.then(|| self.engine.max_command_wait()));
             }
             ToCore::Forecast(down, answer) => drop(answer.send(self.engine.forecast(&down, clock::now()))),
             ToCore::Reload(config) => {

@@ -157,7 +157,8 @@ enum ToCore {
     /// An operator's command, and where to send the result.
     Voters(VoterRequest, oneshot::Sender<CommandResult>),
     NodeCommand(NodeCommand, oneshot::Sender<CommandResult>),
-    IsPremature(NodeCommand, oneshot::Sender<bool>),
+    /// Asks how long the command should wait at most. `None`: it need not wait.
+    IsPremature(NodeCommand, oneshot::Sender<Option<Duration>>),
     Forecast(Vec<String>, oneshot::Sender<Result<Forecast, String>>),
     Reload(Box<Config>),
 }

@@ -22,6 +22,8 @@ use tokio::sync::{Semaphore, oneshot};
 pub(super) const COMMAND: u8 = b'C';
 /// Shorter than the time for which a command waits for its own daemon.
 const TIMEOUT: Duration = Duration::from_millis(2500);
+/// How long another node's command waits for a node that is not ready. With the trial of standby, that is within [`TIMEOUT`].
+const MAX_READY_WAIT: Duration = Duration::from_millis(700);
 /// Maximum length of a message's JSON in bytes.
 const MAX_JSON: usize = 1 << 20;
 /// The same for a request. Any member can send requests, and a few bytes can expand to a megabyte.
@@ -156,12 +158,10 @@ impl ControlApi {
         let command = request.command();
         let response = match request {
             Request::History => Response::History(self.own_history()),
-            Request::Snapshot
-            | Request::Events { .. }
-            | Request::Priority(_)
-            | Request::Node(NodeCommand::Standby { force: false, .. } | NodeCommand::ClearFailures) => {
-                self.answer(request).await
-            }
+            Request::Snapshot | Request::Events { .. } | Request::Priority(_) => self.answer(request).await,
+            Request::Node(
+                command @ (NodeCommand::Standby { force: false, .. } | NodeCommand::ClearFailures),
+            ) => self.node_command(command, MAX_READY_WAIT).await,
             _ => Response::Error("this command only works on the node itself".into()),
         };
         if let (Some(command), Response::Done(_)) = (command, &response) {

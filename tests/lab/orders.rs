@@ -238,3 +238,27 @@ fn fetch(net: Net, path: &str) -> String {
     });
     asked.join().unwrap().expect("the web server of lb1 answers")
 }
+
+#[test]
+fn standby_works_right_after_the_voters_have_changed() {
+    in_parallel(|| {
+        let lab = Lab::form(THREE, VIP);
+        ends(&lab, 3, "standby lb1 --wait", 0, "is in standby");
+        ends(&lab, 1, "unstandby", 0, "can own VIPs again");
+        for host in [3, 1, 2, 1] {
+            ends(&lab, 2, &format!("move 10.0.0.100 lb{host}"), 0, "moves to");
+        }
+    });
+}
+
+#[test]
+fn move_works_right_after_a_port_was_opened() {
+    in_parallel(|| {
+        let lab = Lab::form(THREE, VIP);
+        lab.until("lb2 is next", |lab| lab.vip_status(1)["next_owner"] == "lb2");
+        crate::network::close_port(lab.net, 2, "");
+        lab.until("lb2 is passed over", |lab| lab.vip_status(1)["next_owner"] == "lb3");
+        lab.net.nft(2, "delete table inet firewall");
+        ends(&lab, 1, "move 10.0.0.100 lb2", 0, "moves to lb2");
+    });
+}

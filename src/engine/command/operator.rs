@@ -1,5 +1,6 @@
 //! Operators' commands for a node: standby, moving a VIP, forgetting failures, and the forecast of `haclusterd simulate`.
 
+use crate::node::ports::{RETRY_INTERVAL, TRY_INTERVAL};
 use crate::time::Instant;
 use crate::view::View;
 use crate::vip::Vip;
@@ -8,6 +9,7 @@ use crate::{Action, Engine, reason};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{Message, Move, VoterSet};
 use haclusterd_proto::control::{Degree, Forecast, Mode, NodeCommand, VipForecast};
+use std::time::Duration;
 
 impl Engine {
     /// Checks whether the command can be carried out, without doing so. Returns what [`Input::NodeCommand`] will do, as a message for
@@ -35,7 +37,7 @@ impl Engine {
     }
 
     /// Whether the command should wait a moment, because the VIP's next owner could not take over yet. That happens just after
-    /// its start, or a change of the owner or of the voters.
+    /// its start, a restart of its service, or a change of the owner or of the voters.
     #[must_use]
     pub fn is_premature(&self, command: &NodeCommand, now: Instant) -> bool {
         let view = self.view(now);
@@ -44,6 +46,10 @@ impl Engine {
                 let (Ok(vip), Ok(node)) = (self.vips.named(vip), self.election.node_named(to)) else {
                     return false;
                 };
+                // The last port test may be older than the service.
+                if matches!(command, NodeCommand::Move { .. }) && vip.blockage(node, &view).is_some() {
+                    return true;
+                }
                 (vip.ranking(false, &view).contains(&node) || view.is_getting_ready(node))
                     && !vip.ranking(true, &view).contains(&node)
                     && vip.standing(node, &view).failure != Some(Degree::Down)
@@ -51,6 +57,12 @@ impl Engine {
             NodeCommand::Standby { on: true, .. } => self.is_standby_premature(&view),
             NodeCommand::Move { .. } | NodeCommand::Standby { .. } | NodeCommand::ClearFailures => false,
         }
+    }
+
+    /// How long a premature command waits at most: a node needs a lease to get ready, and then its next port test.
+    #[must_use]
+    pub fn max_command_wait(&self) -> Duration {
+        self.election.timers.silence() + TRY_INTERVAL + RETRY_INTERVAL
     }
 
     fn validate_move(&self, vip: &str, to: &str, force: bool, now: Instant) -> Result<String, String> {

@@ -66,7 +66,10 @@ impl Engine {
     pub(crate) fn is_standby_premature(&self, view: &View) -> bool {
         let is_any_starting = self.election.peers.iter().any(|(node, _)| view.is_getting_ready(node));
         let must_wait = |vip: &Vip| {
-            (is_any_starting || has_successor(vip, false, view))
+            // The last port test may be older than the service.
+            let is_any_blocked =
+                self.election.peers.iter().any(|(node, _)| vip.blockage(node, view).is_some());
+            (is_any_starting || is_any_blocked || has_successor(vip, false, view))
                 && !(view.admits_new_owners() && has_successor(vip, true, view))
         };
         self.vips.iter().any(|vip| vip.held_term().is_some() && must_wait(vip))

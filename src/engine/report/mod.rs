@@ -116,6 +116,7 @@ impl Engine {
                 .map(|node| self.election.name_of(*node))
                 .collect(),
             as_keepalived: false,
+            voters_settling: self.election.admits_new_owners_at().is_some_and(|at| now < at),
             voters_chosen: set.is_some_and(|set| set.chosen),
             voters_change: self.election.voters.pending_change().map(str::to_owned),
             voters_change_canceled: self.election.voters.canceled().map(str::to_owned),
