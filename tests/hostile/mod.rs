@@ -10,7 +10,7 @@ mod member;
 use crate::lab::{Lab, note_line};
 use crate::net::STRANGER;
 use crate::node::Node;
-use crate::on_this_kernel;
+use crate::{in_parallel, timing};
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ fn assert_no_effect(case: &str, attack: impl FnOnce(Arc<AtomicBool>) -> u64 + Se
     let mut lab = Lab::form(&["member"; 3], VIP);
     let stop: Arc<AtomicBool> = Arc::default();
     let mut back = Duration::ZERO;
-    let seen = lab.observe(case, Duration::ZERO, |lab| {
+    let seen = lab.observe_during(case, |lab| {
         let (net, ends) = (lab.net, stop.clone());
         let (before, _) = resources_of(lab.node(1));
         let attacker = net.inside(STRANGER, move || attack(ends));
@@ -66,7 +66,7 @@ fn assert_no_effect(case: &str, attack: impl FnOnce(Arc<AtomicBool>) -> u64 + Se
     });
     assert!(seen.failed() == 0 && seen.holding.order == [1], "{seen:?}");
     seen.ends_with(1).never_two();
-    assert!(back < RECONNECT_TIMEOUT, "{back:?}");
+    assert!(back < RECONNECT_TIMEOUT + timing::extra_lease() * 2, "{back:?}");
 }
 
 /// The memory of a node's daemon in MB, and the number of its file descriptors.
@@ -80,7 +80,7 @@ fn resources_of(node: &Node) -> (f64, usize) {
 
 #[test]
 fn flood_of_first_packets_from_a_members_address_has_no_effect() {
-    on_this_kernel(|| {
+    in_parallel(|| {
         let sources = [Ipv4Addr::new(10, 0, 0, 13)];
         assert_no_effect("flood from a member's address", move |stop| {
             flood::flood(address(1), &sources, PER_SECOND, &stop)
@@ -90,7 +90,7 @@ fn flood_of_first_packets_from_a_members_address_has_no_effect() {
 
 #[test]
 fn flood_of_first_packets_from_many_addresses_has_no_effect() {
-    on_this_kernel(|| {
+    in_parallel(|| {
         let near = (20..250).map(|host| Ipv4Addr::new(10, 0, 0, host)).filter(|addr| addr.octets()[3] != 100);
         let far = (0..1000).map(|host| Ipv4Addr::from_bits(0xc612_0000 + host * 60));
         let sources: Vec<_> = near.chain(far).collect();
@@ -102,20 +102,18 @@ fn flood_of_first_packets_from_many_addresses_has_no_effect() {
 
 #[test]
 fn unfinished_handshakes_have_no_effect() {
-    on_this_kernel(|| {
-        assert_no_effect("frozen handshakes", move |stop| frozen::handshakes(address(1), &stop))
-    });
+    in_parallel(|| assert_no_effect("frozen handshakes", move |stop| frozen::handshakes(address(1), &stop)));
 }
 
 #[test]
 fn member_that_sends_false_values_has_no_effect() {
-    on_this_kernel(|| {
+    in_parallel(|| {
         // The third node is a voter, the fourth is not.
         for liar in [3, 4] {
             let mut lab = Lab::form(&["member", "member", "member", "member"][..liar], VIP);
             let stop: Arc<AtomicBool> = Arc::default();
             lab.node(liar).kill();
-            let seen = lab.observe("a member lies", Duration::ZERO, |lab| {
+            let seen = lab.observe_during("a member lies", |lab| {
                 let (state, ends) = (lab.node(liar).state(), stop.clone());
                 let others: Vec<SocketAddr> = (1..liar).map(address).collect();
                 let lies = lab.net.inside(liar, move || member::lie(&state, address(liar), &others, &ends));

@@ -1,9 +1,9 @@
 //! One node sends one alert when the verdict changes or a VIP moves.
 
 use crate::hooks::write_script;
-use crate::in_parallel;
 use crate::lab::Lab;
 use crate::net::CLIENT;
+use crate::{in_parallel, in_virtual_time};
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
@@ -18,6 +18,7 @@ const SILENCE: Duration = Duration::from_secs(15);
 
 /// Adds a hook for alerts to all nodes, once the cluster is well.
 fn add_hook(lab: &Lab, keys: &str) {
+    lab.until_settled();
     lab.until_ok(1..=3);
     for node in &lab.nodes {
         node.set_config(&format!("{}\n[[hook]]\nname = 'pager'\nalerts = true\n{keys}\n", node.config()));
@@ -38,7 +39,7 @@ fn record_alerts(lab: &Lab, dir: &Path) -> impl Fn() -> Vec<Value> + use<> {
 
 #[test]
 fn power_failure_of_the_first_sender_is_one_alert_and_its_return_another() {
-    in_parallel(|| {
+    in_virtual_time(|| {
         let (mut lab, dir) = (Lab::form(THREE, VIP), tempfile::tempdir().unwrap());
         let alerts = record_alerts(&lab, dir.path());
         lab.node(1).kill();

@@ -2,7 +2,7 @@
 
 use crate::lab::{ClientThread, Lab};
 use crate::net::{CLIENT, Net};
-use crate::{alone, client};
+use crate::{client, in_virtual_time};
 use std::time::{Duration, Instant};
 
 const VIP: &str = "10.0.0.100";
@@ -13,7 +13,7 @@ const MAX_UPDATE_TIME: Duration = Duration::from_millis(500);
 
 #[test]
 fn neighbors_learn_the_new_owner_while_a_fifth_of_all_frames_is_lost() {
-    alone(|| {
+    in_virtual_time(|| {
         // A host that finishes connections has the VIP itself, so it is not asked. Here, all hosts must be asked.
         let lab = Lab::form_with(&["member"; 3], "10.0.0.100/24", |node| {
             // The other nodes get this setting when they join.

@@ -4,7 +4,7 @@ use crate::lab::{self, Observation};
 use crate::net::Net;
 use crate::node::{Node, own_program};
 use crate::rival::{Keepalived, VIP};
-use crate::{in_parallel, on_this_kernel};
+use crate::{in_parallel, timing};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
@@ -22,7 +22,7 @@ struct Site {
 /// An instance on eth0 that is quick to elect a master.
 fn instance(name: &str, vrid: u8, priority: u8, addresses: &str, more: &str) -> String {
     format!(
-        "vrrp_instance {name} {{\n interface eth0\n virtual_router_id {vrid}\n priority {priority}\n version 3\n advert_int 0.4\n \
+        "vrrp_instance {name} {{\n interface eth0\n virtual_router_id {vrid}\n priority {priority}\n version 3\n advert_int 1\n \
          virtual_ipaddress {{\n{addresses}\n}}\n{more}\n}}\n"
     )
 }
@@ -31,8 +31,9 @@ impl Site {
     fn new(hosts: usize) -> Site {
         let (dir, net) = (tempfile::tempdir().unwrap(), Net::new(hosts));
         symlink(own_program(), dir.path().join("keepalived")).unwrap();
-        let nodes =
+        let mut nodes: Vec<Node> =
             (1..=hosts).map(|host| Node::new(net, dir.path().join(format!("lb{host}")), host)).collect();
+        nodes.iter_mut().for_each(|node| node.variables.push(timing::FORCE_LONG_TIMERS));
         Site { net, nodes, dir }
     }
 
@@ -59,7 +60,12 @@ impl Site {
         command
             .env("HACLUSTERD_STATE_DIR", self.path(host, "state"))
             .env("HACLUSTERD_SOCKET", self.path(host, "socket"));
-        command.env("TMPDIR", self.path(host, "")).env("SITE", "lab").output().unwrap()
+        command
+            .env("TMPDIR", self.path(host, ""))
+            .env("SITE", "lab")
+            .envs([timing::FORCE_LONG_TIMERS])
+            .output()
+            .unwrap()
     }
 
     fn start(&self, host: usize, conf: &str) {
@@ -83,7 +89,7 @@ impl Site {
     }
 
     fn until(&self, what: &str, is_true: impl Fn() -> bool) {
-        let limit = Instant::now() + Duration::from_secs(20);
+        let limit = Instant::now() + timing::PATIENCE;
         while !is_true() {
             assert!(Instant::now() < limit, "never: {what}\n{}", self.about());
             sleep(Duration::from_millis(100));
@@ -313,7 +319,7 @@ fn link_local_address_is_served_on_two_links_and_outlasts_a_carrier() {
 #[test]
 fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
     // The master must start again within three advert intervals.
-    on_this_kernel(|| {
+    in_parallel(|| {
         let site = Site::new(2);
         for (host, priority) in [(1, 150), (2, 100)] {
             let [told, fail] = ["told", "fail"].map(|name| site.path(host, name).display().to_string());
@@ -323,7 +329,7 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
             );
             let tracks = format!("{notify}\ntrack_script {{\n web weight -60\n}}");
             let conf = format!(
-                "vrrp_script web {{\n script \"/usr/bin/test ! -e {fail}\"\n}}\n\
+                "vrrp_script web {{\n script \"/usr/bin/test ! -e {fail}\"\n timeout 5\n}}\n\
                  vrrp_sync_group G {{\n group {{\n A\n B\n}}\n sync_group_tracking_weight\n {notify}\n}}\n{}{}",
                 instance(
                     "A",
@@ -335,6 +341,8 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
                 instance("B", 51, priority, "10.0.0.100/24", &tracks),
             );
             site.start(host, &conf);
+            // Else the backup could be master for a moment, and its scripts could report that late.
+            site.until_vip_on(1);
         }
         let until_master = |master: usize| {
             site.until_vip_on(master);
@@ -371,8 +379,9 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
             assert!(
                 new(1).lines().all(|line| line.ends_with("MASTER"))
                     && new(2).lines().all(|line| line.ends_with("BACKUP")),
-                "{case}: {}",
-                new(1)
+                "{case}: {:?}\n{}",
+                [1, 2].map(new),
+                site.about()
             );
             for node in &site.nodes {
                 site.until("status is OK", || node.run(&["status"]).status.success());

@@ -6,7 +6,7 @@
 
 use crate::lab::{Lab, Observation, TIME_BEFORE_FAULT};
 use crate::net::STRANGER;
-use crate::{alone, in_parallel};
+use crate::{in_parallel, timed, timing};
 use rustix::process::Signal;
 use std::fs;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const fn seconds(seconds: u64) -> Duration {
 }
 
 fn assert_overlap_until_address_expires(seen: &Observation) {
-    assert!(seen.holding.overlap < MAX_ADDRESS_OVERLAP, "{seen:?}");
+    assert!(timing::is_timely(seen.holding.overlap, MAX_ADDRESS_OVERLAP), "{seen:?}");
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn three_nodes_form_a_quorum_of_three_voters() {
 fn nginx_killed_moves_the_vip() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
-        lab.observe("nginx killed", seconds(2), |lab| lab.node(1).kill_nginx()).never_two().ends_with(2);
+        lab.observe_move("nginx killed", 2, |lab| lab.node(1).kill_nginx()).never_two();
         lab.node(1).start_nginx();
         lab.until_owned_by(1);
     });
@@ -59,13 +59,15 @@ fn nginx_killed_moves_the_vip() {
 
 #[test]
 fn hung_nginx_moves_the_vip() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
-        let hang = |lab: &mut Lab| lab.node(1).signal_nginx(Signal::STOP);
-        let seen = lab.observe("nginx hangs", HUNG_NGINX_TIMEOUT, hang);
+        let seen = lab.observe_during("nginx hangs", |lab| {
+            lab.node(1).signal_nginx(Signal::STOP);
+            lab.until_only_at(2);
+        });
         seen.never_two();
         assert_eq!(seen.holding.holders, [2], "{seen:?}");
-        assert!(seen.gap() < HUNG_NGINX_TIMEOUT, "{seen:?}");
+        assert!(timing::is_timely(seen.gap(), HUNG_NGINX_TIMEOUT), "{seen:?}");
         lab.node(1).signal_nginx(Signal::CONT);
         lab.until_owned_by(1);
     });
@@ -73,33 +75,31 @@ fn hung_nginx_moves_the_vip() {
 
 #[test]
 fn killed_daemon_loses_the_vip_and_gets_it_back_after_a_restart() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
-        let seen = lab.observe("daemon killed", seconds(3), |lab| lab.node(1).kill());
-        assert_overlap_until_address_expires(seen.ends_with(2));
-        lab.observe("daemon started again", seconds(4), |lab| lab.node(1).start()).never_two().ends_with(1);
+        let seen = lab.observe_move("daemon killed", 2, |lab| lab.node(1).kill());
+        assert_overlap_until_address_expires(&seen);
+        lab.observe_move("daemon started again", 1, |lab| lab.node(1).start()).never_two();
     });
 }
 
 #[test]
 fn paused_daemon_loses_the_vip_and_gets_it_back_after_resuming() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
         let stop = |lab: &mut Lab| lab.node(1).signal(Signal::STOP);
-        assert_overlap_until_address_expires(lab.observe("daemon stopped", seconds(3), stop).ends_with(2));
+        assert_overlap_until_address_expires(&lab.observe_move("daemon stopped", 2, stop));
         let resume = |lab: &mut Lab| lab.node(1).signal(Signal::CONT);
-        lab.observe("daemon resumed", seconds(3), resume).never_two().ends_with(1);
+        lab.observe_move("daemon resumed", 1, resume).never_two();
     });
 }
 
 #[test]
 fn isolated_owner_releases_the_vip_before_another_node_takes_over() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
-        lab.observe("host silently cut off", seconds(3), |lab| lab.net.cut(1)).never_two().ends_with(2);
-        lab.observe("host back on the network", seconds(4), |lab| lab.net.reconnect())
-            .never_two()
-            .ends_with(1);
+        lab.observe_move("host silently cut off", 2, |lab| lab.net.cut(1)).never_two();
+        lab.observe_move("host back on the network", 1, |lab| lab.net.reconnect()).never_two();
     });
 }
 
@@ -123,10 +123,10 @@ fn owner_without_a_majority_releases_the_vip() {
 
 #[test]
 fn link_down_moves_the_vip() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
         let down = |lab: &mut Lab| lab.net.set_carrier(1, false);
-        lab.observe("link down", seconds(3), down).never_two().ends_with(2);
+        lab.observe_move("link down", 2, down).never_two();
         lab.net.set_carrier(1, true);
         lab.until_owned_by(1);
     });
@@ -137,34 +137,34 @@ fn interface_set_down_moves_the_vip() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
         let down = |lab: &mut Lab| drop(lab.net.ip(1, "link set eth0 down"));
-        lab.observe("interface set down", seconds(3), down).never_two().ends_with(2);
+        lab.observe_move("interface set down", 2, down).never_two();
     });
 }
 
 #[test]
 fn planned_stop_hands_over_the_vip() {
-    alone(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
         let stop = |lab: &mut Lab| {
             lab.node(1).signal(Signal::TERM);
             lab.node(1).reap();
         };
-        let seen = lab.observe("planned stop", seconds(2), stop);
-        seen.never_two().ends_with(2);
+        let seen = lab.observe_move("planned stop", 2, stop);
+        seen.never_two();
         assert!(seen.failed() <= 1, "{seen:?}");
-        lab.observe("started again", seconds(4), |lab| lab.node(1).start()).never_two().ends_with(1);
+        lab.observe_move("started again", 1, |lab| lab.node(1).start()).never_two();
         let restart = |lab: &mut Lab| {
             stop(lab);
             lab.node(1).start();
         };
-        lab.observe("stop and start of the owner", seconds(4), restart).never_two().ends_with(1);
+        lab.observe_move("stop and start of the owner", 1, restart).never_two();
     });
 }
 
 /// A new incarnation resumes the lease if it starts in time. No client notices.
 #[test]
 fn restart_within_the_lease_does_not_move_the_vip() {
-    alone(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, "10.0.0.100/24,fd00::100/64");
         for (what, signal) in
             [("restart for an upgrade", Signal::USR2), ("killed and started at once", Signal::KILL)]
@@ -185,7 +185,7 @@ fn restart_within_the_lease_does_not_move_the_vip() {
 /// Each change of the ruleset locks it in the kernel for a moment. Adverts must not wait for this lock.
 #[test]
 fn repeated_ruleset_flushes_do_not_move_the_vip() {
-    alone(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
         let flush = |lab: &mut Lab| {
             for _ in 0..60 {
@@ -232,38 +232,41 @@ fn two_nodes_survive_the_loss_of_either_nginx_or_link() {
     in_parallel(|| {
         let mut lab = Lab::form(TWO, VIP);
         let nginx = |lab: &mut Lab| lab.node(1).kill_nginx();
-        lab.observe("two nodes: nginx killed", seconds(2), nginx).never_two().ends_with(2);
+        lab.observe_move("two nodes: nginx killed", 2, nginx).never_two();
         lab.node(1).start_nginx();
         lab.until_owned_by(1);
         let down = |lab: &mut Lab| lab.net.set_carrier(1, false);
-        lab.observe("two nodes: link down", seconds(3), down).never_two().ends_with(2);
+        lab.observe_move("two nodes: link down", 2, down).never_two();
     });
 }
 
 #[test]
 fn with_two_nodes_a_paused_owner_keeps_the_vip_until_its_address_expires() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(TWO, VIP);
         let stop = |lab: &mut Lab| lab.node(1).signal(Signal::STOP);
-        let seen = lab.observe("two nodes: daemon stopped", seconds(5), stop);
+        let seen = lab.observe_move("two nodes: daemon stopped", 2, stop);
         // The fence silences lb1 when its lease ends. The kernel removes the address up to a second later.
-        assert!(seen.ends_with(2).holding.overlap < seconds(1), "{seen:?}");
+        assert!(timing::is_timely(seen.holding.overlap, seconds(1)), "{seen:?}");
     });
 }
 
 /// Two nodes have no majority, so each side of a split network may have an owner until the network is restored.
 #[test]
 fn two_nodes_have_one_owner_again_after_a_network_split() {
-    alone(|| {
+    timed(|| {
         let mut lab = Lab::form(TWO, VIP);
         let cut = |lab: &mut Lab| lab.net.cut(1);
         let apart = lab.observe("two nodes: network split", seconds(3), cut);
         assert_eq!(apart.clients[0].answered, ["lb1", "lb2"], "{apart:?}");
-        let reconnect = |lab: &mut Lab| lab.net.reconnect();
+        let reconnect = |lab: &mut Lab| {
+            lab.net.reconnect();
+            lab.until_only_at(1);
+        };
         let whole = lab.observe("two nodes: network restored", seconds(4), reconnect);
         whole.ends_with(1);
         assert!(
-            whole.holding.overlap < TIME_BEFORE_FAULT + Duration::from_millis(300),
+            timing::is_timely(whole.holding.overlap, TIME_BEFORE_FAULT + Duration::from_millis(300)),
             "one owner must stop soon: {whole:?}"
         );
     });
@@ -273,7 +276,7 @@ fn two_nodes_have_one_owner_again_after_a_network_split() {
 fn witness_votes_but_never_owns_the_vip() {
     in_parallel(|| {
         let mut lab = Lab::form(&["member", "member", "witness"], VIP);
-        lab.observe("witness: host cut off", seconds(3), |lab| lab.net.cut(1)).never_two().ends_with(2);
+        lab.observe_move("witness: host cut off", 2, |lab| lab.net.cut(1)).never_two();
         let nginx = |lab: &mut Lab| lab.node(2).kill_nginx();
         let seen = lab.observe("witness: the last nginx killed", seconds(1), nginx);
         assert_eq!(seen.holding.holders, [2], "the last owner must keep the VIP: {seen:?}");
@@ -318,11 +321,11 @@ fn ipv4_and_ipv6_addresses_move_together() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, "10.0.0.100/24,fd00::100/64");
         let nginx = |lab: &mut Lab| lab.node(1).kill_nginx();
-        lab.observe("IPv4 and IPv6: nginx killed", seconds(2), nginx).never_two().ends_with(2);
+        lab.observe_move("IPv4 and IPv6: nginx killed", 2, nginx).never_two();
         for address in &lab.vip {
             assert!(lab.net.has_address(2, *address) && !lab.net.has_address(1, *address), "{address}");
         }
-        lab.observe("IPv4 and IPv6: host cut off", seconds(3), |lab| lab.net.cut(2)).never_two().ends_with(3);
+        lab.observe_move("IPv4 and IPv6: host cut off", 3, |lab| lab.net.cut(2)).never_two();
     });
 }
 
@@ -342,8 +345,7 @@ fn reload_rejects_an_invalid_configuration_and_applies_a_valid_one() {
         });
         assert_eq!(lab.vip_status(1)["owned_here"], true);
         let lower = |lab: &mut Lab| reload(lab, "priority = 50");
-        let seen = lab.observe("priority lowered by reload", seconds(2), lower);
-        seen.never_two().ends_with(2);
+        lab.observe_move("priority lowered by reload", 2, lower).never_two();
     });
 }
 
@@ -400,7 +402,7 @@ fn member_without_a_vote_can_leave_and_join_again() {
 /// must make the same decisions as both incarnations.
 #[test]
 fn journal_replays_to_the_same_decisions() {
-    alone(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
         lab.node(2).signal(Signal::TERM);
         lab.node(2).reap();

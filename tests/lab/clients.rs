@@ -3,7 +3,7 @@
 use crate::lab::{ClientThread, Lab};
 use crate::net::CLIENT;
 use crate::node::OLD_NFTABLES;
-use crate::{alone, in_parallel};
+use crate::{in_parallel, in_virtual_time, timed, timing};
 use rustix::process::Signal;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -16,8 +16,8 @@ const VIPS: &str = "10.0.0.100/24,fd00::100/64";
 const THREE: &[&str] = &["member"; 3];
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n";
 const MOMENT: Duration = Duration::from_millis(300);
-/// A client gives up after this time. An unhealthy node would only reset it after 5 s.
-const TIMEOUT: Duration = Duration::from_secs(4);
+/// A client gives up after this time.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request, and reads its answer.
 fn ask(mut stream: &TcpStream) -> io::Result<()> {
@@ -144,7 +144,7 @@ fn tracking_can_be_turned_off() {
 
 #[test]
 fn new_owner_copies_packets_to_the_previous_one_for_a_moment() {
-    alone(|| {
+    in_virtual_time(|| {
         let mut lab = Lab::form(THREE, VIPS);
         let end = keep_busy(connect(&lab, CLIENT, &lab.vip, 5), Duration::from_millis(5));
         let rules = "table ip count { counter copies {}; chain in { type filter hook prerouting priority 0; \
@@ -216,7 +216,7 @@ fn client_whose_syn_was_flooded_repeats_it_at_the_takeover() {
 fn client_whose_syn_a_loaded_fence_has_dropped_repeats_it_at_the_repair() {
     in_parallel(|| {
         let mut lab = Lab::form_with(THREE, VIPS, |node| {
-            node.config_changes.push(("profile = \"lan\"", "profile = \"wan\"".into()));
+            node.config_changes.push((timing::DEFAULT_TIMERS, "profile = \"wan\"".into()));
         });
         drop(connect(&lab, CLIENT, &lab.vip, 1));
         count_challenges(&lab);
@@ -280,7 +280,7 @@ fn syns_reach_the_next_candidate(mut lab: Lab) {
 
 #[test]
 fn requests_that_a_hung_nginx_has_not_read_are_reset_with_the_move() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIPS);
         let streams = connect(&lab, CLIENT, &lab.vip, 2);
         lab.node(1).signal_nginx(Signal::STOP);
@@ -288,20 +288,19 @@ fn requests_that_a_hung_nginx_has_not_read_are_reset_with_the_move() {
         lab.until("lb2 has the address", |lab| lab.net.has_address(2, lab.vip[0]));
         let moved = Instant::now();
         assert_reset(&streams);
-        assert!(moved.elapsed() < Duration::from_secs(3), "{:?}", moved.elapsed());
+        assert!(timing::is_timely(moved.elapsed(), Duration::from_secs(3)), "{:?}", moved.elapsed());
         lab.node(1).signal_nginx(Signal::CONT);
     });
 }
 
 #[test]
 fn stop_resets_an_idle_connection_before_a_waiting_one() {
-    in_parallel(|| {
+    in_virtual_time(|| {
         let mut lab = Lab::form(THREE, VIPS);
         let [idle, mut waiting] = connect(&lab, CLIENT, &lab.vip[..1], 2).try_into().unwrap();
         sleep(MOMENT);
         waiting.write_all(b"GET / HT").unwrap();
         lab.node(1).signal(Signal::TERM);
-        sleep(TIMEOUT);
         assert_reset(&[idle]);
         let first = Instant::now();
         assert_reset(&[waiting]);

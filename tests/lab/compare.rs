@@ -8,12 +8,11 @@
 //! - At the end: whether the VIP has moved, and which host answers. A round ends when the second host answers, or at
 //!   the time limit.
 
-use crate::alone_with_output;
-use crate::health;
 use crate::lab::{self, Lab, note_line};
 use crate::net::Net;
 use crate::nginx::{Nginx, Options};
 use crate::rival::{Check, KeepalivedCluster, VIP};
+use crate::{benchmark, health};
 use rustix::process::Signal;
 use serde_json::json;
 use std::thread::sleep;
@@ -126,7 +125,7 @@ struct Outcome {
 #[test]
 #[ignore = "takes minutes and needs keepalived: make lab-nginx"]
 fn nginx_faults_compared_with_keepalived() {
-    alone_with_output(|| {
+    benchmark(|| {
         println!();
         for fault in faults() {
             for (name, form) in SYSTEMS {

@@ -1,6 +1,7 @@
 //! Clients that start a request and never finish it, until nginx has no connection left for others.
 
 use crate::net::{CLIENT, Net};
+use crate::timing;
 use std::io::{ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ impl IdleClients {
         let stopped = stop.clone();
         let thread = net.inside(CLIENT, move || hold_connections(web, &stopped, &full));
         let clients = IdleClients { stop, thread: Some(thread) };
-        is_full.recv_timeout(CONNECT_TIMEOUT).expect("nginx turns clients away");
+        is_full.recv_timeout(timing::PATIENCE).expect("nginx turns clients away");
         clients
     }
 }

@@ -61,13 +61,10 @@ impl Disk {
         run("mount", &["-o", "remount,abort", &self.path()]);
     }
 
-    /// Makes each process that writes to the disk wait until `thaw`.
-    pub fn freeze(&self) {
+    /// Makes each process that writes to the disk wait until the result is dropped.
+    pub fn freeze(&self) -> Frozen {
         run("fsfreeze", &["--freeze", &self.path()]);
-    }
-
-    pub fn thaw(&self) {
-        run("fsfreeze", &["--unfreeze", &self.path()]);
+        Frozen(self.path())
     }
 
     /// Replaces the disk by an empty one. Processes use it after they have opened their files again.
@@ -81,9 +78,17 @@ impl Disk {
     }
 }
 
+/// Thaws a disk when it is dropped. Until then, a failed case could not end the processes that wait for the disk.
+pub struct Frozen(String);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        run("fsfreeze", &["--unfreeze", &self.0]);
+    }
+}
+
 impl Drop for Disk {
     fn drop(&mut self) {
-        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.mount_point).output();
         let _ = Command::new("umount").arg("-l").arg(&self.mount_point).output();
     }
 }

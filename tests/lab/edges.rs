@@ -1,10 +1,10 @@
 //! Edge cases of the ownership protocol: removed nodes that return, copied machines, old backups, configurations that
 //! differ for a while, and kernels that refuse an address.
 
-use crate::in_parallel;
 use crate::lab::{JOINS_LATER, Lab};
 use crate::net::{rule_from, rule_to};
 use crate::orders::ends;
+use crate::{in_parallel, timed, timing};
 use rustix::process::Signal;
 use std::fs;
 use std::time::Duration;
@@ -56,6 +56,7 @@ fn survivor_of_two_restarts_while_the_lost_node_is_replaced() {
         let restart = |lab: &mut Lab| {
             lab.node(1).kill();
             lab.node(1).start();
+            lab.until_owned_by(1);
         };
         lab.observe("survivor of two restarted", SECOND * 3, restart).never_two().ends_with(1);
         // After its restart, lb1 may know only lb2's ID, not its name.
@@ -64,9 +65,7 @@ fn survivor_of_two_restarts_while_the_lost_node_is_replaced() {
             voters.as_array().unwrap().iter().filter_map(|name| name.as_str()).find(|name| *name != "lb1");
         lab.nodes[0].must(&["remove", lost.unwrap(), "--powered-off"]);
         lab.until_voters(&[1], &["lb1", "lb3"]);
-        lab.observe("survivor stopped", SECOND * 2, |lab| lab.node(1).signal(Signal::TERM))
-            .never_two()
-            .ends_with(3);
+        lab.observe_move("survivor stopped", 3, |lab| lab.node(1).signal(Signal::TERM)).never_two();
     });
 }
 
@@ -108,7 +107,7 @@ fn node_takes_part_again_once_its_copy_has_ended() {
 /// An administrator edits the configuration of one node after the other.
 #[test]
 fn address_added_on_one_of_two_nodes_causes_no_second_owner() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(TWO, VIP);
         for host in 1..=2 {
             let more = lab
@@ -120,7 +119,10 @@ fn address_added_on_one_of_two_nodes_causes_no_second_owner() {
                 lab.nodes[host - 1].must(&["reload"]);
             };
             let seen = lab.observe("address added on one node", SECOND * 3, reload);
-            assert!(seen.holding.overlap < SECOND / 5 && seen.holding.holders.len() == 1, "{seen:?}");
+            assert!(
+                timing::is_timely(seen.holding.overlap, SECOND / 5) && seen.holding.holders.len() == 1,
+                "{seen:?}"
+            );
         }
         lab.until_owned_by(1);
     });
@@ -129,15 +131,13 @@ fn address_added_on_one_of_two_nodes_causes_no_second_owner() {
 #[test]
 fn failed_start_does_not_shorten_the_recorded_lease() {
     in_parallel(|| {
-        let lab = Lab::create(&["member"], VIP, |node| {
-            node.config_changes.push(("profile = \"lan\"", "profile = \"wan\"".into()));
-        });
+        let lab = Lab::create(&["member"], VIP, |_| ());
         let node = &lab.nodes[0];
-        node.set_config(&node.config().replace("\"wan\"", "\"lan\""));
+        node.edit(timing::LONG_TIMERS, timing::DEFAULT_TIMERS);
         assert!(said(&lab, 1, &["run"]).contains("another daemon already answers"));
         assert_eq!(
             fs::read_to_string(node.log_file().with_file_name("state/lease")).unwrap().trim(),
-            "2000000"
+            "4000000"
         );
     });
 }
@@ -165,8 +165,7 @@ fn running_owner_can_be_removed_and_is_replaced() {
         lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
         lab.until_owned_by(2);
         let remove = |lab: &mut Lab| drop(lab.nodes[0].must(&["remove", "lb2", "--force"]));
-        let seen = lab.observe("living owner removed", SECOND * 3, remove);
-        seen.never_two().ends_with(1);
+        lab.observe_move("living owner removed", 1, remove).never_two();
     });
 }
 
@@ -212,7 +211,11 @@ fn node_restored_from_an_old_backup_causes_no_second_owner() {
             });
             lab.nodes[host - 1].restore(backup);
             let _ = fs::remove_file(lab.nodes[host - 1].log_file().with_file_name("socket.memory"));
-            let seen = lab.observe("restored from an old backup", SECOND * 5, |lab| lab.node(host).start());
+            let seen = lab.observe("restored from an old backup", SECOND, |lab| {
+                lab.node(host).start();
+                lab.until_in_contact(host, 3);
+                lab.until_only_at(1);
+            });
             seen.never_two().ends_with(1);
             lab.until_voters(&[1], &["lb1", "lb2", "lb3"]);
             lab.until_in_contact(host, 3);

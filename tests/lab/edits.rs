@@ -91,13 +91,13 @@ fn edit_counts_after_a_signal_and_after_a_restart() {
         lab.node(3).signal(Signal::HUP);
         lab.until("the settings have the key", |lab| settings(lab).contains("preempt = false"));
 
-        lab.nodes[0].edit("profile = \"lan\"", "profile = \"wan\"");
+        lab.nodes[0].edit("lease = \"4s\"", "lease = \"5s\"");
         ends(&lab, 1, "reload", 1, "cluster.lease can only change when the daemon restarts");
         for host in 1..=3 {
             lab.node(host).restart();
             lab.until_in_contact(host, 3);
             lab.until("all have the timers", |lab| {
-                lab.nodes[2].run(&["settings", "show"]).stdout.windows(4).any(|text| text == b"\"2s\"")
+                lab.nodes[2].run(&["settings", "show"]).stdout.windows(4).any(|text| text == b"\"5s\"")
             });
         }
         lab.until_ok(1..=3);
@@ -105,7 +105,7 @@ fn edit_counts_after_a_signal_and_after_a_restart() {
             assert!(
                 node.must(&["config", "show"])
                     .lines()
-                    .any(|line| line.starts_with("lease = \"2s\" ") && line.ends_with("# cluster settings"))
+                    .any(|line| line.starts_with("lease = \"5s\" ") && line.ends_with("# cluster settings"))
             );
         }
     });

@@ -1,9 +1,9 @@
 //! Everyday tasks, as an operator types them into a shell.
 
-use crate::in_parallel;
 use crate::lab::{JOINS_LATER, Lab};
 use crate::nemesis::clocks;
 use crate::node::Node;
+use crate::{in_parallel, timing};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::time::Duration;
@@ -190,10 +190,10 @@ fn shells_complete_names() {
 /// The kernel and the fence's thread must get their changes together, not one by one.
 #[test]
 fn host_with_three_hundred_vips_is_drained() {
-    crate::on_this_kernel(|| {
+    in_parallel(|| {
         // Three unoptimized daemons need longer than the default lease for so many.
         let lab = Lab::form_with(THREE, VIP, |node| {
-            node.config_changes = vec![("profile = \"lan\"", "profile = \"wan\"".into())];
+            node.config_changes = vec![(timing::DEFAULT_TIMERS, "profile = \"wan\"".into())];
         });
         let more: String = (0..299)
             .map(|n| format!("\n[[vip]]\naddresses = [\"10.2.{}.{}/32\"]\n", n / 100, n % 100 + 1))

@@ -2,7 +2,7 @@
 //! which a client mostly waits.
 
 use crate::in_parallel;
-use crate::lab::Lab;
+use crate::lab::{Lab, answering_host};
 use crate::net::{self, CLIENT, Net, STRANGER};
 use crate::nginx::Options;
 use crate::node::{Node, OLD_NFTABLES};
@@ -24,7 +24,8 @@ pub const BACKEND: u16 = 8080;
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// Duration of a slow page, and of all that takes long.
 const SHORT: Duration = Duration::from_millis(300);
-const LONG: Duration = Duration::from_secs(5);
+/// Together with a stall, it must fit into the 5 s that a stopping or unhealthy node waits.
+const LONG: Duration = Duration::from_secs(3);
 
 /// Starts a program on the host that answers slowly, as applications behind nginx do. It answers a request for `/MS`
 /// after this number of milliseconds, with the host's name. Each line of a request's body is read before that. For
@@ -153,7 +154,6 @@ fn start_waiting_clients(lab: &Lab) -> Vec<Client> {
 /// Moves the VIP from the first node to the second one, while a client waits for its answer.
 fn move_with_waiting_clients(lab: &Lab) -> Vec<Client> {
     let clients = start_waiting_clients(lab);
-    sleep(SHORT);
     lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
     sleep(SHORT);
     clients
@@ -210,12 +210,14 @@ fn start_clients(lab: &Lab) -> Vec<Client> {
 
 /// Checks that `host`, the owner before the switchover, completes all connections, and that another one takes new ones.
 fn switch_over(lab: &mut Lab, case: &str, host: usize, switch_over: impl FnOnce(&mut Lab)) {
+    lab.until_settled();
     let mut clients = start(lab, &LONG_CONNECTIONS);
-    // A daemon that stops only waits for 5 s.
-    sleep(SHORT);
-    let seen = lab.observe(case, Duration::from_millis(500), |lab| {
+    let seen = lab.observe_during(case, |lab| {
         clients.extend(start(lab, &SLOW_PAGES));
         switch_over(lab);
+        lab.until("another host answers", |lab| {
+            answering_host(lab.net, lab.vip[0]).is_some_and(|name| name != format!("lb{host}"))
+        });
     });
     assert_eq!(lost(clients, host), [], "{case}");
     assert_ne!(seen.clients[0].answered.last(), Some(&format!("lb{host}")), "{seen:?}");
@@ -244,6 +246,7 @@ pub fn add_check(node: &mut Node) {
 fn form() -> Lab {
     let lab = Lab::form_with(THREE, VIPS, add_check);
     (1..=3).for_each(|host| start_backend(lab.net, host));
+    lab.until_settled();
     lab
 }
 
@@ -257,10 +260,7 @@ fn connections_survive_several_moves() {
             switch_over(&mut lab, &case, from, |lab| drop(lab.nodes[0].must(&["move", "10.0.0.100", to])));
         }
         let early = start_clients(&lab);
-        sleep(SHORT / 2);
         for to in ["lb3", "lb1", "lb2", "lb1"] {
-            // For a moment after a release, a node does not take the VIP back.
-            sleep(SHORT / 2);
             lab.nodes[0].must(&["move", "10.0.0.100", to]);
         }
         assert_eq!(lost(early, 2), [], "four moves in a row");
@@ -323,13 +323,7 @@ fn connections_survive_if_many_vips_are_handed_over_together() {
             node.set_config(&(node.config() + &more));
             node.must(&["reload"]);
         }
-        let reloaded = std::cell::Cell::new(std::time::Instant::now());
         lab.until("lb1 owns all VIPs, and lb2 is next", |lab| {
-            // If a busy computer lets lb1's lease end while it adds the addresses, it waits a minute for them (K1).
-            if reloaded.get().elapsed() > LONG {
-                lab.nodes[0].must(&["reload"]);
-                reloaded.set(std::time::Instant::now());
-            }
             let status = lab.nodes[0].ask("status").unwrap_or_default();
             (0..70)
                 .all(|at| status["vips"][at]["owner"] == "lb1" && status["vips"][at]["next_owner"] == "lb2")
@@ -349,6 +343,7 @@ fn connections_survive_if_nginx_listens_only_on_the_vip() {
             }
             lab.node(host).nginx.set(Options { only_vip: true, ..Options::default() });
         }
+        lab.until_ok(1..=3);
         lab.until_owned_by(1);
         switch_over(&mut lab, "move", 1, |lab| drop(lab.nodes[0].must(&["move", "10.0.0.100", "lb2"])));
         switch_over(&mut lab, "move back", 2, |lab| drop(lab.nodes[0].must(&["move", "10.0.0.100", "lb1"])));
@@ -410,7 +405,6 @@ fn connections_that_nobody_can_finish_are_reset() {
         lab.net.reconnect();
 
         let clients = start_waiting_clients(&lab);
-        sleep(SHORT);
         lab.node(2).signal_nginx(Signal::STOP);
         lab.until_owned_by(1);
         are_reset(clients, "nginx hangs");
@@ -419,14 +413,12 @@ fn connections_that_nobody_can_finish_are_reset() {
         lab.until_owned_by(2);
 
         let clients = start_waiting_clients(&lab);
-        sleep(SHORT);
         lab.node(2).signal(Signal::TERM);
         are_reset(clients, "the daemon stops");
         lab.node(2).reap();
 
         lab.until_owned_by(1);
         let clients = start_waiting_clients(&lab);
-        sleep(SHORT);
         lab.nodes[2].must(&["vip", "remove", "10.0.0.100"]);
         are_reset(clients, "the VIP is removed");
     });
@@ -439,7 +431,7 @@ fn resets_all_connections(lab: &Lab, command: &[&str]) {
     let clients = lab.net.inside(CLIENT, connect).join().unwrap();
     lab.nodes[2].must(command);
     for (number, client) in clients.iter().enumerate() {
-        client.set_read_timeout(Some(LONG)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
         let answer = (&mut &*client).read(&mut [0]);
         let is_reset = answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionReset);
         assert!(is_reset, "connection {number}: {answer:?}");
@@ -493,14 +485,12 @@ fn connections_survive_a_restart_of_the_owner() {
     in_parallel(|| {
         let mut lab = form();
         let clients = start_clients(&lab);
-        sleep(SHORT / 2);
         lab.node(1).signal(Signal::USR2);
         lab.node(1).reap();
         lab.node(1).start();
         assert_eq!(lost(clients, 1), []);
 
         let clients = start_clients(&lab);
-        sleep(SHORT / 2);
         lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
         sleep(SHORT);
         lab.node(2).signal(Signal::USR2);
@@ -515,7 +505,6 @@ fn standby_waits_until_all_connections_are_finished() {
     in_parallel(|| {
         let lab = form();
         let clients = start_clients(&lab);
-        sleep(SHORT / 2);
         let text = lab.nodes[0].must(&["standby", "--wait"]);
         assert!(text.starts_with("lb1 is finishing "), "{text}");
         assert!(clients.iter().all(|client| client.thread.is_finished()), "{text}");

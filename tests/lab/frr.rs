@@ -9,6 +9,7 @@
 //!   the kernel answers through eth0. So no client notices that FRR has stopped until the next master announces itself.
 
 use crate::net::Net;
+use crate::timing;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -100,7 +101,7 @@ pub fn daemon(net: Net, host: usize, dir: &std::path::Path, name: &str) -> Child
 }
 
 pub fn until(is_so: impl Fn() -> bool) {
-    let limit = Instant::now() + Duration::from_secs(10);
+    let limit = Instant::now() + timing::PATIENCE;
     while !is_so() {
         assert!(Instant::now() < limit, "FRR does not start within 10 s");
         std::thread::sleep(Duration::from_millis(20));

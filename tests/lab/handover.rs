@@ -1,14 +1,18 @@
 //! Moves a VIP from VRRP to the cluster. The VIP stays on its host, and no client notices.
 
 use crate::lab::Lab;
-use crate::{alone, in_parallel};
+use crate::{in_parallel, in_virtual_time, timing};
 use rustix::process::Signal;
 use std::net::IpAddr;
 use std::time::Duration;
 
 const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 100));
 const CLUSTER_CONFIG: &str = "[[vip]]\naddresses = ['10.0.0.100/24']\n";
-const VRRP_CONFIG: &str = "[[vrrp]]\nvrid = 51\nadvert_interval = '100ms'\naddresses = ['10.0.0.100/24']\n";
+
+fn vrrp_config() -> String {
+    let interval = timing::vrrp_interval();
+    format!("[[vrrp]]\nvrid = 51\nadvert_interval = '{interval:?}'\naddresses = ['10.0.0.100/24']\n")
+}
 
 /// Starts a cluster that does not know the VIP yet.
 fn form() -> Lab {
@@ -34,12 +38,14 @@ fn move_to_cluster(order: [usize; 2]) {
     let mut lab = form();
     let bases = [lab.node(1).config(), lab.node(2).config()];
     for host in [1, 2] {
-        reload(&mut lab, host, &bases[host - 1], &[VRRP_CONFIG]);
+        reload(&mut lab, host, &bases[host - 1], &[&vrrp_config()]);
     }
     let net = lab.net;
     lab.until("lb1 is the master", |_| net.has_address(1, ADDRESS) && !net.has_address(2, ADDRESS));
     let seen = lab.observe("VRRP and the cluster", Duration::from_secs(2), |lab| {
-        [1, 2].iter().for_each(|&host| reload(lab, host, &bases[host - 1], &[CLUSTER_CONFIG, VRRP_CONFIG]));
+        [1, 2]
+            .iter()
+            .for_each(|&host| reload(lab, host, &bases[host - 1], &[CLUSTER_CONFIG, &vrrp_config()]));
         lab.until("the cluster's owner is the master", |lab| owned_by_the_cluster(lab, 1));
     });
     assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[1][..], 0), "{seen:?}");
@@ -50,8 +56,7 @@ fn move_to_cluster(order: [usize; 2]) {
         });
     });
     assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[1][..], 0), "{seen:?}");
-    let seen = lab.observe("owner cut off after that", Duration::from_secs(2), |lab| lab.net.cut(1));
-    seen.never_two().ends_with(2);
+    lab.observe_move("owner cut off after that", 2, |lab| lab.net.cut(1)).never_two();
 }
 
 #[test]
@@ -65,31 +70,31 @@ fn vip_moves_from_vrrp_to_the_cluster_without_a_failed_request() {
 /// While both are configured, VRRP decides which node has the VIP. Until VRRP is removed, the way back is open.
 #[test]
 fn vrrp_decides_while_the_vip_is_in_both_configurations() {
-    alone(|| {
+    in_virtual_time(|| {
         let mut lab = form();
         let bases = [lab.node(1).config(), lab.node(2).config()];
         // One after the other, because the first master keeps the VIP, whatever its priority.
-        reload(&mut lab, 1, &bases[0], &[VRRP_CONFIG]);
+        reload(&mut lab, 1, &bases[0], &[&vrrp_config()]);
         lab.until("lb1 is the master", |lab| lab.net.has_address(1, ADDRESS));
-        reload(&mut lab, 2, &bases[1], &[VRRP_CONFIG]);
+        reload(&mut lab, 2, &bases[1], &[&vrrp_config()]);
         lab.until("lb2 has the virtual router", |lab| lab.nodes[1].log().contains(": backup"));
-        reload(&mut lab, 1, &bases[0], &[CLUSTER_CONFIG, VRRP_CONFIG]);
+        reload(&mut lab, 1, &bases[0], &[CLUSTER_CONFIG, &vrrp_config()]);
         lab.until("the cluster's owner is the master", |lab| owned_by_the_cluster(lab, 1));
-        reload(&mut lab, 2, &bases[1], &[CLUSTER_CONFIG, VRRP_CONFIG]);
+        reload(&mut lab, 2, &bases[1], &[CLUSTER_CONFIG, &vrrp_config()]);
         lab.until("lb2 knows the owner", |lab| lab.nodes[1].log().contains("10.0.0.100: owned by lb1"));
-        let seen = lab.observe("the master's nginx is killed", Duration::from_secs(2), |lab| {
+        let seen = lab.observe_move("the master's nginx is killed", 2, |lab| {
             lab.node(1).kill_nginx();
         });
         // The client sends a request every 5 ms. A busy daemon may need longer than that to notice nginx's end.
-        assert!(seen.ends_with(2).failed() <= 2, "requests that were under way when nginx died: {seen:?}");
+        assert!(seen.failed() <= 2, "requests that were under way when nginx died: {seen:?}");
         assert!(
-            seen.never_two().gap() < Duration::from_millis(200),
+            timing::is_timely(seen.never_two().gap(), Duration::from_millis(200)),
             "the backup must accept the advert with priority 0: {seen:?}"
         );
         lab.until("lb2 also owns the VIP in the cluster", |lab| owned_by_the_cluster(lab, 2));
         lab.node(1).start_nginx();
         let seen = lab.observe("back to VRRP", Duration::from_secs(2), |lab| {
-            [1, 2].iter().for_each(|&host| reload(lab, host, &bases[host - 1], &[VRRP_CONFIG]));
+            [1, 2].iter().for_each(|&host| reload(lab, host, &bases[host - 1], &[&vrrp_config()]));
         });
         seen.never_two();
         assert!(seen.failed() <= 1, "a request that was under way when lb1 took it back: {seen:?}");
@@ -104,7 +109,7 @@ fn renewals_of_a_vip_leave_a_virtual_router_its_own_end() {
         let mut lab = Lab::form_with_only_files(&["member", "member", "witness"], "10.0.0.99/24");
         lab.vip = vec![ADDRESS];
         let base = lab.nodes[0].config();
-        let router = VRRP_CONFIG.replace("100ms", "1s");
+        let router = vrrp_config().replace("100ms", "1s");
         let keeps_own_end = |lab: &Lab| {
             let set = |name: &str| lab.net.fence_set(1, name);
             lab.until("the router has its own end and the VIP the common one", |_| {

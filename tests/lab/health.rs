@@ -1,9 +1,9 @@
 //! Which states of nginx, its log disk and other checks count as a failure, and what all nodes report about it.
 
-use crate::in_parallel;
 use crate::lab::Lab;
 use crate::nginx::Options;
 use crate::node::Node;
+use crate::{in_parallel, timed, timing};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
@@ -42,13 +42,13 @@ fn with_disk(node: &mut Node) {
 /// For example, a broken configuration was deployed to all hosts.
 #[test]
 fn vip_has_an_owner_even_if_every_nginx_dies() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
         let seen = lab.observe("every nginx killed", SECOND * 3, |lab| {
             (1..=3).for_each(|host| lab.node(host).kill_nginx());
         });
         assert_eq!(seen.never_two().holding.holders.len(), 1, "{seen:?}");
-        assert!(seen.holding.unowned < SECOND * 3, "{seen:?}");
+        assert!(timing::is_timely(seen.holding.unowned, SECOND * 3), "{seen:?}");
         lab.node(3).start_nginx();
         lab.until_owned_by(3);
     });
@@ -61,13 +61,13 @@ fn restarting_a_dead_nginx_keeps_the_vip_once() {
             let script = node.nginx.root().join("start");
             fs::write(&script, format!("#!/bin/sh\nexec {}\n", node.nginx.start_line())).unwrap();
             fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-            node.extra_config = format!("restart = ['{}']\nrestart_timeout = '3s'\n", script.display());
+            node.extra_config = format!("restart = ['{}']\nrestart_timeout = '10s'\n", script.display());
         });
         let kill = |lab: &mut Lab| lab.node(1).kill_nginx();
         let seen = lab.observe("nginx killed, restarted", SECOND * 2, kill);
         assert_eq!(seen.never_two().ends_with(1).holding.order, [1]);
         lab.node(1).nginx.adopt();
-        lab.observe("nginx killed again", SECOND * 2, kill).never_two().ends_with(2);
+        lab.observe_move("nginx killed again", 2, kill).never_two();
         until_all_report(&lab, 1, "failed", "has exited");
     });
 }
@@ -77,7 +77,7 @@ fn full_log_disk_moves_the_vip_until_it_has_free_space() {
     in_parallel(|| {
         let mut lab = Lab::form_with(THREE, VIP, with_disk);
         let fill = |lab: &mut Lab| lab.node(1).nginx.disk().fill();
-        lab.observe("log disk full", SECOND * 3, fill).never_two().ends_with(2);
+        lab.observe_move("log disk full", 2, fill).never_two();
         until_all_report(&lab, 1, "failed", "is full");
         let explained = text(&lab, 2, &["explain", "10.0.0.100"]);
         assert!(explained.contains("nginx          out    failed"), "{explained}");
@@ -91,12 +91,12 @@ fn read_only_or_unmounted_log_disk_moves_the_vip() {
     in_parallel(|| {
         let mut lab = Lab::form_with(THREE, VIP, with_disk);
         let away = |lab: &mut Lab| lab.node(1).nginx.disk().unmount_lazily();
-        lab.observe("log disk gone", SECOND * 3, away).never_two().ends_with(2);
+        lab.observe_move("log disk gone", 2, away).never_two();
         until_all_report(&lab, 1, "failed", "is no longer mounted");
         lab.node(1).nginx.disk().mount();
         lab.until_owned_by(1);
         let fail = |lab: &mut Lab| lab.node(1).nginx.disk().fail();
-        lab.observe("log disk read-only", SECOND * 3, fail).never_two().ends_with(2);
+        lab.observe_move("log disk read-only", 2, fail).never_two();
         until_all_report(&lab, 1, "failed", "is read-only");
     });
 }
@@ -106,13 +106,14 @@ fn read_only_or_unmounted_log_disk_moves_the_vip() {
 fn hung_log_disk_stops_nginx_but_not_the_daemon() {
     in_parallel(|| {
         let mut lab = Lab::form_with(THREE, VIP, with_disk);
-        let hang = |lab: &mut Lab| lab.node(1).nginx.disk().freeze();
-        let seen = lab.observe("log disk hangs", SECOND * 5, hang);
+        let mut frozen = None;
+        let hang = |lab: &mut Lab| frozen = Some(lab.node(1).nginx.disk().freeze());
+        let seen = lab.observe_move("log disk hangs", 2, hang);
         seen.never_two();
         assert_eq!(seen.holding.holders, [2], "{seen:?}");
         until_all_report(&lab, 1, "failed", "nginx");
         assert_eq!(member(&lab, 2, 1)["state"], "alive", "lb1 must still send adverts");
-        lab.node(1).nginx.disk().thaw();
+        drop(frozen);
         lab.until_owned_by(1);
     });
 }
@@ -136,7 +137,7 @@ fn saturated_nginx_keeps_the_vip_but_hung_workers_lose_it() {
 
         lab.node(1).nginx.signal_workers(Signal::STOP);
         lab.until_owned_by(2);
-        until_all_report(&lab, 1, "failed", "no answer within 1s");
+        until_all_report(&lab, 1, "failed", "no answer within 2s");
         lab.node(1).nginx.signal_workers(Signal::CONT);
         lab.node(1).nginx.relieve();
         lab.until_owned_by(1);
@@ -172,7 +173,7 @@ fn vip_moves_when_its_host_loses_power() {
             lab.node(1).kill();
             lab.node(1).kill_nginx();
         };
-        lab.observe("host powered off", SECOND * 3, off).ends_with(2);
+        lab.observe_move("host powered off", 2, off);
     });
 }
 
@@ -182,12 +183,13 @@ fn vip_moves_when_its_host_loses_power() {
 fn check_script_that_never_ends_counts_as_failed_and_delays_nothing() {
     in_parallel(|| {
         let mut lab = Lab::form_with(THREE, VIP, |node| {
-            let sleeps = "['/bin/sh', '-c', 'trap \"\" TERM; while :; do sleep 9; done']";
+            let sleeps = "['/bin/sh', '-c', 'trap \"\" TERM; while [ -e /run/hang ]; do sleep 9; done']";
             let command = if node.host == 1 { sleeps } else { "['/bin/true']" };
             node.extra_config = format!(
-                "[[check]]\nkind = 'script'\ninitial = 'up'\nfall = 16\ninterval = '500ms'\nweight = -20\ncommand = {command}\n"
+                "[[check]]\nkind = 'script'\ninitial = 'up'\nfall = 8\ninterval = '500ms'\nweight = -20\ncommand = {command}\n"
             );
         });
+        fs::write("/run/hang", "").unwrap();
         // 130 is still more than 100, but healthy nodes come first.
         lab.until_owned_by(2);
         until_all_report(&lab, 1, "failed", "script: the previous run has not exited yet");
@@ -252,9 +254,7 @@ fn nginx_that_listens_only_on_the_vip_starts_on_every_host() {
         }
         (1..=3).for_each(|host| until_all_report(&lab, host, "ok", ""));
         lab.until_owned_by(1);
-        lab.observe("nginx of the owner killed", SECOND * 2, |lab| lab.node(1).kill_nginx())
-            .never_two()
-            .ends_with(2);
+        lab.observe_move("nginx of the owner killed", 2, |lab| lab.node(1).kill_nginx()).never_two();
         until_all_report(&lab, 1, "failed", "has exited");
         // On other nodes than the owner, the check must not connect to the VIP: the owner would answer.
         lab.node(3).nginx.signal_workers(Signal::STOP);

@@ -5,7 +5,7 @@ use crate::net::Net;
 use crate::nginx::Nginx;
 use crate::node::Node;
 use crate::rival::Keepalived;
-use crate::{alone, in_parallel};
+use crate::{in_parallel, timed, timing};
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -95,7 +95,7 @@ fn haclusterd_config(recorder: &Recorder) -> String {
         let group = if number > 1 { "group = 'G1'\n" } else { "" };
         text += &format!(
             "[[vrrp]]\nname = '{name}'\nvrid = {}\npriority = 10{number}\naddresses = ['10.0.0.{}/24']\n\
-             advert_interval = '100ms'\n{group}{}",
+             advert_interval = '1s'\n{group}{}",
             50 + number,
             100 + number,
             notify(name)
@@ -131,7 +131,7 @@ fn rival_config() -> String {
 fn instance(name: &str, vrid: u8, priority: u8, address: u8, more: &str) -> String {
     format!(
         "vrrp_instance {name} {{\n state BACKUP\n interface eth0\n version 3\n virtual_router_id {vrid}\n \
-         priority {priority}\n advert_int 0.1\n{more} virtual_ipaddress {{\n  10.0.0.{address}/24\n }}\n}}\n"
+         priority {priority}\n advert_int 1\n{more} virtual_ipaddress {{\n  10.0.0.{address}/24\n }}\n}}\n"
     )
 }
 
@@ -149,7 +149,7 @@ fn notify_scripts_get_the_same_calls_as_from_keepalived() {
             Keepalived::new(net, dir.path().join("lb2"), KEEPALIVED, &keepalived_config(&theirs));
         let mut rival = Keepalived::new(net, dir.path().join("lb3"), RIVAL, &rival_config());
         let until = |state: &str, times: usize| {
-            let limit = Instant::now() + Duration::from_secs(8);
+            let limit = Instant::now() + timing::PATIENCE;
             while ![&ours, &theirs].iter().all(|recorder| recorder.have_entered(state, times)) {
                 assert!(
                     Instant::now() < limit,
@@ -187,7 +187,7 @@ fn notify_scripts_get_the_same_calls_as_from_keepalived() {
 
 #[test]
 fn failed_hook_is_repeated_even_if_the_daemon_is_killed_while_it_runs() {
-    alone(|| {
+    timed(|| {
         let dir = tempfile::tempdir().unwrap();
         let (hook, out) = (dir.path().join("hook"), dir.path().join("out"));
         // The hook fails twice, hangs in the third run, and then succeeds.

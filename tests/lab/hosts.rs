@@ -2,9 +2,9 @@
 
 use crate::lab::{JOINS_LATER, Lab, answering_host};
 use crate::net::{CLIENT, STRANGER};
-use crate::node::OLD_NFTABLES;
+use crate::node::{NEW_NFTABLES, OLD_NFTABLES};
 use crate::two_networks::{CLIENTS, lose, until_second_addresses_are_stored, use_heartbeat_network};
-use crate::{alone, in_parallel};
+use crate::{in_parallel, timed, timing};
 use haclusterd::io::vrrp::no_accept;
 use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
@@ -77,7 +77,7 @@ fn gateway_sends_from_the_vip_and_keeps_an_address_that_it_gets_later() {
 #[test]
 fn fence_leaves_an_interface_that_joins_a_bridge() {
     in_parallel(|| {
-        let lab = Lab::form(THREE, VIP);
+        let lab = Lab::form_with(THREE, VIP, |node| node.variables = vec![NEW_NFTABLES]);
         if !lab.net.nft(1, "list tables").contains("netdev") {
             return println!("NOT RUN: on this kernel, the fence names no interface");
         }
@@ -161,8 +161,7 @@ fn saved_ruleset_of_a_former_owner_loads_and_gives_no_second_owner() {
         lab.until("lb2 forwards", |lab| lab.net.nft(2, "list tables").contains("haclusterd-errors"));
         lab.net.nft(STRANGER, &lab.net.nft(2, "list ruleset"));
         lab.net.nft(1, &saved);
-        sleep(Duration::from_millis(200));
-        assert!(!lab.net.fence_set(1, "kept4").contains("10.0.0.100"));
+        lab.until("the fence is repaired", |lab| !lab.net.fence_set(1, "kept4").contains("10.0.0.100"));
         drop(open);
     });
 }
@@ -171,7 +170,7 @@ fn saved_ruleset_of_a_former_owner_loads_and_gives_no_second_owner() {
 fn ruleset_that_is_saved_during_a_switchover_loads_at_once_and_blocks_no_client() {
     in_parallel(|| {
         let lab = Lab::form_with(THREE, "10.0.0.100/24,fd00::100/64", |node| {
-            node.variables.extend((node.host == 3).then_some(OLD_NFTABLES));
+            node.variables.push(if node.host == 3 { OLD_NFTABLES } else { NEW_NFTABLES });
         });
         for host in [2, 3] {
             let open =
@@ -194,11 +193,11 @@ fn ruleset_that_is_saved_during_a_switchover_loads_at_once_and_blocks_no_client(
 /// The virtual machine's kernel, Linux 6.1, refuses a file with a missing interface.
 #[test]
 fn saved_ruleset_loads_before_the_hosts_interfaces_exist() {
-    alone(|| {
+    timed(|| {
         let mut lab = Lab::form_with(THREE, "10.0.0.100/24,fd00::100/64", |node| {
             node.variables = vec![OLD_NFTABLES];
             // An emulated processor needs that long for a restart.
-            node.config_changes.push(("profile = \"lan\"", "profile = \"wan\"".into()));
+            node.config_changes.push((timing::DEFAULT_TIMERS, "profile = \"wan\"".into()));
             node.extra_config = format!(
                 "[[vrrp]]\nvrid = 9\ninterface = \"eth0\"\naddresses = [\"10.0.0.99/24\"]\nadvert_interval = \"100ms\"\n\
                  accept = false\nvirtual_mac = true\npriority = {}\n",
@@ -253,14 +252,14 @@ fn add_vrf(lab: &Lab, host: usize) -> bool {
     let added = lab.net.command(host, "ip").args("link add blue up type vrf table 9".split(' ')).output();
     let is_added = added.unwrap().status.success();
     if !is_added {
-        println!("NOT RUN: this kernel has no VRF; to build one that has: make vm-kernel");
+        println!("NOT RUN: this kernel has no VRF; make test-vm");
     }
     is_added
 }
 
 #[test]
 fn nodes_listen_and_are_fenced_in_a_vrf() {
-    alone(|| {
+    timed(|| {
         let mut lab = Lab::hosts(2, VIP);
         for host in 1..=2 {
             if !add_vrf(&lab, host) {
@@ -299,7 +298,7 @@ fn nodes_listen_and_are_fenced_in_a_vrf() {
 
 #[test]
 fn address_that_appears_later_may_be_in_a_vrf() {
-    alone(|| {
+    timed(|| {
         let mut lab = Lab::form_with(THREE, VIP, use_heartbeat_network);
         until_second_addresses_are_stored(&lab, 3);
         if !add_vrf(&lab, 3) {
@@ -315,25 +314,5 @@ fn address_that_appears_later_may_be_in_a_vrf() {
         lose(&lab, CLIENTS);
         sleep(Duration::from_secs(2));
         lab.until_in_contact(3, 3);
-    });
-}
-
-/// For `make lab-old-kernel`, whose emulated processor cannot start the program within the default lease.
-#[test]
-fn restarted_daemon_recognizes_its_addresses_and_keeps_the_vip() {
-    in_parallel(|| {
-        let mut lab = Lab::form_with(THREE, "10.0.0.100/24,fd00::100/64", |node| {
-            node.config_changes.push(("profile = \"lan\"", "profile = \"wan\"".into()));
-        });
-        lab.until_ok(1..=3);
-        for signal in [Signal::USR2, Signal::KILL] {
-            let seen = lab.observe("restarted with a long lease", Duration::from_secs(4), |lab| {
-                lab.node(1).signal(signal);
-                lab.node(1).reap();
-                lab.node(1).start();
-            });
-            assert_eq!((seen.failed(), &seen.holding.order[..]), (0, &[1][..]), "{seen:?}");
-            assert!(lab.node(1).log().contains("this node keeps its VIPs"), "{}", lab.node(1).log());
-        }
     });
 }

@@ -2,15 +2,17 @@
 
 use crate::client::{self, Report, Request};
 use crate::net::{CLIENT, Net, STRANGER};
-use crate::node::Node;
+use crate::node::{Node, own_program};
+use crate::timing;
 use crate::watch::{AddressMonitor, Holding};
+use haclusterd_proto::Role;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Upper limit for a client's gap in every case. It is no performance target: a longer gap means that something is
 /// wrong.
@@ -43,22 +45,24 @@ pub struct Observation {
 
 impl Observation {
     /// Asserts that only this host has the VIP at the end, that it answers the clients, and that their gap was short.
+    #[track_caller]
     pub fn ends_with(&self, host: usize) -> &Observation {
         assert_eq!(self.holding.holders, [host], "{self:?}");
         for client in &self.clients {
-            assert!(client.gap < MAX_GAP, "{self:?}");
+            assert!(timing::is_timely(client.gap, MAX_GAP), "{self:?}");
             assert_eq!(client.answered.last(), Some(&format!("lb{host}")), "{self:?}");
         }
         self
     }
 
     /// Asserts that two hosts never had the VIP at the same time.
+    #[track_caller]
     pub fn never_two(&self) -> &Observation {
         assert!(self.holding.overlap < MAX_MONITOR_DELAY, "{self:?}");
         self
     }
 
-    /// Longest time without an answer. Compare it only in cases that run `alone`: other cases delay everything.
+    /// Longest time without an answer. Compare it with `timing::is_timely`.
     pub fn gap(&self) -> Duration {
         self.clients.iter().map(|client| client.gap).max().unwrap_or_default()
     }
@@ -73,7 +77,10 @@ impl Observation {
 impl Drop for Lab {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.nodes.iter().for_each(|node| println!("{}:\n{}", node.name(), node.log()));
+            for node in &self.nodes {
+                let health = node.ask("status").unwrap_or_default()["health"].take();
+                println!("{}: {health}\n{}", node.name(), node.log());
+            }
         }
         self.net.end();
     }
@@ -92,8 +99,12 @@ impl Lab {
 
     /// Like `form`, but calls `prepare` for each node before the daemons start.
     pub fn form_with(roles: &[&str], vip: &str, prepare: impl Fn(&mut Node)) -> Lab {
-        let lab = Lab::create(roles, vip, prepare);
         let members = roles.iter().filter(|role| **role != JOINS_LATER).count();
+        let mut lab = Lab::create(roles, vip, prepare);
+        if timing::is_patient() && members > 1 && lab.nodes[0].program == own_program() {
+            lab.appoint_voters(members);
+        }
+        lab.nodes[1..members].iter_mut().for_each(Node::start);
         let voters = members.min(3);
         // Two nodes with `on_minority = "release"` need a majority, which is both.
         let strict = lab.nodes[0].config().contains("on_minority = \"release\"");
@@ -108,10 +119,28 @@ impl Lab {
             })
         });
         lab.until_owned_by(1);
-        // After the change of mode, the kernel keeps the longer address lifetime of the two-node mode for a moment.
-        // And after a failure within a lease of it (S4), any candidate can be the first.
-        std::thread::sleep(Duration::from_millis(700));
         lab
+    }
+
+    /// Lets the first three members vote from their start. With a long lease, adding one after the other takes 22 s. Nodes
+    /// that join later, and all cases in virtual time, go that way.
+    fn appoint_voters(&mut self, members: usize) {
+        self.nodes[0].stop();
+        let mut document = self.nodes[0].document();
+        let mut all: Vec<_> = document.members.iter().collect();
+        all.sort_by_key(|member| (member.role != Role::Witness, &member.name));
+        document.voters.voters = all.iter().take(3).map(|member| member.node()).collect();
+        document.voters.voters.sort_unstable();
+        for node in &self.nodes[..members] {
+            node.set_document(document.clone());
+        }
+        self.nodes[0].start();
+        // Else another node could be the first owner.
+        self.until("lb1 has the results of its checks", |lab| {
+            lab.nodes[0]
+                .ask("status")
+                .is_some_and(|status| !status["checks"].to_string().contains("\"unknown\""))
+        });
     }
 
     /// Creates hosts with nginx, but without haclusterd's files. `vip` lists the addresses of the VIP with prefix lengths,
@@ -125,7 +154,7 @@ impl Lab {
         Lab { nodes, net, vip: vip.split(',').map(address).collect(), dir }
     }
 
-    /// Starts the nodes, but does not wait until they form a cluster.
+    /// Starts the first node. The others join, but are not started.
     pub fn create(roles: &[&str], vip: &str, prepare: impl Fn(&mut Node)) -> Lab {
         let mut lab = Lab::hosts(roles.len(), vip);
         lab.nodes.iter_mut().for_each(prepare);
@@ -139,7 +168,6 @@ impl Lab {
             .filter(|(_, (role, _))| **role != JOINS_LATER)
         {
             node.join(&first[0], priority, role);
-            node.start();
         }
         lab
     }
@@ -180,18 +208,32 @@ impl Lab {
         self.nodes[host - 1].ask("status").unwrap_or_default()["vips"][0].clone()
     }
 
-    /// Waits until the condition is true. Panics after 15 s with the text `what`, which describes the condition.
+    /// Like [`timing::until`].
+    #[track_caller]
     pub fn until(&self, what: &str, is_true: impl Fn(&Lab) -> bool) {
-        let limit = Instant::now() + Duration::from_secs(15);
-        while !is_true(self) {
-            if Instant::now() > limit {
-                panic!("not within 15 s: {what}");
-            }
-            std::thread::sleep(Duration::from_millis(50));
+        timing::until(what, || is_true(self));
+    }
+
+    /// Waits until a VIP could get a new owner. Within a lease of a change of the voters, a fault costs more time (S4).
+    pub fn until_settled(&self) {
+        self.until("the voters have settled", |lab| {
+            lab.nodes[0].ask("status").unwrap_or_default()["cluster"]["voters_settling"] != true
+        });
+    }
+
+    /// Waits until only this host has the addresses of the VIP, and answers there.
+    #[track_caller]
+    pub fn until_only_at(&self, host: usize) {
+        for address in &self.vip {
+            self.until(&format!("only lb{host} has {address}, and answers"), |lab| {
+                lab.nodes.iter().all(|node| lab.net.has_address(node.host, *address) == (node.host == host))
+                    && answering_host(lab.net, *address) == Some(format!("lb{host}"))
+            });
         }
     }
 
     /// Waits until this number of voters, including the node itself, accept the node's adverts.
+    #[track_caller]
     pub fn until_in_contact(&self, host: usize, voters: usize) {
         self.until(&format!("lb{host} is in contact with {voters} voters"), |lab| {
             let status = lab.nodes[host - 1].ask("status").unwrap_or_default();
@@ -201,6 +243,7 @@ impl Lab {
 
     /// Waits until these hosts have these voters, in the order of their names, and the change is complete. A third voter
     /// is already listed during Prepare, when no node would take over from its proposer (S3).
+    #[track_caller]
     pub fn until_voters(&self, hosts: &[usize], names: &[&str]) {
         self.until(&format!("{hosts:?} have the voters {names:?}"), |lab| {
             hosts.iter().all(|host| {
@@ -212,6 +255,7 @@ impl Lab {
     }
 
     /// Waits until `haclusterd status` exits with 0 on these hosts.
+    #[track_caller]
     pub fn until_ok(&self, hosts: impl IntoIterator<Item = usize>) {
         for host in hosts {
             self.until(&format!("the status of lb{host} is OK"), |lab| {
@@ -220,6 +264,7 @@ impl Lab {
         }
     }
 
+    #[track_caller]
     pub fn until_owned_by(&self, host: usize) {
         self.until(&format!("lb{host} owns the VIP"), |lab| {
             let vip = lab.vip_status(host);
@@ -227,16 +272,35 @@ impl Lab {
         });
     }
 
-    /// Observes the VIP while `fault` runs and for `span` after it. Also prints and records the result.
+    /// Observes the VIP from the fault until this host serves it.
+    pub fn observe_move(&mut self, case: &str, to: usize, fault: impl FnOnce(&mut Lab)) -> Observation {
+        let seen = self.observe_during(case, |lab| {
+            fault(lab);
+            lab.until_only_at(to);
+            // The VIP must stay there.
+            std::thread::sleep(TIME_BEFORE_FAULT);
+        });
+        seen.ends_with(to);
+        seen
+    }
+
+    /// Observes the VIP while `fault` runs and for `span` after it, to show what does not happen. With a long lease, that
+    /// takes longer.
     pub fn observe(&mut self, case: &str, span: Duration, fault: impl FnOnce(&mut Lab)) -> Observation {
+        self.observe_during(case, |lab| {
+            fault(lab);
+            std::thread::sleep(span + timing::extra_lease());
+        })
+    }
+
+    /// Observes the VIP while `steps` runs. Also prints and records the result.
+    pub fn observe_during(&mut self, case: &str, steps: impl FnOnce(&mut Lab)) -> Observation {
+        self.until_settled();
         let mut hosts: Vec<usize> = self.nodes.iter().map(|node| node.host).chain([STRANGER]).collect();
         // A cloned node is the last one, and runs on the host `STRANGER`.
         hosts.dedup();
         let vip = self.vip.clone();
-        let seen = observe(self.net, &hosts, &vip, || {
-            fault(self);
-            std::thread::sleep(span);
-        });
+        let seen = observe(self.net, &hosts, &vip, || steps(self));
         record(case, &seen);
         seen
     }
@@ -246,7 +310,7 @@ impl Lab {
 pub fn observe(net: Net, hosts: &[usize], vip: &[IpAddr], steps: impl FnOnce()) -> Observation {
     let monitor = AddressMonitor::new(net, hosts, vip);
     let clients: Vec<_> =
-        vip.iter().map(|address| ClientThread::start(net, *address, client::REQUEST_INTERVAL)).collect();
+        vip.iter().map(|address| ClientThread::start(net, *address, timing::request_interval())).collect();
     std::thread::sleep(TIME_BEFORE_FAULT);
     steps();
     clients.iter().for_each(ClientThread::stop);
@@ -266,7 +330,9 @@ impl ClientThread {
         let (stopped, web) = (stop.clone(), SocketAddr::new(vip, 80));
         ClientThread {
             stop,
-            thread: net.inside(CLIENT, move || client::send_requests(&stopped, web, interval)),
+            thread: net.inside(CLIENT, move || {
+                client::send_requests(&stopped, web, interval, timing::request_timeout())
+            }),
         }
     }
 
@@ -286,7 +352,10 @@ impl ClientThread {
 pub fn answering_host(net: Net, address: IpAddr) -> Option<String> {
     let request = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(client::send_request(SocketAddr::new(address, 80))).answer.ok()
+        runtime
+            .block_on(client::send_request(SocketAddr::new(address, 80), timing::request_timeout()))
+            .answer
+            .ok()
     };
     net.inside(CLIENT, request).join().unwrap()
 }

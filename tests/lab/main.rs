@@ -53,6 +53,7 @@ mod secure;
 mod services;
 mod settings;
 mod sites;
+mod timing;
 mod truth;
 mod two_networks;
 mod voting;
@@ -68,85 +69,71 @@ use std::path::Path;
 
 const PID_NAMESPACE: [&str; 5] = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
-/// Runs a case that counts milliseconds: in virtual time if possible, otherwise on this machine while no other case
-/// runs.
-fn alone<Case: FnOnce()>(case: Case) {
-    let machine = Machine::for_timing();
-    let _lock = exclusive_lock(machine);
-    run(machine, case);
-}
-
-/// Runs a case on this machine's kernel while no other case runs, because it needs most of the processors.
-fn on_this_kernel<Case: FnOnce()>(case: Case) {
-    let _lock = exclusive_lock(Machine::Host);
-    run(Machine::Host, case);
-}
-
-/// Runs a case on this machine's kernel at the same time as other cases. A delay of a few hundred milliseconds must not
-/// matter to it.
+/// Runs a patient case on this machine's kernel, at the same time as other cases.
 fn in_parallel<Case: FnOnce()>(case: Case) {
-    let _lock = lock(FlockOperation::LockShared);
-    run(Machine::Host, case);
+    run(Machine::Host, true, case);
 }
 
-/// Runs a case that needs IPVS: in virtual time if possible, otherwise on this machine if its kernel has IPVS.
+/// Runs a case that counts milliseconds in virtual time. Without a kernel for that, it runs like any other patient case.
+fn timed<Case: FnOnce()>(case: Case) {
+    let machine = Machine::for_timing();
+    run(machine, machine == Machine::Host, case);
+}
+
+/// Runs a case that only makes sense in virtual time.
+fn in_virtual_time<Case: FnOnce()>(case: Case) {
+    match Machine::for_timing() {
+        Machine::Virtual => timed(case),
+        Machine::Host => println!("NOT RUN: some cases need virtual time: make test-vm"),
+    }
+}
+
+/// Runs a case that expects stalls, with the default timers.
+fn with_default_timers<Case: FnOnce()>(case: Case) {
+    run(Machine::Host, false, case);
+}
+
+/// Like [`timed`], for a case that needs IPVS.
 fn with_ipvs<Case: FnOnce()>(case: Case) {
-    if has_ipvs() {
-        alone(case);
-    }
-}
-
-/// Returns true if `Machine::for_timing` has IPVS. Otherwise, reports that the case does not run.
-fn has_ipvs() -> bool {
     // ipvsadm loads the kernel module.
-    let on_this_kernel =
-        || std::process::Command::new("ipvsadm").arg("-Ln").output().unwrap().status.success();
-    if Machine::for_timing() == Machine::Virtual || on_this_kernel() {
-        return true;
+    let has_ipvs = || std::process::Command::new("ipvsadm").arg("-Ln").output().unwrap().status.success();
+    if Machine::for_timing() == Machine::Virtual || has_ipvs() {
+        return timed(case);
     }
-    println!("NOT RUN: this kernel has no IPVS; to build one that has: make vm-kernel");
-    false
+    println!("NOT RUN: this kernel has no IPVS: make test-vm");
 }
 
-fn run<Case: FnOnce()>(machine: Machine, case: Case) {
-    let text = netns::isolated_on(machine, &PID_NAMESPACE, case);
-    text.lines()
-        .filter(|line| line.contains("| gap") || line.contains("NOT RUN: "))
-        .for_each(|line| println!("{line}"));
+/// Runs a benchmark while no other case runs on this machine.
+fn benchmark<Case: FnOnce()>(case: Case) {
+    let _lock = exclusive_lock();
+    netns::isolated(&PID_NAMESPACE, case);
 }
 
-/// Runs a case while no other case runs on this machine, and prints its output immediately.
-fn alone_with_output<Case: FnOnce()>(case: Case) {
-    let _lock = exclusive_lock(Machine::Host);
-    run_with_output(Machine::Host, case);
-}
-
-/// Runs a case at the same time as other cases, and prints its output immediately.
-fn in_parallel_with_output<Case: FnOnce()>(machine: Machine, case: Case) {
-    // A virtual machine gives way to the cases on this machine (tests/run.sh), so none has to wait for it.
-    let _lock = (machine == Machine::Host).then(|| lock(FlockOperation::LockShared));
-    run_with_output(machine, case);
-}
-
-fn run_with_output<Case: FnOnce()>(machine: Machine, case: Case) {
-    if netns::is_inside() {
-        return case();
-    }
-    // With a name that no test has, the harness runs nothing and succeeds.
+fn run<Case: FnOnce()>(machine: Machine, is_patient: bool, case: Case) {
     let name = netns::test_name::<Case>();
-    let list = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--list", "--exact", name])
-        .output();
-    let is_test = String::from_utf8_lossy(&list.unwrap().stdout).contains(&format!("{name}: test"));
-    assert!(is_test, "{name} is not a test: write the closure in the test's own function");
-    let status = netns::test_command_on(machine, name, &PID_NAMESPACE).status();
-    assert!(status.expect("unshare (util-linux) runs").success(), "see above");
+    // tests/run.sh asks which cases use a virtual machine.
+    if std::env::var_os("LAB_LIST_MACHINES").is_some() {
+        return println!("\n{machine:?} {name}");
+    }
+    let _lock = lock(FlockOperation::LockShared);
+    let (patient, layout) = (format!("{}=1", timing::PATIENT), fence_layout(name));
+    let mut wrapper = vec!["env", &layout];
+    wrapper.extend(is_patient.then_some(patient.as_str()));
+    wrapper.extend(PID_NAMESPACE);
+    netns::isolated_on(machine, &wrapper, case);
 }
 
-/// Prevents other cases from running until the returned file is dropped. Returns `None` for a virtual machine, which
-/// needs no lock.
-fn exclusive_lock(machine: Machine) -> Option<File> {
-    if machine == Machine::Host { lock(FlockOperation::LockExclusive) } else { None }
+/// Most users have the fence for kernels before Linux 6.16, and so do two of three cases. Returns the variable that selects
+/// it. A case's name decides, unless the variable is already set.
+fn fence_layout(case: &str) -> String {
+    let is_old = !case.bytes().map(usize::from).sum::<usize>().is_multiple_of(3);
+    let (name, value) = if is_old { node::OLD_NFTABLES } else { node::NEW_NFTABLES };
+    format!("{name}={}", std::env::var(name).unwrap_or(value.into()))
+}
+
+/// Prevents other cases from running until the returned file is dropped.
+fn exclusive_lock() -> Option<File> {
+    lock(FlockOperation::LockExclusive)
 }
 
 /// Locks a file, because each test may run in its own process. Returns `None` inside the namespaces.
@@ -157,4 +144,13 @@ fn lock(operation: FlockOperation) -> Option<File> {
     let file = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("lock")).unwrap();
     flock(&file, operation).unwrap();
     Some(file)
+}
+
+#[test]
+#[should_panic(expected = "is not a test")]
+fn case_that_would_run_nothing_fails() {
+    fn helper() {
+        netns::isolated(&[], || ());
+    }
+    helper();
 }

@@ -50,8 +50,7 @@ fn destroy(lab: &mut Lab, host: usize) {
 fn first_node_can_be_lost_for_good() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
-        let lost = lab.observe("first node destroyed", SECOND * 3, |lab| destroy(lab, 1));
-        lost.ends_with(2);
+        lab.observe_move("first node destroyed", 2, |lab| destroy(lab, 1));
         ends(&lab, 2, "vip add 10.0.0.101/24 --name api", 0, "in force");
         ends(&lab, 3, "remove lb1", 0, "lb1 is removed");
         lab.until_voters(&[2, 3], &["lb2", "lb3"]);

@@ -1,8 +1,8 @@
 //! With `realtime`, no code that a failover or a reload needs has to be read from a disk.
 
-use crate::in_parallel;
 use crate::lab::Lab;
 use crate::node::Node;
+use crate::{in_parallel, timing};
 use std::time::Duration;
 
 /// An entry of `/proc/PID/smaps`.
@@ -40,14 +40,19 @@ fn mappings(node: &Node) -> Vec<Mapping> {
     all
 }
 
+fn is_loaded(file: &Mapping) -> bool {
+    file.is_locked && file.resident_kb == file.size_kb
+}
+
 #[track_caller]
 fn assert_resident(node: &Node) {
     assert_eq!(node.ask("status").unwrap()["counters"]["core_resident"], 1);
     let (files, others): (Vec<_>, Vec<_>) = mappings(node).into_iter().partition(Mapping::is_readable_file);
     assert!(files.iter().any(|file| file.title.contains(" r-xp ") && file.title.ends_with("haclusterd")));
-    for file in files {
-        assert!(file.is_locked && file.resident_kb == file.size_kb, "{file:?}");
-    }
+    // A thread loads them. And while the kernel moves a page, it does not count.
+    timing::until("all files are in RAM", || {
+        mappings(node).iter().filter(|it| it.is_readable_file()).all(is_loaded)
+    });
     // The size of a thread's stack.
     let stacks: Vec<_> = others.iter().filter(|it| it.size_kb == 2048 && it.title.contains(" rw")).collect();
     assert!(stacks.iter().all(|stack| stack.is_locked), "{stacks:?}");

@@ -5,7 +5,7 @@ use crate::lab::{self, Observation};
 use crate::net::Net;
 use crate::node::Node;
 use crate::rival::{Check, Keepalived, VIP};
-use crate::{alone, in_parallel};
+use crate::{in_parallel, timed, timing};
 use rustix::process::Signal;
 use std::fs;
 use std::path::Path;
@@ -45,7 +45,10 @@ impl Hosts {
         let dir = tempfile::tempdir().unwrap();
         let net = Net::new(3);
         let place = |host: usize| dir.path().join(format!("lb{host}"));
-        let nodes: Vec<Node> = (1..=3).map(|host| Node::new(net, place(host), host)).collect();
+        let mut nodes: Vec<Node> = (1..=3).map(|host| Node::new(net, place(host), host)).collect();
+        for node in &mut nodes {
+            node.variables.extend(timing::is_patient().then_some(timing::FORCE_LONG_TIMERS));
+        }
         let start = |host: usize| {
             let script = Check::Process.write(place(host).join("chk_nginx"), &nodes[host - 1].nginx);
             Keepalived::start(net, place(host).join("etc"), host, &config(host, &script))
@@ -66,7 +69,7 @@ impl Hosts {
 
     /// Waits until this host has the VIP and the other one does not.
     fn until_vip_on(&self, host: usize) {
-        let limit = Instant::now() + SECOND * 15;
+        let limit = Instant::now() + timing::PATIENCE;
         while !self.net.has_address_alone(2, host, VIP) {
             let logs = || self.nodes.iter().map(Node::log).chain(self.keepalived.iter().map(Keepalived::log));
             assert!(
@@ -130,7 +133,7 @@ impl Hosts {
 
     /// Waits until all nodes name this owner of the cluster's VIP.
     fn until_owned_by(&self, owner: &str) {
-        let limit = Instant::now() + SECOND * 15;
+        let limit = Instant::now() + timing::PATIENCE;
         let agrees = |node: &Node| {
             let status = node.ask("status").unwrap_or_default();
             let vips = status["vips"].as_array().cloned().unwrap_or_default();
@@ -156,7 +159,7 @@ impl Drop for Hosts {
 
 #[test]
 fn host_can_change_to_haclusterd_and_back() {
-    alone(|| {
+    timed(|| {
         let mut hosts = Hosts::form();
         let seen = hosts.observe("backup changed to haclusterd", |hosts| {
             hosts.stop_keepalived(2);
@@ -169,13 +172,13 @@ fn host_can_change_to_haclusterd_and_back() {
             hosts.run_with_keepalived_conf(1);
             hosts.until_vip_on(1);
         });
-        assert!(seen.gap() < SKEW + MACHINE_DELAY, "{seen:?}");
+        assert!(timing::is_timely(seen.gap(), SKEW + MACHINE_DELAY), "{seen:?}");
         let seen = hosts.observe("master changed back to keepalived", |hosts| {
             hosts.stop_node(1);
             hosts.keepalived[0].start_again();
             hosts.until_vip_on(1);
         });
-        assert!(seen.gap() < SKEW + MACHINE_DELAY, "{seen:?}");
+        assert!(timing::is_timely(seen.gap(), SKEW + MACHINE_DELAY), "{seen:?}");
         let seen = hosts.observe("VIP moved before the change", |hosts| {
             hosts.set_priority(2, "priority 100", "priority 200");
             hosts.until_vip_on(2);
@@ -185,7 +188,7 @@ fn host_can_change_to_haclusterd_and_back() {
             hosts.set_priority(2, "priority 200", "priority 100");
             hosts.until_vip_on(1);
         });
-        assert!(seen.gap() < MACHINE_DELAY, "{seen:?}");
+        assert!(timing::is_timely(seen.gap(), MACHINE_DELAY), "{seen:?}");
     });
 }
 

@@ -1,10 +1,10 @@
 //! Changes around the VIP: addresses that an administrator, a DHCP client or another program adds or removes,
 //! interfaces that are renamed or get a new MAC address, and firewalls between clients and the VIP.
 
-use crate::in_parallel;
 use crate::lab::{Lab, answering_host};
 use crate::nemesis::wire::OwnerProbe;
 use crate::net::{CLIENT, Net, STRANGER};
+use crate::{in_parallel, timed, timing};
 use rustix::process::Signal;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -121,7 +121,7 @@ fn vip_address_added_by_hand_on_another_node_does_not_answer() {
         for address in ["10.0.0.100/24", "fd00::100/64"] {
             change_address(lab.net, 3, "add", address);
         }
-        sleep(SECOND / 4);
+        lab.until("lb3 guards the VIP", |lab| lab.net.fence_set(3, "guard4").contains("10.0.0.100"));
         let then = Instant::now();
         lab.until("status of lb3 tells how to remove the address", |lab| {
             status(lab, 3).contains("run `ip address del 10.0.0.100/24 dev eth0`")
@@ -144,7 +144,7 @@ fn vip_address_added_by_hand_on_another_node_does_not_answer() {
 
 #[test]
 fn every_node_reports_a_member_that_answers_without_owning_the_vip() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
         // A daemon that stops removes its fence. The fence of a killed daemon would keep the address silent for up to
         // 30 s.
@@ -157,7 +157,7 @@ fn every_node_reports_a_member_that_answers_without_owning_the_vip() {
                 lab.vip_status(host)["state"] == "conflict" && status(lab, host).contains("conflict: lb3 (")
             })
         });
-        assert!(added.elapsed() < SECOND * 10, "{:?}", added.elapsed());
+        assert!(timing::is_timely(added.elapsed(), SECOND * 10), "{:?}", added.elapsed());
         change_address(lab.net, 3, "del", VIP);
         lab.until_owned_by(1);
     });
@@ -165,7 +165,7 @@ fn every_node_reports_a_member_that_answers_without_owning_the_vip() {
 
 #[test]
 fn new_mac_address_is_announced_immediately() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, BOTH);
         let change = |lab: &mut Lab| drop(lab.net.ip(1, "link set eth0 address 02:00:00:00:77:01"));
         let seen = lab.observe("new MAC address", SECOND * 4, change);
@@ -188,14 +188,14 @@ fn second_interface_without_addresses_causes_no_conflict() {
         });
         sleep(SECOND * 5);
         assert!(!lab.nodes.iter().any(|node| node.log().contains("conflict")));
-        lab.observe("owner with a spare interface killed", SECOND * 4, |lab| lab.node(1).kill()).ends_with(2);
+        lab.observe_move("owner with a spare interface killed", 2, |lab| lab.node(1).kill());
     });
 }
 
 /// Linux answers ARP requests for each of its addresses on every interface.
 #[test]
 fn second_interface_on_the_same_network_does_not_delay_a_failover() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form_with(THREE, VIP, |node| {
             if node.host == 1 {
                 (1..=3).for_each(|host| Net.second_interface(host));
@@ -204,7 +204,7 @@ fn second_interface_on_the_same_network_does_not_delay_a_failover() {
         });
         sleep(SECOND * 3);
         assert!(!lab.nodes.iter().any(|node| node.log().contains("conflict")));
-        lab.observe("owner with two interfaces killed", SECOND * 4, |lab| lab.node(1).kill()).ends_with(2);
+        lab.observe_move("owner with two interfaces killed", 2, |lab| lab.node(1).kill());
     });
 }
 
@@ -214,10 +214,10 @@ fn renamed_or_removed_interface_moves_the_vip() {
         let changes: [&[&str]; 2] = [&["set eth0 down", "set eth0 name lan0", "set lan0 up"], &["del eth0"]];
         for change in changes {
             let mut lab = Lab::form(THREE, VIP);
-            let seen = lab.observe("interface renamed or removed", SECOND * 4, |lab| {
+            let seen = lab.observe_move("interface renamed or removed", 2, |lab| {
                 change.iter().for_each(|step| drop(lab.net.ip(1, &format!("link {step}"))));
             });
-            seen.never_two().ends_with(2);
+            seen.never_two();
         }
     });
 }
@@ -230,9 +230,12 @@ fn crashed_owner_of_a_vip_on_lo_stops_answering_before_the_next_owner_answers() 
             node.config_changes.push(("[[vip]]", "[[vip]]\ninterface = \"lo\"".into()));
         });
         let probe = OwnerProbe::new(lab.net, 3, ADDRESS);
-        sleep(SECOND / 2);
+        let began = Instant::now();
+        lab.until("lb1 answers", |_| probe.owners_since(began).contains(&1));
         lab.node(1).kill();
-        sleep(SECOND * 2);
+        lab.until("lb2 answers, and the address of lb1 has expired", |lab| {
+            probe.owners_since(began).contains(&2) && !lab.net.must(1, "ip address").contains("10.0.0.100")
+        });
         let (_, sightings, _) = probe.end();
         let of =
             |host| sightings.iter().filter(move |sighting| sighting.host == host).map(|sighting| sighting.at);
@@ -250,7 +253,7 @@ pub fn close_port(net: Net, host: usize, extra: &str) {
 
 #[test]
 fn unreachable_vip_is_reported_and_moves_once() {
-    in_parallel(|| {
+    timed(|| {
         let lab = Lab::form(THREE, VIP);
         close_port(lab.net, 1, "");
         let closed = Instant::now();
@@ -261,7 +264,7 @@ fn unreachable_vip_is_reported_and_moves_once() {
                     && vip["reason"].as_str().unwrap().starts_with("unreachable from lb2, lb3 for ")
             })
         });
-        assert!(closed.elapsed() < SECOND * 12, "{:?}", closed.elapsed());
+        assert!(timing::is_timely(closed.elapsed(), SECOND * 12), "{:?}", closed.elapsed());
         assert_eq!(lab.nodes[2].run(&["status"]).status.code(), Some(2));
         lab.until_owned_by(2);
         assert_eq!(answering_host(lab.net, ADDRESS.into()), Some("lb2".into()));
@@ -325,7 +328,7 @@ fn port_that_is_closed_between_nodes_does_not_make_the_vip_unreachable() {
 /// packets.
 #[test]
 fn crashed_owner_still_forwards_requests_from_its_containers_to_the_vip() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(THREE, VIP);
         // The second network stands for the containers: host 9 is on it, and reaches the other hosts only through lb1.
         let net = lab.net;
@@ -352,7 +355,7 @@ fn crashed_owner_still_forwards_requests_from_its_containers_to_the_vip() {
         lab.until_owned_by(2);
         let begin = Instant::now();
         lab.until("the container reaches the next owner", |_| request() == "lb2");
-        assert!(begin.elapsed() < SECOND * 8, "{:?}", begin.elapsed());
+        assert!(timing::is_timely(begin.elapsed(), SECOND * 8), "{:?}", begin.elapsed());
     });
 }
 
@@ -369,7 +372,7 @@ fn address_of_a_removed_vip_can_be_added_by_hand() {
         change_address(lab.net, 1, "add", vip);
         // After this, the daemon creates the fence again.
         lab.net.nft(1, "flush ruleset");
-        sleep(SECOND);
+        lab.until("the fence is restored", |lab| lab.net.nft(1, "list ruleset").contains(" haclusterd {"));
         assert_eq!(answering_host(lab.net, address), Some("lb1".into()));
     });
 }

@@ -3,6 +3,7 @@
 use crate::crowd::IdleClients;
 use crate::disk::Disk;
 use crate::net::Net;
+use crate::timing;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, waitpgid};
 use std::fs;
 use std::net::SocketAddr;
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-const NGINX_TIMEOUT: Duration = Duration::from_secs(5);
+const NGINX_TIMEOUT: Duration = timing::PATIENCE;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
@@ -187,6 +188,8 @@ impl Nginx {
         kill_process(old, Signal::USR2).unwrap();
         until("the new master has workers", || running_master(&self.pid_file()).filter(|new| *new != old));
         kill_process(old, Signal::QUIT).unwrap();
+        // Until then, the new master would ignore another upgrade.
+        until("the old master has ended", || children(old).is_empty().then_some(()));
     }
 
     pub fn disk(&self) -> &Disk {

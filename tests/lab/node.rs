@@ -2,10 +2,14 @@
 
 use crate::net::Net;
 use crate::nginx::Nginx;
+use crate::timing;
 use haclusterd::cli::{members, services, status};
+use haclusterd::config::edit::Shared;
 use haclusterd::io::api::control;
+use haclusterd::io::cluster::state::applied::{self, Applied};
 use haclusterd::io::cluster::state::{self, StoredCluster};
 use haclusterd_proto::document::{Document, ProvenDocument};
+use haclusterd_proto::settings::Settings;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
@@ -14,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Node {
     pub host: usize,
@@ -53,6 +57,8 @@ pub fn own_program() -> String {
 
 /// Lets a daemon behave as on Linux 5.16 to 6.15, which refuse a ruleset with a missing interface.
 pub const OLD_NFTABLES: (&str, &str) = ("HACLUSTERD_TEST_OLD_NFTABLES", "1");
+/// Lets a daemon use the fence that fits this kernel.
+pub const NEW_NFTABLES: (&str, &str) = (OLD_NFTABLES.0, "0");
 
 impl Node {
     pub fn new(net: Net, dir: PathBuf, host: usize) -> Node {
@@ -145,20 +151,48 @@ impl Node {
             ["init", "--vip", vip].into_iter().chain(options.iter().map(String::as_str)).collect();
         self.must(&[&words, self.init_options].concat());
         if self.only_files {
-            let stored = state::load_cluster(&self.state()).unwrap();
-            let document = Document { settings: Default::default(), ..stored.newest.document };
-            state::update_cluster(
-                &self.state(),
-                &StoredCluster { newest: ProvenDocument::first(document), ..stored },
-            )
-            .unwrap();
+            self.change_first_settings(|settings| *settings = Settings::default());
+        }
+        if timing::is_patient() {
+            self.lengthen_timers();
         }
         self.apply_config_changes();
+    }
+
+    fn change_first_settings(&self, change: impl FnOnce(&mut Settings)) {
+        let mut document = self.document();
+        change(&mut document.settings);
+        self.set_document(document);
+    }
+
+    pub fn document(&self) -> Document {
+        state::load_cluster(&self.state()).unwrap().newest.document
+    }
+
+    /// Stores a cluster document as the first one. The daemon must not run.
+    pub fn set_document(&self, document: Document) {
+        let stored = state::load_cluster(&self.state()).unwrap();
+        let changed = StoredCluster { newest: ProvenDocument::first(document), ..stored };
+        state::update_cluster(&self.state(), &changed).unwrap();
+    }
+
+    /// Changes the files of a new cluster as if `init` had written long timers, so that they are no edit.
+    fn lengthen_timers(&self) {
+        self.edit(timing::DEFAULT_TIMERS, timing::LONG_TIMERS);
+        self.change_first_settings(|settings| {
+            let timers = "advert_interval = \"50ms\"\nlease = \"500ms\"";
+            settings.text = with_long_check(&settings.text.replace(timers, timing::LONG_TIMERS));
+        });
+        if let Some(before) = applied::load(&self.state()) {
+            applied::store(&self.state(), &Applied { shared: Shared::extract(&self.config()), ..before })
+                .unwrap();
+        }
     }
 
     pub fn init_without_vip(&self) {
         let options = self.node_options(100);
         self.must(&["init"].into_iter().chain(options.iter().map(String::as_str)).collect::<Vec<_>>());
+        self.set_config(&with_long_check(&self.config()));
     }
 
     pub fn join(&self, first: &Node, priority: u8, role: &str) {
@@ -183,7 +217,10 @@ impl Node {
     /// Applies `config_changes` and appends `extra_config`.
     fn apply_config_changes(&self) {
         let replaced = |text: String, (old, new): &(&str, String)| text.replace(old, new);
-        self.set_config(&(self.config_changes.iter().fold(self.config(), replaced) + &self.extra_config));
+        self.set_config(
+            &(self.config_changes.iter().fold(with_long_check(&self.config()), replaced)
+                + &self.extra_config),
+        );
     }
 
     /// The node's state directory.
@@ -290,15 +327,9 @@ impl Node {
     /// Waits until the daemon has exited.
     pub fn reap(&mut self) {
         if let Some(mut daemon) = self.daemon.take() {
-            // A node that stops first finishes its connections, for 5 s at most.
-            let limit = Instant::now() + Duration::from_secs(10);
+            let limit = Instant::now() + timing::PATIENCE;
             while daemon.try_wait().unwrap().is_none() {
-                assert!(
-                    Instant::now() < limit,
-                    "{} has not exited within 10 s:\n{}",
-                    self.name(),
-                    self.log()
-                );
+                assert!(Instant::now() < limit, "{} has not exited:\n{}", self.name(), self.log());
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
@@ -339,6 +370,12 @@ impl Node {
         };
         serde_json::from_str(&text).ok()
     }
+}
+
+/// In a patient case, lets the check of nginx in this text outlast a stall: it fails after two timeouts.
+fn with_long_check(text: &str) -> String {
+    let timeout = if timing::is_patient() { "timeout = \"2s\"\n" } else { "" };
+    text.replace("kind = \"nginx\"\n", &format!("kind = \"nginx\"\n{timeout}"))
 }
 
 fn copy_files(from: &Path, to: &Path) {

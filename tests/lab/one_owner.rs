@@ -1,10 +1,10 @@
 //! One owner, and always one: after recoveries and restores, and with wrong clocks, broken paths and bad disks.
 
 use crate::disk::Disk;
-use crate::in_parallel;
 use crate::lab::{JOINS_LATER, Lab};
 use crate::nemesis::clocks;
 use crate::orders::ends;
+use crate::{in_parallel, timed, timing};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -104,14 +104,14 @@ fn wrong_date_does_not_prevent_a_failover() {
             lab.until_ok(1..=3);
         }
         let before = lab.vip_status(2)["term"].as_u64();
-        lab.observe("failover after a wrong date", SECOND * 2, |lab| lab.net.cut(1)).never_two().ends_with(2);
+        lab.observe_move("failover after a wrong date", 2, |lab| lab.net.cut(1)).never_two();
         assert!(lab.vip_status(2)["term"].as_u64() > before);
     });
 }
 
 #[test]
 fn vip_moves_across_a_broken_path() {
-    in_parallel(|| {
+    timed(|| {
         let mut lab = Lab::form(&["member", "member", "witness"], VIP);
         lab.net.add_switch_rules("cut", "forward", "iifname { p1, p2 } oifname { p1, p2 } drop");
         lab.until("all nodes name the path", |lab| {
@@ -124,8 +124,8 @@ fn vip_moves_across_a_broken_path() {
             ends(&lab, 1, command, 0, "");
             lab.until_owned_by(to);
         }
-        let seen = lab.observe("nginx dies behind a broken path", SECOND, |lab| lab.node(1).kill_nginx());
-        assert!(seen.never_two().ends_with(2).gap() < SECOND / 2, "{seen:?}");
+        let seen = lab.observe_move("nginx dies behind a broken path", 2, |lab| lab.node(1).kill_nginx());
+        assert!(timing::is_timely(seen.never_two().gap(), SECOND / 2), "{seen:?}");
     });
 }
 

@@ -1,9 +1,9 @@
 //! Operator commands: move a VIP, put a node in standby, simulate a failure, show events, change the configuration.
 
 use crate::health::until_all_report;
-use crate::lab::Lab;
+use crate::lab::{JOINS_LATER, Lab};
 use crate::net::{CLIENT, Net};
-use crate::{alone, in_parallel, netns};
+use crate::{in_parallel, in_virtual_time, netns, timing};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -38,26 +38,23 @@ fn operator_can_move_a_vip() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
         // The command works on any node, also on one that neither has nor gets the VIP.
-        let seen = lab
-            .observe("moved by hand", SECOND, |lab| ends(lab, 3, "move 10.0.0.100 lb2", 0, "moves to lb2"));
-        seen.never_two().ends_with(2);
+        lab.observe_move("moved by hand", 2, |lab| ends(lab, 3, "move 10.0.0.100 lb2", 0, "moves to lb2"))
+            .never_two();
         ends(&lab, 1, "status", 0, "moved to lb2 by an operator");
         ends(&lab, 1, "move 10.0.0.100 lb9", 1, "there is no member lb9");
         ends(&lab, 1, "move 10.9.9.9 lb1", 1, "there is no VIP 10.9.9.9");
         // A new move replaces the one before.
-        ends(&lab, 2, "move 10.0.0.100 lb3 --for 3s", 0, "moves to lb3");
-        std::thread::sleep(SECOND);
+        ends(&lab, 2, "move 10.0.0.100 lb3 --for 8s", 0, "moves to lb3");
         lab.until_owned_by(3);
         assert!(
             lab.nodes[1].log().contains("handed over: an operator moved it to lb3"),
             "{}",
             lab.nodes[1].log()
         );
-        // After three seconds, the priorities decide again.
+        // After that time, the priorities decide again.
         lab.until_owned_by(1);
         ends(&lab, 2, "move 10.0.0.100 lb2", 0, "moves to lb2");
-        let seen = lab.observe("its nginx killed", SECOND * 2, |lab| lab.node(2).kill_nginx());
-        seen.never_two().ends_with(1);
+        lab.observe_move("its nginx killed", 1, |lab| lab.node(2).kill_nginx()).never_two();
         ends(&lab, 1, "move 10.0.0.100 lb2", 1, "could not own");
         lab.node(2).start_nginx();
         // The VIP returns to lb2, the node named in the last move.
@@ -74,8 +71,7 @@ fn node_in_standby_owns_no_vip() {
         ends(&lab, 2, "simulate --down lb1", 0, "lb2");
         ends(&lab, 2, "simulate --down lb1 --down lb3", 2, "too few");
         let stand_by = |lab: &mut Lab| ends(lab, 1, "standby --wait", 0, "is in standby");
-        let seen = lab.observe("standby", SECOND, stand_by);
-        seen.never_two().ends_with(2);
+        lab.observe_move("standby", 2, stand_by).never_two();
         ends(&lab, 3, "members", 0, "standby");
         // Standby also lasts after a restart.
         lab.node(1).signal(Signal::TERM);
@@ -98,7 +94,7 @@ fn node_in_standby_owns_no_vip() {
 /// The command must arrive before lb1 has noticed that lb3 hangs.
 #[test]
 fn move_is_canceled_if_it_takes_too_long() {
-    alone(|| {
+    in_virtual_time(|| {
         let lab = Lab::form(THREE, VIP);
         lab.nodes[2].signal(Signal::STOP);
         let text = "10.0.0.100 did not move to lb3 within 30 s: lb3 could not own 10.0.0.100 now: no adverts are received";
@@ -124,7 +120,7 @@ fn status_names_down_and_unhealthy_nodes_and_clear_failures_ends_a_hold_down() {
         ends(&lab, 2, "status", 0, "");
         lab.node(2).kill_nginx();
         lab.node(3).kill();
-        std::thread::sleep(SECOND * 2);
+        lab.until("lb3 has failed", |lab| said(&lab.nodes[0].run(&["status"])).contains("s: lb3 has failed"));
         ends(&lab, 1, "status", 1, "s: lb2 is unhealthy");
         ends(&lab, 1, "status", 1, "s: lb3 has failed");
         ends(&lab, 1, "move 10.0.0.100 lb3", 1, "no adverts are received from lb3");
@@ -177,7 +173,7 @@ fn invalid_configuration_is_rejected_completely() {
         lab.until_owned_by(2);
         assert!(node.config().contains("priority = 20"));
         let good = node.config();
-        node.set_config(&good.replace("profile = \"lan\"", "profile = \"quick\""));
+        node.set_config(&good.replace(timing::timers(), "profile = \"quick\""));
         ends(&lab, 1, "reload", 1, "cluster.profile");
         ends(&lab, 1, "priority set 90", 1, "cluster.profile");
         assert!(node.config().contains("priority = 20"), "the old priority must be restored");
@@ -242,7 +238,9 @@ fn fetch(net: Net, path: &str) -> String {
 #[test]
 fn standby_works_right_after_the_voters_have_changed() {
     in_parallel(|| {
-        let lab = Lab::form(THREE, VIP);
+        let mut lab = Lab::form(&["member", "member", JOINS_LATER], VIP);
+        lab.join(3, 90);
+        lab.until_voters(&[1, 2, 3], &["lb1", "lb2", "lb3"]);
         ends(&lab, 3, "standby lb1 --wait", 0, "is in standby");
         ends(&lab, 1, "unstandby", 0, "can own VIPs again");
         for host in [3, 1, 2, 1] {

@@ -1,12 +1,11 @@
 //! VIPs that follow their own services: checks, preferred nodes and roles.
 
-use crate::client;
-use crate::in_parallel;
 use crate::lab::{Lab, answering_host};
 use crate::net::CLIENT;
 use crate::node::Node;
 use crate::orders::ends;
 use crate::watch::AddressMonitor;
+use crate::{client, in_parallel, timing};
 use serde_json::Value;
 use std::fs;
 use std::io::{ErrorKind, Read};
@@ -48,7 +47,10 @@ impl Drop for Haproxy {
 fn until_served_by(lab: &Lab, host: usize, port: u16) {
     let request = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(client::send_request(SocketAddr::new(SECOND_VIP, port))).answer.ok()
+        runtime
+            .block_on(client::send_request(SocketAddr::new(SECOND_VIP, port), timing::request_timeout()))
+            .answer
+            .ok()
     };
     lab.until(&format!("lb{host} serves the second VIP"), |lab| {
         second_vip(lab, host)["owned_here"] == true
@@ -80,7 +82,7 @@ fn nginx_and_haproxy_on_the_same_hosts_have_a_vip_each() {
         let mut haproxy = [1, 2, 3].map(|host| Haproxy::start(&lab, host));
         let add = "vip add 10.0.0.101/24 --name api --check haproxy --prefer";
         ends(&lab, 1, &format!("{add} lb2"), 1, "no member has a check haproxy: add a [[check]]");
-        let seen = lab.observe("HAProxy gets a VIP, and fails", Duration::ZERO, |lab| {
+        let seen = lab.observe_during("HAProxy gets a VIP, and fails", |lab| {
             ends(lab, 3, "vip set 10.0.0.100 --check nginx", 0, "in force");
             let check = format!("name = 'haproxy'\nkind = 'tcp'\naddress = '127.0.0.1:{HAPROXY_PORT}'");
             lab.nodes
@@ -152,7 +154,7 @@ fn vip_follows_a_role_and_ends_connections_to_the_former_primary() {
         let set_role =
             |lab: &Lab, host: usize, role: &str| fs::write(role_file(&lab.nodes[host - 1]), role).unwrap();
         let monitor = AddressMonitor::new(lab.net, &[1, 2, 3], &[SECOND_VIP]);
-        let seen = lab.observe("the primary changes", Duration::ZERO, |lab| {
+        let seen = lab.observe_during("the primary changes", |lab| {
             // With the VIP first, the new check never counts for nginx's VIP.
             ends(
                 lab,

@@ -320,7 +320,7 @@ fn failing_application_moves_no_vip_but_a_hung_nginx_still_does() {
             node.extra_config = "url = 'http://127.0.0.1/who'\n".into();
         });
         lab.until_ok(1..=3);
-        let seen = lab.observe("the application fails", Duration::ZERO, |lab| {
+        let seen = lab.observe_during("the application fails", |lab| {
             drop(running);
             (1..=3).for_each(|host| until_all_report(lab, host, "failed", "answered 502"));
         });

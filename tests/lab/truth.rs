@@ -158,9 +158,8 @@ fn broken_hook_is_one_problem_on_all_nodes_with_its_age() {
         lab.nodes[1]
             .set_config(&(lab.nodes[1].config() + "\n[[hook]]\nname = 'a'\ncommand = ['/bin/false']\n"));
         lab.nodes[1].must(&["reload"]);
-        sleep(Duration::from_secs(6));
         until_only_problem(&lab, &[1, 2, 3], "lb2: hook a fails");
-        assert!(health(&lab, 3)["problems"][0]["age_ms"].as_u64() > Some(4000), "{}", health(&lab, 3));
+        lab.until("its age grows", |lab| health(lab, 3)["problems"][0]["age_ms"].as_u64() > Some(4000));
     });
 }
 
@@ -169,7 +168,7 @@ fn node_that_is_alone_after_a_power_cut_lists_the_others() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
         (1..=3).for_each(|host| lab.node(host).kill());
-        sleep(Duration::from_secs(2));
+        lab.until("the address has expired", |lab| !lab.net.has_address(1, lab.vip[0]));
         lab.node(2).start();
         lab.until("the others have failed", |lab| {
             lab.nodes[1].ask("members").unwrap_or_default()["members"][2]["state"] == "failed"
@@ -210,7 +209,7 @@ fn nodes_that_return_learn_of_the_outage_that_they_have_caused() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
         (2..=3).for_each(|host| lab.node(host).kill());
-        sleep(Duration::from_secs(3));
+        lab.until("the lease has ended", |lab| lab.vip_status(1)["state"] == "unowned");
         (2..=3).for_each(|host| lab.node(host).start());
         lab.until_ok(1..=3);
         let knows =

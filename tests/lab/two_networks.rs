@@ -89,7 +89,7 @@ fn either_network_is_lost(roles: &[&str]) {
         lab.node(1).kill_nginx();
         lab.until_owned_by(2);
     };
-    lab.observe("nginx killed, with one network", SECOND / 2, failover).never_two().ends_with(2);
+    lab.observe_move("nginx killed, with one network", 2, failover).never_two();
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn cluster_starts_grows_and_fails_over_while_a_network_is_down() {
             lab.net.cut(1);
             lab.until_owned_by(2);
         };
-        lab.observe("owner cut off, with one network", SECOND / 2, failover).never_two().ends_with(2);
+        lab.observe_move("owner cut off, with one network", 2, failover).never_two();
         lab.net.reconnect();
         (1..=4).for_each(|host| drop(lab.net.ip(host, &format!("address add 10.1.0.1{host}/24 dev eth1"))));
         lab.until_ok(1..=4);

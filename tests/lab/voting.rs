@@ -44,7 +44,7 @@ fn voter_commands_add_remove_and_turn_voters_into_witnesses() {
             lab.node(2).kill_nginx();
             lab.node(1).kill_nginx();
         };
-        lab.observe("witness by command", Duration::from_secs(2), kill).never_two().ends_with(4);
+        lab.observe_move("witness by command", 4, kill).never_two();
         lab.nodes[0].must(&["voter", "auto"]);
     });
 }
@@ -134,8 +134,10 @@ fn two_strict_nodes_never_have_two_owners() {
             (apart.never_two().holding.holders.len(), lab.vip_status(2)["state"].as_str()),
             (0, Some("unowned"))
         );
-        let whole = lab
-            .observe("two strict nodes: network restored", Duration::from_secs(3), |lab| lab.net.reconnect());
+        let whole = lab.observe("two strict nodes: network restored", Duration::from_secs(1), |lab| {
+            lab.net.reconnect();
+            lab.until_only_at(1);
+        });
         whole.never_two().ends_with(1);
         assert!(whole.clients[0].answered.len() <= 3, "the VIP must not move back and forth: {whole:?}");
     });
@@ -164,8 +166,6 @@ fn node_whose_nginx_fails_repeatedly_is_held_down() {
             lab.node(2).kill_nginx();
             lab.node(3).kill_nginx();
         };
-        lab.observe("only the held-down node is healthy", Duration::from_secs(1), nginx)
-            .never_two()
-            .ends_with(1);
+        lab.observe_move("only the held-down node is healthy", 1, nginx).never_two();
     });
 }

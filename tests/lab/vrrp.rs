@@ -9,7 +9,7 @@ mod pair;
 mod places;
 mod way;
 
-use crate::{alone, in_parallel};
+use crate::{in_parallel, in_virtual_time, timed, timing};
 use pair::{HACLUSTERD, OTHER, Pair, StartProgram, frr, keepalived};
 use rustix::process::Signal;
 use std::thread::sleep;
@@ -60,6 +60,16 @@ fn haclusterd_takes_over_and_keepalived_takes_back() {
 }
 
 #[test]
+fn takeovers_with_keepalived_take_the_times_of_the_standard() {
+    in_virtual_time(|| {
+        for format in [V2, V3] {
+            test_other_takes_over(keepalived, format);
+            test_haclusterd_takes_over(keepalived, format);
+        }
+    });
+}
+
+#[test]
 fn frr_takes_over_and_haclusterd_takes_back() {
     in_parallel(|| for_each_format(&FRR_FORMATS, |format| test_other_takes_over(frr, format)));
 }
@@ -75,41 +85,62 @@ fn test_other_takes_over(start: StartProgram, format: AdvertFormat) {
     let stop = |pair: &mut Pair| {
         pair.haclusterd.signal(Signal::TERM);
         pair.haclusterd.reap();
+        pair.until_on(OTHER);
     };
-    let seen = pair.observe("haclusterd stops", format.interval * 2, stop);
+    let seen = pair.observe("haclusterd stops", SECOND, stop);
     assert_eq!(seen.never_two().holding.holders, [OTHER], "{}: {seen:?}", format.name);
     assert!(
-        seen.gap() < format.interval + Duration::from_millis(400) + format.extra_delay,
+        timing::is_timely(seen.gap(), format.interval() + Duration::from_millis(400) + format.extra_delay),
         "only Skew_Time may pass: {seen:?}"
     );
     pair.haclusterd.start();
     pair.until_on(HACLUSTERD);
-    let cut = |pair: &mut Pair| pair.haclusterd.kill();
-    let seen = pair.observe("haclusterd is killed", format.takeover_time(100) + SECOND, cut);
+    let cut = |pair: &mut Pair| {
+        pair.haclusterd.kill();
+        pair.until_on(OTHER);
+    };
+    let seen = pair.observe("haclusterd is killed", SECOND, cut);
     assert_eq!(seen.holding.holders, [OTHER], "{}: {seen:?}", format.name);
-    assert!(seen.gap() < format.takeover_time(100) + format.extra_delay, "{}: {seen:?}", format.name);
+    assert!(
+        timing::is_timely(seen.gap(), format.takeover_time(100) + format.extra_delay),
+        "{}: {seen:?}",
+        format.name
+    );
 }
 
 fn test_haclusterd_takes_over(start: StartProgram, format: AdvertFormat) {
     let mut pair = Pair::form(start, format, 100, 150);
     pair.until_on(OTHER);
-    let stop = |pair: &mut Pair| pair.other.stop();
-    let seen = pair.observe("other program stops", format.interval * 2 + format.extra_delay, stop);
+    let stop = |pair: &mut Pair| {
+        pair.other.stop();
+        pair.until_on(HACLUSTERD);
+    };
+    let seen = pair.observe("other program stops", SECOND, stop);
     assert_eq!(seen.holding.holders, [HACLUSTERD], "{}: {seen:?}", format.name);
-    assert!(seen.holding.overlap <= format.extra_delay, "{}: {seen:?}", format.name);
+    assert!(
+        timing::is_timely(seen.holding.overlap, format.extra_delay + Duration::from_nanos(1)),
+        "{}: {seen:?}",
+        format.name
+    );
     pair.other.start_again();
     pair.until_on(OTHER);
     let status = pair.haclusterd.ask("status").unwrap();
     assert_eq!(status["vips"][0]["state"], "active", "{status}");
-    let seen =
-        pair.observe("other host is cut off", format.takeover_time(100) + SECOND, |pair| pair.net.cut(OTHER));
+    let seen = pair.observe("other host is cut off", SECOND, |pair| {
+        pair.net.cut(OTHER);
+        timing::until("haclusterd takes over", || pair.net.has_address(HACLUSTERD, format.address()));
+    });
     assert!(seen.holding.holders.contains(&HACLUSTERD), "{}: {seen:?}", format.name);
-    assert!(seen.gap() < format.takeover_time(100) + format.extra_delay, "{}: {seen:?}", format.name);
+    assert!(
+        timing::is_timely(seen.gap(), format.takeover_time(100) + format.extra_delay),
+        "{}: {seen:?}",
+        format.name
+    );
 }
 
 #[test]
 fn restart_keeps_the_master_without_a_failed_request() {
-    alone(|| {
+    timed(|| {
         for (case, format, end) in [
             ("restart", V2, Signal::USR2),
             ("killed, started again", V2, Signal::KILL),
@@ -130,7 +161,7 @@ fn restart_keeps_the_master_without_a_failed_request() {
 /// The other router is stopped, because it would ignore adverts with other addresses.
 #[test]
 fn reload_that_changes_addresses_or_checks_keeps_the_master() {
-    alone(|| {
+    timed(|| {
         let mut pair = Pair::form(keepalived, V3, 150, 100);
         pair.until_on(HACLUSTERD);
         pair.other.stop();
@@ -153,7 +184,7 @@ fn reload_that_changes_addresses_or_checks_keeps_the_master() {
         ] {
             let seen = pair.observe(case, SECOND, |pair| pair.reload(&config));
             assert_eq!((seen.holding.holders.as_slice(), seen.failed()), (&[HACLUSTERD][..], 0), "{seen:?}");
-            assert!(seen.holding.unowned < SECOND / 10, "{seen:?}");
+            assert!(timing::is_timely(seen.holding.unowned, SECOND / 10), "{seen:?}");
             let shown = String::from_utf8(pair.net.ip(HACLUSTERD, "-o address show").stdout).unwrap();
             let has = |address: &&str| shown.contains(&format!(" {address}/"));
             assert_eq!(all.iter().copied().filter(has).collect::<Vec<_>>(), installed, "{case}: {shown}");
@@ -209,7 +240,7 @@ fn without_preemption_a_higher_priority_does_not_take_over() {
         pair.until_on(OTHER);
         let better = "priority = 200\npreempt = false\naddr";
         pair.reload(&pair.haclusterd.config().replace("priority = 100\naddr", better));
-        sleep(SECOND * 2);
+        sleep(V3.takeover_time(200) + SECOND);
         pair.until_on(OTHER);
     });
 }

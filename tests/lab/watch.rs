@@ -10,7 +10,7 @@ use crate::netns::Machine;
 use haclusterd::io::sys::netlink::{Event, Kernel};
 use haclusterd::io::sys::realtime;
 use ipnet::IpNet;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -135,6 +135,17 @@ fn holding(changes: &[Change], end: Instant) -> Holding {
     seen
 }
 
+/// Records the removals that the monitors of other hosts have not read yet. Otherwise, their delay would look like an overlap.
+fn add_late_removals(changes: &Mutex<Vec<Change>>, host: usize, at: Instant) {
+    let others = changes_until(changes, at).into_iter().filter(|change| change.host != host);
+    let latest: BTreeMap<_, _> = others.map(|change| ((change.host, change.address), change)).collect();
+    for change in latest.into_values() {
+        if change.has && !Net.has_address(change.host, change.address.addr()) {
+            changes.lock().unwrap().push(Change { at, has: false, ..change });
+        }
+    }
+}
+
 fn monitor(
     host: usize,
     addresses: Vec<IpAddr>,
@@ -165,6 +176,9 @@ fn monitor(
                 Event::Link { .. } | Event::LinkGone { .. } => return,
             };
             if addresses.contains(&address.addr()) {
+                if has {
+                    add_late_removals(&recorded, host, at);
+                }
                 recorded.lock().unwrap().push(Change { at, delay: Duration::ZERO, host, address, has });
             }
         };

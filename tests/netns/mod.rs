@@ -3,9 +3,13 @@
 //! The test executes itself again inside the namespaces: as root, or in a user namespace. There, the virtual cable `v0`
 //! leads to `v1` in a second namespace, `peer`. All of this ends with the process.
 
+mod stalls;
+
 use haclusterd_proto::MacAddr;
+use stalls::Stalls;
 use std::fmt::Debug;
 use std::future::Future;
+use std::io::{BufRead, BufReader};
 use std::process::Command;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -18,7 +22,7 @@ pub const PEERS: MacAddr = MacAddr([2, 0, 0, 0, 0, 0x0b]);
 /// How long a test waits to see that something does not happen.
 pub const SOON: Duration = Duration::from_millis(500);
 /// Time limit for events that a busy machine may delay.
-pub const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
+pub const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns true inside the namespaces.
 pub fn is_inside() -> bool {
@@ -65,16 +69,31 @@ pub fn isolated_on<Body: FnOnce()>(machine: Machine, wrapper: &[&str], body: Bod
     isolated_test(test_name::<Body>(), machine, wrapper, body)
 }
 
+#[allow(clippy::print_stdout)]
 fn isolated_test(name: &str, machine: Machine, wrapper: &[&str], body: impl FnOnce()) -> String {
     if is_inside() {
         body();
         return String::new();
     }
-    let output = test_command_on(machine, name, wrapper).output().expect("unshare (util-linux) runs");
-    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "inside the namespace:\n{text}");
-    assert!(text.contains("1 passed"), "the test of this name did not run:\n{text}");
-    text.into_owned()
+    let stalls = Stalls::watch();
+    let (output, writer) = std::io::pipe().unwrap();
+    let child =
+        test_command_on(machine, name, wrapper).stdout(writer.try_clone().unwrap()).stderr(writer).spawn();
+    let mut child = child.expect("unshare (util-linux) runs");
+    let mut text = String::new();
+    for line in BufReader::new(output).split(b'\n') {
+        let line = String::from_utf8_lossy(&line.unwrap()).into_owned() + "\n";
+        // At once, so that a test that is stopped leaves its output.
+        print!("{line}");
+        text += &line;
+    }
+    assert!(child.wait().unwrap().success(), "{name} has failed; {}", stalls.longest());
+    // With a name that no test has, the harness runs nothing and succeeds.
+    assert!(
+        text.contains("ok. 1 passed"),
+        "{name} is not a test: write the closure in the test's own function"
+    );
+    text
 }
 
 /// Returns the path of the test function that contains this closure, as the test harness names it.
@@ -120,8 +139,8 @@ pub fn wired_on<F: Future<Output = ()>, Body: FnOnce() -> F>(machine: Machine, b
         cable();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let limit = Duration::from_secs(20);
-        runtime.block_on(async { tokio::time::timeout(limit, body()).await }).expect("ends within 20 s");
+        let limit = Duration::from_secs(60);
+        runtime.block_on(async { tokio::time::timeout(limit, body()).await }).expect("ends within 60 s");
     })
 }
 

@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 pub const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
-/// Time limit for a whole request. So at most 300 requests are under way with `REQUEST_INTERVAL`.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Usual time limit for a whole request. So at most 300 requests are under way with `REQUEST_INTERVAL`.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, Clone)]
 pub struct Request {
@@ -26,20 +26,27 @@ pub struct Request {
 /// Sends requests until `stop` is true, and returns them in the order in which they were sent. Must run inside the
 /// client's network namespace. One thread handles all requests, because hundreds of threads would slow the machine
 /// down.
-pub fn send_requests(stop: &Arc<AtomicBool>, vip: SocketAddr, interval: Duration) -> Vec<Request> {
+pub fn send_requests(
+    stop: &Arc<AtomicBool>,
+    vip: SocketAddr,
+    interval: Duration,
+    timeout: Duration,
+) -> Vec<Request> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut all = runtime.block_on(async {
         let mut all = Vec::new();
         let mut under_way = JoinSet::new();
         let mut next = Instant::now();
         while !stop.load(Ordering::Relaxed) {
-            under_way.spawn(send_request(vip));
+            under_way.spawn(send_request(vip, timeout));
             while let Some(request) = under_way.try_join_next() {
                 all.push(request.unwrap());
             }
             next += interval;
             tokio::time::sleep_until(next.into()).await;
         }
+        // The last request shows the state at the end, even if this thread has been delayed.
+        under_way.spawn(send_request(vip, timeout));
         all.extend(under_way.join_all().await);
         all
     });
@@ -48,11 +55,11 @@ pub fn send_requests(stop: &Arc<AtomicBool>, vip: SocketAddr, interval: Duration
 }
 
 /// Sends one request.
-pub async fn send_request(vip: SocketAddr) -> Request {
+pub async fn send_request(vip: SocketAddr, timeout: Duration) -> Request {
     let sent = Instant::now();
-    let answer = match tokio::time::timeout(REQUEST_TIMEOUT, exchange(vip)).await {
+    let answer = match tokio::time::timeout(timeout, exchange(vip)).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err("no answer within 1.5 s".to_owned()),
+        Err(_) => Err(format!("no answer within {timeout:?}")),
     };
     Request { sent, done: Instant::now(), answer }
 }

@@ -19,8 +19,9 @@ fn main() -> ExitCode {
     };
     let stop: Arc<AtomicBool> = Arc::default();
     let stopped = stop.clone();
-    let client =
-        std::thread::spawn(move || vipclient::send_requests(&stopped, vip, vipclient::REQUEST_INTERVAL));
+    let client = std::thread::spawn(move || {
+        vipclient::send_requests(&stopped, vip, vipclient::REQUEST_INTERVAL, vipclient::REQUEST_TIMEOUT)
+    });
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     stop.store(true, Ordering::Relaxed);
     let Ok(all) = client.join() else { return ExitCode::FAILURE };

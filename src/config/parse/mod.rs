@@ -219,7 +219,11 @@ fn cluster(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Clu
     let strict_health = section.read(problems, key::STRICT_HEALTH, boolean).unwrap_or(true);
     let managed_from = section.read(problems, key::MANAGED_FROM, texts(values::name)).unwrap_or_default();
     let level = section.read(problems, key::LEVEL, number(level)).unwrap_or_default();
-    let timers = timers(section, problems, profile, advert, lease);
+    let mut timers = timers(section, problems, profile, advert, lease);
+    // The lab cannot write its long timers into a keepalived.conf, or into the recorded files of a release.
+    if cfg!(test_build) && std::env::var_os("HACLUSTERD_TEST_LONG_TIMERS").is_some() {
+        timers = Timers { advert: SECOND / 2, lease: SECOND * 4 };
+    }
     section.report_unknown_keys(problems);
     Some(Cluster {
         voters_max,

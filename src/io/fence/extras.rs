@@ -88,7 +88,9 @@ impl Extras {
 #[must_use]
 pub fn accepts_missing_interfaces() -> bool {
     static ACCEPTS: LazyLock<bool> = LazyLock::new(|| {
-        if cfg!(test_build) && std::env::var_os("HACLUSTERD_TEST_OLD_NFTABLES").is_some() {
+        if cfg!(test_build)
+            && std::env::var_os("HACLUSTERD_TEST_OLD_NFTABLES").is_some_and(|value| value == "1")
+        {
             return false;
         }
         // No interface can have a slash in its name.

@@ -5,7 +5,7 @@
 //! round, which cancels the noise of a busy machine.
 
 use super::system;
-use crate::alone_with_output;
+use crate::benchmark;
 use crate::lab::Lab;
 use crate::net::{CLIENT, STRANGER};
 use crate::vrrp::cpu::processor_time;
@@ -82,7 +82,7 @@ fn median(all: impl Iterator<Item = f64>) -> f64 {
 #[test]
 #[ignore = "a measurement: make bench-cost"]
 fn fence() {
-    alone_with_output(|| {
+    benchmark(|| {
         let lab = system::form("lan", false);
         let places = [(STRANGER, "10.0.0.19"), (1, "10.0.0.100"), (1, "10.0.0.11"), (3, "10.0.0.13")];
         with_targets(&lab, &places, |mut targets| {
@@ -116,7 +116,7 @@ fn fence() {
 #[test]
 #[ignore = "a measurement: make bench-cost"]
 fn daemons() {
-    alone_with_output(|| {
+    benchmark(|| {
         let lab = system::form("lan", false);
         lab.net.must(CLIENT, "sysctl -qw net.ipv4.tcp_tw_reuse=1 net.ipv4.tcp_max_tw_buckets=1000");
         let used = |load: &dyn Fn()| {

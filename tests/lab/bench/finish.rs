@@ -2,10 +2,9 @@
 //!
 //! FINISH_CONNECTIONS (8000): number of idle connections that the previous owner finishes.
 
-use crate::client;
 use crate::lab::Lab;
 use crate::net::{CLIENT, Net};
-use crate::{alone_with_output, lab};
+use crate::{benchmark, client, lab};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
 use std::io::{BufRead, BufReader, Lines, Read, Write};
@@ -133,7 +132,7 @@ fn measure(stream: &mut TcpStream) -> Cost {
 #[test]
 #[ignore = "it measures: make bench-finish"]
 fn connections_after_a_switchover() {
-    alone_with_output(|| {
+    benchmark(|| {
         let count: usize = std::env::var("FINISH_CONNECTIONS").map_or(8000, |count| count.parse().unwrap());
         let lab = Lab::form(&["member"; 3], "10.0.0.100/24,fd00::100/64");
         let parts = count.div_ceil(MAX_PER_PROCESS);

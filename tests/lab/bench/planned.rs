@@ -3,7 +3,7 @@
 //! During each switchover, [`CLIENTS`] clients wait for a page that takes [`PAGE_TIME`] behind nginx. Another client opens a new connection
 //! every 2 ms.
 
-use crate::alone_with_output;
+use crate::benchmark;
 use crate::client::{self, REQUEST_INTERVAL};
 use crate::finishing::{add_check, failure_file, request, start_backend};
 use crate::lab::{ClientThread, Lab};
@@ -193,7 +193,7 @@ fn measure<S: System>(system: &mut S, cases: &[Case<S>]) -> Results {
 #[test]
 #[ignore = "it measures: make bench-planned"]
 fn slow_pages_lost_in_planned_switchovers() {
-    alone_with_output(|| {
+    benchmark(|| {
         let mut lab = Lab::form_with(&["member"; 3], "10.0.0.100/24", add_check);
         let commands: [Case<Lab>; 2] = [
             [

@@ -1,6 +1,6 @@
 //! How soon clouds and BGP routers follow a new owner. Run `make bench-routed`.
 
-use crate::alone_with_output;
+use crate::benchmark;
 use crate::bgp::{Network, Speaker};
 use crate::client::{self, Report};
 use crate::cloud::fake::API_TIME;
@@ -40,7 +40,7 @@ fn move_to(lab: &Lab, node: &str) {
 #[test]
 #[ignore = "a benchmark"]
 fn clouds() {
-    alone_with_output(|| {
+    benchmark(|| {
         println!(
             "\nThe API takes {API_TIME:?}. Milliseconds from the takeover: median (maximum)\n| Cloud | VIP | To the call | To the first answer |"
         );
@@ -78,7 +78,7 @@ fn clouds() {
 #[test]
 #[ignore = "a benchmark"]
 fn bgp() {
-    alone_with_output(|| {
+    benchmark(|| {
         println!(
             "\nLongest gap in milliseconds: median (maximum)\n| Daemon | BFD | Move | Cut off | BGP daemon killed |"
         );

@@ -107,6 +107,7 @@ fn print(of: &Figures) {
 fn measure(nodes: usize, vips: usize) {
     println!();
     let mut lab = Lab::create(&vec!["member"; nodes], "10.2.0.0/32", |_| ());
+    lab.nodes[1..].iter_mut().for_each(|node| node.start());
     lab.net.ip(CLIENT, "route add 10.2.0.0/16 dev eth0");
     wait_for_one_owner(&lab, 1);
     add_vips(&lab, vips);

@@ -4,7 +4,7 @@ use crate::net::{CLIENT, Net};
 use crate::nginx::Nginx;
 use crate::node::Node;
 use crate::rival::Keepalived;
-use crate::{alone_with_output, client};
+use crate::{benchmark, client};
 use rustix::process::Signal;
 use std::fs;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ struct Balancer {
 #[test]
 #[ignore = "it measures: make bench-services"]
 fn load_balancing_compared_with_keepalived() {
-    alone_with_output(|| {
+    benchmark(|| {
         let (dir, net) = (tempfile::tempdir().unwrap(), Net::new(3));
         let node = Node::new(net, dir.path().join("node"), BALANCER);
         let mut balancer = Balancer { node, dir: dir.path().join("keepalived") };
@@ -147,7 +147,7 @@ fn requests_per_second(vip: SocketAddr) -> f64 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (began, mut count) = (Instant::now(), 0.0);
     while began.elapsed() < SECOND {
-        runtime.block_on(client::send_request(vip)).answer.unwrap();
+        runtime.block_on(client::send_request(vip, client::REQUEST_TIMEOUT)).answer.unwrap();
         count += 1.0;
     }
     count / began.elapsed().as_secs_f64()

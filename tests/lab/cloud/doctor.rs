@@ -1,9 +1,8 @@
 //! `haclusterd doctor --cloud`.
 
 use super::{PRIVATE, ROUTED, form, until_served_by};
-use crate::alone;
-use crate::in_parallel;
 use crate::node::Node;
+use crate::{in_parallel, timed};
 
 /// The exit code and the output. The command gets the daemon's environment.
 fn doctor(node: &Node, more: &[&str]) -> (i32, String) {
@@ -45,7 +44,7 @@ fn doctor_names_the_step_that_fails_and_moves_nothing() {
 
 #[test]
 fn doctor_moves_the_vip_to_each_node_and_back() {
-    alone(|| {
+    timed(|| {
         let (lab, fake) = form("aws", PRIVATE, |_| ());
         fake.state().moves.clear();
         let (code, text) = doctor(&lab.nodes[1], &["--move"]);

@@ -9,7 +9,7 @@ mod rules;
 use crate::lab::{Lab, answering_host};
 use crate::net::{Net, STRANGER};
 use crate::node::Node;
-use crate::{alone, in_parallel};
+use crate::{in_parallel, in_virtual_time, timed, timing};
 use fake::{Fake, Fault, Request};
 use rustix::process::Signal;
 use serde_json::json;
@@ -221,7 +221,7 @@ fn check_does_not_take_a_free_address() {
 
 #[test]
 fn api_that_fails_for_all_nodes_moves_nothing() {
-    alone(|| {
+    timed(|| {
         let (mut lab, fake) = form("aws", PRIVATE, |_| ());
         fake.state().fault = Box::new(|_| Some(Fault::Throttled));
         lab.nodes[1].must(&["reload"]);
@@ -257,7 +257,7 @@ fn late_call_of_a_previous_owner_is_corrected() {
         let (arrived, arrival) = std::sync::mpsc::channel();
         fake.state().fault = Box::new(move |request| {
             (request.host == 2 && is_move(request) && arrived.send(()).is_ok())
-                .then_some(Fault::Late(SECOND * 3))
+                .then_some(Fault::Late(SECOND * 3 + timing::extra_lease() * 2))
         });
         lab.node(1).kill_nginx();
         arrival.recv_timeout(SECOND * 15).unwrap();
@@ -270,7 +270,7 @@ fn late_call_of_a_previous_owner_is_corrected() {
 /// lb2 cannot deliver its call, and then hangs. Its kernel must not deliver the call when the network works again.
 #[test]
 fn call_does_not_outlive_the_lease() {
-    alone(|| {
+    in_virtual_time(|| {
         let (mut lab, fake) = form("aws", PRIVATE, |_| ());
         sleep(SECOND * 2);
         let before = fake.state().moves.len();

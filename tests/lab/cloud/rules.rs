@@ -3,7 +3,7 @@
 use super::fake::{Fake, Fault};
 use super::{PRIVATE, PUBLIC, ROUTED, SECOND, form, form_in, until_served_by, until_status_has};
 use crate::lab::{Lab, answering_host};
-use crate::{alone, in_parallel};
+use crate::{in_parallel, in_virtual_time, timed};
 use std::thread::sleep;
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ fn only_lb2_took_over(lab: &Lab) {
 
 #[test]
 fn azure_gets_one_write_at_a_time_for_each_table() {
-    alone(|| {
+    timed(|| {
         let (mut lab, fake) = form("azure", "172.16.0.1,172.16.0.2,172.16.0.3,172.16.0.4", |_| ());
         fake.state().operation_time = SECOND * 3;
         fake.state().requests.clear();
@@ -34,7 +34,7 @@ fn azure_gets_one_write_at_a_time_for_each_table() {
 
 #[test]
 fn move_waits_for_an_operation_of_a_minute_whose_polls_fail() {
-    alone(|| {
+    in_virtual_time(|| {
         let (lab, fake) = form("google", ROUTED, |_| ());
         fake.state().operation_time = SECOND * 60;
         let mut count = 0;
@@ -145,7 +145,7 @@ fn public_address_on_oracle_is_still_known_after_a_token_was_refused() {
 
 #[test]
 fn writes_that_fail_for_all_nodes_cause_no_handover() {
-    alone(|| {
+    in_virtual_time(|| {
         let (mut lab, fake) = form("digitalocean", PUBLIC, |_| ());
         let mut faults =
             [true, false].into_iter().cycle().map(|it| if it { Fault::Throttled } else { Fault::Broken });
@@ -163,15 +163,18 @@ fn writes_that_fail_for_all_nodes_cause_no_handover() {
 
 #[test]
 fn operator_can_return_the_vip_to_the_node_that_a_failed_cloud_still_routes_to() {
-    alone(|| {
+    timed(|| {
         let (mut lab, fake) = form("azure", ROUTED, |_| ());
         fake.state().fault = Box::new(|_| Some(Fault::Broken));
         lab.node(1).kill();
-        lab.until("lb2 owns the VIP", |lab| lab.vip_status(2)["owned_here"] == true);
+        // A node that has already noticed the failure lets the other one go first.
+        lab.until("another node owns the VIP", |lab| {
+            (2..=3).any(|host| lab.vip_status(host)["owned_here"] == true)
+        });
         lab.node(1).start();
         until_status_has(&lab, 1, "NODE --force");
         assert_eq!(answering_host(lab.net, lab.vip[0]), None);
-        lab.until("lb2 has given up", |lab| {
+        lab.until("the owner has given up", |lab| {
             let said = lab.nodes[0].run(&["move", ROUTED, "lb1", "--force"]).stderr;
             String::from_utf8_lossy(&said).contains("lb1 owns 172.16.0.100, but the cloud has not followed")
         });
@@ -182,7 +185,7 @@ fn operator_can_return_the_vip_to_the_node_that_a_failed_cloud_still_routes_to()
 /// The other nodes have tested their permission before it was revoked.
 #[test]
 fn permission_that_all_nodes_have_lost_causes_no_handover() {
-    alone(|| {
+    timed(|| {
         let (mut lab, fake) = form("aws", PRIVATE, |_| ());
         fake.state().denied.extend(1..=3);
         lab.node(1).kill();
@@ -193,7 +196,7 @@ fn permission_that_all_nodes_have_lost_causes_no_handover() {
 
 #[test]
 fn many_vips_at_rest_share_their_requests_and_write_nothing() {
-    alone(|| {
+    in_virtual_time(|| {
         let all: Vec<String> = (1..=12).map(|last| format!("203.0.113.{last}")).collect();
         let (mut lab, fake) = form_in(Fake::new("hetzner", &all.join(",")), &all[..6].join(","), |_| ());
         for vip in &all[6..] {

@@ -5,9 +5,8 @@ use super::plan::{Kind, Plan};
 use super::{Options, SECONDS, clocks};
 use crate::cloud::fake::{Fake, Fault};
 use crate::cloud::{self, PRIVATE, PUBLIC, ROUTED};
-use crate::in_parallel_with_output;
 use crate::lab::Lab;
-use crate::netns::Machine;
+use crate::with_default_timers;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -21,14 +20,14 @@ const MAX_WRONG_IF_SLOW: Duration = Duration::from_secs(32);
 
 #[test]
 fn random_faults_leave_no_vip_at_a_wrong_host() {
-    in_parallel_with_output(Machine::Host, || run("aws", PRIVATE, (Duration::ZERO, MAX_WRONG), SECONDS));
+    with_default_timers(|| run("aws", PRIVATE, (Duration::ZERO, MAX_WRONG), SECONDS));
 }
 
 macro_rules! with_slow_operations {
     ($($name:ident: $cloud:literal, $vip:expr;)*) => {$(
         #[test]
         fn $name() {
-            in_parallel_with_output(Machine::Host, || {
+            with_default_timers(|| {
                 run($cloud, $vip, (OPERATION_TIME, MAX_WRONG_IF_SLOW), SECONDS / 4);
             });
         }

@@ -13,12 +13,12 @@ mod report;
 pub mod wire;
 
 use crate::client::Request;
-use crate::in_parallel_with_output;
 use crate::lab::{ClientThread, Lab};
 use crate::net::STRANGER;
 use crate::netns::Machine;
 use crate::node::Node;
 use crate::watch::AddressMonitor;
+use crate::{in_virtual_time, with_default_timers};
 use checker::Gain;
 use faults::Faults;
 use journal::{LogLine, LogReader};
@@ -35,9 +35,9 @@ use wire::{OwnerProbe, Sighting};
 
 const VIP: &str = "10.0.0.100/24";
 const MEMBERS: [&str; 5] = ["member"; 5];
-/// Duration in `make test`, where other cases run at the same time.
+/// Duration in `make test-long`, where other cases run at the same time.
 const SECONDS: u64 = 60;
-/// Duration in a virtual machine, which uses a whole processor all the time. `make test` runs two of them.
+/// Duration in a virtual machine, which uses a whole processor all the time.
 const VIRTUAL_SECONDS: u64 = 150;
 /// A daemon that cannot start has exited after this time.
 const FAILED_START_TIME: Duration = Duration::from_millis(200);
@@ -89,38 +89,34 @@ pub struct RunRecord {
 #[test]
 fn random_faults_cause_no_second_owner() {
     let options = Options::read(3, SECONDS, 1);
-    in_parallel_with_output(Machine::Host, || run_and_check(&options));
+    with_default_timers(|| run_and_check(&options));
 }
 
 #[test]
 fn random_faults_cause_no_second_owner_with_five_nodes() {
     let options = Options::read(5, SECONDS, 2);
-    in_parallel_with_output(Machine::Host, || run_and_check(&options));
+    with_default_timers(|| run_and_check(&options));
 }
 
 /// Each node needs the other one's vote, so the VIP has no owner while one of them is away.
 #[test]
 fn random_faults_cause_no_second_owner_with_two_strict_nodes() {
     let options = Options { nodes: 2, ..Options::read(3, SECONDS, 3) };
-    in_parallel_with_output(Machine::Host, || run_and_check(&options));
+    with_default_timers(|| run_and_check(&options));
 }
 
 /// The kernel of the virtual machine can delay, duplicate and reorder packets. Not every host's kernel can.
 #[test]
 fn random_faults_cause_no_second_owner_in_virtual_time() {
-    let options = Options::read(3, seconds_for_timing(), 4);
-    in_parallel_with_output(Machine::for_timing(), || run_and_check(&options));
+    let options = Options::read(3, VIRTUAL_SECONDS, 4);
+    in_virtual_time(|| run_and_check(&options));
 }
 
 /// A virtual machine has one processor, so two of them take half as long as one.
 #[test]
 fn more_random_faults_in_virtual_time() {
-    let options = Options::read(3, seconds_for_timing(), 5);
-    in_parallel_with_output(Machine::for_timing(), || run_and_check(&options));
-}
-
-fn seconds_for_timing() -> u64 {
-    if Machine::for_timing() == Machine::Virtual { VIRTUAL_SECONDS } else { SECONDS }
+    let options = Options::read(3, VIRTUAL_SECONDS, 5);
+    in_virtual_time(|| run_and_check(&options));
 }
 
 fn run_and_check(options: &Options) {
@@ -169,7 +165,7 @@ impl Options {
         let Options { seconds, seed, nodes, .. } = self;
         let command = match Machine::here() {
             Machine::Host => "make lab-nemesis",
-            Machine::Virtual => "tests/run.sh -v no_second_owner_in_virtual_time",
+            Machine::Virtual => "tests/run.sh -v --vm no_second_owner_in_virtual_time",
         };
         format!(
             "NEMESIS_SECONDS={seconds} NEMESIS_SEED={seed} NEMESIS_NODES={nodes}{quiet}{faults} {command}"

@@ -6,7 +6,7 @@ use crate::lab::{JOINS_LATER, Lab};
 use crate::node::{OLD_NFTABLES, own_program};
 use crate::orders::ends;
 use crate::two_networks::{HEARTBEAT, lose, until_second_addresses_are_stored, use_heartbeat_network};
-use crate::{alone, in_parallel};
+use crate::{in_parallel, timed, timing};
 use std::path::Path;
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ fn use_cluster(lab: &mut Lab) {
         ends(lab, host, &format!("clear-failures lb{}", host % hosts + 1), 0, "");
     }
     let seen = lab.observe("mixed releases: owner cut off", 2 * SECOND, |lab| lab.net.cut(1));
-    assert!(seen.gap() < MAX_GAP && seen.clients[0].answered == ["lb1", "lb2"], "{seen:?}");
+    assert!(timing::is_timely(seen.gap(), MAX_GAP) && seen.clients[0].answered == ["lb1", "lb2"], "{seen:?}");
     // Of two voters, the one that is cut off keeps the address.
     if hosts > 2 {
         seen.never_two().ends_with(2);
@@ -98,14 +98,14 @@ macro_rules! cases_of_each_release {
             #[test]
             fn two_nodes_are_upgraded_and_rolled_back_one_at_a_time() {
                 if is_built($release) {
-                    alone(|| upgrade_and_roll_back($release, &THREE[..2]));
+                    timed(|| upgrade_and_roll_back($release, &THREE[..2]));
                 }
             }
 
             #[test]
             fn three_nodes_are_upgraded_and_rolled_back_one_at_a_time() {
                 if is_built($release) {
-                    alone(|| upgrade_and_roll_back($release, THREE));
+                    timed(|| upgrade_and_roll_back($release, THREE));
                 }
             }
 

@@ -1,15 +1,15 @@
 //! State directories that the releases have written (`tests/released/state.sh`).
 
 use super::{VIP, status, stored, until_warning};
-use crate::in_parallel;
 use crate::lab::{Lab, answering_host};
 use crate::nemesis::clocks;
 use crate::orders::ends;
+use crate::{in_parallel, timing};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 const WITH_CA: &str = "7d0ca8e";
 const YEAR_S: i64 = 365 * 86_400;
@@ -29,6 +29,7 @@ impl Recorded {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed();
         for node in &mut lab.nodes {
             clocks::give_own_clocks(node);
+            node.variables.push(timing::FORCE_LONG_TIMERS);
             clocks::step(node, then + later_s - now);
             let (from, to) = (self.0.join(node.name()).join("."), node.state().with_file_name(""));
             if from.exists() {
@@ -116,9 +117,9 @@ fn four_nodes_open_whole(commit: &str) -> Lab {
         tokens.contains("ready") && tokens.contains("revoked")
     });
     lab.nodes[4].join_with(&recorded.0.join("token"), &lab.nodes[1], 50, "member");
-    let version = recorded.status()["cluster"]["settings_version"].as_u64().unwrap();
+    let version = status(&lab, 2)["cluster"]["settings_version"].as_u64().unwrap();
     ends(&lab, 2, "vip add 10.0.0.103/24", 0, &format!("version {}", version + 1));
-    lab.observe("stored cluster: owner cut off", Duration::from_secs(2), |lab| lab.net.cut(1)).ends_with(2);
+    lab.observe_move("stored cluster: owner cut off", 2, |lab| lab.net.cut(1));
     assert_eq!(answering_host(lab.net, "10.0.0.102".parse().unwrap()).as_deref(), Some("lb2"));
     lab
 }

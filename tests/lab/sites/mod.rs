@@ -7,8 +7,7 @@ mod round;
 mod seen;
 mod site;
 
-use crate::netns::Machine;
-use crate::{has_ipvs, in_parallel_with_output};
+use crate::{in_parallel, with_ipvs};
 use round::{Outcome, Round};
 use std::panic::catch_unwind;
 use std::time::{Duration, Instant};
@@ -25,29 +24,27 @@ const MAX_SEEDS: usize = 1_000_000;
 
 #[test]
 fn verdict_matches_the_client_with_two_nodes() {
-    in_parallel_with_output(Machine::Host, || run(TWO_NODES, false));
+    in_parallel(|| run(TWO_NODES, false));
 }
 
 #[test]
 fn verdict_matches_the_client_with_a_witness() {
-    in_parallel_with_output(Machine::Host, || run(WITNESS, false));
+    in_parallel(|| run(WITNESS, false));
 }
 
 #[test]
 fn verdict_matches_the_client_with_five_nodes() {
-    in_parallel_with_output(Machine::Host, || run(FIVE_NODES, false));
+    in_parallel(|| run(FIVE_NODES, false));
 }
 
 #[test]
 fn verdict_matches_the_client_on_random_sites() {
-    in_parallel_with_output(Machine::Host, || run(chosen_seeds_or(THREE_NODES, false), false));
+    in_parallel(|| run(chosen_seeds_or(THREE_NODES, false), false));
 }
 
 #[test]
 fn verdict_matches_the_client_with_balance_in_virtual_time() {
-    if has_ipvs() {
-        in_parallel_with_output(Machine::for_timing(), || run(chosen_seeds_or(BALANCED, true), true));
-    }
+    with_ipvs(|| run(chosen_seeds_or(BALANCED, true), true));
 }
 
 /// A change of the draws gives each seed another site. Then choose new seeds.

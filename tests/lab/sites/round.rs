@@ -5,6 +5,7 @@ use super::oracle::Oracle;
 use super::seen::{Client, Verdict, Window};
 use super::site::Site;
 use crate::lab::Lab;
+use crate::timing;
 use std::fmt;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -92,7 +93,7 @@ impl Run {
 
     fn check_fault(&mut self, oracle: &Oracle) -> Window {
         oracle.fault.inject(&oracle.site, &mut self.lab);
-        sleep(REACTION_TIME);
+        sleep(REACTION_TIME + timing::extra_lease());
         let seen = self.client.watch(&self.lab, &oracle.running());
         self.outcome.steps.push(seen.to_string());
         self.report(&oracle.running(), oracle.violations(&seen));

@@ -3,7 +3,7 @@
 use super::adverts::{self, Jitter};
 use super::group::{Group, Program};
 use super::way::{AdvertFormat, SECOND, V3};
-use crate::alone_with_output;
+use crate::benchmark;
 use std::process::{Child, Command};
 use std::thread::sleep;
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn v3_with_interval(millis: u64) -> AdvertFormat {
 #[test]
 #[ignore = "takes minutes and needs a machine that does nothing else: make lab-vrrp"]
 fn takeover_times() {
-    alone_with_output(|| {
+    benchmark(|| {
         println!("\n| advert | fault | RFC 9568, ms | haclusterd, gap in ms | keepalived, gap in ms |");
         println!("|---|---|---|---|---|");
         for format in [1000, 100, 10].map(v3_with_interval) {
@@ -93,7 +93,7 @@ fn gaps(format: AdvertFormat, new_program: NewProgram, program: &str, fault: Fau
 #[test]
 #[ignore = "takes minutes and needs a machine that does nothing else: make lab-vrrp"]
 fn jitter_of_adverts() {
-    alone_with_output(|| {
+    benchmark(|| {
         let format = v3_with_interval(100);
         let minutes: f64 = std::env::var("VRRP_MINUTES").map_or(1.0, |text| text.parse().unwrap());
         let numbered = PROGRAMS
@@ -118,7 +118,7 @@ fn jitter_of_adverts() {
 #[test]
 #[ignore = "takes minutes and needs a machine that does nothing else: make lab-vrrp"]
 fn many_virtual_routers() {
-    alone_with_output(|| {
+    benchmark(|| {
         let format = v3_with_interval(1000);
         println!(
             "\n| {ROUTERS} virtual routers, advert 1 s | masters | CPU seconds per second | {} |",

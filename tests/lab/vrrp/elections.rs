@@ -2,11 +2,11 @@
 
 use super::group::{Group, Program};
 use super::way::{AdvertFormat, SECOND, V3, V3_IPV6};
-use crate::in_parallel;
 use crate::lab::Observation;
+use crate::{in_parallel, timed, timing};
 use std::fs;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const FORMAT: AdvertFormat = V3;
 /// Allowance for the kernel and a busy machine.
@@ -24,12 +24,12 @@ fn keepalived(priority: u8, more: &str) -> Program {
 /// stops at the other's first advert, or at the next one if that is lost.
 fn assert_moved_once(seen: &Observation, from: usize, to: usize) {
     assert_eq!(seen.holding.order, [from, to], "{seen:?}");
-    assert!(seen.holding.overlap < FORMAT.interval, "{seen:?}");
+    assert!(timing::is_timely(seen.holding.overlap, FORMAT.interval()), "{seen:?}");
 }
 
 #[test]
 fn second_best_of_three_takes_over_and_the_best_takes_back() {
-    in_parallel(|| {
+    timed(|| {
         // The third one waits 77 ms longer than the second one, so that a busy machine does not change their order.
         const PRIORITIES: [u8; 3] = [250, 200, 1];
         for place in 0..3 {
@@ -42,7 +42,10 @@ fn second_best_of_three_takes_over_and_the_best_takes_back() {
                 group.until_on(2);
             });
             assert_moved_once(&seen, 1, 2);
-            assert!(seen.holding.unowned < FORMAT.takeover_time(PRIORITIES[1]) + SECOND * 2, "{seen:?}");
+            assert!(
+                timing::is_timely(seen.holding.unowned, FORMAT.takeover_time(PRIORITIES[1]) + SECOND * 2),
+                "{seen:?}"
+            );
             let seen = group.observe(&case("power is back"), |group| {
                 group.power_on(1);
                 group.until_on(1);
@@ -58,7 +61,7 @@ fn second_best_of_three_takes_over_and_the_best_takes_back() {
 fn changed_priority_moves_the_address() {
     const FAILED_FILE: &str = "/run/failed";
     const CHECK: &str = "[[check]]\nkind = 'script'\nname = 'file'\ncommand = ['/usr/bin/test', '!', '-e', '/run/failed']\n\
-                         interval = '50ms'\nweight = -60\n";
+                         interval = '200ms'\ntimeout = '5s'\nweight = -60\n";
     struct Change {
         name: &'static str,
         programs: [Program; 2],
@@ -91,13 +94,16 @@ fn changed_priority_moves_the_address() {
             change: |group| group.reload(1, "priority 150", "priority 50"),
         },
     ];
-    in_parallel(|| {
+    timed(|| {
         for Change { name, programs, change } in changes {
             let mut group = Group::form(FORMAT, &programs);
             let seen = group.observe(name, |group| {
                 change(group);
                 let time = group.until_on(2);
-                assert!(time < FORMAT.takeover_time(100) + MACHINE_DELAY, "{name}: {time:?}");
+                assert!(
+                    timing::is_timely(time, FORMAT.takeover_time(100) + MACHINE_DELAY),
+                    "{name}: {time:?}"
+                );
             });
             assert_moved_once(&seen, 1, 2);
         }
@@ -107,7 +113,7 @@ fn changed_priority_moves_the_address() {
 /// The client's host was on the other side, so it still sends to the host with the lower priority.
 #[test]
 fn clients_find_the_master_as_soon_as_a_partition_has_healed() {
-    in_parallel(|| {
+    timed(|| {
         for programs in [
             [haclusterd(150, ""), keepalived(100, "")],
             [keepalived(150, ""), haclusterd(100, "")],
@@ -116,13 +122,12 @@ fn clients_find_the_master_as_soon_as_a_partition_has_healed() {
             let mut group = Group::form(FORMAT, &programs);
             let seen = group.observe("partition between the hosts", |group| {
                 group.net.cut(1);
-                sleep(FORMAT.takeover_time(100));
-                assert!(group.net.has_address(2, FORMAT.address()), "each side has a master");
+                timing::until("each side has a master", || group.net.has_address(2, FORMAT.address()));
                 group.net.reconnect();
                 group.until_on(1);
                 sleep(SECOND * 2);
             });
-            assert!(seen.gap() < FORMAT.takeover_time(100), "{seen:?}");
+            assert!(timing::is_timely(seen.gap(), FORMAT.takeover_time(100)), "{seen:?}");
         }
     });
 }
@@ -157,7 +162,7 @@ fn returning_host_preempts_as_configured() {
             after: Some(SECOND),
         },
     ];
-    in_parallel(|| {
+    timed(|| {
         for Return { name, program, after } in returns {
             let other = match program {
                 Program::Haclusterd(_) => keepalived(100, ""),
@@ -170,9 +175,9 @@ fn returning_host_preempts_as_configured() {
                 group.start(2);
                 if let Some(after) = after {
                     let time = group.until_on(2);
-                    assert!((after..after + SECOND * 3).contains(&time), "{name}: {time:?}");
+                    assert!(time >= after && timing::is_timely(time, after + SECOND * 3), "{name}: {time:?}");
                 } else {
-                    std::thread::sleep(SECOND * 2);
+                    sleep(FORMAT.takeover_time(150) + SECOND);
                     group.until_on(1);
                     group.stop(1);
                     group.until_on(2);
@@ -192,15 +197,8 @@ fn adverts_with_an_unknown_key_are_refused() {
         for format in [V3, V3_IPV6] {
             let program = |priority, keys| Program::haclusterd(format, priority, keys);
             let mut group = Group::form(format, &[program(150, OLD), program(100, OLD)]);
-            // The second one is still starting.
-            sleep(SECOND);
-            group.until_on(1);
             group.reload(2, OLD, NEW);
-            let limit = Instant::now() + SECOND * 10;
-            while !group.net.has_address(2, format.address()) {
-                assert!(Instant::now() < limit, "{}", group.log());
-                sleep(SECOND / 50);
-            }
+            timing::until("both are masters", || group.net.has_address(2, format.address()));
             assert!(group.log().contains("has a different password or key"), "{}", group.log());
             group.reload(2, NEW, OLD);
             group.until_on(1);

@@ -7,11 +7,12 @@ use crate::net::Net;
 use crate::nginx::Nginx;
 use crate::node::Node;
 use crate::rival::Keepalived;
+use crate::timing;
 use rustix::process::Signal;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-const TIMEOUT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = timing::PATIENCE;
 /// Time in which clients find the new master.
 const CLIENT_DELAY: Duration = Duration::from_millis(100);
 
@@ -25,6 +26,15 @@ pub enum Program {
 enum Member {
     Haclusterd(Box<Node>),
     Keepalived { keepalived: Keepalived, _nginx: Nginx },
+}
+
+impl Member {
+    fn log(&self) -> String {
+        match self {
+            Member::Haclusterd(node) => node.log(),
+            Member::Keepalived { keepalived, .. } => keepalived.log(),
+        }
+    }
 }
 
 pub struct Group {
@@ -100,6 +110,10 @@ impl Group {
         let mut group = Group::new(format, programs);
         (1..=programs.len()).for_each(|host| {
             group.start(host);
+            // Until then, a signal would end the program.
+            timing::until("it has started", || {
+                group.members[host - 1].log().to_lowercase().contains("backup")
+            });
             group.until_on(1);
         });
         group
@@ -160,7 +174,7 @@ impl Group {
                 "host {host} is not the only one with the address\n{}",
                 self.log()
             );
-            sleep(Duration::from_millis(10));
+            sleep(Duration::from_millis(50));
         }
         begin.elapsed()
     }
@@ -170,7 +184,7 @@ impl Group {
         let vip = [self.format.address()];
         let seen = lab::observe(self.net, &hosts, &vip, || {
             steps(self);
-            sleep(self.format.interval * 2 + CLIENT_DELAY);
+            sleep(self.format.interval() * 2 + CLIENT_DELAY);
         });
         lab::record(case, &seen);
         seen
@@ -186,11 +200,7 @@ impl Group {
     }
 
     pub fn log(&self) -> String {
-        let log = |member: &Member| match member {
-            Member::Haclusterd(node) => node.log(),
-            Member::Keepalived { keepalived, .. } => keepalived.log(),
-        };
-        self.members.iter().map(log).collect::<Vec<_>>().join("\n\n")
+        self.members.iter().map(Member::log).collect::<Vec<_>>().join("\n\n")
     }
 }
 

@@ -7,6 +7,7 @@ use crate::net::{CLIENT, Net};
 use crate::nginx::Nginx;
 use crate::node::Node;
 use crate::rival::Keepalived;
+use crate::timing;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -98,7 +99,7 @@ impl Pair {
     }
 
     pub fn until_on(&self, host: usize) {
-        let limit = Instant::now() + Duration::from_secs(15);
+        let limit = Instant::now() + timing::PATIENCE;
         let alone = |host| self.net.has_address_alone(2, host, self.format.address());
         // With IPv6, FRR becomes the master some tenths of a second before it can send an advert. Until then, the
         // address may move once more.
@@ -110,7 +111,7 @@ impl Pair {
             }
             assert!(
                 Instant::now() < limit,
-                "{}: not within 15 s: only host {host} has the address\n{}\n{}",
+                "{}: not in time: only host {host} has the address\n{}\n{}",
                 self.format.name,
                 self.haclusterd.log(),
                 self.other.log()
@@ -125,7 +126,7 @@ impl Pair {
     }
 
     pub fn until_logged(&self, text: &str) {
-        let limit = Instant::now() + SECOND * 5;
+        let limit = Instant::now() + timing::PATIENCE;
         while !self.haclusterd.log().contains(text) {
             assert!(Instant::now() < limit, "{}\n{}", self.haclusterd.log(), self.other.log());
             sleep(Duration::from_millis(20));

@@ -5,7 +5,7 @@ use super::pair::{HACLUSTERD, OTHER, Pair, VrrpProgram};
 use super::way::{AdvertFormat, SECOND, V2, V3};
 use crate::net::{CLIENT, Net};
 use crate::rival::Keepalived;
-use crate::{alone, in_parallel};
+use crate::{in_parallel, timed, timing};
 use rustix::process::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -103,7 +103,7 @@ impl Pair {
     /// Waits until this host has all entries of `ALL`, and the other host has none.
     fn until_everything_is_on(&self, host: usize) {
         self.until_on(host);
-        let limit = Instant::now() + SECOND * 3;
+        let limit = Instant::now() + timing::PATIENCE;
         while installed(self.net, host) != ALL || !installed(self.net, HACLUSTERD + OTHER - host).is_empty() {
             let both = [HACLUSTERD, OTHER].map(|host| installed(self.net, host));
             assert!(
@@ -129,7 +129,7 @@ impl Pair {
 
 #[test]
 fn labels_interfaces_routes_and_rules_move_as_with_keepalived() {
-    alone(|| {
+    timed(|| {
         let mut pair = Pair::form_with(start, V3, &haclusterd_config(150), 100);
         pair.until_everything_is_on(HACLUSTERD);
 
@@ -206,7 +206,7 @@ fn virtual_router_without_address_runs_its_notify_programs() {
             + &format!("notify_master = ['/usr/bin/touch', '{}']\n", is_master.display());
         let mut pair = Pair::form_with(start_without_address, V2, &config, 100);
         let until_there = |file: &Path| {
-            let limit = Instant::now() + SECOND * 15;
+            let limit = Instant::now() + timing::PATIENCE;
             while !file.exists() {
                 assert!(Instant::now() < limit, "{} does not exist", file.display());
                 sleep(SECOND / 20);
@@ -260,7 +260,7 @@ fn check_reload_of_routes(pair: &Pair) {
     let whole = pair.haclusterd.config();
     let without = whole.lines().filter(|line| !line.starts_with("routes") && !line.starts_with("rules"));
     pair.reload(&without.map(|line| format!("{line}\n")).collect::<String>());
-    let limit = Instant::now() + SECOND * 3;
+    let limit = Instant::now() + timing::PATIENCE;
     while installed(pair.net, HACLUSTERD) != ALL[..3] {
         assert!(Instant::now() < limit, "{:?}\n{}", installed(pair.net, HACLUSTERD), pair.haclusterd.log());
         sleep(Duration::from_millis(20));

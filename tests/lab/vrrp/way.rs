@@ -1,5 +1,6 @@
 //! The configuration of the same virtual router for each of the programs.
 
+use crate::timing;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -39,6 +40,11 @@ pub const V3: AdvertFormat =
 pub const V3_IPV6: AdvertFormat = AdvertFormat { name: "v3 IPv6", vip: "fd00::100/64", ..V3 };
 
 impl AdvertFormat {
+    /// The interval that the programs get.
+    pub fn interval(&self) -> Duration {
+        if timing::is_patient() { timing::vrrp_interval() } else { self.interval }
+    }
+
     pub fn address(&self) -> IpAddr {
         self.vip.split('/').next().unwrap().parse().unwrap()
     }
@@ -57,7 +63,7 @@ impl AdvertFormat {
              advert_interval = '{}ms'\n{password}{peers}{mac}",
             self.version,
             self.vip,
-            self.interval.as_millis()
+            self.interval().as_millis()
         )
     }
 
@@ -74,7 +80,7 @@ impl AdvertFormat {
             "vrrp_instance VI_1 {{\n state BACKUP\n interface eth0\n version {}\n virtual_router_id {VRID}\n \
              priority {priority}\n advert_int {}\n{}{}{} virtual_ipaddress {{\n  {}\n }}\n}}\n",
             self.version,
-            self.interval.as_secs_f64(),
+            self.interval().as_secs_f64(),
             password.unwrap_or_default(),
             if self.unicast { peers } else { "" },
             if self.virtual_mac.is_some() { " use_vmac\n" } else { "" },
@@ -84,13 +90,13 @@ impl AdvertFormat {
 
     /// Skew_Time in RFC 9568 6.1 and RFC 3768 6.1.
     pub fn skew(&self, priority: u8) -> Duration {
-        let unit = if self.version == 2 { SECOND } else { self.interval };
+        let unit = if self.version == 2 { SECOND } else { self.interval() };
         unit * (256 - u32::from(priority)) / 256
     }
 
     /// Master_Down_Interval, with an allowance for a busy machine.
     pub fn takeover_time(&self, priority: u8) -> Duration {
-        self.interval * 3 + self.skew(priority) + Duration::from_millis(400)
+        self.interval() * 3 + self.skew(priority) + Duration::from_millis(400)
     }
 
     /// FRR expects the advert interval in milliseconds, in both versions.
@@ -99,7 +105,7 @@ impl AdvertFormat {
         let lines = [
             format!("version {}", self.version),
             format!("priority {priority}"),
-            format!("advertisement-interval {}", self.interval.as_millis()),
+            format!("advertisement-interval {}", self.interval().as_millis()),
             format!("{family} {}", self.address()),
         ];
         lines.iter().fold("interface eth0\n".to_owned(), |all, line| all + &format!(" vrrp {VRID} {line}\n"))
