@@ -1,20 +1,31 @@
-# All commands for developers. CI runs `make test`. tests/README.md explains them.
-.PHONY: demo test fmt shellcheck lint unit sim model lab lab-releases lab-old-kernel vm-kernel lab-nemesis lab-nginx lab-vrrp test-docker bench bench-quick bench-clients bench-cost bench-course bench-scale bench-load bench-finish bench-planned bench-routed bench-services bench-hot bench-announce mutants mutations fuzz fuzz-guided deny packaging deb install release test-package test-dashboard test-cloud test-ansible test-patroni test-kubernetes test-firewalls
+# All commands for developers. `make help` lists the usual ones, and tests/README.md explains them.
+.PHONY: $(shell sed -n 's/^\([a-z][a-z -]*\):.*/\1/p' Makefile)
 
 CARGO ?= cargo
 # Cargo's target directory.
 TARGET = $$($(CARGO) metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 
+help:
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-13s %s\n", $$1, $$2 }' Makefile
+	@echo 'One test: tests/run.sh -v NAME. More targets: tests/README.md'
+
 # Starts three hosts with nginx and one VIP, and breaks them. Needs root. Installs missing programs.
 # Records the last failover in target/demo.svg. README shows a copy of it, docs/demo.svg.
-demo:
+demo: ## Start three hosts, and break them (root)
 	$(CARGO) build --profile demo -p haclusterd -p vipclient
 	tests/demo.sh $(TARGET)/demo
 
-# Runs all tests, and checks the formatting and clippy. Run `make vm-kernel` once before: then a busy machine cannot break tests that
-# count milliseconds.
-test:
+test: ## Test every feature and every rule of the protocol (root)
 	tests/run.sh
+
+test-vm: ## Count milliseconds in virtual time, and test IPVS and VRF; builds a kernel once (root)
+	$(if $(VM_KERNEL),,test -x "$$(tests/vm/build.sh -p)" || tests/vm/build.sh)
+	tests/run.sh --vm
+
+test-long: sim model ## Run repetitions, large sizes and long random runs (root)
+	tests/run.sh --long
+	$(if $(VM_KERNEL),,test -x "$$(tests/vm/build.sh -p)" || tests/vm/build.sh)
+	tests/run.sh --long --vm
 
 fmt:
 	$(CARGO) fmt --all --check
@@ -22,15 +33,16 @@ fmt:
 shellcheck:
 	tests/shellcheck.sh
 
-lint:
+lint: fmt shellcheck deny ## Check the formatting, scripts and dependencies, and run clippy
+	tests/ruff.sh
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
 # Parts of `make test`. To run a single test: tests/run.sh NAME
-unit:
+unit: ## Run the tests of single files and adapters (root)
 	tests/run.sh '^(haclusterd|haclusterd_engine|haclusterd_journal|haclusterd_proto|keepalived_conf|vipclient|conformance|integration) '
 
 # Tests the engine with random sequences of events. SEEDS: their number. SIM_SEED: runs only this one, and prints its log.
-sim:
+sim: ## Simulate 1,000 random sequences of events
 	SIM_SEEDS=$(or $(SEEDS),1000) tests/run.sh -v '^sim '
 
 # Tests the ownership protocol with every sequence of events, up to MODEL_STATES states, and without each of its rules.
@@ -41,14 +53,15 @@ model:
 lab:
 	tests/run.sh '^lab '
 
-# Tests this release together with nodes and files of earlier ones. Builds a03b87d once. After that, `make test` runs these cases too.
-lab-releases:
-	tests/released/build.sh a03b87d
-	tests/run.sh '^lab releases::'
+# Builds each of these releases once.
+RELEASES = a03b87d c6f502c
+lab-releases: ## Test clusters that also have nodes of earlier releases (root)
+	for release in $(RELEASES); do tests/released/build.sh $$release || exit; done
+	tests/run.sh "^lab releases::mixed::.*($$(echo $(RELEASES) | tr ' ' '|'))"
 
 # Runs the lab's main cases on Linux 5.10, in qemu. CASES: parts of other cases' names.
 CASES = hosts:: cases::killed_daemon cases::paused_daemon cases::isolated_owner cases::planned_stop \
-	cases::fence_is_restored cases::ipv4_and_ipv6 finishing::connections_survive_several finishing::download clients::young
+	cases::restart_within cases::fence_is_restored cases::ipv4_and_ipv6 finishing::connections_survive_several finishing::download clients::young
 lab-old-kernel:
 	$(CARGO) test --locked --config 'target."cfg(all())".runner = "tests/vm/old-kernel.sh"' --test lab -- --test-threads 1 $(CASES)
 
@@ -64,7 +77,7 @@ NEMESIS_TEST_plain = sites::verdict_matches_the_client_on_random_sites
 NEMESIS_TEST_balanced = sites::verdict_matches_the_client_with_balance_in_virtual_time
 lab-nemesis:
 	NEMESIS_SEED=$${NEMESIS_SEED:-$$(shuf -i 0-999999 -n 1)} NEMESIS_SECONDS=$${NEMESIS_SECONDS:-600} \
-	tests/run.sh -v '^lab $(or $(NEMESIS_TEST_$(NEMESIS_SITES)),$(error NEMESIS_SITES: write plain or balanced))$$'
+	tests/run.sh -v $(if $(filter balanced,$(NEMESIS_SITES)),--vm) '^lab $(or $(NEMESIS_TEST_$(NEMESIS_SITES)),$(error NEMESIS_SITES: write plain or balanced))$$'
 
 # Compares haclusterd with keepalived when nginx or its host fails. Takes some minutes. Needs keepalived and curl.
 COMPARISON = compare::nginx_faults_compared_with_keepalived

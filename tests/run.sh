@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# run.sh [-v] [PATTERN]: builds and runs the tests whose line matches the regular expression PATTERN: '^lab ' for the whole lab,
-# 'nginx_killed' for a single case. Prints a line for each test, fast tests first, and stores the output of each test in a file. Run it
-# as root: it installs the programs that the tests need.
+# run.sh [-v] [--long] [--vm] [PATTERN]: builds and runs the tests whose line matches the regular expression PATTERN: '^lab ' for
+# the whole lab, 'nginx_killed' for a single case. Without PATTERN, it leaves out those of tests/long.txt. Prints a line for each
+# test, and stores its output in a file. Run it as root: it installs the programs that the tests need.
 #
-#   -v  run one test at a time, without a time limit, and show its output immediately
-#
-# Tests that count milliseconds run in virtual machines (tests/vm/run.sh), with the kernel that VM_KERNEL names, or with the one from
-# `make vm-kernel`. If neither starts on this processor, they run on this machine's kernel, one at a time.
+#   -v      run one test at a time, without a time limit, and show its output immediately
+#   --long  only the tests of tests/long.txt
+#   --vm    only the tests that can use virtual time, in virtual machines (tests/vm/run.sh) with the kernel that VM_KERNEL names,
+#           or with the one from `make vm-kernel`
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Makes bash use a decimal point in EPOCHREALTIME.
@@ -14,40 +14,37 @@ export LC_ALL=C.UTF-8
 # A backtrace would hide the message of a failed test.
 export RUST_BACKTRACE=0
 
-export verbose= limit=900
-if [ "${1:-}" = -v ]; then
-    verbose=yes limit=0
+export verbose= limit=600
+long= vm=
+while [[ ${1:-} = -* ]]; do
+    case $1 in
+        -v) verbose=yes limit=0 ;;
+        --long) long=yes ;;
+        --vm) vm=yes ;;
+        *) echo "unknown option $1: see the top of $0" >&2; exit 2 ;;
+    esac
     shift
-fi
+done
 
 PATH=$PATH:/usr/sbin:/sbin
 libraries=/usr/lib/$(uname -m)-linux-gnu
 . tests/need.sh nginx:nginx-light keepalived:keepalived /usr/lib/frr/vrrpd:frr ip:iproute2 nft:nftables mkfs.ext4:e2fsprogs \
-    ps:procps unshare:util-linux ping:iputils-ping arping:arping chromedriver:chromium-driver curl:curl jq:jq cc:gcc \
+    ps:procps unshare:util-linux ping:iputils-ping arping:arping chromedriver:chromium-driver curl:curl jq:jq cc:gcc git:git \
     zsh:zsh fish:fish bird:bird2 openssl:openssl ethtool:ethtool ipvsadm:ipvsadm haproxy:haproxy \
-    prometheus-alertmanager:prometheus-alertmanager \
+    prometheus-alertmanager:prometheus-alertmanager strace:strace \
     "$libraries/libjemalloc.so.2:libjemalloc2" /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream \
     /usr/lib/nginx/modules/ngx_mail_module.so:libnginx-mod-mail
 
-starts() { [ -x "$1" ] && VM_KERNEL=$1 timeout 60 tests/vm/run.sh true 2>/dev/null; }
-kernel=
-for candidate in "${VM_KERNEL:-}" "$(tests/vm/build.sh -p)"; do
-    if starts "$candidate"; then
-        kernel=$candidate
-        break
+if [ $vm ]; then
+    export VM_KERNEL=${VM_KERNEL:-$(tests/vm/build.sh -p)}
+    timeout 60 tests/vm/run.sh true
+    if [ "$(df --output=avail --block-size=1G /dev/shm | tail -n 1)" -lt 3 ]; then
+        echo "/dev/shm has less than the 3 GB that virtual machines need" >&2
+        exit 1
     fi
-done
-unset VM_KERNEL
-if [ -z "$kernel" ]; then
-    echo "no kernel for virtual machines starts here, so all tests run on this machine's kernel; to build one: make vm-kernel"
-elif [ "$(df --output=avail --block-size=1G /dev/shm | tail -n 1)" -lt 5 ]; then
-    echo "/dev/shm has less than the 5 GB that virtual machines need, so all tests run on this machine's kernel"
 else
-    export VM_KERNEL=$kernel
+    unset VM_KERNEL
 fi
-
-# More than in `cargo test -p haclusterd-engine`, and less than in `make sim`.
-export SIM_SEEDS=${SIM_SEEDS:-300} MODEL_STATES=${MODEL_STATES:-100000}
 
 # Test programs, from fast to slow.
 suites=(haclusterd_proto haclusterd_engine haclusterd_journal keepalived_conf conformance vipclient haclusterd integration model sim lab)
@@ -56,35 +53,46 @@ export logs=$target/tests
 rm -rf "$logs"
 mkdir -p "$logs"
 
-if [ $# = 0 ]; then
-    cargo fmt --all --check
-    tests/shellcheck.sh
-    tests/ruff.sh
-    tests/deny.sh
-fi
-
-# Clippy checks the code while it is compiled: a run of its own would compile all dependencies once more.
 # Cargo builds the tests, but prints the path of each test program instead of running it.
-RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo test --workspace --tests --benches --examples --locked \
-    --config 'target."cfg(all())".runner = "echo"' 2>&1 >"$logs/programs" | tee "$logs/build"
-if [ $# = 0 ] && grep -q '^warning' "$logs/build"; then
-    echo "the compiler or clippy has warnings, which are errors here"
-    exit 1
-fi
+cargo test --workspace --exclude haclusterd-benches --tests --locked --config 'target."cfg(all())".runner = "echo"' >"$logs/programs"
 
 # Each line of the queue has three fields: PROGRAM SUITE TEST.
 for suite in "${suites[@]}"; do
     program=$(grep "/$suite-[0-9a-f]*$" "$logs/programs")
     comm -23 <("$program" --list --format terse | sort) <("$program" --list --format terse --ignored | sort) |
         sed -n "s|^\(.*\): test$|$program $suite \1|p"
-done | awk -v pattern="${1:-.}" '$2 " " $3 ~ pattern' >"$logs/queue"
-[ -s "$logs/queue" ] || { echo "no test matches $1" >&2; exit 1; }
+done >"$logs/all"
+awk -v pattern="${1:-.}" '$2 " " $3 ~ pattern' "$logs/all" >"$logs/queue"
+
+# narrow OPTION...: keeps those lines of the queue that grep selects.
+narrow() { grep -E "$@" "$logs/queue" >"$logs/selected" || true; mv "$logs/selected" "$logs/queue"; }
+grep -v -e '^#' -e '^$' tests/long.txt >"$logs/long"
+while read -r pattern; do
+    grep -qE "$pattern" "$logs/all" || { echo "tests/long.txt: no test matches $pattern" >&2; exit 1; }
+done <"$logs/long"
+if [ $long ]; then
+    narrow -f "$logs/long"
+elif [ $# = 0 ]; then
+    narrow -v -f "$logs/long" -e ' releases::mixed::'
+fi
+if [ $vm ]; then
+    LAB_LIST_MACHINES=1 "$(grep '/lab-[0-9a-f]*$' "$logs/programs")" --nocapture 2>/dev/null |
+        sed -n 's/^Virtual \(.*\)/ lab \1$/p' >"$logs/virtual"
+    narrow -f "$logs/virtual" -e ' integration fence::stopped::'
+fi
+[ -s "$logs/queue" ] || { echo "no test matches ${1:-}" >&2; exit 1; }
+
+# show TEST: prints why the test has failed, and the end of its output.
+show() {
+    printf '\n--- %s\n' "$logs/$1"
+    { tail -n 150 "$logs/$1"; echo; grep -a -A 6 'panicked at' "$logs/$1" || true; } | cut -c 1-1000
+}
 
 run() {
     local program=$1 suite=$2 test=$3 log="$logs/$2 $3" start=$EPOCHREALTIME verdict=ok
     case $suite in
-        # jemalloc halves the run time of the model.
-        model | sim) set -- 0 nice env LD_PRELOAD=libjemalloc.so.2 ;;
+        # jemalloc halves the run time of the model. These may have to wait until all others have ended.
+        model | sim) set -- 0 nice env LD_PRELOAD=libjemalloc.so.2; limit=$((3 * limit)) ;;
         # These mostly wait, and must not be late. So they come before computations, virtual machines and other programs.
         *) set -- -10 ;;
     esac
@@ -92,16 +100,27 @@ run() {
     # threads other tests and programs have. The first argument is the session's niceness.
     set -- setsid --wait bash -c '{ echo "$0" >/proc/self/autogroup; } 2>/dev/null; exec timeout --kill-after=10 $limit "$@"' \
         "$@" "$program" --exact "$test" --nocapture
+    echo "$suite $test" >>"$logs/started"
     if [ $verbose ]; then "$@" 2>&1 | tee "$log"; else "$@" </dev/null >"$log" 2>&1; fi || verdict=FAILED
-    ! grep -q 'NOT RUN: ' "$log" || verdict=skip
+    grep -q '^test result: ok. 1 passed' "$log" || verdict=FAILED
+    if [ $verdict = ok ] && grep -q 'NOT RUN: ' "$log"; then verdict=skip; fi
     printf '%-6s %7d ms  %s %s\n' $verdict $(((${EPOCHREALTIME/./} - ${start/./}) / 1000)) "$suite" "$test" |
         tee -a "$logs/results"
+    # At once, because this run may not reach its end.
+    if [ $verdict = FAILED ] && [ ! $verbose ]; then show "$suite $test"; fi
 }
-export -f run
+export -f run show
 
 # Processes of the tests, which are marked by an environment variable.
 processes() { { grep -lszx "TEST_RUN=$$" /proc/[0-9]*/environ || true; } | cut -d/ -f3; }
 trap 'processes | xargs -r kill -KILL' EXIT
+show_unfinished() {
+    printf '\nStopped while these tests ran:\n'
+    comm -23 <(sort "$logs/started") <(sed 's/.* ms  //' "$logs/results" | sort) | while read -r test; do show "$test"; done
+    exit 1
+}
+touch "$logs/started" "$logs/results"
+trap show_unfinished INT TERM HUP
 
 # Lists everything that a test could leave behind: processes, network namespaces, mounts and loop devices.
 list_resources() {
@@ -112,34 +131,36 @@ list_resources() {
 }
 list_resources >"$logs/before"
 run_parallel() { TEST_RUN=$$ xargs -r -P "$1" -L 1 bash -c 'set -o pipefail; run "$@"' run; }
-if [ $verbose ]; then
-    run_parallel 1 <"$logs/queue"
-else
-    # Tests with long computations run beside the others. The longest ones are the last in the queue.
-    computes="/ (model|sim) ${VM_KERNEL:+|in_virtual_time$}/"
-    # A case in `on_this_kernel` must be listed here. Otherwise, its time limit runs while it waits for all other cases.
-    needs_machine='/ lab hostile::|three_hundred_vips|large_set_can_be_loaded|processors_are_busy|and_back_unnoticed/'
-    # One of the random faults can keep a processor in the kernel for half a second, which only these tests expect.
-    stalls_machine="/ lab nemesis::(more_)?random_faults/ && !($computes)"
-    case="/ lab / && !($computes) && !($needs_machine) && !($stalls_machine)"
-    awk "$computes" "$logs/queue" | tac | run_parallel "$(nproc)" &
-    awk "!($computes) && !($needs_machine) && !/ lab /" "$logs/queue" | run_parallel $((3 * $(nproc)))
-    # These leave processor time over, so they come while the computations can still use it.
-    awk "$stalls_machine" "$logs/queue" | run_parallel 0
-    awk "$needs_machine" "$logs/queue" | run_parallel 1
+run_all() {
+    local cores=$(($(nproc) < 4 ? $(nproc) : 4))
     # The order by the ends of the names mixes the modules, so that cases with much load do not all run at the same time.
-    long='/takes_back|random_faults| services::| sites::|added_by_hand/'
-    { awk "$case && $long" "$logs/queue"; awk "$case && !$long" "$logs/queue" | rev | sort | rev; } | run_parallel $((5 * $(nproc)))
-    wait
-fi
+    local slow='takes_back|random_faults| (services|sites|alerts|migrate|handover|vrrp::elections)::|and_back|old_backup|slow_disks|_is_healthy'
+    { awk "/ lab / && /$slow/" "$logs/queue"; awk "/ lab / && !/$slow/" "$logs/queue" | rev | sort | rev; } >"$logs/cases"
+    if [ $verbose ] || [ $long ]; then
+        # Some long tests need the whole machine, or stall it.
+        run_parallel 1 <"$logs/queue"
+    elif [ $vm ]; then
+        { cat "$logs/cases"; awk '!/ lab /' "$logs/queue"; } | run_parallel $cores
+    else
+        # Computations use the processor time that the others leave.
+        awk '/ (model|sim) /' "$logs/queue" | tac | run_parallel $cores &
+        awk '!/ (model|sim|lab) /' "$logs/queue" | run_parallel $((3 * cores))
+        # These mostly wait.
+        run_parallel $((8 * cores)) <"$logs/cases"
+        wait
+    fi
+}
+# In the background, because bash would delay a trap until a command in the foreground has ended.
+run_all &
+wait $!
 list_resources | diff "$logs/before" - | grep '^>' >"$logs/left" || true
 
 printf '\nThe slowest tests:\n'
 sort -rnk 2 "$logs/results" | sed -n 1,10p
 trouble=0
 while read -r test; do
-    printf '\nFAILED %s: end of %s\n' "$test" "$logs/$test"
-    tail -n 40 "$logs/$test"
+    printf '\nFAILED %s\n' "$test"
+    grep -a -A 3 'panicked at' "$logs/$test" | cut -c 1-1000 || echo "without a panic: it has crashed, or taken over $limit s"
     trouble=$((trouble + 1))
 done < <(sed -n 's/^FAILED *[0-9]* ms  //p' "$logs/results")
 if [ -s "$logs/left" ]; then

@@ -19,14 +19,12 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The version of a package counts the commits, and the tests build earlier releases.
+          # The tests build earlier releases.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - name: Compare the tag with the version
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - name: Build a03b87d, so that the tests include clusters with mixed releases
-        run: tests/released/build.sh a03b87d
-      - run: rustup component add clippy rustfmt && make test
+      - run: rustup component add clippy rustfmt && make test lint lab-releases
       - run: make test-package
       - name: Compare the tag with the version of the program
         run: test "$(target/release/haclusterd --version)" = "haclusterd ${GITHUB_REF_NAME#v}"
