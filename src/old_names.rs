@@ -12,6 +12,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::ffi::OsString;
 use std::fmt;
 
+/// First byte of the messages in which a node of c6f502c reports single connections. They are ignored.
+pub(crate) const TRACKED_CONNECTIONS: u8 = b'T';
+
 /// JSON fields: the key of the object or of its list, the present name, and the old name.
 const FIELDS: [(&str, &str, &str); 13] = [
     ("cluster", "settings_version", "settings"),

@@ -31,8 +31,6 @@ impl Level {
     pub const NEW_KEYS: Level = Level(2);
     /// Adds the messages about port tests, the cause of a handover, the history of owners, and alerts.
     pub const TRUTH: Level = Level(2);
-    /// Adds the message by which the next candidate knows each connection.
-    pub const HEIRS: Level = Level(2);
     /// The level of this release.
     pub const NEWEST: Level = Level::MIGRATION;
 

@@ -24,7 +24,6 @@ pub mod service;
 pub mod settings;
 pub mod summary;
 pub mod token;
-pub mod tracked;
 pub mod units;
 pub mod vrrp;
 

@@ -14,18 +14,16 @@ use crate::io::cluster::list_cache::Unread;
 use crate::io::cluster::quic::{self, Transport};
 use crate::io::cluster::unreadable::{Part, Unreadable};
 use crate::io::fence::thread::FenceThread;
-use crate::io::finishing::tracking::Tracker;
 use crate::io::sys::clock::{self, Alarm};
 use crate::io::sys::local;
 use crate::io::sys::netlink::{Kernel, LOOPBACK};
 use crate::io::sys::realtime;
 use crate::io::vrrp::no_accept;
 use crate::io::vrrp::virtual_macs::{self, VirtualMacs};
+use crate::old_names;
 use haclusterd_journal::{Header, Recorder};
-use haclusterd_proto::Role;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::{NodeCommand, Snapshot};
-use haclusterd_proto::tracked::Changes;
 use haclusterd_proto::{VipId, codec};
 use socket2::Socket;
 use std::collections::{BTreeMap, VecDeque};
@@ -129,11 +127,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
     let resident = config.node.realtime && realtime::stay_resident();
     // First, because it binds the UDP port: a second daemon on this host must fail before it removes the first one's
     // addresses.
-    let (tracker, tracking) = Tracker::new()?;
-    let transport = start_transport(&config, &args.identity, &sender, &background, tracker.clone())?;
-    if config.node.track_connections && config.node.role == Role::Member {
-        tracking.start(transport.clone());
-    }
+    let transport = start_transport(&config, &args.identity, &sender, &background)?;
     let kernel_events = sender.clone();
     let kernel = Kernel::start(Arc::new(move |event| kernel_events.send(ToCore::Kernel(event)))).await?;
     let keep =
@@ -163,7 +157,6 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
     virtual_macs::sweep(&keep.virtual_macs).await?;
     // Only now: until the old addresses are removed, the previous fence must guard them.
     let fence = FenceThread::start(&keep.fence_entries, &[config.cluster.timers.holder(), SELF_LEASE]);
-    fence.set_listener(Box::new(tracker.clone()));
     fence.add_extras(if resumed.is_empty() { Duration::ZERO } else { config.cluster.timers.lease * 2 });
     let has_fence = fence.missing().is_none();
     let (inputs, result_sender) = (sender.clone(), sender.clone());
@@ -174,7 +167,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
     );
     let executor = Executor::new(
         &config,
-        (transport.clone(), tracker),
+        transport.clone(),
         kernel,
         fence,
         VirtualMacs::new(
@@ -216,7 +209,6 @@ fn start_transport(
     identity: &Arc<Identity>,
     sender: &QueueSender<ToCore>,
     background: &QueueSender<ToBackground>,
-    tracker: Tracker,
 ) -> Result<Transport, DaemonError> {
     let mut settings = quic::Settings::of(identity, config.node.listen)?;
     settings.second_bind = config.node.second_listen;
@@ -233,9 +225,7 @@ fn start_transport(
         quic::Event::Stream { from, bytes, .. } if bytes.first() == Some(&codec::VERSION) => {
             core.send_from_network(ToCore::Message { from, bytes: bytes.into() });
         }
-        quic::Event::Stream { bytes, .. } if bytes.first() == Some(&Changes::FIRST_BYTE) => {
-            tracker.receive(bytes)
-        }
+        quic::Event::Stream { bytes, .. } if bytes.first() == Some(&old_names::TRACKED_CONNECTIONS) => {}
         // Gossip messages begin with another byte than the protocol version.
         quic::Event::Stream { from, addr, bytes } => {
             background.send_from_network(ToBackground::Stream { from, addr, bytes })

@@ -24,7 +24,6 @@ use crate::io::cluster::quic::Transport;
 use crate::io::fence::thread::FenceThread;
 use crate::io::finishing::connections::{self, Command};
 use crate::io::finishing::finisher::Finisher;
-use crate::io::finishing::tracking::{self, Tracker};
 use crate::io::host::announcer::Announcer;
 use crate::io::host::batch::Batch;
 use crate::io::host::clients::ClientWatcher;
@@ -102,7 +101,7 @@ impl std::fmt::Debug for Executor {
 impl Executor {
     pub fn new(
         config: &Config,
-        (transport, tracker): (Transport, Tracker),
+        transport: Transport,
         kernel: Kernel,
         fence: FenceThread,
         virtual_macs: VirtualMacs,
@@ -119,7 +118,7 @@ impl Executor {
             tester: Tester { kernel: kernel.clone(), inputs: inputs.clone(), responses: responses.clone() },
             clients: ClientWatcher::new(inputs.clone()),
             installer: Installer::new(kernel, fence),
-            finisher: Finisher::new(inputs.clone(), tracker),
+            finisher: Finisher::new(inputs.clone()),
             interfaces: Interfaces::new(config, virtual_macs, responses, inputs),
             transport,
             lists: ListCache::default(),
@@ -164,9 +163,6 @@ impl Executor {
         }
         if !batch.installs.is_empty() {
             inputs.push(self.install(&batch.installs).await);
-        }
-        if !batch.heirs.is_empty() {
-            self.installer.fence.set_heirs(batch.heirs);
         }
         self.finisher.forget_ended(&self.installer);
         self.route_subnets().await;
@@ -395,7 +391,6 @@ impl Executor {
     /// Performs an action that has no result.
     fn perform_now(&mut self, action: Action) {
         let Executor { interfaces, installer, finisher, announcer, .. } = self;
-        let addrs_of = |vip| interfaces.vip(vip).map(|vip| vip.ips().collect()).unwrap_or_default();
         match action {
             Action::Send { to, message }
                 if message.level() > Level::FIRST && self.transport.level(to) < Some(message.level()) => {}
@@ -451,19 +446,14 @@ impl Executor {
                 }
                 (self.work)(Work::Note(event));
             }
-            Action::TrackConnections { addresses, heir, .. } => {
-                finisher.tracker.send(tracking::Command::Track(addresses, heir))
-            }
             Action::ResetStale { vip, which } => finisher.connections.send(Command::ResetStale(vip, which)),
             Action::ShareConnections(vip) => {
-                finisher.tracker.send(tracking::Command::TookOver(addrs_of(vip)));
                 finisher
                     .connections
                     .send(Command::Share(vip, installer.addresses_of(vip).into_iter().collect()));
             }
             Action::StoreConnections { owner, connections } => finisher.store(owner, connections, interfaces),
             Action::ResetClients(vip) => {
-                finisher.tracker.send(tracking::Command::ResetClients(addrs_of(vip)));
                 finisher.connections.send(Command::ResetClients(vip));
             }
             Action::Balance { vip, servers, draining } => {
@@ -476,7 +466,6 @@ impl Executor {
             }
             Action::Drain(vip) => finisher.drain(vip, interfaces),
             Action::ListConnections(vip) => {
-                finisher.tracker.send(tracking::Command::HandedOver(addrs_of(vip)));
                 finisher.connections.send(Command::List(vip));
             }
             Action::Forward { to, connections } => {

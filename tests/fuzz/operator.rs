@@ -5,7 +5,6 @@ use crate::daemon::{owners, remote};
 use crate::io::api::control::{client, server};
 use crate::io::api::history::History;
 use haclusterd_proto::token::Token;
-use haclusterd_proto::tracked::Changes;
 
 /// Parses a line as a request of a command, and as an answer of the daemon.
 pub fn control(line: &[u8]) {
@@ -17,11 +16,10 @@ pub fn control(line: &[u8]) {
     }
 }
 
-/// Parses a command of another node, its response, its report, its history, or its connections.
+/// Parses a command of another node, its response, its report, or its history.
 pub fn remote(bytes: &[u8]) {
     let _ = remote::decode(bytes, 1 << 16);
     let _ = Report::decode(bytes);
-    let _ = Changes::decode(bytes);
     History::default().add(owners::Message::decode(bytes, 1 << 40).unwrap_or_default());
 }
 
@@ -78,9 +76,6 @@ pub mod seeds {
     }
 
     pub fn remote() -> Vec<Vec<u8>> {
-        let socket = ([10, 0, 0, 100], 80).into();
-        let connection =
-            haclusterd_proto::cluster::Connection { client: socket, server: socket, balanced: None };
         vec![
             remote::encode(&remote::Message::Request {
                 id: 1,
@@ -89,7 +84,6 @@ pub mod seeds {
             })
             .unwrap(),
             Report { problems: vec!["a program is missing".into()], ..Report::default() }.encode().unwrap(),
-            Changes { open: vec![connection], closed: vec![connection] }.encode().unwrap(),
         ]
     }
 

@@ -2,7 +2,6 @@
 
 use crate::lab::{ClientThread, Lab};
 use crate::net::CLIENT;
-use crate::node::OLD_NFTABLES;
 use crate::{in_parallel, in_virtual_time, timed, timing};
 use rustix::process::Signal;
 use std::io::{self, ErrorKind, Read, Write};
@@ -106,31 +105,6 @@ fn candidate_that_has_restarted_gets_the_connections_again() {
 }
 
 #[test]
-fn client_is_reset_by_a_host_that_has_closed_a_connection_from_its_port() {
-    in_parallel(|| {
-        let lab = Lab::form(THREE, VIPS);
-        let firewall =
-            "table inet firewall { chain in { type filter hook input priority 0; ct state invalid drop; }; }";
-        lab.net.nft(2, firewall);
-        lab.net.must(CLIENT, "sysctl -qw net.ipv4.ip_local_port_range=40000\t40000");
-        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
-        for mut stream in connect(&lab, CLIENT, &lab.vip, 1) {
-            // nginx closes first, so lb2 keeps the socket.
-            stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
-            stream.read_to_end(&mut Vec::new()).unwrap();
-        }
-        lab.nodes[0].must(&["move", "10.0.0.100", "auto"]);
-        lab.until_owned_by(1);
-        lab.until("lb2 is next", |lab| lab.vip_status(1)["next_owner"] == "lb2");
-        sleep(MOMENT * 5);
-        let streams = connect(&lab, CLIENT, &lab.vip, 1);
-        sleep(MOMENT);
-        lab.net.cut(1);
-        assert_reset(&streams);
-    });
-}
-
-#[test]
 fn tracking_can_be_turned_off() {
     in_parallel(|| {
         let lab = Lab::form_with(THREE, VIPS, |node| {
@@ -191,91 +165,6 @@ fn previous_owner_does_not_answer_copies_as_a_router() {
         let errors = lab.net.must(CLIENT, "nft list counter ip count errors");
         assert!(errors.contains("packets 0 "), "{errors}");
     });
-}
-
-#[test]
-fn client_whose_syn_was_flooded_repeats_it_at_the_takeover() {
-    in_parallel(|| {
-        let lab = Lab::form(THREE, VIPS);
-        if !lab.net.nft(2, "list tables").contains("netdev") {
-            return println!("NOT RUN: on this kernel, the fence sees no frames for other hosts");
-        }
-        drop(connect(&lab, CLIENT, &lab.vip, 1));
-        let firewall =
-            "table inet firewall { chain in { type filter hook input priority 0; ct state invalid drop; }; }";
-        lab.net.nft(2, firewall);
-        lab.net.ip(1, "link set eth0 down");
-        sleep(MOMENT / 2);
-        count_challenges(&lab);
-        drop(connect(&lab, CLIENT, &lab.vip[..1], 1));
-        assert!(was_challenged(&lab));
-    });
-}
-
-#[test]
-fn client_whose_syn_a_loaded_fence_has_dropped_repeats_it_at_the_repair() {
-    in_parallel(|| {
-        let mut lab = Lab::form_with(THREE, VIPS, |node| {
-            node.config_changes.push((timing::DEFAULT_TIMERS, "profile = \"wan\"".into()));
-        });
-        drop(connect(&lab, CLIENT, &lab.vip, 1));
-        count_challenges(&lab);
-        let saved = lab.net.nft(1, "list ruleset");
-        lab.node(1).signal(Signal::STOP);
-        lab.net.nft(1, &format!("flush ruleset\n{saved}"));
-        let client = ClientThread::start(lab.net, lab.vip[0], Duration::from_millis(10));
-        sleep(Duration::from_millis(300));
-        lab.node(1).signal(Signal::CONT);
-        lab.until("the client is challenged", was_challenged);
-        client.end();
-    });
-}
-
-/// The client must answer a challenge with a reset, and then repeat its SYN. Its NAT router may drop the reset.
-fn count_challenges(lab: &Lab) {
-    lab.net.nft(
-        CLIENT,
-        "table inet count { counter resets {}; chain out { type filter hook output priority 0; \
-         tcp dport 80 tcp flags rst counter name resets drop; }; }",
-    );
-}
-
-fn was_challenged(lab: &Lab) -> bool {
-    !lab.net.must(CLIENT, "nft list counter inet count resets").contains("packets 0 ")
-}
-
-#[test]
-fn syns_that_a_dead_daemons_host_drops_reach_the_next_candidate() {
-    in_parallel(|| syns_reach_the_next_candidate(Lab::form(THREE, VIPS)));
-}
-
-#[test]
-fn syns_reach_the_next_candidate_on_an_older_kernel() {
-    in_parallel(|| {
-        syns_reach_the_next_candidate(Lab::form_with(THREE, VIPS, |node| {
-            node.variables = vec![OLD_NFTABLES]
-        }));
-    });
-}
-
-fn syns_reach_the_next_candidate(mut lab: Lab) {
-    drop(connect(&lab, CLIENT, &lab.vip, 1));
-    let rules = "table netdev count { counter v4 {}; counter v6 {}; chain in { type filter hook ingress device eth0 \
-                     priority -2000; tcp dport 80 ip ttl 1 counter name v4; tcp dport 80 ip6 hoplimit 1 counter name v6; }; }";
-    lab.net.nft(2, rules);
-    lab.until("lb1 knows the addresses of lb2", |lab| {
-        let has = |map, addr| lab.net.fence_set(1, map).contains(addr);
-        has("heir4 ", "10.0.0.12") && has("heir6 ", "fd00::12")
-    });
-    let start = |vip: &IpAddr| ClientThread::start(lab.net, *vip, Duration::from_millis(10));
-    let clients: Vec<_> = lab.vip.iter().map(start).collect();
-    lab.node(1).kill();
-    lab.until_owned_by(2);
-    for (client, counter) in clients.into_iter().zip(["v4", "v6"]) {
-        client.end();
-        let count = lab.net.nft(2, &format!("list counter netdev count {counter}"));
-        assert!(!count.contains("packets 0 "), "{count}");
-    }
 }
 
 #[test]

@@ -919,7 +919,7 @@ impl World {
             Action::EndFinish(vip) => drop(self.hosts[at].finishing.remove(&vip)),
             Action::Balance { .. } | Action::Drain(_) | Action::CallCloud { .. } => {}
             Action::ResetConnections { .. } | Action::AwaitConnections(_) | Action::ResetClients(_) => {}
-            Action::TrackConnections { .. } | Action::ResetStale { .. } | Action::CopyPackets { .. } => {}
+            Action::ResetStale { .. } | Action::CopyPackets { .. } => {}
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
             Action::Forward { .. } | Action::StopForwarding { .. } => {}
             Action::Vrrp { vip, priority } => self.send_vrrp(at, vip, priority),

@@ -225,10 +225,6 @@ impl Names {
             Action::ShareConnections(vip) => {
                 (Some(*vip), false, format!("share the connections of {}", self.vip(*vip)))
             }
-            Action::TrackConnections { addresses, heir, .. } => {
-                let heir = heir.map_or("nobody".into(), |node| self.node(node));
-                (None, true, format!("report the connections of {} addresses to {heir}", addresses.len()))
-            }
             Action::ResetStale { vip, which } => {
                 let which = if *which == crate::engine::Stale::Idle { "idle" } else { "unread" };
                 (Some(*vip), false, format!("reset the {which} connections of {}", self.vip(*vip)))

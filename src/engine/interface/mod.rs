@@ -326,15 +326,6 @@ pub enum Action {
     },
     /// Report the long-lived connections of the VIP, which this node owns. Another owner needs them if this host fails.
     ShareConnections(VipId),
-    /// Let the next candidate know each connection of a VIP that this node owns, beginning with all that it has.
-    TrackConnections {
-        /// The VIP's addresses.
-        addresses: Vec<IpAddr>,
-        /// The next candidate. `None`: there is none, or this node no longer owns the VIP.
-        heir: Option<NodeId>,
-        /// Its own addresses, to which the fence sends SYNs if this daemon dies. Empty: it could not use them.
-        hops: Vec<IpAddr>,
-    },
     /// Until `EndFinish`, reset the connections of this kind, which this host finishes in vain.
     ResetStale {
         /// The VIP.

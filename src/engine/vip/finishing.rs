@@ -9,8 +9,8 @@
 //!   reports changes at least every second -----------> Forward
 //!   EndFinish: none is left, or the time is up         StopForwarding
 //! ```
-//! If an owner fails, nobody finishes its connections. So each owner lets the next candidate know all of them, and all members the
-//! long-lived ones. The next owner then makes the clients notice that their server is gone.
+//! If an owner fails, nobody finishes its connections. So each owner lets the next candidates know them. The next owner then
+//! makes the clients notice that their server is gone.
 //!
 //! A host that finishes connections is bound to the voters like an owner: if it loses contact with their majority, the fence drops its
 //! packets within a lease.
@@ -30,7 +30,6 @@ use haclusterd_proto::control::{self, Degree};
 use haclusterd_proto::{Incarnation, NodeId, Term};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::time::Duration;
 
 /// An unhealthy node finishes its connections for at most this long, because an nginx that hangs never answers.
@@ -56,17 +55,6 @@ pub(super) struct Leftovers {
     finishing: Option<Finishing>,
     /// The nodes that finish connections of the VIP, which this node has taken over.
     forwarding: BTreeMap<NodeId, Forwarding>,
-    /// The node in the last [`Action::TrackConnections`], with what this node knew of it. No decision depends on it.
-    #[serde(skip)]
-    heir: Option<Heir>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Heir {
-    node: NodeId,
-    incarnation: Option<Incarnation>,
-    /// Number of the addresses that it has reported, if it has a fence.
-    addresses: usize,
 }
 
 impl Leftovers {
@@ -165,7 +153,6 @@ impl Vip {
             }
             continues
         });
-        self.name_heir(view, outbox);
         let Some(mut finishing) = self.leftovers.finishing else { return };
         match self.candidacy.phase() {
             // The addresses have not been moved yet.
@@ -203,28 +190,6 @@ impl Vip {
         self.leftovers.finishing = Some(finishing);
     }
 
-    /// Tells the daemon if another node would take the VIP over, or if that node has lost what it knew.
-    fn name_heir(&mut self, view: &View, outbox: &mut Outbox) {
-        let is_tracked = self.is_owned_here() && view.node.config.fenced && !self.has_router();
-        let next = || self.ranking(true, view).into_iter().find(|node| *node != view.me());
-        let heir = is_tracked.then(next).flatten().map(|node| Heir {
-            node,
-            incarnation: view.election.peers.get(node).and_then(Peer::incarnation),
-            addresses: view.reach_of(node).filter(|it| it.is_fenced).map_or(0, |it| it.addresses.len()),
-        });
-        if heir != self.leftovers.heir {
-            let hops = heir.filter(|heir| heir.addresses > 0).map(|heir| self.addresses_of(heir.node, view));
-            self.set_heir(heir, hops.unwrap_or_default(), outbox);
-        }
-    }
-
-    fn set_heir(&mut self, heir: Option<Heir>, hops: Vec<IpAddr>, outbox: &mut Outbox) {
-        if std::mem::replace(&mut self.leftovers.heir, heir) != heir {
-            let addresses = self.config.ips.to_vec();
-            outbox.push(Action::TrackConnections { addresses, heir: heir.map(|heir| heir.node), hops });
-        }
-    }
-
     /// Removes the VIP completely. Its connections have ended, or this node has lost contact with the voters.
     fn end_finishing(&mut self, finishing: &Finishing, outbox: &mut Outbox, now: Instant) {
         self.leftovers.finishing = None;
@@ -248,7 +213,6 @@ impl Vip {
     /// Called when the VIP is removed from the configuration.
     pub(super) fn forget_connections(&mut self, outbox: &mut Outbox) {
         self.abort_finishing(outbox);
-        self.set_heir(None, Vec::new(), outbox);
         for to in std::mem::take(&mut self.leftovers.forwarding).into_keys() {
             outbox.push(Action::StopForwarding { vip: self.id(), to });
         }

@@ -3,33 +3,29 @@
 //!
 //! ```text
 //! chain ingress-2 {                                   (one for each interface)
-//!     tcp flags & (syn | rst) != 0 jump flags-in4
+//!     tcp flags & (syn | ack) == syn jump flags-in4
 //!     ip daddr @kept4 @alive accept                   (the short path for nearly all packets of a VIP)
 //!     ip daddr @guard4 jump to4
 //! }
 //! chain flags-in4 {
-//!     ip daddr @quiet4 tcp flags & (syn | ack) == syn drop        (logged first)
-//!     ip daddr @guard4 tcp flags & rst != 0 log
+//!     ip daddr @quiet4 drop
 //! }
 //! chain to4 {
 //!     @leased ip daddr @lease4 accept
 //!     @alive ip daddr @kept4 accept
 //!     @finishing ip daddr @finish4 tcp flags & syn == 0 accept    (and ICMP)
 //!     ip daddr 10.0.0.100 th dport 80 accept                      (if the host is a real server; and ICMP errors)
-//!     tcp flags & (syn | ack) == syn log
-//!     ip ttl 1 meta l4proto tcp drop                              (from another node: see `copies`, and below)
-//!     tcp flags & (syn | ack) == syn ip ttl set 2 fwd ip to ip daddr map @heir4
+//!     ip ttl 1 meta l4proto tcp drop                              (from another node: see `copies`)
 //!     fib daddr type local drop                                   (packets that the host only forwards pass)
 //! }
 //! chain egress-2 {
-//!     tcp flags & (fin | syn | rst) != 0 jump flags-out4
+//!     tcp flags & (rst | ack) == rst jump flags-out4
 //!     ip saddr @kept4 @alive accept
 //!     ip saddr @guard4 jump from4
 //!     arp saddr ip @guard4 jump from-arp
 //! }
 //! chain flags-out4 {
-//!     ip saddr @await4 tcp flags & (rst | ack) == rst drop
-//!     ip saddr @guard4 log
+//!     ip saddr @await4 drop
 //! }
 //! chain from4 {
 //!     @leased ip saddr @lease4 accept
@@ -46,14 +42,13 @@
 //! }
 //! ```
 //! Incoming ARP packets and neighbor solicitations pass: they show which other hosts use a VIP. The kernel's answers to
-//! them are dropped on their way out. The logged packets let the next owner know all clients
-//! (`src/io/finishing/tracking`). So do the SYNs that it gets from an owner whose daemon has died.
+//! them are dropped on their way out.
 
 use super::layout::{self, Features, Host, Layout};
-use super::rules::{self, ACK, AddressOffset, DESTINATION, FIN, ICMPV6, RST, SOURCE, SYN, TCP};
+use super::rules::{self, ACK, AddressOffset, DESTINATION, ICMPV6, RST, SOURCE, SYN, TCP};
 use super::rules::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1};
 use super::rules::{drop_packet, pass_packet, require_equal, require_in_set};
-use super::table::{self, ALIVE, FINISHING, Family, LEASED, NAME, Set};
+use super::table::{ALIVE, FINISHING, Family, LEASED, NAME, Set};
 use super::wire::{Batch, Bytes, TableFamily, address_bytes};
 use crate::io::sys::sockets::Ports;
 
@@ -82,7 +77,7 @@ pub fn add_shared_chains(batch: &mut Batch, kinds: &[Kind], features: Features, 
         kind.fill_decision_chain(batch, features, &host.balanced);
         if let Some(chain) = kind.flags_chain() {
             layout::new_shared_chain(batch, chain, kind, &host.macs);
-            kind.fill_flags_chain(batch, chain, features);
+            kind.fill_flags_chain(batch, chain);
         }
     }
 }
@@ -92,8 +87,9 @@ pub fn add_hook_rules(batch: &mut Batch, chain: &str, kinds: &[Kind]) {
     for &kind in kinds {
         if let Some(flags_chain) = kind.flags_chain() {
             kind.add_rule(batch, chain, |list| {
-                kind.load_flags(list, if kind.side() == SOURCE { SYN | FIN | RST } else { SYN | RST });
-                rules::require_different(list, &[0]);
+                // Resets of unknown connections are the only ones without ACK.
+                let flag = if kind.side() == SOURCE { RST } else { SYN };
+                kind.require_flags(list, flag | ACK, flag);
                 rules::jump(list, flags_chain);
             });
             kind.add_rule(batch, chain, |list| {
@@ -133,7 +129,7 @@ impl Kind {
         }
     }
 
-    /// The chain for packets that begin or end a connection.
+    /// The chain for incoming SYNs, or for the resets of unknown connections.
     fn flags_chain(self) -> Option<&'static str> {
         match self {
             Kind::In(Family::V4) => Some("flags-in4"),
@@ -217,31 +213,11 @@ impl Kind {
         require_equal(list, &[set]);
     }
 
-    fn fill_flags_chain(self, batch: &mut Batch, chain: &str, features: Features) {
-        let mut add = |set: Set, (among, flags): (u8, u8), action: fn(&mut Bytes)| {
-            self.add_rule(batch, chain, |list| {
-                self.require_flags(list, among, flags);
-                self.require_in(list, set);
-                action(list);
-            });
-        };
-        if self.side() == SOURCE {
-            // Resets of unknown connections are the only ones without ACK. Another host may finish these connections.
-            add(Set::Await, (RST | ACK, RST), drop_packet);
-            if features.log {
-                self.add_rule(batch, chain, |list| {
-                    self.require_in(list, Set::Guard);
-                    rules::log_packet(list);
-                });
-            }
-            return;
-        }
-        if features.log {
-            // A client that has only sent FIN may still wait for an answer.
-            add(Set::Guard, (RST, RST), rules::log_packet);
-            add(Set::Quiet, (SYN | ACK, SYN), rules::log_packet);
-        }
-        add(Set::Quiet, (SYN | ACK, SYN), drop_packet);
+    fn fill_flags_chain(self, batch: &mut Batch, chain: &str) {
+        self.add_rule(batch, chain, |list| {
+            self.require_in(list, if self.side() == SOURCE { Set::Await } else { Set::Quiet });
+            drop_packet(list);
+        });
     }
 
     /// Addresses with an entry pass until it ends, all others are dropped. With [`Features::match_local`], packets that
@@ -263,7 +239,13 @@ impl Kind {
         }
         self.add_real_server_rules(batch, balanced);
         if self.side() == DESTINATION {
-            self.add_rules_for_waiting_clients(batch, features);
+            // A router would answer these copies with an ICMP error, which makes a client's `connect` fail.
+            self.add_rule(batch, chain, |list| {
+                rules::load(list, self.family().ttl_offset(), 1);
+                require_equal(list, &[1]);
+                self.require_protocol(list, TCP);
+                drop_packet(list);
+            });
         }
         if self == Kind::Out(Family::V6) && features.layout == Layout::Netdev {
             // The daemon sends these from a packet socket, so the address need not be on this host. Only the egress hook sees them.
@@ -290,40 +272,6 @@ impl Kind {
     fn require_local(self, list: &mut Bytes, features: Features) {
         if features.match_local {
             rules::require_local(list, self.side());
-        }
-    }
-
-    /// Lets the next owner know the SYNs that get no answer.
-    fn add_rules_for_waiting_clients(self, batch: &mut Batch, features: Features) {
-        let (chain, family, table) = (self.decision_chain(), self.family(), batch.family());
-        if features.log {
-            self.add_rule(batch, chain, |list| {
-                self.require_flags(list, SYN | ACK, SYN);
-                rules::log_packet(list);
-            });
-        }
-        // A router would answer these with an ICMP error, which makes a client's `connect` fail.
-        self.add_rule(batch, chain, |list| {
-            rules::load(list, family.ttl_offset(), 1);
-            require_equal(list, &[1]);
-            self.require_protocol(list, TCP);
-            drop_packet(list);
-        });
-        if features.forward {
-            self.add_rule(batch, chain, |list| {
-                self.require_flags(list, SYN | ACK, SYN);
-                rules::require_own_frame(list);
-                if features.layout == Layout::Ip && features.match_local {
-                    // On another interface, the packet would be sent to a router.
-                    rules::require_local_on_interface(list, self.side());
-                } else {
-                    self.require_local(list, features);
-                }
-                rules::limit_to_one_hop(list, family);
-                self.load_address(list);
-                rules::look_up(list, table::heirs(family), NFT_REG_1, NFT_REG_1);
-                rules::forward(list, table, family);
-            });
         }
     }
 

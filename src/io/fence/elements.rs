@@ -107,26 +107,6 @@ fn time_of_timer(elements: &Elements) -> Option<Duration> {
     elements.iter().find(|(key, _)| *key == TIMER_KEY)?.1
 }
 
-/// Replaces the elements of the maps of [heirs](table::heirs).
-pub fn set_heirs(batch: &mut Batch, heirs: &BTreeMap<IpAddr, IpAddr>) {
-    for family in Family::BOTH {
-        let map = table::heirs(family);
-        let pairs: Vec<_> = heirs.iter().filter(|(addr, _)| Family::of(**addr) == family).collect();
-        batch.in_each_table_for(family, |batch| {
-            batch.add(NFT_MSG_DELSETELEM, 0, "empty an nftables map", |message| {
-                message.text(NFTA_SET_ELEM_LIST_TABLE, NAME).text(NFTA_SET_ELEM_LIST_SET, map);
-            });
-            for part in pairs.chunks(MAX_ADDRESSES_PER_MESSAGE) {
-                add_message(batch, NFT_MSG_NEWSETELEM, (NAME, map), |list| {
-                    part.iter().for_each(|(addr, heir)| {
-                        add_pair(list, &address_bytes(**addr), &address_bytes(**heir))
-                    });
-                });
-            }
-        });
-    }
-}
-
 fn millis(timeout: Duration) -> u64 {
     assert!(timeout >= MAX_JIFFY, "H3: an element with a timeout of {timeout:?} could stay forever");
     u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)

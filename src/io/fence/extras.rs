@@ -17,6 +17,8 @@ const TRIAL: &str = "haclusterd-trial";
 pub struct Extras {
     /// The best layout for this kernel, with all its features.
     pub features: Features,
+    /// The kernel can send packets to a previous owner.
+    can_forward: bool,
     /// The address families for which the kernel can copy packets.
     pub copyable: Vec<Family>,
 }
@@ -29,13 +31,12 @@ impl Extras {
         if !accepts_missing_interfaces() && first.layout == Layout::Netdev {
             features = test_layout(socket, Layout::Ip).ok().filter(|ip| ip.match_local).unwrap_or(first);
         }
-        features.log = try_rule(socket, features.layout, |list, _| rules::log_packet(list)).is_ok();
         let forward = |list: &mut Bytes, table: TableFamily| {
             let family = if table == TableFamily::Ip6 { Family::V6 } else { Family::V4 };
             rules::load_value(list, &[0; 16][..family.length() as usize]);
             rules::forward(list, table, family);
         };
-        features.forward = try_rule(socket, features.layout, forward).is_ok();
+        let can_forward = try_rule(socket, features.layout, forward).is_ok();
         let trial: Copies = [IpAddr::from([0; 4]), IpAddr::from([0; 16])].map(|to| (to, Vec::new())).into();
         let can_copy = |family: &Family| {
             let mut batch = Batch::begin(None);
@@ -43,12 +44,12 @@ impl Extras {
             copies::replace(&mut batch, Purpose::Trial, *family, &Copies::new());
             socket.commit(batch).is_ok()
         };
-        Extras { features, copyable: Family::BOTH.into_iter().filter(can_copy).collect() }
+        Extras { features, can_forward, copyable: Family::BOTH.into_iter().filter(can_copy).collect() }
     }
 
     /// A warning for each feature that is missing.
     pub fn lacks(&self) -> Vec<String> {
-        let Features { layout, match_local, log, forward } = self.features;
+        let Features { layout, match_local } = self.features;
         let (fib, forwarding) = match layout {
             Layout::Netdev => ("CONFIG_NFT_FIB_NETDEV", "CONFIG_NFT_FWD_NETDEV"),
             Layout::Ip => {
@@ -58,16 +59,11 @@ impl Extras {
         let all = [
             (match_local, fib, "this host briefly answers for a VIP that is added by hand"),
             (
-                log,
-                "CONFIG_NFT_LOG or CONFIG_NFT_LIMIT",
-                "after a failover, the newest clients may wait in vain",
-            ),
-            (
                 layout == Layout::Ip || accepts_missing_interfaces(),
                 "CONFIG_NF_TABLES_ARP, CONFIG_NFT_FIB_IPV4 or CONFIG_NFT_FIB_IPV6",
                 "a saved ruleset may not load at boot",
             ),
-            (forward, forwarding, "a switchover to this host may reset open connections"),
+            (self.can_forward, forwarding, "a switchover to this host may reset open connections"),
             (
                 self.copyable.contains(&Family::V4),
                 "CONFIG_NFT_DUP_IPV4",
@@ -131,7 +127,7 @@ pub fn test_layout(socket: &mut Socket, layout: Layout) -> Result<Features, Fenc
             return Err(FenceError::unsupported(table::EXPIRATION_STEP));
         }
     }
-    Ok(Features { layout, match_local, log: false, forward: false })
+    Ok(Features { layout, match_local })
 }
 
 /// A warning for each feature that the kernel lacks. Empty if this process may not find that out.

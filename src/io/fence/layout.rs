@@ -65,10 +65,6 @@ pub struct Features {
     pub layout: Layout,
     /// Check whether an address belongs to this host (CONFIG_NFT_FIB_NETDEV, or CONFIG_NFT_FIB_IPV4 and CONFIG_NFT_FIB_IPV6).
     pub match_local: bool,
-    /// Pass packets to the daemon, at a limited rate (CONFIG_NFT_LOG, CONFIG_NETFILTER_NETLINK_LOG, CONFIG_NFT_LIMIT).
-    pub log: bool,
-    /// Send packets to a neighbor (CONFIG_NFT_FWD_NETDEV, or CONFIG_NFT_DUP_IPV4 and CONFIG_NFT_DUP_IPV6).
-    pub forward: bool,
 }
 
 /// What the rules must know about this host.
@@ -106,7 +102,7 @@ pub fn add_chains(batch: &mut Batch, features: Features, host: &Host) {
     chains::add_hook_rules(batch, POSTROUTING.name, &[Kind::Out(family)]);
 }
 
-/// Creates a chain that drops or logs packets of this kind. In [`Layout::Ip`], its first rule lets bridged frames pass. At the
+/// Creates a chain that drops packets of this kind. In [`Layout::Ip`], its first rule lets bridged frames pass. At the
 /// hook, that rule would cost time for each packet.
 pub fn new_shared_chain(batch: &mut Batch, chain: &str, kind: Kind, macs: &[MacAddr]) {
     table::new_plain_chain(batch, chain);

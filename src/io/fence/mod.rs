@@ -30,7 +30,6 @@ mod error;
 mod extras;
 pub(super) mod layout;
 pub mod others;
-pub(super) mod packet_log;
 pub(super) mod plain;
 mod renewal;
 pub(super) mod rules;
@@ -101,12 +100,6 @@ pub struct FenceEntry {
     pub follows_router: bool,
 }
 
-/// Learns when the table has been replaced. The table before it, maybe from a saved ruleset, may have dropped packets.
-pub trait RebuildListener: std::fmt::Debug + Send {
-    /// `open`: the addresses that have an entry. Must not block.
-    fn rebuilt(&self, open: Vec<IpAddr>);
-}
-
 /// The fence of this host. Calls usually return within some microseconds, and after `ANSWER_TIMEOUT` if the
 /// kernel's answer is lost.
 ///
@@ -138,8 +131,6 @@ pub struct Fence {
     copyable: Vec<Family>,
     /// Addresses whose packets are copied: to which previous owner, and until when.
     copied: HashMap<IpAddr, (IpAddr, Instant)>,
-    /// The own address of the next candidate for each address that this host owns.
-    heirs: BTreeMap<IpAddr, IpAddr>,
     /// The ruleset's generation after our last transaction. `None`: another program has changed the ruleset since.
     generation: Option<u32>,
     /// The table as it was after it was built.
@@ -147,7 +138,6 @@ pub struct Fence {
     /// Another transaction, maybe of this daemon, came before the built table was read. So it is built again, but that does not
     /// count as a repair.
     is_unverified: bool,
-    listener: Option<Box<dyn RebuildListener>>,
 }
 
 /// What the table must contain for a guarded address.
@@ -239,13 +229,11 @@ impl Fence {
             devices: BTreeMap::new(),
             features,
             first_features: features,
-            heirs: BTreeMap::new(),
             copyable: Vec::new(),
             copied: HashMap::new(),
             generation: None,
             built_table: Fingerprint::new(),
             is_unverified: false,
-            listener: None,
         };
         fence.record(keep, |entry, _| Access::Own(entry.until))?;
         match fence.build() {
@@ -403,18 +391,6 @@ impl Fence {
             &self.socket,
             own.chain(self.extra_interfaces.iter().copied().filter(|_| !self.guarded.is_empty())),
         )
-    }
-
-    /// Names the neighbor that gets the SYNs of each address, if its entry ends while it is on this host. `None`: none.
-    pub fn set_heirs(&mut self, changes: &[(IpAddr, Option<IpAddr>)]) -> Result<(), FenceError> {
-        for (addr, heir) in changes {
-            match heir {
-                Some(heir) => self.heirs.insert(*addr, *heir),
-                None => self.heirs.remove(addr),
-            };
-        }
-        let heirs = self.heirs.clone();
-        self.commit_if_built(|batch| elements::set_heirs(batch, &heirs))
     }
 
     /// Lets these ports pass without an entry, because this host is their real server. It still answers neither ARP requests nor neighbor
@@ -845,11 +821,7 @@ impl Fence {
                 outcome = outcome.and(self.send_end(renewal));
             }
         }
-        outcome = outcome.and(self.write(&all));
-        if let Some(listener) = &self.listener {
-            listener.rebuilt(self.with_entries());
-        }
-        outcome
+        outcome.and(self.write(&all))
     }
 
     /// The addresses that have an entry.
@@ -879,7 +851,6 @@ impl Fence {
     fn add_whole_table(&self, batch: &mut Batch, all: &[IpAddr], now: Instant) {
         let loopback = self.socket.device(LOOPBACK).unwrap_or_default();
         table::make(batch, self.renewals.as_ref(), &loopback, self.features, &self.host);
-        elements::set_heirs(batch, &self.heirs);
         for (ifindex, name) in &self.devices {
             layout::add_interface(batch, *ifindex, name);
         }

@@ -7,11 +7,10 @@
 //! cannot if a set's key is a constant, or is a field that nft has no name for. It also moves a lookup in a map to the
 //! place where its result is used, so that lookup must not be the condition for an earlier change of the packet.
 
-use super::packet_log;
 use super::table::{Family, TIMER_KEY};
 use super::wire::{Batch, Bytes, NLM_F_APPEND, NLM_F_CREATE, TableFamily, address_bytes};
 use crate::io::sys::netlink::LOOPBACK;
-pub use crate::io::sys::segment::{ACK, FIN, RST, SYN, TCP};
+pub use crate::io::sys::segment::{ACK, RST, SYN, TCP};
 use haclusterd_proto::MacAddr;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -37,7 +36,6 @@ pub const NFT_META_IIF: u32 = 4;
 pub const NFT_META_OIF: u32 = 5;
 pub const NFT_META_IIFNAME: u32 = 6;
 pub const NFT_META_L4PROTO: u32 = 16;
-const NFT_META_PKTTYPE: u32 = 19;
 pub const NFT_META_IIFKIND: u32 = 26;
 pub const NFT_META_OIFKIND: u32 = 27;
 
@@ -96,11 +94,6 @@ const NFTA_IMMEDIATE_DATA: u16 = 2;
 const NFTA_LOOKUP_SET: u16 = 1;
 const NFTA_LOOKUP_SREG: u16 = 2;
 const NFTA_LOOKUP_DREG: u16 = 3;
-
-const NFTA_LIMIT_RATE: u16 = 1;
-const NFTA_LIMIT_UNIT: u16 = 2;
-const NFTA_LIMIT_BURST: u16 = 3;
-const NFTA_LOG_GROUP: u16 = 1;
 
 const NF_DROP: i32 = 0;
 const NF_ACCEPT: i32 = 1;
@@ -169,12 +162,6 @@ pub fn require_ethertype(list: &mut Bytes, ethertype: u16) {
     require_equal(list, &ethertype.to_be_bytes());
 }
 
-/// Matches frames that were sent to this host's MAC address.
-pub fn require_own_frame(list: &mut Bytes) {
-    load_meta(list, NFT_META_PKTTYPE);
-    require_equal(list, &[libc::PACKET_HOST]);
-}
-
 /// Matches if the name or kind of an interface is this text. Unlike an index, nft reads it without that interface.
 pub fn require_text(list: &mut Bytes, key: u32, text: &str) {
     let mut padded = text.as_bytes().to_vec();
@@ -235,17 +222,6 @@ fn load_flags(list: &mut Bytes, among: u8) {
     require_equal(list, &[TCP]);
     load_payload(list, NFT_REG_1, NFT_PAYLOAD_TRANSPORT_HEADER, FLAGS_OFFSET, 1);
     change_bits(list, NFT_REG_1, &[among], &[0]);
-}
-
-/// Passes the packet to the [`packet_log`]. Ends the rule if there are too many.
-pub fn log_packet(list: &mut Bytes) {
-    expression(list, "limit", |limit| {
-        limit.long(NFTA_LIMIT_RATE, packet_log::MAX_RATE).long(NFTA_LIMIT_UNIT, 1);
-        limit.number(NFTA_LIMIT_BURST, (packet_log::MAX_RATE / 10) as u32);
-    });
-    expression(list, "log", |log| {
-        log.bytes(NFTA_LOG_GROUP, &packet_log::GROUP.to_be_bytes());
-    });
 }
 
 /// Clears all bits of the value in the register except those in `kept`, and then changes those in `flipped`.

@@ -5,7 +5,6 @@
 //!     set guard4 { type ipv4_addr; flags timeout; }       (and the others of `Set`)
 //!     set kept4 { type ipv4_addr; size 4096; }            (and finish4)
 //!     set alive { type mark; flags timeout,dynamic; }     (and finishing, leased: see `SetKind::Timer`)
-//!     map heir4 { type ipv4_addr : ipv4_addr; }
 //! }
 //! ```
 //! Tables cannot share a set, so each has its own. Each transaction changes them together.
@@ -108,14 +107,6 @@ pub const LEASED: &str = "leased";
 
 /// The key of a [timer](SetKind::Timer)'s element.
 pub const TIMER_KEY: [u8; 4] = 1_u32.to_ne_bytes();
-
-/// The map from each address that this host owns to the next candidate's own address.
-///
-/// The kernel refuses a saved ruleset that gives an existing key another value. nft drops the space at the end of the
-/// name, so such a file fills a map of its own.
-pub fn heirs(family: Family) -> &'static str {
-    if family == Family::V4 { "heir4 " } else { "heir6 " }
-}
 
 impl Set {
     fn kind(self) -> SetKind {
@@ -234,8 +225,6 @@ pub fn make(batch: &mut Batch, renewals: Option<&Renewals>, loopback: &str, feat
             for set in [Set::Guard, Set::Lease, Set::Quiet, Set::Kept, Set::Finish, Set::Await] {
                 new_set(batch, NAME, set.name(family), family.key(), set.kind());
             }
-            let (address_type, length) = family.key();
-            new_set(batch, NAME, heirs(family), family.key(), SetKind::Map(address_type, length));
         }
         for timer in [ALIVE, FINISHING, LEASED] {
             new_timer(batch, NAME, timer);

@@ -11,7 +11,7 @@
 
 use super::extras::Extras;
 use super::layout::Features;
-use super::{EventSocket, Fence, FenceEntry, FenceError, GUARD_TTL, RebuildListener};
+use super::{EventSocket, Fence, FenceEntry, FenceError, GUARD_TTL};
 use crate::engine::time::Instant;
 use crate::io::locked;
 use crate::io::sys::sockets::Ports;
@@ -97,7 +97,7 @@ impl FenceThread {
         FenceThread { thread, counters }
     }
 
-    /// Lets the fence log and copy packets and take its best layout, as soon as a thread has tested the kernel. `delay`: time
+    /// Lets the fence copy packets and take its best layout, as soon as a thread has tested the kernel. `delay`: time
     /// that a restarted daemon needs to renew its leases.
     pub fn add_extras(&self, delay: Duration) {
         let Ok(thread) = &self.thread else { return };
@@ -112,14 +112,6 @@ impl FenceThread {
             let _ = commands.send(Command::Run(Box::new(|fence| fence.set_extras(extras)), None));
         };
         let _ = std::thread::Builder::new().name("fence-extras".into()).spawn(test);
-    }
-
-    /// Reports each later rebuild of the table to the listener.
-    pub fn set_listener(&self, listener: Box<dyn RebuildListener>) {
-        self.queue(None, |fence| {
-            fence.listener = Some(listener);
-            Ok(())
-        });
     }
 
     /// Why there is no fence. `None`: there is one.
@@ -227,11 +219,6 @@ impl FenceThread {
     /// See [`Fence::set_macs`].
     pub fn set_macs(&self, macs: Vec<MacAddr>) {
         self.queue(None, |fence| fence.set_macs(macs));
-    }
-
-    /// See [`Fence::set_heirs`].
-    pub fn set_heirs(&self, changes: Vec<(IpAddr, Option<IpAddr>)>) {
-        self.queue(None, move |fence| fence.set_heirs(&changes));
     }
 
     /// See [`Fence::forget`].

@@ -9,7 +9,6 @@
 //! lets the resets pass until the lease ends.
 
 use super::forwarder::{Forwarder, MAX_FORWARDED, Way};
-use super::tracking::{self, Tracker};
 use crate::engine::{Input, Stale};
 use crate::io::Inputs;
 use crate::io::sys::ipvs::connections::{self as ipvs, Importer};
@@ -105,13 +104,13 @@ pub struct ConnectionThread {
 impl ConnectionThread {
     /// `report` gets each [`Input::Connections`]. It must not block.
     #[must_use]
-    pub fn start(report: Inputs, tracker: Tracker) -> ConnectionThread {
+    pub fn start(report: Inputs) -> ConnectionThread {
         let (commands, received) = sync_channel(MAX_QUEUED_COMMANDS);
         let (resets, to_reset) = sync_channel(1);
         let balanced: Arc<ArcSwap<Balanced>> = Arc::default();
         let shared = balanced.clone();
         // It keeps the normal priority: in a switchover, clients wait for it, and the host may be overloaded.
-        let list = move || State::new(report, shared, tracker).run(&received);
+        let list = move || State::new(report, shared).run(&received);
         let reset = move || {
             for (addrs, spared) in to_reset {
                 if let Err(error) = sockets::reset(&addrs, &spared, usize::MAX) {
@@ -187,7 +186,6 @@ struct State {
     /// Clients to challenge, and when.
     challenges: Vec<(Instant, BTreeSet<Connection>)>,
     forwarder: Forwarder,
-    tracker: Tracker,
     /// The addresses of the last [`Command::ResetOwn`].
     removed: BTreeSet<IpAddr>,
     balanced: Arc<ArcSwap<Balanced>>,
@@ -234,7 +232,7 @@ struct LastReport {
 }
 
 impl State {
-    fn new(report: Inputs, balanced: Arc<ArcSwap<Balanced>>, tracker: Tracker) -> State {
+    fn new(report: Inputs, balanced: Arc<ArcSwap<Balanced>>) -> State {
         let forwarder = Forwarder::new(Instant::now() + LEFTOVER_TIMEOUT);
         let (reported, stored, challenges, removed) = Default::default();
         State {
@@ -243,7 +241,6 @@ impl State {
             stored,
             challenges,
             forwarder,
-            tracker,
             removed,
             balanced,
             importer: None,
@@ -438,9 +435,6 @@ impl State {
                     vip.handover = Handover::Done;
                 }
             }
-        }
-        if let (Ok(all), true) = (all, self.reported.values().any(|vip| vip.last_list.is_some())) {
-            self.tracker.send(tracking::Command::Listed(addrs, all, now));
         }
         // With very many connections, all this takes long. Then the thread must still have time for commands.
         let (end, pause) = (Instant::now(), (now.elapsed() * 4).min(REPORT_INTERVAL));

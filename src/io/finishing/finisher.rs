@@ -3,7 +3,6 @@
 use super::connections::{Command, ConnectionThread};
 use super::forwarder::Way;
 use super::loopback_arp::LoopbackArp;
-use super::tracking::Tracker;
 use crate::engine::Input;
 use crate::engine::time::Instant;
 use crate::io::Inputs;
@@ -26,7 +25,6 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Tracks the VIPs whose connections this host finishes or resets. The [`Installer`] changes their addresses.
 pub(crate) struct Finisher {
     pub connections: ConnectionThread,
-    pub tracker: Tracker,
     loopback_arp: LoopbackArp,
     /// VIPs whose addresses are not on the loopback interface yet.
     to_move: BTreeMap<VipId, Vec<IpAddr>>,
@@ -39,10 +37,9 @@ pub(crate) struct Finisher {
 }
 
 impl Finisher {
-    pub fn new(inputs: Inputs, tracker: Tracker) -> Finisher {
+    pub fn new(inputs: Inputs) -> Finisher {
         Finisher {
-            connections: ConnectionThread::start(inputs, tracker.clone()),
-            tracker,
+            connections: ConnectionThread::start(inputs),
             loopback_arp: LoopbackArp::default(),
             to_move: BTreeMap::new(),
             moved: BTreeMap::new(),

@@ -6,4 +6,3 @@ pub(crate) mod finisher;
 mod forwarder;
 pub mod forwarding;
 mod loopback_arp;
-pub mod tracking;

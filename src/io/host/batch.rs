@@ -13,8 +13,6 @@ pub(crate) struct Batch {
     pub quiesced: Vec<VipId>,
     pub awaited: Vec<VipId>,
     pub copied: Vec<(VipId, Vec<IpAddr>, Instant)>,
-    /// Addresses of VIPs, each with the own address of its next candidate.
-    pub heirs: Vec<(IpAddr, Option<IpAddr>)>,
     pub resets: Vec<VipId>,
     pub reset_ends: Vec<(VipId, Instant)>,
     pub removals: Vec<VipId>,
@@ -44,10 +42,6 @@ impl Batch {
                 for install in &mut self.installs {
                     install.until = ends.get(&install.vip).copied().unwrap_or(install.until);
                 }
-            }
-            Action::TrackConnections { addresses, hops, .. } => {
-                let hop = |addr: &IpAddr| hops.iter().copied().find(|hop| hop.is_ipv4() == addr.is_ipv4());
-                self.heirs.extend(addresses.iter().map(|addr| (*addr, hop(addr))));
             }
             _ => {}
         }

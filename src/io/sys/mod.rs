@@ -3,7 +3,6 @@
 pub mod clock;
 pub mod command;
 pub mod connection_limit;
-pub(super) mod conntrack;
 pub(super) mod http;
 pub mod ipvs;
 pub mod local;

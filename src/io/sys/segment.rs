@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 /// Enough bytes for the longest IPv4 header, and the TCP header up to its flags.
 pub const HEAD_LEN: usize = 76;
 pub const TCP: u8 = 6;
-pub const FIN: u8 = 0x01;
 pub const SYN: u8 = 0x02;
 pub const RST: u8 = 0x04;
 pub const ACK: u8 = 0x10;

@@ -2,14 +2,14 @@
 
 use super::netlink::attributes::{attribute, octets};
 use super::netlink::blocking::{BlockingSocket, NETLINK_SOCK_DIAG, NLM_F_ACK, NLM_F_DUMP};
-use super::segment::{ACK, SYN};
+use super::segment::ACK;
 use haclusterd_proto::checksum::Sum;
 use haclusterd_proto::cluster::Connection;
 use netlink_packet_core::{Emitable, Parseable};
-use netlink_packet_sock_diag::inet::{self, ExtensionFlags, InetRequest, InetResponseHeader, StateFlags};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, StateFlags};
 use netlink_packet_sock_diag::{
     AF_INET, AF_INET6, IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_CLOSE_WAIT, TCP_ESTABLISHED,
-    TCP_FIN_WAIT2, TCP_TIME_WAIT,
+    TCP_FIN_WAIT2,
 };
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -189,29 +189,12 @@ pub struct SocketId(Vec<u8>);
 
 impl SocketId {
     fn of(socket: &InetResponseHeader) -> SocketId {
-        SocketId::new(socket.family, socket.socket_id.clone())
-    }
-
-    /// Names whichever socket has the addresses and ports of this connection, otherwise the listening one.
-    fn any_of(Connection { client, server, .. }: &Connection) -> SocketId {
-        let id = inet::SocketId {
-            source_address: server.ip(),
-            source_port: server.port(),
-            destination_address: client.ip(),
-            destination_port: client.port(),
-            interface_id: 0,
-            cookie: [0xff; 8],
-        };
-        SocketId::new(if server.is_ipv4() { AF_INET } else { AF_INET6 }, id)
-    }
-
-    fn new(family: u8, socket_id: inet::SocketId) -> SocketId {
         let request = InetRequest {
-            family,
+            family: socket.family,
             protocol: IPPROTO_TCP,
             extensions: ExtensionFlags::empty(),
             states: StateFlags::all(),
-            socket_id,
+            socket_id: socket.socket_id.clone(),
         };
         let mut bytes = vec![0; request.buffer_len()];
         request.emit(&mut bytes);
@@ -249,13 +232,6 @@ impl SocketId {
     }
 }
 
-/// Removes the sockets in TIME_WAIT that have these addresses and ports. Linux can do that since 6.0.
-pub fn forget_closed(connections: &[Connection]) -> io::Result<()> {
-    let mut socket = BlockingSocket::open(NETLINK_SOCK_DIAG)?;
-    let found = connections.iter().filter_map(|one| SocketId::any_of(one).look_up(&mut socket));
-    destroy(found.filter(|one| one.state == TCP_TIME_WAIT).map(|one| SocketId::of(&one).0).collect())
-}
-
 /// Has the clients of these connections send a packet, so that this host's kernel, which does not know the connections,
 /// resets them. A client that only waits would never notice otherwise that its server is gone.
 ///
@@ -263,12 +239,6 @@ pub fn forget_closed(connections: &[Connection]) -> io::Result<()> {
 /// This host must have the address of the VIP.
 pub fn challenge<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> io::Result<()> {
     send_wrong_numbers(connections, ACK)
-}
-
-/// Like [`challenge`], for clients whose SYN got no answer. Linux then repeats it at once. This packet also has the flag
-/// SYN, so that this host's connection tracking ignores it. Otherwise, it could take the next SYN for invalid.
-pub fn challenge_syn(connections: &[Connection]) -> io::Result<()> {
-    send_wrong_numbers(connections, SYN | ACK)
 }
 
 fn send_wrong_numbers<'a>(

@@ -38,7 +38,6 @@ fn saved_fence_loads_and_ends(start: Start) {
     let v0 = host();
     let mut fence = start(&[], &[LEASE * 3]).unwrap();
     fence.set_balanced(Ports(vips().map(|addr| SocketAddr::new(addr, 8080)).into())).unwrap();
-    fence.set_heirs(&[(ip(V4), Some(ip("10.9.0.2")))]).unwrap();
     // The first end needs a transaction. A frame then gives the timer more time than that.
     let _ = fence.open(&fence_entries(v0, clock::now() + LEASE)).unwrap();
     assert!((0..10).any(|_| fence.try_keep(clock::now() + LEASE * 3)));
@@ -57,23 +56,6 @@ fn saved_fence_loads_and_lets_no_address_pass_for_longer_than_a_lease() {
 #[test]
 fn saved_fence_of_an_older_kernel_does_the_same() {
     wired(|| async { saved_fence_loads_and_ends(ip_layout::start) });
-}
-
-#[test]
-fn saved_fence_loads_on_top_of_one_with_another_next_candidate() {
-    wired(|| async {
-        let v0 = host();
-        for layout in [Layout::Netdev, Layout::Ip] {
-            let mut fence = Fence::start_in(layout, &fence_entries(v0, clock::now() + LONG), &[]).unwrap();
-            let heirs = |v4, v6| [(vips()[0], Some(ip(v4))), (vips()[1], Some(ip(v6)))];
-            fence.set_heirs(&heirs("10.9.0.2", "fd00::2")).unwrap();
-            let file = save("");
-            fence.set_heirs(&heirs("10.9.0.3", "fd00::3")).unwrap();
-            load(&file);
-            assert!(fence.repair().unwrap());
-            assert!(!run("nft list ruleset").contains("10.9.0.2"));
-        }
-    });
 }
 
 /// The daemon hangs, so nothing replaces the loaded fence.

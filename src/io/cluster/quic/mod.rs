@@ -347,16 +347,6 @@ impl Transport {
         self.send_stream(&self.0.links.to_every_host(node), &bytes)
     }
 
-    /// Whether no stream to the node waits for its turn.
-    #[must_use]
-    pub fn is_idle(&self, node: NodeId) -> bool {
-        self.0
-            .links
-            .to_every_host(node)
-            .iter()
-            .all(|link| link.outbox.capacity() == link.outbox.max_capacity())
-    }
-
     fn send_stream(&self, links: &[link::Link], bytes: &[u8]) -> bool {
         let tally = &self.0.tally;
         if bytes.len() > STREAM_MAX {
