@@ -116,7 +116,7 @@ pub struct Connections {
     /// Number of the list to which the message belongs. It rises with each new list, and connections on earlier ones no longer
     /// count.
     pub list: u64,
-    /// False: the sender owned the VIP when it made the list, which only has long-lived connections.
+    /// False: the sender owned the VIP when it made the list.
     pub handed_over: bool,
     /// The receiver now knows all connections.
     pub complete: bool,

@@ -118,7 +118,7 @@ impl Executor {
             tester: Tester { kernel: kernel.clone(), inputs: inputs.clone(), responses: responses.clone() },
             clients: ClientWatcher::new(inputs.clone()),
             installer: Installer::new(kernel, fence),
-            finisher: Finisher::new(inputs.clone()),
+            finisher: Finisher::new(inputs.clone(), config.node.track_connections),
             interfaces: Interfaces::new(config, virtual_macs, responses, inputs),
             transport,
             lists: ListCache::default(),

@@ -19,7 +19,7 @@ const MOMENT: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request, and reads its answer.
-fn ask(mut stream: &TcpStream) -> io::Result<()> {
+pub fn ask(mut stream: &TcpStream) -> io::Result<()> {
     stream.write_all(REQUEST)?;
     let mut answer = [0; 1000];
     let length = stream.read(&mut answer)?;
@@ -27,7 +27,7 @@ fn ask(mut stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Opens `count` connections from a host to each address. Each has had an answer.
-fn connect(lab: &Lab, host: usize, addrs: &[IpAddr], count: usize) -> Vec<TcpStream> {
+pub fn connect(lab: &Lab, host: usize, addrs: &[IpAddr], count: usize) -> Vec<TcpStream> {
     let all = addrs.repeat(count);
     let open = |to: &IpAddr| {
         let stream = TcpStream::connect_timeout(&SocketAddr::new(*to, 80), TIMEOUT).unwrap();
@@ -43,7 +43,12 @@ fn fate(mut stream: &TcpStream) -> Result<usize, ErrorKind> {
     stream.read(&mut [0]).map_err(|error| error.kind())
 }
 
-fn assert_reset(streams: &[TcpStream]) {
+/// Waits for the age from which the next owner knows a connection. A stall delays the owner's list.
+pub fn grow_old() {
+    sleep(Duration::from_secs(3) + timing::extra_lease());
+}
+
+pub fn assert_reset(streams: &[TcpStream]) {
     for stream in streams {
         assert_eq!(fate(stream), Err(ErrorKind::ConnectionReset), "{stream:?}");
     }
@@ -74,7 +79,7 @@ fn keep_busy(streams: Vec<TcpStream>, pause: Duration) -> impl FnOnce() -> Vec<S
 }
 
 #[test]
-fn young_connections_are_reset_by_the_next_candidate_of_each_vip() {
+fn waiting_clients_are_reset_by_the_next_candidate_of_each_vip() {
     in_parallel(|| {
         let lab = Lab::form(THREE, VIPS);
         lab.nodes[0].must(&["vip", "add", "10.0.0.101/24", "--name", "z", "--prefer", "lb1,lb3"]);
@@ -84,7 +89,7 @@ fn young_connections_are_reset_by_the_next_candidate_of_each_vip() {
             status["vips"].as_array().is_some_and(|all| all.iter().any(is_ready))
         });
         let streams = connect(&lab, CLIENT, &[&lab.vip[..], &[[10, 0, 0, 101].into()]].concat(), 20);
-        sleep(MOMENT);
+        grow_old();
         lab.net.cut(1);
         assert_reset(&streams);
     });
@@ -98,21 +103,26 @@ fn candidate_that_has_restarted_gets_the_connections_again() {
         lab.node(2).restart();
         lab.until_ok(1..=3);
         lab.until("lb2 is next", |lab| lab.vip_status(1)["next_owner"] == "lb2");
-        sleep(MOMENT * 3);
+        grow_old();
         lab.net.cut(1);
         assert_reset(&streams);
     });
 }
 
 #[test]
-fn tracking_can_be_turned_off() {
+fn without_tracking_only_old_connections_are_reset() {
     in_parallel(|| {
         let lab = Lab::form_with(THREE, VIPS, |node| {
             node.config_changes.push(("[node]", "[node]\ntrack_connections = false".into()));
         });
-        let streams = connect(&lab, CLIENT, &lab.vip[..1], 1);
+        let old = connect(&lab, CLIENT, &lab.vip, 1);
+        sleep(Duration::from_secs(20));
+        let young = connect(&lab, CLIENT, &lab.vip, 1);
+        grow_old();
         lab.net.cut(1);
-        assert_eq!(fate(&streams[0]), Err(ErrorKind::WouldBlock));
+        assert_reset(&old);
+        young[0].set_read_timeout(Some(MOMENT)).unwrap();
+        assert_eq!(fate(&young[0]), Err(ErrorKind::WouldBlock));
     });
 }
 

@@ -465,19 +465,6 @@ fn connections_survive_an_upgrade_that_hands_over() {
     });
 }
 
-/// A client that only waits would never notice otherwise that its server has failed.
-#[test]
-fn clients_of_a_failed_owner_are_reset() {
-    in_parallel(|| {
-        let lab = form();
-        let clients = start_waiting_clients(&lab);
-        // Until the owner has listed its connections twice.
-        sleep(Duration::from_secs(21));
-        lab.net.cut(1);
-        are_reset(clients, "the owner is cut off");
-    });
-}
-
 /// While the daemon of an owner restarts, for example for an upgrade, the kernel keeps the VIP. It also continues to forward packets to a
 /// previous owner.
 #[test]

@@ -324,7 +324,7 @@ pub enum Action {
         /// From this time on, the fence must drop the connections' packets.
         until: Instant,
     },
-    /// Report the long-lived connections of the VIP, which this node owns. Another owner needs them if this host fails.
+    /// Report the connections of the VIP, which this node owns, beginning with all. Another owner needs them if this host fails.
     ShareConnections(VipId),
     /// Until `EndFinish`, reset the connections of this kind, which this host finishes in vain.
     ResetStale {

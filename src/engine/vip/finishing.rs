@@ -47,6 +47,8 @@ const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 const COPY_TIME: Duration = Duration::from_millis(180);
 /// An owner forwards no packets to a node whose last report is older than this. Reports come every second.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// So many of the next candidates get an owner's connections. With all members, its traffic would grow with the cluster.
+const MAX_SUCCESSORS: usize = 4;
 
 /// The connections of a VIP that outlast a switchover.
 #[derive(Clone, Default, Serialize)]
@@ -55,6 +57,9 @@ pub(super) struct Leftovers {
     finishing: Option<Finishing>,
     /// The nodes that finish connections of the VIP, which this node has taken over.
     forwarding: BTreeMap<NodeId, Forwarding>,
+    /// The nodes that get this node's connections. `None`: it does not serve the VIP. No decision depends on it.
+    #[serde(skip)]
+    successors: Option<BTreeMap<NodeId, Incarnation>>,
 }
 
 impl Leftovers {
@@ -153,6 +158,7 @@ impl Vip {
             }
             continues
         });
+        self.update_successors(view, outbox);
         let Some(mut finishing) = self.leftovers.finishing else { return };
         match self.candidacy.phase() {
             // The addresses have not been moved yet.
@@ -188,6 +194,21 @@ impl Vip {
             outbox.push(Action::ListConnections(vip));
         }
         self.leftovers.finishing = Some(finishing);
+    }
+
+    fn find_successors(&self, view: &View) -> BTreeMap<NodeId, Incarnation> {
+        let with_incarnation = |node| Some((node, view.election.peers.get(node)?.incarnation()?));
+        self.ranking(true, view).into_iter().filter_map(with_incarnation).take(MAX_SUCCESSORS).collect()
+    }
+
+    /// Shares all connections again if a next candidate is new, or has lost them in a restart.
+    fn update_successors(&mut self, view: &View, outbox: &mut Outbox) {
+        let (Some(before), true) = (self.leftovers.successors.take(), self.is_owned_here()) else { return };
+        let successors = self.find_successors(view);
+        if successors.iter().any(|(node, incarnation)| before.get(node) != Some(incarnation)) {
+            outbox.push(Action::ShareConnections(self.id()));
+        }
+        self.leftovers.successors = Some(successors);
     }
 
     /// Removes the VIP completely. Its connections have ended, or this node has lost contact with the voters.
@@ -252,18 +273,21 @@ impl Vip {
 
     /// Called when the addresses have been added to this host. If the previous owner does not finish its connections,
     /// its clients are told. Otherwise, those that only wait would wait forever.
-    pub(super) fn begin_serving(&self, view: &View, outbox: &mut Outbox) {
+    pub(super) fn begin_serving(&mut self, view: &View, outbox: &mut Outbox) {
         if self.last_owner().is_some_and(|(node, _)| self.config.finish.is_zero() || !view.is_alive(node)) {
             outbox.push(Action::ResetClients(self.id()));
         }
+        self.leftovers.successors = Some(self.find_successors(view));
         outbox.push(Action::ShareConnections(self.id()));
     }
 
-    /// Processes [`Input::Connections`](crate::Input::Connections). The owner's report goes to all members, and that of
+    /// Processes [`Input::Connections`](crate::Input::Connections). The owner's report goes to the next candidates, and that of
     /// a previous owner to the present one.
     pub fn report_connections(&mut self, connections: Connections, view: &View, outbox: &mut Outbox) {
         if self.is_owned_here() {
-            return outbox.send_to_all(view.election.listeners(), &Message::Connections(connections));
+            let to: Vec<NodeId> =
+                self.leftovers.successors.iter().flat_map(BTreeMap::keys).copied().collect();
+            return outbox.send_to_all(to, &Message::Connections(connections));
         }
         // A report from the time when this node still owned the VIP can arrive late.
         let (Some(finishing), true) = (self.leftovers.finishing, connections.handed_over) else { return };
@@ -293,6 +317,10 @@ impl Vip {
         }
         if self.ownership.node() == Some(from) {
             return outbox.push(Action::StoreConnections { owner: from, connections });
+        }
+        // The last list of a previous owner can arrive late.
+        if !connections.handed_over {
+            return;
         }
         let Connections { remaining, list, .. } = connections;
         let last_list = self.leftovers.forwarding.get(&from).map(|forwarding| forwarding.list);

@@ -9,42 +9,38 @@
 //! lets the resets pass until the lease ends.
 
 use super::forwarder::{Forwarder, MAX_FORWARDED, Way};
+use super::reported::{Handover, MAX_SHARED, Purpose, Reported};
 use crate::engine::{Input, Stale};
 use crate::io::Inputs;
+use crate::io::sys::challenges::Challenges;
+use crate::io::sys::clock;
 use crate::io::sys::ipvs::connections::{self as ipvs, Importer};
 use crate::io::sys::sockets::{self, Ports};
 use arc_swap::ArcSwap;
 use haclusterd_proto::cluster::{Connection, Connections};
-use haclusterd_proto::service::Protocol;
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 /// Maximum number of queued commands: two for each of 1,024 VIPs. Further ones are dropped, and the clients that they concern are reset.
 const MAX_QUEUED_COMMANDS: usize = 2048;
-/// Interval at which connections are listed that this host finishes.
-const FINISH_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval of reports about them if nothing has changed. The owner forwards nothing to a node that no longer sends any.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which an owner lists its connections. Those that are on two successive lists are shared.
-const SHARE_INTERVAL: Duration = Duration::from_secs(10);
-/// An owner shares its whole list again after this time, because messages may be lost, and nodes may be new.
-const SHARE_AGAIN_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of connections of a VIP that an owner shares. Each takes about 100 bytes on every node.
-const MAX_SHARED: usize = 10_000;
+/// The pause between two lists is at least this long, and so many times as long as a list takes: it uses 1 % of a core.
+const STEADY_PACE: (Duration, u32) = (Duration::from_secs(1), 100);
+/// The same while clients depend on the next list: during a handover, and while stale connections are reset.
+const HURRIED_PACE: (Duration, u32) = (Duration::from_millis(250), 4);
+/// A handover is complete after this time. Most short requests have ended by then, and their ports are free for the new owner.
+const HANDOVER_TIME: Duration = Duration::from_secs(2);
+/// Interval at which an owner lists its connections with `track_connections = false`.
+const SLOW_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of connections of other owners that this host stores, for all VIPs together.
 const MAX_STORED: usize = 100_000;
 /// Time between two parts of a long list, so that the core thread can do other work.
 const PART_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum number of connections that the core thread resets itself, which takes it about 15 ms.
 const MAX_RESET_AT_ONCE: usize = 500;
-/// When clients are challenged after a takeover: once they know the new owner's hardware address, and again in case a
-/// packet was lost. Linux answers one challenge in 500 ms.
-pub(super) const CHALLENGE_TIMES: [Duration; 3] =
-    [Duration::from_millis(10), Duration::from_millis(600), Duration::from_millis(1500)];
 /// A request is unread if nothing has happened on its connection for this long.
 const UNREAD_TIME: Duration = Duration::from_millis(500);
 /// How long the table of an earlier incarnation stays, until the nodes that finish connections have listed them again.
@@ -66,7 +62,7 @@ struct Balanced {
 /// What other modules request of the thread.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Report the long-lived connections with these addresses from now on.
+    /// Report the connections with these addresses from now on, beginning with all.
     Share(VipId, BTreeSet<IpAddr>),
     /// Store connections that another node has with its VIP.
     Store(NodeId, Connections),
@@ -79,6 +75,8 @@ pub(crate) enum Command {
     Drain { vip: VipId, addrs: BTreeSet<IpAddr>, next_hops: Vec<IpAddr> },
     /// Report all connections of the VIP again.
     List(VipId),
+    /// Report the changes soon, because all connections of the VIP are being reset.
+    Hurry(VipId),
     /// Before each list of the VIP's connections, reset those of this kind.
     ResetStale(VipId, Stale),
     /// Reset the connections of this host's own programs with these addresses, which it no longer has.
@@ -102,15 +100,15 @@ pub struct ConnectionThread {
 }
 
 impl ConnectionThread {
-    /// `report` gets each [`Input::Connections`]. It must not block.
+    /// `report` gets each [`Input::Connections`]. It must not block. `is_slow`: only share connections that are older than 10 s.
     #[must_use]
-    pub fn start(report: Inputs) -> ConnectionThread {
+    pub fn start(report: Inputs, is_slow: bool) -> ConnectionThread {
         let (commands, received) = sync_channel(MAX_QUEUED_COMMANDS);
         let (resets, to_reset) = sync_channel(1);
         let balanced: Arc<ArcSwap<Balanced>> = Arc::default();
         let shared = balanced.clone();
         // It keeps the normal priority: in a switchover, clients wait for it, and the host may be overloaded.
-        let list = move || State::new(report, shared).run(&received);
+        let list = move || State::new(report, shared, is_slow).run(&received);
         let reset = move || {
             for (addrs, spared) in to_reset {
                 if let Err(error) = sockets::reset(&addrs, &spared, usize::MAX) {
@@ -180,11 +178,15 @@ pub fn remove_table() {
 struct State {
     report: Inputs,
     /// The VIPs whose connections are reported.
-    reported: BTreeMap<VipId, ReportedVip>,
+    reported: BTreeMap<VipId, ListedVip>,
     /// The connections of other owners. With the owner, and the number of its list.
     stored: BTreeMap<VipId, ((NodeId, u64), BTreeSet<Connection>)>,
-    /// Clients to challenge, and when.
-    challenges: Vec<(Instant, BTreeSet<Connection>)>,
+    challenges: Challenges,
+    is_slow: bool,
+    /// When the last list was finished. One list serves all VIPs.
+    listed_at: Instant,
+    /// The processor time of the last two lists. The lower one sets the pace, so that one slow list delays no other.
+    costs: [Duration; 2],
     forwarder: Forwarder,
     /// The addresses of the last [`Command::ResetOwn`].
     removed: BTreeSet<IpAddr>,
@@ -196,50 +198,45 @@ struct State {
 }
 
 /// A VIP whose connections this host reports.
-struct ReportedVip {
+struct ListedVip {
     addrs: BTreeSet<IpAddr>,
-    next_hops: Vec<IpAddr>,
-    /// This host owns the VIP, so only long-lived connections are reported. With those on the last list.
-    last_list: Option<BTreeSet<Connection>>,
-    /// When the connections are listed next.
-    list_at: Instant,
-    /// The connections that were reported as open.
-    known: BTreeSet<Connection>,
-    /// `None`: the next report must contain all connections.
-    last_report: Option<LastReport>,
-    handover: Handover,
+    reported: Reported,
+    /// Earlier lists leave this VIP out.
+    not_before: Instant,
+    /// Until when the lists have [`HURRIED_PACE`].
+    hurry_until: Instant,
+    /// It needs a list at `not_before`, whatever the pace is.
+    is_urgent: bool,
     /// The kinds of connections that are reset before each list.
     stale: Vec<Stale>,
 }
 
-/// The next owner continues the connections that IPVS balances without this host, so it only needs them once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Handover {
-    /// There is no next owner yet.
-    Waiting,
-    /// The next list goes to it.
-    Due,
-    Done,
-}
+impl ListedVip {
+    fn list_now(&mut self) {
+        let now = Instant::now();
+        (self.is_urgent, self.not_before, self.hurry_until) = (true, now, now + HANDOVER_TIME);
+    }
 
-/// The last report about a VIP.
-#[derive(Clone, Copy)]
-struct LastReport {
-    at: Instant,
-    /// Number of the list that it belongs to, and when that list was made.
-    list: u64,
-    listed_at: Instant,
+    /// When it needs the next list, if the last one has ended at that time and had that cost.
+    fn list_at(&self, last: Instant, cost: Duration) -> Instant {
+        let is_hurried = !self.reported.is_shared() && (last < self.hurry_until || !self.stale.is_empty());
+        let (shortest, factor) = if is_hurried { HURRIED_PACE } else { STEADY_PACE };
+        if self.is_urgent { self.not_before } else { self.not_before.max(last + shortest.max(cost * factor)) }
+    }
 }
 
 impl State {
-    fn new(report: Inputs, balanced: Arc<ArcSwap<Balanced>>) -> State {
+    fn new(report: Inputs, balanced: Arc<ArcSwap<Balanced>>, is_slow: bool) -> State {
         let forwarder = Forwarder::new(Instant::now() + LEFTOVER_TIMEOUT);
-        let (reported, stored, challenges, removed) = Default::default();
+        let (reported, stored, challenges, removed, costs) = Default::default();
         State {
             report,
             reported,
             stored,
             challenges,
+            is_slow,
+            listed_at: Instant::now(),
+            costs,
             forwarder,
             removed,
             balanced,
@@ -248,16 +245,31 @@ impl State {
         }
     }
 
+    fn next_list(&self) -> Option<Instant> {
+        let cost = self.costs[0].min(self.costs[1]);
+        self.reported.values().map(|vip| vip.list_at(self.listed_at, cost)).min()
+    }
+
+    /// Reports the VIP's connections from now on.
+    fn begin_reports(&mut self, id: VipId, addrs: BTreeSet<IpAddr>, purpose: Purpose) {
+        let (reported, now) = (Reported::new(id, purpose), Instant::now());
+        // Not at once: a list takes the kernel some milliseconds, and the VIP is moving now.
+        let (not_before, hurry_until) = (now + HURRIED_PACE.0, now + HANDOVER_TIME);
+        self.reported.insert(
+            id,
+            ListedVip { addrs, reported, not_before, hurry_until, is_urgent: true, stale: Vec::new() },
+        );
+    }
+
     fn run(mut self, commands: &Receiver<Command>) {
         loop {
-            let lists = self.reported.values().map(|vip| vip.list_at);
-            let challenges = self.challenges.iter().map(|(at, _)| *at);
+            let repeats = self.reported.values().map(|vip| vip.reported.repeat_at());
             let import_end = self.importer.as_ref().map(|(_, end)| *end);
-            let command =
-                match lists.chain(challenges).chain(import_end).chain(self.forwarder.remove_at).min() {
-                    Some(next) => commands.recv_timeout(next.saturating_duration_since(Instant::now())),
-                    None => commands.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                };
+            let others = [self.next_list(), self.challenges.deadline(), import_end, self.forwarder.remove_at];
+            let command = match repeats.chain(others).flatten().min() {
+                Some(next) => commands.recv_timeout(next.saturating_duration_since(Instant::now())),
+                None => commands.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            };
             match command {
                 Ok(command) => self.carry_out(command),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -271,9 +283,9 @@ impl State {
             }
             let now = Instant::now();
             self.importer.take_if(|(_, end)| *end <= now);
-            let due: Vec<_> = self.challenges.extract_if(.., |(at, _)| *at <= now).collect();
-            if let Err(error) = sockets::challenge(due.iter().flat_map(|(_, connections)| connections)) {
-                tracing::warn!("clients of the last owner may wait in vain: {error}");
+            self.challenges.send_due(now);
+            for report in self.reported.values_mut().filter_map(|vip| vip.reported.repeat(now)) {
+                (self.report)(Input::Connections(report));
             }
             if self.forwarder.remove_at.is_some_and(|at| at <= now) {
                 self.forwarder.remove();
@@ -284,13 +296,19 @@ impl State {
     fn carry_out(&mut self, command: Command) {
         match command {
             Command::Share(vip, addrs) => {
+                if let Some(listed) = self.reported.get_mut(&vip)
+                    && listed.reported.is_shared()
+                {
+                    listed.addrs = addrs;
+                    return listed.reported.start_again();
+                }
                 self.removed.retain(|addr| !addrs.contains(addr));
                 // The previous owner sends no list if it has lost its lease.
                 if let Some((_, connections)) = self.stored.remove(&vip) {
                     self.import(connections);
                 }
                 self.imported = 0;
-                self.reported.insert(vip, ReportedVip::new(addrs, Vec::new(), Some(BTreeSet::new())));
+                self.begin_reports(vip, addrs, Purpose::Share { only_old: self.is_slow });
             }
             Command::Store(owner, report) => {
                 let count: usize = self.stored.values().map(|(_, connections)| connections.len()).sum();
@@ -300,36 +318,35 @@ impl State {
                 if *last_source != source {
                     (*last_source, *connections) = (source, BTreeSet::new());
                 }
-                connections.retain(|connection| !report.closed.contains(connection));
+                for connection in &report.closed {
+                    connections.remove(connection);
+                }
                 let room = MAX_SHARED.saturating_sub(connections.len()).min(MAX_STORED.saturating_sub(count));
                 connections.extend(report.open.into_iter().take(room));
             }
             Command::ResetClients(vip) => {
                 if let Some((_, connections)) = self.stored.remove(&vip) {
                     let lost = self.import(connections);
-                    self.challenge(&lost.into_iter().collect());
+                    self.challenges.add(lost, Instant::now());
                 }
             }
             Command::Finish { vip, addrs, next_hops } => {
-                self.reported.insert(vip, ReportedVip::new(addrs, next_hops, None));
+                self.begin_reports(vip, addrs, Purpose::Finish { next_hops, handover: Handover::Waiting });
             }
             Command::Drain { vip, addrs, next_hops } => {
-                let drained =
-                    ReportedVip { handover: Handover::Done, ..ReportedVip::new(addrs, next_hops, None) };
-                self.reported.insert(vip, drained);
+                self.begin_reports(vip, addrs, Purpose::Finish { next_hops, handover: Handover::Done });
             }
             Command::List(vip) => {
                 if let Some(vip) = self.reported.get_mut(&vip) {
-                    (vip.last_report, vip.list_at) = (None, Instant::now());
-                    if vip.handover == Handover::Waiting {
-                        vip.handover = Handover::Due;
-                    }
+                    vip.reported.start_again();
+                    vip.list_now();
                 }
             }
+            Command::Hurry(vip) => self.reported.get_mut(&vip).into_iter().for_each(ListedVip::list_now),
             Command::ResetStale(vip, stale) => {
                 if let Some(vip) = self.reported.get_mut(&vip) {
                     vip.stale.push(stale);
-                    vip.list_at = Instant::now();
+                    vip.list_now();
                 }
             }
             Command::ResetOwn(addrs) => self.removed.extend(addrs),
@@ -340,7 +357,7 @@ impl State {
             }
             Command::StopForwarding(vip, to) => {
                 let left = self.forwarder.stop((vip, to));
-                self.challenge(&left);
+                self.challenges.add(left, Instant::now());
             }
         }
     }
@@ -365,11 +382,14 @@ impl State {
 
     /// The open connections of IPVS, if a VIP that is due needs them.
     fn list_balanced(&self, now: Instant) -> Vec<Connection> {
-        let due =
-            || self.reported.values().filter(|vip| vip.list_at <= now && vip.handover != Handover::Done);
+        let due = || {
+            self.reported
+                .values()
+                .filter(|vip| vip.not_before <= now && vip.reported.handover() != Handover::Done)
+        };
         let mut found = Vec::new();
         if self.balanced.load().has_services && due().next().is_some() {
-            let is_handover = due().any(|vip| vip.handover == Handover::Due);
+            let is_handover = due().any(|vip| vip.reported.handover() == Handover::Due);
             let limit = if is_handover { BALANCED_LIST_TIMEOUT } else { BALANCED_SHARE_TIMEOUT };
             let is_complete =
                 ipvs::list(limit, |one, state| found.extend((state != ipvs::State::Closed).then_some(one)));
@@ -382,17 +402,9 @@ impl State {
         found
     }
 
-    /// Has these clients notice soon that their server is gone.
-    fn challenge(&mut self, connections: &BTreeSet<Connection>) {
-        if !connections.is_empty() {
-            let now = Instant::now();
-            self.challenges.extend(CHALLENGE_TIMES.map(|delay| (now + delay, connections.clone())));
-        }
-    }
-
     /// Resets the stale connections of the VIPs that are due.
     fn reset_stale(&self, now: Instant) {
-        let due = self.reported.values().filter(|vip| vip.list_at <= now && !vip.stale.is_empty());
+        let due = self.reported.values().filter(|vip| vip.not_before <= now && !vip.stale.is_empty());
         let kinds: BTreeMap<IpAddr, &[Stale]> =
             due.flat_map(|vip| vip.addrs.iter().map(|addr| (*addr, &vip.stale[..]))).collect();
         if kinds.is_empty() {
@@ -413,134 +425,44 @@ impl State {
         }
     }
 
-    /// Lists the connections of all VIPs for which that is due, and reports what has changed.
+    /// Lists the connections if that is due, and reports what has changed.
     fn list_connections(&mut self) {
         let now = Instant::now();
-        let due = |vip: &&mut ReportedVip| vip.list_at <= now;
-        let addrs: BTreeSet<IpAddr> =
-            self.reported.values_mut().filter(due).flat_map(|vip| vip.addrs.iter().copied()).collect();
-        if addrs.is_empty() {
+        if self.next_list().is_none_or(|at| now < at) {
             return;
         }
+        let used_before = clock::thread_time();
         self.reset_stale(now);
-        let all = sockets::connections(&addrs);
-        if let Err(error) = &all {
-            tracing::warn!("cannot list this host's connections: {error}");
-        }
-        let (balanced, settings) = (self.list_balanced(now), self.balanced.load_full());
-        for (id, vip) in self.reported.iter_mut().filter(|(_, vip)| vip.list_at <= now) {
-            if let Ok(all) = &all {
-                vip.report(*id, vip.select(all, &balanced, &settings.spared), &*self.report);
-                if vip.handover == Handover::Due {
-                    vip.handover = Handover::Done;
+        let found = self.find_connections(now);
+        let mut found =
+            found.inspect_err(|error| tracing::warn!("cannot list this host's connections: {error}"));
+        let settings = self.balanced.load_full();
+        for vip in self.reported.values_mut().filter(|vip| vip.not_before <= now) {
+            vip.is_urgent = false;
+            if self.is_slow && vip.reported.is_shared() {
+                vip.not_before = now + SLOW_INTERVAL;
+            }
+            let Ok(found) = &mut found else { continue };
+            let list = vip.addrs.iter().filter_map(|addr| found.remove(addr)).flatten().collect();
+            for part in vip.reported.update(list, &settings.spared, now) {
+                let is_last = part.complete;
+                (self.report)(Input::Connections(part));
+                if !is_last {
+                    std::thread::sleep(PART_INTERVAL);
                 }
             }
         }
-        // With very many connections, all this takes long. Then the thread must still have time for commands.
-        let (end, pause) = (Instant::now(), (now.elapsed() * 4).min(REPORT_INTERVAL));
-        for vip in self.reported.values_mut().filter(due) {
-            vip.list_at = end + list_interval(&vip.last_list).max(pause);
-        }
-    }
-}
-
-/// Only an owner, which shares its connections, remembers its last list.
-fn list_interval(last_list: &Option<BTreeSet<Connection>>) -> Duration {
-    if last_list.is_some() { SHARE_INTERVAL } else { FINISH_INTERVAL }
-}
-
-impl ReportedVip {
-    fn new(
-        addrs: BTreeSet<IpAddr>,
-        next_hops: Vec<IpAddr>,
-        last_list: Option<BTreeSet<Connection>>,
-    ) -> ReportedVip {
-        // Not at once: a list takes the kernel some milliseconds, and this host may be taking the VIP over now.
-        let (list_at, known) = (Instant::now() + list_interval(&last_list), BTreeSet::new());
-        ReportedVip {
-            addrs,
-            next_hops,
-            last_list,
-            list_at,
-            known,
-            last_report: None,
-            handover: Handover::Waiting,
-            stale: Vec::new(),
-        }
+        self.listed_at = Instant::now();
+        self.costs = [self.costs[1], clock::thread_time().saturating_sub(used_before)];
     }
 
-    /// The connections to report, from those with sockets and those of IPVS.
-    fn select(
-        &self,
-        sockets: &BTreeSet<Connection>,
-        balanced: &[Connection],
-        spared: &Ports,
-    ) -> BTreeSet<Connection> {
-        let is_shared = self.last_list.is_some();
-        let is_reported = |connection: &Connection| match connection.balanced {
-            None => is_shared || !self.next_hops.is_empty() && !spared.contains(connection.server),
-            // If this host fails, the connections for which it is the real server are lost.
-            Some(_) if is_shared => !sockets.contains(&Connection { balanced: None, ..*connection }),
-            Some(_) => self.handover != Handover::Done,
-        };
-        // IPVS does not know connections that are older than their service, or that were idle for long.
-        let as_balanced = |connection: &Connection| {
-            let hop = self.next_hops.iter().find(|hop| hop.is_ipv4() == connection.server.is_ipv4())?;
-            let balanced = Some((Protocol::Tcp, SocketAddr::new(*hop, connection.server.port())));
-            spared.contains(connection.server).then_some(Connection { balanced, ..*connection })
-        };
-        let all = sockets.iter().chain(balanced).copied().chain(sockets.iter().filter_map(as_balanced));
-        all.filter(|connection| self.addrs.contains(&connection.server.ip()) && is_reported(connection))
-            .collect()
-    }
-
-    /// Reports what has changed since the last report. `list`: the VIP's present connections.
-    fn report(&mut self, vip: VipId, list: BTreeSet<Connection>, report: &dyn Fn(Input)) {
-        let now = Instant::now();
-        let is_shared = self.last_list.is_some();
-        let open = match &mut self.last_list {
-            None => list,
-            Some(last) => {
-                let long_lived = list.intersection(last).copied().take(MAX_SHARED).collect();
-                *last = list;
-                long_lived
-            }
-        };
-        let is_old = |last: &LastReport| is_shared && now - last.listed_at >= SHARE_AGAIN_INTERVAL;
-        let last_report = self.last_report.filter(|last| !is_old(last));
-        let is_new = |one: &Connection| last_report.is_none() || !self.known.contains(one);
-        let opened: Vec<Connection> = open.iter().copied().filter(is_new).collect();
-        let closed: Vec<Connection> = self.known.difference(&open).copied().collect();
-        let is_due = !is_shared && last_report.is_none_or(|last| now - last.at >= REPORT_INTERVAL);
-        if opened.is_empty() && closed.is_empty() && !is_due {
-            return;
+    /// The sockets and the connections of IPVS, by the address of their VIP.
+    fn find_connections(&self, now: Instant) -> std::io::Result<BTreeMap<IpAddr, Vec<Connection>>> {
+        let addrs = self.reported.values().flat_map(|vip| &vip.addrs).copied().collect();
+        let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for connection in sockets::connections(&addrs)?.into_iter().chain(self.list_balanced(now)) {
+            found.entry(connection.server.ip()).or_default().push(connection);
         }
-        let LastReport { list, listed_at, .. } =
-            last_report.unwrap_or_else(|| LastReport { at: now, list: next_list(), listed_at: now });
-        let parts = opened.len().max(closed.len()).div_ceil(Connections::MAX).max(1);
-        for part in 0..parts {
-            let part_of =
-                |list: &[Connection]| list.chunks(Connections::MAX).nth(part).unwrap_or_default().to_vec();
-            report(Input::Connections(Connections {
-                vip,
-                list,
-                handed_over: !is_shared,
-                complete: part + 1 == parts,
-                remaining: u32::try_from(open.len()).unwrap_or(u32::MAX),
-                next_hops: self.next_hops.clone(),
-                open: part_of(&opened),
-                closed: part_of(&closed),
-            }));
-            if part + 1 < parts {
-                std::thread::sleep(PART_INTERVAL);
-            }
-        }
-        (self.known, self.last_report) = (open, Some(LastReport { at: now, list, listed_at }));
+        Ok(found)
     }
-}
-
-/// A number for a new list of connections. It is higher than all earlier ones, also after a restart of the host.
-fn next_list() -> u64 {
-    let time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

@@ -37,9 +37,9 @@ pub(crate) struct Finisher {
 }
 
 impl Finisher {
-    pub fn new(inputs: Inputs) -> Finisher {
+    pub fn new(inputs: Inputs, track_connections: bool) -> Finisher {
         Finisher {
-            connections: ConnectionThread::start(inputs),
+            connections: ConnectionThread::start(inputs, !track_connections),
             loopback_arp: LoopbackArp::default(),
             to_move: BTreeMap::new(),
             moved: BTreeMap::new(),
@@ -59,6 +59,9 @@ impl Finisher {
         // Only addresses on the loopback interface may be left to the kernel.
         let mut inputs = self.move_addresses(installer, interfaces).await;
         let waiting = self.reset_connections(&batch.resets, installer, interfaces);
+        for vip in batch.resets.iter().filter(|vip| self.moved.contains_key(vip)) {
+            self.connections.send(Command::Hurry(*vip));
+        }
         for vip in batch.ended.extract_if(.., |vip| waiting.contains(vip)) {
             self.connections.send(Command::End(vip));
             installer.forget(vip);

@@ -118,7 +118,7 @@ impl Forwarder {
     }
 
     /// Stops forwarding packets to this node. Returns the connections that it has not finished.
-    pub fn stop(&mut self, who: (VipId, NodeId)) -> BTreeSet<Connection> {
+    pub fn stop(&mut self, who: (VipId, NodeId)) -> Vec<Connection> {
         self.lists.remove(&who);
         let left: Vec<_> = self.connections.remove(&who).unwrap_or_default().into_iter().collect();
         if self.connections.is_empty() {

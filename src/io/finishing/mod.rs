@@ -6,3 +6,4 @@ pub(crate) mod finisher;
 mod forwarder;
 pub mod forwarding;
 mod loopback_arp;
+mod reported;

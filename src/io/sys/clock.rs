@@ -20,6 +20,11 @@ pub fn now() -> Instant {
     Instant::default() + ClockId::CLOCK_BOOTTIME.now().expect("Linux has this clock").into()
 }
 
+/// The processor time that this thread has used.
+pub(crate) fn thread_time() -> std::time::Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
 /// The core thread's timer. tokio's timers only count milliseconds: at the shortest advert interval, each advert would
 /// be up to 10% late.
 #[derive(Debug)]

@@ -1,5 +1,6 @@
 //! Wrappers of the kernel's interfaces and of other programs, which all features share.
 
+pub(crate) mod challenges;
 pub mod clock;
 pub mod command;
 pub mod connection_limit;

@@ -2,19 +2,14 @@
 
 use super::netlink::attributes::{attribute, octets};
 use super::netlink::blocking::{BlockingSocket, NETLINK_SOCK_DIAG, NLM_F_ACK, NLM_F_DUMP};
-use super::segment::ACK;
-use haclusterd_proto::checksum::Sum;
 use haclusterd_proto::cluster::Connection;
 use netlink_packet_core::{Emitable, Parseable};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, StateFlags};
 use netlink_packet_sock_diag::{
-    AF_INET, AF_INET6, IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_CLOSE_WAIT, TCP_ESTABLISHED,
-    TCP_FIN_WAIT2,
+    IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_FIN_WAIT2,
 };
 use rustix::io::Errno;
-use socket2::{Domain, Protocol, Socket, Type};
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::ControlFlow;
@@ -41,10 +36,10 @@ impl Ports {
 
 /// The open connections of clients with these addresses, except those within this host. Takes the kernel 4 ms if its
 /// table has 262,144 places, and longer with many connections.
-pub fn connections(of: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<Connection>> {
-    let mut found = BTreeSet::new();
+pub fn connections(of: &BTreeSet<IpAddr>) -> io::Result<Vec<Connection>> {
+    let mut found = Vec::new();
     list(of, |connection, _| {
-        found.insert(connection);
+        found.push(connection);
         ControlFlow::Continue(())
     })?;
     Ok(found)
@@ -232,45 +227,6 @@ impl SocketId {
     }
 }
 
-/// Has the clients of these connections send a packet, so that this host's kernel, which does not know the connections,
-/// resets them. A client that only waits would never notice otherwise that its server is gone.
-///
-/// Each client gets a packet with a wrong sequence number, which it answers with the right one (RFC 9293, 3.10.7.4).
-/// This host must have the address of the VIP.
-pub fn challenge<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> io::Result<()> {
-    send_wrong_numbers(connections, ACK)
-}
-
-fn send_wrong_numbers<'a>(
-    connections: impl IntoIterator<Item = &'a Connection>,
-    flags: u8,
-) -> io::Result<()> {
-    const HEADER_WORDS: u8 = 5;
-    const CHECKSUM_OFFSET: usize = 16;
-    let mut sockets: BTreeMap<IpAddr, Socket> = BTreeMap::new();
-    for Connection { client, server, .. } in connections {
-        let socket = match sockets.entry(server.ip()) {
-            Entry::Occupied(socket) => socket.into_mut(),
-            Entry::Vacant(place) => {
-                let socket = Socket::new(Domain::for_address(*server), Type::RAW, Some(Protocol::TCP))?;
-                if socket.bind(&SocketAddr::new(server.ip(), 0).into()).is_err() {
-                    continue; // this host no longer has the VIP
-                }
-                place.insert(socket)
-            }
-        };
-        let mut segment = [server.port().to_be_bytes(), client.port().to_be_bytes()].concat();
-        segment.extend([0; 8]);
-        segment.extend([HEADER_WORDS << 4, flags, 0, 0, 0, 0, 0, 0]);
-        let sum = Sum::default().pseudo_header(server.ip(), client.ip(), IPPROTO_TCP, segment.len());
-        let checksum = sum.bytes(&segment).checksum();
-        segment[CHECKSUM_OFFSET..][..2].copy_from_slice(&checksum.to_be_bytes());
-        // A client that cannot be reached does not matter.
-        let _ = socket.send_to(&segment, &SocketAddr::new(client.ip(), 0).into());
-    }
-    Ok(())
-}
-
 /// Returns the connection of a socket. `None`: nothing is left to do for it.
 fn connection(socket: &InetResponseHeader) -> Option<Connection> {
     // The client has received everything, and no program has the socket open.
@@ -298,13 +254,13 @@ mod tests {
         let (mut accepted, _) = listener.accept().unwrap();
         let connection = Connection { client: client.local_addr().unwrap(), server, balanced: None };
         let own = BTreeSet::from([server.ip()]);
-        assert_eq!(connections(&own).unwrap(), BTreeSet::from([connection]));
+        assert_eq!(connections(&own).unwrap(), [connection]);
         match reset(&own, &Ports::default(), 2) {
             Err(_) => return, // needs root
             Ok(is_complete) => assert!(is_complete),
         }
         assert!(client.read(&mut [0]).is_err() && accepted.read(&mut [0]).is_err());
-        assert_eq!(connections(&own).unwrap(), BTreeSet::new());
+        assert_eq!(connections(&own).unwrap(), []);
         TcpStream::connect(server).expect("the listening socket is still open");
     }
 }

@@ -131,7 +131,7 @@ fn daemons() {
         let busy = used(&|| {
             with_targets(&lab, &[(1, "10.0.0.100")], move |targets| {
                 let began = Instant::now();
-                // Each lasts for 10 ms, so that the next candidate must learn of it.
+                // Each lasts for 10 ms.
                 let mut open = std::collections::VecDeque::new();
                 for number in 0..count {
                     sleep((began + SPAN * number / count).saturating_duration_since(Instant::now()));

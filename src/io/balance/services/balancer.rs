@@ -4,9 +4,10 @@ use super::checked::{CheckResult, CheckedService, Earlier, Notifier};
 use super::table::Table;
 use super::{Log, NodeService, Plan, Status};
 use crate::config::service::{Scheduling, Server, Service};
+use crate::io::sys::challenges::Challenges;
 use crate::io::sys::ipvs::Destination;
 use crate::io::sys::ipvs::connections::{self, State};
-use crate::io::sys::{sockets, sysctl};
+use crate::io::sys::sysctl;
 use arc_swap::ArcSwap;
 use haclusterd_proto::control::Health;
 use haclusterd_proto::service::{Forwarding, Protocol, ServerState, ServiceState, Target};
@@ -351,9 +352,11 @@ fn reset_clients(service: SocketAddr, server: SocketAddr) {
         lost.extend(is_lost.then_some(one));
     });
     tokio::spawn(async move {
-        tokio::time::sleep(RESET_DELAY).await;
-        if let Err(error) = sockets::challenge(&lost) {
-            tracing::warn!("clients of {server} may wait in vain: {error}");
+        let mut challenges = Challenges::default();
+        challenges.add(lost, std::time::Instant::now() + RESET_DELAY);
+        while let Some(due) = challenges.deadline() {
+            tokio::time::sleep_until(due.into()).await;
+            challenges.send_due(std::time::Instant::now());
         }
     });
 }
