@@ -49,6 +49,7 @@ mod placement;
 mod proxy;
 mod releases;
 mod rival;
+mod routers;
 mod secure;
 mod services;
 mod settings;

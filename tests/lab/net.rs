@@ -76,6 +76,26 @@ impl Net {
         ip(&format!("-n {name} address add 10.0.0.{}/24 dev eth1", 30 + host));
     }
 
+    /// Creates the host `inner` at 172.17.0.2 and fd17::2, whose only way out is `router`. That one masquerades it.
+    pub fn add_behind(self, router: usize, inner: usize) {
+        let name = self.host(inner);
+        ip(&format!("netns add {name}"));
+        self.ip(router, &format!("link add inside type veth peer name eth0 netns {name}"));
+        for (host, link, number) in [(router, "inside", 1), (inner, "eth0", 2)] {
+            self.must(host, &format!("sysctl -qw net.ipv6.conf.{link}.accept_dad=0"));
+            let steps = [
+                format!("link set lo up\nlink set {link} up"),
+                format!("address add 172.17.0.{number}/24 dev {link}"),
+                format!("address add fd17::{number}/64 dev {link} nodad"),
+            ];
+            ip_batch(&["-n", &self.host(host)], steps.into_iter());
+        }
+        self.ip(inner, "route add default via 172.17.0.1");
+        self.ip(inner, "route add default via fd17::1");
+        self.must(router, "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1");
+        self.nft(router, "table inet site { chain out { type nat hook postrouting priority 100; iifname inside masquerade; }; }");
+    }
+
     fn host(self, host: usize) -> String {
         format!("host{host}")
     }

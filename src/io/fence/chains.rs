@@ -14,6 +14,7 @@
 //!     @leased ip daddr @lease4 accept
 //!     @alive ip daddr @kept4 accept
 //!     @finishing ip daddr @finish4 tcp flags & syn == 0 accept    (and ICMP)
+//!     @finishing ip daddr @finish4 iifname != @outer accept       (containers, guests and VPN clients)
 //!     ip daddr 10.0.0.100 th dport 80 accept                      (if the host is a real server; and ICMP errors)
 //!     ip ttl 1 meta l4proto tcp drop                              (from another node: see `copies`)
 //!     fib daddr type local drop                                   (packets that the host only forwards pass)
@@ -25,12 +26,13 @@
 //!     arp saddr ip @guard4 jump from-arp
 //! }
 //! chain flags-out4 {
-//!     ip saddr @await4 drop
+//!     ip saddr @await4 drop                                       (unless the host only forwards the packet)
 //! }
 //! chain from4 {
 //!     @leased ip saddr @lease4 accept
 //!     @alive ip saddr @kept4 accept
 //!     @finishing ip saddr @finish4 tcp flags & ack == ack accept
+//!     @finishing ip saddr @finish4 oifname != @outer udp accept   (and echo replies)
 //!     ip saddr 10.0.0.100 th sport 80 accept
 //!     fib saddr type local drop                                   (in netdev, also neighbor advertisements)
 //! }
@@ -48,7 +50,7 @@ use super::layout::{self, Features, Host, Layout};
 use super::rules::{self, ACK, AddressOffset, DESTINATION, ICMPV6, RST, SOURCE, SYN, TCP};
 use super::rules::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1};
 use super::rules::{drop_packet, pass_packet, require_equal, require_in_set};
-use super::table::{ALIVE, FINISHING, Family, LEASED, NAME, Set};
+use super::table::{ALIVE, FINISHING, Family, LEASED, NAME, OUTER, Set};
 use super::wire::{Batch, Bytes, TableFamily, address_bytes};
 use crate::io::sys::sockets::Ports;
 
@@ -56,6 +58,7 @@ use crate::io::sys::sockets::Ports;
 const ARP_OPERATION_OFFSET: u32 = 6;
 const ARP_SENDER_OFFSET: u32 = 14;
 const ARP_REQUEST: u16 = 1;
+const UDP: u8 = 17;
 const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 
 /// A kind of packet with an address that may be fenced.
@@ -213,9 +216,37 @@ impl Kind {
         require_equal(list, &[set]);
     }
 
+    fn require_inner_interface(self, list: &mut Bytes) {
+        rules::load_meta(
+            list,
+            if self.side() == SOURCE { rules::NFT_META_OIFNAME } else { rules::NFT_META_IIFNAME },
+        );
+        rules::require_not_in_set(list, OUTER);
+    }
+
+    /// Matches outgoing packets that this host has not only forwarded. The egress hook does not know where a packet has come
+    /// from. There, a TTL of 60 to 63 shows that it has left a container or guest with the usual 64.
+    fn require_own_packet(self, list: &mut Bytes, table: TableFamily) {
+        if table == TableFamily::Netdev {
+            rules::load(list, self.family().ttl_offset(), 1);
+            rules::change_bits(list, NFT_REG_1, &[!3], &[0]);
+            rules::require_different(list, &[60]);
+        } else {
+            rules::load_meta(list, rules::NFT_META_IIF);
+            require_equal(list, &[0; 4]);
+        }
+    }
+
     fn fill_flags_chain(self, batch: &mut Batch, chain: &str) {
+        let table = batch.family();
         self.add_rule(batch, chain, |list| {
-            self.require_in(list, if self.side() == SOURCE { Set::Await } else { Set::Quiet });
+            if self.side() == SOURCE {
+                self.require_in(list, Set::Await);
+                // Nobody finishes the connections of a published port.
+                self.require_own_packet(list, table);
+            } else {
+                self.require_in(list, Set::Quiet);
+            }
             drop_packet(list);
         });
     }
@@ -277,6 +308,8 @@ impl Kind {
 
     /// Lets the packets of connections pass that this host only finishes. It takes no new connections, does not answer
     /// for the address, and does not reset connections that it does not know, because the owner may have them.
+    ///
+    /// While it has the address, the kernel cannot route to the owner. So it serves the clients behind its other interfaces.
     fn add_finish_rules(self, batch: &mut Batch) {
         let mut pass_if = |condition: &dyn Fn(&mut Bytes)| {
             self.add_rule(batch, self.decision_chain(), |list| {
@@ -290,9 +323,23 @@ impl Kind {
                 pass_if(&|list| self.require_flags(list, SYN, 0));
                 // For example "packet too big", without which a connection can hang.
                 pass_if(&|list| self.require_protocol(list, family.icmp().0));
+                pass_if(&|list| self.require_inner_interface(list));
             }
             // All packets of a connection have ACK, and so does a reset by this host's programs.
-            Kind::Out(_) => pass_if(&|list| self.require_flags(list, ACK, ACK)),
+            Kind::Out(family) => {
+                pass_if(&|list| self.require_flags(list, ACK, ACK));
+                pass_if(&|list| {
+                    self.require_inner_interface(list);
+                    self.require_protocol(list, UDP);
+                });
+                let echo_reply = if family == Family::V4 { 0 } else { 129 };
+                pass_if(&|list| {
+                    self.require_inner_interface(list);
+                    self.require_protocol(list, family.icmp().0);
+                    self.load_transport(list, 0, 1);
+                    require_equal(list, &[echo_reply]);
+                });
+            }
             // The host must still ask for its clients' hardware addresses, but not in the name of the VIP.
             Kind::Arp => pass_if(&|list| {
                 rules::load(list, ARP_OPERATION_OFFSET, 2);

@@ -107,6 +107,22 @@ fn time_of_timer(elements: &Elements) -> Option<Duration> {
     elements.iter().find(|(key, _)| *key == TIMER_KEY)?.1
 }
 
+/// Replaces the elements of [`table::OUTER`]. `devices`: index and name of each interface.
+pub fn set_outer(batch: &mut Batch, devices: &BTreeMap<u32, String>) {
+    batch.in_each_table(|batch| {
+        batch.add(NFT_MSG_DELSETELEM, 0, "empty an nftables set", |message| {
+            message.text(NFTA_SET_ELEM_LIST_TABLE, NAME).text(NFTA_SET_ELEM_LIST_SET, table::OUTER);
+        });
+        for name in devices.values() {
+            let mut key = name.clone().into_bytes();
+            key.resize(table::INTERFACE_KEY.1 as usize, 0);
+            add_message(batch, NFT_MSG_NEWSETELEM, (NAME, table::OUTER), |list| {
+                add_element(list, &key, None)
+            });
+        }
+    });
+}
+
 fn millis(timeout: Duration) -> u64 {
     assert!(timeout >= MAX_JIFFY, "H3: an element with a timeout of {timeout:?} could stay forever");
     u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)

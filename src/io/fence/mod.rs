@@ -742,6 +742,10 @@ impl Fence {
         elements::add_for(batch, Set::Lease, &own);
         elements::add(batch, Set::Kept, &common);
         elements::add(batch, Set::Finish, &finishing);
+        if !finishing.is_empty() {
+            let all = self.guarded.values().filter(|guarded| guarded.access == Access::Finishing);
+            elements::set_outer(batch, &present(&self.socket, all.map(|guarded| guarded.ifindex)));
+        }
     }
 
     fn begin(&self, generation: Option<u32>) -> Batch {

@@ -35,6 +35,7 @@ const NFT_META_MARK: u32 = 3;
 pub const NFT_META_IIF: u32 = 4;
 pub const NFT_META_OIF: u32 = 5;
 pub const NFT_META_IIFNAME: u32 = 6;
+pub const NFT_META_OIFNAME: u32 = 7;
 pub const NFT_META_L4PROTO: u32 = 16;
 pub const NFT_META_IIFKIND: u32 = 26;
 pub const NFT_META_OIFKIND: u32 = 27;
@@ -385,6 +386,18 @@ pub fn store(list: &mut Bytes, register: u32, base: u32, offset: u32, length: u3
 pub fn look_up(list: &mut Bytes, map: &str, from: u32, to: u32) {
     expression(list, "lookup", |lookup| {
         lookup.number(NFTA_LOOKUP_SREG, from).text(NFTA_LOOKUP_SET, map).number(NFTA_LOOKUP_DREG, to);
+    });
+}
+
+/// Matches if the set lacks the loaded value.
+pub fn require_not_in_set(list: &mut Bytes, set: &str) {
+    const NFTA_LOOKUP_FLAGS: u16 = 5;
+    const NFT_LOOKUP_F_INV: u32 = 1;
+    expression(list, "lookup", |lookup| {
+        lookup
+            .number(NFTA_LOOKUP_SREG, NFT_REG_1)
+            .text(NFTA_LOOKUP_SET, set)
+            .number(NFTA_LOOKUP_FLAGS, NFT_LOOKUP_F_INV);
     });
 }
 

@@ -5,6 +5,7 @@
 //!     set guard4 { type ipv4_addr; flags timeout; }       (and the others of `Set`)
 //!     set kept4 { type ipv4_addr; size 4096; }            (and finish4)
 //!     set alive { type mark; flags timeout,dynamic; }     (and finishing, leased: see `SetKind::Timer`)
+//!     set outer { type ifname; }
 //! }
 //! ```
 //! Tables cannot share a set, so each has its own. Each transaction changes them together.
@@ -104,6 +105,11 @@ pub const FINISHING: &str = "finishing";
 /// The timer that runs until this host's last lease ends. [`Set::Lease`] only counts meanwhile, because a saved ruleset
 /// can bring its elements back.
 pub const LEASED: &str = "leased";
+
+/// The set with the names of the interfaces that the addresses in [`Set::Finish`] have left.
+pub const OUTER: &str = "outer";
+/// nft's number for the type of an interface's name, and the length of that.
+pub const INTERFACE_KEY: (u32, u32) = (41, 16);
 
 /// The key of a [timer](SetKind::Timer)'s element.
 pub const TIMER_KEY: [u8; 4] = 1_u32.to_ne_bytes();
@@ -226,6 +232,7 @@ pub fn make(batch: &mut Batch, renewals: Option<&Renewals>, loopback: &str, feat
                 new_set(batch, NAME, set.name(family), family.key(), set.kind());
             }
         }
+        new_set(batch, NAME, OUTER, INTERFACE_KEY, SetKind::Growing);
         for timer in [ALIVE, FINISHING, LEASED] {
             new_timer(batch, NAME, timer);
         }
@@ -278,10 +285,17 @@ const MARK_TYPE: u32 = 19;
 /// A mark really has the host's byte order. So on a little-endian host, nft prints a timer's key reversed, and a file that
 /// is loaded later adds an element that no rule looks for. Otherwise, it would bring back the rest of a lease that has ended.
 fn byte_orders(key_type: u32) -> Vec<u8> {
+    const HOST: u32 = 1;
     const NETWORK: u32 = 2;
     let is_address = Family::BOTH.iter().any(|family| family.address_type() == key_type);
     // A combined type has none.
-    let of_key = if is_address || key_type == MARK_TYPE { NETWORK } else { 0 };
+    let of_key = if is_address || key_type == MARK_TYPE {
+        NETWORK
+    } else if key_type == INTERFACE_KEY.0 {
+        HOST
+    } else {
+        0
+    };
     [&[0, 4][..], &of_key.to_ne_bytes(), &[1, 4], &NETWORK.to_ne_bytes()].concat()
 }
 

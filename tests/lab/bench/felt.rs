@@ -19,19 +19,24 @@ const TEST_NAME: &str = "bench::felt::clients";
 const ROUNDS: u32 = 5;
 const ROW_PREFIX: &str = "ROW ";
 /// Time from the clients' start to the fault, and from there to the end of a round.
-const BEFORE: Duration = Duration::from_millis(500);
+const BEFORE: Duration = Duration::from_secs(3);
 const AFTER: Duration = Duration::from_secs(6);
 /// Pause of a client between two requests.
 const PAUSE: Duration = Duration::from_millis(10);
 
-type Fault = (&'static str, fn(&mut dyn System, usize));
+/// The host of the clients behind a NAT router.
+const BEHIND_NAT: usize = 20;
 
-const FAULTS: [Fault; 5] = [
-    ("host powered off", |system, host| system.net().cut(host)),
-    ("link down, the switch floods", |system, host| system.net().set_carrier(host, false)),
-    ("daemon killed, not restarted", |system, host| system.kill(host)),
-    ("nginx hangs", |system, host| system.nginx(host).signal(Signal::STOP)),
-    ("planned move", |system, host| system.hand_over(host)),
+/// A name, the host of the clients, and the fault.
+type Fault = (&'static str, usize, fn(&mut dyn System, usize));
+
+const FAULTS: [Fault; 6] = [
+    ("host powered off", CLIENT, |system, host| system.net().cut(host)),
+    ("host powered off, clients behind NAT", BEHIND_NAT, |system, host| system.net().cut(host)),
+    ("link down, the switch floods", CLIENT, |system, host| system.net().set_carrier(host, false)),
+    ("daemon killed, not restarted", CLIENT, |system, host| system.kill(host)),
+    ("nginx hangs", CLIENT, |system, host| system.nginx(host).signal(Signal::STOP)),
+    ("planned move", CLIENT, |system, host| system.hand_over(host)),
 ];
 
 /// How long each client has waited. `None`: it still waited at the end.
@@ -70,10 +75,10 @@ fn clients() {
          - *New connections*: the slowest request of a client that opens a connection every 10 ms.\n\
          - *Keep-alive*: the slowest request of a client that asks every 10 ms on one connection, as with HTTP/2.\n\
          - *Reset*: the rounds in which that client had to connect again.\n\
-         - *Idle*: the time until a client that only waits is told. In a planned move, it need not be told.\n",
+         - *Idle*: the time until a client that has waited for 3 s is told. In a planned move, it need not be told.\n",
         AFTER.as_secs()
     );
-    for ((name, _), table) in FAULTS.iter().zip(tables) {
+    for ((name, ..), table) in FAULTS.iter().zip(tables) {
         text += &format!(
             "\n## {name}\n\n| | new connections | keep-alive | reset | idle |\n|---|---|---|---|---|\n{table}"
         );
@@ -82,8 +87,8 @@ fn clients() {
     std::fs::write(results_directory(true).join("clients.md"), text).unwrap();
 }
 
-fn row(kind: &SystemKind, (_, inject): &Fault) -> String {
-    let rounds: Vec<Round> = (0..ROUNDS).map(|number| round(kind, *inject, number)).collect();
+fn row(kind: &SystemKind, fault: &Fault) -> String {
+    let rounds: Vec<Round> = (0..ROUNDS).map(|number| round(kind, *fault, number)).collect();
     let cell = |time: fn(&Round) -> Option<Duration>| {
         let mut all: Vec<_> = rounds.iter().map(time).collect();
         all.sort_by_key(|time| time.unwrap_or(Duration::MAX));
@@ -101,19 +106,22 @@ fn row(kind: &SystemKind, (_, inject): &Fault) -> String {
     )
 }
 
-fn round(kind: &SystemKind, inject: fn(&mut dyn System, usize), number: u32) -> Round {
+fn round(kind: &SystemKind, (_, clients, inject): Fault, number: u32) -> Round {
     let mut system = kind.form(false);
     let net = system.net();
+    if clients == BEHIND_NAT {
+        net.add_behind(CLIENT, clients);
+    }
     while answering_host(net, VIP).is_none() || !system.is_complete() {
         sleep(PAUSE * 10);
     }
-    sleep(Duration::from_secs(2) + kind.advert_interval * 2 * number / ROUNDS);
+    sleep(kind.advert_interval * 2 * number / ROUNDS);
     let name = answering_host(net, VIP).unwrap();
     let owner = (1..=HOSTS).find(|host| name == format!("lb{host}")).unwrap();
     let (fault_at, end) = (Instant::now() + BEFORE, Instant::now() + BEFORE + AFTER);
-    let new = net.inside(CLIENT, move || new_connections(end));
-    let keep_alive = net.inside(CLIENT, move || keep_alive(end));
-    let idle = net.inside(CLIENT, move || idle(end));
+    let new = net.inside(clients, move || new_connections(end));
+    let keep_alive = net.inside(clients, move || keep_alive(end));
+    let idle = net.inside(clients, move || idle(end));
     sleep(fault_at - Instant::now());
     inject(system.as_mut(), owner);
     // Most faults are made by a program, whose start takes longer than its end.
