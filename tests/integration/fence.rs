@@ -15,7 +15,7 @@ use crate::netns::{OURS, PEERS, Seen, isolated, run, wait_until_usable, wired};
 use client::{ALL_METHODS, Asked, Client, Method};
 use haclusterd::engine::time::Instant;
 use haclusterd::io::fence::thread::FenceThread;
-use haclusterd::io::fence::{Fence, FenceEntry, FenceError};
+use haclusterd::io::fence::{Fence, FenceEntry, FenceError, Layout};
 use haclusterd::io::sys::clock;
 use haclusterd::io::sys::neighbor::{Claim, ClaimKind, Neighbor};
 use haclusterd::io::sys::realtime;
@@ -598,5 +598,20 @@ fn missing_capability_is_named() {
             assert!(matches!(error, FenceError::Capability), "{error}");
             assert!(error.to_string().contains("needs CAP_NET_ADMIN: run haclusterd as root"), "{error}");
         }
+    });
+}
+
+/// Newer kernels refuse rules that change packets there.
+#[test]
+fn unprivileged_container_has_a_fence() {
+    isolated(&["unshare", "--user", "--map-root-user", "--net"], || {
+        run("ip link set lo up");
+        for layout in [Layout::Netdev, Layout::Ip] {
+            let fence = Fence::start_in(layout, &fence_entries(1, clock::now() + LONG), &[]).unwrap();
+            assert!(run("nft list ruleset").contains(V4));
+            fence.remove().unwrap();
+        }
+        let lacks = haclusterd::io::fence::missing_features();
+        assert!(lacks.iter().all(|lack| lack.contains("unprivileged container")), "{lacks:?}");
     });
 }

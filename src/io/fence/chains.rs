@@ -264,7 +264,9 @@ impl Kind {
             self.require_common_end(list);
             pass_packet(list);
         });
-        self.add_finish_rules(batch);
+        if features.change_packets {
+            self.add_finish_rules(batch);
+        }
         if self == Kind::Arp {
             return self.add_rule(batch, chain, drop_packet);
         }

@@ -18,6 +18,11 @@ pub enum FenceError {
          this host may answer for a VIP up to 1.1 s after another node has taken it over"
     )]
     Unsupported { step: &'static str, needs: &'static str },
+    #[error(
+        "this kernel lets no nftables rule change packets in an unprivileged container, so a switchover resets open \
+         connections: to finish them, use a privileged container or a virtual machine"
+    )]
+    Unprivileged,
     #[error("the kernel refused to {step}: {source}{text}")]
     Refused { step: &'static str, source: io::Error, text: String },
     #[error("the kernel did not answer within {} ms", ANSWER_TIMEOUT.as_millis())]

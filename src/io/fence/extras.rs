@@ -7,6 +7,7 @@ use super::table::{self, EGRESS, Family, INGRESS, SetKind};
 use super::wire::{Batch, Bytes, TableFamily};
 use super::{FenceError, elements, plain, rules};
 use crate::io::sys::netlink::LOOPBACK;
+use rustix::io::Errno;
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
@@ -49,7 +50,7 @@ impl Extras {
 
     /// A warning for each feature that is missing.
     pub fn lacks(&self) -> Vec<String> {
-        let Features { layout, match_local } = self.features;
+        let Features { layout, match_local, change_packets } = self.features;
         let (fib, forwarding) = match layout {
             Layout::Netdev => ("CONFIG_NFT_FIB_NETDEV", "CONFIG_NFT_FWD_NETDEV"),
             Layout::Ip => {
@@ -63,9 +64,13 @@ impl Extras {
                 "CONFIG_NF_TABLES_ARP, CONFIG_NFT_FIB_IPV4 or CONFIG_NFT_FIB_IPV6",
                 "a saved ruleset may not load at boot",
             ),
-            (self.can_forward, forwarding, "a switchover to this host may reset open connections"),
             (
-                self.copyable.contains(&Family::V4),
+                self.can_forward || !change_packets,
+                forwarding,
+                "a switchover to this host may reset open connections",
+            ),
+            (
+                self.copyable.contains(&Family::V4) || !change_packets,
                 "CONFIG_NFT_DUP_IPV4",
                 "a switchover to this host delays open connections",
             ),
@@ -75,6 +80,7 @@ impl Extras {
             .map(|(_, option, effect)| {
                 format!("this kernel lacks {option}, so {effect}: use a kernel that has it")
             })
+            .chain((!change_packets).then(|| FenceError::Unprivileged.to_string()))
             .collect()
     }
 }
@@ -104,13 +110,24 @@ pub fn first_layout(socket: &mut Socket) -> Result<Features, FenceError> {
     test_layout(socket, Layout::Netdev).or_else(|_| test_layout(socket, Layout::Ip))
 }
 
-/// Tests what a layout needs, and [`Features::match_local`].
+/// Tests what a layout needs, and its [`Features`].
 ///
 /// # Errors
 /// If the kernel cannot have this layout.
 pub fn test_layout(socket: &mut Socket, layout: Layout) -> Result<Features, FenceError> {
     let local = |list: &mut Bytes, _| rules::require_local(list, rules::DESTINATION);
-    let match_local = try_rule(socket, layout, local).is_ok();
+    let change = |list: &mut Bytes, table| {
+        rules::limit_to_one_hop(list, if table == TableFamily::Ip6 { Family::V6 } else { Family::V4 });
+    };
+    // A restarted daemon is in a hurry, and most kernels have both.
+    let has_both = try_rule(socket, layout, |list, table| {
+        local(list, table);
+        change(list, table);
+    })
+    .is_ok();
+    let match_local = has_both || try_rule(socket, layout, local).is_ok();
+    let change_packets =
+        has_both || !matches!(try_rule(socket, layout, change), Err(Refusal { errno: Errno::PERM, .. }));
     if !match_local {
         try_rule(socket, layout, |list, _| rules::pass_packet(list))?;
     }
@@ -127,7 +144,7 @@ pub fn test_layout(socket: &mut Socket, layout: Layout) -> Result<Features, Fenc
             return Err(FenceError::unsupported(table::EXPIRATION_STEP));
         }
     }
-    Ok(Features { layout, match_local })
+    Ok(Features { layout, match_local, change_packets })
 }
 
 /// A warning for each feature that the kernel lacks. Empty if this process may not find that out.

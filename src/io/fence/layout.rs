@@ -65,6 +65,8 @@ pub struct Features {
     pub layout: Layout,
     /// Check whether an address belongs to this host (CONFIG_NFT_FIB_NETDEV, or CONFIG_NFT_FIB_IPV4 and CONFIG_NFT_FIB_IPV6).
     pub match_local: bool,
+    /// Change packets. Newer kernels forbid that in an unprivileged container.
+    pub change_packets: bool,
 }
 
 /// What the rules must know about this host.

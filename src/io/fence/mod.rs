@@ -465,6 +465,9 @@ impl Fence {
     /// Removes the entries of these addresses, but lets their existing connections continue until the earliest of the given
     /// times.
     pub fn finish(&mut self, fence_entries: &[FenceEntry]) -> Result<(), FenceError> {
+        if !self.features.change_packets {
+            return Err(FenceError::Unprivileged);
+        }
         let has_chains = self.record(fence_entries, |_, _| Access::Finishing)?;
         self.finish_end = fence_entries.iter().map(|entry| entry.until).min();
         self.send(has_chains, Some(Renewal::Finish), &addresses(fence_entries)).map(drop)

@@ -1,6 +1,6 @@
 //! People save `nft list ruleset` as their firewall, and load it later.
 
-use super::{LEASE, LONG, PACE, Start, V4, clients, fence_entries, finish, host, ip, last_answered};
+use super::{LEASE, LONG, PACE, Start, clients, fence_entries, finish, host, ip, last_answered};
 use super::{all_answered, ip_layout, none_answered, open_addresses, run, vips, wired};
 use haclusterd::io::fence::{Fence, FenceEntry, Layout};
 use haclusterd::io::finishing::forwarding::{ForwardingTable, Lifetime};
