@@ -9,7 +9,7 @@ mod services;
 
 use super::print;
 use super::table::{self, Cell, Tone};
-use super::{ANSWER_TIMEOUT, Paths, absent, check, fail};
+use super::{ANSWER_TIMEOUT, Paths, absent, check, fail, one_writer};
 use crate::config::{self, Config, ConfigError, Vrrp};
 use crate::daemon::engine_config::router_config;
 use crate::io::api::control;
@@ -80,6 +80,8 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     let is_open = snapshot.as_ref().is_ok_and(daemon::reaches_other_members);
     let firewall =
         config.as_ref().ok().filter(|_| !is_open).and_then(|config| firewall::advice(&config.node));
+    let advice =
+        config.as_ref().map(|config| one_writer::advice(config, snapshot.as_ref().ok())).unwrap_or_default();
     let problems = match config {
         Ok(config) => {
             let of_host =
@@ -101,6 +103,9 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     }
     if let Some(suggestion) = snapshot.as_ref().ok().and_then(daemon::suggestion) {
         print::text(&format!("suggestion: {suggestion}\n"));
+    }
+    for line in advice {
+        print::text(&format!("suggestion: {}\n", table::printable(&line)));
     }
     if problems.is_empty() { OK } else { PROBLEMS_FOUND }
 }

@@ -1,6 +1,6 @@
 //! `haclusterd init`: creates a cluster, with this host as its first node.
 
-use super::{NodeArgs, Paths, bgp, fail, new_node, new_vip, print};
+use super::{NodeArgs, Paths, bgp, fail, new_node, new_vip, one_writer, print};
 use crate::config::edit::Shared;
 use crate::config::file::write_config;
 use crate::config::{self, Announce, Config, NewNode, Vip};
@@ -119,8 +119,9 @@ pub(super) fn init(
     note_applied(&text, &paths.state_dir)?;
     new_node::warn_if_fleeting(node);
     warn_of_vips(&config);
+    let note = if new.is_some_and(|new| new.resets_connections()) { one_writer::RESETS } else { "" };
     Ok(format!(
-        "created cluster {cluster} with node {}\n{}\
+        "created cluster {cluster} with node {}\n{}{note}\
          Start the daemon: systemctl start haclusterd\n\
          Then create a join token for each further node: haclusterd token create\n",
         node.name,

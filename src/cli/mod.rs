@@ -24,6 +24,7 @@ pub mod members;
 mod migrate;
 mod new_node;
 mod new_vip;
+mod one_writer;
 mod orders;
 mod packaging;
 mod placement;

@@ -1,10 +1,12 @@
 //! `haclusterd vip`: lists, adds, changes and removes VIPs in the cluster settings.
 
+use super::one_writer::{self, NginxChecks};
 use super::print::{self, Output};
 use super::prompt::Confirmation;
 use super::settings::{change, try_change};
-use super::{Paths, ask, complete, config_parser, fail, new_vip, placement, status};
+use super::{ANSWER_TIMEOUT, Paths, ask, complete, config_parser, fail, new_vip, placement, status};
 use crate::config::{self, Announce, Placement, key, vip_section};
+use crate::io::api::control;
 use crate::io::cloud;
 use clap::Subcommand;
 use haclusterd_proto::control::{MemberState, SettingsRequest};
@@ -14,6 +16,24 @@ use std::path::Path;
 use std::time::Duration;
 
 const INTERFACE: &str = "interface";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Preemption {
+    /// Keep the VIP on a healthy owner, whatever its priority [default with --role]
+    #[arg(long)]
+    no_preempt: bool,
+    /// Move the VIP to a node with higher priority, also with --role
+    #[arg(long, conflicts_with = "no_preempt")]
+    preempt: bool,
+}
+
+impl Preemption {
+    /// The value of `preempt`. `None`: the options do not concern it. An old primary that boots may still claim its role, so
+    /// a VIP with a role stays on its owner.
+    fn value(&self, placement: &Placement) -> Option<bool> {
+        (self.preempt || self.no_preempt || placement.role.is_some()).then_some(self.preempt)
+    }
+}
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -47,9 +67,8 @@ Exit codes:
         /// Network interface on all nodes [default: on each node, the one with the subnet]
         #[arg(long, value_name = "IF", value_parser = config_parser(config::interface))]
         interface: Option<String>,
-        /// Do not move the VIP to a node with higher priority while its owner is healthy
-        #[arg(long)]
-        no_preempt: bool,
+        #[command(flatten)]
+        preemption: Preemption,
         /// Delay before a move to a node with higher priority, for example 10s
         #[arg(long, value_name = "TIME", value_parser = config_parser(humantime::parse_duration), default_value = "0s")]
         preempt_delay: Duration,
@@ -71,10 +90,11 @@ Exit codes:
     /// Choose the checks, the role, the nodes or the interface of a VIP, on all nodes.
     #[command(
         group = clap::ArgGroup::new("change").required(true).multiple(true)
-            .args(["checks", "no_checks", "role", "prefer", "only", "interface", "clear"]),
+            .args(["checks", "no_checks", "role", "prefer", "only", "interface", "clear", "preempt", "no_preempt"]),
         after_help = "\
 Each option replaces the VIP's key of that name; other keys stay. A VIP that gets
-a role also gets finish = 0s, so connections to a previous owner are reset at once.
+a role also gets finish = 0s, so connections to a previous owner are reset at once,
+and preempt = false, so it stays on an owner that still has the role.
 
 Example: haclusterd vip set api --check haproxy --prefer lb2,lb1
 
@@ -89,6 +109,8 @@ Exit codes:
         name: String,
         #[command(flatten)]
         placement: placement::Args,
+        #[command(flatten)]
+        preemption: Preemption,
         /// Network interface on all nodes
         #[arg(long, value_name = "IF", value_parser = config_parser(config::interface))]
         interface: Option<String>,
@@ -133,7 +155,7 @@ pub(super) fn run(command: &Command, paths: &Paths) -> u8 {
             addresses,
             name,
             interface,
-            no_preempt,
+            preemption,
             preempt_delay,
             cloud,
             announce,
@@ -141,7 +163,8 @@ pub(super) fn run(command: &Command, paths: &Paths) -> u8 {
             force,
             dry_run,
         } => {
-            let of_first_vip = || Some(paths.load().ok()?.vips.first()?.announce);
+            let config = paths.load().ok();
+            let of_first_vip = || Some(config.as_ref()?.vips.first()?.announce);
             let detected = || cloud::detect().map(Announce::Cloud);
             let announce = cloud.or(*announce).or_else(of_first_vip).or_else(detected).unwrap_or_default();
             let keys = match interface {
@@ -156,14 +179,30 @@ pub(super) fn run(command: &Command, paths: &Paths) -> u8 {
                 Ok(keys) => keys,
                 Err(code) => return code,
             };
-            let section = vip_section(name.as_deref(), addresses, !no_preempt, *preempt_delay) + &keys;
             let placement = placement.placement();
-            let request = SettingsRequest::Add { section: section + &placement.to_toml() };
-            place(request, &placement, (*force, *dry_run), socket)
+            // A delay asks for preemption.
+            let preempt = preemption.value(&placement).unwrap_or(true)
+                || !preemption.no_preempt && !preempt_delay.is_zero();
+            let mut section = vip_section(name.as_deref(), addresses, preempt, *preempt_delay)
+                + &keys
+                + &placement.to_toml();
+            let snapshot = control::snapshot(socket, ANSWER_TIMEOUT).ok();
+            let resets = !announce.is_routed()
+                && !NginxChecks::find(config.as_ref(), snapshot.as_ref()).count_for(&placement);
+            if resets {
+                section += config::NO_FINISH;
+            }
+            let code = place(SettingsRequest::Add { section }, &placement, (*force, *dry_run), socket);
+            if resets && code == 0 {
+                print::text(one_writer::RESETS);
+            }
+            code
         }
-        Command::Set { name, placement, interface, clear, force, dry_run } => {
+        Command::Set { name, placement, preemption, interface, clear, force, dry_run } => {
             let placement = placement.placement();
-            let keys = placement.to_toml() + &interface.as_deref().map(interface_line).unwrap_or_default();
+            let mut keys =
+                placement.to_toml() + &interface.as_deref().map(interface_line).unwrap_or_default();
+            keys.extend(preemption.value(&placement).map(|value| format!("{} = {value}\n", key::PREEMPT)));
             if let Some(key) = clear.iter().find(|key| keys.lines().any(|line| line.starts_with(*key))) {
                 return fail(&format!("{key} cannot be both set and cleared; remove one of the options"));
             }

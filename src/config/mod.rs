@@ -40,7 +40,7 @@ pub use placement::Placement;
 pub use routing::{Action, Hop, Preference, Route, RouteKind, Rule};
 pub use source::{Membership, Source};
 pub use vrrp::{Hmac, VirtualMac, Vrrp};
-pub use write::{NewNode, SETTINGS_HEADER, vip_section};
+pub use write::{NO_FINISH, NewNode, SETTINGS_HEADER, vip_section};
 
 use crate::engine::time::Timers;
 use haclusterd_proto::cloud::Cloud;
@@ -83,6 +83,8 @@ pub struct Config {
     pub fifo: Option<Fifo>,
     pub setups: Vec<Setup>,
     pub program_rules: ProgramRules,
+    /// A move resets this node's connections, whatever `finish` says, because it runs a keepalived.conf.
+    pub never_finishes: bool,
     pub hooks: Vec<Hook>,
     pub mail: Option<Mail>,
     pub web: Option<Web>,

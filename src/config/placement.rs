@@ -60,6 +60,12 @@ impl Placement {
         self.only.is_empty() || self.only.iter().any(|name| name == node)
     }
 
+    /// Whether the check with this name counts for the VIP, if it is not the role of another one.
+    #[must_use]
+    pub fn counts(&self, check: &str) -> bool {
+        self.counts_all_checks() || self.named_checks().any(|named| named == check)
+    }
+
     /// Whether all checks count for the VIP, except those that are roles.
     fn counts_all_checks(&self) -> bool {
         self.checks.is_none() && self.role.is_none()

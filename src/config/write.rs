@@ -12,6 +12,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const VIP: &str = "\n[[vip]]\n";
+/// The line of a `[[vip]]` whose connections end with a move.
+pub const NO_FINISH: &str = "finish = \"0s\"\n";
 /// Begins the cluster settings that `init` makes.
 pub const SETTINGS_HEADER: &str = "# The settings of all nodes. To change them: haclusterd settings edit\n";
 /// Comments in a new node's file, with and without the shared tables.
@@ -88,6 +90,9 @@ impl NewNode {
                 for addresses in &self.vips {
                     text += &(vip_section(None, addresses, true, Duration::ZERO) + &balanced(&self.balance));
                     text += &self.announce.to_toml();
+                    if self.resets_connections() {
+                        text += NO_FINISH;
+                    }
                     if self.by_subnet.contains(addresses) {
                         text += &line(
                             key::FIND_INTERFACE,
@@ -99,6 +104,13 @@ impl NewNode {
         }
         text.push_str(&self.nginx());
         text
+    }
+
+    /// Whether its VIPs get [`NO_FINISH`]. Without nginx or `balance`, their service may be a database.
+    /// Routed VIPs never finish.
+    #[must_use]
+    pub fn resets_connections(&self) -> bool {
+        !self.nginx && self.balance.is_empty() && !self.vips.is_empty() && !self.announce.is_routed()
     }
 
     /// The `[[check]]` for the cluster settings, or an empty text. It leaves out what only applies to this host.

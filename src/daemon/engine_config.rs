@@ -33,7 +33,7 @@ pub(super) fn engine_config(
         preempt: vip.preempt,
         preempt_delay: vip.preempt_delay,
         announce_refresh: vip.announce_refresh.unwrap_or_default(),
-        finish: vip.finish,
+        finish: if config.never_finishes { Duration::ZERO } else { vip.finish },
         balanced: !vip.balance.is_empty(),
         cloud: vip.announce.cloud(),
         checks: config.checks_of(vip),

@@ -43,6 +43,7 @@ mod new_key;
 mod nginx;
 mod node;
 mod one_owner;
+mod one_writer;
 mod orders;
 mod page;
 mod placement;

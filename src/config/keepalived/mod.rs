@@ -46,6 +46,11 @@ pub(super) fn load_as_member(
     // As in keepalived, only priorities decide, and a host in fault has no VIP even if no other one can have it.
     config.cluster.strict_health = false;
     config.cluster.release_if_all_failed = true;
+    // `finish` is part of the digest, which must equal that of the other members, also of earlier releases.
+    config.never_finishes = true;
+    for vip in &mut config.vips {
+        vip.finish = super::parse::DEFAULT_FINISH;
+    }
     config.let_cluster_decide(membership.is_complete);
     Ok((config, warnings))
 }

@@ -37,7 +37,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const MIN_ADVERTS_PER_LEASE: u32 = 4;
 const MAX_SEEDS: usize = 16;
 /// Enough for most downloads. Connections that never end, such as WebSockets, move to the new owner after that.
-const DEFAULT_FINISH: Duration = Duration::from_secs(600);
+pub(super) const DEFAULT_FINISH: Duration = Duration::from_secs(600);
 /// Maximum number of addresses of a node, in all `[[vip]]` and `[[vrrp]]` together. The fence guards four times as many,
 /// because it also guards removed addresses for some time.
 pub(super) const MAX_NODE_ADDRESSES: usize = 1024;
@@ -107,6 +107,7 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
         setups,
         followers: Vec::new(),
         program_rules: super::ProgramRules::Strict,
+        never_finishes: false,
         hooks,
         mail,
         web,

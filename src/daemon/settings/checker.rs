@@ -168,8 +168,10 @@ fn set_vip(text: &str, config: &Config, name: &str, keys: &str, clear: &[String]
     let sets_role = keys.parse::<toml::Table>().is_ok_and(|keys| keys.contains_key(key::ROLE));
     let had_role = config.vips[at].placement.role.is_some();
     let has_role = sets_role || had_role && !clear.iter().any(|cleared| cleared == key::ROLE);
-    // The default of `finish` depends on the role, and the text may spell out the previous default.
-    if has_role && !had_role || had_role && !has_role && config.vips[at].finish.is_zero() {
+    // The default of `finish` depends on the role, and the text may spell out the previous default. Without nginx, "0s" stays.
+    let has_nginx = config.checks.iter().any(|check| matches!(check.kind, crate::config::Kind::Nginx(_)));
+    let is_old_default = if config.vips[at].finish.is_zero() { had_role && has_nginx } else { !had_role };
+    if has_role != had_role && is_old_default {
         clear.push(key::FINISH.into());
     }
     settle::with_vip_keys(text, at, keys, &clear).map_err(|error| error.to_string())

@@ -262,6 +262,8 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: Option<bool>) -> bool {
     doc.key("name", name);
     doc.key(key::ADDRESSES, addresses);
     doc.key("interface", interface.unwrap_or_default());
+    // With keepalived, a move ends old connections. A database relies on that.
+    doc.time(key::FINISH, Duration::ZERO);
     if vip.instances.iter().any(|instance| instance.nopreempt.is_some() && !instance.is_master()) {
         doc.key(key::PREEMPT, false);
     } else if let Some((_, delay)) =
