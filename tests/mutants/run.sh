@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # run.sh [PATTERN]: breaks one rule of the ownership protocol after the other in a copy of the engine, and runs the engine's tests and the
 # simulation. A test must fail for each broken rule. Prints a line for each rule, and fails if no test has noticed one of them.
+# It also fails if a broken rule does not compile, if its tests time out, or if PATTERN matches no rule.
 #
 # PATTERN: only rules whose name matches this regular expression. SEEDS (300): number of simulated sequences of events.
 #
@@ -18,18 +19,31 @@ cp -r "$engine" "$target/whole"
 trap 'rm -rf "$target/whole" "$target/tree"' EXIT
 cd "$target/tree"
 
-# Prints the name of the first test that fails, or nothing if all pass.
-found_by() {
-    {
-        timeout 300 cargo test --locked -p haclusterd-engine --lib 2>&1 &&
-            timeout 300 cargo test --locked -p haclusterd-engine --test sim 2>&1
-    } >"$target/log" || sed -n 's/^test \(.*\) \.\.\. FAILED$/\1/p; s/^\(error.*\)/\1/p' "$target/log" | head -n 1
+# Sets `result` to found, MISSED, TIMEOUT or ERROR, and `detail` to the first test that fails or to the cause.
+run_tests() {
+    local tests status
+    for tests in --lib --test=sim; do
+        if ! cargo test --locked -p haclusterd-engine "$tests" --no-run >"$target/log" 2>&1; then
+            result=ERROR detail="does not compile: $(sed -n '/^error/{p;q}' "$target/log")"
+            return
+        fi
+        status=0
+        timeout 300 cargo test --locked -p haclusterd-engine "$tests" >"$target/log" 2>&1 || status=$?
+        [ $status != 0 ] || continue
+        detail=$(sed -n '/^test \(.*\) \.\.\. FAILED$/{s//\1/p;q}' "$target/log")
+        if [ -n "$detail" ]; then
+            result=found
+        elif [ $status = 124 ]; then
+            result=TIMEOUT detail="cargo test $tests did not end within 300 s"
+        else
+            result=ERROR detail="cargo test $tests ended with status $status, but no test failed"
+        fi
+        return
+    done
+    result=MISSED detail=
 }
 
-failed=$(found_by)
-[ -z "$failed" ] || { echo "$failed fails without any broken rule" >&2; exit 1; }
-
-missed=0
+matched=0 missed=0 undecided=0
 while IFS= read -r name; do
     IFS= read -r file
     old= new=
@@ -40,12 +54,23 @@ while IFS= read -r name; do
         esac
     done
     [[ $name =~ ${1:-.} ]] || continue
+    if [ $matched = 0 ]; then
+        run_tests
+        [ $result = MISSED ] || { echo "the tests fail without any broken rule: $detail" >&2; exit 1; }
+    fi
+    matched=$((matched + 1))
     cp "$target/whole/$file" "$engine/$file"
     old=$old new=$new perl -0pi -e '$n = s/\Q$ENV{old}\E/$ENV{new}/g; END { exit($n != 1) }' "$engine/$file" ||
         { echo "$name: $file must contain this text exactly once: $old" >&2; exit 1; }
-    failed=$(found_by)
-    printf '%-7s %s%s\n' "${failed:+found}${failed:-MISSED}" "$name" "${failed:+: $failed}" | sed 's/^found[^ ]*/found  /'
-    [ -n "$failed" ] || missed=$((missed + 1))
+    run_tests
+    printf '%-7s %s%s\n' "$result" "$name" "${detail:+: $detail}"
+    case $result in
+        MISSED) missed=$((missed + 1)) ;;
+        TIMEOUT | ERROR) undecided=$((undecided + 1)) ;;
+    esac
     cp "$target/whole/$file" "$engine/$file"
 done <tests/mutants/rules.txt
-[ $missed = 0 ] || { echo "no test noticed $missed of the broken rules" >&2; exit 1; }
+[ $matched != 0 ] || { echo "no rule matches ${1:-.}" >&2; exit 1; }
+[ $missed = 0 ] || echo "no test noticed $missed of the broken rules" >&2
+[ $undecided = 0 ] || echo "$undecided of the broken rules ended with an error or a timeout" >&2
+[ $((missed + undecided)) = 0 ]
