@@ -5,6 +5,7 @@ use super::*;
 use haclusterd_engine::Input;
 use haclusterd_engine::health::{CheckConfig, Outcome};
 use haclusterd_proto::control::NodeCommand;
+use haclusterd_sim::connections::Firewall;
 
 #[test]
 fn one_interruption_is_one_failure_whatever_the_number_of_vips() {
@@ -265,7 +266,7 @@ fn firewall_is_not_blamed_for_a_service_that_was_down() {
     for is_closed in [false, true] {
         world.set_health(1, false);
         assert!(!is_blamed_soon(&mut world));
-        world.hosts[1].blocks_clients = is_closed;
+        world.hosts[1].firewall = if is_closed { Firewall::Rejects } else { Firewall::Open };
         world.set_health(1, true);
         assert_eq!(is_blamed_soon(&mut world), is_closed, "{}", world.log.join("\n"));
     }

@@ -5,6 +5,7 @@ use super::*;
 use haclusterd_engine::restart::ResumeState;
 use haclusterd_engine::{Action, Input};
 use haclusterd_proto::cluster::{Advert, Message};
+use haclusterd_sim::connections::Firewall;
 use std::sync::Arc;
 
 const WAN: Timers = Timers { advert: Duration::from_millis(200), lease: Duration::from_millis(2000) };
@@ -436,13 +437,13 @@ fn vip_has_an_owner_even_if_every_nginx_dies() {
 fn unreachable_vip_moves_at_most_once_in_ten_minutes() {
     for seed in 0..3 {
         let mut world = running(one_vip(seed, 5), 5);
-        world.hosts[0].blocks_clients = true;
+        world.hosts[0].firewall = Firewall::Closed;
         let seen = watch(&mut world, 15 * SECOND);
         assert_eq!((seen.moves, seen.two), (1, 0), "seed {seed}: {}", world.log.join("\n"));
-        world.hosts.iter_mut().for_each(|host| host.blocks_clients = true);
+        world.hosts.iter_mut().for_each(|host| host.firewall = Firewall::Closed);
         let seen = watch(&mut world, 300 * SECOND);
         assert_eq!((seen.moves, seen.gap), (0, 0), "seed {seed}: {}", world.log.join("\n"));
-        world.hosts.iter_mut().for_each(|host| host.blocks_clients = false);
+        world.hosts.iter_mut().for_each(|host| host.firewall = Firewall::Open);
         world.run_until(world.now + 700 * SECOND);
         assert_eq!(world.holders(world.vips()[0]), [0], "seed {seed}: {}", world.log.join("\n"));
     }

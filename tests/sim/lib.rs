@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, missing_debug_implementations)]
 
+mod clients;
+pub mod cloud;
 mod comparison;
+pub mod connections;
 pub mod documents;
 pub mod journals;
 pub mod world;

@@ -13,10 +13,12 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod clocks;
+mod cloud_moves;
 mod copies;
 mod decisions;
 mod degrees;
 mod edges;
+mod firewalls;
 mod hostile;
 mod liveness;
 mod many_vips;
@@ -24,6 +26,7 @@ mod pace;
 mod partitions;
 mod recoveries;
 mod routers;
+mod sites;
 mod slow_disks;
 mod traces;
 

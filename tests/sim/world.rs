@@ -3,12 +3,15 @@
 //! The kernel of a host drops the VIP's packets at the time that the engine has set, even if the daemon is paused or
 //! dead. The engine relies on that. The address of a dead daemon stays until its lifetime ends.
 
+use crate::clients::ClientWatcher;
+use crate::cloud::{self, Cloud, Delivery};
 use crate::comparison;
+use crate::connections::{Firewall, PORT};
 use crate::documents::{Backup, DocumentEvent, Keeper, SimDocument, Stored, stored};
 use crate::journals::Journals;
+use haclusterd_engine::cloud_calls::Purpose;
 use haclusterd_engine::consensus::Document;
 use haclusterd_engine::health::{CheckConfig, Outcome};
-use haclusterd_engine::observers::Attempt;
 use haclusterd_engine::owner::Owner;
 use haclusterd_engine::restart::{ResumeState, SavedState};
 use haclusterd_engine::routers::RouterConfig;
@@ -22,11 +25,10 @@ use haclusterd_proto::cluster::{Connections, Message, Refusal, Step, VoterSet, V
 use haclusterd_proto::control::{Mode, VoterRequest};
 use haclusterd_proto::document::{Split, Stamp};
 use haclusterd_proto::member::MemberRecord;
-use haclusterd_proto::reach::{Access, PortTest};
 use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Role, Term, VipId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 pub const LAN: Timers = Timers { advert: Duration::from_millis(50), lease: Duration::from_millis(500) };
@@ -127,8 +129,9 @@ pub struct Host {
     /// How often its timer has woken it up.
     pub alarms: u64,
     pub link: bool,
-    /// Its firewall drops the requests of clients.
-    pub blocks_clients: bool,
+    pub(crate) is_off: bool,
+    pub firewall: Firewall,
+    pub(crate) clients: ClientWatcher,
     /// It cannot connect to any VIP, because of a local fault.
     pub cannot_reach_vips: bool,
     /// It has joined as a witness.
@@ -171,6 +174,10 @@ pub enum Event {
     Unlocked(usize),
     /// All grants of earlier incarnations have ended.
     GrantsEnded(usize, u64),
+    /// A sample of the host's clients ends.
+    Sample(usize, u64),
+    /// The call with this number reaches the cloud, unless it is lost.
+    CloudCall(usize, u64, VipId, u64),
 }
 
 impl Host {
@@ -231,6 +238,10 @@ pub struct World {
     pub application_failures: u8,
     /// The virtual routers of all hosts. One with the ID of a VIP has that VIP's addresses.
     pub routers: Vec<VipId>,
+    /// The address of the first VIP. Those of the others follow it. `None`: nodes know no addresses and no ports.
+    pub first_vip: Option<Ipv4Addr>,
+    /// The cloud that moves all VIPs.
+    pub cloud: Option<Cloud>,
     /// After so many calls of any engine, its schedule is compared with a step of all VIPs. `None`: never.
     pub compare_every: Option<u64>,
     calls: u64,
@@ -257,7 +268,7 @@ fn mac(at: usize) -> MacAddr {
     MacAddr([2, 0, 0, 0, 0, u8::try_from(at).unwrap() + 1])
 }
 
-fn address(at: usize) -> IpAddr {
+pub(crate) fn address(at: usize) -> IpAddr {
     [10, 0, 0, u8::try_from(at).unwrap()].into()
 }
 
@@ -305,7 +316,9 @@ impl World {
                 messages: 0,
                 alarms: 0,
                 link: true,
-                blocks_clients: false,
+                is_off: true,
+                firewall: Firewall::Open,
+                clients: ClientWatcher::default(),
                 cannot_reach_vips: false,
                 is_witness: plan.witness && at + 1 == plan.nodes,
                 claims_membership: false,
@@ -330,6 +343,8 @@ impl World {
             adjust: |_, _| (),
             application_failures: 0,
             routers: Vec::new(),
+            first_vip: None,
+            cloud: None,
             compare_every: None,
             calls: 0,
             log: Vec::new(),
@@ -349,6 +364,10 @@ impl World {
 
     pub fn vips(&self) -> Vec<VipId> {
         (0..self.plan.vips).map(vip).collect()
+    }
+
+    pub(crate) fn ip_of(&self, id: VipId) -> Option<Ipv4Addr> {
+        Some(Ipv4Addr::from_bits(self.first_vip?.to_bits() + (id.0 - vip(0).0) as u32))
     }
 
     /// The engine of a host whose daemon runs.
@@ -374,6 +393,11 @@ impl World {
         host.end_write_of_term(self.now);
         host.first_term = terms::first(host.stored_term, (last_generation, host.generation), wall);
         host.incarnation += 1;
+        host.is_off = false;
+        host.clients = ClientWatcher::default();
+        if let Some(cloud) = &mut self.cloud {
+            cloud.forget(at);
+        }
         let config = self.config(at);
         let longest = config.earlier_lease.max(config.timers.lease);
         (self.hosts[at].lease, self.hosts[at].granted) = (config.timers.lease, longest);
@@ -396,6 +420,12 @@ impl World {
         self.at(self.now + links, Event::Links(at, incarnation));
         self.at(self.now + checks, Event::Checks(at, incarnation));
         self.feed(at, Input::Deadline);
+        if let Some(ip) = self.first_vip {
+            self.feed(at, Input::Sockets(vec![(Ipv4Addr::UNSPECIFIED, PORT).into()]));
+            if let [10, 0, 0, _] = ip.octets() {
+                self.feed(at, Input::Subnets(vec![(address(at), 24)]));
+            }
+        }
     }
 
     /// Gives a new host the newest cluster document, as a join does.
@@ -438,6 +468,8 @@ impl World {
         let vips = self.vips().into_iter().map(|vip| VipConfig {
             preempt: self.plan.preempt,
             finish: Duration::from_secs(4),
+            cloud: self.cloud.as_ref().map(Cloud::vendor),
+            ips: self.ip_of(vip).into_iter().map(IpAddr::V4).collect(),
             ..VipConfig::new(
                 self.configured_id(at, vip),
                 &format!("vip{}", vip.0),
@@ -493,6 +525,7 @@ impl World {
 
     pub fn power_off(&mut self, at: usize) {
         self.kill(at);
+        self.hosts[at].is_off = true;
         self.hosts[at].kernel.clear();
         self.hosts[at].fence.clear();
         self.hosts[at].finishing.clear();
@@ -680,6 +713,9 @@ impl World {
             }
             self.queue.pop();
             self.now = at;
+            if let Some(cloud) = &mut self.cloud {
+                cloud.advance(at);
+            }
             match self.events.remove(&id) {
                 Some(Event::Input(host, incarnation, input))
                     if [ANY_INCARNATION, self.hosts[host].incarnation].contains(&incarnation) =>
@@ -714,6 +750,14 @@ impl World {
                     if self.hosts[host].incarnation == incarnation =>
                 {
                     self.document_event(host, *event);
+                }
+                Some(Event::Sample(host, incarnation)) if self.hosts[host].incarnation == incarnation => {
+                    self.end_sample(host);
+                }
+                Some(Event::CloudCall(host, incarnation, vip, number))
+                    if self.hosts[host].incarnation == incarnation =>
+                {
+                    self.deliver_call(host, vip, number);
                 }
                 Some(Event::Page(host)) => self.request_page(host),
                 Some(Event::Gossip) => self.gossip(),
@@ -870,31 +914,18 @@ impl World {
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
             Action::Notify(_) | Action::Announce(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
-            Action::Guard(_) | Action::WatchClients { .. } | Action::Record(_) => {}
-            Action::TestPorts { from, targets } => {
-                let mut tests = Vec::new();
-                for target in targets {
-                    let host = self.hosts.iter().find(|host| host.id() == target.node);
-                    let listens = host.is_some_and(|host| host.healthy && !host.blocks_clients);
-                    for port in target.ports.iter().map(|(port, _)| *port).chain([0]) {
-                        let access = if listens || port == 0 { Access::Accepted } else { Access::Refused };
-                        tests.push(PortTest {
-                            node: target.node,
-                            socket: (target.address, port).into(),
-                            access,
-                        });
-                    }
+            Action::Guard(_) | Action::Record(_) => {}
+            Action::TestPorts { from, targets } => self.test_ports(at, from, targets),
+            Action::TryVip { vip, members, open, .. } => self.try_vip(at, vip, &members, !open.is_empty()),
+            Action::WatchClients { vip, sockets, nodes } => {
+                if self.hosts[at].clients.watch(vip, &sockets, nodes, self.now) {
+                    self.schedule_sample(at);
                 }
-                self.schedule_input(at, MS, Input::PortsTested { from, tests: Some(tests) });
             }
-            Action::TryVip { vip, members, .. } => {
-                let owner = (0..self.hosts.len()).find(|other| self.serves(*other, vip));
-                let Some(owner) = owner else { return };
-                let attempt = match self.hosts[owner].blocks_clients || self.hosts[at].cannot_reach_vips {
-                    true => Attempt::Missed { reaches: members.iter().map(|(node, _)| *node).collect() },
-                    false => Attempt::Reached,
-                };
-                self.schedule_input(at, MS, Input::Tried { vip, attempt });
+            Action::CallCloud { vip, call } => {
+                if self.cloud.as_mut().expect("there is a cloud").call(at, vip, call, self.now) {
+                    self.send_call(at, vip, call.number);
+                }
             }
             Action::ListConnections(vip) => {
                 // All connections end at a random time.
@@ -917,7 +948,7 @@ impl World {
                 self.schedule_input(at, end, report(0));
             }
             Action::EndFinish(vip) => drop(self.hosts[at].finishing.remove(&vip)),
-            Action::Balance { .. } | Action::Drain(_) | Action::CallCloud { .. } => {}
+            Action::Balance { .. } | Action::Drain(_) => {}
             Action::ResetConnections { .. } | Action::AwaitConnections(_) | Action::ResetClients(_) => {}
             Action::ResetStale { .. } | Action::CopyPackets { .. } => {}
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
@@ -925,6 +956,42 @@ impl World {
             Action::Vrrp { vip, priority } => self.send_vrrp(at, vip, priority),
             Action::ProbeGateway => {}
         }
+    }
+
+    fn schedule_sample(&mut self, at: usize) {
+        if let Some(end) = self.hosts[at].clients.sample_end() {
+            self.at(end, Event::Sample(at, self.hosts[at].incarnation));
+        }
+    }
+
+    fn end_sample(&mut self, at: usize) {
+        let traffic = self.hosts[at].clients.end_sample(self.now);
+        self.schedule_sample(at);
+        if !traffic.is_empty() {
+            self.feed(at, Input::Traffic(traffic));
+        }
+    }
+
+    fn send_call(&mut self, at: usize, vip: VipId, number: u64) {
+        self.at(self.now + cloud::LATENCY, Event::CloudCall(at, self.hosts[at].incarnation, vip, number));
+    }
+
+    fn deliver_call(&mut self, at: usize, vip: VipId, number: u64) {
+        let local = self.local(at);
+        let cloud = self.cloud.as_mut().expect("there is a cloud");
+        let result = match cloud.deliver(at, vip, number, local, self.now) {
+            Delivery::Canceled => return,
+            Delivery::Lost => return self.send_call(at, vip, number),
+            Delivery::TimedOut(result) => result,
+            Delivery::Answered(purpose, result) => {
+                if purpose == Purpose::Move && !self.serves(at, vip) {
+                    let ms = self.now / MS;
+                    self.violations.push(format!("A1: {ms} ms: n{at} moves {vip} without owning it"));
+                }
+                result
+            }
+        };
+        self.schedule_input(at, cloud::LATENCY, Input::CloudAnswered { vip, number, result });
     }
 
     fn send_vrrp(&mut self, from: usize, vip: VipId, priority: u8) {

@@ -1,0 +1,142 @@
+//! Connections of clients and nodes to the hosts' web servers. Nodes get the results and the delays of
+//! `src/io/host/reach.rs`.
+
+use crate::world::{MS, Micros, World, address};
+use haclusterd_engine::Input;
+use haclusterd_engine::observers::{Attempt, PortTarget};
+use haclusterd_proto::reach::{Access, PortTest};
+use haclusterd_proto::{NodeId, VipId};
+use std::net::{IpAddr, Ipv4Addr};
+
+pub(crate) const PORT: u16 = 80;
+const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1));
+const ANSWER_TIMEOUT: Micros = 500 * MS;
+
+/// The connections that a host's firewall admits to its web server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Firewall {
+    Open,
+    OnlyFromClients,
+    OnlyToVips,
+    /// It drops all connections.
+    Closed,
+    /// It refuses all connections.
+    Rejects,
+}
+
+fn time_for(access: Access) -> Micros {
+    if access <= Access::Dropped { ANSWER_TIMEOUT } else { MS }
+}
+
+impl World {
+    /// A client connects to the VIP. Returns the host that has accepted the connection.
+    pub fn request(&mut self, vip: VipId) -> Option<usize> {
+        let (host, ip) = self.destination(vip)?;
+        (self.connect(None, host, ip) == Access::Accepted).then_some(host)
+    }
+
+    /// The host that accepts the VIP's packets, and the address at which they arrive.
+    fn destination(&self, vip: VipId) -> Option<(usize, IpAddr)> {
+        let (ip, holders) = (self.ip_of(vip)?, self.holders(vip));
+        let Some(cloud) = &self.cloud else { return Some((*holders.first()?, ip.into())) };
+        let host = cloud.route(vip)?;
+        if cloud.translates(ip) {
+            return Some((host, address(host)));
+        }
+        holders.contains(&host).then_some((host, ip.into()))
+    }
+
+    /// `from`: the host that connects. `None`: a client.
+    fn connect(&mut self, from: Option<usize>, to: usize, ip: IpAddr) -> Access {
+        let has_path = from.is_none_or(|from| self.reaches(from, to) && self.reaches(to, from));
+        let host = &mut self.hosts[to];
+        if !has_path || !host.link || host.is_off {
+            return Access::Silent;
+        }
+        let access = match host.firewall {
+            Firewall::Closed => Access::Dropped,
+            Firewall::OnlyFromClients if from.is_some() => Access::Dropped,
+            Firewall::OnlyToVips if ip == address(to) => Access::Dropped,
+            Firewall::Rejects => Access::Refused,
+            _ if host.healthy => Access::Accepted,
+            _ => Access::Refused,
+        };
+        host.clients.note(
+            from.map_or(CLIENT, address),
+            (ip, PORT).into(),
+            access == Access::Accepted,
+            self.now,
+        );
+        access
+    }
+
+    fn connect_to_node(&mut self, from: usize, node: NodeId) -> Access {
+        match self.hosts.iter().position(|host| host.id() == node) {
+            Some(to) => self.connect(Some(from), to, address(to)),
+            None => Access::Silent,
+        }
+    }
+
+    /// Performs `Action::TestPorts`.
+    pub(crate) fn test_ports(&mut self, at: usize, from: IpAddr, targets: Vec<PortTarget>) {
+        let (mut tests, mut delay) = (Vec::new(), MS);
+        for PortTarget { node, address, ports } in targets {
+            let access = self.connect_to_node(at, node);
+            let by_arp = if access == Access::Silent { Access::Silent } else { Access::Accepted };
+            for (port, _) in ports {
+                tests.push(PortTest {
+                    node,
+                    socket: (address, port).into(),
+                    access: access.max(Access::Dropped),
+                });
+            }
+            tests.push(PortTest { node, socket: (address, 0).into(), access: by_arp });
+            delay = delay.max(time_for(access) + time_for(by_arp));
+        }
+        let tests = self.hosts[at].link.then_some(tests);
+        self.schedule_input(at, delay, Input::PortsTested { from, tests });
+    }
+
+    /// Performs `Action::TryVip`. `must_be_open`: a node accepts the port at its own address.
+    pub(crate) fn try_vip(
+        &mut self,
+        at: usize,
+        vip: VipId,
+        members: &[(NodeId, IpAddr)],
+        must_be_open: bool,
+    ) {
+        if self.first_vip.is_none() {
+            return self.try_vip_without_address(at, vip, members);
+        }
+        let access = match self.destination(vip) {
+            Some((to, ip)) if !self.hosts[at].cannot_reach_vips => self.connect(Some(at), to, ip),
+            _ => Access::Silent,
+        };
+        if access == Access::Accepted {
+            return self.schedule_input(at, MS, Input::Tried { vip, attempt: Attempt::Reached });
+        }
+        let (mut reaches, mut worst) = (Vec::new(), Access::Accepted);
+        for (node, _) in members {
+            let access = self.connect_to_node(at, *node);
+            worst = worst.min(access);
+            if access > Access::Dropped {
+                reaches.push(*node);
+            }
+        }
+        let attempt = match self.cloud {
+            None if !self.hosts[at].link => Attempt::Unknown,
+            None if access > Access::Silent && !must_be_open => Attempt::Closed { reaches },
+            _ => Attempt::Missed { reaches },
+        };
+        self.schedule_input(at, time_for(access) + time_for(worst), Input::Tried { vip, attempt });
+    }
+
+    fn try_vip_without_address(&mut self, at: usize, vip: VipId, members: &[(NodeId, IpAddr)]) {
+        let Some(&owner) = self.holders(vip).first() else { return };
+        let attempt = match self.hosts[owner].firewall != Firewall::Open || self.hosts[at].cannot_reach_vips {
+            true => Attempt::Missed { reaches: members.iter().map(|(node, _)| *node).collect() },
+            false => Attempt::Reached,
+        };
+        self.schedule_input(at, MS, Input::Tried { vip, attempt });
+    }
+}

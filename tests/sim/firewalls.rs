@@ -1,0 +1,82 @@
+//! Behind firewalls, `status` shows what a client finds, and the VIP only moves if clients are not served.
+
+use super::sites::{PRIVATE, PUBLIC, ROUTED, Site};
+use haclusterd_proto::cloud::Cloud::{Aws, Azure};
+use haclusterd_proto::control::VipState;
+use haclusterd_sim::connections::Firewall;
+use haclusterd_sim::world::SECOND;
+
+const DOUBTFUL: &str = "other nodes cannot connect to it";
+
+#[test]
+fn backup_with_a_closed_port_is_reported_and_passed_over() {
+    let mut site = Site::on_lan(1);
+    site.set_firewall([1], Firewall::Closed);
+    site.until(5 * SECOND, |site| site.all_warn("n1 cannot take over vip1000"));
+    assert_eq!(site.status(0).next_owner.unwrap(), "n2");
+    assert!(site.move_to(1, false).unwrap_err().contains("--force"));
+    site.world.set_health(0, false);
+    site.until_served_by(2, SECOND);
+    site.move_to(1, true).unwrap();
+    site.until(10 * SECOND, |site| site.all_show(VipState::Unreachable));
+    site.until_served_by(2, 4 * SECOND);
+    assert_eq!(site.owners(), [0, 2, 1, 2]);
+}
+
+#[test]
+fn node_that_returns_with_a_closed_port_does_not_take_its_vip_back() {
+    let mut site = Site::on_lan(1);
+    site.world.power_off(0);
+    site.until_served_by(1, SECOND);
+    site.set_firewall([0], Firewall::Closed);
+    site.world.start(0);
+    site.stays_served_by(1, 15 * SECOND);
+    assert!(site.all_warn("n0 cannot take over"));
+    site.set_firewall([0], Firewall::Open);
+    site.until_served_by(0, 3 * SECOND);
+}
+
+#[test]
+fn owner_that_serves_no_client_loses_the_vip() {
+    for has_client in [true, false] {
+        for mut site in [Site::on_lan(1), Site::in_cloud(Aws, PRIVATE), Site::in_cloud(Azure, ROUTED)] {
+            site.has_client = has_client;
+            site.set_firewall([0], Firewall::Closed);
+            site.until(11 * SECOND, |site| site.all_show(VipState::Unreachable));
+            site.has_client = true;
+            site.until_served_by(1, 4 * SECOND);
+            site.stays_served_by(1, 10 * SECOND);
+        }
+    }
+}
+
+#[test]
+fn firewalls_that_only_admit_clients_are_no_outage_until_they_lose_one() {
+    let mut site = Site::on_lan(1);
+    // One host after the other, as a configuration tool does it.
+    for hosts in [0..1, 1..3] {
+        site.set_firewall(hosts, Firewall::OnlyFromClients);
+        site.stays(15 * SECOND, |site| site.answered_by() == Some(0) && site.all_show(VipState::Active));
+    }
+    assert_eq!(site.status(2).unverified, ["n1", "n2"]);
+    site.has_client = false;
+    site.stays(15 * SECOND, Site::is_ok);
+    site.has_client = true;
+    site.set_firewall([0], Firewall::Closed);
+    site.until_served_by(1, 10 * SECOND);
+}
+
+#[test]
+fn served_clients_count_although_nodes_cannot_reach_the_vip() {
+    for (vendor, ip) in [(Aws, PUBLIC), (Azure, ROUTED)] {
+        let mut site = Site::in_cloud(vendor, ip);
+        site.has_client = false;
+        site.world.hosts.iter_mut().for_each(|host| host.cannot_reach_vips = true);
+        site.until(10 * SECOND, |site| site.all_warn(DOUBTFUL));
+        site.stays(10 * SECOND, |site| site.all_warn("the cloud's firewall rules"));
+        site.has_client = true;
+        site.until(SECOND, Site::is_ok);
+        site.stays(10 * SECOND, Site::is_ok);
+        assert_eq!(site.owners(), [0]);
+    }
+}
