@@ -2,6 +2,7 @@
 
 use super::sites::{PRIVATE, PUBLIC, ROUTED, Site};
 use haclusterd_proto::cloud::Cloud::{Aws, Azure};
+use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::VipState;
 use haclusterd_sim::connections::Firewall;
 use haclusterd_sim::world::SECOND;
@@ -78,5 +79,37 @@ fn served_clients_count_although_nodes_cannot_reach_the_vip() {
         site.until(SECOND, Site::is_ok);
         site.stays(10 * SECOND, Site::is_ok);
         assert_eq!(site.owners(), [0]);
+    }
+}
+
+/// The observers still report the closed ports when the client is lost.
+#[test]
+fn client_that_is_lost_soon_after_all_firewalls_have_changed_moves_the_vip() {
+    let mut site = Site::on_lan(1);
+    site.set_firewall(0..3, Firewall::OnlyFromClients);
+    site.stays_served_by(0, 8 * SECOND);
+    site.set_firewall([0], Firewall::Closed);
+    site.until_served_by(1, 10 * SECOND);
+}
+
+/// The owner has reported that it serves clients, and no client contradicts that. For one second, its next verdict or
+/// the observers' reports are lost.
+#[test]
+fn closed_port_is_noticed_behind_firewalls_that_only_open_the_vip() {
+    for second in 3..8 {
+        let mut site = Site::on_lan(1);
+        site.set_firewall(0..3, Firewall::OnlyToVips);
+        site.stays_served_by(0, 7 * SECOND);
+        assert!(site.is_ok());
+        assert_eq!(site.status(2).unverified, ["n1", "n2"]);
+        site.has_client = false;
+        site.set_firewall([0], Firewall::Closed);
+        site.run(second * SECOND);
+        site.world.note("reports are lost");
+        site.world.loses = |message| matches!(message, Message::Reach(_) | Message::Observation(_));
+        site.run(SECOND);
+        site.world.loses = |_| false;
+        site.until(10 * SECOND, |site| site.all_warn(DOUBTFUL));
+        site.stays(12 * SECOND, |site| site.all_warn(DOUBTFUL));
     }
 }

@@ -232,6 +232,8 @@ pub struct World {
     /// Delay of all answers. They reach the daemon that runs when they arrive, because voters answer over the newest
     /// connection.
     pub slow_answers: Option<Micros>,
+    /// Selects messages that the network loses.
+    pub loses: fn(&Message) -> bool,
     /// Changes the configuration of each host.
     pub adjust: fn(usize, &mut Config),
     /// Percentage of the requests that the application behind all hosts does not answer. See [`World::check_pages`].
@@ -340,6 +342,7 @@ impl World {
             events: BTreeMap::new(),
             order: 0,
             slow_answers: None,
+            loses: |_| false,
             adjust: |_, _| (),
             application_failures: 0,
             routers: Vec::new(),
@@ -1052,7 +1055,7 @@ impl World {
     }
 
     fn send_to_host(&mut self, from: usize, to: usize, message: &Message) {
-        if !self.reaches(from, to) || self.rng.u8(0..100) < self.plan.loss {
+        if !self.reaches(from, to) || self.rng.u8(0..100) < self.plan.loss || (self.loses)(message) {
             return;
         }
         // The removed node gets the document that names it, and its messages are dropped.

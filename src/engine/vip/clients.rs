@@ -21,7 +21,7 @@ use std::time::Duration;
 const WATCH_TIME: Duration = Duration::from_secs(3);
 
 /// An owner has sent its first verdict by this time after the first observer has missed the VIP.
-pub(super) const VERDICT_TIME: Duration = Duration::from_millis(1500);
+const VERDICT_TIME: Duration = Duration::from_millis(1500);
 
 /// What the owner knows about its clients.
 #[derive(Clone, Default)]

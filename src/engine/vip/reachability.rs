@@ -8,7 +8,6 @@
 pub use crate::interface::reach::{Attempt, PortTarget, Traffic, ports_at};
 
 use super::Vip;
-use super::clients::VERDICT_TIME;
 use super::conflicts::PROBE_INTERVAL;
 use crate::election::peers::{self, Peer};
 use crate::event::VipNotice;
@@ -34,6 +33,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 const REPORT_VALID_INTERVALS: u32 = 3;
 /// After it has announced an unreachable VIP again, the owner waits this long before it hands the VIP over.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// If the owner still serves clients after observers have missed the VIP for this long, closed ports count as intended.
+/// The observers then stop reporting them, so this time must allow for lost and late messages.
+const INTENDED_AFTER: Duration = Duration::from_secs(10);
 /// A VIP changes its owner for this reason at most once in this time.
 pub(super) const HANDOVER_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -151,7 +153,7 @@ impl Vip {
         }
         let serving = self.serving(view);
         // An earlier verdict may be older than the owner's knowledge of the misses.
-        if serving == Some(Serving::Yes) && self.observations.missed_for(now) >= VERDICT_TIME {
+        if serving == Some(Serving::Yes) && self.observations.missed_for(now) >= INTENDED_AFTER {
             self.observations.was_open = false;
         }
         let is_unreachable = serving == Some(Serving::No);
