@@ -100,6 +100,16 @@ fn owner_that_cannot_move_the_vip_hands_it_over() {
 }
 
 #[test]
+fn move_to_a_node_that_the_cloud_refuses_is_undone() {
+    let mut site = Site::in_cloud(DigitalOcean, PUBLIC);
+    site.cloud().set_api([1], Api::Denies);
+    site.move_to(1, false).unwrap();
+    site.run(30 * SECOND);
+    assert_eq!(site.owners(), [0, 1, 0]);
+    assert!(site.all_show(VipState::Active) && site.all_warn("n1 could not take over"));
+}
+
+#[test]
 fn api_that_fails_for_all_nodes_moves_nothing() {
     for cause in [Cause::Throttled, Cause::Unavailable] {
         let mut site = Site::in_cloud(Aws, PRIVATE);
