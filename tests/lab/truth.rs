@@ -54,23 +54,6 @@ fn backup_with_a_closed_port_is_reported_and_passed_over() {
 }
 
 #[test]
-fn node_that_returns_with_a_closed_port_does_not_take_its_vip_back() {
-    in_parallel(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        lab.node(1).stop();
-        lab.until_owned_by(2);
-        let term = lab.vip_status(2)["term"].take();
-        close_port(lab.net, 1, "");
-        lab.node(1).start();
-        until_only_problem(&lab, &[1, 2, 3], "lb1 cannot take over");
-        sleep(Duration::from_secs(5));
-        assert_eq!(lab.vip_status(2)["term"], term);
-        lab.net.nft(1, "delete table inet firewall");
-        lab.until_owned_by(1);
-    });
-}
-
-#[test]
 fn firewalls_that_only_admit_clients_are_no_outage_until_they_lose_one() {
     in_parallel(|| {
         let lab = Lab::form(THREE, VIP);

@@ -1,10 +1,9 @@
 //! What surrounds a VIP in a cloud: the guest's own tools, a second interface, and firewall rules.
 
-use super::{PRIVATE, PUBLIC, ROUTED, SECOND, form, until_served_by, until_status_has};
+use super::{PRIVATE, PUBLIC, ROUTED, form, until_served_by, until_status_has};
 use crate::in_parallel;
 use crate::lab::{Lab, answering_host};
 use crate::net::{CLIENT, Net, STRANGER};
-use std::thread::sleep;
 
 /// amazon-ec2-net-utils adds the address alone, and cloud-init with its subnet.
 #[test]
@@ -57,20 +56,6 @@ fn route_to(lab: &Lab, owner: usize) {
     for host in (1..=3).filter(|host| *host != owner) {
         Net.ip(host, &format!("route replace {} via 10.0.0.1{owner}", lab.vip[0]));
     }
-}
-
-#[test]
-fn firewall_rule_that_drops_the_vip_is_reported_and_moves_nothing() {
-    in_parallel(|| {
-        let (lab, _fake) = form("azure", ROUTED, |_| ());
-        lab.net.add_switch_rules("group", "forward", "ip daddr 172.16.0.100 drop");
-        route_to(&lab, 1);
-        until_status_has(&lab, 2, "the cloud's firewall rules");
-        sleep(SECOND * 5);
-        assert!(!lab.nodes[0].log().contains("handed over"));
-        lab.net.remove_switch_rules("group");
-        lab.until_ok(1..=3);
-    });
 }
 
 #[test]

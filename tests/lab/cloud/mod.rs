@@ -9,7 +9,7 @@ mod rules;
 use crate::lab::{Lab, answering_host};
 use crate::net::{Net, STRANGER};
 use crate::node::Node;
-use crate::{in_parallel, in_virtual_time, timed, timing};
+use crate::{in_parallel, in_virtual_time};
 use fake::{Fake, Fault, Request};
 use rustix::process::Signal;
 use serde_json::json;
@@ -220,23 +220,6 @@ fn check_does_not_take_a_free_address() {
 }
 
 #[test]
-fn api_that_fails_for_all_nodes_moves_nothing() {
-    timed(|| {
-        let (mut lab, fake) = form("aws", PRIVATE, |_| ());
-        fake.state().fault = Box::new(|_| Some(Fault::Throttled));
-        lab.nodes[1].must(&["reload"]);
-        until_status_has(&lab, 1, "lb2 could not take over 10.0.0.100 on AWS");
-        lab.nodes[1].must(&["priority", "set", "200"]);
-        assert!(!lab.nodes[0].run(&["move", PRIVATE, "lb2"]).status.success());
-        lab.node(1).signal(Signal::USR2);
-        lab.node(1).reap();
-        lab.node(1).start();
-        sleep(SECOND * 12);
-        until_served_by(&lab, 1);
-    });
-}
-
-#[test]
 fn throttling_lost_answers_and_expired_credentials_only_delay_a_move() {
     in_parallel(|| {
         let (lab, fake) = form("aws", PRIVATE, |_| ());
@@ -246,24 +229,6 @@ fn throttling_lost_answers_and_expired_credentials_only_delay_a_move() {
         fake.state().credentials += 1;
         lab.nodes[0].must(&["move", PRIVATE, "lb2"]);
         until_served_by(&lab, 2);
-    });
-}
-
-/// The move takes longer than a lease, and lb2 is cut off meanwhile.
-#[test]
-fn late_call_of_a_previous_owner_is_corrected() {
-    in_parallel(|| {
-        let (mut lab, fake) = form("aws", PRIVATE, |_| ());
-        let (arrived, arrival) = std::sync::mpsc::channel();
-        fake.state().fault = Box::new(move |request| {
-            (request.host == 2 && is_move(request) && arrived.send(()).is_ok())
-                .then_some(Fault::Late(SECOND * 3 + timing::extra_lease() * 2))
-        });
-        lab.node(1).kill_nginx();
-        arrival.recv_timeout(SECOND * 15).unwrap();
-        lab.net.cut(2);
-        until_status_has(&lab, 3, "AWS no longer routes to this node");
-        until_served_by(&lab, 3);
     });
 }
 

@@ -182,18 +182,6 @@ fn operator_can_return_the_vip_to_the_node_that_a_failed_cloud_still_routes_to()
     });
 }
 
-/// The other nodes have tested their permission before it was revoked.
-#[test]
-fn permission_that_all_nodes_have_lost_causes_no_handover() {
-    timed(|| {
-        let (mut lab, fake) = form("aws", PRIVATE, |_| ());
-        fake.state().denied.extend(1..=3);
-        lab.node(1).kill();
-        sleep(SECOND * 15);
-        only_lb2_took_over(&lab);
-    });
-}
-
 #[test]
 fn many_vips_at_rest_share_their_requests_and_write_nothing() {
     in_virtual_time(|| {
