@@ -10,6 +10,7 @@ pub mod local;
 pub mod name_service;
 pub mod neighbor;
 pub mod netlink;
+pub(super) mod priority;
 pub mod realtime;
 pub mod segment;
 pub mod signals;

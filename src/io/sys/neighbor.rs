@@ -380,6 +380,7 @@ fn open_socket(ifindex: u32, ethertype: u16, watched: &BTreeSet<IpAddr>) -> io::
     // With protocol 0, it receives nothing until the filter is set.
     let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking().cloexec(), Some(Protocol::from(0)))?;
     socket.attach_filter(&filter(ifindex, ethertype, watched))?;
+    super::priority::raise(&socket)?;
     // All VIPs are probed or announced at once. A lost answer would delay the next takeover by more probes.
     let room = watched.len() * BUFFER_PER_ADDRESS;
     if room > socket.recv_buffer_size()? {

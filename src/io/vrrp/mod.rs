@@ -18,6 +18,7 @@ pub use virtual_mac::interface_request;
 
 use super::watch_descriptor;
 use crate::io::sys::netlink;
+use crate::io::sys::priority::{self, TRAFFIC_CLASS};
 use bytes::Bytes;
 use haclusterd_proto::vrrp::ah::AH;
 use haclusterd_proto::vrrp::{HOP_LIMIT as HOPS, PROTOCOL as VRRP};
@@ -38,9 +39,6 @@ use tokio::io::unix::AsyncFd;
 use tokio::task::JoinSet;
 
 pub use haclusterd_proto::vrrp::{GROUP_V4, GROUP_V6};
-
-/// Traffic class or TOS of the packets: internetwork control, which routers use for their own protocols.
-const TRAFFIC_CLASS: u8 = 0xc0;
 
 /// Size of the receive buffer in bytes, enough for some hundred messages. Messages that do not fit are dropped and
 /// counted.
@@ -313,6 +311,7 @@ fn open_sender(ifindex: u32, wire: Wire) -> io::Result<Socket> {
             socket.set_freebind_v6(true)?;
         }
     }
+    priority::raise(&socket)?;
     Ok(socket)
 }
 

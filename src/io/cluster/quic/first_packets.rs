@@ -7,16 +7,11 @@
 
 use super::locked;
 use crate::io::sys::connection_limit::source_of;
-use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, UdpPoller};
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid, RandomConnectionIdGenerator};
 use siphasher::sip::SipHasher24;
 use std::hash::{Hash, Hasher};
-use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, ready};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Length of this node's own connection IDs, in bytes.
@@ -175,54 +170,6 @@ fn first_id(packet: &[u8]) -> Option<&[u8]> {
     let is_initial = form & 0x30 == 0;
     let begins = has_long_header && (is_initial || *version != [0, 0, 0, 1]);
     begins.then(|| packet.get(6..6 + usize::from(*len)).unwrap_or_default())
-}
-
-/// A socket whose received packets are filtered.
-#[derive(Debug)]
-pub(super) struct FilteredSocket {
-    pub socket: Arc<dyn AsyncUdpSocket>,
-    pub filter: Arc<Filter>,
-}
-
-impl AsyncUdpSocket for FilteredSocket {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        self.socket.clone().create_io_poller()
-    }
-
-    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.socket.try_send(transmit)
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-        metas: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        let received = ready!(self.socket.poll_recv(cx, buffers, metas))?;
-        let now = Instant::now();
-        for (buffer, meta) in buffers.iter_mut().zip(metas).take(received) {
-            // quinn ignores empty packets.
-            meta.len = self.filter.clean(&mut buffer[..meta.len], meta.stride, meta.addr, now);
-        }
-        Poll::Ready(Ok(received))
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
-    }
-
-    fn max_transmit_segments(&self) -> usize {
-        self.socket.max_transmit_segments()
-    }
-
-    fn max_receive_segments(&self) -> usize {
-        self.socket.max_receive_segments()
-    }
-
-    fn may_fragment(&self) -> bool {
-        self.socket.may_fragment()
-    }
 }
 
 #[cfg(test)]

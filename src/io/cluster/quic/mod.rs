@@ -23,6 +23,7 @@ pub(crate) mod first_packets;
 mod link;
 mod links;
 pub(crate) mod paths;
+mod socket;
 mod tally;
 mod timer_slack;
 

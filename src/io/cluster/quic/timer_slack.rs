@@ -1,12 +1,12 @@
-//! Runs quinn on tokio, with two differences: its timers fire 90 ms later, and `first_packets` filters the received
-//! packets.
+//! Runs quinn on tokio, with two differences: its timers fire 90 ms later, and its socket is a [`ClusterSocket`].
 //!
 //! QUIC uses timers to send acknowledgements and to request them. The next advert carries both. If a timer fires a
 //! little later, the advert is usually sent first, and neither host has to wake up for an extra packet. Adverts never
 //! wait for these timers, because datagrams are not sent again. Only lost parts of streams are repeated later.
 
-use super::first_packets::{Filter, FilteredSocket};
+use super::first_packets::Filter;
 use super::locked;
+use super::socket::ClusterSocket;
 use crate::io::sys::clock::{self, Alarm};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use std::collections::BTreeMap;
@@ -88,8 +88,7 @@ impl Runtime for SlackRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let socket = TokioRuntime.wrap_udp_socket(socket)?;
-        Ok(Arc::new(FilteredSocket { socket, filter: self.filter.clone() }))
+        Ok(Arc::new(ClusterSocket::new(socket, self.filter.clone())?))
     }
 }
 
