@@ -2,6 +2,7 @@
 //! actions. It never waits for a disk, a DNS name or another process.
 
 use super::engine_config::engine_config;
+use super::kernel_events::KernelEvents;
 use super::lateness::Lateness;
 use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, ToBackground, ToCore, resume};
 use crate::config::{Config, Vip};
@@ -65,6 +66,7 @@ struct Core {
     engine: Engine,
     journal: Recorder,
     executor: Executor,
+    kernel_events: KernelEvents,
     services: Services,
     config: Config,
     sender: QueueSender<ToCore>,
@@ -128,8 +130,8 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
     // First, because it binds the UDP port: a second daemon on this host must fail before it removes the first one's
     // addresses.
     let transport = start_transport(&config, &args.identity, &sender, &background)?;
-    let kernel_events = sender.clone();
-    let kernel = Kernel::start(Arc::new(move |event| kernel_events.send(ToCore::Kernel(event)))).await?;
+    let (kernel_events, report) = KernelEvents::new();
+    let kernel = Kernel::start(report).await?;
     let keep =
         resume::find(&config, args.saved_state.unwrap_or_default(), args.voters.stamp(), &kernel).await;
     // Routes and rules come first, so that no route points to an address that is gone.
@@ -185,6 +187,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
         engine: header.engine(),
         journal,
         executor,
+        kernel_events,
         services,
         config,
         sender,
@@ -240,7 +243,7 @@ fn start_transport(
 impl Core {
     /// Runs until the engine has ended.
     async fn run(mut self, mut inbox: QueueReceiver<ToCore>) -> Core {
-        self.process_initial_kernel_events(&mut inbox).await;
+        self.process_initial_kernel_events().await;
         // Only now, because resumed leases could end while the start waits for the disk.
         if self.resident {
             realtime::load_program();
@@ -255,6 +258,7 @@ impl Core {
                 biased;
                 () = self.alarm.ring(deadline) => ToCore::Input(Input::Deadline),
                 Some(message) = inbox.recv() => message,
+                Some(events) = self.kernel_events.next() => ToCore::Kernel(events),
             };
             let now = clock::now();
             // What was due before the last step was done in that step.
@@ -321,21 +325,11 @@ impl Core {
 
     /// Processes what the kernel has reported about interfaces and addresses so far. This must happen before the
     /// engine's first decision: otherwise, it would give up a resumed VIP because its interface seems to be missing.
-    async fn process_initial_kernel_events(&mut self, inbox: &mut QueueReceiver<ToCore>) {
-        let (mut inputs, mut others) = (Vec::new(), Vec::new());
-        for message in inbox.take_local() {
-            match message {
-                ToCore::Kernel(event) => inputs.extend(self.executor.kernel_event(event)),
-                other => others.push(other),
-            }
-        }
-        inputs.extend(self.executor.network_changes());
+    async fn process_initial_kernel_events(&mut self) {
+        let inputs = self.executor.kernel_events(self.kernel_events.take());
         // Also without any event: the first plan for the services needs the engine's decisions.
         for input in inputs.into_iter().chain([Input::Deadline]) {
             self.decide(input).await;
-        }
-        for message in others {
-            self.process(message).await;
         }
     }
 
@@ -350,9 +344,11 @@ impl Core {
                     self.unreadable.note(from, Part::Messages);
                 }
             },
-            ToCore::Kernel(event) => {
-                let inputs = self.executor.kernel_event(event);
-                for input in inputs.into_iter().chain(self.executor.network_changes()) {
+            ToCore::Kernel(events) => {
+                let began = clock::thread_time();
+                let inputs = self.executor.kernel_events(events);
+                self.kernel_events.pause_after(clock::thread_time().saturating_sub(began));
+                for input in inputs {
                     self.decide(input).await;
                 }
                 self.executor.route_subnets().await;
@@ -513,7 +509,9 @@ impl Core {
         let status = self.services.status();
         snapshot.services = status.services.clone();
         snapshot.warnings.extend(self.executor.warnings().chain(status.warnings.iter().cloned()));
-        snapshot.warnings.extend(local::missing_addresses(&self.config.node));
+        snapshot
+            .warnings
+            .extend(local::missing_addresses_by(&self.config.node, |ip| self.executor.host_has(ip)));
         if self.config.later.is_some() {
             snapshot.warnings.push(
                 "new timers take effect when the daemon restarts: restart one node after the other".into(),

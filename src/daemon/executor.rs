@@ -7,8 +7,8 @@
 //! - [`Clouds`] calls the APIs of clouds.
 //! - [`RealServer`] lets this host serve connections that an owner balances.
 //!
-//! The core thread waits for calls to the kernel: they take some hundred microseconds, and stay in order without a
-//! queue. Everything that can take longer, for example writing files, is sent to the background thread as [`Work`].
+//! The core thread waits for the kernel when a VIP comes or goes, but not to keep one. Everything else that can take long,
+//! for example writing files, is sent to the background thread as [`Work`].
 
 use crate::config::Config;
 use crate::engine::acks::AckSummary;
@@ -86,8 +86,8 @@ pub struct Executor {
     lists: ListCache,
     /// Number of messages to other nodes that were too long to send.
     oversize: u64,
-    /// Addresses that others have added or removed since the last [`Executor::network_changes`].
-    changed_addresses: BTreeSet<IpAddr>,
+    /// Addresses that others have added or removed since the last [`Executor::network_changes`], with their interfaces.
+    changed_addresses: Vec<(u32, IpAddr)>,
     /// Sends work to the background thread.
     work: Box<dyn Fn(Work) + Send>,
 }
@@ -123,7 +123,7 @@ impl Executor {
             transport,
             lists: ListCache::default(),
             oversize: 0,
-            changed_addresses: BTreeSet::new(),
+            changed_addresses: Vec::new(),
             work,
         }
     }
@@ -212,13 +212,20 @@ impl Executor {
         Some(self.install(&[request]).await)
     }
 
-    /// Handles an event of the kernel. Returns the engine's inputs that result from it. Afterwards, the caller must call
-    /// [`Executor::route_subnets`].
-    pub fn kernel_event(&mut self, event: netlink::Event) -> Vec<Input> {
+    /// Handles a burst of the kernel's events. Returns the engine's inputs that result from them. Afterwards, the caller
+    /// must call [`Executor::route_subnets`].
+    pub fn kernel_events(&mut self, events: Vec<netlink::Event>) -> Vec<Input> {
+        let mut inputs: Vec<Input> = events.into_iter().flat_map(|event| self.kernel_event(event)).collect();
+        inputs.extend(self.network_changes());
+        inputs
+    }
+
+    /// Must not look at all addresses or interfaces of the host.
+    fn kernel_event(&mut self, event: netlink::Event) -> Vec<Input> {
         let Executor { interfaces, installer, announcer, .. } = self;
         match event {
-            netlink::Event::Link { index, name, up, mac, enslaved } => {
-                if interfaces.link_changed(&name, Link { index, up, mac, enslaved, neighbor: None }) {
+            netlink::Event::Link { index, name, up, mac, enslaved, arp } => {
+                if interfaces.link_changed(&name, Link { index, up, mac, enslaved, arp, neighbor: None }) {
                     installer.routing.resync_all();
                     installer.subnets.changed = true;
                     // The engine requests an announcement when a VIP's main interface comes up. Addresses on other
@@ -229,38 +236,35 @@ impl Executor {
                         });
                     }
                 }
-                let macs = interfaces.update_macs(&installer.fence);
-                interfaces.states_of(&name).into_iter().chain(macs).collect()
+                interfaces.states_of(&name)
             }
             netlink::Event::LinkGone { index, name } => {
                 interfaces.link_gone(&name, index);
-                let macs = interfaces.update_macs(&installer.fence);
-                interfaces.states_of(&name).into_iter().chain(macs).collect()
+                interfaces.states_of(&name)
             }
             netlink::Event::AddressGone { index, net } => {
-                installer.prefixes.removed((index, net));
-                let mut inputs = self.host_address_changed((index, net), false);
-                inputs.extend(self.installer.address_lost((index, net)).into_iter().map(Input::AddressLost));
-                inputs.extend(self.interfaces.source_inputs(index));
-                inputs
+                self.host_address_changed((index, net), false);
+                self.installer.address_lost((index, net)).into_iter().map(Input::AddressLost).collect()
             }
             netlink::Event::AddressAdded { index, net, ours, tentative } => {
-                installer.prefixes.added((index, net), ours);
-                let mut inputs = self.host_address_changed((index, net), !ours && !tentative);
-                inputs.extend(self.interfaces.source_inputs(index));
-                inputs
+                installer.address_added((index, net), ours);
+                self.host_address_changed((index, net), !ours && !tentative);
+                Vec::new()
             }
         }
     }
 
-    /// Returns the inputs that follow from all events of the kernel so far. So a start reports no half-known state.
-    pub fn network_changes(&mut self) -> Vec<Input> {
+    /// Returns the inputs that follow from all events of the kernel so far.
+    fn network_changes(&mut self) -> Vec<Input> {
         if !std::mem::take(&mut self.interfaces.has_changed) {
             return Vec::new();
         }
-        let changed = &std::mem::take(&mut self.changed_addresses) | &self.update_copies();
-        let mut inputs: Vec<Input> =
-            changed.into_iter().flat_map(|addr| self.interfaces.unmanaged_address_inputs(addr)).collect();
+        let (indexes, mut addrs): (BTreeSet<_>, BTreeSet<_>) =
+            std::mem::take(&mut self.changed_addresses).into_iter().unzip();
+        addrs.extend(self.update_copies());
+        let mut inputs = Vec::from_iter(self.interfaces.update_macs(&self.installer.fence));
+        inputs.extend(self.interfaces.source_inputs(&indexes));
+        inputs.extend(self.interfaces.unmanaged_address_inputs(&addrs));
         inputs.extend(self.interfaces.update_subnets().into_iter().chain(self.interfaces.update_links()));
         inputs
     }
@@ -307,7 +311,7 @@ impl Executor {
         self.interfaces.renew_router_rules(&self.installer.fence, clock::now());
         let changed = self.update_copies();
         let mut inputs = self.interfaces.retry_sockets();
-        inputs.extend(changed.into_iter().flat_map(|addr| self.interfaces.unmanaged_address_inputs(addr)));
+        inputs.extend(self.interfaces.unmanaged_address_inputs(&changed));
         inputs
     }
 
@@ -352,6 +356,12 @@ impl Executor {
     #[must_use]
     pub fn fence(&self) -> &FenceThread {
         &self.installer.fence
+    }
+
+    /// Whether this host has the address as its own.
+    #[must_use]
+    pub fn host_has(&self, addr: IpAddr) -> bool {
+        self.interfaces.host_addresses.contains(addr)
     }
 
     /// Messages about routes and rules that the kernel has refused, why this host cannot be a real server, and about
@@ -496,15 +506,13 @@ impl Executor {
         Input::Installed(installer.install(installs, interfaces, announcer).await)
     }
 
-    /// Records whether the host has an address that haclusterd has not added. Returns the engine's inputs that result.
-    fn host_address_changed(&mut self, address: (u32, IpNet), there: bool) -> Vec<Input> {
-        if !self.interfaces.host_address_changed(address, there) {
-            return Vec::new();
+    /// Records whether the host has an address that haclusterd has not added.
+    fn host_address_changed(&mut self, (index, net): (u32, IpNet), there: bool) {
+        if self.interfaces.host_addresses.set((index, net), there) {
+            self.installer.subnets.changed = true;
+            self.real_server.host_changed();
+            self.changed_addresses.push((index, net.addr()));
+            self.interfaces.has_changed = true;
         }
-        self.installer.subnets.changed = true;
-        self.real_server.host_changed();
-        self.changed_addresses.insert(address.1.addr());
-        self.interfaces.has_changed = true;
-        self.interfaces.update_macs(&self.installer.fence).into_iter().collect()
     }
 }

@@ -19,6 +19,7 @@ pub mod failure;
 mod history;
 mod joins;
 pub mod keepalived;
+mod kernel_events;
 mod lateness;
 mod new_key;
 pub(crate) mod owners;
@@ -66,7 +67,7 @@ use tokio::sync::{mpsc, oneshot};
 /// Messages from peers that can wait for the core thread: about 50 ms of work. Older ones are worth little. Messages
 /// that do not fit are dropped and counted.
 const CORE_NETWORK_QUEUE_SIZE: usize = 1024;
-/// Messages from this host that can wait for the core thread: two changes of each address in the largest configuration.
+/// Messages from this host that can wait for the core thread: several for each VIP of the largest configuration.
 const CORE_LOCAL_QUEUE_SIZE: usize = 8192;
 /// If the lease is at most this long, the daemon checks before it starts whether this host wakes threads in time.
 const MAX_CHECKED_LEASE: Duration = Duration::from_millis(200);
@@ -149,7 +150,7 @@ enum ToCore {
         from: NodeId,
         bytes: Bytes,
     },
-    Kernel(netlink::Event),
+    Kernel(Vec<netlink::Event>),
     /// An interface with a virtual MAC address is ready, or could not be created.
     InterfaceResult(InterfaceResult),
     Snapshot(oneshot::Sender<Snapshot>),

@@ -277,6 +277,7 @@ fn changes_of_an_interface_are_reported() {
             up,
             mac: Some(OURS),
             enslaved: false,
+            arp: true,
         };
         let gone = |index, name: &str| Event::LinkGone { index, name: name.into() };
         let (kernel, mut events) = kernel().await;

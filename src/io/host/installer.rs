@@ -1,7 +1,7 @@
 //! Adds, renews and removes the addresses of VIPs, together with their fence entries, routes and rules.
 
 use super::announcer::Announcer;
-use super::interfaces::{INTERFACE_GONE, Interfaces};
+use super::interfaces::{INTERFACE_GONE, Interfaces, is_fenced};
 use super::prefixes::{Prefixes, is_only_source};
 use super::routing::RoutingEntries;
 use super::subnets::Subnets;
@@ -34,6 +34,8 @@ pub(crate) struct InstallRequest {
 
 /// Lifetime in seconds of addresses on the loopback interface, with which this host finishes connections or is a real server.
 const LOOPBACK_LIFETIME: u32 = 3;
+/// Minimum lifetime of an address that the fence guards. It outlasts a renewal that waits for the kernel's RTNL lock.
+const FENCED_LIFETIME: Duration = Duration::from_secs(3);
 
 /// The addresses of a VIP that are on this host.
 pub(crate) struct InstalledVip {
@@ -53,8 +55,8 @@ pub(crate) struct Installer {
     pub subnets: Subnets,
     pub prefixes: Prefixes,
     installed_vips: BTreeMap<VipId, InstalledVip>,
-    /// Addresses that were removed to be added again. The kernel reports their removal only afterwards.
-    withdrawn: Vec<(u32, IpNet)>,
+    /// Addresses that the daemon has removed. It may add them again before it reads the kernel's report of that.
+    withdrawn: BTreeSet<(u32, IpNet)>,
     /// The addresses that the daemon keeps on the loopback interface, because this host is a real server.
     copies: BTreeSet<IpAddr>,
 }
@@ -68,7 +70,7 @@ impl Installer {
             subnets: Subnets::default(),
             prefixes: Prefixes::default(),
             installed_vips: BTreeMap::new(),
-            withdrawn: Vec::new(),
+            withdrawn: BTreeSet::new(),
             copies: BTreeSet::new(),
         }
     }
@@ -125,7 +127,12 @@ impl Installer {
             // The fence comes first, because it must be able to block an address from the moment when it is added.
             let fence_renewed =
                 self.fence.open(fence_entries).instrument(tracing::debug_span!("fence")).await?;
-            let outcomes = self.kernel.install(&requests).instrument(tracing::debug_span!("netlink")).await;
+            let span = tracing::debug_span!("netlink");
+            // Without a fence, the lifetime is the lease's only end, so the engine must know that the kernel has it.
+            let outcomes = match self.fence.missing() {
+                None => self.kernel.keep(&requests).instrument(span).await,
+                Some(_) => self.kernel.install(&requests).instrument(span).await,
+            };
             Ok::<_, String>((fence_renewed, outcomes.map_err(|error| error.to_string())?))
         };
         let (fence_renewed, outcomes) = match added.await {
@@ -302,7 +309,7 @@ impl Installer {
         };
         let requests: Vec<_> = ids.iter().filter(|id| self.is_on_loopback(**id)).map(request).collect();
         if !requests.is_empty() {
-            let _ = self.kernel.install(&requests).await;
+            let _ = self.kernel.keep(&requests).await;
         }
     }
 
@@ -327,7 +334,9 @@ impl Installer {
             return Ok(());
         }
         let addresses = loopback_addresses(self.copies.iter().copied(), &BTreeSet::new());
-        self.kernel.add(&addresses).await.map_err(|error| error.to_string())
+        let present = addresses.iter().all(|address| self.prefixes.is_ours((LOOPBACK, address.net)));
+        let results = self.kernel.keep(&[AddressRequest { addresses, present }]).await;
+        results.and_then(|all| all.into_iter().collect()).map_err(|error| error.to_string())
     }
 
     /// Whether the daemon keeps this address on the loopback interface, because this host is a real server.
@@ -386,7 +395,7 @@ impl Installer {
         self.fence.release(gone_addrs);
         for (id, _) in gone {
             self.subnets.changed = true;
-            self.installed_vips.remove(id);
+            self.withdrawn.extend(self.installed_vips.remove(id).into_iter().flat_map(|vip| vip.places));
             interfaces.virtual_macs.remove(*id);
         }
         self.unguard_copies(interfaces, &BTreeSet::new());
@@ -429,10 +438,16 @@ impl Installer {
         self.installed_vips.is_empty()
     }
 
+    /// Records that an address is new, or belongs to another program now.
+    pub fn address_added(&mut self, address: (u32, IpNet), is_ours: bool) {
+        self.prefixes.added(address, is_ours);
+        self.withdrawn.remove(&address);
+    }
+
     /// Records that an address is gone. Returns the VIPs that have lost it.
     pub fn address_lost(&mut self, address: (u32, IpNet)) -> Vec<VipId> {
-        if let Some(at) = self.withdrawn.iter().position(|place| *place == address) {
-            self.withdrawn.swap_remove(at);
+        self.prefixes.removed(address);
+        if self.withdrawn.remove(&address) {
             return Vec::new();
         }
         let concerned = self.installed_vips.iter_mut().filter(|(_, vip)| vip.places.contains(&address));
@@ -461,6 +476,13 @@ impl Installer {
         }
         // The next renewal is due about when the slack ends, and the address must not expire just before.
         let seconds = (left + slack).as_millis().div_ceil(1000) + u128::from(!slack.is_zero());
+        let has_fence = self.fence.missing().is_none()
+            && vip.all().all(|address| is_fenced(&interfaces.routers, address));
+        let seconds = if has_fence {
+            seconds.max((FENCED_LIFETIME + slack).as_millis().div_ceil(1000))
+        } else {
+            seconds
+        };
         let valid_for = u32::try_from(seconds).unwrap_or(u32::MAX).max(1);
         // Addresses whose interface does not exist are left out.
         let addresses = vip.all().filter_map(|address| {

@@ -1,6 +1,7 @@
 //! Keeps track of this host's interfaces, of their packet sockets, and of the addresses that haclusterd has not added.
 //! Turns changes into inputs for the engine.
 
+use super::own_addresses::OwnAddresses;
 use super::verify::{Listener, Responses};
 use crate::config::{Address, Config, Vip, Vrrp, is_link_local};
 use crate::engine::Input;
@@ -33,6 +34,8 @@ pub(crate) struct Link {
     pub mac: Option<MacAddr>,
     /// It is a port of a bridge or a bond, which receives its packets.
     pub enslaved: bool,
+    /// It answers ARP requests and neighbor solicitations while it is up.
+    pub arp: bool,
     /// Its packet sockets. `None`: not open, or no VIP needs them.
     pub neighbor: Option<Neighbor>,
 }
@@ -43,6 +46,8 @@ pub(crate) struct Interfaces {
     pub vips: Vec<Vip>,
     /// The position of each in `vips`.
     positions: BTreeMap<VipId, usize>,
+    /// The names of their interfaces. A host can have thousands of others.
+    used_links: BTreeSet<String>,
     pub routers: Vec<Vrrp>,
     pub gateway: Option<IpAddr>,
     /// All interfaces by name, except those with virtual MACs that haclusterd creates.
@@ -50,9 +55,7 @@ pub(crate) struct Interfaces {
     pub virtual_macs: VirtualMacInterfaces,
     /// The sockets for VRRP adverts.
     pub adverts: Adverts,
-    /// The addresses that haclusterd has not added, with their interface indexes, in the order in which they were
-    /// reported.
-    pub host_addresses: Vec<(u32, IpNet)>,
+    pub host_addresses: OwnAddresses,
     /// Addresses of VIPs that may stay on other interfaces: on the loopback interface of a real server, and all
     /// `silent_copies`.
     pub operator_copies: BTreeSet<IpAddr>,
@@ -85,6 +88,13 @@ fn positions(config: &Config) -> BTreeMap<VipId, usize> {
     positions
 }
 
+fn used_links(config: &Config) -> BTreeSet<String> {
+    let names = config
+        .all_vips()
+        .flat_map(|vip| vip.all().map(|address| vip.link_of(address)).chain([vip.interface.as_deref()]));
+    names.flatten().map(str::to_owned).collect()
+}
+
 impl Interfaces {
     pub fn new(
         config: &Config,
@@ -95,12 +105,13 @@ impl Interfaces {
         Interfaces {
             vips: config.all_vips().cloned().collect(),
             positions: positions(config),
+            used_links: used_links(config),
             routers: config.routers.clone(),
             gateway: config.cluster.gateway,
             links: BTreeMap::new(),
             virtual_macs: VirtualMacInterfaces::new(virtual_macs),
             adverts: Adverts::new(config.routers.clone(), inputs.clone()),
-            host_addresses: Vec::new(),
+            host_addresses: OwnAddresses::default(),
             operator_copies: BTreeSet::new(),
             silent_copies: BTreeSet::new(),
             no_accept_sent_at: None,
@@ -120,6 +131,7 @@ impl Interfaces {
         let has_no_accept = self.routers.iter().chain(&config.routers).any(|router| !router.accept);
         self.vips = config.all_vips().cloned().collect();
         self.positions = positions(config);
+        self.used_links = used_links(config);
         self.routers.clone_from(&config.routers);
         self.adverts.reconfigure(config.routers.clone());
         self.gateway = config.cluster.gateway;
@@ -242,7 +254,9 @@ impl Interfaces {
         if is_new && self.routers.iter().any(|router| !router.accept && is_on(&router.vip, name)) {
             self.update_no_accept();
         }
-        self.open_sockets(name);
+        if self.used_links.contains(name) {
+            self.open_sockets(name);
+        }
         came_up
     }
 
@@ -256,32 +270,25 @@ impl Interfaces {
         self.virtual_macs.forget_index(index);
     }
 
-    /// Records whether the host has an address that haclusterd has not added. Returns true if that has changed.
-    pub fn host_address_changed(&mut self, address: (u32, IpNet), there: bool) -> bool {
-        let before = self.host_addresses.contains(&address);
-        self.host_addresses.retain(|own| *own != address);
-        if there {
-            self.host_addresses.push(address);
-        }
-        self.has_changed |= before != there;
-        before != there
-    }
-
-    /// Tells the engine about an address that haclusterd has not added, if a VIP has the same address.
-    pub fn unmanaged_address_inputs(&self, addr: IpAddr) -> Vec<Input> {
-        let concerned = self.vips.iter().filter(|vip| vip.all().any(|address| address.ip() == addr));
+    /// Tells the engine about those of these addresses that belong to a VIP. Another program has added or removed them.
+    pub fn unmanaged_address_inputs(&self, addrs: &BTreeSet<IpAddr>) -> Vec<Input> {
+        let concerned = self.vips.iter().filter(|vip| vip.all().any(|address| addrs.contains(&address.ip())));
         concerned.map(|vip| self.unmanaged_address_input(vip)).collect()
     }
 
-    /// Reports the source addresses of the virtual routers on this interface.
-    pub fn source_inputs(&self, index: u32) -> Vec<Input> {
-        let there =
-            |router: &&Vrrp| self.vip_and_link(router.vip.id).is_some_and(|(_, link)| link.index == index);
+    /// Reports the source addresses of the virtual routers on these interfaces.
+    pub fn source_inputs(&self, indexes: &BTreeSet<u32>) -> Vec<Input> {
+        let there = |router: &&Vrrp| {
+            self.vip_and_link(router.vip.id).is_some_and(|(_, link)| indexes.contains(&link.index))
+        };
         self.routers.iter().filter(there).map(|router| self.source_input(router)).collect()
     }
 
     /// Reports the state of one interface to the VIPs on it.
     pub fn states_of(&self, name: &str) -> Vec<Input> {
+        if !self.used_links.contains(name) {
+            return Vec::new();
+        }
         let there = |vip: &&Vip| vip.interface.as_deref() == Some(name);
         let interfaces: Vec<_> = self.vips.iter().filter(there).map(|vip| self.state_for(vip)).collect();
         if interfaces.is_empty() {
@@ -360,9 +367,9 @@ impl Interfaces {
     pub fn update_macs(&mut self, fence: &FenceThread) -> Option<Input> {
         let of_vips = self.vips.iter().flat_map(|vip| vip.all().filter_map(|address| vip.link_of(address)));
         let of_vips: BTreeSet<&str> = of_vips.collect();
-        let has_own = |index: u32| {
-            self.host_addresses.iter().any(|(at, net)| *at == index && !is_link_local(net.addr()))
-        };
+        let own = self.host_addresses.iter().filter(|(_, net)| !is_link_local(net.addr()));
+        let with_own: BTreeSet<u32> = own.map(|(index, _)| *index).collect();
+        let has_own = |index: u32| with_own.contains(&index);
         let mut links: Vec<(&str, &Link)> = self
             .links
             .iter()
@@ -372,7 +379,7 @@ impl Interfaces {
         // An interface without an address can answer as well, but a port of a bridge cannot.
         links.retain(|(name, link)| of_vips.contains(name) || has_own(link.index) || !link.enslaved);
         // Network cards usually have lower indexes than the interfaces of containers, which come and go.
-        links.sort_by_key(|(name, link)| (!of_vips.contains(name), !has_own(link.index), link.index));
+        links.sort_by_cached_key(|(name, link)| (!of_vips.contains(name), !has_own(link.index), link.index));
         links.truncate(MAX_INTERFACES);
         let interfaces: BTreeSet<u32> = links.iter().map(|(_, link)| link.index).collect();
         let mut macs: Vec<MacAddr> = links.iter().filter_map(|(_, link)| link.mac).collect();
@@ -392,7 +399,9 @@ impl Interfaces {
     /// Tries again to open sockets that could not be opened. Returns inputs that report the interfaces where this
     /// succeeded.
     pub fn retry_sockets(&mut self) -> Vec<Input> {
-        let lacks_sockets = |(name, link): &(&String, &Link)| link.up && !self.has_sockets(name, link);
+        let lacks_sockets = |(name, link): &(&String, &Link)| {
+            link.up && self.used_links.contains(*name) && !self.has_sockets(name, link)
+        };
         let names: Vec<String> =
             self.links.iter().filter(lacks_sockets).map(|(name, _)| name.clone()).collect();
         names.iter().for_each(|name| self.open_sockets(name));
@@ -434,15 +443,15 @@ impl Interfaces {
             let may_stay = if index == LOOPBACK { self.operator_copies.contains(&addr) } else { is_in_cloud };
             may_stay || self.silent_copies.contains(&addr)
         };
-        let others = || self.host_addresses.iter().filter(|(index, net)| !is_copy(*index, net.addr()));
         let is_on_its_link = |address: &Address, index: u32| {
             !address.is_link_local() || self.link_of(vip, address).is_some_and(|link| link.index == index)
         };
         let own = |address: &Address| {
-            others().find(|(index, net)| net.addr() == address.ip() && is_on_its_link(address, *index))
+            let mut places = self.host_addresses.places_of(address.ip());
+            places.find(|(index, net)| !is_copy(*index, net.addr()) && is_on_its_link(address, *index))
         };
         let place = vip.all().find_map(own).map(|(index, net)| {
-            let name = self.links.iter().find(|(_, link)| link.index == *index).map(|(name, _)| name);
+            let name = self.links.iter().find(|(_, link)| link.index == index).map(|(name, _)| name);
             name.map_or_else(|| net.to_string(), |name| format!("{net} dev {name}"))
         });
         Input::UnmanagedAddress { vip: vip.id, place }

@@ -7,6 +7,7 @@ pub(crate) mod copies;
 pub(crate) mod installer;
 pub(crate) mod interfaces;
 mod network;
+mod own_addresses;
 mod prefixes;
 pub(crate) mod reach;
 mod routing;

@@ -16,6 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::net::TcpSocket;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// How long to wait for an answer. A single lost packet can make an attempt fail, so the engine requests several.
@@ -27,7 +28,8 @@ const MAX_NEIGHBORS: usize = 4;
 /// An interface of this host.
 pub(super) struct Network {
     ifindex: u32,
-    vrf: Option<Vrf>,
+    /// It may belong to a VRF.
+    is_enslaved: bool,
     mac: MacAddr,
     /// This host's own addresses there.
     own: Vec<IpNet>,
@@ -44,8 +46,7 @@ impl Network {
         let responses = locked(responses);
         let askers = own.iter().flat_map(|net| responses.askers_in(net).take(MAX_NEIGHBORS)).collect();
         let is_enslaved = interfaces.links.values().any(|link| link.index == ifindex && link.enslaved);
-        let vrf = if is_enslaved { Vrf::of_interface(ifindex) } else { None };
-        Some(Network { ifindex, mac, own, askers, vrf })
+        Some(Network { ifindex, mac, own, askers, is_enslaved })
     }
 
     /// Whether the address is in a subnet of this interface.
@@ -70,7 +71,12 @@ impl Network {
 
     /// See [`connect`].
     pub async fn connect(&self, to: SocketAddr) -> Access {
-        connect(to, self.vrf).await
+        let ifindex = self.ifindex;
+        let vrf = match self.is_enslaved {
+            true => spawn_blocking(move || Vrf::of_interface(ifindex)).await.ok().flatten(),
+            false => None,
+        };
+        connect(to, vrf).await
     }
 }
 

@@ -70,6 +70,11 @@ impl Prefixes {
         if is_first && self.promotes(ifindex) { IpNet::new_assert(single.addr(), 31) } else { single }
     }
 
+    /// Whether the kernel has reported this address as the daemon's.
+    pub fn is_ours(&self, place: Place) -> bool {
+        self.ours.contains_key(&place)
+    }
+
     /// The addresses that the kernel has reported as the daemon's.
     pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
         self.ours.keys().map(|(_, net)| net.addr()).collect()

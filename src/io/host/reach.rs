@@ -111,7 +111,7 @@ impl Tester {
 /// Where to connect for the first address of each family, if routes lead to the VIP. This host would reach itself at an
 /// address that the cloud's guest tools have added.
 fn routed_sockets(vip: &Vip, test: &VipTest, interfaces: &Interfaces) -> Vec<Vec<SocketAddr>> {
-    let is_own = |ip: &IpAddr| interfaces.host_addresses.iter().any(|(_, own)| own.addr() == *ip);
+    let is_own = |ip: &IpAddr| interfaces.host_addresses.contains(*ip);
     let firsts = [false, true].map(|is_ipv6| vip.ips().find(|ip| ip.is_ipv6() == is_ipv6));
     let sockets = |ip| ports_at(&test.sockets, ip).map(|port| SocketAddr::new(ip, port)).collect::<Vec<_>>();
     let routed = firsts.into_iter().flatten().filter(|ip| !is_own(ip) && local::source_to(*ip).is_some());

@@ -7,7 +7,8 @@ use crate::config::Vip;
 use crate::engine::time::Instant;
 use crate::io::sys::clock;
 use crate::io::sys::netlink::Kernel;
-use crate::io::sys::netlink::routing::{RoutingEntry, RoutingError};
+use crate::io::sys::netlink::routing::{PendingRouting, RoutingEntry, RoutingError};
+use futures::FutureExt;
 use haclusterd_proto::{Term, VipId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +32,8 @@ struct VipRouting {
     source_rules: Vec<RoutingEntry>,
     /// When they were last added.
     synced: Instant,
+    /// The VIP's name, and the results for `entries` that have not been recorded yet.
+    pending: Option<(String, PendingRouting)>,
 }
 
 struct TrackedEntry {
@@ -67,12 +70,17 @@ impl RoutingEntries {
         if wanted.is_empty() && vip.announce.cloud().is_none() && !self.vips.contains_key(&vip.id) {
             return;
         }
-        let (now, mut due) = (clock::now(), addresses_are_new);
+        let (now, mut is_new) = (clock::now(), addresses_are_new);
         let current = self.vips.entry(vip.id).or_insert_with(|| {
-            due = true;
-            VipRouting { entries: Vec::new(), source_rules: Vec::new(), synced: now }
+            is_new = true;
+            VipRouting { entries: Vec::new(), source_rules: Vec::new(), synced: now, pending: None }
         });
-        due |= now.since(current.synced) >= SYNC_INTERVAL;
+        if is_new {
+            current.record_pending().await;
+        } else {
+            current.record_pending().now_or_never();
+        }
+        let due = is_new || current.pending.is_none() && now.since(current.synced) >= SYNC_INTERVAL;
         if due {
             current.source_rules = source_rules::of(vip, kernel, interfaces).await;
         }
@@ -85,17 +93,22 @@ impl RoutingEntries {
                 .iter_mut()
                 .take(vip.bgp_routes(term).count())
                 .for_each(|tracked| tracked.added = true);
-            due = true;
+            is_new = true;
         }
-        if due {
+        if is_new {
             current.synced = now;
             current.add_all(kernel, &vip.name).await;
+        } else if due {
+            current.synced = now;
+            let all = current.entries.iter().map(|tracked| (tracked.entry.clone(), tracked.added));
+            current.pending = Some((vip.name.clone(), kernel.put_later(all.collect())));
         }
     }
 
     /// Removes the VIP's routes and rules. Called before its addresses are removed.
     pub async fn remove(&mut self, kernel: &Kernel, vip: VipId) {
-        if let Some(current) = self.vips.remove(&vip) {
+        if let Some(mut current) = self.vips.remove(&vip) {
+            current.record_pending().await;
             remove_added(kernel, current.entries).await;
         }
     }
@@ -104,6 +117,7 @@ impl RoutingEntries {
     /// finishes connections. Their packets may need the other routes and the rules.
     pub async fn remove_sources(&mut self, kernel: &Kernel, vip: VipId) {
         let Some(current) = self.vips.get_mut(&vip) else { return };
+        current.record_pending().await;
         let uses_vip = |tracked: &TrackedEntry| match &tracked.entry {
             RoutingEntry::Route(route) => route.table == MAIN_TABLE && route.source.is_some(),
             RoutingEntry::Rule(_) => false,
@@ -124,8 +138,18 @@ impl RoutingEntries {
 }
 
 impl VipRouting {
+    /// Waits for the pending results. Call it before `entries` changes. Safe to cancel.
+    async fn record_pending(&mut self) {
+        let Some((vip, results)) = &mut self.pending else { return };
+        for (tracked, outcome) in self.entries.iter_mut().zip(results.await.unwrap_or_default()) {
+            tracked.record_outcome(vip, outcome);
+        }
+        self.pending = None;
+    }
+
     /// Applies a changed configuration. Entries that are in both configurations stay.
     async fn change_config(&mut self, kernel: &Kernel, wanted: Vec<RoutingEntry>) {
+        self.record_pending().await;
         let mut old = std::mem::take(&mut self.entries);
         for entry in wanted {
             let same = old.iter().position(|tracked| tracked.entry == entry);
@@ -137,6 +161,8 @@ impl VipRouting {
 
     /// Adds all routes and rules that are missing.
     async fn add_all(&mut self, kernel: &Kernel, vip: &str) {
+        // The route to a gateway may be among them.
+        kernel.await_renewals().await;
         let all: Vec<(&RoutingEntry, bool)> =
             self.entries.iter().map(|tracked| (&tracked.entry, tracked.added)).collect();
         let outcomes = kernel.put(&all).await;

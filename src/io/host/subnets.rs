@@ -39,6 +39,10 @@ impl Subnets {
             return;
         }
         let wanted = wanted_routes(installed_vips, interfaces);
+        if wanted == self.there && !wanted.is_empty() {
+            // The kernel removes them while their interface is down.
+            return drop(kernel.put_later(wanted.into_values().map(|entry| (entry, true)).collect()));
+        }
         let there = std::mem::take(&mut self.there);
         let gone: Vec<&RoutingEntry> = there
             .iter()

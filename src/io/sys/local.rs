@@ -72,6 +72,11 @@ pub fn is_source_to(own: IpAddr, target: IpAddr) -> bool {
 /// A warning for each address of the node that is not assigned to this host.
 #[must_use]
 pub fn missing_addresses(node: &Node) -> Vec<String> {
+    missing_addresses_by(node, has_address)
+}
+
+/// Like [`missing_addresses`], for a caller that knows the host's addresses.
+pub(crate) fn missing_addresses_by(node: &Node, has_address: impl Fn(IpAddr) -> bool) -> Vec<String> {
     let effect = if node.second_listen.is_some() { " there" } else { "" };
     let mut warnings = Vec::new();
     for (key, address) in [("listen", Some(node.listen)), ("second_listen", node.second_listen)] {

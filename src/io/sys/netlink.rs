@@ -19,6 +19,7 @@ mod monitor;
 pub(in crate::io) mod namespaces;
 mod neighbors;
 pub mod routing;
+mod upkeep;
 pub mod vrf;
 
 use crate::io::locked;
@@ -39,7 +40,9 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::{RwLock, oneshot};
 use tokio::task::JoinSet;
+use upkeep::Upkeep;
 
 /// Marks the daemon's addresses. 112 is the protocol number of VRRP. The kernel uses 1 to 3, and keepalived 18. All
 /// daemons use the same mark, so only one can run in a network namespace.
@@ -92,6 +95,8 @@ pub enum Event {
         mac: Option<MacAddr>,
         /// It is a port of a bridge, a bond or a VRF.
         enslaved: bool,
+        /// It answers ARP requests and neighbor solicitations while it is up.
+        arp: bool,
     },
     /// An interface is gone or has another name. This is the old name.
     LinkGone {
@@ -186,6 +191,13 @@ pub struct Kernel {
     spare: rtnetlink::Handle,
     adder: Arc<Mutex<BlockingSocket>>,
     resyncs: Arc<AtomicU64>,
+    /// A list can take seconds, so it has another thread than the renewals.
+    lister: Upkeep,
+    renewer: Upkeep,
+    /// Each renewal in the queue of `renewer` holds this for reading.
+    renewals: Arc<RwLock<()>>,
+    /// The addresses whose last renewal has failed.
+    unrenewed: Arc<Mutex<BTreeSet<IpNet>>>,
 }
 
 impl Kernel {
@@ -193,9 +205,21 @@ impl Kernel {
     /// fails, a new list is compared with what was reported, and the differences are reported.
     pub async fn start(events: Events) -> Result<Kernel, KernelError> {
         let resyncs = Arc::new(AtomicU64::new(0));
-        let monitor = monitor::start(events, resyncs.clone()).await?;
+        let (lister, renewer) = (Upkeep::start("lists")?, Upkeep::start("renewals")?);
+        // A removal waits for it.
+        drop(renewer.run(async { super::realtime::raise() }));
+        let monitor = monitor::start(events, resyncs.clone(), lister.clone()).await?;
         let adder = Arc::new(Mutex::new(BlockingSocket::open(NETLINK_ROUTE)?));
-        Ok(Kernel { _monitor: Arc::new(monitor), spare: connect()?, adder, resyncs })
+        Ok(Kernel {
+            _monitor: Arc::new(monitor),
+            spare: connect()?,
+            adder,
+            resyncs,
+            lister,
+            renewer,
+            renewals: Arc::default(),
+            unrenewed: Arc::default(),
+        })
     }
 
     /// How often events were lost, so that a new list was needed.
@@ -242,6 +266,51 @@ impl Kernel {
         Ok(results)
     }
 
+    /// Like [`Kernel::install`], but does not wait if all addresses only need a renewal. After a renewal has failed, the next
+    /// call waits, and so reports the error.
+    pub(in crate::io) async fn keep(
+        &self,
+        requests: &[AddressRequest],
+    ) -> Result<Vec<Result<(), KernelError>>, KernelError> {
+        let addresses: Vec<Address> =
+            requests.iter().flat_map(|request| &request.addresses).cloned().collect();
+        let failures =
+            addresses.iter().filter(|address| locked(&self.unrenewed).remove(&address.net)).count();
+        if failures > 0 || requests.iter().any(|request| !request.present) {
+            let results = self.install(requests).await?;
+            let failed =
+                requests.iter().zip(&results).filter(|(request, result)| request.present && result.is_err());
+            locked(&self.unrenewed)
+                .extend(failed.flat_map(|(request, _)| &request.addresses).map(|address| address.net));
+            return Ok(results);
+        }
+        let (adder, unrenewed) = (self.adder.clone(), self.unrenewed.clone());
+        self.renew_later(async move {
+            let renewals: Vec<_> = addresses.iter().map(|address| (address, true)).collect();
+            let outcomes = adder::add(&mut locked(&adder), &renewals);
+            let failed = addresses.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_err());
+            locked(&unrenewed).extend(failed.map(|(address, _)| address.net));
+        });
+        Ok(requests.iter().map(|_| Ok(())).collect())
+    }
+
+    /// Queues a job that would undo a removal. [`Kernel::await_renewals`] waits for it.
+    fn renew_later<T: Send + 'static>(
+        &self,
+        job: impl Future<Output = T> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        // This succeeds, because the one task that renews and removes is not in `await_renewals` now.
+        let guard = self.renewals.clone().try_read_owned();
+        self.renewer.run(async move {
+            let _guard = guard;
+            job.await
+        })
+    }
+
+    pub(in crate::io) async fn await_renewals(&self) {
+        drop(self.renewals.write().await);
+    }
+
     /// Adds all of these addresses or none. Renews those that the daemon has added before.
     ///
     /// # Errors
@@ -261,6 +330,7 @@ impl Kernel {
         if addresses.is_empty() {
             return Ok(Vec::new());
         }
+        self.await_renewals().await;
         let handle = self.connect();
         let ours: BTreeSet<_> = ours(&handle).await?.into_iter().collect();
         // The last ones come first: without a subnet's first address, the kernel rebuilds the routes of all others.
@@ -360,7 +430,7 @@ impl HostAddress {
 /// Whether an address without a mark has what [`new_address_message`] gives it. No other program adds an address for a few
 /// seconds that is deprecated from the start, or that skips the search for duplicates.
 fn looks_like_ours(message: &AddressMessage) -> bool {
-    /// In seconds. The daemon's lifetimes are at most 12 s.
+    /// In seconds. The daemon's lifetimes are at most 14 s.
     const MAX_LIFETIME: u32 = 15;
     let (mut flags, mut lifetime, mut has_metric) = (AddressFlags::empty(), None, false);
     for attribute in &message.attributes {
@@ -396,7 +466,12 @@ async fn list_all<T>(
     what: &'static str,
     list: impl TryStream<Ok = T, Error = rtnetlink::Error>,
 ) -> Result<Vec<T>, KernelError> {
-    answer(list.try_collect()).await?.map_err(|why| KernelError::NoList { what, why: why.to_string() })
+    let (mut list, mut all) = (pin!(list.into_stream()), Vec::new());
+    // A list of thousands takes longer than a single answer may.
+    while let Some(entry) = answer(list.next()).await? {
+        all.push(entry.map_err(|why| KernelError::NoList { what, why: why.to_string() })?);
+    }
+    Ok(all)
 }
 
 /// The addresses that the daemon has added.

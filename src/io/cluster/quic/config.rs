@@ -131,7 +131,8 @@ impl Config {
 
 /// Only the address tells to which VRF a socket belongs, so this waits until the host has it.
 async fn enter_vrf_later(socket: Weak<Socket>, addr: IpAddr) {
-    while socket.strong_count() > 0 && !local::has_address(addr) {
+    let has_address = || tokio::task::spawn_blocking(move || local::has_address(addr));
+    while socket.strong_count() > 0 && !has_address().await.unwrap_or(false) {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     if let Some((socket, vrf)) = socket.upgrade().zip(Vrf::of_address(addr))

@@ -4,9 +4,9 @@
 //! messages. So the monitor remembers what it has reported, and only reports differences. After a loss, it reads a new
 //! list and reports how that differs. Its memory is as large as the host's own tables.
 
-use super::{Event, Events, HostAddress, KernelError, list_all};
-use futures::StreamExt;
+use super::{Event, Events, HostAddress, KernelError, Upkeep, list_all};
 use futures::channel::mpsc::UnboundedReceiver;
+use futures::{StreamExt, TryStreamExt};
 use haclusterd_proto::MacAddr;
 use ipnet::IpNet;
 use rtnetlink::MulticastGroup;
@@ -15,7 +15,7 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::AsyncSocket;
 use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_recv_buffer_size_force};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,6 +37,7 @@ struct Link {
     up: bool,
     mac: Option<MacAddr>,
     enslaved: bool,
+    arp: bool,
 }
 
 struct Monitor {
@@ -45,10 +46,15 @@ struct Monitor {
     addresses: BTreeMap<(u32, IpNet), (bool, bool)>,
     events: Events,
     resyncs: Arc<AtomicU64>,
+    lister: Upkeep,
 }
 
-pub(super) async fn start(events: Events, resyncs: Arc<AtomicU64>) -> Result<JoinSet<()>, KernelError> {
-    let mut monitor = Monitor { links: BTreeMap::new(), addresses: BTreeMap::new(), events, resyncs };
+pub(super) async fn start(
+    events: Events,
+    resyncs: Arc<AtomicU64>,
+    lister: Upkeep,
+) -> Result<JoinSet<()>, KernelError> {
+    let mut monitor = Monitor { links: BTreeMap::new(), addresses: BTreeMap::new(), events, resyncs, lister };
     let messages = monitor.open().await?;
     let mut task = JoinSet::new();
     task.spawn(monitor.run(messages));
@@ -86,24 +92,25 @@ impl Monitor {
         // The lists need a second socket. In its messages about changes, the kernel repeats the sequence number of the
         // request that caused the change, even if another program sent it. On the same socket, such a message could be
         // taken for the answer.
-        let handle = super::connect()?;
-        let links = list_all("links", handle.link().get().execute()).await?;
-        let addresses = super::list(&handle).await?;
-        self.report_differences(&links, &addresses);
+        let lists = self.lister.run(async {
+            let handle = super::connect()?;
+            let links =
+                handle.link().get().execute().map_ok(|link| Some((link.header.index, Link::of(&link)?)));
+            Ok::<_, KernelError>((list_all("links", links).await?, super::list(&handle).await?))
+        });
+        let (links, addresses) = lists.await.map_err(|_| KernelError::NoAnswer)??;
+        self.report_differences(links.into_iter().flatten().collect(), &addresses);
         Ok(messages)
     }
 
     /// Reports how these lists differ from what was reported.
-    fn report_differences(&mut self, links: &[LinkMessage], addresses: &[HostAddress]) {
-        let is_gone = |index: &&u32| !links.iter().any(|link| link.header.index == **index);
-        let gone: Vec<u32> = self.links.keys().filter(is_gone).copied().collect();
+    fn report_differences(&mut self, links: BTreeMap<u32, Link>, addresses: &[HostAddress]) {
+        let gone: Vec<u32> = self.links.keys().filter(|index| !links.contains_key(index)).copied().collect();
         gone.into_iter().for_each(|index| self.report_link_gone(index));
-        links.iter().for_each(|link| self.report_link(link));
+        links.into_iter().for_each(|(index, link)| self.report_link(index, link));
 
-        let is_gone = |key: &&(u32, IpNet)| {
-            !addresses.iter().any(|host_address| (host_address.ifindex, host_address.net) == **key)
-        };
-        let gone: Vec<_> = self.addresses.keys().filter(is_gone).copied().collect();
+        let listed: BTreeSet<_> = addresses.iter().map(|address| (address.ifindex, address.net)).collect();
+        let gone: Vec<_> = self.addresses.keys().filter(|key| !listed.contains(key)).copied().collect();
         gone.into_iter().for_each(|(index, net)| self.report_address_gone(index, net));
         addresses.iter().for_each(|host_address| self.report_address(host_address));
     }
@@ -121,7 +128,11 @@ impl Monitor {
 
     fn handle_message(&mut self, message: &RouteNetlinkMessage) {
         match message {
-            RouteNetlinkMessage::NewLink(link) => self.report_link(link),
+            RouteNetlinkMessage::NewLink(message) => {
+                if let Some(link) = Link::of(message) {
+                    self.report_link(message.header.index, link);
+                }
+            }
             // If a port leaves a bridge, the kernel sends the same message with the family of bridges.
             RouteNetlinkMessage::DelLink(link) if is_interface(link) => {
                 self.report_link_gone(link.header.index)
@@ -140,9 +151,7 @@ impl Monitor {
         }
     }
 
-    fn report_link(&mut self, message: &LinkMessage) {
-        let Some(link) = Link::of(message) else { return };
-        let index = message.header.index;
+    fn report_link(&mut self, index: u32, link: Link) {
         let before = self.links.insert(index, link.clone());
         if before.as_ref() == Some(&link) {
             return;
@@ -150,13 +159,14 @@ impl Monitor {
         if let Some(before) = before.filter(|before| before.name != link.name) {
             (self.events)(Event::LinkGone { index, name: before.name });
         }
-        let Link { name, up, mac, enslaved } = link;
-        (self.events)(Event::Link { index, name, up, mac, enslaved });
+        let Link { name, up, mac, enslaved, arp } = link;
+        (self.events)(Event::Link { index, name, up, mac, enslaved, arp });
     }
 
     /// Reports that an interface is gone. So are its addresses, whether or not the kernel says so.
     fn report_link_gone(&mut self, index: u32) {
-        let lost: Vec<_> = self.addresses.keys().filter(|(on, _)| *on == index).copied().collect();
+        let later = self.addresses.range((index, IpNet::default())..).map(|(place, _)| *place);
+        let lost: Vec<_> = later.take_while(|(on, _)| *on == index).collect();
         lost.into_iter().for_each(|(index, net)| self.report_address_gone(index, net));
         if let Some(link) = self.links.remove(&index) {
             (self.events)(Event::LinkGone { index, name: link.name });
@@ -194,7 +204,8 @@ impl Link {
         let flags = message.header.flags;
         let up = flags.contains(LinkFlags::Up | LinkFlags::LowerUp) && !flags.contains(LinkFlags::Dormant);
         let enslaved = message.attributes.iter().any(|it| matches!(it, LinkAttribute::Controller(_)));
-        Some(Link { name, up, mac, enslaved })
+        let arp = !flags.intersects(LinkFlags::Noarp | LinkFlags::Loopback);
+        Some(Link { name, up, mac, enslaved, arp })
     }
 }
 

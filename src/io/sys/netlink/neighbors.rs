@@ -24,6 +24,14 @@ impl Kernel {
     /// The neighbors on this interface whose MAC address the kernel knows. Default gateways come first, even if their
     /// MAC address is not known. The others are sorted by their last use, the latest first.
     pub async fn neighbors(&self, ifindex: u32) -> Result<Vec<Peer>, KernelError> {
+        let kernel = self.clone();
+        self.lister
+            .run(async move { kernel.list_neighbors(ifindex).await })
+            .await
+            .map_err(|_| KernelError::NoAnswer)?
+    }
+
+    async fn list_neighbors(&self, ifindex: u32) -> Result<Vec<Peer>, KernelError> {
         let handle = self.connect();
         let gateways = gateways(&handle, ifindex).await?;
         let mut request = handle.neighbours().get();

@@ -4,7 +4,7 @@
 
 mod message;
 
-use super::{ANSWER_TIMEOUT, Errno, IFA_PROTO, Kernel, KernelError, errno};
+use super::{Errno, IFA_PROTO, Kernel, KernelError, errno};
 use crate::config::{Route, Rule};
 use futures::TryStreamExt;
 use futures::future::join_all;
@@ -14,6 +14,7 @@ use rtnetlink::packet_route::rule::RuleMessage;
 use rtnetlink::{Handle, IpVersion};
 use std::io;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Protocol number of the daemon's routes (`RTPROT_…`) and rules. Same number as for its addresses.
 pub const PROTOCOL: u8 = IFA_PROTO;
@@ -42,6 +43,9 @@ pub enum RoutingError {
     #[error(transparent)]
     Kernel(#[from] KernelError),
 }
+
+/// The results of [`Kernel::put_later`].
+pub(in crate::io) type PendingRouting = oneshot::Receiver<Vec<Result<(), RoutingError>>>;
 
 impl RoutingEntry {
     /// The route or rule as it is written in the configuration.
@@ -82,9 +86,19 @@ impl Kernel {
         outcomes.into_iter().zip(routing).map(to_error).collect()
     }
 
+    /// Like [`Kernel::put`], but does not wait.
+    pub(in crate::io) fn put_later(&self, routing: Vec<(RoutingEntry, bool)>) -> PendingRouting {
+        let kernel = self.clone();
+        self.renew_later(async move {
+            let routing: Vec<_> = routing.iter().map(|(entry, known)| (entry, *known)).collect();
+            kernel.put(&routing).await
+        })
+    }
+
     /// Removes these routes and rules in this order, if the daemon has added them. Returns the result for each. A
     /// missing entry is not an error.
     pub async fn take(&self, routing: &[&RoutingEntry]) -> Vec<Result<(), RoutingError>> {
+        self.await_renewals().await;
         let handle = self.connect();
         let outcomes = join_all(routing.iter().map(|entry| remove(&handle, entry))).await;
         let to_error = |(outcome, entry): (Result<bool, Failure>, &&RoutingEntry)| {
@@ -195,9 +209,9 @@ impl Failure {
     }
 }
 
-/// Waits for the kernel's answer, for at most [`ANSWER_TIMEOUT`].
+/// Waits for the kernel's answer.
 async fn await_answer(answer: impl Future<Output = Result<(), rtnetlink::Error>>) -> Result<(), Failure> {
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, answer).await.map_err(|_| Failure::NoAnswer)?;
+    let answer = super::answer(answer).await.map_err(|_| Failure::NoAnswer)?;
     answer.map_err(|error| Failure::Errno(errno(&error)))
 }
 
