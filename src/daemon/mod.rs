@@ -121,8 +121,6 @@ pub enum DaemonError {
         path.display()
     )]
     OtherNode { path: PathBuf, key: &'static str, file: String, document: String },
-    #[error("the lease of {} ms is too short for this host: {why}", lease.as_millis())]
-    LeaseTooShort { lease: Duration, why: String },
     #[error("the runtime could not be started: {0}")]
     Runtime(#[from] std::io::Error),
     #[error("the core thread ended unexpectedly: this is a bug in haclusterd; see the log")]
@@ -261,7 +259,7 @@ pub fn run_to_end(options: Options) -> Result<End, DaemonError> {
         let signals = Signals::listen()?;
         let start = Start::prepare(options)?;
         if start.saved_state.is_none() {
-            check_wakeup_delay(&start.config)?;
+            check_wakeup_delay(&start.config);
         }
         let (core, inbox) = QueueSender::new(CORE_LOCAL_QUEUE_SIZE, CORE_NETWORK_QUEUE_SIZE);
         let (background, work) = QueueSender::new(BACKGROUND_LOCAL_QUEUE_SIZE, BACKGROUND_NETWORK_QUEUE_SIZE);
@@ -308,22 +306,19 @@ pub fn run_to_end(options: Options) -> Result<End, DaemonError> {
     result.inspect_err(|error| failure::store(&socket, error))
 }
 
-/// Returns an error if the lease is short and this host wakes threads too late for it. Not called if leases can be
+/// Warns if the lease is short and this host wakes threads too late for it. Not called if leases can be
 /// resumed, because they would expire during the measurement, which takes a third of a second.
-fn check_wakeup_delay(config: &Config) -> Result<(), DaemonError> {
+fn check_wakeup_delay(config: &Config) {
     let timers = config.cluster.timers;
     if timers.lease > MAX_CHECKED_LEASE {
-        return Ok(());
+        return;
     }
     let late = realtime::wakeup_delay(config.node.realtime);
     let limit = timers.lateness();
     tracing::debug!("threads wake up to {} us late (p99.9)", late.as_micros());
-    match late > limit {
-        true => Err(DaemonError::LeaseTooShort {
-            lease: timers.lease,
-            why: overload_message(late, limit, config.node.realtime),
-        }),
-        false => Ok(()),
+    if late > limit {
+        let why = overload_message(late, limit, config.node.realtime);
+        tracing::warn!("the lease of {} ms is too short for this host: {why}", timers.lease.as_millis());
     }
 }
 

@@ -14,8 +14,11 @@ impl Engine {
         let seq = self.next_seq(now);
         let listeners = self.election.listeners();
         self.choose_pace(now);
-        let to_all =
-            self.outbox.due.advertised(listeners.len(), self.pacing.interval(&self.election.timers), now);
+        let to_all = self.outbox.due.advertised(
+            listeners.len(),
+            self.pacing.interval(&self.election.renewal_timers()),
+            now,
+        );
         self.outbox.send_delayed_answers(now);
         if to_all {
             self.send_findings(now);

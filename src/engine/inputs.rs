@@ -231,8 +231,10 @@ impl Engine {
             }
             self.send_freed(freed, Some(from));
             if requests_vip && self.election.voters.is_voter(from) {
-                let (has_own_pace, interval) =
-                    (self.election.lease.needs_any_vip(), self.pacing.interval(&self.election.timers));
+                let (has_own_pace, interval) = (
+                    self.election.lease.needs_any_vip(),
+                    self.pacing.interval(&self.election.renewal_timers()),
+                );
                 self.outbox.due.voter_advertised(has_own_pace, interval, now);
             }
         }

@@ -79,7 +79,7 @@ impl Engine {
 
     /// Chooses the pace for the advert that is sent now.
     pub(crate) fn choose_pace(&mut self, now: Instant) {
-        let timers = self.election.timers;
+        let timers = self.election.renewal_timers();
         // A voter without VIPs gets each answer with the other voter's next advert, so its last two adverts can be unanswered.
         let answers_wait = self.votes() && !self.election.lease.needs_any_vip();
         let is_overdue = |(_, sent)| now.since(sent) > timers.steady_advert() * 5 / 2;
@@ -134,7 +134,7 @@ impl Engine {
 
     /// Whether this node has a lease, of which less than half is left.
     fn is_losing_lease(&self, now: Instant) -> bool {
-        let (lease, timers) = (&self.election.lease, &self.election.timers);
+        let (lease, timers) = (&self.election.lease, self.election.renewal_timers());
         self.election.voters.mode() == Mode::Quorum
             && lease.needs_any_vip()
             && lease.contact_expiry(now).is_some_and(|end| end.since(now) < timers.holder() / 2)

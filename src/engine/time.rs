@@ -46,6 +46,10 @@ impl Add<Duration> for Instant {
 const DRIFT_PPM: u64 = 100_000;
 /// Longest lease that a configuration may set. If a voter reports a longer one, this one counts.
 pub const MAX_LEASE: Duration = Duration::from_secs(60);
+/// Shortest lease that a configuration may set.
+const MIN_LEASE: Duration = Duration::from_millis(50);
+/// Number of advert intervals in the lease of each profile.
+const PROFILE_ADVERTS: u32 = 10;
 /// Safety margin at the end of a lease, for delays in the kernel and in the core thread.
 const LEASE_MARGIN: Duration = Duration::from_millis(10);
 /// Number of missed adverts after which a peer has failed. After half as many, it is suspect.
@@ -92,6 +96,16 @@ pub struct Timers {
 }
 
 impl Timers {
+    /// These timers, or faster ones if a voter's lease is shorter.
+    pub(crate) fn within(self, lease: Duration) -> Timers {
+        let lease = lease.max(MIN_LEASE);
+        if lease < self.lease {
+            Timers { advert: self.advert.min(lease / PROFILE_ADVERTS), lease }
+        } else {
+            self
+        }
+    }
+
     /// Interval between two adverts while all answers arrive: a fifth of the lease, but one to two times `advert`.
     #[must_use]
     pub fn steady_advert(&self) -> Duration {
@@ -140,8 +154,7 @@ impl Timers {
 
     /// Longest delay with which a host may wake a thread, 999 times out of 1,000: a quarter of the lease.
     ///
-    /// With a lease of 200 ms or less, the daemon does not start on a host that is slower. If a host becomes slower
-    /// later, `status` warns, because its owners may lose their leases.
+    /// On a slower host, the daemon warns, because it may lose its leases.
     #[must_use]
     pub fn lateness(&self) -> Duration {
         self.lease / 4

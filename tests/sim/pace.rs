@@ -118,3 +118,25 @@ fn new_cluster_document_with_the_same_voters_causes_no_advert() {
     world.feed(0, haclusterd_engine::Input::Voters(set));
     assert_eq!(world.hosts[0].messages, before);
 }
+
+#[test]
+fn other_timers_are_rolled_out_in_any_order_without_a_lapse() {
+    let slow = Timers { advert: Duration::from_secs(1), lease: Duration::from_secs(4) };
+    for order in [&[0, 1, 2][..], &[2, 1, 0], &[1, 0, 2], &[0, 1], &[1, 0]] {
+        let mut world = running(one_vip(1, order.len()), order.len());
+        for (timers, &at) in
+            [slow, LAN].into_iter().flat_map(|timers| order.iter().map(move |at| (timers, at)))
+        {
+            world.stop(at, false);
+            world.run_until(world.now + 7 * SECOND);
+            world.hosts[at].timers = timers;
+            world.start(at);
+            world.run_until(world.now + 20 * SECOND);
+            let lines = world.log.len();
+            let seen = watch(&mut world, 5 * SECOND);
+            assert_eq!((seen.gap, seen.moves, &world.log[lines..]), (0, 0, &[][..]), "{order:?}, n{at}");
+        }
+        let log = world.log.join("\n");
+        assert!(!log.contains("lease expired"), "{order:?}: {log}");
+    }
+}

@@ -390,6 +390,11 @@ impl Lease {
         self.voters.values().map(|voter| voter.lease).max().unwrap_or_default()
     }
 
+    /// The shortest lease of all voters. `None`: none has answered.
+    pub(crate) fn shortest(&self) -> Option<Duration> {
+        self.voters.values().filter(|voter| voter.answered > 0).map(|voter| voter.lease).min()
+    }
+
     /// The terms that the voters have reported for the VIP.
     pub fn terms(&self, vip: VipId) -> impl Iterator<Item = Term> {
         self.verdicts(vip).map(|(_, seen)| seen.term)

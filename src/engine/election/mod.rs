@@ -94,6 +94,11 @@ impl Election {
         self.timers = config.timers;
     }
 
+    /// The timers by which this node must renew its grants. They differ from its own while new ones are rolled out.
+    pub fn renewal_timers(&self) -> Timers {
+        self.lease.shortest().map_or(self.timers, |lease| self.timers.within(lease))
+    }
+
     // Other nodes.
 
     /// Whether adverts arrive from the node. Always true for this node.

@@ -183,7 +183,7 @@ impl Vip {
             outbox.push(Action::ResetConnections { vip, until: None });
         }
         if finishing.renew_at <= now {
-            finishing.renew_at = now + (view.election.timers.lease / 4).min(MAX_RENEWAL_INTERVAL);
+            finishing.renew_at = now + (view.election.renewal_timers().lease / 4).min(MAX_RENEWAL_INTERVAL);
             outbox.push(Action::ExtendFinish(until));
         }
         if let Some((owner, term)) = self.ownership.peer(view)
