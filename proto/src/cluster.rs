@@ -270,7 +270,7 @@ pub struct Answer {
     pub session: u64,
     /// Time for which the voter keeps a grant, by its own configuration, in microseconds.
     pub lease_us: u64,
-    /// Time for which the voter held the answer back until its own next advert, in microseconds.
+    /// Time for which the voter held the answer back until its own next advert, or has just stood still, in microseconds.
     pub kept_us: u32,
     /// Why the advert did not count. `None`: it did, or a session was opened.
     pub refusal: Option<Refusal>,

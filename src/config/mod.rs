@@ -32,6 +32,7 @@ pub use check::{
 };
 pub use error::{ConfigError, Fault, Problem, decode, read};
 pub use interfaces::interface_near;
+pub(crate) use parse::profiles;
 pub use parse::settled::{cluster_and_vips, counterparts, is_readable};
 pub use parse::shared::checks_of;
 pub use parse::values::{address, as_typed, interface, name, node_address, priority, url, vip_address};

@@ -4,6 +4,7 @@
 use super::engine_config::engine_config;
 use super::kernel_events::KernelEvents;
 use super::lateness::Lateness;
+use super::stalls::Stalls;
 use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, ToBackground, ToCore, resume};
 use crate::config::{Config, Vip};
 use crate::daemon::executor::{Executor, Work};
@@ -24,7 +25,7 @@ use crate::io::vrrp::virtual_macs::{self, VirtualMacs};
 use crate::old_names;
 use haclusterd_journal::{Header, Recorder};
 use haclusterd_proto::cluster::VoterSet;
-use haclusterd_proto::control::{NodeCommand, Snapshot};
+use haclusterd_proto::control::{Mode, NodeCommand, Snapshot};
 use haclusterd_proto::{VipId, codec};
 use socket2::Socket;
 use std::collections::{BTreeMap, VecDeque};
@@ -81,6 +82,7 @@ struct Core {
     /// The daemon's memory stays in RAM.
     resident: bool,
     lateness: Lateness,
+    stalls: Stalls,
     /// The kernel has not renewed the fence for half a lease.
     fence_late: bool,
     /// A new configuration that applies once removed VIPs are gone.
@@ -198,6 +200,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
         realtime,
         resident,
         lateness: Lateness::new(clock::now()),
+        stalls: Stalls::new(clock::now()),
         fence_late: false,
         next_config: None,
         standby_answers: Vec::new(),
@@ -216,6 +219,7 @@ fn start_transport(
     let mut settings = quic::Settings::of(identity, config.node.listen)?;
     settings.second_bind = config.node.second_listen;
     let (core, background) = (sender.clone(), background.clone());
+    let message = |from, bytes| ToCore::Message { from, bytes, received_at: clock::now() };
     let events = move |event| match event {
         quic::Event::Up { node, role, addr } => {
             core.send(ToCore::Input(Input::Connected(node, role)));
@@ -224,9 +228,9 @@ fn start_transport(
         quic::Event::Down { node, reason } => {
             tracing::debug!("connection to {} closed: {reason}", node.short())
         }
-        quic::Event::Datagram { from, bytes } => core.send_from_network(ToCore::Message { from, bytes }),
+        quic::Event::Datagram { from, bytes } => core.send_from_network(message(from, bytes)),
         quic::Event::Stream { from, bytes, .. } if bytes.first() == Some(&codec::VERSION) => {
-            core.send_from_network(ToCore::Message { from, bytes: bytes.into() });
+            core.send_from_network(message(from, bytes.into()));
         }
         quic::Event::Stream { bytes, .. } if bytes.first() == Some(&old_names::TRACKED_CONNECTIONS) => {}
         // Gossip messages begin with another byte than the protocol version.
@@ -265,7 +269,13 @@ impl Core {
             if let Some(due) = deadline.map(|at| at.max(last_step_at)).filter(|due| *due <= now) {
                 self.lateness.record(now.since(due), now);
             }
+            if let ToCore::Message { received_at, .. } = message {
+                self.lateness.record_wait(now.since(received_at));
+            }
             last_step_at = now;
+            if let Some(stall) = self.stalls.after_wait(deadline, &self.config.cluster.timers, now) {
+                self.decide(stall).await;
+            }
             self.process(message).await;
             if clock::now().since(now) >= LONG_STEP {
                 // The transport runs on this thread too.
@@ -336,7 +346,7 @@ impl Core {
     async fn process(&mut self, message: ToCore) {
         match message {
             ToCore::Input(input) => self.decide(input).await,
-            ToCore::Message { from, bytes } => match self.executor.read(from, &bytes) {
+            ToCore::Message { from, bytes, .. } => match self.executor.read(from, &bytes) {
                 Ok(message) => self.decide(Input::Message { from, message }).await,
                 Err(Unread::Unknown) => self.unknown += 1,
                 Err(Unread::Malformed(_)) => {
@@ -411,6 +421,11 @@ impl Core {
             todo.extend(self.executor.perform(actions).await);
             if todo.is_empty() {
                 todo.extend(self.executor.complete().await);
+            }
+            if let Some(stall) =
+                self.stalls.after_work(&self.config.cluster.timers, clock::now()).filter(|_| !self.done)
+            {
+                todo.push_front(stall);
             }
         }
         self.executor.verify();
@@ -516,6 +531,9 @@ impl Core {
             snapshot.warnings.push(
                 "new timers take effect when the daemon restarts: restart one node after the other".into(),
             );
+        }
+        if self.engine.mode() != Mode::TwoNode && self.config.later.is_none() {
+            snapshot.warnings.extend(self.stalls.warning(&self.config.cluster.timers, clock::now()));
         }
         let late = self.lateness.p999().unwrap_or_default();
         let limit = self.config.cluster.timers.lateness();

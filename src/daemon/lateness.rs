@@ -41,7 +41,12 @@ impl Lateness {
         }
         let count = &mut self.current.counts[bucket(late)];
         *count = count.saturating_add(1);
-        self.current.max = self.current.max.max(late);
+        self.record_wait(late);
+    }
+
+    /// Records how long a message has waited. That only counts for the longest delay, because one stall delays many.
+    pub fn record_wait(&mut self, wait: Duration) {
+        self.current.max = self.current.max.max(wait);
     }
 
     /// The 99.9th percentile of the delays, up to 25% too high. `None`: there are too few.

@@ -32,6 +32,7 @@ pub(crate) mod remote;
 pub(crate) mod reports;
 mod resume;
 pub mod settings;
+mod stalls;
 pub mod start;
 mod state_writer;
 pub(crate) mod tokens;
@@ -147,6 +148,7 @@ enum ToCore {
     Message {
         from: NodeId,
         bytes: Bytes,
+        received_at: engine::time::Instant,
     },
     Kernel(Vec<netlink::Event>),
     /// An interface with a virtual MAC address is ready, or could not be created.

@@ -24,6 +24,8 @@ pub(crate) enum Notice {
     #[error("{0}")]
     Misconfigured(String),
 
+    #[error("this node could not renew its lease, because {0}")]
+    Lapsed(Lapse),
     #[error("configuration reloaded")]
     Reloaded,
     #[error("restarting; the kernel keeps this node's VIPs until the daemon runs again")]
@@ -106,6 +108,23 @@ pub(crate) enum Notice {
     ChangeCanceled(String),
     #[error("{}", REMOVED)]
     Removed,
+}
+
+/// Why the voters' answers came too late. Times are in milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Text)]
+pub(crate) enum Lapse {
+    #[error("this host paused for at least {0} ms")]
+    Paused(u128),
+    #[error("the daemon was busy, or waited for the kernel, for {0} ms")]
+    Busy(u128),
+    #[error("the voter {0} paused for at least {1} ms")]
+    VoterPaused(String, u128),
+    #[error("its restart took too long; with many VIPs, use a longer lease")]
+    SlowRestart,
+    #[error("too many voters were down")]
+    VotersDown,
+    #[error("the network lost or delayed packets")]
+    Network,
 }
 
 /// Something that has happened to a VIP or a virtual router.

@@ -121,6 +121,7 @@ impl Engine {
             Input::Reconfigure(config) => self.reconfigure(*config, now),
             Input::Clone(from) => self.outbox.warn_once(Notice::KeyInUse(from), now),
             Input::Shutdown { leave } => self.shutdown(leave, now),
+            Input::Stalled { length, is_busy } => self.node.stalls.note_own(length, is_busy, now),
             Input::Restart => self.shutdown(false, now),
         }
     }
@@ -219,7 +220,9 @@ impl Engine {
             let last_verdicts = self.election.voter.last_verdicts(from);
             let (answer, freed) =
                 self.election.voter.advert(from, advert, &self.rules(from, advert.incarnation, now), now);
-            if let Some(answer) = answer {
+            if let Some(mut answer) = answer {
+                let wait = self.node.stalls.advert_wait(&self.election.timers, now);
+                answer.kept_us = u32::try_from(wait.as_micros()).unwrap_or(u32::MAX);
                 let has_news = answer.refusal.is_some()
                     || answer.session != advert.session
                     || last_verdicts.is_none_or(|last| !is_same(&last, &answer.verdicts));
@@ -263,6 +266,7 @@ impl Engine {
         if news.fresh {
             self.election.peers.answered(from, answer.incarnation, now);
         }
+        self.explain_lapse(from, answer, now);
         // Also after this node's own answers, so that a copy that is cut off does not begin to vote.
         self.abstain_as_copy(now);
         if news.ask && self.pacing.pace == Pace::Spare {

@@ -19,7 +19,7 @@
 //! | `view` | what a VIP may read of these two |
 //! | `vip/` | all that concerns one VIP, and the steps of those that are due |
 //! | [`vrrp`]`/` | virtual routers |
-//! | `inputs`, `advertise`, `findings`, `pace`, `port_tests`, `relays`, `voter_updates`, `command/`, `report/` | the methods of [`Engine`] |
+//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `voter_updates`, `command/`, `report/` | the methods of [`Engine`] |
 //! | `document/`, [`pool`], [`acks`], [`alerts`] | the cluster document, real servers, neighbors and alerts; independent of [`Engine`] |
 
 #![warn(missing_docs)]
@@ -37,6 +37,7 @@ mod findings;
 pub mod hooks;
 mod inputs;
 mod interface;
+mod lapses;
 mod node;
 mod outbox;
 mod pace;
@@ -281,11 +282,21 @@ impl Engine {
     fn step_vips(&mut self, now: Instant) {
         let Parts { view, vips, outbox, .. } = self.parts(now);
         vips.step(&view, outbox);
+        let mut has_lapsed = false;
         for effect in self.outbox.effects.drain(..) {
             match effect {
-                Effect::TookOver => self.node.health.hold_down.took_over(),
-                Effect::LeaseExpired => self.node.health.hold_down.lease_expired(now),
+                Effect::TookOver { after_lapse } => {
+                    self.node.health.hold_down.took_over();
+                    // No other node has done better.
+                    if after_lapse && self.node.stalls.take_excuse() {
+                        self.node.health.hold_down.excuse();
+                    }
+                }
+                Effect::LeaseExpired => has_lapsed = true,
             }
+        }
+        if has_lapsed {
+            self.note_lapse(now);
         }
     }
 

@@ -55,7 +55,10 @@ pub(crate) struct Outbox {
 /// What a VIP's step means for the whole node. The engine applies it after the steps.
 #[derive(Clone, Copy)]
 pub(crate) enum Effect {
-    TookOver,
+    /// `after_lapse`: the VIP had no owner since this node's lease ended.
+    TookOver {
+        after_lapse: bool,
+    },
     LeaseExpired,
 }
 
@@ -170,7 +173,7 @@ impl Outbox {
     pub fn send_delayed_answers(&mut self, now: Instant) {
         for (to, (answer, since)) in std::mem::take(&mut self.delayed_answers) {
             let kept_us = u32::try_from(now.since(since).as_micros()).unwrap_or(u32::MAX);
-            self.send(to, Message::Answer(Answer { kept_us, ..answer }));
+            self.send(to, Message::Answer(Answer { kept_us: kept_us.max(answer.kept_us), ..answer }));
         }
     }
 

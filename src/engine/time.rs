@@ -160,6 +160,12 @@ impl Timers {
         self.lease / 4
     }
 
+    /// An interruption that is shorter than this ends no lease.
+    #[must_use]
+    pub fn tolerance(&self) -> Duration {
+        self.holder().saturating_sub(self.steady_advert())
+    }
+
     /// Time without an advert after which a peer has failed and is no longer a candidate: 6 adverts.
     #[must_use]
     pub fn silent_after(&self) -> Duration {

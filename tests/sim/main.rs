@@ -24,6 +24,7 @@ mod liveness;
 mod many_vips;
 mod pace;
 mod partitions;
+mod pauses;
 mod recoveries;
 mod routers;
 mod sites;

@@ -92,6 +92,8 @@ pub struct Host {
     pub disk_delay: Micros,
     /// The daemon is paused (SIGSTOP). Its input waits.
     pub paused: bool,
+    /// The engine's last deadline.
+    due: Option<Instant>,
     waiting: Vec<Input>,
     /// Local time is `offset + real time * (1e6 + ppm) / 1e6`.
     offset: u64,
@@ -294,6 +296,7 @@ impl World {
                 waiting_fence_commands: Vec::new(),
                 disk_delay: 0,
                 paused: false,
+                due: None,
                 waiting: Vec::new(),
                 offset: rng.u64(0..1_000_000_000),
                 ppm: rng.i64(-plan.drift..=plan.drift),
@@ -582,6 +585,10 @@ impl World {
         if self.hosts[at].paused {
             self.note(&format!("n{at} resumed"));
             self.hosts[at].paused = false;
+            let late = self.hosts[at].due.map(|due| self.local(at).since(due));
+            if let Some(length) = late.filter(|late| *late > self.hosts[at].timers.lateness()) {
+                self.feed(at, Input::Stalled { length, is_busy: false });
+            }
             for input in std::mem::take(&mut self.hosts[at].waiting) {
                 self.feed(at, input);
             }
@@ -827,6 +834,7 @@ impl World {
         }
         host.mode = engine.mode();
         let deadline = engine.deadline(now);
+        host.due = deadline;
         host.wake += 1;
         let wake = host.wake;
         if busy {

@@ -181,6 +181,7 @@ impl Names {
                 format!("told to end the move of {vip}")
             }
             Input::NodeCommand(NodeCommand::ClearFailures) => "told to clear its failures".into(),
+            Input::Stalled { length, .. } => format!("stalled for {} ms", length.as_millis()),
             Input::Restart => "told to restart".into(),
         }
     }

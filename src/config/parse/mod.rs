@@ -550,15 +550,17 @@ fn hold_or_release(text: &str) -> Result<bool, Fault> {
     }
 }
 
+/// The values of `cluster.profile`, from the shortest lease to the longest.
+pub(crate) fn profiles() -> impl Iterator<Item = (&'static str, Timers)> {
+    let ms = Duration::from_millis;
+    [("aggressive", 5, 50), ("fast", 15, 150), ("lan", 50, 500), ("wan", 200, 2000)]
+        .into_iter()
+        .map(move |(name, advert, lease)| (name, Timers { advert: ms(advert), lease: ms(lease) }))
+}
+
 fn profile(text: &str) -> Result<Timers, Fault> {
-    let (advert, lease) = match text {
-        "lan" => (50, 500),
-        "fast" => (15, 150),
-        "aggressive" => (5, 50),
-        "wan" => (200, 2000),
-        _ => return Err(Fault::expected("lan, fast, aggressive or wan", text)),
-    };
-    Ok(Timers { advert: Duration::from_millis(advert), lease: Duration::from_millis(lease) })
+    let found = profiles().find(|(name, _)| *name == text).map(|(_, timers)| timers);
+    found.ok_or_else(|| Fault::expected("lan, fast, aggressive or wan", text))
 }
 
 fn ip(text: &str) -> Result<IpAddr, Fault> {

@@ -269,6 +269,13 @@ pub enum Input {
     /// Exit at once and leave the VIPs in the kernel for the next incarnation (graceful restart). If the lease is too short for that,
     /// this is the same as `Shutdown` without `leave`.
     Restart,
+    /// The engine is called more than [`Timers::lateness`] too late. This comes before all inputs that have waited.
+    Stalled {
+        /// How much too late.
+        length: Duration,
+        /// The daemon worked, or waited for the kernel. False: it got no processor, or the whole host stood still.
+        is_busy: bool,
+    },
 }
 
 /// An operator's last `move` of a VIP, if it has named this node or other nodes may have missed it.

@@ -6,6 +6,7 @@ pub mod hold_down;
 mod host;
 mod local_health;
 pub(crate) mod ports;
+mod stalls;
 
 use crate::interface::Config;
 use crate::reason::OwnerReason;
@@ -44,6 +45,8 @@ pub(crate) struct Node {
     /// Which ports of the nodes are open.
     #[serde(skip)] // no host of the model connects to another
     pub ports: Ports,
+    #[serde(skip)] // no daemon of the model reports a stall
+    pub stalls: stalls::Stalls,
 }
 
 /// How far a stopping node has got.
@@ -67,6 +70,7 @@ impl Node {
             health: LocalHealth::new(&config, now),
             host: Host::default(),
             ports: Ports::default(),
+            stalls: Default::default(),
             config,
         }
     }

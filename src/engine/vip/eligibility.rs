@@ -201,9 +201,16 @@ impl Vip {
     /// VIP has an owner, or it is not known yet whether another host answers for it.
     fn may_request_at(&self, rank: u32, view: &View) -> Option<Instant> {
         let free_since = self.free_since?;
-        self.prober()
-            .recently_probed(view.now)
-            .then(|| free_since + Decider::of(view).rank_delay(view) * rank)
+        // After a stall that all nodes may have shared, the previous owner goes first, because it has the connections.
+        let timers = &view.election.timers;
+        let doubt_until = view.node.stalls.doubt_until(timers);
+        let at = if self.has_lapsed && free_since < doubt_until {
+            free_since
+        } else {
+            doubt_until.clamp(free_since, free_since + timers.lease)
+                + Decider::of(view).rank_delay(view) * rank
+        };
+        self.prober().recently_probed(view.now).then_some(at)
     }
 
     // Handovers.

@@ -57,6 +57,9 @@ pub(crate) struct Vip {
     until: Option<Instant>,
     /// This incarnation has resumed the VIP from the previous one.
     resumed: bool,
+    /// This node's lease has ended, and the VIP has had no owner since.
+    #[serde(skip)] // only the time of a request depends on it
+    has_lapsed: bool,
     /// Since when the VIP has no owner, as far as this node knows.
     free_since: Option<Instant>,
     /// While this node owns the VIP: the candidate that ranks before it, and since when.
@@ -96,6 +99,7 @@ impl Vip {
             candidacy: Candidacy::new(now),
             until: None,
             resumed: false,
+            has_lapsed: false,
             free_since: None,
             better_candidate: None,
             bid: None,

@@ -162,6 +162,7 @@ impl Vip {
         self.ownership.had_owner = true;
         self.forget_observations(view.now);
         if node != view.me() {
+            self.has_lapsed = false;
             outbox.info(VipNotice::OwnedBy(view.name_of(node)).of(self.name()), view.now);
         }
         self.last_notified.note_owner(view.name_of(node));

@@ -24,6 +24,8 @@ const MAX_SLACK: Duration = Duration::from_secs(10);
 const MAX_ROUTINE_DELAY: Duration = Duration::from_millis(110);
 /// After a release, the better candidates get this long to take the VIP over.
 const PAUSE_AFTER_RELEASE: Duration = Duration::from_millis(100);
+/// If a stall has ended the lease, only the advert with the release must leave before the next request.
+const PAUSE_AFTER_STALL: Duration = Duration::from_millis(1);
 
 impl Vip {
     /// Does all that follows from the view and the time. Returns when the VIP is due again if nothing changes.
@@ -138,7 +140,7 @@ impl Vip {
             // If all members received each request, many candidates would cause many adverts.
             Transition::Requests | Transition::GivesUp => return outbox.due.voters_must_know(now),
             Transition::TakesOver(term) => {
-                outbox.effects.push(Effect::TookOver);
+                outbox.effects.push(Effect::TookOver { after_lapse: std::mem::take(&mut self.has_lapsed) });
                 self.ownership.took_over(term);
                 self.forget_observations(now);
                 self.await_connections(view, outbox);
@@ -157,12 +159,16 @@ impl Vip {
             }
             Transition::Releases { why, lapsed: true } => {
                 self.announce_release(&why, view, outbox);
+                self.has_lapsed = true;
                 outbox.effects.push(Effect::LeaseExpired);
                 outbox.warn(lease_expired(view).of(self.name()), now);
             }
             Transition::Released => {
                 self.free_since = None;
-                self.candidacy.postpone(now + PAUSE_AFTER_RELEASE);
+                let has_stalled =
+                    self.has_lapsed && now < view.node.stalls.doubt_until(&view.election.timers);
+                self.candidacy
+                    .postpone(now + if has_stalled { PAUSE_AFTER_STALL } else { PAUSE_AFTER_RELEASE });
             }
         }
         outbox.due.members_must_know();
