@@ -114,11 +114,13 @@ bench-clients bench-cost:
 
 # bench-course: how long each step of a failover takes.
 # bench-scale: the cost of more nodes and VIPs. SCALE='NODES VIPS': only this size.
-# bench-load: how late adverts are while the processors and the disk are busy, for LOAD_MINUTES (10). Needs wrk.
+# bench-busy: whether a busy owner keeps its VIP, compared with keepalived.
+# bench-load: that, and how late adverts are while the processors and the disk are busy, for LOAD_MINUTES (10). Needs wrk.
 # bench-finish: the cost of connections that outlast a switchover. FINISH_CONNECTIONS (8000).
 # bench-planned: slow pages lost in planned switchovers, compared with keepalived.
 # bench-routed: how soon clouds and BGP routers follow a new owner.
-bench-course bench-scale bench-load bench-finish bench-planned bench-routed:
+bench-load: bench-busy
+bench-course bench-scale bench-busy bench-load bench-finish bench-planned bench-routed:
 	$(CARGO) build --release --locked --bin haclusterd
 	LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
 	$(CARGO) test --locked --test lab $(subst -,::,$@) -- --ignored --nocapture
