@@ -147,6 +147,7 @@ impl Installer {
             let InstallRequest { vip: id, term, .. } = *install;
             let places = places(&request.addresses);
             let old = self.installed_vips.remove(&id).map(|old| old.places);
+            let is_new = !request.present || old.is_none();
             let is_stale = |place: &(u32, IpNet)| !places.contains(place) && !self.is_copy(place);
             // An earlier incarnation may have chosen another prefix length.
             let resumed = places.iter().filter(|_| old.is_none());
@@ -171,7 +172,6 @@ impl Installer {
                 });
             }
             self.installed_vips.insert(id, InstalledVip { places, complete: true, is_served: true });
-            let is_new = !request.present;
             self.subnets.changed |= is_new;
             to_route.extend(interfaces.vip(id).map(|vip| (vip, term, is_new)));
             // If the fence is late, it may not know that the lease is shorter now. Then a renewal fails, but a new
@@ -514,7 +514,10 @@ impl Installer {
                 tracing::warn!("{}: {address} is not served until its interface exists", vip.name);
             }
         }
-        let present = installed.is_some_and(|vip| vip.complete);
+        // After a restart, the rest of the lease is too short to add a thousand addresses again.
+        let is_left = |place: &(u32, IpNet)| self.prefixes.is_ours(*place) && !self.withdrawn.contains(place);
+        let is_resumed = || !self.installed_vips.contains_key(&id) && places(&addresses).iter().all(is_left);
+        let present = installed.map_or_else(is_resumed, |vip| vip.complete);
         Ok(Some((AddressRequest { addresses, present }, interfaces.fence_entries_of(vip, until))))
     }
 }
