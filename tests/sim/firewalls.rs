@@ -1,6 +1,8 @@
 //! Behind firewalls, `status` shows what a client finds, and the VIP only moves if clients are not served.
 
 use super::sites::{PRIVATE, PUBLIC, ROUTED, Site};
+use haclusterd_engine::Input;
+use haclusterd_engine::observers::Traffic;
 use haclusterd_proto::cloud::Cloud::{Aws, Azure};
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::VipState;
@@ -112,4 +114,18 @@ fn closed_port_is_noticed_behind_firewalls_that_only_open_the_vip() {
         site.until(10 * SECOND, |site| site.all_warn(DOUBTFUL));
         site.stays(12 * SECOND, |site| site.all_warn(DOUBTFUL));
     }
+}
+
+/// For observers, a long queue is like a closed firewall.
+#[test]
+fn owner_keeps_the_vip_as_long_as_a_full_link_explains_missing_answers() {
+    let mut site = Site::on_lan(1);
+    let vip = site.world.vips()[0];
+    site.set_firewall([0], Firewall::Closed);
+    for _ in 0..15 {
+        site.world.feed(0, Input::Traffic(vec![(vip, Traffic::Delayed)]));
+        site.stays(2 * SECOND, |site| site.owners() == [0]);
+    }
+    assert!(site.all_warn(DOUBTFUL));
+    site.until_served_by(1, 15 * SECOND);
 }

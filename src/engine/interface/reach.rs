@@ -57,4 +57,6 @@ pub enum Traffic {
     NodeServed,
     /// A client got an answer.
     ClientServed,
+    /// Open connections are served, but so slowly that the link must be full.
+    Delayed,
 }

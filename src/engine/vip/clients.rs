@@ -23,6 +23,9 @@ const WATCH_TIME: Duration = Duration::from_secs(3);
 /// An owner has sent its first verdict by this time after the first observer has missed the VIP.
 const VERDICT_TIME: Duration = Duration::from_millis(1500);
 
+/// Time for which a full link explains missing answers.
+const FULL_LINK_TIME: Duration = Duration::from_secs(10);
+
 /// What the owner knows about its clients.
 #[derive(Clone, Default)]
 pub(super) struct Clients {
@@ -31,6 +34,7 @@ pub(super) struct Clients {
     /// The sockets and nodes in the last [`Action::WatchClients`]. `None`: it had no sockets.
     requested: Option<(Vec<SocketAddr>, Arc<[IpAddr]>)>,
     verdict: Option<Serving>,
+    link_is_full_until: Instant,
 }
 
 #[derive(Clone, Default)]
@@ -84,7 +88,7 @@ impl Clients {
     /// When the verdict may change by itself.
     pub fn deadlines(&self) -> impl Iterator<Item = Instant> {
         let starts = self.watch.iter().flat_map(|watch| [Some(watch.since), watch.pending.map(|(_, at)| at)]);
-        starts.flatten().map(|since| since + WATCH_TIME)
+        starts.flatten().map(|since| since + WATCH_TIME).chain([self.link_is_full_until])
     }
 
     fn seen(&self) -> Option<Traffic> {
@@ -95,7 +99,9 @@ impl Clients {
 impl Vip {
     /// Handles [`Input::Traffic`](crate::Input::Traffic).
     pub fn note_traffic(&mut self, traffic: Traffic, now: Instant) {
-        if let Some(watch) = &mut self.clients.watch {
+        if traffic == Traffic::Delayed {
+            self.clients.link_is_full_until = now + FULL_LINK_TIME;
+        } else if let Some(watch) = &mut self.clients.watch {
             watch.note(traffic, now);
         }
     }
@@ -148,6 +154,9 @@ impl Vip {
             self.clients.requested = requested;
         }
         let verdict = self.clients.watch.as_ref().and_then(|watch| self.judge(watch, view));
+        // The same clients would fill the next owner's link.
+        let is_only_slow = verdict == Some(Serving::No) && view.now < self.clients.link_is_full_until;
+        let verdict = if is_only_slow { Some(Serving::Doubtful) } else { verdict };
         if std::mem::replace(&mut self.clients.verdict, verdict) != verdict {
             outbox.due.members_must_know_soon();
         }

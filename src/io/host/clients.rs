@@ -7,12 +7,13 @@ use crate::engine::Input;
 use crate::engine::observers::Traffic;
 use crate::io::sys::neighbor::link_address;
 use crate::io::sys::segment::{ACK, HEAD_LEN, SYN, Segment, TCP};
+use crate::io::sys::sockets;
 use crate::io::{Inputs, locked};
 use haclusterd_proto::VipId;
 use nix::errno::Errno;
 use nix::sys::socket::{LinkAddr, recvfrom};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
@@ -29,6 +30,12 @@ const ANSWER_DISTANCE: usize = 128;
 const PAUSE: Duration = Duration::from_secs(2);
 /// Number of served clients that are remembered, the latest ones.
 const MAX_CLIENTS: usize = 1024;
+/// Number of open connections that show whether the link is full.
+const MAX_CONNECTIONS: usize = 2048;
+/// With a longer round trip, the attempts of observers may time out.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(250);
+/// Fewer slow clients may have slow links of their own.
+const MIN_SLOW_CLIENTS: usize = 4;
 
 /// Runs a thread while there is something to watch.
 pub(crate) struct ClientWatcher {
@@ -77,7 +84,12 @@ impl ClientWatcher {
 
 fn run(shared: &Mutex<Watched>, inputs: &Inputs) {
     let (mut socket, mut has_warned) = (None, false);
+    let mut next_list = Instant::now();
     loop {
+        if next_list <= Instant::now() {
+            next_list = Instant::now() + PAUSE;
+            report_full_link(shared, inputs);
+        }
         let sampled = socket.take().map_or_else(open, Ok).and_then(|socket| Ok((sample(&socket)?, socket)));
         let mut watched = locked(shared);
         if watched.sockets.is_empty() {
@@ -105,6 +117,19 @@ fn run(shared: &Mutex<Watched>, inputs: &Inputs) {
         if socket.is_none() {
             std::thread::sleep(PAUSE);
         }
+    }
+}
+
+/// Tells the engine if most clients confirm what this host sends, but late.
+fn report_full_link(shared: &Mutex<Watched>, inputs: &Inputs) {
+    let mut sending = sockets::sending(MAX_CONNECTIONS).unwrap_or_default();
+    let watched = locked(shared).sockets.clone();
+    let addrs: BTreeSet<IpAddr> = watched.keys().map(SocketAddr::ip).collect();
+    sending.retain(|(addr, ..)| addrs.contains(addr) || addrs.contains(&Ipv4Addr::UNSPECIFIED.into()));
+    let slow =
+        sending.iter().filter(|(_, trip, silence)| *trip >= SLOW_ROUND_TRIP && *silence < *trip * 4).count();
+    if slow >= MIN_SLOW_CLIENTS && slow * 2 > sending.len() {
+        inputs(Input::Traffic(watched.into_values().map(|vip| (vip, Traffic::Delayed)).collect()));
     }
 }
 

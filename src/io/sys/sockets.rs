@@ -17,6 +17,13 @@ use std::time::Duration;
 
 /// Lists the connections of both families. Newer requests list only one, and cost as much.
 const TCPDIAG_GETSOCK: u16 = 18;
+// From linux/inet_diag.h and linux/tcp.h.
+const HEADER_LENGTH: usize = 72;
+const INET_DIAG_INFO: u16 = 2;
+const LAST_DATA_SENT_OFFSET: usize = 44;
+const LAST_DATA_RECV_OFFSET: usize = 52;
+const LAST_ACK_RECV_OFFSET: usize = 56;
+const RTT_OFFSET: usize = 68;
 
 /// Ports of several addresses. Port 0 stands for all ports of its address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -105,16 +112,9 @@ pub struct Activity {
 
 /// Resets the open connections for which `is_wanted` returns true. Their `server` is this host's end.
 pub fn reset_if(is_wanted: impl Fn(&Connection, Activity) -> bool) -> io::Result<()> {
-    // From linux/inet_diag.h and linux/tcp.h.
-    const HEADER_LENGTH: usize = 72;
-    const INET_DIAG_INFO: u16 = 2;
-    const LAST_DATA_SENT_OFFSET: usize = 44;
-    const LAST_DATA_RECV_OFFSET: usize = 52;
     let mut requests = Vec::new();
     dump_with(open_states(), 1 << (INET_DIAG_INFO - 1), |answer, bytes| {
-        let info =
-            bytes.get(HEADER_LENGTH..).and_then(|rest| attribute(rest, INET_DIAG_INFO)).unwrap_or_default();
-        let age = |at| Duration::from_millis(octets(info, at).map_or(0, u32::from_ne_bytes).into());
+        let age = |at| Duration::from_millis(info_field(bytes, at));
         let (since_sent, since_received) = (age(LAST_DATA_SENT_OFFSET), age(LAST_DATA_RECV_OFFSET));
         // A FIN counts as one byte.
         let has_unread = answer.recv_queue > u32::from(answer.state == TCP_CLOSE_WAIT);
@@ -126,6 +126,32 @@ pub fn reset_if(is_wanted: impl Fn(&Connection, Activity) -> bool) -> io::Result
         ControlFlow::Continue(())
     })?;
     destroy(requests)
+}
+
+/// The connections among the first `max` that wait for a confirmation. Each has this host's address, the round-trip time, and
+/// the time since the last confirmation.
+pub(in crate::io) fn sending(max: usize) -> io::Result<Vec<(IpAddr, Duration, Duration)>> {
+    let (mut found, mut count) = (Vec::new(), 0);
+    dump_with(StateFlags::ESTABLISHED, 1 << (INET_DIAG_INFO - 1), |answer, bytes| {
+        if let Some(connection) = connection(answer).filter(|_| answer.send_queue > 0) {
+            let round_trip = Duration::from_micros(info_field(bytes, RTT_OFFSET));
+            found.push((
+                connection.server.ip(),
+                round_trip,
+                Duration::from_millis(info_field(bytes, LAST_ACK_RECV_OFFSET)),
+            ));
+        }
+        count += 1;
+        if count < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    Ok(found)
+}
+
+/// A field of the `tcp_info` in an answer.
+fn info_field(answer: &[u8], offset: usize) -> u64 {
+    let info =
+        answer.get(HEADER_LENGTH..).and_then(|rest| attribute(rest, INET_DIAG_INFO)).unwrap_or_default();
+    octets(info, offset).map_or(0, u32::from_ne_bytes).into()
 }
 
 fn destroy(requests: Vec<Vec<u8>>) -> io::Result<()> {
