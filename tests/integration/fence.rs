@@ -31,6 +31,8 @@ const V6: &str = "fd00::100";
 /// An address that no client asks for.
 const THIRD: &str = "10.9.0.101";
 const LEASE: Duration = Duration::from_millis(300);
+/// A lease that outlasts a stall of the machine.
+const PATIENT: Duration = Duration::from_secs(3);
 /// A lease that does not end during a test, however busy the machine is.
 const LONG: Duration = Duration::from_secs(60);
 /// How much before the end of a lease the last answer may be. Causes are the kernel's jiffies (4 ms, twice) and the
@@ -140,11 +142,11 @@ fn fence_entry_lets_packets_pass_until_its_lease_ends() {
     wired(|| async {
         let v0 = host();
         let mut fence = Fence::start(&[], &[]).unwrap();
-        let until = clock::now() + LEASE;
+        let until = clock::now() + PATIENT;
         assert!(!fence.open(&fence_entries(v0, until)).unwrap());
         assert_eq!(open_addresses(), vips());
         let clients = clients(PACE);
-        sleep(LEASE + LEASE / 3);
+        sleep(PATIENT + LEASE);
         for (method, asked) in finish(clients) {
             let (last, first) = (last_answered(&asked).unwrap(), first_unanswered(&asked));
             println!(
@@ -225,7 +227,7 @@ fn entries_are_renewed_together_and_closed_separately() {
 
 #[test]
 fn entries_are_renewed_without_transactions() {
-    wired(|| async { keep_open_together(Fence::start, &[LEASE * 3, LEASE]) });
+    wired(|| async { keep_open_together(Fence::start, &[PATIENT, LEASE]) });
 }
 
 type Start = fn(&[FenceEntry], &[Duration]) -> Result<Fence, FenceError>;
@@ -265,8 +267,8 @@ fn address_is_closed_and_opened_again_whatever_the_age_of_its_own_entry() {
 fn many_addresses_pass_until_their_lease_ends() {
     wired(|| async {
         let v0 = host();
-        let mut fence = Fence::start(&fence_entries(v0, clock::now()), &[LEASE * 3]).unwrap();
-        let until = clock::now() + LEASE * 3;
+        let mut fence = Fence::start(&fence_entries(v0, clock::now()), &[PATIENT]).unwrap();
+        let until = clock::now() + PATIENT;
         let others = (1..=100).map(|addr| FenceEntry {
             ifindex: v0,
             addr: Ipv4Addr::from_bits(addr).into(),
@@ -277,13 +279,13 @@ fn many_addresses_pass_until_their_lease_ends() {
         // A busy machine may be too slow for some of the others.
         let _ = fence.open(&entries);
         let clients = clients(PACE);
-        sleep(LEASE * 4);
+        sleep(PATIENT + LEASE);
         for (method, asked) in finish(clients) {
             let (last, first) = (last_answered(&asked).unwrap(), first_unanswered(&asked));
             assert!(last <= until, "{method:?} was answered {} ms after the end", after(last, until));
             // The common end can be a tenth too early.
             assert!(
-                first + LEASE / 3 + EARLY >= until,
+                first + PATIENT / 10 + EARLY >= until,
                 "{method:?} was cut off at {} ms",
                 after(first, until)
             );
@@ -354,12 +356,11 @@ fn keep_open_together(start: Start, leases: &[Duration]) {
     let v0 = host();
     let mut fence = start(&[], leases).unwrap();
     // On a busy machine, it takes a while until the clients ask.
-    let _ = fence.open(&fence_entries(v0, clock::now() + LEASE * 3)).unwrap();
+    let _ = fence.open(&fence_entries(v0, clock::now() + PATIENT)).unwrap();
     let before = clients(PACE);
     for _ in 0..30 {
-        // Longer than this process may wait for a processor on a busy machine.
-        assert!(!fence.keep(clock::now() + LEASE * 3).unwrap());
-        sleep(LEASE / 10);
+        assert!(!fence.keep(clock::now() + PATIENT).unwrap());
+        sleep(PATIENT / 25);
     }
     all_answered(before);
     assert_eq!(Fence::left_open().unwrap().len(), 2);

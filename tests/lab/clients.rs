@@ -39,8 +39,8 @@ pub fn connect(lab: &Lab, host: usize, addrs: &[IpAddr], count: usize) -> Vec<Tc
 }
 
 /// What happens to a client that only waits.
-fn fate(mut stream: &TcpStream) -> Result<usize, ErrorKind> {
-    stream.read(&mut [0]).map_err(|error| error.kind())
+fn fate(mut stream: &TcpStream) -> Result<(), ErrorKind> {
+    stream.read_exact(&mut [0]).map_err(|error| error.kind())
 }
 
 /// Waits for the age from which the next owner knows a connection. A stall delays the owner's list.

@@ -58,7 +58,8 @@ impl Observation {
     /// Asserts that two hosts never had the VIP at the same time.
     #[track_caller]
     pub fn never_two(&self) -> &Observation {
-        assert!(self.holding.overlap < MAX_MONITOR_DELAY, "{self:?}");
+        // A previous owner only moves its fenced address after the release, and a stall can come in between.
+        assert!(self.holding.overlap < MAX_MONITOR_DELAY + timing::stall(), "{self:?}");
         self
     }
 

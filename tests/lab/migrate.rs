@@ -53,7 +53,10 @@ impl Hosts {
             let script = Check::Process.write(place(host).join("chk_nginx"), &nodes[host - 1].nginx);
             Keepalived::start(net, place(host).join("etc"), host, &config(host, &script))
         };
-        let keepalived = vec![start(1), start(2)];
+        // If both started together, both could be master for a moment.
+        let first = start(1);
+        timing::until("lb1 is master", || net.has_address(1, VIP));
+        let keepalived = vec![first, start(2)];
         let hosts = Hosts { net, keepalived, nodes, dir };
         hosts.until_vip_on(1);
         hosts

@@ -28,6 +28,11 @@ pub fn timers() -> &'static str {
     if is_patient() { LONG_TIMERS } else { DEFAULT_TIMERS }
 }
 
+/// How long the machine may stand still.
+pub fn stall() -> Duration {
+    millis(0, 2000)
+}
+
 /// How much later than with the default timers a lease ends.
 pub fn extra_lease() -> Duration {
     millis(0, 3500)

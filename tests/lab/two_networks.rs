@@ -112,6 +112,8 @@ fn cluster_starts_grows_and_fails_over_while_a_network_is_down() {
         (1..=3).for_each(|host| lab.node(host).kill());
         (1..=4).for_each(|host| drop(lab.net.ip(host, "address flush dev eth1")));
         (1..=3).for_each(|host| lab.node(host).start());
+        // Until then, lb1 may only have the rest of its old lease.
+        (1..=3).for_each(|host| lab.until_in_contact(host, 3));
         lab.until_owned_by(1);
         until_reported(&lab, 3, HEARTBEAT);
         ends(&lab, 1, "status", 1, "10.1.0.11 is not assigned to this host");

@@ -13,7 +13,7 @@ use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -61,11 +61,15 @@ impl AddressMonitor {
     pub fn new(net: Net, hosts: &[usize], addresses: &[IpAddr]) -> AddressMonitor {
         let changes: Arc<Mutex<Vec<Change>>> = Arc::default();
         let stop = watch::Sender::new(());
+        let (starting, started) = mpsc::channel();
         let threads = hosts.iter().map(|&host| {
             let (addresses, changes, stop) = (addresses.to_vec(), changes.clone(), stop.subscribe());
-            net.inside(host, move || monitor(host, addresses, changes, stop))
+            let starting = starting.clone();
+            net.inside(host, move || monitor(host, addresses, changes, stop, starting))
         });
         let threads = threads.collect();
+        drop(starting);
+        hosts.iter().for_each(|_| started.recv().unwrap());
         AddressMonitor { addresses: addresses.to_vec(), hosts: hosts.to_vec(), changes, stop, threads }
     }
 
@@ -151,6 +155,7 @@ fn monitor(
     addresses: Vec<IpAddr>,
     changes: Arc<Mutex<Vec<Change>>>,
     mut stop: watch::Receiver<()>,
+    starting: mpsc::Sender<()>,
 ) {
     // The watched daemons have real-time priority. With a lower one, the monitor would see both changes together, in any
     // order.
@@ -183,6 +188,7 @@ fn monitor(
             }
         };
         let kernel = Kernel::start(Arc::new(record)).await.unwrap();
+        starting.send(()).unwrap();
         // One processor can be stuck in the kernel while daemons run on another one. In virtual time, nothing is late.
         let tick = if Machine::here() == Machine::Host { TICK } else { Duration::from_secs(3600) };
         let mut due = Instant::now() + tick;

@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// Time after which a question counts as unanswered. An answer takes 0.1 ms, or longer if the processor is busy.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 pub const ECHO: u16 = 7;
 
 /// How a client asks.

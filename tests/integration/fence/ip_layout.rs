@@ -1,6 +1,6 @@
 //! The fence of kernels that lack the egress hook, or refuse a ruleset with a missing interface.
 
-use super::{LEASE, LONG, V4, V6, fence_entries, host, index, keep_open_together, none_answered};
+use super::{LEASE, LONG, PATIENT, V4, V6, fence_entries, host, index, keep_open_together, none_answered};
 use super::{open_addresses, run, vips, wired};
 use haclusterd::io::fence::{Fence, FenceEntry, FenceError, Layout};
 use haclusterd::io::sys::clock;
@@ -21,7 +21,7 @@ fn pings(namespace: &str, addr: &str, seconds: u32) -> bool {
 
 #[test]
 fn entries_are_renewed_together_and_closed_separately() {
-    wired(|| async { keep_open_together(start, &[LEASE * 3, LEASE]) });
+    wired(|| async { keep_open_together(start, &[PATIENT, LEASE]) });
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Tests that the fence works while other programs change the ruleset.
 
 use super::{
-    FLOOD, LEASE, LONG, PACE, THIRD, V4, V6, all_answered, clients, fence_after_handover, fence_entries,
-    host, ip, none_answered, run, vips, wired,
+    FLOOD, LEASE, LONG, PACE, PATIENT, THIRD, V4, V6, all_answered, clients, fence_after_handover,
+    fence_entries, host, ip, none_answered, run, vips, wired,
 };
 use haclusterd::io::fence::{Fence, FenceEntry, FenceError};
 use haclusterd::io::sys::clock;
@@ -187,19 +187,19 @@ fn flushed_set_is_filled_even_if_another_command_notices_the_change_first() {
 #[test]
 fn entries_are_renewed_although_another_chain_drops_the_frames() {
     wired(|| async {
-        let mut fence = Fence::start(&[], &[LEASE * 3]).unwrap();
-        let _ = fence.open(&fence_entries(host(), clock::now() + LEASE * 3)).unwrap();
+        let mut fence = Fence::start(&[], &[PATIENT]).unwrap();
+        let _ = fence.open(&fence_entries(host(), clock::now() + PATIENT)).unwrap();
         nft("add table netdev other");
         nft(
             "add chain netdev other lo { type filter hook egress device lo priority -200000 ; policy drop ; }",
         );
         let clients = clients(PACE);
         for _ in 0..50 {
-            let until = clock::now() + LEASE * 3;
+            let until = clock::now() + PATIENT;
             if !fence.try_keep(until) {
                 fence.keep(until).unwrap();
             }
-            sleep(LEASE / 10);
+            sleep(PATIENT / 25);
         }
         all_answered(clients);
     });

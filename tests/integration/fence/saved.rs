@@ -1,6 +1,6 @@
 //! People save `nft list ruleset` as their firewall, and load it later.
 
-use super::{LEASE, LONG, PACE, Start, clients, fence_entries, finish, host, ip, last_answered};
+use super::{LEASE, LONG, PACE, PATIENT, Start, clients, fence_entries, finish, host, ip, last_answered};
 use super::{all_answered, ip_layout, none_answered, open_addresses, run, vips, wired};
 use haclusterd::io::fence::{Fence, FenceEntry, Layout};
 use haclusterd::io::finishing::forwarding::{ForwardingTable, Lifetime};
@@ -36,15 +36,15 @@ fn load(file: &NamedTempFile) {
 
 fn saved_fence_loads_and_ends(start: Start) {
     let v0 = host();
-    let mut fence = start(&[], &[LEASE * 3]).unwrap();
+    let mut fence = start(&[], &[PATIENT]).unwrap();
     fence.set_balanced(Ports(vips().map(|addr| SocketAddr::new(addr, 8080)).into())).unwrap();
     // The first end needs a transaction. A frame then gives the timer more time than that.
     let _ = fence.open(&fence_entries(v0, clock::now() + LEASE)).unwrap();
-    assert!((0..10).any(|_| fence.try_keep(clock::now() + LEASE * 3)));
+    assert!((0..10).any(|_| fence.try_keep(clock::now() + PATIENT)));
     let file = save_with_timers();
     fence.remove().unwrap();
     load(&file);
-    sleep(LEASE * 3);
+    sleep(PATIENT);
     none_answered();
 }
 
