@@ -16,6 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::net::TcpSocket;
+use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -28,8 +29,8 @@ const MAX_NEIGHBORS: usize = 4;
 /// An interface of this host.
 pub(super) struct Network {
     ifindex: u32,
-    /// It may belong to a VRF.
-    is_enslaved: bool,
+    /// Empty until the kernel was asked, which only an enslaved interface needs.
+    vrf: OnceCell<Option<Vrf>>,
     mac: MacAddr,
     /// This host's own addresses there.
     own: Vec<IpNet>,
@@ -46,7 +47,7 @@ impl Network {
         let responses = locked(responses);
         let askers = own.iter().flat_map(|net| responses.askers_in(net).take(MAX_NEIGHBORS)).collect();
         let is_enslaved = interfaces.links.values().any(|link| link.index == ifindex && link.enslaved);
-        Some(Network { ifindex, mac, own, askers, is_enslaved })
+        Some(Network { ifindex, mac, own, askers, vrf: OnceCell::new_with((!is_enslaved).then_some(None)) })
     }
 
     /// Whether the address is in a subnet of this interface.
@@ -72,11 +73,8 @@ impl Network {
     /// See [`connect`].
     pub async fn connect(&self, to: SocketAddr) -> Access {
         let ifindex = self.ifindex;
-        let vrf = match self.is_enslaved {
-            true => spawn_blocking(move || Vrf::of_interface(ifindex)).await.ok().flatten(),
-            false => None,
-        };
-        connect(to, vrf).await
+        let ask = || async move { spawn_blocking(move || Vrf::of_interface(ifindex)).await.ok().flatten() };
+        connect(to, *self.vrf.get_or_init(ask).await).await
     }
 }
 
