@@ -47,7 +47,7 @@ const DRIFT_PPM: u64 = 100_000;
 /// Longest lease that a configuration may set. If a voter reports a longer one, this one counts.
 pub const MAX_LEASE: Duration = Duration::from_secs(60);
 /// Shortest lease that a configuration may set.
-const MIN_LEASE: Duration = Duration::from_millis(50);
+pub const MIN_LEASE: Duration = Duration::from_millis(50);
 /// Number of advert intervals in the lease of each profile.
 const PROFILE_ADVERTS: u32 = 10;
 /// Safety margin at the end of a lease, for delays in the kernel and in the core thread.

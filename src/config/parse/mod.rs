@@ -18,7 +18,7 @@ pub mod vrrp;
 use super::error::{ConfigError, Fault, Problems};
 use super::place::{self, checked_label};
 use super::{Address, Announce, Cluster, Config, Node, Placement, Vip, Web, key};
-use crate::engine::time::Timers;
+use crate::engine::time::{MAX_LEASE, MIN_LEASE, Timers};
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{self, MAX_VIPS, MAX_VOTERS};
 use haclusterd_proto::settings::Settings;
@@ -214,8 +214,7 @@ fn cluster(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Clu
         section.read(problems, key::ALL_FAILED, text(hold_or_release)).unwrap_or(false);
     let profile = section.read(problems, key::PROFILE, text(profile));
     let advert = section.read(problems, key::ADVERT_INTERVAL, time(Duration::from_millis(5)..=SECOND * 10));
-    let lease =
-        section.read(problems, key::LEASE, time(Duration::from_millis(50)..=crate::engine::time::MAX_LEASE));
+    let lease = section.read(problems, key::LEASE, time(MIN_LEASE..=MAX_LEASE));
     let gateway = section.read(problems, key::GATEWAY, text(ip));
     let strict_health = section.read(problems, key::STRICT_HEALTH, boolean).unwrap_or(true);
     let managed_from = section.read(problems, key::MANAGED_FROM, texts(values::name)).unwrap_or_default();
