@@ -35,7 +35,7 @@ impl KernelEvents {
         std::iter::from_fn(|| self.queue.try_recv().ok()).collect()
     }
 
-    /// Waits for the next burst. `None`: no more events can come. Safe to cancel.
+    /// Waits for the next burst. `None`: the monitor has ended. Safe to cancel.
     pub async fn next(&mut self) -> Option<Vec<Event>> {
         if Instant::now() < self.paused_until {
             sleep_until(self.paused_until).await;
