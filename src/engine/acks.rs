@@ -119,6 +119,15 @@ impl Acks {
         self.vips.get(&vip).is_some_and(|vip_pings| vip_pings.rounds < DISCOVERY_ROUNDS)
     }
 
+    /// Lets neighbors of this VIP be added for some more rounds, because their list is late.
+    pub fn await_neighbors(&mut self, vip: VipId) {
+        if let Some(vip_pings) =
+            self.vips.get_mut(&vip).filter(|vip_pings| vip_pings.rounds < DISCOVERY_ROUNDS)
+        {
+            vip_pings.rounds = 0;
+        }
+    }
+
     /// Adds neighbors: the VIP, the interface, the address of the VIP that asks, and the neighbor. The most important
     /// ones come first.
     pub fn meet(&mut self, peers: impl IntoIterator<Item = (VipId, u32, IpAddr, Peer)>) {

@@ -152,3 +152,17 @@ fn host_that_finishes_connections_is_not_waited_for() {
     acks.leave_out(vip(1), &[ip(7)]);
     assert_eq!(asked(&mut acks), [ip(8)]);
 }
+
+#[test]
+fn rounds_do_not_end_before_a_late_list_of_neighbors() {
+    let (mut acks, vip) = (Acks::default(), VipId(1));
+    acks.begin(vip);
+    for _ in 0..2 * DISCOVERY_ROUNDS {
+        acks.await_neighbors(vip);
+        acks.ask(&[vip]);
+        assert!(acks.meets(vip));
+    }
+    (1..DISCOVERY_ROUNDS).for_each(|_| drop(acks.ask(&[vip])));
+    acks.await_neighbors(vip);
+    assert!(!acks.meets(vip));
+}

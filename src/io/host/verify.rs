@@ -63,6 +63,8 @@ struct DueVip<'a> {
 pub(crate) struct Responses {
     /// The neighbors that the kernel knows, by interface index.
     known: BTreeMap<u32, Vec<Peer>>,
+    /// Number of such lists that have not arrived yet.
+    awaited_lists: usize,
     /// The neighbors that asked for a VIP's address, the latest first.
     askers: BTreeMap<IpAddr, VecDeque<Peer>>,
     /// VIP, its address, and the neighbor that answered.
@@ -211,19 +213,21 @@ impl Verifier {
         questions
     }
 
-    /// Lists the interface's neighbors in a task of its own. The list is ready by the second round.
+    /// Lists the interface's neighbors in a task of its own. On a busy host, that takes several rounds.
     fn list_neighbors(&mut self, ifindex: u32) {
         let now = clock::now();
         if self.listed_at.get(&ifindex).is_some_and(|at| now.since(*at) < LIST_INTERVAL) {
             return;
         }
         self.listed_at.insert(ifindex, now);
+        locked(&self.responses).awaited_lists += 1;
         let (kernel, responses) = (self.kernel.clone(), self.responses.clone());
         tokio::spawn(async move {
             match kernel.neighbors(ifindex).await {
                 Ok(known) => drop(locked(&responses).known.insert(ifindex, known)),
                 Err(error) => tracing::debug!(ifindex, %error, "cannot list the neighbors"),
             }
+            locked(&responses).awaited_lists -= 1;
         });
     }
 
@@ -234,6 +238,9 @@ impl Verifier {
             places.iter().for_each(|(ifindex, _)| self.list_neighbors(*ifindex));
         }
         let responses = locked(&self.responses);
+        if responses.awaited_lists > 0 {
+            due.iter().for_each(|due| self.acks.await_neighbors(due.vip.id));
+        }
         let mut all = Vec::new();
         let share = (MAX_NEIGHBORS_PER_ROUND / due.len().max(1)).max(MIN_NEIGHBORS_PER_VIP);
         for DueVip { vip, places, .. } in due.iter().filter(|due| self.acks.meets(due.vip.id)) {
