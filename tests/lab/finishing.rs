@@ -476,6 +476,8 @@ fn connections_survive_a_restart_of_the_owner() {
         lab.node(1).reap();
         lab.node(1).start();
         assert_eq!(lost(clients, 1), []);
+        // A restarted voter grants nothing for a lease (V0), and the next restart needs its vote.
+        (1..=3).for_each(|host| lab.until_in_contact(host, 3));
 
         let clients = start_clients(&lab);
         lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
