@@ -351,6 +351,14 @@ impl State {
             }
             Command::ResetOwn(addrs) => self.removed.extend(addrs),
             Command::End(vip) => drop(self.reported.remove(&vip)),
+            // Until the sender notices this node's restart, it only reports changes. They must not replace the table that is left.
+            Command::Forward { connections, .. }
+                if self.forwarder.remove_at.is_some()
+                    && connections.complete
+                    && connections.open.len() < connections.remaining as usize =>
+            {
+                self.forwarder.remove_at = Some(Instant::now() + LEFTOVER_TIMEOUT);
+            }
             Command::Forward { to, way, connections } => {
                 let open = self.import(connections.open);
                 self.forwarder.apply(to, way, &Connections { open, ..connections });
