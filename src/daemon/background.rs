@@ -1,52 +1,57 @@
 //! The background thread: everything that may be slow. It runs gossip, checks, hooks, the control socket and joins,
 //! handles signals, and reads and writes files.
 
+use super::active_config::ActiveConfig;
+use super::alerts::{Alerts, Receivers};
 use super::cluster_document::ClusterDocument;
 use super::commands::CommandLog;
-use super::control_api::{Change, ControlApi};
+use super::control_api::{Change, ChangeSender, ControlApi};
 use super::directory::Directory;
-use super::keepalived::AS_KEEPALIVED;
-use super::keepalived::dumps::Cleared;
-use super::reload::Reloads;
-use super::remote::{self, Remote};
-use super::settings::earlier;
-use super::start::Files;
+use super::error::DaemonError;
+use super::executor::Work;
+use super::handles::Handles;
+use super::keepalived::dumps::Dumps;
+use super::keepalived::{AS_KEEPALIVED, migration};
+use super::new_key::NewKeys;
+use super::options::{End, Options};
+use super::owners::{self, Owners};
+use super::queues::{CommandResult, QueueReceiver, QueueSender, ToBackground, ToCore};
+use super::reload::Reloader;
+use super::reports::{self, Reports};
+use super::settings::requests;
+use super::start::{Files, Start};
 use super::state_writer::StateWriter;
-use super::{CommandResult, DaemonError, End, QueueReceiver, QueueSender, Start, ToBackground, ToCore};
-use super::{alerts, joins, owners, reports};
-use crate::config::{Config, Source};
-use crate::daemon::executor::Work;
+use super::status::Status;
+use super::workers::Workers;
+use super::{joins, remote, tokens};
+use crate::config::Source;
 use crate::engine::hooks::{HookState, StateChange};
 use crate::engine::terms::StoredTerm;
 use crate::engine::time::Timers;
 use crate::engine::{Input, membership};
+use crate::io::api::control;
 use crate::io::api::events::Events;
-use crate::io::api::{control, web};
-use crate::io::checks::{self, Running};
 use crate::io::cluster::gossip::{self, Gossip};
 use crate::io::cluster::join::JoinServer;
 use crate::io::cluster::quic::Transport;
 use crate::io::cluster::{saved_state, state};
 use crate::io::hooks::{Hooks, setup};
 use crate::io::sys::signals::{DaemonSignal, Signals};
-use crate::io::sys::{clock, command, local, systemd};
-use crate::io::{cloud, locked};
+use crate::io::sys::{clock, local, systemd};
 use futures::FutureExt;
-use haclusterd_proto::control::SettingsRequest;
-use haclusterd_proto::key::PublicKey;
 use haclusterd_proto::member::MemberRecord;
-use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{NodeId, Priority, Role};
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 
-/// Interval at which the daemon looks on which sockets nginx listens, and for what the settings need but the host lacks.
+/// Interval at which the daemon reads nginx's sockets, and retries the parts of the settings that the host lacks.
 const SOCKETS_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval at which a daemon with a keepalived.conf looks whether `haclusterd migrate` needs a step.
+/// Interval at which a daemon with a keepalived.conf takes the next step of `haclusterd migrate`.
 const MIGRATION_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a node asks another one whether it has a newer cluster document.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
@@ -60,34 +65,31 @@ const GOSSIP_QUEUE: usize = 64;
 /// document that tells a node of its removal.
 const FINAL_MESSAGE_TIME: Duration = Duration::from_millis(200);
 
-/// The state of the background thread.
-pub(super) struct Background {
-    pub start: Start,
-    pub transport: Transport,
-    pub core: QueueSender<ToCore>,
-    pub gossip: Arc<Gossip>,
+/// The loop of the background thread. It passes each event to the parts that handle it.
+struct Background {
+    options: Options,
+    /// The number of this start of the daemon.
+    generation: u64,
+    node: Arc<Handles>,
+    gossip: Arc<Gossip>,
     /// Gossip messages from other members.
     gossip_sender: mpsc::Sender<(NodeId, SocketAddr, Vec<u8>)>,
-    pub directory: Arc<Directory>,
     joins: Arc<JoinServer>,
-    pub document: ClusterDocument,
-    /// The last cluster settings that did not fit this node's configuration file.
-    pub refused_settings: Option<Settings>,
-    pub reloads: Reloads,
-    /// The members' keys in the last cluster document.
-    pub member_keys: BTreeSet<PublicKey>,
-    /// What a joining node gets for its file.
-    offer: Arc<Mutex<String>>,
-    pub writer: StateWriter,
-    checks: Running,
-    hooks: Hooks,
-    /// How the core thread was asked to end. `None`: it was not, or by `haclusterd leave`.
-    pub ending: Option<End>,
-    pub cleared: Cleared,
-    web: web::Running,
-    pub control_api: Arc<ControlApi>,
-    /// Changes of the configuration that operators request through the control socket.
+    active: ActiveConfig,
+    reloader: Reloader,
+    new_keys: NewKeys,
+    reports: Arc<Reports>,
+    owners: Arc<Owners>,
+    status: Arc<Status>,
+    dumps: Dumps,
+    control_api: Arc<ControlApi>,
+    /// Changes of the configuration that operators request.
     changes: mpsc::Receiver<(Change, oneshot::Sender<CommandResult>)>,
+    change_sender: ChangeSender,
+    /// Wakes the task that reports problems and sends alerts.
+    wake_watch: Arc<Notify>,
+    /// How the core thread was asked to end. `None`: it was not, or by `haclusterd leave`.
+    ending: Option<End>,
 }
 
 /// How the background thread communicates with the core thread, and the daemon's signals.
@@ -109,149 +111,155 @@ pub(super) async fn run(
     let CoreHandle { core, work, ended: core_end, signals } = handle;
     // Becomes true once the core thread has ended. `haclusterd leave` waits for it.
     let (end_sender, end) = watch::channel(false);
-    let mut background = Background::open(start, transport, core, end).await?;
-    background.update_web_server();
-    background.detect_cloud();
-    background.update_offer();
-    background.update_report();
-    let watch = tokio::spawn(super::watch::start(background.control_api.clone(), background.writer.clone()));
-    let control_api = background.control_api.clone();
-    let commands = control_api.commands.clone();
-    let control_server = tokio::spawn(server.run(
-        Arc::new(move |request| {
-            let control_api = control_api.clone();
-            async move { control_api.answer(request).await }.boxed()
-        }),
-        Arc::new(move |command| {
-            let commands = commands.clone();
-            async move { commands.record(command).await }.boxed()
-        }),
-    ));
-    let Start { options, engine, .. } = &background.start;
-    let ready = tokio::spawn(report_ready_after_lease(
-        options.state_dir.clone(),
-        engine.timers.lease,
-        engine.earlier_lease,
-    ));
-    let leaving = background.directory.leaving.clone();
+    let (lease, earlier_lease) = (start.engine.timers.lease, start.engine.earlier_lease);
+    let (background, mut tasks) = Background::open(start, transport, core, server, end).await?;
+    tasks.spawn(report_ready_after_lease(background.node.state_dir.clone(), lease, earlier_lease));
+    let leaving = background.node.directory.leaving.clone();
     let end = background.serve(work, core_end, signals).await?;
     let _ = end_sender.send(true);
-    if leaving.load(std::sync::atomic::Ordering::Relaxed) {
+    if leaving.load(Ordering::Relaxed) {
         tokio::time::sleep(FINAL_MESSAGE_TIME).await;
     }
-    control_server.abort();
-    ready.abort();
-    watch.abort();
+    tasks.abort_all();
     Ok(end)
 }
 
+/// Starts gossip and the exchange of the cluster document.
+async fn connect(
+    start: &Start,
+    transport: Transport,
+    core: QueueSender<ToCore>,
+    gossip_messages: mpsc::Receiver<(NodeId, SocketAddr, Vec<u8>)>,
+) -> Result<(Arc<Handles>, Arc<Gossip>), DaemonError> {
+    let directory = Arc::new(Directory::new(start, transport.clone()));
+    let settings = gossip::Settings {
+        me: start.identity.node,
+        cluster: start.cluster.newest.document.cluster,
+        advertise: start.config.node.listen,
+        generation: start.engine.record.generation,
+        interval: GOSSIP_INTERVAL,
+        seeds: start.config.node.seeds.clone(),
+        unreadable: start.unreadable.clone(),
+    };
+    let events = Arc::new(Events::open(&start.options.state_dir));
+    for report in &start.reports {
+        events.note(true, report);
+    }
+    let known_starts = directory.clone();
+    let document = ClusterDocument::start(
+        start,
+        transport.clone(),
+        events.clone(),
+        Box::new(move |node, generation, last| known_starts.has_other_start(node, generation, last)),
+    );
+    let (core_inputs, member_directory) = (core.clone(), directory.clone());
+    let unreadable = start.unreadable.clone();
+    let report = Arc::new(move |record: MemberRecord| {
+        unreadable.record_arrived(record.node);
+        member_directory.update(&record);
+        // The engine does not need the key, and users attach journals of its inputs to bug reports.
+        let record = MemberRecord { dial_key: [0; 16], ..record };
+        core_inputs.send(ToCore::Input(Input::Member(Box::new(record))));
+    });
+    let keys = start.identity.clone();
+    let outbox = Arc::new(transport.clone());
+    let gossip = Arc::new(Gossip::start(settings, outbox, keys, gossip_messages, report).await?);
+    let node = Handles {
+        name: start.config.node.name.clone(),
+        identity: start.identity.clone(),
+        core,
+        transport,
+        gossip: Arc::downgrade(&gossip),
+        directory,
+        document,
+        events,
+        state_dir: start.options.state_dir.clone(),
+        writer: StateWriter::start(start.options.state_dir.clone()),
+    };
+    Ok((Arc::new(node), gossip))
+}
+
+async fn serve_control_socket(server: control::Server, api: Arc<ControlApi>, commands: Arc<CommandLog>) {
+    let answer = move |request| {
+        let api = api.clone();
+        async move { api.answer(request).await }.boxed()
+    };
+    let record = move |command| {
+        let commands = commands.clone();
+        async move { commands.record(command).await }.boxed()
+    };
+    server.run(Arc::new(answer), Arc::new(record)).await;
+}
+
 impl Background {
+    /// Makes all parts. Returns the loop, and the tasks that run beside it.
     async fn open(
         start: Start,
         transport: Transport,
         core: QueueSender<ToCore>,
+        server: control::Server,
         end: watch::Receiver<bool>,
-    ) -> Result<Background, DaemonError> {
-        let directory = Arc::new(Directory::new(&start, transport.clone()));
+    ) -> Result<(Background, JoinSet<()>), DaemonError> {
         let (gossip_sender, gossip_messages) = mpsc::channel(GOSSIP_QUEUE);
-        let settings = gossip::Settings {
-            me: start.identity.node,
-            cluster: start.cluster.newest.document.cluster,
-            advertise: start.config.node.listen,
-            generation: start.engine.record.generation,
-            interval: GOSSIP_INTERVAL,
-            seeds: start.config.node.seeds.clone(),
-            unreadable: start.unreadable.clone(),
-        };
-        let events = Arc::new(Events::open(&start.options.state_dir));
-        for report in &start.reports {
-            events.note(true, report);
-        }
-        let known_starts = directory.clone();
-        let shared_files = Arc::new(Mutex::new(shared_settings(&start)));
-        let document = ClusterDocument::start(
-            &start,
-            transport.clone(),
-            events.clone(),
-            Box::new(move |node, generation, last| known_starts.has_other_start(node, generation, last)),
-            shared_files.clone(),
-        );
-        let (core_inputs, member_directory) = (core.clone(), directory.clone());
-        let unreadable = start.unreadable.clone();
-        let report = Arc::new(move |record: MemberRecord| {
-            unreadable.record_arrived(record.node);
-            member_directory.update(&record);
-            // The engine does not need the key, and users attach journals of its inputs to bug reports.
-            let record = MemberRecord { dial_key: [0; 16], ..record };
-            core_inputs.send(ToCore::Input(Input::Member(Box::new(record))));
-        });
-        let keys = start.identity.clone();
-        let outbox = Arc::new(transport.clone());
-        let gossip = Arc::new(Gossip::start(settings, outbox, keys, gossip_messages, report).await?);
-        let offer = Arc::<Mutex<String>>::default();
-        let joins =
-            joins::server(&start, document.clone(), directory.clone(), shared_files.clone(), offer.clone());
-        let mut checks = Running::default();
-        update_checks(&mut checks, &start.config, &core);
-        let hooks = Hooks::start(&start.config, &start.options.state_dir);
-        directory.update_connections();
+        let (node, gossip) = connect(&start, transport, core, gossip_messages).await?;
+        let hooks = Hooks::start(&start.config, &node.state_dir);
+        node.directory.update_connections();
+        let commands = Arc::new(CommandLog::new(node.name.clone(), node.events.clone()));
+        let reports = Arc::new(Reports::new(node.clone()));
+        let owners = Arc::new(Owners::load(node.clone()));
+        let receivers = Arc::<Receivers>::default();
+        let status = Arc::new(Status::new(
+            node.clone(),
+            reports.clone(),
+            hooks.counters(),
+            commands.clone(),
+            start.unreadable.clone(),
+        ));
+        let workers = Workers::start(&start.config, &node, hooks, status.clone(), &owners);
+        let reloader = Reloader::new(node.clone(), &start);
+        let new_keys = NewKeys::new(node.clone(), &start.cluster.newest.document);
+        let (options, generation) = (start.options.clone(), start.engine.record.generation);
+        let active = ActiveConfig::new(start, node.clone(), workers, reports.clone(), receivers.clone());
+        let alerts = Alerts::new(node.clone(), receivers.clone(), reports.clone(), owners.clone());
         let (change_sender, changes) = mpsc::channel(1);
-        let control_api = Arc::new(ControlApi {
-            name: start.config.node.name.clone(),
-            remote: Remote::new(),
-            problem_ages: Mutex::default(),
-            owners: Arc::default(),
-            new_owners: Mutex::default(),
-            receivers: alerts::receivers(&start).into(),
-            undelivered: Default::default(),
-            look: Default::default(),
-            core: core.clone(),
-            transport: transport.clone(),
-            gossip: Arc::downgrade(&gossip),
-            directory: directory.clone(),
-            state_dir: start.options.state_dir.clone(),
-            document: document.clone(),
-            hooks: hooks.counters(),
-            missing_cloud: Default::default(),
-            refused_settings: Default::default(),
-            shared_files,
-            identity: start.identity.clone(),
-            reports: Mutex::default(),
-            unreadable: start.unreadable.clone(),
-            commands: Arc::new(CommandLog::new(start.config.node.name.clone(), events.clone())),
-            events,
-            change_sender,
+        let control_api = Arc::new(ControlApi::new(
+            node.clone(),
+            status.clone(),
+            owners.clone(),
+            receivers,
+            change_sender.clone(),
             end,
-        });
-        Ok(Background {
-            writer: StateWriter::start(start.options.state_dir.clone()),
-            member_keys: start
-                .cluster
-                .newest
-                .document
-                .members
-                .iter()
-                .map(|member| member.key.clone())
-                .collect(),
-            reloads: Reloads::default(),
-            offer,
-            start,
-            transport,
-            core,
+        ));
+        let (mut tasks, wake_watch) = (JoinSet::new(), Arc::<Notify>::default());
+        tasks.spawn(super::watch::start(
+            status.clone(),
+            reports.clone(),
+            owners.clone(),
+            alerts,
+            wake_watch.clone(),
+        ));
+        tasks.spawn(serve_control_socket(server, control_api.clone(), commands));
+        let background = Background {
+            joins: joins::server(&node, active.offer()),
+            dumps: Dumps::default(),
+            ending: None,
+            options,
+            generation,
+            node,
             gossip,
             gossip_sender,
-            directory,
-            joins,
-            document,
-            refused_settings: None,
-            checks,
-            hooks,
-            ending: None,
-            cleared: Cleared::default(),
-            web: web::Running::default(),
+            active,
+            reloader,
+            new_keys,
+            reports,
+            owners,
+            status,
             control_api,
             changes,
-        })
+            change_sender,
+            wake_watch,
+        };
+        Ok((background, tasks))
     }
 
     /// Runs until the core thread has ended.
@@ -262,24 +270,24 @@ impl Background {
         mut signals: Signals,
     ) -> Result<End, DaemonError> {
         let mut comparison_tick = tokio::time::interval(COMPARISON_INTERVAL);
-        let mut newest_document = self.document.watch();
+        let mut newest_document = self.node.document.watch();
         newest_document.mark_changed();
-        let mut second_addresses = self.transport.second_addresses();
+        let mut second_addresses = self.node.transport.second_addresses();
         second_addresses.mark_changed();
-        let mut abstaining = self.document.abstaining.clone();
+        let mut abstaining = self.node.document.abstaining.clone();
         let mut sockets_tick = tokio::time::interval(SOCKETS_INTERVAL);
         let mut report_tick = tokio::time::interval(REPORT_INTERVAL);
         let mut migration_tick = tokio::time::interval(MIGRATION_INTERVAL);
-        let has_keepalived_conf = !matches!(self.start.reader.source, Source::Toml(_));
+        let has_keepalived_conf = !matches!(self.active.reader().source, Source::Toml(_));
         let mut sockets = Vec::new();
         loop {
             tokio::select! {
                 _ = comparison_tick.tick() => {
                     self.compare_documents();
                     self.add_waiting_tokens();
-                    self.propose_waiting_key();
+                    self.new_keys.propose_waiting();
                 }
-                _ = report_tick.tick() => self.control_api.send_reports(),
+                _ = report_tick.tick() => self.reports.send_to_all(),
                 Ok(()) = newest_document.changed() => {
                     self.document_changed();
                     self.follow_migration().await;
@@ -287,18 +295,19 @@ impl Background {
                 _ = migration_tick.tick(), if has_keepalived_conf => self.follow_migration().await,
                 Ok(()) = second_addresses.changed() => {
                     let named = second_addresses.borrow_and_update().clone();
-                    self.directory.update_second_addresses(&named);
+                    self.node.directory.update_second_addresses(&named);
                 }
                 Ok(()) = abstaining.changed() => {
-                    self.core.send(ToCore::Input(Input::Abstaining(abstaining.borrow().clone())));
+                    self.node.core.send(ToCore::Input(Input::Abstaining(abstaining.borrow().clone())));
                 }
                 _ = sockets_tick.tick() => {
-                    self.propose_found_edit();
-                    self.look_for_missing_parts();
-                    let now = local::sockets(&self.start.config, &self.checks.nginx_endpoints());
+                    self.reloader.propose_found_edit(&mut self.active);
+                    self.active.retry_missing_parts();
+                    let endpoints = self.active.workers().checks().nginx_endpoints();
+                    let now = local::sockets(self.active.config(), &endpoints);
                     if now != sockets {
                         sockets.clone_from(&now);
-                        self.core.send(ToCore::Input(Input::Sockets(now)));
+                        self.node.core.send(ToCore::Input(Input::Sockets(now)));
                     }
                 }
                 Some(job) = work.recv() => self.perform(job),
@@ -307,53 +316,8 @@ impl Background {
                     break;
                 }
                 signal = signals.next() => self.handle(signal).await,
-                Some((change, answer)) = self.changes.recv() => {
-                    let result = match change {
-                        Change::Reload => {
-                            self.reload(answer);
-                            continue;
-                        }
-                        Change::Proposed(proposed) => {
-                            self.finish_reload(*proposed);
-                            continue;
-                        }
-                        Change::ShowConfig(_) if self.start.file.is_empty() => {
-                            Err("this node runs a keepalived.conf; to see its values, run `haclusterd import`".into())
-                        }
-                        Change::ShowConfig(tables) => {
-                            let _ = tables.send(self.sources().tables());
-                            continue;
-                        }
-                        Change::ApplySettings => {
-                            self.document_changed();
-                            self.apply_settings();
-                            let version = self.start.settings.as_ref().map_or(0, |settings| settings.version);
-                            let alone = self.document.decided_alone().map_or_else(String::new, |text| format!("; {text}"));
-                            let text = format!("version {version} of the cluster settings is in force{alone}");
-                            let writer = self.writer.clone();
-                            tokio::spawn(async move {
-                                writer.flush().await;
-                                answer.send(Ok(text))
-                            });
-                            continue;
-                        }
-                        Change::ClearFailures => {
-                            self.checks.clear_failures();
-                            Ok(String::new())
-                        }
-                        Change::ShowSettings => self.show_settings(),
-                        Change::Priority(priority) => self.set_priority(Priority(priority)),
-                        Change::DryRun(request) => self.try_settings(&request),
-                        Change::EditSettings(_) if self.start.file.is_empty() => {
-                            Err("this node runs a keepalived.conf, and uses no cluster settings; change that file".into())
-                        }
-                        Change::EditSettings(request) => {
-                            self.edit(request, answer);
-                            continue;
-                        }
-                    };
-                    let _ = answer.send(result);
-                }
+                Some(decision) = self.reloader.decision() => self.reloader.finish(&mut self.active, decision),
+                Some((change, answer)) = self.changes.recv() => self.change(change, answer),
             }
         }
         let end = self.end();
@@ -363,44 +327,97 @@ impl Background {
                 self.notify(change);
             }
         }
-        if !locked(&self.control_api.new_owners).is_empty() {
-            super::watch::store_owners(&self.control_api, &self.writer);
+        if self.owners.has_news() {
+            self.owners.store();
         }
         if let Ok(gossip) = Arc::try_unwrap(self.gossip) {
             gossip.stop().await;
         }
-        self.hooks.stop().await;
-        let _ = tokio::time::timeout(FINAL_MESSAGE_TIME, self.writer.flush()).await;
+        let config = self.active.stop().await;
+        let _ = tokio::time::timeout(FINAL_MESSAGE_TIME, self.node.writer.flush()).await;
         if end == End::Stopped {
-            setup::change(&self.start.config.setups, &[]);
+            setup::change(&config.setups, &[]);
         }
         Ok(end)
     }
 
-    /// How the daemon ends, if it does now. A host that leaves the cluster of `haclusterd migrate` returns to VRRP.
-    fn end(&self) -> End {
-        let is_migrated = matches!(self.start.reader.source, Source::Migrated { .. });
-        self.ending.unwrap_or(if is_migrated { End::Continued } else { End::Stopped })
+    fn change(&mut self, change: Change, answer: oneshot::Sender<CommandResult>) {
+        let result = match change {
+            Change::Reload => return self.reloader.reload(&mut self.active, answer),
+            Change::ShowConfig(_) if self.active.file().is_empty() => {
+                Err("this node runs a keepalived.conf; to see its values, run `haclusterd import`".into())
+            }
+            Change::ShowConfig(tables) => return drop(tables.send(self.active.sources().tables())),
+            Change::ApplySettings => return self.apply_own_change(answer),
+            Change::ClearFailures => {
+                self.active.workers().checks().clear_failures();
+                Ok(String::new())
+            }
+            Change::ShowSettings => requests::show(&self.node, &self.active.checker()),
+            Change::Priority(priority) => self.reloader.set_priority(&mut self.active, Priority(priority)),
+            Change::DryRun(request) => requests::dry_run(&self.node, &self.active.checker(), &request),
+            Change::EditSettings(_) if self.active.file().is_empty() => {
+                Err("this node runs a keepalived.conf, and uses no cluster settings; change that file".into())
+            }
+            Change::EditSettings(request) => {
+                let decision = requests::change(self.node.document.clone(), self.active.checker(), request);
+                let changes = self.change_sender.clone();
+                tokio::spawn(async move {
+                    match decision.await {
+                        Ok(()) => drop(changes.send((Change::ApplySettings, answer)).await),
+                        Err(error) => drop(answer.send(Err(error))),
+                    }
+                });
+                return;
+            }
+        };
+        let _ = answer.send(result);
     }
 
-    fn notify(&self, change: Box<StateChange>) {
-        if change.part != HookState::Stop || self.end() != End::Continued {
-            self.hooks.changed(change);
+    /// Applies the settings that an operator has changed on this node. Answers once they are stored.
+    fn apply_own_change(&mut self, answer: oneshot::Sender<CommandResult>) {
+        self.document_changed();
+        self.active.apply_settings();
+        let version = self.active.settings().map_or(0, |settings| settings.version);
+        let alone = self.node.document.decided_alone().map_or_else(String::new, |text| format!("; {text}"));
+        let text = format!("version {version} of the cluster settings is in force{alone}");
+        let writer = self.node.writer.clone();
+        tokio::spawn(async move {
+            writer.flush().await;
+            answer.send(Ok(text))
+        });
+    }
+
+    async fn follow_migration(&mut self) {
+        let is_ending = self.ending.is_some() || self.node.directory.leaving.load(Ordering::Relaxed);
+        if !is_ending && migration::step(&self.options, &self.node, &self.status, &mut self.active).await {
+            self.ending = Some(End::Continued);
+            self.node.core.send(ToCore::Input(Input::Restart));
         }
     }
 
-    pub(super) fn is_ending(&self) -> bool {
-        self.ending.is_some() || self.directory.leaving.load(std::sync::atomic::Ordering::Relaxed)
+    /// How the daemon ends, if it does now. A host that leaves the cluster of `haclusterd migrate` returns to VRRP.
+    fn end(&self) -> End {
+        let is_migrated = matches!(self.active.reader().source, Source::Migrated { .. });
+        self.ending.unwrap_or(if is_migrated { End::Continued } else { End::Stopped })
+    }
+
+    fn notify(&mut self, change: Box<StateChange>) {
+        if change.part != HookState::Stop || self.end() != End::Continued {
+            self.active.workers().notify(change);
+        }
     }
 
     async fn handle(&mut self, signal: DaemonSignal) {
         let is_keepalived = AS_KEEPALIVED.get().is_some();
         match signal {
-            DaemonSignal::Reload => self.reload_and_log(),
+            DaemonSignal::Reload => self.reloader.reload_and_log(&mut self.active),
             // systemd sends it both to stop and to restart the daemon. Scripts restart keepalived to cause a failover.
             DaemonSignal::Terminate if !is_keepalived && systemd::restarts().await => self.restart(),
             DaemonSignal::Terminate | DaemonSignal::Stop => self.stop(),
-            _ if is_keepalived => self.dump(signal).await,
+            _ if is_keepalived => {
+                self.dumps.write(signal, self.active.config(), &self.node.core, &self.status).await
+            }
             DaemonSignal::Restart => self.restart(),
             DaemonSignal::Data | DaemonSignal::Json | DaemonSignal::ClearStatistics => {}
         }
@@ -410,10 +427,10 @@ impl Background {
     /// configuration or the state directory is invalid, the VIPs are handed over instead: otherwise they would have no owner until their
     /// leases expire.
     fn restart(&mut self) {
-        match Files::read(&self.start.options.for_next_start()) {
+        match Files::read(&self.options.for_next_start()) {
             Ok(_) => {
                 self.ending.get_or_insert(End::Restarted);
-                self.core.send(ToCore::Input(Input::Restart));
+                self.node.core.send(ToCore::Input(Input::Restart));
             }
             Err(error) => {
                 tracing::error!(
@@ -429,25 +446,23 @@ impl Background {
     fn stop(&mut self) {
         self.ending = Some(End::Stopped);
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-        self.core.send(ToCore::Input(Input::Shutdown { leave: false }));
+        self.node.core.send(ToCore::Input(Input::Shutdown { leave: false }));
     }
 
     /// Does what the core thread asks for.
     fn perform(&mut self, job: ToBackground) {
         match job {
             ToBackground::Work(Work::Publish(record)) => {
-                let dial_key = self.start.identity.dial_key();
+                let dial_key = self.node.identity.dial_key();
                 self.gossip.publish(MemberRecord { dial_key, ..*record });
             }
-            ToBackground::Work(Work::ProposeVoters(set)) => self.document.propose_voters(set),
-            ToBackground::Work(Work::SendDocument(to)) => self.document.send_to(to),
+            ToBackground::Work(Work::ProposeVoters(set)) => self.node.document.propose_voters(set),
+            ToBackground::Work(Work::SendDocument(to)) => self.node.document.send_to(to),
             ToBackground::Work(Work::Dismiss(nodes)) => self.dismiss(nodes),
             ToBackground::Work(Work::SaveState(saved)) => {
                 // In this thread, so that the latest state is stored last. It takes no time: the file is usually in
                 // memory, and not synced.
-                if let Err(error) =
-                    saved_state::store(&saved_state::path_for(&self.start.options.socket), &saved)
-                {
+                if let Err(error) = saved_state::store(&saved_state::path_for(&self.options.socket), &saved) {
                     tracing::warn!(
                         "cannot store the state for a restart, so a restart would move this node's VIPs: \
                          {error}"
@@ -455,151 +470,102 @@ impl Background {
                 }
             }
             ToBackground::Work(Work::StoreTerm(ceiling)) => {
-                let term = StoredTerm { ceiling, generation: self.start.engine.record.generation };
-                self.writer.store("the term", move |dir| state::store_term(dir, term));
+                let term = StoredTerm { ceiling, generation: self.generation };
+                self.node.writer.store("the term", move |dir| state::store_term(dir, term));
             }
             ToBackground::Work(Work::StoreMoves(moves)) => {
                 let wall = crate::io::sys::clock::wall();
-                self.writer.store("the moves", move |dir| state::moves::store(dir, &moves, wall));
+                self.node.writer.store("the moves", move |dir| state::moves::store(dir, &moves, wall));
             }
             ToBackground::Work(Work::Notify(change)) => self.notify(change),
             ToBackground::Work(Work::Note(event)) => {
-                self.control_api.events.note(event.warning, &event.text);
-                self.control_api.look.notify_one();
+                self.node.events.note(event.warning, &event.text);
+                self.wake_watch.notify_one();
             }
-            ToBackground::Work(Work::Record(change)) => self.control_api.note_owner(*change),
+            ToBackground::Work(Work::Record(change)) => self.owners.note(*change),
             ToBackground::Stream { bytes, .. } if bytes.first() == Some(&owners::OWNERS) => {
-                self.control_api.receive_owners(&bytes);
+                self.owners.receive(&bytes);
             }
             ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&remote::COMMAND) => {
-                self.control_api.receive_command(from, &bytes, &self.start.config.cluster.managed_from);
+                self.control_api.receive_command(from, &bytes, &self.active.config().cluster.managed_from);
             }
             ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&reports::REPORT) => {
-                self.control_api.receive_report(from, &bytes);
+                self.reports.receive(from, &bytes);
             }
             ToBackground::Stream { from, addr, bytes } => {
-                if let Err(bytes) = self.document.receive(from, bytes) {
+                if let Err(bytes) = self.node.document.receive(from, bytes) {
                     let _ = self.gossip_sender.try_send((from, addr, bytes));
                 }
             }
-            ToBackground::Stranger(bytes) => self.document.receive_from_stranger(bytes),
+            ToBackground::Stranger(bytes) => self.node.document.receive_from_stranger(bytes),
             ToBackground::Join(connection) => drop(tokio::spawn(self.joins.clone().serve(connection))),
             ToBackground::Greet(node, peer) => {
-                self.control_api.send_report(node, true);
-                self.control_api.catch_up(node);
+                self.reports.send(node, true);
+                self.owners.catch_up(node);
                 self.gossip.greet(peer);
-                self.document.compare_with(peer);
+                self.node.document.compare_with(peer);
             }
         }
     }
 
     /// Passes a new version of the cluster document on to the other parts of the daemon.
     fn document_changed(&mut self) {
-        let newest = self.document.newest();
+        let newest = self.node.document.newest();
         let names = newest.document.members.iter().map(|member| (member.node(), member.name.clone()));
-        let names = names.chain(self.start.identity.members.awaited());
-        self.core.send(ToCore::Input(Input::Names(names.collect())));
+        let names = names.chain(self.node.identity.members.awaited());
+        self.node.core.send(ToCore::Input(Input::Names(names.collect())));
         // A node of 7d0ca8e connects before its role is known.
         for witness in newest.document.members.iter().filter(|member| member.role == Role::Witness) {
-            if self.transport.level(witness.node()).is_some() {
-                self.core.send(ToCore::Input(Input::Connected(witness.node(), Role::Witness)));
+            if self.node.transport.level(witness.node()).is_some() {
+                self.node.core.send(ToCore::Input(Input::Connected(witness.node(), Role::Witness)));
             }
         }
-        self.core.send(ToCore::Input(Input::Voters(newest.document.voters.clone())));
-        self.follow_new_keys(&newest.document);
-        let of_file = self.start.settings.is_none().then(|| self.start.config.shared_toml());
-        self.writer.store("the history of the cluster settings", move |dir| {
+        self.node.core.send(ToCore::Input(Input::Voters(newest.document.voters.clone())));
+        self.new_keys.follow(&newest.document);
+        let of_file = self.active.settings().is_none().then(|| self.active.config().shared_toml());
+        self.node.writer.store("the history of the cluster settings", move |dir| {
             super::history::record(dir, &newest.document, of_file.clone())
         });
-        if !self.reloads.is_proposing {
-            self.apply_settings();
+        if !self.reloader.is_proposing() {
+            self.active.apply_settings();
         }
         self.add_waiting_tokens();
     }
 
     fn add_waiting_tokens(&self) {
-        let control_api = self.control_api.clone();
-        tokio::spawn(async move { control_api.add_waiting_tokens().await });
+        let node = self.node.clone();
+        tokio::spawn(async move { tokens::add_waiting(&node).await });
     }
 
     /// Asks one member whether it has a newer document, and removes members that have left from the document.
     fn compare_documents(&self) {
-        let connected = self.transport.connected();
+        let connected = self.node.transport.connected();
         if !connected.is_empty() {
             let at = usize::try_from(clock::wall().unsigned_abs()).unwrap_or(0) % connected.len();
-            self.document.compare_with(connected[at].1);
+            self.node.document.compare_with(connected[at].1);
         }
-        let left = self.directory.left();
-        let newest = self.document.newest();
-        if newest.document.voters.contains(self.start.identity.node)
+        let left = self.node.directory.left();
+        let newest = self.node.document.newest();
+        if newest.document.voters.contains(self.node.identity.node)
             && membership::forget(&newest.document, &left).is_some()
         {
             let names: Vec<String> = left.iter().map(|node| newest.document.name_of(*node)).collect();
-            let (document, text) = (self.document.clone(), format!("left the cluster: {}", names.join(", ")));
+            let (document, text) =
+                (self.node.document.clone(), format!("left the cluster: {}", names.join(", ")));
             let edit = Box::new(move |document: &_| Ok(membership::forget(document, &left)));
             tokio::spawn(async move { document.change(text, edit).await });
         }
     }
 
-    /// Changes the cluster settings for an operator. Answers once this node uses them.
-    fn edit(&self, request: SettingsRequest, answer: oneshot::Sender<CommandResult>) {
-        let (text, edit) = self.edit_settings(request);
-        let (document, changes) = (self.document.clone(), self.control_api.change_sender.clone());
-        tokio::spawn(async move {
-            match document.change_settings(text, edit).await {
-                Ok(()) => drop(changes.send((Change::ApplySettings, answer)).await),
-                Err(error) => drop(answer.send(Err(error))),
-            }
-        });
-    }
-
     /// Closes the connections to removed nodes and accepts no new ones. First, the nodes get some time to receive the cluster document,
     /// which tells them of their removal.
     fn dismiss(&self, nodes: Vec<NodeId>) {
-        self.directory.remove_nodes(&nodes);
-        let (transport, document) = (self.transport.clone(), self.document.clone());
+        self.node.directory.remove_nodes(&nodes);
+        let (transport, document) = (self.node.transport.clone(), self.node.document.clone());
         tokio::spawn(async move {
             tokio::time::sleep(FINAL_MESSAGE_TIME).await;
             transport.forbid(&nodes, document.notice().into());
         });
-    }
-
-    /// Applies a valid configuration to all parts of the daemon.
-    pub(super) fn apply_config(&mut self, config: Config) {
-        command::set_rules(config.program_rules);
-        let [old, new] = [&self.start.config, &config].map(|config| setup::reversible(&config.setups));
-        if old != new {
-            tokio::task::spawn_blocking(move || setup::change(&old, &new));
-        }
-        self.core.send(ToCore::Reload(Box::new(config.clone())));
-        update_checks(&mut self.checks, &config, &self.core);
-        self.hooks.reconfigure(&config);
-        self.directory.set_seeds(&config.node.seeds);
-        self.start.config = config;
-        self.control_api.receivers.store(alerts::receivers(&self.start));
-        *locked(&self.control_api.shared_files) = shared_settings(&self.start);
-        self.update_web_server();
-        self.detect_cloud();
-        self.update_offer();
-        self.update_report();
-    }
-
-    fn update_offer(&self) {
-        let Start { reader, file, config, settings, .. } = &self.start;
-        *locked(&self.offer) = earlier::offer(reader, file, config, settings.as_ref());
-    }
-
-    /// Has `status` warn if this host runs in a cloud that the configuration does not name.
-    fn detect_cloud(&self) {
-        let (config, control_api) = (self.start.config.clone(), self.control_api.clone());
-        tokio::task::spawn_blocking(move || {
-            control_api.missing_cloud.store(Arc::new(cloud::missing(&config)))
-        });
-    }
-
-    /// Starts, changes or stops the web server as configured.
-    fn update_web_server(&mut self) {
-        self.web.update(self.start.config.web.as_ref(), &self.control_api.view());
     }
 }
 
@@ -618,17 +584,4 @@ async fn report_ready_after_lease(state_dir: PathBuf, lease: Duration, earlier: 
         }
     }
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
-}
-
-/// The shared tables of the file, from which the level of the cluster follows. Empty if there are cluster settings.
-fn shared_settings(start: &Start) -> String {
-    if start.settings.is_some() { String::new() } else { start.config.shared_toml() }
-}
-
-fn update_checks(checks: &mut Running, config: &Config, core: &QueueSender<ToCore>) {
-    let core = core.clone();
-    let report: checks::Report = Arc::new(move |name: &str, part: &str, outcome| {
-        core.send(ToCore::Input(Input::Check { name: name.to_owned(), part: part.to_owned(), outcome }));
-    });
-    checks.update(config, &report);
 }

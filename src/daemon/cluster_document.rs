@@ -1,34 +1,29 @@
 //! The cluster document on this node: stores it, takes part in decisions about the next version, and exchanges it with the other members.
-//!
-//! ```text
-//! P message     about the next version (see `engine::consensus`), compressed with zstd
-//! D document    the newest version with its proofs, compressed with zstd
-//! Q question    the sender has this version: send a newer one, if there is any
-//! R generation  after your last start before this one, your key was used: your state was restored from a backup or copied
-//! ```
-//! These are QUIC streams between members. A new version is sent to all connected members at once. Nodes also compare their versions when
-//! they connect, and from time to time.
 
 mod branches;
 mod disk;
 mod drafts;
+pub(super) mod messages;
 
-use super::{DaemonError, Start, releases};
+use self::messages::question;
+pub(crate) use self::messages::{CONSENSUS, DOCUMENT, QUESTION, Question, RESTORED, decode, encode};
+use super::releases;
+use super::start::Start;
+use crate::config::level::Need;
 use crate::engine::consensus::{ChangeQueue, Consensus, Failure, Message, Output};
 use crate::engine::membership;
 use crate::io::api::events::Events;
 use crate::io::cluster::identity::{Identity, random};
-use crate::io::cluster::quic::{STREAM_MAX, Transport};
+use crate::io::cluster::quic::Transport;
 use crate::io::cluster::state::{self, StoredCluster};
 use crate::io::cluster::unreadable::{Part, Unreadable};
 use crate::io::locked;
 use crate::io::sys::clock;
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use haclusterd_proto::cluster::VoterSet;
-use haclusterd_proto::document::{Change, Document, Member, ProvenDocument, Stamp};
-use haclusterd_proto::{Level, NodeId, codec};
+use haclusterd_proto::document::{Change, Document, Member, ProvenDocument};
+use haclusterd_proto::{Level, NodeId};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -36,10 +31,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub(crate) const CONSENSUS: u8 = b'P';
-pub(crate) const DOCUMENT: u8 = b'D';
-pub(crate) const QUESTION: u8 = b'Q';
-pub(crate) const RESTORED: u8 = b'R';
 /// Messages and requests that can wait. Peers repeat theirs.
 const QUEUE: usize = 256;
 /// A node that has an older version gets the same one at most this often.
@@ -48,18 +39,11 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Makes the next version from the present one. `None`: it already is as it should be.
 pub(crate) type Edit = Box<dyn Fn(&Document) -> Result<Option<Document>, String> + Send + Sync>;
 
-/// Compares the versions of two nodes.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Question {
-    pub stamp: Stamp,
-    /// The number of the sender's present start.
-    pub generation: u64,
-    /// The number of its last start before that, as far as it remembers.
-    pub last_generation: u64,
-}
-
 /// See [`super::directory::Directory::has_other_start`].
 pub(super) type HasOtherStart = Box<dyn Fn(NodeId, u64, u64) -> bool + Send + Sync>;
+
+/// A write that is under way. Its result says whether it has succeeded.
+type Write = BoxFuture<'static, bool>;
 
 enum Job {
     Change { id: u64, text: String, edit: Edit, answer: oneshot::Sender<Result<(), String>> },
@@ -76,6 +60,8 @@ pub(super) struct ClusterDocument {
     /// The voters that do not vote about the document (D3).
     pub abstaining: watch::Receiver<Vec<NodeId>>,
     write_failure: Arc<Mutex<Option<String>>>,
+    /// See [`releases::shared_files`].
+    shared_files: Arc<Mutex<String>>,
     transport: Transport,
     node: NodeId,
     /// The numbers of this node's present and its last start.
@@ -83,14 +69,15 @@ pub(super) struct ClusterDocument {
 }
 
 impl ClusterDocument {
-    /// Starts the task that has the document. It ends with the runtime. `shared_files`: see [`releases::need`].
+    /// Starts the task that has the document. It ends with the runtime.
     pub fn start(
         start: &Start,
         transport: Transport,
         events: Arc<Events>,
         has_other_start: HasOtherStart,
-        shared_files: Arc<Mutex<String>>,
     ) -> ClusterDocument {
+        let shared_files =
+            Arc::new(Mutex::new(releases::shared_files(&start.config, start.settings.as_ref())));
         let Start { identity, cluster, options, .. } = start;
         let (identity, stored) = (identity.clone(), cluster.clone());
         let generations = (start.engine.record.generation, start.last_generation);
@@ -105,7 +92,7 @@ impl ClusterDocument {
             changes: ChangeQueue::new(consensus, clock::now()),
             write: None,
             write_failure: write_failure.clone(),
-            shared_files,
+            shared_files: shared_files.clone(),
             abstaining: abstaining_sender,
             compared: HashMap::new(),
             unified_at: None,
@@ -127,12 +114,31 @@ impl ClusterDocument {
         };
         keeper.update_question();
         tokio::spawn(keeper.run(inbox));
-        ClusterDocument { jobs, newest, abstaining, write_failure, transport, node, generations }
+        ClusterDocument {
+            jobs,
+            newest,
+            abstaining,
+            write_failure,
+            shared_files,
+            transport,
+            node,
+            generations,
+        }
     }
 
     /// The newest version that this node has.
     pub fn newest(&self) -> Arc<ProvenDocument> {
         self.newest.borrow().clone()
+    }
+
+    /// The level that the cluster requires with this version of the document.
+    pub fn required_level(&self, document: &Document) -> Need {
+        releases::need(document, &locked(&self.shared_files))
+    }
+
+    /// Sets the text from [`releases::shared_files`].
+    pub fn set_shared_files(&self, text: String) {
+        *locked(&self.shared_files) = text;
     }
 
     /// Notifies of each new version.
@@ -235,12 +241,6 @@ impl ClusterDocument {
     }
 }
 
-/// Returns true if a document can be sent to other nodes.
-pub(super) fn is_short_enough(document: &Document) -> bool {
-    // The proofs are added to it.
-    encode(DOCUMENT, document).is_ok_and(|bytes| bytes.len() <= STREAM_MAX * 2 / 3)
-}
-
 struct Keeper {
     changes: ChangeQueue<Document>,
     newest: ProvenDocument,
@@ -248,7 +248,7 @@ struct Keeper {
     message: Option<Vec<u8>>,
     identity: Arc<Identity>,
     state_dir: PathBuf,
-    write: Option<disk::Write>,
+    write: Option<Write>,
     write_failure: Arc<Mutex<Option<String>>>,
     shared_files: Arc<Mutex<String>>,
     abstaining: watch::Sender<Vec<NodeId>>,
@@ -617,21 +617,4 @@ impl Keeper {
         }
         text + "; start the voters that are down, or if too many are lost for good, see `haclusterd voter recover --help`"
     }
-}
-
-fn question(stamp: Stamp, (generation, last_generation): (u64, u64)) -> Vec<u8> {
-    encode(QUESTION, &Question { stamp, generation, last_generation }).unwrap_or_default()
-}
-
-pub(crate) fn encode(kind: u8, message: &impl Serialize) -> Result<Vec<u8>, DaemonError> {
-    let failed = |error: String| DaemonError::Runtime(std::io::Error::other(error));
-    let bytes = codec::encode(message, codec::MAX).map_err(|error| failed(error.to_string()))?;
-    let mut packed = zstd::bulk::compress(&bytes, 0).map_err(DaemonError::Runtime)?;
-    packed.insert(0, kind);
-    Ok(packed)
-}
-
-/// Decodes a message without its first byte. `None`: it is malformed or too long.
-pub(crate) fn decode<T: DeserializeOwned>(packed: &[u8]) -> Option<T> {
-    codec::decode(&zstd::bulk::decompress(packed, codec::MAX).ok()?).ok()
 }

@@ -2,10 +2,12 @@
 //! actions. It never waits for a disk, a DNS name or another process.
 
 use super::engine_config::engine_config;
+use super::error::DaemonError;
 use super::kernel_events::KernelEvents;
 use super::lateness::Lateness;
+use super::queues::{CommandResult, QueueReceiver, QueueSender, ToBackground, ToCore};
+use super::resume;
 use super::stalls::Stalls;
-use super::{CommandResult, DaemonError, QueueReceiver, QueueSender, ToBackground, ToCore, resume};
 use crate::config::{Config, Vip};
 use crate::daemon::executor::{Executor, Work};
 use crate::engine::restart::SavedState;
@@ -31,7 +33,6 @@ use socket2::Socket;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -538,12 +539,12 @@ impl Core {
         let late = self.lateness.p999().unwrap_or_default();
         let limit = self.config.cluster.timers.lateness();
         if late > limit {
-            let overload = super::overload_message(late, limit, self.realtime);
+            let overload = super::lateness::overload_message(late, limit, self.realtime);
             snapshot.warnings.push(format!("host overloaded: {overload}"));
         }
         let counters = [
-            ("core_queue_dropped", self.sender.dropped.load(Ordering::Relaxed)),
-            ("background_queue_dropped", self.background.dropped.load(Ordering::Relaxed)),
+            ("core_queue_dropped", self.sender.dropped()),
+            ("background_queue_dropped", self.background.dropped()),
             ("journal_dropped", self.journal.dropped()),
             ("messages_malformed", self.malformed),
             ("messages_unknown_list", self.unknown),

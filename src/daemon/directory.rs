@@ -1,6 +1,6 @@
 //! The addresses of the members: from their records and connections, and from the state directory after a restart.
 
-use super::Start;
+use super::start::Start;
 use crate::io::cluster::quic::{Path, Peer, Transport};
 use crate::io::cluster::state;
 use crate::io::locked;

@@ -1,6 +1,6 @@
 //! Keeps the error with which the daemon has ended, beside its control socket, so that `status` can show it.
 
-use super::DaemonError;
+use super::error::DaemonError;
 use crate::io::api::control::ControlError;
 use std::fs::{self, OpenOptions};
 use std::io::Write;

@@ -1,7 +1,8 @@
 //! The last versions of the cluster settings, for `haclusterd settings history` and `undo`. The cluster document only has the present one, so
 //! each node stores those that it has seen.
 
-use super::control_api::ControlApi;
+use super::handles::Handles;
+use super::remote::Remote;
 use crate::io::cluster::state::{self, StateError};
 use crate::io::sys::clock;
 use crate::old_names;
@@ -48,32 +49,31 @@ pub(super) fn record(dir: &Path, document: &Document, of_file: Option<String>) -
     state::store_history(dir, &history)
 }
 
-impl ControlApi {
-    /// The versions that this node has stored.
-    pub fn own_history(&self) -> Vec<SettingsVersion> {
-        state::load_history(&self.state_dir).into_iter().map(|(_, version)| version).collect()
-    }
+/// The versions that this node has stored.
+pub(super) fn own(node: &Handles) -> Vec<SettingsVersion> {
+    state::load_history(&node.state_dir).into_iter().map(|(_, version)| version).collect()
+}
 
-    /// The same, completed by other nodes if this one has missed some. Only nodes that may change the settings anyway are believed.
-    pub async fn history(&self) -> Vec<SettingsVersion> {
-        let document = &self.document.newest().document;
-        let present = document.settings.version;
-        let wanted = present.saturating_sub(MAX_VERSIONS as u64 - 1)..=present;
-        let mut all: BTreeMap<u64, SettingsVersion> =
-            self.own_history().into_iter().map(|one| (one.version, one)).collect();
-        if present > 0 && wanted.clone().any(|version| !all.contains_key(&version)) {
-            let managers = document.members.iter().filter(|member| document.may_manage(member.node()));
-            for response in
-                join_all(managers.take(8).map(|member| self.ask_node(&member.name, Request::History))).await
-            {
-                let Response::History(theirs) = response else { continue };
-                for one in theirs {
-                    all.entry(one.version).or_insert(one);
-                }
+/// The stored versions, and those that only other nodes have.
+/// Only nodes that may change the settings anyway are believed.
+pub(super) async fn completed(node: &Handles, remote: &Remote) -> Vec<SettingsVersion> {
+    let document = &node.document.newest().document;
+    let present = document.settings.version;
+    let wanted = present.saturating_sub(MAX_VERSIONS as u64 - 1)..=present;
+    let mut all: BTreeMap<u64, SettingsVersion> =
+        own(node).into_iter().map(|one| (one.version, one)).collect();
+    if present > 0 && wanted.clone().any(|version| !all.contains_key(&version)) {
+        let managers = document.members.iter().filter(|member| document.may_manage(member.node()));
+        for response in
+            join_all(managers.take(8).map(|member| remote.ask(&member.name, Request::History))).await
+        {
+            let Response::History(theirs) = response else { continue };
+            for one in theirs {
+                all.entry(one.version).or_insert(one);
             }
         }
-        all.into_values().filter(|one| wanted.contains(&one.version)).collect()
     }
+    all.into_values().filter(|one| wanted.contains(&one.version)).collect()
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! Lets new nodes join: connects the join server with the cluster document.
 
-use super::cluster_document::ClusterDocument;
-use super::directory::Directory;
-use super::{Start, releases, tokens};
+use super::handles::Handles;
+use super::{releases, tokens};
 use crate::engine::membership;
 use crate::io::cluster::join::{JoinServer, Offer};
 use crate::io::locked;
@@ -15,26 +14,20 @@ use haclusterd_proto::token::TokenId;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-/// `shared_files`: see [`releases::need`]. `for_file`: what a new node gets for its configuration file.
-pub(super) fn server(
-    start: &Start,
-    document: ClusterDocument,
-    directory: Arc<Directory>,
-    shared_files: Arc<Mutex<String>>,
-    for_file: Arc<Mutex<String>>,
-) -> Arc<JoinServer> {
-    let (key_source, dir) = (document.clone(), start.options.state_dir.clone());
+/// `for_file`: what a new node gets for its configuration file.
+pub(super) fn server(node: &Handles, for_file: Arc<Mutex<String>>) -> Arc<JoinServer> {
+    let (document, directory) = (node.document.clone(), node.directory.clone());
+    let (key_source, dir) = (document.clone(), node.state_dir.clone());
     let key = move |id| {
         let tokens = tokens::with_waiting(&key_source.newest().document, &dir).tokens;
         tokens.into_iter().find(|token| token.id == id).map(|token| token.key)
     };
-    let (left, files, dir) = (directory.clone(), shared_files, start.options.state_dir.clone());
+    let (left, dir) = (directory.clone(), node.state_dir.clone());
     let admit = move |member: Member, token: TokenId, level: Level| {
-        let (document, left, files, dir) =
-            (document.clone(), left.left(), locked(&files).clone(), dir.clone());
+        let (document, left, levels, dir) = (document.clone(), left.left(), document.clone(), dir.clone());
         let text = format!("{} joined", member.name);
         let admit = move |document: &Document| {
-            let need = releases::need(document, &files);
+            let need = levels.required_level(document);
             if level < need.level {
                 let why =
                     format!("{} but the new node has level {level}: upgrade it", releases::describe(&need));

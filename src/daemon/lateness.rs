@@ -84,6 +84,20 @@ fn upper_limit(bucket: usize) -> Duration {
     Duration::from_micros((4 + quarter + 1) << power)
 }
 
+/// Describes that the host is overloaded, and what to do. `late`: the delay that only one timer in 1,000 exceeds.
+pub(super) fn overload_message(late: Duration, limit: Duration, realtime: bool) -> String {
+    let remedy = match realtime {
+        true => "reduce its load",
+        false => "give the daemon CAP_SYS_NICE and set node.realtime = true",
+    };
+    format!(
+        "timers run up to {:.1} ms late, limit {:.1} ms (a quarter of the lease); {remedy}, or use a longer \
+         lease (cluster.profile, the same on all nodes)",
+        late.as_secs_f64() * 1000.0,
+        limit.as_secs_f64() * 1000.0,
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@
 //! - The *background thread* runs gossip, checks, hooks, the control socket, joins and signals, and reads and writes
 //!   files.
 
+mod active_config;
 mod alerts;
 mod background;
 pub(crate) mod cluster_document;
@@ -14,18 +15,23 @@ mod control_api;
 mod core;
 mod directory;
 pub(crate) mod engine_config;
+mod error;
 pub mod executor;
 pub mod failure;
+mod handles;
 mod history;
 mod joins;
 pub mod keepalived;
 mod kernel_events;
 mod lateness;
 mod new_key;
+mod node_commands;
+mod options;
 pub(crate) mod owners;
 pub(crate) mod packed;
 mod paths;
 mod problems;
+mod queues;
 mod releases;
 mod reload;
 pub(crate) mod remote;
@@ -35,35 +41,24 @@ pub mod settings;
 mod stalls;
 pub mod start;
 mod state_writer;
+mod status;
 pub(crate) mod tokens;
 mod watch;
+mod workers;
 
+pub use self::error::DaemonError;
+pub use self::options::{End, Options};
+use self::queues::QueueSender;
 use self::start::Start;
-use crate::config::{Config, ConfigError, Source};
-use crate::daemon::executor::Work;
-use crate::engine;
-use crate::io::api::control::ControlError;
-use crate::io::cluster::gossip::GossipError;
-use crate::io::cluster::identity::IdentityError;
-use crate::io::cluster::quic::{Transport, TransportError};
-use crate::io::cluster::state::StateError;
+use crate::config::Config;
+use crate::io::cluster::quic::Transport;
 use crate::io::hooks::setup;
-use crate::io::sys::netlink::macvlan::MacvlanError;
-use crate::io::sys::netlink::{self, KernelError};
 use crate::io::sys::signals::Signals;
 use crate::io::sys::{command, realtime};
-use crate::io::vrrp::virtual_macs::InterfaceResult;
-use bytes::Bytes;
 use haclusterd_journal::{Recorder, Writing};
-use haclusterd_proto::control::{Forecast, NodeCommand, Snapshot, VoterRequest};
-use haclusterd_proto::{NodeId, VipId};
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::Path;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 /// Messages from peers that can wait for the core thread: about 50 ms of work. Older ones are worth little. Messages
 /// that do not fit are dropped and counted.
@@ -79,169 +74,6 @@ const BACKGROUND_NETWORK_QUEUE_SIZE: usize = 256;
 /// Messages from the core thread that can wait for the background thread. They are not repeated: when a link fails,
 /// each of hundreds of virtual routers and sync groups sends a notification.
 const BACKGROUND_LOCAL_QUEUE_SIZE: usize = 4096;
-
-/// The arguments of `haclusterd run`.
-#[derive(Debug, Clone)]
-pub struct Options {
-    pub config: Source,
-    pub state_dir: PathBuf,
-    /// Path of the control socket.
-    pub socket: PathBuf,
-    /// File in which to record the engine's inputs. `None`: they are not recorded.
-    pub journal: Option<PathBuf>,
-}
-
-impl Options {
-    /// The options as the process after a restart has them.
-    fn for_next_start(&self) -> Options {
-        Options { config: self.config.for_next_start(), ..self.clone() }
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum DaemonError {
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    #[error(transparent)]
-    State(#[from] StateError),
-    #[error(transparent)]
-    Kernel(#[from] KernelError),
-    #[error(transparent)]
-    Macvlan(#[from] MacvlanError),
-    #[error(transparent)]
-    Transport(#[from] TransportError),
-    #[error(transparent)]
-    Control(#[from] ControlError),
-    #[error(transparent)]
-    Gossip(#[from] GossipError),
-    #[error(
-        "{}: node.{key} is {file:?}, but this node joined its cluster with {document:?}: correct the file; to change \
-         the {key}, then run `haclusterd reset` while the daemon runs, and join again",
-        path.display()
-    )]
-    OtherNode { path: PathBuf, key: &'static str, file: String, document: String },
-    #[error("the runtime could not be started: {0}")]
-    Runtime(#[from] std::io::Error),
-    #[error("the core thread ended unexpectedly: this is a bug in haclusterd; see the log")]
-    CoreEnded,
-}
-
-/// How the daemon has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
-    Stopped,
-    /// It has left its VIPs to the next process.
-    Restarted,
-    /// It has entered or left the cluster of `haclusterd migrate`. The caller must start it again at once.
-    Continued,
-}
-
-/// What was done for an operator, or why it was refused.
-type CommandResult = Result<String, String>;
-
-/// Messages to the core thread.
-enum ToCore {
-    Input(engine::Input),
-    /// A message from another member, not yet decoded.
-    Message {
-        from: NodeId,
-        bytes: Bytes,
-        received_at: engine::time::Instant,
-    },
-    Kernel(Vec<netlink::Event>),
-    /// An interface with a virtual MAC address is ready, or could not be created.
-    InterfaceResult(InterfaceResult),
-    Snapshot(oneshot::Sender<Snapshot>),
-    Instances(oneshot::Sender<BTreeMap<VipId, engine::vrrp::InstanceReport>>),
-    /// An operator's command, and where to send the result.
-    Voters(VoterRequest, oneshot::Sender<CommandResult>),
-    NodeCommand(NodeCommand, oneshot::Sender<CommandResult>),
-    /// Asks how long the command should wait at most. `None`: it need not wait.
-    IsPremature(NodeCommand, oneshot::Sender<Option<Duration>>),
-    Forecast(Vec<String>, oneshot::Sender<Result<Forecast, String>>),
-    Reload(Box<Config>),
-}
-
-/// Messages from the core thread to the background thread.
-enum ToBackground {
-    Work(Work),
-    /// A message from another member about the cluster document or gossip.
-    Stream {
-        from: NodeId,
-        addr: SocketAddr,
-        bytes: Vec<u8>,
-    },
-    /// A message from a node that is not known as a member.
-    Stranger(Vec<u8>),
-    /// A new node wants to join.
-    Join(quinn::Connection),
-    /// A connection to this member came up. Gossip with it at once, because it may have newer records.
-    Greet(NodeId, SocketAddr),
-}
-
-/// The sending half of a queue that never blocks: messages that do not fit are dropped and counted. Messages from peers
-/// are queued apart, so that a flood of them cannot displace messages from this host, which are sent only once.
-struct QueueSender<T> {
-    local: mpsc::Sender<T>,
-    network: mpsc::Sender<T>,
-    dropped: Arc<AtomicU64>,
-}
-
-/// The receiving half of the queue.
-struct QueueReceiver<T> {
-    local: mpsc::Receiver<T>,
-    network: mpsc::Receiver<T>,
-}
-
-impl<T> Clone for QueueSender<T> {
-    fn clone(&self) -> Self {
-        QueueSender {
-            local: self.local.clone(),
-            network: self.network.clone(),
-            dropped: self.dropped.clone(),
-        }
-    }
-}
-
-impl<T> QueueSender<T> {
-    fn new(local: usize, network: usize) -> (QueueSender<T>, QueueReceiver<T>) {
-        let (local, local_receiver) = mpsc::channel(local);
-        let (network, network_receiver) = mpsc::channel(network);
-        (
-            QueueSender { local, network, dropped: Arc::default() },
-            QueueReceiver { local: local_receiver, network: network_receiver },
-        )
-    }
-
-    /// Queues a message from this host.
-    fn send(&self, message: T) {
-        self.dropped.fetch_add(self.local.try_send(message).is_err().into(), Ordering::Relaxed);
-    }
-
-    /// Queues a message from a peer. Peers repeat what matters.
-    fn send_from_network(&self, message: T) {
-        self.dropped.fetch_add(self.network.try_send(message).is_err().into(), Ordering::Relaxed);
-    }
-}
-
-impl<T> QueueReceiver<T> {
-    /// Returns all messages from this host that are in the queue, without waiting.
-    fn take_local(&mut self) -> Vec<T> {
-        std::iter::from_fn(|| self.local.try_recv().ok()).collect()
-    }
-
-    /// Returns the next message; those from this host come first. `None`: all senders are gone. Safe to cancel.
-    async fn recv(&mut self) -> Option<T> {
-        tokio::select! {
-            biased;
-            Some(message) = self.local.recv() => Some(message),
-            Some(message) = self.network.recv() => Some(message),
-            else => None,
-        }
-    }
-}
 
 /// Runs the daemon until a signal or `haclusterd leave` ends it.
 ///
@@ -319,23 +151,9 @@ fn check_wakeup_delay(config: &Config) {
     let limit = timers.lateness();
     tracing::debug!("threads wake up to {} us late (p99.9)", late.as_micros());
     if late > limit {
-        let why = overload_message(late, limit, config.node.realtime);
+        let why = lateness::overload_message(late, limit, config.node.realtime);
         tracing::warn!("the lease of {} ms is too short for this host: {why}", timers.lease.as_millis());
     }
-}
-
-/// Describes that the host is overloaded, and what to do. `late`: the delay that only one timer in 1,000 exceeds.
-fn overload_message(late: Duration, limit: Duration, realtime: bool) -> String {
-    let remedy = match realtime {
-        true => "reduce its load",
-        false => "give the daemon CAP_SYS_NICE and set node.realtime = true",
-    };
-    format!(
-        "timers run up to {:.1} ms late, limit {:.1} ms (a quarter of the lease); {remedy}, or use a longer \
-         lease (cluster.profile, the same on all nodes)",
-        late.as_secs_f64() * 1000.0,
-        limit.as_secs_f64() * 1000.0,
-    )
 }
 
 /// Starts recording the engine's inputs. If the file cannot be written, the daemon runs without a journal.

@@ -3,13 +3,16 @@
 //! A message is one QUIC stream: the byte `H`, and JSON that is compressed with zstd. A new owner sends its notes to all
 //! members. A voter sends its last changes to each node that connects or returns.
 
-use super::control_api::ControlApi;
+use super::handles::Handles;
 use super::packed;
+use crate::io::api::history::{self, History};
+use crate::io::cluster::state;
 use crate::io::locked;
 use crate::io::sys::clock;
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::{Level, NodeId};
 use serde::{Deserialize, Serialize};
+use std::sync::{Arc, Mutex};
 
 /// First byte of the message.
 pub(super) const OWNERS: u8 = b'H';
@@ -41,54 +44,85 @@ impl Message {
     }
 }
 
-impl ControlApi {
+/// The history of the VIPs' owners on this node.
+pub(super) struct Owners {
+    node: Arc<Handles>,
+    history: Arc<History>,
+    /// The changes that [`Owners::spread`] has not returned yet.
+    news: Mutex<Vec<OwnerChange>>,
+}
+
+impl Owners {
+    /// Begins with the history in the state directory.
+    pub fn load(node: Arc<Handles>) -> Owners {
+        let history = Arc::<History>::default();
+        history.add(state::load_owners(&node.state_dir));
+        Owners { node, history, news: Mutex::default() }
+    }
+
+    pub fn store(&self) {
+        let history = self.history.clone();
+        self.node
+            .writer
+            .store("the history of owners", move |dir| state::store_owners(dir, &history.last(usize::MAX)));
+    }
+
+    pub fn history(&self) -> &Arc<History> {
+        &self.history
+    }
+
+    pub fn has_news(&self) -> bool {
+        !locked(&self.news).is_empty()
+    }
+
     /// Adds a change that this node has just seen.
-    pub(super) fn note_owner(&self, change: OwnerChange) {
+    pub fn note(&self, change: OwnerChange) {
         let change = OwnerChange { unix_ms: clock::wall_ms(), ..change };
-        self.owners.add([change.clone()]);
-        let mut news = locked(&self.new_owners);
-        if news.len() < crate::io::api::history::MAX_CHANGES {
+        self.history.add([change.clone()]);
+        let mut news = locked(&self.news);
+        if news.len() < history::MAX_CHANGES {
             news.push(change);
         }
     }
 
     /// Returns the changes that this node has seen since the last call, and sends its own takeovers to all members.
-    pub(super) fn spread_owners(&self) -> Vec<OwnerChange> {
-        let news = std::mem::take(&mut *locked(&self.new_owners));
-        let own: Vec<OwnerChange> = news.iter().filter(|change| change.to == self.name).cloned().collect();
-        for (node, _) in self.transport.connected() {
-            self.send_owners(node, &own);
+    pub fn spread(&self) -> Vec<OwnerChange> {
+        let news = std::mem::take(&mut *locked(&self.news));
+        let own: Vec<OwnerChange> =
+            news.iter().filter(|change| change.to == self.node.name).cloned().collect();
+        for (node, _) in self.node.transport.connected() {
+            self.send(node, &own);
         }
         news
     }
 
     /// Sends the last changes to a node that may have missed them.
-    pub(super) fn catch_up(&self, node: NodeId) {
-        if self.document.newest().document.voters.contains(self.identity.node) {
-            self.send_owners(node, &self.owners.last(CATCH_UP));
+    pub fn catch_up(&self, node: NodeId) {
+        if self.node.document.newest().document.voters.contains(self.node.identity.node) {
+            self.send(node, &self.history.last(CATCH_UP));
         }
     }
 
-    fn send_owners(&self, to: NodeId, changes: &[OwnerChange]) {
-        if self.transport.level(to) < Some(Level::TRUTH) {
+    fn send(&self, to: NodeId, changes: &[OwnerChange]) {
+        if self.node.transport.level(to) < Some(Level::TRUTH) {
             return;
         }
         for changes in changes.chunks(MAX_CHANGES) {
             let message = Message { unix_ms: clock::wall_ms(), changes: changes.to_vec() };
             if let Some(bytes) = packed::encode(OWNERS, &message, MAX_JSON) {
-                let _ = self.transport.stream_to(to, bytes);
+                let _ = self.node.transport.stream_to(to, bytes);
             }
         }
     }
 
     /// Handles a message that begins with [`OWNERS`].
-    pub(super) fn receive_owners(&self, bytes: &[u8]) {
+    pub fn receive(&self, bytes: &[u8]) {
         let changes = Message::decode(bytes, clock::wall_ms()).unwrap_or_default();
         // A new owner that has just started does not know what was before.
-        let better = self.owners.better_than(&changes);
-        for (node, _) in self.transport.connected() {
-            self.send_owners(node, &better);
+        let better = self.history.better_than(&changes);
+        for (node, _) in self.node.transport.connected() {
+            self.send(node, &better);
         }
-        self.owners.add(changes);
+        self.history.add(changes);
     }
 }

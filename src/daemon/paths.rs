@@ -1,47 +1,45 @@
 //! Adds the members' second addresses to the snapshot, and warns of each member with which this node has lost its
 //! redundancy.
 
-use super::control_api::ControlApi;
+use super::handles::Handles;
 use crate::io::cluster::quic::Path;
 use crate::io::sys::local;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
 use std::net::SocketAddr;
 
-impl ControlApi {
-    pub(super) fn add_paths(&self, snapshot: &mut Snapshot) {
-        let (own_first, own_second) = self.directory.own_addresses();
-        let networks = if own_second.is_some() { local::networks().unwrap_or_default() } else { Vec::new() };
-        let is_same_subnet = |a: SocketAddr, b: SocketAddr| {
-            networks.iter().any(|(_, net)| net.addr() == a.ip() && net.contains(&b.ip()))
-        };
-        for member in &mut snapshot.members {
-            let Ok(node) = member.id.parse() else { continue };
-            if member.address.ip().is_unspecified() && !member.is_self {
-                member.address = self.directory.address_of(node).unwrap_or(member.address);
-            }
-            member.second_address = if member.is_self { own_second } else { self.directory.second_of(node) };
-            let Some((own_second, second)) = own_second.zip(member.second_address) else { continue };
-            if member.is_self || member.state != MemberState::Alive {
-                continue;
-            }
-            let Member { name, address, .. } = &*member;
-            let silent = self.transport.dead_path(node).map(|path| match path {
-                Path::First => (own_first, *address),
-                Path::Second => (own_second, second),
-            });
-            if let Some((own, other)) = silent {
-                snapshot.warnings.push(format!(
-                    "only one of two paths to {name} works: nothing arrives from {other} at {own}; repair that \
+pub(super) fn add(node: &Handles, snapshot: &mut Snapshot) {
+    let (own_first, own_second) = node.directory.own_addresses();
+    let networks = if own_second.is_some() { local::networks().unwrap_or_default() } else { Vec::new() };
+    let is_same_subnet = |a: SocketAddr, b: SocketAddr| {
+        networks.iter().any(|(_, net)| net.addr() == a.ip() && net.contains(&b.ip()))
+    };
+    for member in &mut snapshot.members {
+        let Ok(id) = member.id.parse() else { continue };
+        if member.address.ip().is_unspecified() && !member.is_self {
+            member.address = node.directory.address_of(id).unwrap_or(member.address);
+        }
+        member.second_address = if member.is_self { own_second } else { node.directory.second_of(id) };
+        let Some((own_second, second)) = own_second.zip(member.second_address) else { continue };
+        if member.is_self || member.state != MemberState::Alive {
+            continue;
+        }
+        let Member { name, address, .. } = &*member;
+        let silent = node.transport.dead_path(id).map(|path| match path {
+            Path::First => (own_first, *address),
+            Path::Second => (own_second, second),
+        });
+        if let Some((own, other)) = silent {
+            snapshot.warnings.push(format!(
+                "only one of two paths to {name} works: nothing arrives from {other} at {own}; repair that \
                      network, or allow UDP between these addresses"
-                ));
-            }
-            if is_same_subnet(own_first, second) && !is_same_subnet(own_second, second) {
-                snapshot.warnings.push(format!(
+            ));
+        }
+        if is_same_subnet(own_first, second) && !is_same_subnet(own_second, second) {
+            snapshot.warnings.push(format!(
                     "node.second_listen of {name} is on the network of this node's node.listen, so both paths can \
                      fail together: swap the two keys on one of the nodes"
                 ));
-            }
-            member.silent_address = silent.map(|(_, other)| other);
         }
+        member.silent_address = silent.map(|(_, other)| other);
     }
 }

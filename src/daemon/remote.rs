@@ -3,27 +3,27 @@
 //!
 //! The receiver decides by the sender's key whether it obeys (`managed_from`).
 
-use super::control_api::ControlApi;
+use super::handles::Handles;
 use super::packed;
 use crate::engine::time::Instant;
 use crate::io::cluster::identity::random;
 use crate::io::locked;
 use crate::io::sys::clock;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::control::{NodeCommand, Request, Response};
+use haclusterd_proto::control::{Request, Response};
 use haclusterd_proto::member::line;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// First byte of each message.
 pub(super) const COMMAND: u8 = b'C';
 /// Shorter than the time for which a command waits for its own daemon.
 const TIMEOUT: Duration = Duration::from_millis(2500);
 /// How long another node's command waits for a node that is not ready. With the trial of standby, that is within [`TIMEOUT`].
-const MAX_READY_WAIT: Duration = Duration::from_millis(700);
+pub(super) const MAX_READY_WAIT: Duration = Duration::from_millis(700);
 /// Maximum length of a message's JSON in bytes.
 const MAX_JSON: usize = 1 << 20;
 /// The same for a request. Any member can send requests, and a few bytes can expand to a megabyte.
@@ -51,22 +51,31 @@ pub(crate) enum Message {
     },
 }
 
+/// Another node's request that this node must carry out. [`Remote::finish`] answers it.
+pub(super) struct Order {
+    /// The name of that node.
+    pub sender: String,
+    pub request: Request,
+    from: NodeId,
+    id: u64,
+    _permit: OwnedSemaphorePermit,
+}
+
 /// The requests between this node and others that are under way.
 pub(super) struct Remote {
+    node: Arc<Handles>,
     waiting: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<Message>>>,
     running: Arc<Semaphore>,
 }
 
 impl Remote {
-    pub fn new() -> Remote {
-        Remote { waiting: Mutex::default(), running: Arc::new(Semaphore::new(MAX_RUNNING)) }
+    pub fn new(node: Arc<Handles>) -> Remote {
+        Remote { node, waiting: Mutex::default(), running: Arc::new(Semaphore::new(MAX_RUNNING)) }
     }
-}
 
-impl ControlApi {
     /// Has the node with this name answer a request.
-    pub async fn ask_node(&self, name: &str, request: Request) -> Response {
-        let document = &self.document.newest().document;
+    pub async fn ask(&self, name: &str, request: Request) -> Response {
+        let document = &self.node.document.newest().document;
         let Some(node) = document.named(name).map(|member| member.node()) else {
             let all: Vec<&str> = document.members.iter().map(|member| member.name.as_str()).collect();
             return Response::Error(format!("there is no member {name}; the members are {}", all.join(", ")));
@@ -105,71 +114,51 @@ impl ControlApi {
     /// `None`: there is no connection to the node.
     async fn exchange(&self, node: NodeId, time: Option<Instant>, request: &Request) -> Option<Message> {
         let (id, (sender, answer)) = (u64::from_le_bytes(random()), oneshot::channel());
-        locked(&self.remote.waiting).retain(|_, sender| !sender.is_closed());
-        locked(&self.remote.waiting).insert((node, id), sender);
+        locked(&self.waiting).retain(|_, sender| !sender.is_closed());
+        locked(&self.waiting).insert((node, id), sender);
         let bytes = encode(&Message::Request { id, time, request: Box::new(request.clone()) })?;
-        if self.transport.stream_to(node, bytes) { answer.await.ok() } else { None }
+        if self.node.transport.stream_to(node, bytes) { answer.await.ok() } else { None }
     }
 
     /// Handles a message that begins with [`COMMAND`]. `managed_from`: as in this node's configuration.
-    pub fn receive_command(self: &Arc<ControlApi>, from: NodeId, bytes: &[u8], managed_from: &[String]) {
-        let is_asked = locked(&self.remote.waiting)
-            .iter()
-            .any(|((node, _), sender)| *node == from && !sender.is_closed());
-        let (id, time, request) = match decode(bytes, if is_asked { MAX_JSON } else { MAX_REQUEST }) {
-            Some(Message::Request { id, time, request }) => (id, time, request),
-            Some(answer @ (Message::Time { id, .. } | Message::Response { id, .. })) => {
-                return drop(
-                    locked(&self.remote.waiting).remove(&(from, id)).map(|sender| sender.send(answer)),
-                );
+    pub fn receive(&self, from: NodeId, bytes: &[u8], managed_from: &[String]) -> Option<Order> {
+        let is_asked =
+            locked(&self.waiting).iter().any(|((node, _), sender)| *node == from && !sender.is_closed());
+        let (id, time, request) = match decode(bytes, if is_asked { MAX_JSON } else { MAX_REQUEST })? {
+            Message::Request { id, time, request } => (id, time, request),
+            answer @ (Message::Time { id, .. } | Message::Response { id, .. }) => {
+                let _ = locked(&self.waiting).remove(&(from, id))?.send(answer);
+                return None;
             }
-            None => return,
         };
-        let document = &self.document.newest().document;
+        let document = &self.node.document.newest().document;
         let name = document.name_of(from);
         if !document.may_manage(from) || !managed_from.is_empty() && !managed_from.contains(&name) {
             let text = format!(
                 "cluster.managed_from does not list {name}: run the command on {}",
                 managed_from.join(" or ")
             );
-            return self.respond(from, id, Response::Error(text));
+            self.respond(from, id, Response::Error(text));
+            return None;
         }
         if request.command().is_some() && time.is_none_or(|time| clock::now().since(time) > TIMEOUT) {
             let _ = encode(&Message::Time { id, time: clock::now() })
-                .map(|bytes| self.transport.stream_to(from, bytes));
-            return;
+                .map(|bytes| self.node.transport.stream_to(from, bytes));
+            return None;
         }
-        let Ok(permit) = self.remote.running.clone().try_acquire_owned() else {
-            return self.respond(
+        let Ok(permit) = self.running.clone().try_acquire_owned() else {
+            self.respond(
                 from,
                 id,
                 Response::Error("that node is busy with other commands; try again".into()),
             );
+            return None;
         };
-        let api = self.clone();
-        tokio::spawn(async move {
-            api.respond(from, id, api.obey(&name, *request).await);
-            drop(permit);
-        });
+        Some(Order { sender: name, request: *request, from, id, _permit: permit })
     }
 
-    /// Carries out the request of the node `sender`.
-    async fn obey(&self, sender: &str, request: Request) -> Response {
-        let command = request.command();
-        let response = match request {
-            Request::History => Response::History(self.own_history()),
-            Request::Snapshot | Request::Events { .. } | Request::Priority(_) => self.answer(request).await,
-            Request::Node(
-                command @ (NodeCommand::Standby { force: false, .. } | NodeCommand::ClearFailures),
-            ) => self.node_command(command, MAX_READY_WAIT).await,
-            _ => Response::Error("this command only works on the node itself".into()),
-        };
-        if let (Some(command), Response::Done(_)) = (command, &response) {
-            let text = format!("an operator on {sender} ran `haclusterd {command}` for this node");
-            tracing::info!("{text}");
-            self.events.note(false, &text);
-        }
-        response
+    pub fn finish(&self, order: Order, response: Response) {
+        self.respond(order.from, order.id, response);
     }
 
     /// Sends a response. Of a list that is too long, it sends the newer part.
@@ -180,7 +169,7 @@ impl ControlApi {
                 &mut response,
             ) {
                 (Some(bytes), _) => {
-                    let _ = self.transport.stream_to(to, bytes);
+                    let _ = self.node.transport.stream_to(to, bytes);
                     return;
                 }
                 (None, Response::Events(all)) if all.len() > 1 => drop(all.drain(..all.len() / 2)),

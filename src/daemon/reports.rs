@@ -3,9 +3,10 @@
 //! A report is one QUIC stream: the byte `N`, and JSON that is compressed with zstd. A node sends it to all members when it
 //! changes, to each one that connects, and from time to time. No decision about a VIP depends on it.
 
-use super::background::Background;
-use super::control_api::ControlApi;
+use super::handles::Handles;
+use super::problems::ProblemAges;
 use super::{packed, problems};
+use crate::config::show::Sources;
 use crate::engine::alerts::Told;
 use crate::io::locked;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
@@ -14,6 +15,7 @@ use haclusterd_proto::summary::Problem;
 use haclusterd_proto::{Level, NodeId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 /// First byte of the message.
@@ -93,23 +95,82 @@ impl Report {
     }
 }
 
-impl Background {
-    /// Updates what this node's report says about its file.
-    pub(super) fn update_report(&self) {
-        let sources = self.sources();
-        self.control_api.change_report(|report| {
-            report.digests = sources.digests();
-            report.overrides = sources.overrides();
-            report.problems = self.reloads.refusal.iter().chain(&self.start.config.lacks).cloned().collect();
-        });
-    }
+/// A part of the daemon that leaves its problems in [`Reports`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Finder {
+    CloudDetection,
+    Settings,
+    Alerts,
 }
 
-impl ControlApi {
+/// The problems of this node, and the reports of all nodes.
+pub(super) struct Reports {
+    node: Arc<Handles>,
+    /// The last report of each member, and of this node.
+    by_node: Mutex<BTreeMap<NodeId, Report>>,
+    found: Mutex<BTreeMap<Finder, Vec<Problem>>>,
+    /// The ages of this node's own problems, and of those in the summary.
+    ages: Mutex<[ProblemAges; 2]>,
+}
+
+impl Reports {
+    pub fn new(node: Arc<Handles>) -> Reports {
+        Reports { node, by_node: Mutex::default(), found: Mutex::default(), ages: Mutex::default() }
+    }
+
+    /// Replaces the problems that a part has found.
+    pub fn set(&self, finder: Finder, problems: Vec<Problem>) {
+        locked(&self.found).insert(finder, problems);
+    }
+
+    pub fn found_by(&self, finder: Finder) -> Vec<Problem> {
+        locked(&self.found).get(&finder).cloned().unwrap_or_default()
+    }
+
+    /// Reports this node's file, and the parts of its configuration that are not in force.
+    pub fn set_file(&self, sources: &Sources<'_>, problems: Vec<String>) {
+        self.change(|report| {
+            report.digests = sources.digests();
+            report.overrides = sources.overrides();
+            report.problems = problems;
+        });
+    }
+
+    /// Reports the last alert that each of this node's receivers has got.
+    pub fn set_alerts(&self, alerts: BTreeMap<String, Told>) {
+        self.change(|report| report.alerts = alerts);
+    }
+
+    /// The last alert to this receiver, as each node knows it.
+    pub fn last_alerts(&self, receiver: &str) -> Vec<Told> {
+        locked(&self.by_node).values().filter_map(|report| report.alerts.get(receiver).cloned()).collect()
+    }
+
+    /// How many alive nodes with this receiver come before this node, by name.
+    pub fn rank(&self, receiver: &str, snapshot: &Snapshot) -> u32 {
+        of_alive_members(&locked(&self.by_node), snapshot)
+            .map(|(member, report)| {
+                u32::from(member.name < self.node.name && report.alerts.contains_key(receiver))
+            })
+            .sum()
+    }
+
+    /// Reports this node's `own` problems, and puts those of all nodes into the snapshot.
+    pub fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot) {
+        let [own_ages, other_ages] = &mut *locked(&self.ages);
+        own_ages.fill(&mut own);
+        own.retain(|problem| !problems::is_passing(problem));
+        let all = self.share_problems(own, snapshot);
+        snapshot.warnings = all.iter().filter(|it| it.fix.is_none()).map(|it| it.text.clone()).collect();
+        let mut health = snapshot.summary_with(all);
+        other_ages.fill(&mut health.problems);
+        snapshot.health = Some(health);
+    }
+
     /// Changes this node's report, and sends it if that is news.
-    pub(super) fn change_report(&self, change: impl FnOnce(&mut Report)) {
-        let mut reports = locked(&self.reports);
-        let own = reports.entry(self.identity.node).or_default();
+    fn change(&self, change: impl FnOnce(&mut Report)) {
+        let mut reports = locked(&self.by_node);
+        let own = reports.entry(self.node.identity.node).or_default();
         let mut new = Report { warnings: own.aged_warnings(), ..own.clone() };
         change(&mut new);
         let new = new.bounded();
@@ -117,47 +178,47 @@ impl ControlApi {
         *own = new;
         drop(reports);
         if is_news {
-            self.send_reports();
+            self.send_to_all();
         }
     }
 
     /// Sends this node's report to all connected members.
-    pub(super) fn send_reports(&self) {
-        for (node, _) in self.transport.connected() {
-            self.send_report(node, true);
+    pub fn send_to_all(&self) {
+        for (node, _) in self.node.transport.connected() {
+            self.send(node, true);
         }
     }
 
     /// `may_ask`: also asks for that node's report, if it is missing.
-    pub(super) fn send_report(&self, to: NodeId, may_ask: bool) {
-        let reports = locked(&self.reports);
-        let Some(own) = reports.get(&self.identity.node) else { return };
+    pub fn send(&self, to: NodeId, may_ask: bool) {
+        let reports = locked(&self.by_node);
+        let Some(own) = reports.get(&self.node.identity.node) else { return };
         let asks = may_ask && !reports.contains_key(&to);
-        if self.transport.level(to) >= Some(Level::ONE_PLACE)
+        if self.node.transport.level(to) >= Some(Level::ONE_PLACE)
             && let Some(bytes) = (Report { asks, warnings: own.aged_warnings(), ..own.clone() }).encode()
         {
-            let _ = self.transport.stream_to(to, bytes);
+            let _ = self.node.transport.stream_to(to, bytes);
         }
     }
 
     /// Handles a message that begins with [`REPORT`].
-    pub(super) fn receive_report(&self, from: NodeId, bytes: &[u8]) {
+    pub fn receive(&self, from: NodeId, bytes: &[u8]) {
         let Some(report) = Report::decode(bytes) else { return };
         if report.asks {
-            self.send_report(from, false);
+            self.send(from, false);
         }
-        let (document, me) = (&self.document.newest().document, self.identity.node);
-        let mut reports = locked(&self.reports);
+        let (document, me) = (&self.node.document.newest().document, self.node.identity.node);
+        let mut reports = locked(&self.by_node);
         reports.retain(|node, _| *node == me || document.member(*node).is_some());
         reports.insert(from, report);
     }
 
     /// Reports this node's own problems, and adds the differences between the nodes. Returns the problems of all alive
     /// members.
-    pub(super) fn share_problems(&self, own: Vec<Problem>, snapshot: &mut Snapshot) -> Vec<Problem> {
+    fn share_problems(&self, own: Vec<Problem>, snapshot: &mut Snapshot) -> Vec<Problem> {
         let reported = own.iter().filter(|problem| !problems::is_known_to_all(problem)).cloned().collect();
-        self.change_report(|report| report.warnings = reported);
-        let reports = locked(&self.reports);
+        self.change(|report| report.warnings = reported);
+        let reports = locked(&self.by_node);
         let all: Vec<_> = of_alive_members(&reports, snapshot).collect();
         // A report has only the first problems.
         let warnings = |(member, report): &(&Member, &Report)| {
@@ -178,7 +239,7 @@ impl ControlApi {
 }
 
 /// The alive members that have sent a report, by name. A node that was rolled back sends none, so its last one is out of date.
-pub(super) fn of_alive_members<'a>(
+fn of_alive_members<'a>(
     reports: &'a BTreeMap<NodeId, Report>,
     snapshot: &'a Snapshot,
 ) -> impl Iterator<Item = (&'a Member, &'a Report)> {

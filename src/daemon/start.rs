@@ -1,8 +1,9 @@
 //! Reads what the daemon needs to start. `haclusterd check` reads the same, and changes nothing.
 
 use super::engine_config::engine_config;
+use super::error::DaemonError;
+use super::options::Options;
 use super::settings::{Checker, Edited, Reader, earlier};
-use super::{DaemonError, Options};
 use crate::config::{self, Config, ConfigError, Source};
 use crate::engine::restart::SavedState;
 use crate::engine::{self, terms};
@@ -23,7 +24,7 @@ use std::sync::Arc;
 /// What the daemon has read and checked before it starts its threads.
 pub(super) struct Start {
     pub options: Options,
-    /// Text of the configuration file when it was last loaded. The file itself may have been edited since.
+    /// Text of the configuration file.
     pub file: String,
     pub reader: Reader,
     /// The shared keys of the last file whose edit is in the cluster settings.
@@ -122,7 +123,7 @@ impl Configured {
         Ok(Configured { config, advice, file, settings, reader, edited, applied, is_stored })
     }
 
-    /// Why the cluster would refuse the edit of the file, as far as the stored cluster document tells.
+    /// Why the cluster would refuse the edit of the file, judged by the stored cluster document.
     #[must_use]
     pub fn refusal_of_cluster(&self, state_dir: &Path) -> Option<String> {
         let edited = self.edited.as_ref()?.as_ref().ok()?;

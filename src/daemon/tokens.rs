@@ -1,7 +1,7 @@
 //! Creates, lists and revokes join tokens, and puts those into the cluster document that have waited for the daemon.
 
 use super::cluster_document::Edit;
-use super::control_api::ControlApi;
+use super::handles::Handles;
 use crate::engine::membership;
 use crate::io::cluster::identity::random;
 use crate::io::cluster::state::migration::Migration;
@@ -63,33 +63,30 @@ impl TokenChange {
     }
 }
 
-impl ControlApi {
-    /// Answers an operator's request about join tokens.
-    pub(super) async fn tokens(&self, request: TokenRequest) -> Response {
-        let dir = self.state_dir.clone();
-        let Some(TokenChange { text, edit, done, .. }) = TokenChange::of(request) else {
-            return Response::Tokens(summaries(&with_waiting(&self.document.newest().document, &dir)));
-        };
-        let edit = Box::new(move |document: &Document| edit(&with_waiting(document, &dir)));
-        self.document.change(text, edit).await.map_or_else(Response::Error, |()| Response::Done(done))
-    }
+/// Answers an operator's request about join tokens.
+pub(super) async fn answer(node: &Handles, request: TokenRequest) -> Response {
+    let dir = node.state_dir.clone();
+    let Some(TokenChange { text, edit, done, .. }) = TokenChange::of(request) else {
+        return Response::Tokens(summaries(&with_waiting(&node.document.newest().document, &dir)));
+    };
+    let edit = Box::new(move |document: &Document| edit(&with_waiting(document, &dir)));
+    node.document.change(text, edit).await.map_or_else(Response::Error, |()| Response::Done(done))
+}
 
-    /// Has the cluster decide about the tokens that wait. If that fails, they wait for the next call.
-    pub(super) async fn add_waiting_tokens(&self) {
-        let waiting = tokens::load(&self.state_dir);
-        // A draft is not decided for their sake, because more of its voters may be about to arrive.
-        if waiting.is_empty() || self.document.newest().document.is_draft() {
-            return;
-        }
-        let (new, now) = (waiting.clone(), clock::wall().unsigned_abs());
-        let edit = Box::new(move |document: &Document| Ok(membership::merge_tokens(document, &new, now)));
-        let text = "join tokens from before the daemon's start added".to_owned();
-        if self.document.change(text, edit).await.is_ok() {
-            let dir = self.state_dir.clone();
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || tokens::remove(&dir, &waiting)).await
-            {
-                tracing::warn!("cannot store that the join tokens were added: {error}");
-            }
+/// Has the cluster decide about the tokens that wait. If that fails, they wait for the next call.
+pub(super) async fn add_waiting(node: &Handles) {
+    let waiting = tokens::load(&node.state_dir);
+    // A draft is not decided for their sake, because more of its voters may be about to arrive.
+    if waiting.is_empty() || node.document.newest().document.is_draft() {
+        return;
+    }
+    let (new, now) = (waiting.clone(), clock::wall().unsigned_abs());
+    let edit = Box::new(move |document: &Document| Ok(membership::merge_tokens(document, &new, now)));
+    let text = "join tokens from before the daemon's start added".to_owned();
+    if node.document.change(text, edit).await.is_ok() {
+        let dir = node.state_dir.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || tokens::remove(&dir, &waiting)).await {
+            tracing::warn!("cannot store that the join tokens were added: {error}");
         }
     }
 }

@@ -4,6 +4,8 @@
 //! sends the difference, and each further one waits longer. So another node sends it if the first one has failed or cannot
 //! deliver. Nodes that cannot reach each other may both send it, with the same ID.
 
+pub mod maintenance;
+
 use crate::time::Instant;
 use haclusterd_proto::ClusterId;
 use haclusterd_proto::summary::State;

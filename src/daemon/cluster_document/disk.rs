@@ -1,17 +1,14 @@
 //! Stores the cluster document and this node's votes. A slow disk must not delay the voter set, because a node that acts by an
 //! older one than the others gets no lease.
 
-use super::Keeper;
+use super::{Keeper, Write};
 use crate::io::cluster::state::{self, StoredCluster};
 use crate::io::locked;
 use futures::FutureExt;
-use futures::future::{BoxFuture, ready};
+use futures::future::ready;
 use haclusterd_proto::Level;
 use haclusterd_proto::cluster::Step;
 use haclusterd_proto::document::Document;
-
-/// A write that is under way. Its result says whether it has succeeded.
-pub(super) type Write = BoxFuture<'static, bool>;
 
 impl Keeper {
     /// Begins to write the present state.

@@ -1,8 +1,8 @@
 //! Writes `keepalived.data`, `keepalived.stats` and `keepalived.json`, with the fields that monitoring programs read.
 
-use super::super::ToCore;
-use super::super::background::Background;
 use crate::config::{Address, Config, Kind, Vrrp};
+use crate::daemon::queues::{QueueSender, ToCore};
+use crate::daemon::status::Status;
 use crate::engine::hooks::HookState;
 use crate::engine::vrrp::InstanceReport;
 use crate::engine::vrrp_receive::RejectReason;
@@ -45,9 +45,11 @@ const STATISTICS: [(&str, &str); 18] = [
 
 type Counters = BTreeMap<&'static str, u64>;
 
-/// The counters of each instance when they were last cleared.
 #[derive(Default)]
-pub(in crate::daemon) struct Cleared(BTreeMap<String, Counters>);
+pub(in crate::daemon) struct Dumps {
+    /// The counters of each instance when they were last cleared.
+    cleared: BTreeMap<String, Counters>,
+}
 
 struct Instance<'c> {
     router: &'c Vrrp,
@@ -60,18 +62,23 @@ struct Instance<'c> {
     counters: Counters,
 }
 
-impl Background {
+impl Dumps {
     /// Writes the file for this signal.
-    pub(in crate::daemon) async fn dump(&mut self, signal: DaemonSignal) {
-        let api = &self.control_api;
-        let (Some(reports), Some(snapshot)) = (api.ask(ToCore::Instances).await, api.snapshot().await) else {
+    pub async fn write(
+        &mut self,
+        signal: DaemonSignal,
+        config: &Config,
+        core: &QueueSender<ToCore>,
+        status: &Status,
+    ) {
+        let (Some(reports), Some(snapshot)) = (core.ask(ToCore::Instances).await, status.snapshot().await)
+        else {
             return;
         };
-        let config = &self.start.config;
         let mut all: Vec<Instance<'_>> =
             config.instances().map(|router| instance(config, router, &reports, &snapshot)).collect();
         for instance in &mut all {
-            let before = self.cleared.0.entry(instance.router.instance_name().to_owned()).or_default();
+            let before = self.cleared.entry(instance.router.instance_name().to_owned()).or_default();
             let totals = instance.counters.clone();
             instance
                 .counters

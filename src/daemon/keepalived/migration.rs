@@ -4,12 +4,13 @@
 //! as a member, without releasing its addresses. VRRP still decides then. Once all hosts have joined and each VIP has an
 //! owner, the virtual routers end. They return if a host leaves, because that one uses VRRP again.
 
-use super::super::background::Background;
-use super::super::start::Files;
-use super::super::{Options, ToCore};
 use crate::config::keepalived::{Node, Tolerated};
 use crate::config::{Membership, Source};
-use crate::engine::Input;
+use crate::daemon::active_config::ActiveConfig;
+use crate::daemon::handles::Handles;
+use crate::daemon::options::Options;
+use crate::daemon::start::Files;
+use crate::daemon::status::Status;
 use crate::io::cluster::identity::Identity;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::state;
@@ -126,65 +127,53 @@ fn is_ready(snapshot: &Snapshot, hosts: usize, vips: usize) -> bool {
     members.len() >= hosts && owned.count() >= vips
 }
 
-impl Background {
-    /// Takes the next step of a migration, if one is due.
-    pub(in crate::daemon) async fn follow_migration(&mut self) {
-        let options = &self.start.options;
-        match &self.start.reader.source {
-            _ if self.is_ending() => {}
-            Source::Toml(_) => {}
-            Source::Keepalived { path, id, node, .. } => {
-                let Ok(Some((config, state_dir))) = as_member(path, id, node, &options.state_dir) else {
-                    return;
-                };
-                match Files::read(&Options { config, state_dir, ..options.clone() }) {
-                    Ok(_) => self.start_again(),
-                    Err(error) => tracing::error!("cannot become a member of the cluster: {error}"),
-                }
-            }
-            Source::Migrated { membership, .. } => {
-                let was_complete = membership.is_complete;
-                let hosts = match state::load::<Membership>(&options.state_dir.join(MEMBERSHIP)) {
-                    Ok(Some(stored)) => stored.hosts,
-                    Ok(None) => return self.start_again(),
-                    Err(_) => membership.hosts,
-                };
-                let Some(snapshot) = self.control_api.snapshot().await else { return };
-                let has_left = |name: &String| {
-                    snapshot.members.iter().any(|it| it.name == *name && it.state == MemberState::Left)
-                };
-                let document = &self.document.newest().document;
-                let present =
-                    document.members.iter().filter(|it| it.role == Role::Member && !has_left(&it.name));
-                let is_complete = present.count() >= hosts
-                    && (was_complete || is_ready(&snapshot, hosts, self.start.config.vips.len()));
-                if is_complete != was_complete {
-                    self.set_complete(hosts, is_complete);
-                }
-            }
+/// Takes the next step of a migration, if one is due. Returns true if the daemon must start again.
+pub(in crate::daemon) async fn step(
+    options: &Options,
+    node: &Handles,
+    status: &Status,
+    active: &mut ActiveConfig,
+) -> bool {
+    let mut membership = match &active.reader().source {
+        Source::Toml(_) => return false,
+        Source::Keepalived { path, id, node, .. } => {
+            let Ok(Some((config, state_dir))) = as_member(path, id, node, &options.state_dir) else {
+                return false;
+            };
+            return Files::read(&Options { config, state_dir, ..options.clone() })
+                .inspect_err(|error| tracing::error!("cannot become a member of the cluster: {error}"))
+                .is_ok();
         }
+        Source::Migrated { membership, .. } => membership.clone(),
+    };
+    match state::load::<Membership>(&options.state_dir.join(MEMBERSHIP)) {
+        Ok(Some(stored)) => membership.hosts = stored.hosts,
+        Ok(None) => return true,
+        Err(_) => {}
     }
+    let Some(snapshot) = status.snapshot().await else { return false };
+    let has_left =
+        |name: &String| snapshot.members.iter().any(|it| it.name == *name && it.state == MemberState::Left);
+    let document = &node.document.newest().document;
+    let present = document.members.iter().filter(|it| it.role == Role::Member && !has_left(&it.name));
+    let is_complete = present.count() >= membership.hosts
+        && (membership.is_complete || is_ready(&snapshot, membership.hosts, active.config().vips.len()));
+    if is_complete != membership.is_complete {
+        switch_election(Membership { is_complete, ..membership }, node, active);
+    }
+    false
+}
 
-    fn start_again(&mut self) {
-        self.ending = Some(super::super::End::Continued);
-        self.core.send(ToCore::Input(Input::Restart));
+/// Ends the virtual routers, or starts them again.
+fn switch_election(membership: Membership, node: &Handles, active: &mut ActiveConfig) {
+    if let Err(error) = store(&node.state_dir, &membership) {
+        tracing::warn!("{error}");
     }
-
-    /// Ends the virtual routers, or starts them again. The file is not read again, because it may be half edited.
-    fn set_complete(&mut self, hosts: usize, is_complete: bool) {
-        let Source::Migrated { membership, .. } = &mut self.start.reader.source else { return };
-        (membership.hosts, membership.is_complete) = (hosts, is_complete);
-        if let Err(error) = store(&self.start.options.state_dir, membership) {
-            tracing::warn!("{error}");
-        }
-        let mut config = self.start.config.clone();
-        config.let_cluster_decide(is_complete);
-        self.apply_config(config);
-        let text = match is_complete {
-            true => "all hosts have joined: the cluster now elects the owners, and VRRP has ended",
-            false => "not all hosts are in the cluster: VRRP elects the owners again",
-        };
-        tracing::info!("{text}");
-        self.control_api.events.note(false, text);
-    }
+    let text = match membership.is_complete {
+        true => "all hosts have joined: the cluster now elects the owners, and VRRP has ended",
+        false => "not all hosts are in the cluster: VRRP elects the owners again",
+    };
+    active.apply_membership(membership);
+    tracing::info!("{text}");
+    node.events.note(false, text);
 }

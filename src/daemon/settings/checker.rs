@@ -1,9 +1,10 @@
 //! Makes the next version of the cluster settings from an operator's request or an edited file, and checks it on this node.
 
-use super::{Reader, earlier};
+use super::earlier;
+use super::reader::Reader;
 use crate::config::edit::Edit;
 use crate::config::{Address, Config, Vip, key, settle};
-use crate::daemon::cluster_document::is_short_enough;
+use crate::daemon::cluster_document::messages::is_short_enough;
 use crate::engine::membership;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::SettingsRequest;

@@ -6,18 +6,15 @@
 //! - A `[[vip]]` in a file has replaced the interfaces of the settings, even if it names none. That stays for those VIPs.
 //! - Their scripts expect version 0 of the settings after `init`, and `[[vip]]` in the file after `join`.
 
-use super::Reader;
 use crate::config::edit::Shared;
 use crate::config::hooks::Notify;
-use crate::config::{self, Address, Config, Vip, level};
-use crate::daemon::background::Background;
-use crate::daemon::releases;
+use crate::config::{self, Address, Config, Vip};
 use crate::io::cluster::state::applied::Applied;
 use haclusterd_proto::Role;
 use haclusterd_proto::settings::Settings;
 
 /// Offered to a joining node instead of the shared tables, if it must copy them from the cluster settings.
-const COPY: &str = "# [cluster] and [[vip]] are in the cluster settings.\n";
+pub(super) const COPY: &str = "# [cluster] and [[vip]] are in the cluster settings.\n";
 
 /// The record for a file of which it is not known what was applied. `settings`: those that an earlier release has used.
 pub(in crate::daemon) fn as_found(file: &str, settings: Option<&Settings>) -> Applied {
@@ -100,33 +97,11 @@ pub(super) fn means_first_version(from: Option<u64>, present: u64, made_by_init:
     from.unwrap_or(0) == 0 && (present == 0 || made_by_init)
 }
 
-/// What a joining node is offered for its file. While this node's file has all VIPs as they are in force, the operator
-/// may work with files, so the new node's file gets them too.
-pub(in crate::daemon) fn offer(
-    reader: &Reader,
-    file: &str,
-    config: &Config,
-    settings: Option<&Settings>,
-) -> String {
-    let Some(settings) = settings else { return config.shared_toml() };
-    let own = Shared::of_file(file, reader.source.path());
-    let has_all = own.is_ok_and(|own| !own.is_empty() && own.count() == config.vips.len());
-    if has_all && reader.differences(file, &settings.text).is_empty() { COPY.into() } else { String::new() }
-}
-
-impl Background {
-    /// Without cluster settings: refuses a file that needs a level which a member lacks.
-    pub(in crate::daemon) fn check_level_of_file(&self, config: &Config) -> Result<(), String> {
-        let needs = [&self.start.config, config].map(|config| level::of_settings(&config.shared_toml()));
-        let document = &self.document.newest().document;
-        releases::check_change((&needs[0], &needs[1]), document, self.start.identity.node, &self.transport)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::Source;
+    use crate::daemon::settings::Reader;
 
     const FILE: &str = "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n";
 

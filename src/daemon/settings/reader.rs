@@ -84,6 +84,24 @@ impl Reader {
         Ok(Some(Edited { edit, merged, config, advice }))
     }
 
+    /// What a joining node is offered for its file. While this node's file has all VIPs as they are in force, the operator
+    /// may work with files, so the new node's file gets them too.
+    pub(in crate::daemon) fn offer(
+        &self,
+        file: &str,
+        config: &Config,
+        settings: Option<&Settings>,
+    ) -> String {
+        let Some(settings) = settings else { return config.shared_toml() };
+        let own = Shared::of_file(file, self.source.path());
+        let has_all = own.is_ok_and(|own| !own.is_empty() && own.count() == config.vips.len());
+        if has_all && self.differences(file, &settings.text).is_empty() {
+            earlier::COPY.into()
+        } else {
+            String::new()
+        }
+    }
+
     /// A line for each value of the file that is not in force, because the settings have another one.
     #[must_use]
     pub fn differences(&self, file: &str, settings: &str) -> Vec<String> {
