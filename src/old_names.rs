@@ -3,12 +3,14 @@
 //! The rest of the program only knows the present names. This module translates the command line before it is parsed,
 //! and adds to JSON and metrics just before they are printed. So help, man pages and completions show no old name.
 //!
-//! It also recognizes the sentences by which earlier releases gave the kind of a change or an event.
+//! It also recognizes the sentences by which earlier releases gave the kind of a change, an event or a problem.
 
 use haclusterd_proto::control::{EventKind, LoggedEvent};
 use haclusterd_proto::document::Change;
+use haclusterd_proto::problem::{self, Problem, Scope};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 
@@ -98,6 +100,29 @@ pub fn changes_settings(change: &Change) -> bool {
 /// The kind of an event, also if a release without kinds has noted it.
 pub fn event_kind(event: &LoggedEvent) -> Option<EventKind> {
     event.kind.or(event.text.starts_with("a change is lost").then_some(EventKind::LostChange))
+}
+
+/// Gives each problem from a release without codes an ID: that of a problem with the same text, or one made of its text.
+pub fn recognize<'a>(all: impl Iterator<Item = &'a mut Problem>, members: &[&str]) {
+    let (old, new): (Vec<_>, Vec<_>) = all.partition(|problem| problem.code == Problem::UNKNOWN);
+    let by_text: BTreeMap<String, &mut Problem> =
+        new.into_iter().map(|problem| (problem.key(), problem)).collect();
+    for problem in old {
+        if let Some(same) = by_text.get(&problem.key()) {
+            (problem.code, problem.subject, problem.instance) =
+                (same.code.clone(), same.subject.clone(), same.instance);
+        } else {
+            problem.subject =
+                problem.text.split(' ').next().filter(|word| members.contains(word)).map(str::to_owned);
+            problem.instance = problem::instance(&[problem.key()]);
+        }
+    }
+}
+
+/// The scope of a problem, also if this release does not know its code.
+pub fn scope(problem: &Problem) -> Scope {
+    let names_subject = problem.subject.is_some() && !problem.text.contains("this node");
+    problem.scope().unwrap_or(if names_subject { Scope::Subject } else { Scope::Reporter })
 }
 
 /// Returns `value` with the old fields at the end of each object.

@@ -19,6 +19,7 @@ pub mod level;
 pub mod member;
 pub mod ndp;
 pub mod packet;
+pub mod problem;
 pub mod reach;
 pub mod service;
 pub mod settings;

@@ -2,6 +2,8 @@
 
 use crate::control::{Degree, Health, Member, MemberState, Mode, Snapshot, Vip, VipState};
 use crate::member::CheckState;
+pub use crate::problem::Problem;
+use crate::problem::ProblemKind;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -45,34 +47,6 @@ impl Summary {
     }
 }
 
-/// Something that an operator must fix.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
-    /// What is broken.
-    pub text: String,
-    /// Time since a node first noticed it. `None`: not known.
-    pub age_ms: Option<u64>,
-    /// What to do. `None`: the text says that.
-    pub fix: Option<String>,
-    /// Name of the node or VIP that has the problem. `None`: the cluster has it.
-    #[serde(default)]
-    pub subject: Option<String>,
-}
-
-impl Problem {
-    /// A problem of the cluster whose text says what to do.
-    #[must_use]
-    pub fn new(text: String) -> Problem {
-        Problem { text, age_ms: None, fix: None, subject: None }
-    }
-
-    /// The text without its numbers, which may count seconds. It stays the same while the problem lasts.
-    #[must_use]
-    pub fn key(&self) -> String {
-        self.text.split(' ').filter(|word| word.parse::<f64>().is_err()).collect()
-    }
-}
-
 /// A member that has sent no advert counts as failed once it has been known for this long.
 const MAX_JOINING_MS: u64 = 3000;
 
@@ -86,8 +60,13 @@ impl Snapshot {
     /// The problems that other nodes may not see for themselves: the warnings, and voters that are out of contact.
     #[must_use]
     pub fn own_problems(&self) -> Vec<Problem> {
-        let voters = self.voters_problem().filter(|_| !self.is_stranded());
-        voters.into_iter().chain(self.warnings.iter().cloned().map(Problem::new)).collect()
+        self.contact_problem().into_iter().chain(self.warnings.iter().cloned().map(Problem::new)).collect()
+    }
+
+    /// The problem that a voter is out of contact, although it is alive and this node has a majority.
+    #[must_use]
+    pub fn contact_problem(&self) -> Option<Problem> {
+        if self.is_stranded() { None } else { self.voters_problem() }
     }
 
     /// The summary in which `reported` stands for the [own problems](Snapshot::own_problems) of all nodes.
@@ -152,13 +131,8 @@ impl Snapshot {
                     && member.role == crate::Role::Member
                     && (vip.only.is_empty() || vip.only.contains(&member.name))
             };
-            let name = &self.members.iter().find(could_own)?.name;
-            Some(Problem {
-                text: format!("no node could take over {} while {name} is in standby", vip.name),
-                age_ms: None,
-                fix: Some(format!("after its maintenance: haclusterd unstandby {name}")),
-                subject: Some(name.clone()),
-            })
+            let node = &self.members.iter().find(could_own)?.name;
+            Some(ProblemKind::BackupInStandby { node, vip: &vip.name }.into())
         })
     }
 
@@ -175,11 +149,9 @@ impl Snapshot {
                 && member.role == crate::Role::Member
                 && member.health != Health::Failed
         });
-        let find_candidate = in_standby.map_or(format!("haclusterd explain {name}"), |member| {
-            format!("haclusterd unstandby {}", member.name)
-        });
+        let in_standby = in_standby.map(|member| member.name.as_str());
         let cloud_error = vip.cloud.as_ref().and_then(|cloud| cloud.error.as_ref());
-        let (text, fix) = match vip.state {
+        let kind = match vip.state {
             VipState::Active => {
                 // With a bad page, the owner still serves clients.
                 let is_down = |owner: &&Member| match (vip.owner_failure, owner.failure) {
@@ -189,44 +161,35 @@ impl Snapshot {
                     }
                     (degree, _) => degree == Some(Degree::Down),
                 };
-                let owner = owner.filter(is_down)?;
-                (format!("{name} is on {}, whose checks fail", owner.name), Some(find_candidate))
+                ProblemKind::OwnerFails { vip: name, owner: &owner.filter(is_down)?.name, in_standby }
             }
-            VipState::Moving => {
-                (format!("{name} is moving to a new owner"), Some("wait: haclusterd status --watch".into()))
-            }
-            VipState::Unowned if self.is_cut_off() => (format!("{name} has no known owner: {reason}"), None),
-            VipState::Unowned => (
-                format!("{name} has no owner: {reason}"),
-                Some(find_candidate).filter(|_| !self.lacks_majority()),
-            ),
-            VipState::Conflict => {
-                let address =
-                    vip.addresses.first().and_then(|address| address.split('/').next()).unwrap_or(name);
-                let join = "; if the other host runs haclusterd too, join its cluster instead: run `haclusterd reset` \
-                            here, and then the command that `haclusterd token create` prints there";
-                let join = if self.members.len() == 1 { join } else { "" };
-                (
-                    format!("{name} is on two hosts: {reason}"),
-                    Some(format!("find them: arping -I {interface} {address}{join}")),
-                )
-            }
-            VipState::Unreachable => (
-                format!("{name} cannot be reached: {}", cloud_error.unwrap_or(reason)),
-                Some(vip.next_owner.as_ref().map_or_else(
-                    || "check the owner's firewall, VLAN and routes".into(),
-                    |next| {
-                        if vip.cloud.as_ref().is_some_and(|it| !it.routes_to_owner && it.unable.contains(next)) {
-                            format!("if the cloud still routes to another node: haclusterd move {name} NODE --force")
-                        } else {
-                            format!("haclusterd move {name} {next}")
-                        }
-                    },
-                ))
-                .filter(|_| cloud_error.is_none() || vip.next_owner.is_some()),
-            ),
+            VipState::Moving => ProblemKind::Moving { vip: name },
+            VipState::Unowned if self.is_cut_off() => ProblemKind::OwnerUnknown { vip: name, why: reason },
+            VipState::Unowned => ProblemKind::Unowned {
+                vip: name,
+                why: reason,
+                has_majority: !self.lacks_majority(),
+                in_standby,
+            },
+            VipState::Conflict => ProblemKind::OnTwoHosts {
+                vip: name,
+                why: reason,
+                interface,
+                address: vip.addresses.first().and_then(|address| address.split('/').next()).unwrap_or(name),
+                is_alone: self.members.len() == 1,
+            },
+            VipState::Unreachable => ProblemKind::Unreachable {
+                vip: name,
+                why: cloud_error.unwrap_or(reason),
+                next: vip.next_owner.as_deref(),
+                cloud_fails: cloud_error.is_some(),
+                is_stuck: match (&vip.cloud, &vip.next_owner) {
+                    (Some(cloud), Some(next)) => !cloud.routes_to_owner && cloud.unable.contains(next),
+                    _ => false,
+                },
+            },
         };
-        Some(Problem { text, age_ms: None, fix, subject: Some(name.clone()) })
+        Some(kind.into())
     }
 
     /// `None`: the check has failed everywhere lately, but passes at the moment.
@@ -236,17 +199,11 @@ impl Snapshot {
         let (member, check) = failed
             .filter(|(_, check)| check.name == name)
             .min_by_key(|(member, _)| member.failure != Some(Degree::Page))?;
-        let (text, fix) = match member.failure {
-            Some(Degree::Page) => (
-                format!("the application fails on all nodes, so no VIP moves: {}", check.reason),
-                "repair the application behind the nodes; restarting them will not help",
-            ),
-            _ => (
-                format!("the check {name} fails on all nodes, so no VIP moves"),
-                "look for a cause that they share",
-            ),
+        let kind = match member.failure {
+            Some(Degree::Page) => ProblemKind::ApplicationFails { why: &check.reason },
+            _ => ProblemKind::CheckFailsEverywhere { check: name },
         };
-        Some(Problem { text, age_ms: Some(member.unchanged_ms), fix: Some(fix.into()), subject: None })
+        Some(Problem { age_ms: Some(member.unchanged_ms), ..kind.into() })
     }
 
     /// The command that starts a daemon. Other nodes probably have the same service as this one.
@@ -271,30 +228,18 @@ impl Snapshot {
         let is_alive = |name: &&String| {
             self.members.iter().any(|member| member.name == **name && member.state == MemberState::Alive)
         };
-        let start = match cluster
-            .voters
-            .iter()
-            .filter(|name| !is_alive(name))
-            .cloned()
-            .collect::<Vec<_>>()
-            .join(", ")
-        {
-            absent if absent.is_empty() => "if no node has just started: haclusterd doctor".into(),
-            absent => format!("on {absent}: {}", self.start_command()),
+        let absent: Vec<String> = cluster.voters.iter().filter(|name| !is_alive(name)).cloned().collect();
+        let (quorum, absent, start) = (cluster.quorum, &absent[..], self.start_command());
+        let kind = if cluster.mode == Mode::Joining {
+            ProblemKind::VotersUnknown
+        } else if self.lacks_majority() {
+            ProblemKind::NoMajority { contacts, voters, quorum, absent, start }
+        } else if contacts + failed < voters {
+            ProblemKind::VoterOutOfContact { contacts, voters, quorum, absent, start }
+        } else {
+            return None;
         };
-        let in_contact =
-            format!("{contacts} of {voters} voters are in contact with this node, {} needed", cluster.quorum);
-        let (text, fix) = match () {
-            () if cluster.mode == Mode::Joining => {
-                ("this node does not know the voters yet".into(), "haclusterd doctor".into())
-            }
-            () if self.lacks_majority() => {
-                (in_contact, start + "; if they are lost for good: haclusterd voter recover --help")
-            }
-            () if contacts + failed < voters => (in_contact, start),
-            () => return None,
-        };
-        Some(Problem { fix: Some(fix), ..Problem::new(text) })
+        Some(kind.into())
     }
 }
 
@@ -312,46 +257,27 @@ fn is_missing(member: &Member) -> bool {
 
 /// `start`: the command that starts a daemon.
 fn member_problem(member: &Member, start: &str) -> Option<Problem> {
-    let Member { name, reason, state, .. } = member;
-    let subject = Some(name.clone());
-    if is_missing(member) && member.unreadable {
-        // Its daemon may run. A warning has the remedy.
-        let text = format!("{name} counts as failed: no readable adverts are received from it");
-        return Some(Problem { text, age_ms: member.last_advert_ms, fix: None, subject });
-    }
-    if is_missing(member) && member.standby {
-        let text =
-            format!("{name} is down for maintenance: it is in standby, and no adverts are received from it");
-        let fix = Some(format!("afterwards, on {name}: {start} && haclusterd unstandby"));
-        return Some(Problem { text, age_ms: member.last_advert_ms, fix, subject });
-    }
+    let Member { name: node, reason: why, state, .. } = member;
     if is_missing(member) {
-        let word = if *state == MemberState::Suspect { "is suspect" } else { "has failed" };
-        return Some(Problem {
-            text: format!("{name} {word}: no adverts are received from it"),
-            age_ms: member.last_advert_ms,
-            fix: Some(format!("on {name}: {start}; if it is lost for good: haclusterd remove {name}")),
-            subject,
-        });
+        let kind = match state {
+            _ if member.unreadable => ProblemKind::NoReadableAdverts { node },
+            _ if member.standby => ProblemKind::InMaintenance { node, start },
+            MemberState::Suspect => ProblemKind::Suspect { node, start },
+            _ => ProblemKind::Failed { node, start },
+        };
+        return Some(Problem { age_ms: member.last_advert_ms, ..kind.into() });
     }
     let nginx = failed_checks(member).find(|check| check.name == "nginx");
-    let (word, fix) = match member.health {
+    let kind = match member.health {
         _ if *state != MemberState::Alive => return None,
-        Health::Failed if member.failure == Some(Degree::Page) => {
-            ("is unhealthy", "repair that page or its application, and test it: haclusterd check --run")
-        }
+        Health::Failed if member.failure == Some(Degree::Page) => ProblemKind::PageFails { node, why },
         Health::Failed if nginx.is_some_and(|check| !check.is_about_log_disk()) => {
-            ("is unhealthy", "systemctl restart nginx")
+            ProblemKind::NginxFails { node, why }
         }
-        Health::Failed => ("is unhealthy", "repair that, and test it: haclusterd check --run"),
-        Health::Saturated => ("is saturated", "raise worker_connections, then: nginx -s reload"),
-        Health::Warn => ("needs attention", "repair that, and test it: haclusterd check --run"),
+        Health::Failed => ProblemKind::CheckFails { node, why },
+        Health::Saturated => ProblemKind::Saturated { node, why },
+        Health::Warn => ProblemKind::CheckWarns { node, why },
         Health::Ok | Health::Unknown | Health::Unchecked => return None,
     };
-    Some(Problem {
-        text: format!("{name} {word}: {reason}"),
-        age_ms: Some(member.unchanged_ms),
-        fix: Some(format!("on {name}: {fix}")),
-        subject,
-    })
+    Some(Problem { age_ms: Some(member.unchanged_ms), ..kind.into() })
 }

@@ -16,6 +16,7 @@ use crate::io::cluster::state;
 use crate::io::fence;
 use crate::io::sys::{local, netlink};
 use haclusterd_proto::Role;
+use haclusterd_proto::problem::ProblemKind;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -136,8 +137,7 @@ fn missing_on_host(config: &Config) -> Vec<String> {
     let names: BTreeSet<&str> =
         of_vips.chain(of_checks).filter(|_| config.node.role == Role::Member).collect();
     let missing = names.into_iter().filter(|name| netlink::index_of(name).is_none());
-    let missing =
-        missing.map(|name| format!("interface {name} does not exist: create it, or correct `interface`"));
+    let missing = missing.map(|name| ProblemKind::InterfaceMissing { name }.text());
     missing.chain(local::missing_addresses(&config.node)).collect()
 }
 

@@ -555,6 +555,17 @@ mod tests {
         assert_eq!(found, documented_fields());
     }
 
+    #[test]
+    fn the_documentation_has_exactly_the_codes_of_problems() {
+        use haclusterd_proto::problem::{ProblemKind, Scope};
+        let section =
+            JSON_DOCS.split("\n## ").find(|section| section.starts_with("Codes of problems")).unwrap();
+        let documented: BTreeSet<&str> =
+            section.split_once("\n- ").unwrap().1.split('`').skip(1).step_by(2).collect();
+        let shown = ProblemKind::CLASSES.iter().filter(|class| class.scope != Scope::Command);
+        assert_eq!(documented, shown.map(|class| class.code).collect());
+    }
+
     /// Some metrics only exist in a cloud, where tests/released/names.sh cannot record them.
     #[test]
     fn each_documented_metric_exists() {

@@ -16,8 +16,8 @@ use crate::io::hooks::alert::Receiver;
 use crate::io::hooks::setup;
 use crate::io::sys::command;
 use crate::io::{cloud, locked};
+use haclusterd_proto::problem::ProblemKind;
 use haclusterd_proto::settings::Settings;
-use haclusterd_proto::summary::Problem;
 use std::sync::{Arc, Mutex};
 
 pub(super) struct ActiveConfig {
@@ -150,20 +150,15 @@ impl ActiveConfig {
                 true
             }
             Err(error) => {
-                let text = if config::is_readable(&settings) {
-                    format!(
-                        "version {version} of the cluster settings does not fit this node, which keeps its old \
-                         version; correct the configuration file, then run `haclusterd reload`: {error}"
-                    )
-                } else {
-                    format!(
-                        "this release cannot read version {version} of the cluster settings, so this node keeps an \
-                         older version; upgrade it, or run `haclusterd settings undo`: {error}"
-                    )
+                let (errors, is_readable) = (error.to_string(), config::is_readable(&settings));
+                let problem = |error| match is_readable {
+                    true => ProblemKind::SettingsRefused { version, error },
+                    false => ProblemKind::SettingsUnreadable { version, error },
                 };
                 self.refused_settings = Some(settings);
-                let first_mistake = text.lines().next().unwrap_or_default().to_owned();
-                self.reports.set(Finder::Settings, vec![Problem::new(first_mistake)]);
+                self.reports
+                    .set(Finder::Settings, vec![problem(errors.lines().next().unwrap_or_default()).into()]);
+                let text = problem(&errors).text();
                 tracing::error!("{text}");
                 self.node.events.note(true, &text);
                 false
@@ -223,8 +218,9 @@ impl ActiveConfig {
         self.receivers.set(if self.file.is_empty() { Vec::new() } else { Receiver::all_of(&self.config) });
         let (config, reports) = (self.config.clone(), self.reports.clone());
         tokio::task::spawn_blocking(move || {
-            reports
-                .set(Finder::CloudDetection, cloud::missing(&config).into_iter().map(Problem::new).collect())
+            let all = cloud::missing(&config);
+            let problems = all.iter().map(|advice| ProblemKind::CloudNotConfigured { advice }.into());
+            reports.set(Finder::CloudDetection, problems.collect());
         });
         *locked(&self.offer) = self.reader.offer(&self.file, &self.config, self.settings());
         self.update_report();

@@ -16,7 +16,8 @@ use arc_swap::ArcSwap;
 use futures::future::join_all;
 use haclusterd_proto::control::Snapshot;
 use haclusterd_proto::history::OwnerChange;
-use haclusterd_proto::summary::{Problem, State};
+use haclusterd_proto::problem::{Problem, ProblemKind};
+use haclusterd_proto::summary::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,9 +116,9 @@ impl Alerts {
         let failing = self.channels.iter().filter_map(|(label, channel)| {
             let (since, error) =
                 channel.failure.as_ref().filter(|(since, _)| now.since(*since) >= FAILURE_DELAY)?;
-            let text =
-                format!("alerts do not reach {label}: {error}; to try it, run `haclusterd alert test`");
-            Some(Problem { age_ms: now.since(*since).as_millis().try_into().ok(), ..Problem::new(text) })
+            Some(
+                Problem::from(ProblemKind::AlertsFail { receiver: label, error }).with_age(now.since(*since)),
+            )
         });
         self.reports.set(Finder::Alerts, failing.collect());
         let told: BTreeMap<String, Told> = self

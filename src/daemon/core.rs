@@ -28,6 +28,7 @@ use crate::old_names;
 use haclusterd_journal::{Header, Recorder};
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::{Mode, NodeCommand, Snapshot};
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::{VipId, codec};
 use socket2::Socket;
 use std::collections::{BTreeMap, VecDeque};
@@ -503,8 +504,8 @@ impl Core {
     }
 
     /// The engine's snapshot, completed with what only this thread knows.
-    fn snapshot(&self) -> Snapshot {
-        let mut snapshot = self.engine.snapshot(clock::now());
+    fn snapshot(&self) -> (Snapshot, Vec<Problem>) {
+        let (mut snapshot, mut problems) = self.engine.snapshot_and_problems(clock::now());
         let configs: BTreeMap<String, _> =
             self.config.all_vips().map(|config| (config.id.to_string(), config)).collect();
         for vip in &mut snapshot.vips {
@@ -520,27 +521,23 @@ impl Core {
         let fence = self.executor.fence();
         snapshot.cluster.fence = fence.missing().is_none();
         if let Some(reason) = fence.missing().filter(|_| self.config.all_vips().next().is_some()) {
-            snapshot.warnings.push(format!("no fence: {reason}"));
+            problems.push(ProblemKind::NoFence { why: reason }.into());
         }
         let status = self.services.status();
         snapshot.services = status.services.clone();
-        snapshot.warnings.extend(self.executor.warnings().chain(status.warnings.iter().cloned()));
-        snapshot
-            .warnings
-            .extend(local::missing_addresses_by(&self.config.node, |ip| self.executor.host_has(ip)));
+        problems.extend(self.executor.warnings().chain(status.warnings.iter().cloned()));
+        problems.extend(local::missing_addresses_by(&self.config.node, |ip| self.executor.host_has(ip)));
         if self.config.later.is_some() {
-            snapshot.warnings.push(
-                "new timers take effect when the daemon restarts: restart one node after the other".into(),
-            );
+            problems.push(ProblemKind::TimersWait.into());
         }
         if self.engine.mode() != Mode::TwoNode && self.config.later.is_none() {
-            snapshot.warnings.extend(self.stalls.warning(&self.config.cluster.timers, clock::now()));
+            problems.extend(self.stalls.warning(&self.config.cluster.timers, clock::now()));
         }
         let late = self.lateness.p999().unwrap_or_default();
         let limit = self.config.cluster.timers.lateness();
         if late > limit {
             let overload = super::lateness::overload_message(late, limit, self.realtime);
-            snapshot.warnings.push(format!("host overloaded: {overload}"));
+            problems.push(ProblemKind::Overloaded { why: &overload }.into());
         }
         let counters = [
             ("core_queue_dropped", self.sender.dropped()),
@@ -558,7 +555,7 @@ impl Core {
         for (name, count) in self.executor.counters() {
             *snapshot.counters.entry(name).or_default() += count;
         }
-        snapshot
+        (snapshot, problems)
     }
 }
 

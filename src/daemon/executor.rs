@@ -39,6 +39,7 @@ use crate::io::vrrp::virtual_macs::{InterfaceResult, VirtualMacs};
 use haclusterd_proto::cluster::{Message, VoterSet};
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::problem::Problem;
 use haclusterd_proto::{Level, NodeId, Term, VipId};
 use ipnet::IpNet;
 use socket2::Socket;
@@ -366,7 +367,7 @@ impl Executor {
 
     /// Messages about routes and rules that the kernel has refused, why this host cannot be a real server, and about
     /// gateways.
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
+    pub fn warnings(&self) -> impl Iterator<Item = Problem> {
         let of_host = self.installer.routing.refused().chain(&self.real_server.warnings).cloned();
         of_host.chain(self.announcer.verifier.warnings(&self.interfaces))
     }

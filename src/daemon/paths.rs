@@ -5,9 +5,10 @@ use super::handles::Handles;
 use crate::io::cluster::quic::Path;
 use crate::io::sys::local;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::net::SocketAddr;
 
-pub(super) fn add(node: &Handles, snapshot: &mut Snapshot) {
+pub(super) fn add(node: &Handles, snapshot: &mut Snapshot, problems: &mut Vec<Problem>) {
     let (own_first, own_second) = node.directory.own_addresses();
     let networks = if own_second.is_some() { local::networks().unwrap_or_default() } else { Vec::new() };
     let is_same_subnet = |a: SocketAddr, b: SocketAddr| {
@@ -29,16 +30,10 @@ pub(super) fn add(node: &Handles, snapshot: &mut Snapshot) {
             Path::Second => (own_second, second),
         });
         if let Some((own, other)) = silent {
-            snapshot.warnings.push(format!(
-                "only one of two paths to {name} works: nothing arrives from {other} at {own}; repair that \
-                     network, or allow UDP between these addresses"
-            ));
+            problems.push(ProblemKind::PathDead { node: name, own, other }.into());
         }
         if is_same_subnet(own_first, second) && !is_same_subnet(own_second, second) {
-            snapshot.warnings.push(format!(
-                    "node.second_listen of {name} is on the network of this node's node.listen, so both paths can \
-                     fail together: swap the two keys on one of the nodes"
-                ));
+            problems.push(ProblemKind::PathsCrossed { node: name }.into());
         }
         member.silent_address = silent.map(|(_, other)| other);
     }

@@ -7,6 +7,7 @@ use crate::io::sys::netlink;
 use crate::io::vrrp::virtual_macs::InterfaceResult;
 use bytes::Bytes;
 use haclusterd_proto::control::{Forecast, NodeCommand, Snapshot, VoterRequest};
+use haclusterd_proto::problem::Problem;
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -35,7 +36,7 @@ pub(super) enum ToCore {
     Kernel(Vec<netlink::Event>),
     /// An interface with a virtual MAC address is ready, or could not be created.
     InterfaceResult(InterfaceResult),
-    Snapshot(oneshot::Sender<Snapshot>),
+    Snapshot(oneshot::Sender<(Snapshot, Vec<Problem>)>),
     Instances(oneshot::Sender<BTreeMap<VipId, engine::vrrp::InstanceReport>>),
     /// An operator's command, and where to send the result.
     Voters(VoterRequest, oneshot::Sender<CommandResult>),

@@ -11,7 +11,7 @@ use crate::engine::alerts::Told;
 use crate::io::locked;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
 use haclusterd_proto::member::line;
-use haclusterd_proto::summary::Problem;
+use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
 use haclusterd_proto::{Level, NodeId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,9 @@ pub(crate) struct Report {
     pub problems: Vec<String>,
     /// The node's [own problems](Snapshot::own_problems).
     pub warnings: Vec<Problem>,
-    /// When they had the ages that they name.
+    /// The [`Problem::instance`] of each warning. Only filled in while the report is encoded.
+    pub instances: Vec<u64>,
+    /// The time to which the ages of the warnings refer.
     #[serde(skip)]
     pub aged_at: Option<Instant>,
     /// The node's receivers of alerts, by labels such as `hook chat`, each with the last alert that it has got.
@@ -54,10 +56,12 @@ impl Report {
             |all: Vec<String>, max| all.iter().take(MAX_ENTRIES).map(|text| line(text, max)).collect();
         let digests =
             self.digests.iter().take(MAX_ENTRIES).map(|(label, digest)| (line(label, MAX_LABEL), *digest));
-        let warning = |Problem { text, age_ms, fix, .. }| Problem {
-            age_ms,
-            fix: fix.map(|fix| line(&fix, MAX_PROBLEM)),
-            ..Problem::new(line(&text, MAX_PROBLEM))
+        let warning = |problem: Problem| Problem {
+            text: line(&problem.text, MAX_PROBLEM),
+            fix: problem.fix.map(|fix| line(&fix, MAX_PROBLEM)),
+            subject: problem.subject.map(|subject| line(&subject, MAX_LABEL)),
+            code: line(&problem.code, MAX_LABEL),
+            ..problem
         };
         let is_sound = |(label, told): &(String, Told)| label.len() <= MAX_LABEL && told.is_sound();
         Report {
@@ -66,6 +70,7 @@ impl Report {
             overrides: bound(self.overrides, MAX_LABEL),
             problems: bound(self.problems, MAX_PROBLEM),
             warnings: self.warnings.into_iter().take(MAX_ENTRIES).map(warning).collect(),
+            instances: Vec::new(),
             aged_at: Some(Instant::now()),
             alerts: self.alerts.into_iter().filter(is_sound).take(MAX_ENTRIES).collect(),
         }
@@ -81,17 +86,22 @@ impl Report {
 
     /// All that the other nodes must learn of at once if it changes.
     fn news(&self) -> impl PartialEq + use<'_> {
-        let warnings: Vec<String> = self.warnings.iter().map(Problem::key).collect();
+        let warnings: Vec<String> = self.warnings.iter().map(Problem::id).collect();
         (&self.digests, &self.overrides, &self.problems, warnings, &self.alerts)
     }
 
     pub fn encode(&self) -> Option<Vec<u8>> {
-        packed::encode(REPORT, self, MAX_JSON)
+        let instances = self.warnings.iter().map(|problem| problem.instance).collect();
+        packed::encode(REPORT, &Report { instances, ..self.clone() }, MAX_JSON)
     }
 
     /// `None`: the message is malformed or too long.
     pub fn decode(bytes: &[u8]) -> Option<Report> {
-        packed::decode(bytes, MAX_JSON).map(Report::bounded)
+        let mut report: Report = packed::decode(bytes, MAX_JSON)?;
+        for (problem, instance) in report.warnings.iter_mut().zip(&report.instances) {
+            problem.instance = *instance;
+        }
+        Some(report.bounded())
     }
 }
 
@@ -159,7 +169,7 @@ impl Reports {
     pub fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot) {
         let [own_ages, other_ages] = &mut *locked(&self.ages);
         own_ages.fill(&mut own);
-        own.retain(|problem| !problems::is_passing(problem));
+        own.retain(Problem::is_visible);
         let all = self.share_problems(own, snapshot);
         snapshot.warnings = all.iter().filter(|it| it.fix.is_none()).map(|it| it.text.clone()).collect();
         let mut health = snapshot.summary_with(all);
@@ -216,7 +226,8 @@ impl Reports {
     /// Reports this node's own problems, and adds the differences between the nodes. Returns the problems of all alive
     /// members.
     fn share_problems(&self, own: Vec<Problem>, snapshot: &mut Snapshot) -> Vec<Problem> {
-        let reported = own.iter().filter(|problem| !problems::is_known_to_all(problem)).cloned().collect();
+        let reported =
+            own.iter().filter(|problem| problem.scope() != Some(Scope::Everywhere)).cloned().collect();
         self.change(|report| report.warnings = reported);
         let reports = locked(&self.by_node);
         let all: Vec<_> = of_alive_members(&reports, snapshot).collect();
@@ -226,11 +237,14 @@ impl Reports {
         };
         let warnings: Vec<_> = all.iter().map(|one| (&*one.0.name, warnings(one))).collect();
         let names: Vec<&str> = snapshot.members.iter().map(|member| &*member.name).collect();
-        let mut merged = problems::merge(&warnings, &names);
+        let mut merged = problems::merge(warnings, &names);
         let lacks =
             all.iter().flat_map(|(member, report)| report.problems.iter().map(|text| (text, &*member.name)));
-        merged
-            .extend(grouped(lacks).into_iter().map(|(text, names)| Problem::new(format!("{names}: {text}"))));
+        merged.extend(
+            grouped(lacks)
+                .into_iter()
+                .map(|(why, nodes)| ProblemKind::NotInForce { nodes: &nodes, why }.into()),
+        );
         let owners = all.iter().filter(|(member, _)| member.role == Role::Member);
         snapshot.cluster.differences =
             differences(&owners.map(|(member, report)| (&*member.name, *report)).collect::<Vec<_>>());
@@ -305,6 +319,13 @@ mod tests {
             "to of mail: the file overrides the cluster settings on lb3",
         ];
         assert_eq!(differences(&[("lb1", &usual), ("lb2", &usual), ("lb3", &other)]), expected);
+    }
+
+    #[test]
+    fn received_problem_has_the_id_of_the_sent_one() {
+        let sent = Problem::from(ProblemKind::StateUnwritable { node: "lb1", error: &"long ".repeat(200) });
+        let bytes = Report { warnings: vec![sent.clone()], ..Report::default() }.encode().unwrap();
+        assert_eq!(Report::decode(&bytes).unwrap().warnings[0].id(), sent.id());
     }
 
     #[test]

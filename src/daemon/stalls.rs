@@ -4,6 +4,7 @@ use crate::config;
 use crate::engine::Input;
 use crate::engine::time::{Instant, MAX_LEASE, Timers};
 use crate::io::sys::clock;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::time::Duration;
 
 /// Time for which a stall counts for the warning.
@@ -46,7 +47,7 @@ impl Stalls {
     }
 
     /// The warning if stalls repeat.
-    pub fn warning(&self, timers: &Timers, now: Instant) -> Option<String> {
+    pub fn warning(&self, timers: &Timers, now: Instant) -> Option<Problem> {
         let recent =
             || self.long.iter().filter(|(end, _)| now.since(*end) < MEMORY).map(|(_, length)| *length);
         // A stall can begin one interval before the thread is due.
@@ -56,12 +57,13 @@ impl Stalls {
             None => format!("lease = \"{}s\"", ((longest * 2).as_secs() + 1).min(MAX_LEASE.as_secs())),
         };
         (count > 1).then(|| {
-            format!(
-                "this host paused {count} times in {} minutes, for up to {} ms, which ends a lease; run `haclusterd settings \
-                 edit`, and replace the timers in [cluster] by {setting}",
-                MEMORY.as_secs() / 60,
-                longest.as_millis()
-            )
+            ProblemKind::Paused {
+                count,
+                minutes: MEMORY.as_secs() / 60,
+                longest_ms: longest.as_millis(),
+                setting: &setting,
+            }
+            .into()
         })
     }
 }
@@ -82,9 +84,9 @@ mod tests {
         assert!(matches!(pause, Some(Input::Stalled { length, is_busy: false }) if length == MS * 600));
         assert_eq!(stalls.warning(&LAN, at(2600)), None);
         assert!(matches!(stalls.after_work(&LAN, at(3000)), Some(Input::Stalled { is_busy: true, .. })));
-        assert!(stalls.warning(&LAN, at(3000)).unwrap().ends_with("profile = \"wan\""));
+        assert!(stalls.warning(&LAN, at(3000)).unwrap().text.ends_with("profile = \"wan\""));
         stalls.after_wait(Some(at(4000)), &LAN, at(6000));
-        assert!(stalls.warning(&LAN, at(6000)).unwrap().ends_with("lease = \"5s\""));
+        assert!(stalls.warning(&LAN, at(6000)).unwrap().text.ends_with("lease = \"5s\""));
         assert_eq!(stalls.warning(&LAN, at(3000) + MEMORY), None);
     }
 }

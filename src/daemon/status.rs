@@ -6,12 +6,12 @@ use super::queues::ToCore;
 use super::reports::{Finder, Reports};
 use super::{paths, releases};
 use crate::config::level;
-use crate::engine::voter_requests::REMOVED;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::unreadable::{Part, Unreadable};
 use crate::io::hooks;
 use crate::release::VERSION;
 use haclusterd_proto::control::Snapshot;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -37,7 +37,7 @@ impl Status {
 
     /// `None`: the core thread does not answer.
     pub async fn snapshot(&self) -> Option<Snapshot> {
-        let mut snapshot = self.node.core.ask(ToCore::Snapshot).await?;
+        let (mut snapshot, mut problems) = self.node.core.ask(ToCore::Snapshot).await?;
         let transport = self.node.transport.counters();
         let gossip = self.node.gossip.upgrade().map(|gossip| gossip.counters()).unwrap_or_default();
         let counters = [
@@ -58,33 +58,32 @@ impl Status {
         snapshot.cluster.as_keepalived = super::keepalived::AS_KEEPALIVED.get().is_some();
         snapshot.events.extend(self.commands.latest());
         snapshot.events.sort_by_key(|event| event.age_ms);
-        snapshot.warnings.extend(self.reports.found_by(Finder::CloudDetection).into_iter().map(|it| it.text));
-        snapshot.warnings.extend(self.reports.found_by(Finder::Settings).into_iter().map(|it| it.text));
+        problems.extend(self.reports.found_by(Finder::CloudDetection));
+        problems.extend(self.reports.found_by(Finder::Settings));
         let unwritable = StateDir::check_writable(&self.node.state_dir).err().map(|error| error.to_string());
-        snapshot.warnings.extend(unwritable.or_else(|| self.node.document.write_failure()).map(|error| {
-            format!(
-                "{} cannot store its state, so it cannot vote on changes of the cluster: {error}",
-                self.node.name
-            )
-        }));
-        self.add_releases(&mut snapshot);
-        paths::add(&self.node, &mut snapshot);
+        problems.extend(
+            unwritable
+                .or_else(|| self.node.document.write_failure())
+                .map(|error| ProblemKind::StateUnwritable { node: &self.node.name, error: &error }.into()),
+        );
+        self.add_releases(&mut snapshot, &mut problems);
+        paths::add(&self.node, &mut snapshot, &mut problems);
         let is_stray = self.node.document.is_stray();
         // If the engine knows of the removal, it has added the warning.
         if (transport.expelled > 0 || is_stray)
             && snapshot.cluster.voters_in_contact < snapshot.cluster.quorum
             && !self.node.directory.removed.load(Ordering::Relaxed)
         {
-            snapshot.warnings.insert(0, REMOVED.into());
+            problems.insert(0, ProblemKind::Removed.into());
         }
-        let mut own = snapshot.own_problems();
+        let mut own: Vec<Problem> = snapshot.contact_problem().into_iter().chain(problems).collect();
         own.extend(self.hooks.problems().into_iter().chain(self.reports.found_by(Finder::Alerts)));
         self.reports.summarize(own, &mut snapshot);
         Some(snapshot)
     }
 
     /// Adds the levels, and a warning for each node with which this one cannot work.
-    fn add_releases(&self, snapshot: &mut Snapshot) {
+    fn add_releases(&self, snapshot: &mut Snapshot, problems: &mut Vec<Problem>) {
         let document = &self.node.document.newest().document;
         let need = self.node.document.required_level(document);
         snapshot.cluster.level = need.level;
@@ -97,28 +96,21 @@ impl Status {
             let (node, name) = (member.node(), &member.name);
             let Some(level) = self.node.transport.level(node) else { continue };
             if level < need.level {
-                snapshot.warnings.push(format!(
-                    "{} but {name} has level {level}: upgrade {name}, or run `haclusterd settings undo`",
-                    releases::describe(&need)
-                ));
+                problems.push(
+                    ProblemKind::LevelTooLow { node: name, level, requirement: &releases::describe(&need) }
+                        .into(),
+                );
             }
             let what = match self.unreadable.of(node) {
                 Some(Part::Messages) => "messages",
                 Some(Part::Record) => "member record",
                 None => continue,
             };
-            snapshot.warnings.push(format!(
-                "this node cannot read the {what} of {name}, so a failover may be late or fail: install the same \
-                 release on both nodes; this one has haclusterd {VERSION}"
-            ));
+            problems.push(ProblemKind::Unreadable { node: name, what, version: VERSION }.into());
         }
         for (node, name) in self.node.identity.members.awaited() {
-            let address =
-                self.node.directory.address_of(node).map(|at| format!(" at {}", at.ip())).unwrap_or_default();
-            snapshot.warnings.push(format!(
-                "node {name}{address} has not arrived since the upgrade from haclusterd 7d0ca8e, which cannot talk to \
-                 this release: upgrade and start it; if it is lost for good, run `haclusterd remove {name}`"
-            ));
+            let ip = self.node.directory.address_of(node).map(|at| at.ip());
+            problems.push(ProblemKind::NotUpgraded { node: &name, ip }.into());
         }
     }
 }

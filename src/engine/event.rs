@@ -1,16 +1,10 @@
 //! What the engine logs. The text of each event is made here and nowhere else.
 
-use crate::reason::{Blockage, Handover, Ineligible, OwnerReason, RouterReason};
+use crate::reason::{Handover, Ineligible, OwnerReason, RouterReason};
 use haclusterd_proto::Term;
 use haclusterd_proto::cloud::Cloud;
+use haclusterd_proto::problem::{ProblemKind, REMOVED};
 use thiserror::Error as Text;
-
-/// The message on a node that was removed from the cluster.
-pub const REMOVED: &str = "this node was removed from the cluster, and the other nodes refuse it; stop its \
-     daemon, or run `haclusterd reset` and join it again";
-
-/// A part of the warning about a node with another version of the cluster settings.
-pub const OTHER_SETTINGS: &str = "of the cluster settings, and this node version";
 
 /// Something that has happened. Nodes appear with their names.
 #[derive(Clone, Debug, PartialEq, Eq, Text)]
@@ -66,8 +60,6 @@ pub(crate) enum Notice {
     #[error("the kernel renews the fence again")]
     FenceRenewed,
 
-    #[error("{node} cannot take over {vips}: {why}")]
-    Blocked { node: String, vips: String, why: Blockage },
     #[error("{0} is alive")]
     Alive(String),
     #[error("{0} has failed: no adverts are received from it")]
@@ -84,9 +76,7 @@ pub(crate) enum Notice {
     NameTaken(String),
     #[error("invalid adverts from {0} are ignored; check that host")]
     InvalidAdverts(String),
-    #[error(
-        "{0} runs on two hosts with one key; stop the daemon on one of them, run `haclusterd reset` there, and join that host again under its own name"
-    )]
+    #[error("{}", ProblemKind::Copied { node: _0 }.text())]
     Copied(String),
     #[error(
         "another host at {0} uses this node's key; stop the daemon on one of the two hosts, and join that host \
@@ -157,16 +147,6 @@ pub(crate) enum VipNotice {
     UnmanagedRemoved(String),
     #[error("it is reachable again")]
     Reachable,
-    #[error(
-        "other nodes cannot connect to it, and no client has been served since; try it from a client, and check the \
-         firewall and the network of {0}"
-    )]
-    Doubtful(String),
-    #[error(
-        "other nodes cannot connect to it, and no client has been served since, although {0} routes to {1}; try it from \
-         a client, and let clients and nodes reach its ports in the cloud's firewall rules and route tables"
-    )]
-    DoubtfulInCloud(Cloud, String),
 
     #[error("finishing {count} connections, for {seconds} s at most")]
     Finishing { count: u32, seconds: u64 },

@@ -56,7 +56,6 @@ pub mod vrrp;
 pub use command::{restart, voter_requests};
 pub use document::{consensus, membership};
 pub use election::{lease, owner, peers, rank, terms, voter, voters};
-pub use event::OTHER_SETTINGS;
 pub use interface::{Action, Config, Event, Input, NodeServer, Stale, StoredMove, VipConfig};
 pub use node::{health, hold_down};
 pub use vip::SELF_LEASE;

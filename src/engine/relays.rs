@@ -10,6 +10,7 @@ use crate::time::{Instant, SPARE_INTERVAL};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{Message, Missing, Move, Relayed};
 use haclusterd_proto::control::Mode;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ impl Engine {
     }
 
     /// A warning for each broken path that this node is an end of, or for which it relays.
-    pub(crate) fn path_warnings(&self, now: Instant) -> BTreeSet<String> {
+    pub(crate) fn path_warnings(&self, now: Instant) -> Vec<Problem> {
         let (peers, timers) = (&self.election.peers, &self.election.timers);
         let unreached = peers.iter().filter(|(_, peer)| !peer.alive(timers, now));
         let own = unreached.filter_map(|(node, peer)| Some((self.me(), node, peer.relayed_by(now)?)));
@@ -78,15 +79,15 @@ impl Engine {
             let lasting = peer.misses(now).filter(|(_, time)| *time >= REPORT_DELAY);
             lasting.map(move |(node, _)| (asker, node, self.me()))
         });
-        let text = |(one, other, voter)| {
-            let mut names = [self.election.name_of(one), self.election.name_of(other)];
-            names.sort_unstable();
-            let ([one, other], voter) = (names, self.election.name_of(voter));
-            format!(
-                "{one} and {other} cannot reach each other, so {voter} relays their state; repair the network between \
-                 them, and allow their cluster port (UDP) in both directions"
-            )
-        };
-        own.chain(relayed).map(text).collect()
+        let mut paths = BTreeSet::new();
+        for (one, other, voter) in own.chain(relayed) {
+            let mut ends = [self.election.name_of(one), self.election.name_of(other)];
+            ends.sort_unstable();
+            paths.insert((ends, self.election.name_of(voter)));
+        }
+        paths
+            .iter()
+            .map(|([node, other], voter)| ProblemKind::Relayed { node, other, voter }.into())
+            .collect()
     }
 }

@@ -113,18 +113,19 @@ fn show_nodes(vip: &Vip, snapshot: &Snapshot, report: &mut Report) {
         } else if vip.owner.as_ref() == Some(name) {
             owner_result(vip)
         } else if cloud.unable.contains(name) {
-            let is_its = |text: &&String| text.contains(&format!("{name} could not take over {} ", vip.name));
-            Err(snapshot
-                .warnings
-                .iter()
-                .find(is_its)
-                .map_or("its check of the API fails", |text| text)
-                .into())
+            Err(cloud_error(name, &vip.name, snapshot).unwrap_or("its check of the API fails".into()))
         } else {
             Ok("it reports no problem".into())
         };
         report.line(name, None, &result);
     }
+}
+
+/// Why the node could not move the VIP in its cloud.
+fn cloud_error(node: &str, vip: &str, snapshot: &Snapshot) -> Option<String> {
+    let problems = snapshot.summary().problems.into_iter();
+    let of_node = problems.filter(|it| it.code == "cloud_unusable" && it.subject.as_deref() == Some(node));
+    of_node.map(|problem| problem.text).find(|text| text.split(' ').any(|word| word == vip))
 }
 
 /// Whether the VIP works on its owner.

@@ -3,13 +3,14 @@
 use crate::cli::{orders, status};
 use haclusterd_proto::Level;
 use haclusterd_proto::control::{Member, MemberState, Snapshot, VipState};
+use haclusterd_proto::problem::ProblemKind;
 
 pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     let unreachable =
         snapshot.vips.iter().filter(|vip| vip.state == VipState::Unreachable && orders::has_arrived(vip));
-    let remedy = "compare the owner's firewall, VLAN and routes with another node's";
-    let mut problems: Vec<String> =
-        unreachable.map(|vip| format!("{}: {}; {remedy}", vip.name, vip.reason)).collect();
+    let mut problems: Vec<String> = unreachable
+        .map(|vip| ProblemKind::OwnerUnreachable { vip: &vip.name, why: &vip.reason }.text())
+        .collect();
     problems.extend(snapshot.warnings.iter().cloned());
     let unhealthy = status::members_with_problems(snapshot);
     problems.extend(unhealthy.map(|member| format!("{}: {}", member.name, member.reason)));
@@ -17,28 +18,17 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     problems.extend(unknown_nodes(snapshot));
     let counter = |name: &str| snapshot.counters.get(name).copied();
     if counter("core_realtime") == Some(0) {
-        problems.push(
-            "the daemon has no real-time priority, so a busy host can delay its adverts: add CAP_SYS_NICE to \
-             AmbientCapabilities= in its unit, or ignore this if node.realtime = false is intended"
-                .into(),
-        );
+        problems.push(ProblemKind::NoRealtime.text());
     }
     if counter("core_resident") == Some(0) {
-        problems.push(
-            "the daemon's memory can be swapped to disk, which can delay its adverts: set LimitMEMLOCK=infinity in its \
-             unit or add CAP_IPC_LOCK, or ignore this if node.realtime = false is intended"
-                .into(),
-        );
+        problems.push(ProblemKind::NotResident.text());
     }
     let own_version = crate::release::VERSION;
     if snapshot.version != own_version {
-        problems.push(format!(
-            "the daemon has version {}, but this command {own_version}: restart the daemon (no VIP moves)",
-            snapshot.version
-        ));
+        problems.push(ProblemKind::OtherVersion { daemon: &snapshot.version, command: own_version }.text());
     }
     if let Some(node) = snapshot.members.iter().find(|member| member.is_self && member.standby) {
-        problems.push(format!("{} is in standby and owns no VIP; to undo: haclusterd unstandby", node.name));
+        problems.push(ProblemKind::InStandby { node: &node.name }.text());
     }
     problems
 }
@@ -57,11 +47,7 @@ fn unknown_nodes(snapshot: &Snapshot) -> Option<String> {
     };
     snapshot.vips.iter().find_map(|vip| {
         let node = vip.prefer.iter().chain(&vip.only).find(|name| !is_member(name))?;
-        Some(format!(
-            "{0} names the node {node} in prefer or only, but no such member is known: let it join, or run \
-             `haclusterd vip set {0}` with other nodes",
-            vip.name
-        ))
+        Some(ProblemKind::UnknownNode { vip: &vip.name, node }.text())
     })
 }
 
@@ -81,17 +67,10 @@ pub(super) fn suggestion(snapshot: &Snapshot) -> Option<String> {
 
 /// A member whose adverts do not reach this node.
 fn connection_problem(member: &Member, snapshot: &Snapshot) -> Option<String> {
-    let Member { name, address, .. } = member;
-    let (node, port) = (&snapshot.node, address.port());
+    let (node, address, own) = (&member.name, member.address, &snapshot.node);
     match member.state {
-        MemberState::Joining => Some(format!(
-            "no advert received from {name} yet: allow UDP port {port} between {node} and {address} in both \
-             directions, in firewalls and security groups"
-        )),
-        MemberState::Failed => Some(format!(
-            "{name} has failed: start its host and haclusterd there; if both run, allow UDP port {port} between \
-             {node} and {address} in both directions"
-        )),
+        MemberState::Joining => Some(ProblemKind::NoAdvertYet { node, address, own }.text()),
+        MemberState::Failed => Some(ProblemKind::NoMoreAdverts { node, address, own }.text()),
         MemberState::Alive | MemberState::Suspect | MemberState::Left => None,
     }
 }

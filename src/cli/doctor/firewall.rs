@@ -3,6 +3,7 @@
 use crate::config::Node;
 use crate::io::fence;
 use crate::io::fence::others::{self, Chain};
+use haclusterd_proto::problem::ProblemKind;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
@@ -66,8 +67,5 @@ pub(super) fn saved_fence() -> Option<String> {
             && (text.contains("[invalid type]") || !fence::accepts_missing_interfaces())
     };
     let file = SAVED_RULESETS.into_iter().find(has_fence)?;
-    Some(format!(
-        "{file} has tables of haclusterd, with which the firewall may not load at boot; remove them: \
-         sed -i '/^table [a-z0-9]* haclusterd/,/^}}/d' {file}"
-    ))
+    Some(ProblemKind::FenceSaved { file }.text())
 }

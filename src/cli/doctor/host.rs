@@ -4,6 +4,7 @@ use super::{check, firewall};
 use crate::config::{Config, Vip};
 use crate::io::cloud;
 use crate::io::sys::{clock, local, netlink, sysctl};
+use haclusterd_proto::problem::ProblemKind;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
@@ -36,57 +37,38 @@ fn state_dir_problem(dir: &Path) -> Option<String> {
     let written = fs::write(&file, [0; 4096]);
     let _ = fs::remove_file(&file);
     let error = written.err().filter(|_| dir.exists())?;
-    let dir = dir.display();
-    Some(format!("{dir} cannot be written to ({error}): free space there, or mount it read-write"))
+    Some(ProblemKind::DirectoryUnwritable { dir, error: &error.to_string() }.text())
 }
 
 fn interface_problems(name: &str, config: &Config) -> Vec<String> {
     if netlink::index_of(name).is_none() {
-        return vec![format!("interface {name} does not exist: create it, or correct `interface`")];
+        return vec![ProblemKind::InterfaceMissing { name }.text()];
     }
     let mut problems = Vec::new();
     if let Some(mtu) = mtu(name).filter(|mtu| *mtu < MIN_MTU) {
-        problems.push(format!(
-            "{name} has an MTU of {mtu} bytes, but QUIC needs {MIN_MTU}: ip link set {name} mtu 1500"
-        ));
+        problems.push(ProblemKind::SmallMtu { name, mtu, min: MIN_MTU }.text());
     }
     let is_here = |vip: &Vip| vip.interface.as_deref() == Some(name);
     // IFF_MULTICAST, as in linux/if.h.
     let has_multicast = flags(name).is_none_or(|flags| flags & 0x1000 != 0);
     if !has_multicast && config.routers.iter().any(|router| router.peers.is_empty() && is_here(&router.vip)) {
-        problems.push(format!(
-            "{name} has no multicast, which its virtual routers need: ip link set {name} multicast on, or set \
-             unicast_peers"
-        ));
+        problems.push(ProblemKind::NoMulticast { name }.text());
     }
     let has_ipv6 = |vip: &Vip| is_here(vip) && vip.all().any(|address| address.ip().is_ipv6());
     if sysctl_is(&format!("net/ipv6/conf/{name}/disable_ipv6"), "1") && config.all_vips().any(has_ipv6) {
-        problems.push(format!(
-            "IPv6 is disabled on {name}, but a VIP there has an IPv6 address: \
-             sysctl -w net.ipv6.conf.{name}.disable_ipv6=0"
-        ));
+        problems.push(ProblemKind::Ipv6Disabled { name }.text());
     }
     // The kernel uses the higher of the two values.
     let rp_filter = ["all", name].map(|key| sysctl::read(&format!("net/ipv4/conf/{key}/rp_filter")).ok());
     let is_strict = rp_filter.iter().flatten().max().is_some_and(|value| value == "1");
     if is_strict && let Some(other) = other_return_path(name, config) {
-        problems.push(format!(
-            "net.ipv4.conf.{name}.rp_filter = 1 drops requests to VIPs on {name} from clients that this host reaches \
-             through {other}: sysctl -w net.ipv4.conf.{name}.rp_filter=2"
-        ));
+        problems.push(ProblemKind::StrictReturnPath { name, other: &other }.text());
     }
-    for (key, bad, effect) in [
-        ("arp_ignore", "8", "this host answers no ARP requests, so no client can find a VIP here"),
-        ("proxy_arp", "1", "this host can answer for a VIP of another node"),
-    ] {
-        for interface in ["all", name] {
-            if sysctl_is(&format!("net/ipv4/conf/{interface}/{key}"), bad) {
-                problems.push(format!(
-                    "net.ipv4.conf.{interface}.{key} = {bad}: {effect}: sysctl -w net.ipv4.conf.{interface}.{key}=0"
-                ));
-            }
-        }
-    }
+    let with = |key, value| {
+        ["all", name].into_iter().filter(move |name| sysctl_is(&format!("net/ipv4/conf/{name}/{key}"), value))
+    };
+    problems.extend(with("arp_ignore", "8").map(|name| ProblemKind::ArpIgnored { name }.text()));
+    problems.extend(with("proxy_arp", "1").map(|name| ProblemKind::ProxyArp { name }.text()));
     problems
 }
 
@@ -103,11 +85,7 @@ fn other_return_path(name: &str, config: &Config) -> Option<String> {
 }
 
 fn clock_problem() -> Option<String> {
-    (!clock::is_synchronized()).then(|| {
-        "this host's clock is not synchronized, so join tokens can appear expired: run chrony or systemd-timesyncd; \
-         the owners of VIPs do not depend on the clock"
-            .into()
-    })
+    (!clock::is_synchronized()).then(|| ProblemKind::ClockUnsynchronized.text())
 }
 
 fn sysctl_is(key: &str, value: &str) -> bool {

@@ -6,6 +6,7 @@ use crate::io::checks::answering_hosts;
 use crate::io::sys::ipvs::Ipvs;
 use crate::io::sys::ipvs::connections::{self, State};
 use crate::io::sys::{local, sysctl};
+use haclusterd_proto::problem::ProblemKind;
 use haclusterd_proto::service::{Forwarding, ServiceState, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -36,35 +37,28 @@ pub(super) fn problems(services: &[ServiceState]) -> BTreeSet<String> {
         let name = vip.map_or("the service's address".into(), |vip| vip.to_string());
         if own.contains(&ip) {
             if *method != Forwarding::Nat && vip.is_some_and(|vip| !own.contains(&vip)) {
-                problems.insert(format!(
-                    "this host is a real server for {name}, but lacks it: ip address add {name} dev lo"
-                ));
+                problems.insert(ProblemKind::ServerLacksVip { vip: &name }.text());
             }
             continue;
         }
         let forwarding = if ip.is_ipv4() { "net/ipv4/ip_forward" } else { "net/ipv6/conf/all/forwarding" };
         if *method == Forwarding::Nat && sysctl::read(forwarding).is_ok_and(|value| value == "0") {
             let setting = forwarding.replace('/', ".");
-            problems.insert(format!(
-                "this host does not forward the answers of NAT servers: sysctl -w {setting}=1"
-            ));
+            problems.insert(ProblemKind::NoForwarding { setting: &setting }.text());
         } else if silent.contains(server) {
-            problems.insert(format!("clients get no answer from {server}: {}", remedy(*method, &name)));
+            problems.insert(
+                ProblemKind::ServerSilent { server: *server, remedy: &remedy(*method, &name) }.text(),
+            );
         }
         match macs.as_ref().map(|macs| (macs.get(&ip), vip.and_then(|vip| macs.get(&vip)))) {
             Some((None, _)) if *method == Forwarding::Dr => {
-                problems.insert(format!(
-                    "{ip} is in no network of this host, which method dr needs: use tun or nat"
-                ));
+                problems.insert(ProblemKind::ServerTooFar { ip }.text());
             }
             // If this host does not have the VIP, the server may be its owner.
             Some((Some(of_server), Some(of_vip)))
                 if !of_server.is_disjoint(of_vip) && vip.is_some_and(is_owned) =>
             {
-                problems.insert(format!(
-                    "{ip} answers for {name}, so clients bypass the load balancer: there, put the address on lo, and run \
-                     sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2"
-                ));
+                problems.insert(ProblemKind::ServerAnswersArp { ip, vip: &name }.text());
             }
             _ => {}
         }

@@ -2,7 +2,7 @@
 //!
 //! [`voters`] makes the new voter set from an accepted request.
 
-pub use crate::event::REMOVED;
+pub use haclusterd_proto::problem::REMOVED;
 
 use crate::election::peers::Peer;
 use crate::election::voters::VoterChange;
@@ -12,6 +12,7 @@ use crate::{Action, Engine};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{MAX_VOTERS, VoterSet};
 use haclusterd_proto::control::{Mode, VoterRequest};
+use haclusterd_proto::problem::{Problem, ProblemKind};
 
 impl Engine {
     /// Checks whether the change is possible now, without making it. Returns the change, with node IDs instead of names, and a message for the
@@ -107,9 +108,11 @@ impl Engine {
     }
 
     /// The warning that the VIPs have a majority, but changes of the cluster have none.
-    pub(crate) fn restore_warning(&self, now: Instant) -> Option<String> {
-        let is_cause = !self.election.abstaining.is_empty() && self.election.lease.in_contact(now);
-        is_cause.then(|| self.why_undecidable(now)).flatten()
+    pub(crate) fn restore_warning(&self, now: Instant) -> Option<Problem> {
+        if self.election.abstaining.is_empty() || !self.election.lease.in_contact(now) {
+            return None;
+        }
+        Some(ProblemKind::Unchangeable { refusal: &self.why_undecidable(now)? }.into())
     }
 
     /// Whether this node can change the voters at all now.

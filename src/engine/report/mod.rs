@@ -8,6 +8,7 @@ use crate::time::{Instant, ms};
 use haclusterd_proto::cluster::Step;
 use haclusterd_proto::control::{Cluster, Event, Health, Member, MemberState, Mode, SCHEMA, Snapshot};
 use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::problem::Problem;
 use haclusterd_proto::{Level, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,13 +25,20 @@ impl Engine {
     /// All that this node knows of the cluster. The daemon adds the VIPs' addresses, interfaces and neighbors, and its own counters and warnings.
     #[must_use]
     pub fn snapshot(&self, now: Instant) -> Snapshot {
+        let (snapshot, problems) = self.snapshot_and_problems(now);
+        Snapshot { warnings: problems.into_iter().map(|problem| problem.text).collect(), ..snapshot }
+    }
+
+    /// Like [`Engine::snapshot`], but returns the warnings apart, with their codes and subjects.
+    #[must_use]
+    pub fn snapshot_and_problems(&self, now: Instant) -> (Snapshot, Vec<Problem>) {
         let mut members: Vec<Member> =
             self.election.peers.iter().map(|(node, peer)| self.member_view(node, peer, now)).collect();
         members.extend(self.absent_members(now));
         members.push(self.own_member_view(now));
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let view = self.view(now);
-        Snapshot {
+        let snapshot = Snapshot {
             services: Default::default(),
             health: None,
             schema: SCHEMA,
@@ -43,7 +51,7 @@ impl Engine {
                 .map(|vip| self.routers.with_master(vip.status(&view), &view, &self.vips))
                 .chain(self.routers.status(&view, &self.vips))
                 .collect(),
-            warnings: self.warnings(&view),
+            warnings: Vec::new(),
             events: self
                 .outbox
                 .events()
@@ -51,7 +59,8 @@ impl Engine {
                 .collect(),
             counters: self.counters(),
             members,
-        }
+        };
+        (snapshot, self.warnings(&view))
     }
 
     /// The VIPs and virtual routers, as keepalived's monitoring knows its instances.

@@ -1,28 +1,25 @@
-//! What an operator should correct, each with its remedy.
+//! Finds the problems that only the engine knows of.
 
 use crate::Engine;
-use crate::event::{Notice, OTHER_SETTINGS};
 use crate::reason::Blockage;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::Role;
 use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::collections::BTreeMap;
 
 impl Engine {
     /// The warning that a third node cannot become a voter, because one of the two present voters is down and cannot confirm the change (S3).
-    fn waits_for_removal(&self, now: Instant) -> Option<String> {
+    fn waits_for_removal(&self, now: Instant) -> Option<Problem> {
         let other = self.election.voters.other().filter(|other| !self.election.is_alive(*other, now))?;
         let (third, _) = self.election.active_peers(now).find(|(node, _)| *node != other)?;
         let (other, third) = (self.election.name_of(other), self.election.name_of(third));
-        Some(format!(
-            "{third} cannot become a voter until {other} returns or is removed; if {other} is lost for good, \
-             run `haclusterd remove {other}`"
-        ))
+        Some(ProblemKind::ThirdVoterWaits { node: &third, absent: &other }.into())
     }
 
     /// A warning for each closed port of a healthy node, for all VIPs together. A node reports its links itself.
-    fn port_warnings(&self, view: &View) -> Vec<String> {
+    fn port_warnings(&self, view: &View) -> Vec<Problem> {
         let nodes = self.election.active_peers(view.now).map(|(node, _)| node).chain([self.me()]);
         let mut all: BTreeMap<(String, Blockage), Vec<&str>> = BTreeMap::new();
         for node in nodes {
@@ -33,45 +30,42 @@ impl Engine {
                 }
             }
         }
-        let warning = |((node, why), vips): (_, Vec<&str>)| {
+        let warning = |((node, why), vips): ((String, Blockage), Vec<&str>)| {
             let more = if vips.len() > 1 { format!(" and {} more", vips.len() - 1) } else { String::new() };
-            Notice::Blocked { node, vips: format!("{}{more}", vips[0]), why }.to_string()
+            let (node, vips) = (&node, &format!("{}{more}", vips[0]));
+            match why {
+                Blockage::Path(_) => ProblemKind::Unreached { node, vips, why: &why.to_string() }.into(),
+                _ => ProblemKind::Blocked { node, vips, why: &why.to_string() }.into(),
+            }
         };
         all.into_iter().map(warning).collect()
     }
 
-    pub(super) fn warnings(&self, view: &View) -> Vec<String> {
+    pub(super) fn warnings(&self, view: &View) -> Vec<Problem> {
         let now = view.now;
         let mut warnings = Vec::new();
         if self.election.voters.is_removed(self.me()) {
-            warnings.push(Notice::Removed.to_string());
+            warnings.push(ProblemKind::Removed.into());
         }
-        if let Some(text) = self.waits_for_removal(now) {
-            warnings.push(text);
-        }
+        warnings.extend(self.waits_for_removal(now));
         warnings.extend(self.restore_warning(now));
         warnings.extend(self.path_warnings(now));
         warnings.extend(self.port_warnings(view));
         warnings.extend(self.vips.iter().flat_map(|vip| vip.warnings(view)));
-        warnings.extend(self.routers.iter().flat_map(|router| router.troubles(now)).cloned());
+        for why in self.routers.iter().flat_map(|router| router.troubles(now)) {
+            warnings.push(ProblemKind::VrrpMismatch { why }.into());
+        }
         for node in self.election.peers.iter().map(|(node, _)| node).chain([self.me()]) {
             let left = view.held_down(node);
             if !left.is_zero() {
                 let name = self.election.name_of(node);
-                let s = left.as_secs() + 1;
-                warnings.push(format!(
-                    "{name} is held down for {s} s more after repeated failures, so all healthy nodes rank \
-                     before it; to end this, run `haclusterd clear-failures {name}`"
-                ));
+                warnings.push(ProblemKind::HeldDown { node: &name, seconds: left.as_secs() + 1 }.into());
             }
         }
         for (node, peer) in self.election.peers.iter().filter(|(_, peer)| !peer.left()) {
             let name = self.election.name_of(node);
             if let Some(record) = peer.record().filter(|record| self.config_differs(record)) {
-                warnings.push(format!(
-                    "{name} has other VIPs or timers than this node: {}",
-                    self.config_remedy(record)
-                ));
+                warnings.push(self.difference(&name, record).into());
             }
             let has_no_check =
                 |record: &MemberRecord| record.role == Role::Member && record.checks.is_empty();
@@ -79,13 +73,10 @@ impl Engine {
                 && !self.vips.is_empty()
                 && peer.record().is_some_and(has_no_check)
             {
-                warnings.push(format!(
-                    "{name} has no [[check]], so it would take over VIPs even if its nginx has failed; \
-                     configure the same checks as on this node"
-                ));
+                warnings.push(ProblemKind::Unchecked { node: &name }.into());
             }
             if peer.cloned(now) {
-                warnings.push(Notice::Copied(name).to_string());
+                warnings.push(ProblemKind::Copied { node: &name }.into());
             }
         }
         warnings
@@ -97,21 +88,12 @@ impl Engine {
         (record.config_digest, record.settings) != (own.config_digest, own.settings)
     }
 
-    /// What an operator must do if [`Engine::config_differs`].
-    fn config_remedy(&self, record: &MemberRecord) -> String {
+    /// The cause of [`Engine::config_differs`].
+    fn difference<'a>(&self, node: &'a str, record: &MemberRecord) -> ProblemKind<'a> {
         match (record.settings, self.node.config.record.settings) {
-            (0, 0) => {
-                "make the VIPs and timers the same in both files, and run `haclusterd reload` on both nodes"
-                    .into()
-            }
-            (theirs, ours) if theirs == ours => {
-                "the timers have changed; restart the daemon on each node that has not been restarted since"
-                    .into()
-            }
-            (theirs, ours) => format!(
-                "it uses version {theirs} {OTHER_SETTINGS} {ours}; to see why, run `haclusterd events` on the \
-                 node with the older version"
-            ),
+            (0, 0) => ProblemKind::OtherFile { node },
+            (theirs, ours) if theirs == ours => ProblemKind::OtherTimers { node },
+            (theirs, ours) => ProblemKind::OtherSettings { node, theirs, ours },
         }
     }
 }

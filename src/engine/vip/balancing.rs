@@ -11,6 +11,7 @@ use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::VipId;
 use haclusterd_proto::control::Degree;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use serde::Serialize;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -65,12 +66,17 @@ impl Vip {
     }
 
     /// A warning for each healthy node that gets no connections, because only this one does not reach it.
-    pub(super) fn balancing_warnings(&self, view: &View) -> Vec<String> {
+    pub(super) fn balancing_warnings(&self, view: &View) -> Vec<Problem> {
         let is_silent = |server: &&NodeServer| view.node.ports.table.silent_here.contains(&server.address);
         let silent =
             self.balancing.servers.iter().filter(|server| self.is_balanced_here() && is_silent(server));
         let warning = |NodeServer { name, address, .. }: &NodeServer| {
-            format!("{}: {name} gets no connections: {}", self.name(), Blockage::Path(*address))
+            ProblemKind::ServerUnreached {
+                vip: self.name(),
+                node: name,
+                why: &Blockage::Path(*address).to_string(),
+            }
+            .into()
         };
         silent.map(warning).collect()
     }

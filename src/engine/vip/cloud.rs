@@ -10,6 +10,7 @@ use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::cloud::{Cloud, CloudReport, CloudStatus};
 use haclusterd_proto::member::line;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::reach::Serving;
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::BTreeMap;
@@ -191,17 +192,17 @@ impl Vip {
     }
 
     /// A warning for each node that has a problem with the VIP's cloud.
-    pub(super) fn cloud_warnings(&self, view: &View) -> Vec<String> {
-        let (name, Some(cloud)) = (self.name(), self.config.cloud) else { return Vec::new() };
-        let warning = |(node, report, problem): (String, &CloudReport, &String)| {
-            let what = match report {
-                CloudReport { term: None, .. } => format!("{node} could not take over {name} on {cloud}"),
+    pub(super) fn cloud_warnings(&self, view: &View) -> Vec<Problem> {
+        let (vip, Some(cloud)) = (self.name(), self.config.cloud) else { return Vec::new() };
+        let warning = |(node, report, error): (String, &CloudReport, &String)| {
+            let node = &node;
+            Problem::from(match report {
+                CloudReport { term: None, .. } => ProblemKind::CloudUnusable { node, vip, cloud, error },
                 CloudReport { routes_here: false, .. } => {
-                    format!("{node} owns {name}, but cannot move it on {cloud}")
+                    ProblemKind::CloudMoveFails { node, vip, cloud, error }
                 }
-                CloudReport { .. } => format!("{node} owns {name}, but its last check of {cloud} failed"),
-            };
-            format!("{what}: {problem}; once repaired, run `haclusterd reload` on {node}")
+                CloudReport { .. } => ProblemKind::CloudCheckFails { node, vip, cloud, error },
+            })
         };
         self.cloud_problems(view).map(warning).collect()
     }

@@ -1,12 +1,12 @@
 //! What operators are shown about a VIP: its state, the reason for its owner, and its warnings.
 
 use super::Vip;
-use crate::event::VipNotice;
 use crate::reason::{Ineligible, OwnerReason, number};
 use crate::time::ms;
 use crate::view::View;
 use haclusterd_proto::cloud::CloudStatus;
 use haclusterd_proto::control::{self, Degree, Health, Mode, VipPriority, VipState};
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::reach::Serving;
 use haclusterd_proto::{NodeId, Role};
 use std::cmp::Ordering;
@@ -102,35 +102,33 @@ impl Vip {
         priorities
     }
 
-    pub fn warnings(&self, view: &View) -> Vec<String> {
-        let text = |problem| VipNotice::Problem(problem).of(self.name()).to_string();
-        let mut warnings: Vec<String> =
-            self.lasting_conflict(view).into_iter().chain(self.unmanaged()).map(text).collect();
+    pub fn warnings(&self, view: &View) -> Vec<Problem> {
+        let (vip, mut warnings) = (self.name(), Vec::new());
+        for why in self.lasting_conflict(view).into_iter().chain(self.unmanaged()) {
+            warnings.push(ProblemKind::AddressInUse { vip, why: &why.to_string() }.into());
+        }
         warnings.extend(self.cloud_warnings(view));
         warnings.extend(self.balancing_warnings(view));
         // A name in `prefer` may wait for its node. With `only`, the VIP could never get an owner.
         let (only, names) = (&self.config.only, &view.election.names);
         if !only.is_empty() && !names.is_empty() && !names.values().any(|name| only.contains(name)) {
-            let (name, only) = (self.name(), only.join(", "));
-            warnings.push(format!(
-                "{name}: only {only} may own it, but there is no such member; see `haclusterd vip set --help`"
-            ));
+            warnings.push(ProblemKind::NoListedMember { vip, only }.into());
         }
         if view.node.config.record.role == Role::Member {
-            warnings.extend(self.interface().err().into_iter().chain(self.link_down()).map(text));
+            for why in self.interface().err().into_iter().chain(self.link_down()) {
+                warnings.push(ProblemKind::InterfaceUnusable { vip, why: &why.to_string() }.into());
+            }
         }
         if let (Some(owner), Some(Serving::Doubtful)) = (self.ownership.node(), self.serving(view)) {
-            let notice = match self.config.cloud {
-                Some(cloud) => VipNotice::DoubtfulInCloud(cloud, view.name_of(owner)),
-                None => VipNotice::Doubtful(view.name_of(owner)),
-            };
-            warnings.push(notice.of(self.name()).to_string());
+            let owner = &view.name_of(owner);
+            warnings.push(match self.config.cloud {
+                Some(cloud) => ProblemKind::DoubtfulInCloud { vip, owner, cloud }.into(),
+                None => ProblemKind::Doubtful { vip, owner }.into(),
+            });
         }
-        warnings.extend(
-            self.local
-                .last_failure()
-                .map(|why| text(why) + "; once repaired, run `haclusterd reload` on this node"),
-        );
+        if let Some(why) = self.local.last_failure() {
+            warnings.push(ProblemKind::AddressRefused { vip, why: &why.to_string() }.into());
+        }
         warnings
     }
 

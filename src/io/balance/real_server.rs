@@ -15,6 +15,7 @@ use crate::io::host::interfaces::Interfaces;
 use crate::io::sys::netlink::LOOPBACK;
 use crate::io::sys::sockets::Ports;
 use crate::io::sys::{clock, sysctl};
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::service::Forwarding;
 use haclusterd_proto::{Role, VipId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,7 +54,7 @@ pub(crate) struct RealServer {
     /// The thread of the services needs a new plan.
     has_changed: bool,
     /// Why this host cannot be a real server.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
 }
 
 impl RealServer {
@@ -125,7 +126,7 @@ impl RealServer {
         let (mut ports, mut copies, mut ready) =
             (self.configured_ports(interfaces), BTreeSet::new(), Vec::new());
         if let Err(error) = silence_arp(ports.addresses().into_iter()) {
-            self.warnings.push(format!("this host may answer ARP requests for the VIPs on lo: {error}"));
+            self.warnings.push(ProblemKind::ArpOnLoopback { error: &error }.into());
         }
         for vip in interfaces.vips.iter().filter(|vip| self.is_member && !vip.balance.is_empty()) {
             let missing = "it needs an address of its own on the VIP's interface, for each family of the VIP";
@@ -135,13 +136,13 @@ impl RealServer {
                     ports.0.extend(vip.balanced().filter_map(|target| target.socket()));
                     copies.extend(vip.ips());
                 }
-                Err(reason) => self
-                    .warnings
-                    .push(format!("{}: this node gets no balanced connections: {reason}", vip.name)),
+                Err(reason) => {
+                    self.warnings.push(ProblemKind::NotServerOf { vip: &vip.name, why: &reason }.into())
+                }
             }
         }
         if let Err(reason) = installer.set_copies(copies, |old| connections.reset_all(old)).await {
-            self.warnings.push(format!("this node gets no balanced connections: {reason}"));
+            self.warnings.push(ProblemKind::NotServer { why: &reason }.into());
             ready.clear();
         }
         let open_ports = Ports(&ports.0 | &self.ports.0);

@@ -9,6 +9,7 @@ mod table;
 use crate::config::service::{Ipvs, Service};
 use crate::engine::{Event, NodeServer};
 use arc_swap::ArcSwap;
+use haclusterd_proto::problem::Problem;
 use haclusterd_proto::service::{ServiceState, Target};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -47,7 +48,7 @@ pub struct NodeService {
 #[derive(Debug, Default)]
 pub struct Status {
     pub services: Arc<[ServiceState]>,
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
 }
 
 /// Records an event. It must not block.

@@ -139,7 +139,10 @@ impl Alert {
     fn json(&self, hook: &str, text: &str) -> Value {
         let problems = self.summary.problems.iter().take(MAX_LISTED).map(|problem| {
             let fix = problem.fix.as_ref().map(|fix| line(fix, MAX_LINE));
-            json!({ "text": line(&problem.text, MAX_LINE), "age_ms": problem.age_ms, "fix": fix, "subject": problem.subject })
+            json!({
+                "text": line(&problem.text, MAX_LINE), "age_ms": problem.age_ms, "fix": fix,
+                "subject": problem.subject, "code": problem.code,
+            })
         });
         json!({
             "schema": SCHEMA, "hook": hook, "node": self.node, "cluster": self.cluster, "id": self.id(),

@@ -29,7 +29,7 @@ pub(crate) use run::run_programs;
 use crate::config::Config;
 use crate::engine::hooks::{HookState, StateChange};
 use crate::io::locked;
-use haclusterd_proto::summary::Problem;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -150,8 +150,7 @@ impl Counters {
         let failing = locked(&self.failing);
         let problem = |same: &[FailingHook]| {
             let FailingHook { hook, since, error } = same.iter().min_by_key(|one| one.since)?;
-            let text = format!("hook {hook} fails, and is retried until it succeeds: {error}");
-            Some(Problem { age_ms: since.elapsed().as_millis().try_into().ok(), ..Problem::new(text) })
+            Some(Problem::from(ProblemKind::HookFails { hook, error }).with_age(since.elapsed()))
         };
         failing.chunk_by(|one, next| one.hook == next.hook).filter_map(problem).collect()
     }

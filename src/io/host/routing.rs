@@ -9,6 +9,7 @@ use crate::io::sys::clock;
 use crate::io::sys::netlink::Kernel;
 use crate::io::sys::netlink::routing::{PendingRouting, RoutingEntry, RoutingError};
 use futures::FutureExt;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::{Term, VipId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +42,7 @@ struct TrackedEntry {
     /// This incarnation has added it, so it must also remove it.
     added: bool,
     /// The warning, if the kernel has refused it.
-    refused: Option<String>,
+    refused: Option<Problem>,
 }
 
 /// The VIP's routes and rules. Rules come last, so that the routing tables that they name already have their routes.
@@ -132,7 +133,7 @@ impl RoutingEntries {
     }
 
     /// Warnings about routes and rules that the kernel has refused.
-    pub fn refused(&self) -> impl Iterator<Item = &String> {
+    pub fn refused(&self) -> impl Iterator<Item = &Problem> {
         self.vips.values().flat_map(|vip| &vip.entries).filter_map(|tracked| tracked.refused.as_ref())
     }
 }
@@ -177,11 +178,17 @@ impl TrackedEntry {
     fn record_outcome(&mut self, vip: &str, outcome: Result<(), RoutingError>) {
         let entry = &self.entry;
         self.added |= outcome.is_ok();
-        let refused = outcome
-            .err()
-            .map(|error| format!("{vip}: cannot add the {} `{}`: {error}", entry.word(), entry.text()));
+        let refused = outcome.err().map(|error| {
+            ProblemKind::RoutingRefused {
+                vip,
+                word: entry.word(),
+                entry: entry.text(),
+                error: &error.to_string(),
+            }
+            .into()
+        });
         if self.refused != refused
-            && let Some(text) = &refused
+            && let Some(Problem { text, .. }) = &refused
         {
             tracing::warn!("{text}");
         }

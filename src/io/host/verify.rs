@@ -14,6 +14,7 @@ use crate::io::sys::clock;
 use crate::io::sys::neighbor::{Claim, ClaimKind, Ears};
 use crate::io::sys::netlink::Kernel;
 use crate::io::{Inputs, locked};
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::{MacAddr, VipId};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, VecDeque};
@@ -147,7 +148,7 @@ impl Verifier {
 
     /// A warning for each gateway that may still send the packets of VIPs to another host. A gateway in another subnet
     /// has nothing to learn, and a cloud needs no ARP.
-    pub fn warnings(&self, interfaces: &Interfaces) -> Vec<String> {
+    pub fn warnings(&self, interfaces: &Interfaces) -> Vec<Problem> {
         let mut all: BTreeMap<IpAddr, &Vip> = BTreeMap::new();
         for (vip, from, gateway) in self.acks.silent_gateways() {
             let is_near = |address: &Address| {
@@ -161,14 +162,9 @@ impl Verifier {
                 all.entry(gateway).or_insert(vip);
             }
         }
-        let warning = |(gateway, vip): (IpAddr, &Vip)| {
-            format!(
-                "the gateway {gateway} does not confirm that {} is on this host, so clients behind it may get no \
-                 answer; delete the VIP from its ARP or neighbor cache, and check its ARP inspection",
-                vip.name
-            )
-        };
-        all.into_iter().map(warning).collect()
+        all.into_iter()
+            .map(|(gateway, vip)| ProblemKind::GatewaySilent { gateway, vip: &vip.name }.into())
+            .collect()
     }
 
     /// Number of answers that were dropped because there were too many.

@@ -2,6 +2,7 @@
 
 use super::sockets::Listener;
 use crate::config::{self, Config, Kind, Node, Vip};
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use ipnet::IpNet;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::sys::socket::SockaddrStorage;
@@ -72,20 +73,17 @@ pub fn is_source_to(own: IpAddr, target: IpAddr) -> bool {
 /// A warning for each address of the node that is not assigned to this host.
 #[must_use]
 pub fn missing_addresses(node: &Node) -> Vec<String> {
-    missing_addresses_by(node, has_address)
+    missing_addresses_by(node, has_address).into_iter().map(|problem| problem.text).collect()
 }
 
 /// Like [`missing_addresses`], for a caller that knows the host's addresses.
-pub(crate) fn missing_addresses_by(node: &Node, has_address: impl Fn(IpAddr) -> bool) -> Vec<String> {
-    let effect = if node.second_listen.is_some() { " there" } else { "" };
+pub(crate) fn missing_addresses_by(node: &Node, has_address: impl Fn(IpAddr) -> bool) -> Vec<Problem> {
+    let has_two = node.second_listen.is_some();
     let mut warnings = Vec::new();
     for (key, address) in [("listen", Some(node.listen)), ("second_listen", node.second_listen)] {
         if let Some(ip) = address.map(|addr| addr.ip()).filter(|ip| !ip.is_unspecified() && !has_address(*ip))
         {
-            warnings.push(format!(
-                "{ip} is not assigned to this host, so no other node reaches it{effect}: add the address, or correct \
-                 node.{key}"
-            ));
+            warnings.push(ProblemKind::ListenAddressMissing { ip, key, has_two }.into());
         }
     }
     warnings

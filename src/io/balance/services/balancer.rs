@@ -10,6 +10,7 @@ use crate::io::sys::ipvs::connections::{self, State};
 use crate::io::sys::sysctl;
 use arc_swap::ArcSwap;
 use haclusterd_proto::control::Health;
+use haclusterd_proto::problem::ProblemKind;
 use haclusterd_proto::service::{Forwarding, Protocol, ServerState, ServiceState, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -320,21 +321,26 @@ impl Balancer {
     }
 
     fn status(&self) -> Status {
-        let warning = |ServiceState { address, error, has_quorum, servers, .. }: &ServiceState| {
+        let warning = |ServiceState { address: service, error, has_quorum, servers, .. }: &ServiceState| {
             let failed = servers.iter().filter(|server| server.health == Health::Failed).count();
             let problem = match () {
                 () if Some(error) == self.error.as_ref() => return None,
-                () if !error.is_empty() => error.clone(),
-                () if !has_quorum => "too few servers are healthy".into(),
-                () if failed > 0 => format!("the checks of {failed} of {} servers fail", servers.len()),
+                () if !error.is_empty() => ProblemKind::ServiceRefused { service, error },
+                () if !has_quorum => ProblemKind::TooFewServers { service },
+                () if failed > 0 => ProblemKind::ServersFail { service, failed, all: servers.len() },
                 () => return None,
             };
-            Some(format!("service {address}: {problem}; see `haclusterd services`"))
+            Some(problem.into())
         };
         let warnings = self.states.values().filter_map(warning).take(MAX_WARNINGS);
         Status {
             services: self.states.values().cloned().collect(),
-            warnings: self.error.iter().cloned().chain(warnings).collect(),
+            warnings: self
+                .error
+                .iter()
+                .map(|error| ProblemKind::BalancerFails { error }.into())
+                .chain(warnings)
+                .collect(),
         }
     }
 }

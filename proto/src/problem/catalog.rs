@@ -1,0 +1,553 @@
+//! Each kind of problem with its data, code, text and remedy. A code is a promise to scripts; a text may change.
+//!
+//! A row begins with `Kind { data } = "code", Scope`, and `after N ms` delays it. Kinds that only differ in their wording
+//! share a code. The columns are:
+//!
+//! - `subject`: the node or VIP that has the problem. Without it, that is the node that reports it.
+//! - `each`: the data that distinguishes several problems with this code and subject.
+//! - `text`: the arguments of `format!`.
+//! - `fix`: the remedy, unless the text has it.
+
+use super::{Class, Problem, Scope, instance};
+use crate::Level;
+use crate::cloud::Cloud;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+macro_rules! catalog {
+    ($(
+        $(#[$doc:meta])*
+        $kind:ident $({ $($field:ident: $type:ty),+ })? = $code:literal, $scope:ident $(after $delay:literal ms)? {
+            $(subject: $subject:ident;)?
+            $(each: $($each:ident),+;)?
+            text: $text:literal $(, $argument:expr)*;
+            $(fix: $fix:expr;)?
+        }
+    )+) => {
+        /// A problem with its data. [`Problem::from`] makes its text.
+        #[derive(Debug, Clone, Copy)]
+        #[allow(missing_docs, reason = "each kind has its text")]
+        #[non_exhaustive]
+        pub enum ProblemKind<'a> {
+            $($(#[$doc])* $kind $({ $($field: $type),+ })?,)+
+        }
+
+        impl ProblemKind<'_> {
+            /// One entry for each kind.
+            pub const CLASSES: &'static [Class] =
+                &[$(Class { code: $code, scope: Scope::$scope, visible_after_ms: 0 $(+ $delay)? },)+];
+
+            /// What is broken, as a log or a command prints it.
+            #[must_use]
+            pub fn text(self) -> String {
+                Problem::from(self).text
+            }
+        }
+
+        impl From<ProblemKind<'_>> for Problem {
+            fn from(kind: ProblemKind<'_>) -> Problem {
+                match kind {
+                    $(ProblemKind::$kind $({ $($field),+ })? => Problem {
+                        code: $code.into(),
+                        $(subject: Some($subject.into()),)?
+                        $(instance: instance(&[$($each.to_string()),+]),)?
+                        $(fix: $fix.into(),)?
+                        ..Problem::new(format!($text $(, $argument)*))
+                    },)+
+                }
+            }
+        }
+    };
+}
+
+catalog! {
+    // VIPs that clients cannot use. `in_standby`: a node that could take over after `unstandby`.
+
+    OwnerFails { vip: &'a str, owner: &'a str, in_standby: Option<&'a str> } = "vip_owner_fails", Everywhere {
+        subject: vip;
+        each: owner;
+        text: "{vip} is on {owner}, whose checks fail";
+        fix: find_candidate(vip, in_standby);
+    }
+    Moving { vip: &'a str } = "vip_moving", Everywhere {
+        subject: vip;
+        text: "{vip} is moving to a new owner";
+        fix: "wait: haclusterd status --watch".to_owned();
+    }
+    OwnerUnknown { vip: &'a str, why: &'a str } = "vip_owner_unknown", Everywhere {
+        subject: vip;
+        each: why;
+        text: "{vip} has no known owner: {why}";
+    }
+    Unowned { vip: &'a str, why: &'a str, has_majority: bool, in_standby: Option<&'a str> } = "vip_unowned", Everywhere {
+        subject: vip;
+        each: why;
+        text: "{vip} has no owner: {why}";
+        fix: has_majority.then(|| find_candidate(vip, in_standby));
+    }
+    /// `is_alone`: this node is the only member.
+    OnTwoHosts { vip: &'a str, why: &'a str, interface: &'a str, address: &'a str, is_alone: bool }
+        = "vip_conflict", Everywhere {
+        subject: vip;
+        each: why;
+        text: "{vip} is on two hosts: {why}";
+        fix: format!("find them: arping -I {interface} {address}{}", if is_alone { JOIN_INSTEAD } else { "" });
+    }
+    /// `next`: the next owner. `is_stuck`: neither that node nor the owner can move the VIP in its cloud.
+    Unreachable { vip: &'a str, why: &'a str, next: Option<&'a str>, cloud_fails: bool, is_stuck: bool }
+        = "vip_unreachable", Everywhere {
+        subject: vip;
+        each: why;
+        text: "{vip} cannot be reached: {why}";
+        fix: match next {
+            None if cloud_fails => None,
+            None => Some("check the owner's firewall, VLAN and routes".to_owned()),
+            Some(_) if is_stuck => {
+                Some(format!("if the cloud still routes to another node: haclusterd move {vip} NODE --force"))
+            }
+            Some(next) => Some(format!("haclusterd move {vip} {next}")),
+        };
+    }
+
+    // Other problems of a VIP.
+
+    Doubtful { vip: &'a str, owner: &'a str } = "vip_doubtful", Reporter {
+        each: vip, owner;
+        text: "{vip}: {DOUBTFUL}; try it from a client, and check the firewall and the network of {owner}";
+    }
+    DoubtfulInCloud { vip: &'a str, owner: &'a str, cloud: Cloud } = "vip_doubtful", Reporter {
+        each: vip, owner;
+        text: "{vip}: {DOUBTFUL}, although {cloud} routes to {owner}; try it from a client, and let clients and nodes \
+               reach its ports in the cloud's firewall rules and route tables";
+    }
+    AddressInUse { vip: &'a str, why: &'a str } = "address_in_use", Reporter {
+        each: vip, why;
+        text: "{vip}: {why}";
+    }
+    InterfaceUnusable { vip: &'a str, why: &'a str } = "interface_unusable", Reporter {
+        each: vip, why;
+        text: "{vip}: {why}";
+    }
+    AddressRefused { vip: &'a str, why: &'a str } = "address_refused", Reporter {
+        each: vip, why;
+        text: "{vip}: {why}; once repaired, run `haclusterd reload` on this node";
+    }
+    /// `word`: route or rule.
+    RoutingRefused { vip: &'a str, word: &'a str, entry: &'a str, error: &'a str } = "routing_refused", Reporter {
+        each: vip, word, entry, error;
+        text: "{vip}: cannot add the {word} `{entry}`: {error}";
+    }
+    NoListedMember { vip: &'a str, only: &'a [String] } = "no_listed_member", Reporter {
+        each: vip;
+        text: "{vip}: only {} may own it, but there is no such member; see `haclusterd vip set --help`", only.join(", ");
+    }
+    GatewaySilent { gateway: IpAddr, vip: &'a str } = "gateway_silent", Reporter {
+        each: gateway, vip;
+        text: "the gateway {gateway} does not confirm that {vip} is on this host, so clients behind it may get no \
+               answer; delete the VIP from its ARP or neighbor cache, and check its ARP inspection";
+    }
+    /// `why`: how the adverts of another virtual router differ from this node's configuration.
+    VrrpMismatch { why: &'a str } = "vrrp_mismatch", Reporter {
+        each: why;
+        text: "{why}";
+    }
+
+    // Nodes. `start`: the command that starts a daemon.
+
+    Failed { node: &'a str, start: &'a str } = "node_failed", Everywhere {
+        subject: node;
+        text: "{node} has failed: no adverts are received from it";
+        fix: start_or_remove(node, start);
+    }
+    Suspect { node: &'a str, start: &'a str } = "node_suspect", Everywhere {
+        subject: node;
+        text: "{node} is suspect: no adverts are received from it";
+        fix: start_or_remove(node, start);
+    }
+    /// Its daemon may run. [`ProblemKind::Unreadable`] has the remedy.
+    NoReadableAdverts { node: &'a str } = "node_failed", Everywhere {
+        subject: node;
+        text: "{node} counts as failed: no readable adverts are received from it";
+    }
+    InMaintenance { node: &'a str, start: &'a str } = "node_in_maintenance", Everywhere {
+        subject: node;
+        text: "{node} is down for maintenance: it is in standby, and no adverts are received from it";
+        fix: format!("afterwards, on {node}: {start} && haclusterd unstandby");
+    }
+    BackupInStandby { node: &'a str, vip: &'a str } = "backup_in_standby", Everywhere {
+        subject: node;
+        each: vip;
+        text: "no node could take over {vip} while {node} is in standby";
+        fix: format!("after its maintenance: haclusterd unstandby {node}");
+    }
+    HeldDown { node: &'a str, seconds: u64 } = "node_held_down", Everywhere {
+        subject: node;
+        text: "{node} is held down for {seconds} s more after repeated failures, so all healthy nodes rank before it; to \
+               end this, run `haclusterd clear-failures {node}`";
+    }
+    Copied { node: &'a str } = "node_copied", Subject {
+        subject: node;
+        text: "{node} runs on two hosts with one key; stop the daemon on one of them, run `haclusterd reset` there, and \
+               join that host again under its own name";
+    }
+    Removed = "node_removed", Reporter {
+        text: "{REMOVED}";
+    }
+
+    // Checks.
+
+    PageFails { node: &'a str, why: &'a str } = "node_unhealthy", Everywhere {
+        subject: node;
+        text: "{node} is unhealthy: {why}";
+        fix: format!("on {node}: repair that page or its application, and test it: haclusterd check --run");
+    }
+    NginxFails { node: &'a str, why: &'a str } = "node_unhealthy", Everywhere {
+        subject: node;
+        text: "{node} is unhealthy: {why}";
+        fix: format!("on {node}: systemctl restart nginx");
+    }
+    CheckFails { node: &'a str, why: &'a str } = "node_unhealthy", Everywhere {
+        subject: node;
+        text: "{node} is unhealthy: {why}";
+        fix: format!("on {node}: repair that, and test it: haclusterd check --run");
+    }
+    Saturated { node: &'a str, why: &'a str } = "node_saturated", Everywhere {
+        subject: node;
+        text: "{node} is saturated: {why}";
+        fix: format!("on {node}: raise worker_connections, then: nginx -s reload");
+    }
+    CheckWarns { node: &'a str, why: &'a str } = "check_warns", Everywhere {
+        subject: node;
+        text: "{node} needs attention: {why}";
+        fix: format!("on {node}: repair that, and test it: haclusterd check --run");
+    }
+    ApplicationFails { why: &'a str } = "application_fails", Everywhere {
+        each: why;
+        text: "the application fails on all nodes, so no VIP moves: {why}";
+        fix: "repair the application behind the nodes; restarting them will not help".to_owned();
+    }
+    CheckFailsEverywhere { check: &'a str } = "check_fails_everywhere", Everywhere {
+        each: check;
+        text: "the check {check} fails on all nodes, so no VIP moves";
+        fix: "look for a cause that they share".to_owned();
+    }
+    Unchecked { node: &'a str } = "node_unchecked", Reporter {
+        subject: node;
+        text: "{node} has no [[check]], so it would take over VIPs even if its nginx has failed; configure the same \
+               checks as on this node";
+    }
+
+    // Voters. `absent`: the names of those that are not alive.
+
+    VotersUnknown = "voters_unknown", Everywhere {
+        text: "this node does not know the voters yet";
+        fix: "haclusterd doctor".to_owned();
+    }
+    NoMajority { contacts: usize, voters: usize, quorum: usize, absent: &'a [String], start: &'a str }
+        = "no_majority", Everywhere {
+        text: "{contacts} of {voters} voters are in contact with this node, {quorum} needed";
+        fix: start_voters(absent, start) + "; if they are lost for good: haclusterd voter recover --help";
+    }
+    VoterOutOfContact { contacts: usize, voters: usize, quorum: usize, absent: &'a [String], start: &'a str }
+        = "voter_out_of_contact", Reporter {
+        text: "{contacts} of {voters} voters are in contact with this node, {quorum} needed";
+        fix: start_voters(absent, start);
+    }
+    ThirdVoterWaits { node: &'a str, absent: &'a str } = "third_voter_waits", Subject {
+        subject: node;
+        each: absent;
+        text: "{node} cannot become a voter until {absent} returns or is removed; if {absent} is lost for good, run \
+               `haclusterd remove {absent}`";
+    }
+    /// `refusal`: the answer that a command would get.
+    Unchangeable { refusal: &'a str } = "cluster_unchangeable", Reporter {
+        each: refusal;
+        text: "{refusal}";
+    }
+
+    // The network between the nodes. `vips`: the first VIP, and the number of others.
+
+    Blocked { node: &'a str, vips: &'a str, why: &'a str } = "node_blocked", Subject {
+        subject: node;
+        each: vips, why;
+        text: "{node} cannot take over {vips}: {why}";
+    }
+    /// Only the reporting node gets no answer.
+    Unreached { node: &'a str, vips: &'a str, why: &'a str } = "node_unreached", Reporter {
+        subject: node;
+        each: vips, why;
+        text: "{node} cannot take over {vips}: {why}";
+    }
+    Relayed { node: &'a str, other: &'a str, voter: &'a str } = "path_relayed", Subject {
+        subject: node;
+        each: other, voter;
+        text: "{node} and {other} cannot reach each other, so {voter} relays their state; repair the network between \
+               them, and allow their cluster port (UDP) in both directions";
+    }
+    PathDead { node: &'a str, own: SocketAddr, other: SocketAddr } = "path_dead", Reporter {
+        each: own, other;
+        text: "only one of two paths to {node} works: nothing arrives from {other} at {own}; repair that network, or \
+               allow UDP between these addresses";
+    }
+    PathsCrossed { node: &'a str } = "paths_crossed", Reporter {
+        each: node;
+        text: "node.second_listen of {node} is on the network of this node's node.listen, so both paths can fail \
+               together: swap the two keys on one of the nodes";
+    }
+    ListenAddressMissing { ip: IpAddr, key: &'a str, has_two: bool } = "listen_address_missing", Reporter {
+        each: ip, key;
+        text: "{ip} is not assigned to this host, so no other node reaches it{}: add the address, or correct node.{key}",
+            if has_two { " there" } else { "" };
+    }
+
+    // Configuration and releases.
+
+    OtherFile { node: &'a str } = "files_differ", Reporter {
+        subject: node;
+        text: "{node} {DIFFERS}: make the VIPs and timers the same in both files, and run `haclusterd reload` on both nodes";
+    }
+    OtherTimers { node: &'a str } = "timers_differ", Reporter {
+        subject: node;
+        text: "{node} {DIFFERS}: the timers have changed; restart the daemon on each node that has not been restarted since";
+    }
+    /// Within the delay, new settings reach all nodes, and each learns the other nodes' versions.
+    OtherSettings { node: &'a str, theirs: u64, ours: u64 } = "settings_differ", Reporter after 2000 ms {
+        subject: node;
+        text: "{node} {DIFFERS}: it uses version {theirs} of the cluster settings, and this node version {ours}; to see \
+               why, run `haclusterd events` on the node with the older version";
+    }
+    TimersWait = "timers_need_restart", Reporter {
+        text: "new timers take effect when the daemon restarts: restart one node after the other";
+    }
+    SettingsRefused { version: u64, error: &'a str } = "settings_refused", Reporter {
+        each: error;
+        text: "version {version} of the cluster settings does not fit this node, which keeps its old version; correct \
+               the configuration file, then run `haclusterd reload`: {error}";
+    }
+    SettingsUnreadable { version: u64, error: &'a str } = "settings_unreadable", Reporter {
+        each: error;
+        text: "this release cannot read version {version} of the cluster settings, so this node keeps an older version; \
+               upgrade it, or run `haclusterd settings undo`: {error}";
+    }
+    /// `why`: the message about a part of the configuration that these nodes cannot use, such as a missing program.
+    NotInForce { nodes: &'a str, why: &'a str } = "config_not_in_force", Everywhere {
+        each: nodes, why;
+        text: "{nodes}: {why}";
+    }
+    /// `requirement`: a feature in use, and its level.
+    LevelTooLow { node: &'a str, level: Level, requirement: &'a str } = "release_too_old", Reporter {
+        each: node, requirement;
+        text: "{requirement} but {node} has level {level}: upgrade {node}, or run `haclusterd settings undo`";
+    }
+    Unreadable { node: &'a str, what: &'a str, version: &'a str } = "release_unreadable", Reporter {
+        each: node, what, version;
+        text: "this node cannot read the {what} of {node}, so a failover may be late or fail: install the same release \
+               on both nodes; this one has haclusterd {version}";
+    }
+    NotUpgraded { node: &'a str, ip: Option<IpAddr> } = "release_too_old", Reporter {
+        each: node;
+        text: "node {node}{} has not arrived since the upgrade from haclusterd 7d0ca8e, which cannot talk to this \
+               release: upgrade and start it; if it is lost for good, run `haclusterd remove {node}`",
+            ip.map(|ip| format!(" at {ip}")).unwrap_or_default();
+    }
+
+    // The host.
+
+    NoFence { why: &'a str } = "no_fence", Reporter {
+        each: why;
+        text: "no fence: {why}";
+    }
+    StateUnwritable { node: &'a str, error: &'a str } = "state_unwritable", Subject {
+        subject: node;
+        each: error;
+        text: "{node} cannot store its state, so it cannot vote on changes of the cluster: {error}";
+    }
+    /// `setting`: timers that would have outlasted the pauses.
+    Paused { count: usize, minutes: u64, longest_ms: u128, setting: &'a str } = "host_paused", Reporter {
+        each: setting;
+        text: "this host paused {count} times in {minutes} minutes, for up to {longest_ms} ms, which ends a lease; run \
+               `haclusterd settings edit`, and replace the timers in [cluster] by {setting}";
+    }
+    Overloaded { why: &'a str } = "host_overloaded", Reporter {
+        each: why;
+        text: "host overloaded: {why}";
+    }
+    HookFails { hook: &'a str, error: &'a str } = "hook_fails", Reporter {
+        each: hook, error;
+        text: "hook {hook} fails, and is retried until it succeeds: {error}";
+    }
+    AlertsFail { receiver: &'a str, error: &'a str } = "alerts_fail", Reporter {
+        each: receiver, error;
+        text: "alerts do not reach {receiver}: {error}; to try it, run `haclusterd alert test`";
+    }
+
+    // Clouds.
+
+    /// `advice`: the warning of `haclusterd check` about a VIP that lacks `cloud`.
+    CloudNotConfigured { advice: &'a str } = "cloud_not_configured", Reporter {
+        each: advice;
+        text: "{advice}";
+    }
+    CloudUnusable { node: &'a str, vip: &'a str, cloud: Cloud, error: &'a str } = "cloud_unusable", Subject {
+        subject: node;
+        each: vip, error;
+        text: "{node} could not take over {vip} on {cloud}: {error}; {RELOAD_ON} {node}";
+    }
+    CloudMoveFails { node: &'a str, vip: &'a str, cloud: Cloud, error: &'a str } = "cloud_move_fails", Subject {
+        subject: node;
+        each: vip, error;
+        text: "{node} owns {vip}, but cannot move it on {cloud}: {error}; {RELOAD_ON} {node}";
+    }
+    CloudCheckFails { node: &'a str, vip: &'a str, cloud: Cloud, error: &'a str } = "cloud_check_fails", Subject {
+        subject: node;
+        each: vip, error;
+        text: "{node} owns {vip}, but its last check of {cloud} failed: {error}; {RELOAD_ON} {node}";
+    }
+
+    // Load balancing.
+
+    BalancerFails { error: &'a str } = "balancer_fails", Reporter {
+        each: error;
+        text: "{error}";
+    }
+    ServiceRefused { service: &'a str, error: &'a str } = "balancer_fails", Reporter {
+        each: service, error;
+        text: "service {service}: {error}; see `haclusterd services`";
+    }
+    TooFewServers { service: &'a str } = "too_few_servers", Reporter {
+        each: service;
+        text: "service {service}: too few servers are healthy; see `haclusterd services`";
+    }
+    ServersFail { service: &'a str, failed: usize, all: usize } = "servers_fail", Reporter {
+        each: service;
+        text: "service {service}: the checks of {failed} of {all} servers fail; see `haclusterd services`";
+    }
+    ServerUnreached { vip: &'a str, node: &'a str, why: &'a str } = "node_not_balanced", Reporter {
+        each: vip, node, why;
+        text: "{vip}: {node} gets no connections: {why}";
+    }
+    NotServerOf { vip: &'a str, why: &'a str } = "node_not_balanced", Reporter {
+        each: vip, why;
+        text: "{vip}: this node gets no balanced connections: {why}";
+    }
+    NotServer { why: &'a str } = "node_not_balanced", Reporter {
+        each: why;
+        text: "this node gets no balanced connections: {why}";
+    }
+    ArpOnLoopback { error: &'a str } = "arp_on_loopback", Reporter {
+        each: error;
+        text: "this host may answer ARP requests for the VIPs on lo: {error}";
+    }
+
+    // What `doctor` and `check` find besides.
+
+    OwnerUnreachable { vip: &'a str, why: &'a str } = "owner_unreachable", Command {
+        text: "{vip}: {why}; compare the owner's firewall, VLAN and routes with another node's";
+    }
+    NoAdvertYet { node: &'a str, address: SocketAddr, own: &'a str } = "no_adverts", Command {
+        text: "no advert received from {node} yet: allow UDP port {} between {own} and {address} in both directions, in \
+               firewalls and security groups", address.port();
+    }
+    NoMoreAdverts { node: &'a str, address: SocketAddr, own: &'a str } = "no_adverts", Command {
+        text: "{node} has failed: start its host and haclusterd there; if both run, allow UDP port {} between {own} and \
+               {address} in both directions", address.port();
+    }
+    UnknownNode { vip: &'a str, node: &'a str } = "unknown_node", Command {
+        text: "{vip} names the node {node} in prefer or only, but no such member is known: let it join, or run \
+               `haclusterd vip set {vip}` with other nodes";
+    }
+    InStandby { node: &'a str } = "in_standby", Command {
+        text: "{node} is in standby and owns no VIP; to undo: haclusterd unstandby";
+    }
+    NoRealtime = "no_realtime", Command {
+        text: "the daemon has no real-time priority, so a busy host can delay its adverts: add CAP_SYS_NICE to \
+               AmbientCapabilities= in its unit, or ignore this if node.realtime = false is intended";
+    }
+    NotResident = "not_resident", Command {
+        text: "the daemon's memory can be swapped to disk, which can delay its adverts: set LimitMEMLOCK=infinity in its \
+               unit or add CAP_IPC_LOCK, or ignore this if node.realtime = false is intended";
+    }
+    OtherVersion { daemon: &'a str, command: &'a str } = "other_version", Command {
+        text: "the daemon has version {daemon}, but this command {command}: restart the daemon (no VIP moves)";
+    }
+    DirectoryUnwritable { dir: &'a Path, error: &'a str } = "directory_unwritable", Command {
+        text: "{} cannot be written to ({error}): free space there, or mount it read-write", dir.display();
+    }
+    ClockUnsynchronized = "clock_unsynchronized", Command {
+        text: "this host's clock is not synchronized, so join tokens can appear expired: run chrony or \
+               systemd-timesyncd; the owners of VIPs do not depend on the clock";
+    }
+    FenceSaved { file: &'a str } = "fence_saved", Command {
+        text: "{file} has tables of haclusterd, with which the firewall may not load at boot; remove them: \
+               sed -i '/^table [a-z0-9]* haclusterd/,/^}}/d' {file}";
+    }
+    InterfaceMissing { name: &'a str } = "interface_missing", Command {
+        text: "interface {name} does not exist: create it, or correct `interface`";
+    }
+    SmallMtu { name: &'a str, mtu: u32, min: u32 } = "small_mtu", Command {
+        text: "{name} has an MTU of {mtu} bytes, but QUIC needs {min}: ip link set {name} mtu 1500";
+    }
+    NoMulticast { name: &'a str } = "no_multicast", Command {
+        text: "{name} has no multicast, which its virtual routers need: ip link set {name} multicast on, or set \
+               unicast_peers";
+    }
+    Ipv6Disabled { name: &'a str } = "ipv6_disabled", Command {
+        text: "IPv6 is disabled on {name}, but a VIP there has an IPv6 address: \
+               sysctl -w net.ipv6.conf.{name}.disable_ipv6=0";
+    }
+    StrictReturnPath { name: &'a str, other: &'a str } = "strict_return_path", Command {
+        text: "net.ipv4.conf.{name}.rp_filter = 1 drops requests to VIPs on {name} from clients that this host reaches \
+               through {other}: sysctl -w net.ipv4.conf.{name}.rp_filter=2";
+    }
+    ArpIgnored { name: &'a str } = "arp_ignored", Command {
+        text: "net.ipv4.conf.{name}.arp_ignore = 8: this host answers no ARP requests, so no client can find a VIP here: \
+               sysctl -w net.ipv4.conf.{name}.arp_ignore=0";
+    }
+    ProxyArp { name: &'a str } = "proxy_arp", Command {
+        text: "net.ipv4.conf.{name}.proxy_arp = 1: this host can answer for a VIP of another node: \
+               sysctl -w net.ipv4.conf.{name}.proxy_arp=0";
+    }
+    ServerLacksVip { vip: &'a str } = "server_lacks_vip", Command {
+        text: "this host is a real server for {vip}, but lacks it: ip address add {vip} dev lo";
+    }
+    NoForwarding { setting: &'a str } = "no_forwarding", Command {
+        text: "this host does not forward the answers of NAT servers: sysctl -w {setting}=1";
+    }
+    ServerSilent { server: SocketAddr, remedy: &'a str } = "server_silent", Command {
+        text: "clients get no answer from {server}: {remedy}";
+    }
+    ServerTooFar { ip: IpAddr } = "server_too_far", Command {
+        text: "{ip} is in no network of this host, which method dr needs: use tun or nat";
+    }
+    ServerAnswersArp { ip: IpAddr, vip: &'a str } = "server_answers_arp", Command {
+        text: "{ip} answers for {vip}, so clients bypass the load balancer: there, put the address on lo, and run \
+               sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2";
+    }
+}
+
+/// The message on a node that was removed from the cluster.
+pub const REMOVED: &str = "this node was removed from the cluster, and the other nodes refuse it; stop its daemon, or \
+     run `haclusterd reset` and join it again";
+const JOIN_INSTEAD: &str = "; if the other host runs haclusterd too, join its cluster instead: run `haclusterd reset` \
+     here, and then the command that `haclusterd token create` prints there";
+const DOUBTFUL: &str = "other nodes cannot connect to it, and no client has been served since";
+const DIFFERS: &str = "has other VIPs or timers than this node";
+const RELOAD_ON: &str = "once repaired, run `haclusterd reload` on";
+
+fn find_candidate(vip: &str, in_standby: Option<&str>) -> String {
+    match in_standby {
+        Some(node) => format!("haclusterd unstandby {node}"),
+        None => format!("haclusterd explain {vip}"),
+    }
+}
+
+fn start_or_remove(node: &str, start: &str) -> String {
+    format!("on {node}: {start}; if it is lost for good: haclusterd remove {node}")
+}
+
+fn start_voters(absent: &[String], start: &str) -> String {
+    if absent.is_empty() {
+        return "if no node has just started: haclusterd doctor".into();
+    }
+    format!("on {}: {start}", absent.join(", "))
+}
