@@ -1,7 +1,7 @@
 //! Checks the structure of the source (docs/architecture.md):
 //!
 //! - A file only imports from its own layer and the layers below it.
-//! - The folders of `src/io` and of the engine import each other without circles.
+//! - The folders of `src/io` and of the engine, and the files of the daemon, import each other without circles.
 //! - The engine uses no clock, socket, file or randomness.
 //! - Some crates, and the start of programs, are limited to one place.
 //! - The rules that `make mutants` breaks are in the engine.
@@ -234,5 +234,58 @@ fn each_mutant_fits_the_engine() {
         let engine = fs::read_to_string(root.join("src/engine").join(file)).unwrap();
         let count = engine.matches(&old.join("\n")).count();
         assert_eq!(count, 1, "{name}: {file} must contain the old lines once");
+    }
+}
+
+/// The files of `src/daemon` that this one names by a path with `super::`, `self::` or `crate::daemon::`.
+fn daemon_imports(module: &str, text: &str, modules: &[String]) -> Vec<String> {
+    let lines: Vec<&str> = code(text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let parent = module.rsplit_once("::").map_or("", |(parent, _)| parent);
+    let text = lines.join("\n").replace("super::super::", "crate::daemon::");
+    let text = text.replace("super::", &format!("{parent}::")).replace("self::", &format!("{module}::"));
+    let mut imports = Vec::new();
+    for owner in modules {
+        for name in names_after(&text, &format!("{owner}::")).into_iter().filter(|name| !name.is_empty()) {
+            let child = format!("{owner}::{name}");
+            imports.push(if modules.contains(&child) { child } else { owner.clone() });
+        }
+    }
+    imports.retain(|import| import != module);
+    imports
+}
+
+#[test]
+fn daemon_files_do_not_import_each_other_in_circles() {
+    let sources = read_sources("src/daemon");
+    let module_of = |name: &str| {
+        name.trim_end_matches(".rs").trim_end_matches("/mod").replace("src/", "crate/").replace('/', "::")
+    };
+    let modules: Vec<String> = sources.iter().map(|(name, _)| module_of(name)).collect();
+    let example = daemon_imports("crate::daemon::watch", "use super::{End, reports};", &modules);
+    assert_eq!(example, ["crate::daemon", "crate::daemon::reports"]);
+    let mut left = Vec::new();
+    for (module, (_, text)) in modules.iter().zip(&sources) {
+        let imports = daemon_imports(module, text, &modules);
+        assert!(
+            !imports.contains(&"crate::daemon".into()),
+            "{module} imports mod.rs, which starts all others"
+        );
+        left.push((module, imports));
+    }
+    while let Some(at) =
+        left.iter().position(|(_, imports)| left.iter().all(|(other, _)| !imports.contains(other)))
+    {
+        left.remove(at);
+    }
+    assert!(left.is_empty(), "these files are in a circle, or import one: {left:#?}");
+}
+
+/// A new topic of the daemon is a type of its own.
+#[test]
+fn only_their_own_files_extend_the_loop_and_the_router() {
+    for (name, text) in read_sources("src/daemon") {
+        for (block, file) in [("impl Background", "/background.rs"), ("impl ControlApi", "/control_api.rs")] {
+            assert!(!text.contains(block) || name.ends_with(file), "{name} has {block}");
+        }
     }
 }
