@@ -13,6 +13,8 @@ struct Mapping {
     size_kb: u64,
     resident_kb: u64,
     is_locked: bool,
+    /// A page is only read and locked when it is first used.
+    is_lazy: bool,
 }
 
 impl Mapping {
@@ -31,6 +33,8 @@ fn mappings(node: &Node) -> Vec<Mapping> {
             "Rss:" => next.resident_kb = words[1].parse().unwrap(),
             "VmFlags:" => {
                 next.is_locked = words.contains(&"lo");
+                // Earlier kernels have no name for this flag.
+                next.is_lazy = words.contains(&"lf") || words.contains(&"??");
                 all.push(std::mem::take(&mut next));
             }
             key if !key.ends_with(':') => next.title = line.to_owned(),
@@ -40,8 +44,10 @@ fn mappings(node: &Node) -> Vec<Mapping> {
     all
 }
 
+/// Whether the kernel has read and locked the whole file. `Rss` cannot show that: when the kernel splits a large page of a
+/// file, the parts stay in RAM, but are unmapped until their next use.
 fn is_loaded(file: &Mapping) -> bool {
-    file.is_locked && file.resident_kb == file.size_kb
+    file.is_locked && !file.is_lazy
 }
 
 #[track_caller]
@@ -49,13 +55,14 @@ fn assert_resident(node: &Node) {
     assert_eq!(node.ask("status").unwrap()["counters"]["core_resident"], 1);
     let (files, others): (Vec<_>, Vec<_>) = mappings(node).into_iter().partition(Mapping::is_readable_file);
     assert!(files.iter().any(|file| file.title.contains(" r-xp ") && file.title.ends_with("haclusterd")));
-    // A thread loads them. And while the kernel moves a page, it does not count.
+    // A thread loads them.
     timing::until("all files are in RAM", || {
         mappings(node).iter().filter(|it| it.is_readable_file()).all(is_loaded)
     });
+    assert!(!node.log().contains("stays on the disk"));
     // The size of a thread's stack.
     let stacks: Vec<_> = others.iter().filter(|it| it.size_kb == 2048 && it.title.contains(" rw")).collect();
-    assert!(stacks.iter().all(|stack| stack.is_locked), "{stacks:?}");
+    assert!(stacks.iter().all(|stack| stack.is_locked && stack.is_lazy), "{stacks:?}");
     assert!(stacks.iter().any(|stack| stack.resident_kb < 1024), "unused memory takes RAM: {stacks:?}");
 }
 
