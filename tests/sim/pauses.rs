@@ -78,3 +78,19 @@ fn lapse_names_its_cause() {
         (1..3).for_each(|at| world.start(at));
     });
 }
+
+#[test]
+fn best_candidate_that_is_late_keeps_its_turn_with_long_timers() {
+    let timers = Timers { advert: Duration::from_millis(500), lease: Duration::from_secs(4) };
+    let mut world = running(Plan { timers, preempt: false, ..one_vip(1, 4) }, 1);
+    for at in [2, 3, 1] {
+        world.start(at);
+        world.run_until(world.now + 20 * SECOND);
+    }
+    world.set_health(2, false);
+    world.run_until(world.now + 2 * SECOND);
+    world.set_health(0, false);
+    pause(&mut world, vec![1], 150 * MS);
+    world.run_until(world.now + SECOND);
+    assert_eq!(world.holders(world.vips()[0]), [1]);
+}

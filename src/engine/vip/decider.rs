@@ -98,7 +98,11 @@ impl Decider {
 
     /// How much longer each candidate waits for a free VIP than the one before it.
     pub fn rank_delay(self, view: &View) -> Duration {
-        if self.is_pair() { two_node::RANK_DELAY } else { RANK_DELAY.max(view.request_timeout()) }
+        if self.is_pair() {
+            return two_node::RANK_DELAY;
+        }
+        // Operators choose long timers for hosts that are often late. Such a host must not lose its turn.
+        RANK_DELAY.max(view.election.timers.advert / 2).max(view.request_timeout())
     }
 }
 
