@@ -2,8 +2,9 @@
 
 use super::MAX_JIFFY;
 use super::rules::{NFTA_DATA_VALUE, NFTA_LIST_ELEM, add_value};
+use super::saved::TIMER_KEY;
 use super::socket::{Refusal, Socket};
-use super::table::{self, ALIVE, Family, LEASED, NAME, Set, TIMER_KEY};
+use super::table::{self, ALIVE, Family, LEASED, NAME, Set};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE, TableFamily, address_bytes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

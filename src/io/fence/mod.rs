@@ -33,6 +33,7 @@ pub mod others;
 pub(super) mod plain;
 mod renewal;
 pub(super) mod rules;
+pub(super) mod saved;
 pub(super) mod socket;
 pub(super) mod table;
 pub mod thread;

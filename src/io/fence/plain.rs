@@ -4,6 +4,7 @@
 use super::elements;
 use super::layout;
 use super::rules;
+use super::saved::TIMER_KEY;
 use super::socket::Socket;
 use super::table::{self, Hook, NFT_MSG_NEWTABLE, NFTA_TABLE_NAME};
 use super::wire::{Batch, Bytes, NLM_F_CREATE};
@@ -37,7 +38,7 @@ pub fn new_lifetime(batch: &mut Batch, name: &str) {
 pub fn new_endless_lifetime(batch: &mut Batch, name: &str) {
     table::new_timer(batch, name, CURRENT);
     elements::add_message(batch, elements::NFT_MSG_NEWSETELEM, (name, CURRENT), |list| {
-        elements::add_element(list, &table::TIMER_KEY, None);
+        elements::add_element(list, &TIMER_KEY, None);
     });
 }
 

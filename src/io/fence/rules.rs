@@ -7,7 +7,8 @@
 //! cannot if a set's key is a constant, or is a field that nft has no name for. It also moves a lookup in a map to the
 //! place where its result is used, so that lookup must not be the condition for an earlier change of the packet.
 
-use super::table::{Family, TIMER_KEY};
+use super::saved::TIMER_KEY;
+use super::table::Family;
 use super::wire::{Batch, Bytes, NLM_F_APPEND, NLM_F_CREATE, TableFamily, address_bytes};
 use crate::io::sys::netlink::LOOPBACK;
 pub use crate::io::sys::segment::{ACK, RST, SYN, TCP};

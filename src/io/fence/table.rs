@@ -18,6 +18,7 @@ use super::layout::{self, Features, Host};
 use super::plain;
 use super::renewal::{self, Renewals};
 use super::rules::{ICMP, ICMPV6, NFTA_RULE_CHAIN};
+use super::saved;
 use super::socket::{Refusal, Socket};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE, TableFamily};
 use rustix::io::Errno;
@@ -110,9 +111,6 @@ pub const LEASED: &str = "leased";
 pub const OUTER: &str = "outer";
 /// nft's number for the type of an interface's name, and the length of that.
 pub const INTERFACE_KEY: (u32, u32) = (41, 16);
-
-/// The key of a [timer](SetKind::Timer)'s element.
-pub const TIMER_KEY: [u8; 4] = 1_u32.to_ne_bytes();
 
 impl Set {
     fn kind(self) -> SetKind {
@@ -270,38 +268,16 @@ pub enum SetKind {
     Fixed(u32),
     /// Any number of elements, without timeouts.
     Growing,
-    /// One element with the key [`TIMER_KEY`], which times out. The timer *runs* while it is there. Rules can restart it,
-    /// but a saved ruleset cannot: see [`byte_orders`].
+    /// One element, which times out. The timer *runs* while it is there. Rules can restart it,
+    /// but a saved ruleset cannot: see [`saved::TIMER_KEY`].
     Timer,
     /// A value for each element. With the type of the values and their length in bytes.
     Map(u32, u32),
 }
 
-/// nft's number for the type of a packet's mark.
-const MARK_TYPE: u32 = 19;
-
-/// nft's user data with the byte orders of a set's keys and values. Without them, nft 1.1 aborts if a file uses the set.
-///
-/// A mark really has the host's byte order. So on a little-endian host, nft prints a timer's key reversed, and a file that
-/// is loaded later adds an element that no rule looks for. Otherwise, it would bring back the rest of a lease that has ended.
-fn byte_orders(key_type: u32) -> Vec<u8> {
-    const HOST: u32 = 1;
-    const NETWORK: u32 = 2;
-    let is_address = Family::BOTH.iter().any(|family| family.address_type() == key_type);
-    // A combined type has none.
-    let of_key = if is_address || key_type == MARK_TYPE {
-        NETWORK
-    } else if key_type == INTERFACE_KEY.0 {
-        HOST
-    } else {
-        0
-    };
-    [&[0, 4][..], &of_key.to_ne_bytes(), &[1, 4], &NETWORK.to_ne_bytes()].concat()
-}
-
 /// Creates a set of the kind [`SetKind::Timer`].
 pub fn new_timer(batch: &mut Batch, table: &str, name: &str) {
-    new_set(batch, table, name, (MARK_TYPE, 4), SetKind::Timer);
+    new_set(batch, table, name, (saved::TIMER_KEY_TYPE, 4), SetKind::Timer);
 }
 
 /// Creates a set. The key has nft's number for its type, and a length in bytes.
@@ -329,7 +305,7 @@ pub fn new_set(
             .number(NFTA_SET_KEY_TYPE, key_type)
             .number(NFTA_SET_KEY_LEN, key_length)
             .number(NFTA_SET_ID, id)
-            .bytes(NFTA_SET_USERDATA, &byte_orders(key_type));
+            .bytes(NFTA_SET_USERDATA, &saved::byte_orders(key_type));
         let mut limit = |size| {
             set.nest(NFTA_SET_DESC, |description| {
                 description.number(NFTA_SET_DESC_SIZE, size);

@@ -30,7 +30,7 @@ use crate::io::fence::rules::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_
 use crate::io::fence::socket::Socket;
 use crate::io::fence::table::{self, Family, SetKind};
 use crate::io::fence::wire::{Batch, Bytes, TableFamily, address_bytes};
-use crate::io::fence::{FenceError, Layout, present, socket};
+use crate::io::fence::{FenceError, Layout, present, saved, socket};
 use haclusterd_proto::cluster::Connection;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -64,11 +64,10 @@ pub enum Lifetime {
 }
 
 impl Lifetime {
-    /// The kernel refuses a saved ruleset that has the name of an existing owned table. nft drops a space at its end.
     fn table(self) -> &'static str {
         match self {
             Lifetime::Restart => "haclusterd-forward",
-            Lifetime::Flush => "haclusterd-forward-owned ",
+            Lifetime::Flush => saved::OWNED_FORWARDING_TABLE,
         }
     }
 }
