@@ -1,5 +1,5 @@
-//! The fence's rules for packets, as nft(8) would show them in [`Layout::Netdev`]. IPv6 has the same ones, and [`table`]
-//! has the sets.
+//! The fence's rules for packets, as nft(8) would show them in the family netdev. IPv6 has the same ones. Each
+//! [layout](super::layout) makes its chains of them, and [`table`](super::table) has the sets.
 //!
 //! ```text
 //! chain ingress-2 {                                   (one for each interface)
@@ -46,12 +46,12 @@
 //! Incoming ARP packets and neighbor solicitations pass: they show which other hosts use a VIP. The kernel's answers to
 //! them are dropped on their way out.
 
-use super::layout::{self, Features, Host, Layout};
-use super::rules::{self, ACK, AddressOffset, DESTINATION, ICMPV6, RST, SOURCE, SYN, TCP};
+use super::layout::Features;
+use super::rules::{self, ACK, AddressOffset, DESTINATION, RST, SOURCE, SYN, TCP};
 use super::rules::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1};
 use super::rules::{drop_packet, pass_packet, require_equal, require_in_set};
 use super::table::{ALIVE, FINISHING, Family, LEASED, NAME, OUTER, Set};
-use super::wire::{Batch, Bytes, TableFamily, address_bytes};
+use super::wire::{Batch, Bytes, address_bytes};
 use crate::io::sys::sockets::Ports;
 
 /// Where an ARP packet has its operation and its sender's address, in bytes.
@@ -59,7 +59,6 @@ const ARP_OPERATION_OFFSET: u32 = 6;
 const ARP_SENDER_OFFSET: u32 = 14;
 const ARP_REQUEST: u16 = 1;
 const UDP: u8 = 17;
-const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 
 /// A kind of packet with an address that may be fenced.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,21 +67,6 @@ pub enum Kind {
     Out(Family),
     /// Only outgoing ones.
     Arp,
-}
-
-pub const INCOMING: [Kind; 2] = [Kind::In(Family::V4), Kind::In(Family::V6)];
-pub const OUTGOING: [Kind; 3] = [Kind::Out(Family::V4), Kind::Out(Family::V6), Kind::Arp];
-
-/// Creates the chains that all interfaces share for these kinds of packets.
-pub fn add_shared_chains(batch: &mut Batch, kinds: &[Kind], features: Features, host: &Host) {
-    for &kind in kinds {
-        layout::new_shared_chain(batch, kind.decision_chain(), kind, &host.macs);
-        kind.fill_decision_chain(batch, features, &host.balanced);
-        if let Some(chain) = kind.flags_chain() {
-            layout::new_shared_chain(batch, chain, kind, &host.macs);
-            kind.fill_flags_chain(batch, chain);
-        }
-    }
 }
 
 /// Fills a chain that sees all packets of these kinds.
@@ -110,7 +94,7 @@ pub fn add_hook_rules(batch: &mut Batch, chain: &str, kinds: &[Kind]) {
 }
 
 impl Kind {
-    fn family(self) -> Family {
+    pub fn family(self) -> Family {
         match self {
             Kind::In(family) | Kind::Out(family) => family,
             Kind::Arp => Family::V4,
@@ -122,7 +106,7 @@ impl Kind {
     }
 
     /// The chain that decides about packets of guarded addresses.
-    fn decision_chain(self) -> &'static str {
+    pub fn decision_chain(self) -> &'static str {
         match self {
             Kind::In(Family::V4) => "to4",
             Kind::In(Family::V6) => "to6",
@@ -133,7 +117,7 @@ impl Kind {
     }
 
     /// The chain for incoming SYNs, or for the resets of unknown connections.
-    fn flags_chain(self) -> Option<&'static str> {
+    pub fn flags_chain(self) -> Option<&'static str> {
         match self {
             Kind::In(Family::V4) => Some("flags-in4"),
             Kind::In(Family::V6) => Some("flags-in6"),
@@ -143,9 +127,10 @@ impl Kind {
         }
     }
 
-    /// Adds a rule for packets of this kind. In netdev, nft only names their fields in a rule that tests the protocol.
+    /// Adds a rule for packets of this kind. If the table also sees other protocols, the rule tests the ethertype.
+    /// Otherwise, nft could not name the packet's fields.
     fn add_rule(self, batch: &mut Batch, chain: &str, expressions: impl FnOnce(&mut Bytes)) {
-        let sees_others = batch.family() == TableFamily::Netdev;
+        let sees_others = batch.family().sees_all_ethertypes();
         rules::add_rule(batch, NAME, chain, |list| {
             match self {
                 _ if !sees_others => {}
@@ -216,6 +201,12 @@ impl Kind {
         require_equal(list, &[set]);
     }
 
+    fn require_icmp(self, list: &mut Bytes, icmp_type: u8) {
+        self.require_protocol(list, self.family().icmp().0);
+        self.load_transport(list, 0, 1);
+        require_equal(list, &[icmp_type]);
+    }
+
     fn require_inner_interface(self, list: &mut Bytes) {
         rules::load_meta(
             list,
@@ -224,26 +215,19 @@ impl Kind {
         rules::require_not_in_set(list, OUTER);
     }
 
-    /// Matches outgoing packets that this host has not only forwarded. The egress hook does not know where a packet has come
-    /// from. There, a TTL of 60 to 63 shows that it has left a container or guest with the usual 64.
-    fn require_own_packet(self, list: &mut Bytes, table: TableFamily) {
-        if table == TableFamily::Netdev {
-            rules::load(list, self.family().ttl_offset(), 1);
-            rules::change_bits(list, NFT_REG_1, &[!3], &[0]);
-            rules::require_different(list, &[60]);
-        } else {
-            rules::load_meta(list, rules::NFT_META_IIF);
-            require_equal(list, &[0; 4]);
-        }
-    }
-
-    fn fill_flags_chain(self, batch: &mut Batch, chain: &str) {
-        let table = batch.family();
+    /// Fills the chain that [`Kind::flags_chain`] names. `require_own_packet` must match the outgoing packets of this
+    /// host, but not those that it forwards.
+    pub fn fill_flags_chain(
+        self,
+        batch: &mut Batch,
+        chain: &str,
+        require_own_packet: impl FnOnce(&mut Bytes),
+    ) {
         self.add_rule(batch, chain, |list| {
             if self.side() == SOURCE {
                 self.require_in(list, Set::Await);
-                // Nobody finishes the connections of a published port.
-                self.require_own_packet(list, table);
+                // A container's resets pass: no previous owner finishes the connections of a published port.
+                require_own_packet(list);
             } else {
                 self.require_in(list, Set::Quiet);
             }
@@ -251,9 +235,9 @@ impl Kind {
         });
     }
 
-    /// Addresses with an entry pass until it ends, all others are dropped. With [`Features::match_local`], packets that
-    /// the host only forwards also pass, for example for containers or routed clients.
-    fn fill_decision_chain(self, batch: &mut Batch, features: Features, balanced: &Ports) {
+    /// Adds the rules of the decision chain that let addresses with an entry pass until it ends. For ARP, that
+    /// completes the chain. Other kinds must also get [`Kind::drop_rest`].
+    pub fn fill_decision_chain(self, batch: &mut Batch, features: Features, balanced: &Ports) {
         let chain = self.decision_chain();
         self.add_rule(batch, chain, |list| {
             rules::require_running(list, LEASED);
@@ -280,32 +264,35 @@ impl Kind {
                 drop_packet(list);
             });
         }
-        if self == Kind::Out(Family::V6) && features.layout == Layout::Netdev {
-            // The daemon sends these from a packet socket, so the address need not be on this host. Only the egress hook sees them.
-            self.add_rule(batch, chain, |list| {
-                self.require_protocol(list, ICMPV6);
-                self.load_transport(list, 0, 1);
-                require_equal(list, &[NEIGHBOR_ADVERTISEMENT]);
-                drop_packet(list);
-            });
+    }
+
+    /// Lets the decision chain drop ICMP packets of this type, also if the address is not on this host.
+    pub fn drop_icmp(self, batch: &mut Batch, icmp_type: u8) {
+        self.add_rule(batch, self.decision_chain(), |list| {
+            self.require_icmp(list, icmp_type);
+            drop_packet(list);
+        });
+    }
+
+    /// Ends the decision chain for IP packets. With [`Features::match_local`], packets that the host only forwards pass,
+    /// for example for containers or routed clients. Without it, an address is only guarded while this host has it.
+    ///
+    /// `on_interface`: also use [`rules::require_local_on_interface`].
+    pub fn drop_rest(self, batch: &mut Batch, features: Features, on_interface: bool) {
+        let chain = self.decision_chain();
+        if !features.match_local {
+            return self.add_rule(batch, chain, drop_packet);
         }
-        if features.match_local && (self.side() == DESTINATION || features.layout == Layout::Ip) {
+        if on_interface {
             self.add_rule(batch, chain, |list| {
                 rules::require_local_on_interface(list, self.side());
                 drop_packet(list);
             });
         }
         self.add_rule(batch, chain, |list| {
-            self.require_local(list, features);
+            rules::require_local(list, self.side());
             drop_packet(list);
         });
-    }
-
-    /// Without [`Features::match_local`], an address is only guarded while this host has it.
-    fn require_local(self, list: &mut Bytes, features: Features) {
-        if features.match_local {
-            rules::require_local(list, self.side());
-        }
     }
 
     /// Lets the packets of connections pass that this host only finishes. It takes no new connections, does not answer
@@ -337,9 +324,7 @@ impl Kind {
                 let echo_reply = if family == Family::V4 { 0 } else { 129 };
                 pass_if(&|list| {
                     self.require_inner_interface(list);
-                    self.require_protocol(list, family.icmp().0);
-                    self.load_transport(list, 0, 1);
-                    require_equal(list, &[echo_reply]);
+                    self.require_icmp(list, echo_reply);
                 });
             }
             // The host must still ask for its clients' hardware addresses, but not in the name of the VIP.
@@ -376,12 +361,10 @@ impl Kind {
                 }
             });
         }
-        for addr in balanced.addresses().into_iter().filter(|_| self.side() == DESTINATION) {
-            pass_if(addr, &|list| {
-                self.require_protocol(list, icmp);
-                self.load_transport(list, 0, 1);
-                require_equal(list, &[error]);
-            });
+        if self.side() == DESTINATION {
+            for addr in balanced.addresses() {
+                pass_if(addr, &|list| self.require_icmp(list, error));
+            }
         }
     }
 }

@@ -45,7 +45,7 @@ pub fn replace(batch: &mut Batch, purpose: Purpose, family: Family, copies: &Cop
     let name = match purpose {
         Purpose::Connections => "haclusterd-copy",
         Purpose::Errors => "haclusterd-errors",
-        Purpose::Trial => "haclusterd-trial",
+        Purpose::Trial => super::trial::TABLE,
     };
     batch.in_family(family.into(), |batch| {
         plain::remove(batch, name);

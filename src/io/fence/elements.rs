@@ -1,11 +1,11 @@
 //! Adds addresses to the sets of the fence's table, removes them, and reads how long they stay.
 
-use super::MAX_JIFFY;
 use super::rules::{NFTA_DATA_VALUE, NFTA_LIST_ELEM, add_value};
 use super::saved::TIMER_KEY;
 use super::socket::{Refusal, Socket};
 use super::table::{self, ALIVE, Family, LEASED, NAME, Set};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE, TableFamily, address_bytes};
+use super::{Layout, MAX_JIFFY};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -164,7 +164,7 @@ pub fn add_pair(list: &mut Bytes, key: &[u8], value: &[u8]) {
 /// sets changed while they were read.
 pub fn open_addresses(socket: &mut Socket) -> Result<Option<Vec<(IpAddr, Duration)>>, Refusal> {
     let mut open = Vec::new();
-    for table in [TableFamily::Netdev, TableFamily::Ip, TableFamily::Ip6] {
+    for &table in Layout::BOTH.iter().flat_map(|layout| layout.tables().ip_families()) {
         let Some(addresses) = open_in(socket, table)? else { return Ok(None) };
         open.extend(addresses);
     }

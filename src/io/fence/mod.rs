@@ -9,16 +9,13 @@
 //! Each command first records what the table must contain. Then it replaces all elements of the addresses that
 //! have changed, whatever the sets had before.
 //!
-//! The fence starts with one table of the family netdev if it can, because that is quick and older releases know it. On
-//! kernels that cannot load such a table at boot, it then changes its [`Layout`], in one transaction.
-//!
 //! The table has no owner flag, because it must outlive this process. So any program can change or remove it. Each
 //! renewal notices that: it names the ruleset's generation, which the kernel compares. If anything has changed, the
 //! daemon checks the table, and rebuilds it if necessary. It also does that at once when the kernel reports that a table
 //! was deleted, because this host may only finish connections of an address, and must not answer for it.
 //!
 //! Limits of the fence:
-//! - [`Layout::Netdev`] only covers the VIPs' own interfaces and those passed to [`Fence::set_extra_interfaces`].
+//! - If its [`Layout`] names interfaces, it only covers the VIPs' own and those passed to [`Fence::set_extra_interfaces`].
 //! - nftables counts the kernel's ticks. They stand still while the host is suspended, and can be late on a virtual
 //!   machine that gets too little processor time.
 //! - Root can remove it.
@@ -37,12 +34,13 @@ pub(super) mod saved;
 pub(super) mod socket;
 pub(super) mod table;
 pub mod thread;
+mod trial;
 pub(super) mod wire;
 
 pub use super::old_paths::fence::*;
 pub use error::FenceError;
-pub use extras::{accepts_missing_interfaces, missing_features};
-pub use layout::Layout;
+pub use extras::missing_features;
+pub use layout::{Layout, accepts_missing_interfaces};
 pub use socket::EventSocket;
 
 use crate::engine::time::Instant;
@@ -201,14 +199,14 @@ impl Fence {
     /// If the kernel lacks a feature, the process lacks a capability, or there are too many addresses.
     pub fn start(keep: &[FenceEntry], leases: &[Duration]) -> Result<Fence, FenceError> {
         let mut socket = socket()?;
-        let features = extras::first_layout(&mut socket)?;
+        let features = layout::first(&mut socket)?;
         Fence::start_with(socket, features, keep, leases)
     }
 
     /// Like [`Fence::start`], but with this layout.
     pub fn start_in(layout: Layout, keep: &[FenceEntry], leases: &[Duration]) -> Result<Fence, FenceError> {
         let mut socket = socket()?;
-        let features = extras::test_layout(&mut socket, layout)?;
+        let features = trial::test_layout(&mut socket, layout)?;
         Fence::start_with(socket, features, keep, leases)
     }
 
@@ -379,12 +377,12 @@ impl Fence {
     /// Names the MAC addresses of this host. Frames that a bridge passes on to others are not fenced.
     pub fn set_macs(&mut self, macs: Vec<MacAddr>) -> Result<(), FenceError> {
         self.host.macs = macs;
-        if self.features.layout == Layout::Ip { self.build() } else { Ok(()) }
+        if self.features.layout.tables().names_macs() { self.build() } else { Ok(()) }
     }
 
     /// Index and name of the interfaces that must have chains.
     fn wanted_devices(&self) -> BTreeMap<u32, String> {
-        if self.features.layout == Layout::Ip {
+        if !self.features.layout.tables().names_interfaces() {
             return BTreeMap::new();
         }
         let own = self.guarded.values().map(|guarded| guarded.ifindex);
@@ -409,7 +407,7 @@ impl Fence {
     }
 
     /// Prepares the table for the next incarnation. That may be a03b87d, which would neither read nor remove the tables of
-    /// [`Layout::Ip`] and of [`copies`].
+    /// the later layout and of [`copies`].
     fn leave(mut self) -> Result<(), FenceError> {
         if self.features.layout != self.first_features.layout {
             self.change_features(self.first_features)?;
@@ -587,7 +585,7 @@ impl Fence {
             guarded.sent_at.take_if(|at| now.since(*at) >= GUARD_RENEWAL_AGE);
         }
         let has_chains = |(ifindex, name)| self.devices.get(ifindex) == Some(name);
-        Ok(self.features.layout == Layout::Ip || devices.iter().all(has_chains))
+        Ok(!self.features.layout.tables().names_interfaces() || devices.iter().all(has_chains))
     }
 
     /// Forgets addresses that nobody has guarded for [`GUARD_TTL`]. They are no longer VIPs, so an operator may use
@@ -680,9 +678,9 @@ impl Fence {
     fn send_frame(&mut self, renewal: Renewal, remaining: Option<Duration>) -> bool {
         let (Some(renewals), Some(remaining)) = (&mut self.renewals, remaining) else { return false };
         // IPv6 may be disabled. A table's timers are set before it gets its first address.
-        let mut tables = self.features.layout.families().to_vec();
+        let mut tables = self.features.layout.tables().families().to_vec();
         tables.retain(|table| self.guarded.keys().any(|addr| table.sees(Family::of(*addr))));
-        renewals.send(renewal, remaining, &tables, &mut self.socket)
+        renewals.send(renewal, remaining, self.features.layout, &tables, &mut self.socket)
     }
 
     /// Sends the changes of these addresses, in transactions that are small enough to be quick. If one fails, the
@@ -753,7 +751,7 @@ impl Fence {
     }
 
     fn begin(&self, generation: Option<u32>) -> Batch {
-        Batch::for_tables(generation, self.features.layout.families())
+        Batch::for_tables(generation, self.features.layout.tables().families())
     }
 
     /// Makes a transaction, on the condition that nobody has changed the ruleset. If somebody has, repeats it without
@@ -858,10 +856,16 @@ impl Fence {
 
     fn add_whole_table(&self, batch: &mut Batch, all: &[IpAddr], now: Instant) {
         let loopback = self.socket.device(LOOPBACK).unwrap_or_default();
-        table::make(batch, self.renewals.as_ref(), &loopback, self.features, &self.host);
-        for (ifindex, name) in &self.devices {
-            layout::add_interface(batch, *ifindex, name);
-        }
+        let tables = self.features.layout.tables();
+        batch.in_each_table(|batch| {
+            table::create(batch);
+            renewal::add_chain(batch, self.renewals.as_ref());
+            tables.add_renewals_chain(batch, &loopback);
+            tables.add_chains(batch, self.features, &self.host);
+            for (ifindex, name) in &self.devices {
+                tables.add_interface(batch, *ifindex, name);
+            }
+        });
         self.add_elements(batch, all, now);
         for renewal in Renewal::BOTH {
             renewal.set(batch, remaining(self.end(renewal), now), self.renewals.as_ref());

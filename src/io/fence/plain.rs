@@ -2,7 +2,6 @@
 //! Each update replaces the whole table in one transaction.
 
 use super::elements;
-use super::layout;
 use super::rules;
 use super::saved::TIMER_KEY;
 use super::socket::Socket;
@@ -13,7 +12,7 @@ use std::time::Duration;
 
 /// Where these tables receive packets: behind the fence's chains.
 pub const INGRESS: Hook = Hook { priority: -900, ..table::INGRESS };
-pub const PREROUTING: Hook = Hook { priority: -900, ..layout::PREROUTING };
+pub const PREROUTING: Hook = Hook { priority: -900, ..table::PREROUTING };
 
 /// Rules that can cut clients off end after this time. A table can outlast the daemon.
 pub const LIFETIME: Duration = Duration::from_secs(30);

@@ -9,31 +9,19 @@
 //! timer and drops the frame. A rule has a fixed timeout, so there is one rule for each of several timeouts. Another
 //! program's chain may drop the frame first, so the daemon reads the timer afterwards.
 
-use super::layout::PREROUTING;
+use super::layout::Layout;
 use super::socket::Socket as Netlink;
-use super::table::{self, ALIVE, FINISHING, Hook, NAME};
+use super::table::{self, ALIVE, FINISHING, NAME};
 use super::wire::{Batch, TableFamily};
-use super::{LOOPBACK, MAX_JIFFY, elements, rules};
+use super::{MAX_JIFFY, elements, rules};
 use crate::io::sys::clock;
 use crate::io::sys::neighbor::link_address;
+use crate::io::sys::netlink::LOOPBACK;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::time::Duration;
 
-/// IEEE's first ethertype for local experiments, and IANA's first protocol number for them. No other program expects
-/// such frames.
-const ETHERTYPE: u16 = 0x88b5;
-const PROTOCOL: u8 = 253;
-/// The first bytes of a frame for the tables arp, ip and ip6, which only see packets with a valid header.
-const ARP_HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
-const IPV4_HEADER: [u8; 20] =
-    [0x45, 0, 0, 48, 0, 0, 0, 0, 1, PROTOCOL, 0xba, 0xcf, 127, 0, 0, 1, 127, 0, 0, 1];
-const IPV6_HEADER: [u8; 40] = {
-    let mut header = [0; 40];
-    // Version, length, next header, hop limit, and ::1 twice.
-    (header[0], header[5], header[6], header[7], header[23], header[39]) = (0x60, 8, PROTOCOL, 1, 1, 1);
-    header
-};
+/// Length of a frame in bytes. The IP headers of `layout/ip.rs` contain it too.
 const FRAME_LENGTH: usize = 48;
 /// Where a frame has the number of its rule.
 const NUMBER_OFFSET: usize = 40;
@@ -44,12 +32,12 @@ const TIMEOUTS_PER_LEASE: u32 = 12;
 const STEPS_PER_LEASE: u32 = 32;
 /// Added to the number of a rule that extends the time for finishing connections.
 const FINISH_BIT: u8 = 0x80;
-/// The chain that finds the frames among all that `lo` carries.
+/// The chain that sees the packets on `lo`, and sends the renewal frames among them to [`RENEW`].
 pub const RENEWALS: &str = "renewals";
 /// The chain with the rules that restart timers.
-const RENEW: &str = "renew";
-/// Before the chains of nearly all other programs.
-const PRIORITY: i32 = -100_000;
+pub const RENEW: &str = "renew";
+/// The priority of [`RENEWALS`]: before the chains of nearly all other programs.
+pub const PRIORITY: i32 = -100_000;
 /// After this many lost frames in a row, the daemon warns.
 const MAX_LOST: u32 = 20;
 
@@ -70,22 +58,23 @@ impl Renewal {
         if self == Renewal::Common { ALIVE } else { FINISHING }
     }
 
-    /// What a frame has for the timeout with this number.
+    /// The number of the rule that restarts this end's timer. `number`: that of the timeout.
     fn rule(self, number: u8) -> u8 {
         if self == Renewal::Common { number } else { number | FINISH_BIT }
     }
 
-    /// Sets this end in a transaction. `None`: it is now.
+    /// Sets this end in a transaction. If `remaining` is `None`, the timer stops.
     pub fn set(self, batch: &mut Batch, remaining: Option<Duration>, renewals: Option<&Renewals>) {
         let longest = renewals.map(Renewals::longest).unwrap_or_default();
         batch.in_each_table(|batch| elements::set_timer(batch, (NAME, self.timer()), remaining, longest));
     }
 }
 
-/// Creates the chains that receive the frames for the batch's present table.
-pub fn add_chains(batch: &mut Batch, renewals: Option<&Renewals>, loopback: &str) {
+/// Creates the chain [`RENEW`] in the batch's present table.
+pub fn add_chain(batch: &mut Batch, renewals: Option<&Renewals>) {
     table::new_plain_chain(batch, RENEW);
-    for (renewals, renewal) in renewals.iter().flat_map(|it| Renewal::BOTH.map(|renewal| (it, renewal))) {
+    let Some(renewals) = renewals else { return };
+    for renewal in Renewal::BOTH {
         for (number, timeout) in renewals.timeouts() {
             rules::add_rule(batch, NAME, RENEW, |list| {
                 rules::load(list, NUMBER_OFFSET as u32, 1);
@@ -95,27 +84,6 @@ pub fn add_chains(batch: &mut Batch, renewals: Option<&Renewals>, loopback: &str
             });
         }
     }
-    // Only the egress hook certainly sees a frame before the call that sends it returns.
-    let family = batch.family();
-    let early = |hook| Hook { priority: PRIORITY, ..hook };
-    match family {
-        TableFamily::Netdev => table::new_chain(batch, NAME, &early(table::EGRESS), RENEWALS, Some(loopback)),
-        // ARP's hook input has the number of prerouting.
-        TableFamily::Arp => table::new_chain(batch, NAME, &early(PREROUTING), RENEWALS, None),
-        // A second chain at the hook would cost time for each packet, so the fence's own leads here.
-        TableFamily::Ip | TableFamily::Ip6 | TableFamily::Inet => table::new_plain_chain(batch, RENEWALS),
-    }
-    rules::add_rule(batch, NAME, RENEWALS, |list| {
-        match family {
-            TableFamily::Netdev => rules::require_ethertype(list, ETHERTYPE),
-            TableFamily::Arp => rules::require_loopback(list, rules::NFT_META_IIF),
-            TableFamily::Ip | TableFamily::Ip6 | TableFamily::Inet => {
-                rules::load_meta(list, rules::NFT_META_L4PROTO);
-                rules::require_equal(list, &[PROTOCOL]);
-            }
-        }
-        rules::jump(list, RENEW);
-    });
 }
 
 /// Sends renewal frames.
@@ -158,6 +126,7 @@ impl Renewals {
         &mut self,
         renewal: Renewal,
         remaining: Duration,
+        layout: Layout,
         tables: &[TableFamily],
         netlink: &mut Netlink,
     ) -> bool {
@@ -169,7 +138,7 @@ impl Renewals {
         }
         let has_arrived = tables.iter().all(|family| {
             let sent_at = clock::now();
-            self.send_frame(*family, renewal.rule(number));
+            self.send_frame(layout.tables().renewal_header(*family), renewal.rule(number));
             let left = elements::time_left(netlink, *family, renewal.timer());
             let least = timeout.saturating_sub(clock::now().since(sent_at) + MAX_JIFFY * 2);
             left.is_some_and(|left| (least..=timeout).contains(&left))
@@ -184,13 +153,7 @@ impl Renewals {
         has_arrived
     }
 
-    fn send_frame(&self, family: TableFamily, rule: u8) {
-        let (ethertype, header): (u16, &[u8]) = match family {
-            TableFamily::Arp => (rules::ARP, &ARP_HEADER),
-            TableFamily::Ip => (rules::IPV4, &IPV4_HEADER),
-            TableFamily::Ip6 => (rules::IPV6, &IPV6_HEADER),
-            TableFamily::Netdev | TableFamily::Inet => (ETHERTYPE, &[]),
-        };
+    fn send_frame(&self, (ethertype, header): (u16, &[u8]), rule: u8) {
         let mut frame = [0; FRAME_LENGTH];
         frame[..header.len()].copy_from_slice(header);
         frame[NUMBER_OFFSET] = rule;

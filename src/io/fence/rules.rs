@@ -164,7 +164,8 @@ pub fn require_ethertype(list: &mut Bytes, ethertype: u16) {
     require_equal(list, &ethertype.to_be_bytes());
 }
 
-/// Matches if the name or kind of an interface is this text. Unlike an index, nft reads it without that interface.
+/// Matches if the name or kind of an interface is this text. nft can load such a rule while the interface is missing,
+/// but not a rule with its index.
 pub fn require_text(list: &mut Bytes, key: u32, text: &str) {
     let mut padded = text.as_bytes().to_vec();
     padded.resize(libc::IFNAMSIZ, 0);
@@ -172,7 +173,7 @@ pub fn require_text(list: &mut Bytes, key: u32, text: &str) {
     require_equal(list, &padded);
 }
 
-/// Matches packets on `lo`. `interface`: where a packet names its interface.
+/// Matches packets on `lo`. `interface`: [`NFT_META_IIF`] or [`NFT_META_OIF`].
 pub fn require_loopback(list: &mut Bytes, interface: u32) {
     load_meta(list, interface);
     require_equal(list, &LOOPBACK.to_ne_bytes());
@@ -308,7 +309,7 @@ pub fn restart_timer(list: &mut Bytes, timer: &str, timeout: Duration, longest: 
     }
 }
 
-/// Gives the packet a TTL of 2, so that it arrives at a neighbor with 1. That tells it from the packets of clients.
+/// Gives the packet a TTL of 2, so that it arrives at a neighbor with 1. That distinguishes it from clients' packets.
 pub fn limit_to_one_hop(list: &mut Bytes, family: Family) {
     const CHECKSUM_OFFSET: u32 = 10;
     if family == Family::V6 {
@@ -332,19 +333,16 @@ pub fn require_further_hop(list: &mut Bytes, family: Family) {
     require_different(list, &[1]);
 }
 
-/// Sends the packet to the loaded address, by the interface at which it has arrived. That lowers its TTL. `table`: the
-/// family of the rule's table. Except in netdev, the packet passes the output chains of other programs, and is routed:
-/// so the address must be a neighbor's.
-pub fn forward(list: &mut Bytes, table: TableFamily, family: Family) {
+/// Loads the index of the interface at which the packet has arrived into [`NFT_REG_2`].
+fn load_arrival_interface(list: &mut Bytes) {
     expression(list, "meta", |meta| {
         meta.number(NFTA_META_KEY, NFT_META_IIF).number(NFTA_META_DREG, NFT_REG_2);
     });
-    if table != TableFamily::Netdev {
-        expression(list, "dup", |dup| {
-            dup.number(NFTA_DUP_SREG_ADDR, NFT_REG_1).number(NFTA_DUP_SREG_DEV, NFT_REG_2);
-        });
-        return drop_packet(list);
-    }
+}
+
+/// Sends the packet to the loaded address, by the interface at which it has arrived. That lowers its TTL.
+pub fn forward(list: &mut Bytes, family: Family) {
+    load_arrival_interface(list);
     expression(list, "fwd", |fwd| {
         fwd.number(NFTA_FWD_SREG_DEV, NFT_REG_2)
             .number(NFTA_FWD_SREG_ADDR, NFT_REG_1)
@@ -356,6 +354,14 @@ pub fn forward(list: &mut Bytes, table: TableFamily, family: Family) {
 pub fn copy(list: &mut Bytes) {
     expression(list, "dup", |dup| {
         dup.number(NFTA_DUP_SREG_ADDR, NFT_REG_1);
+    });
+}
+
+/// Like [`copy`], by the interface at which the packet has arrived.
+pub fn copy_by_same_interface(list: &mut Bytes) {
+    load_arrival_interface(list);
+    expression(list, "dup", |dup| {
+        dup.number(NFTA_DUP_SREG_ADDR, NFT_REG_1).number(NFTA_DUP_SREG_DEV, NFT_REG_2);
     });
 }
 

@@ -1,4 +1,4 @@
-//! The fence's tables, with their sets. [`layout`] says which tables there are.
+//! The fence's tables, with their sets. The [layout](super::layout) says which tables there are.
 //!
 //! ```text
 //! table netdev haclusterd {
@@ -14,9 +14,7 @@
 //! are in a kept set instead: they pass as long as the timer `alive` runs. So a renewal costs the same for one address as
 //! for a thousand.
 
-use super::layout::{self, Features, Host};
 use super::plain;
-use super::renewal::{self, Renewals};
 use super::rules::{ICMP, ICMPV6, NFTA_RULE_CHAIN};
 use super::saved;
 use super::socket::{Refusal, Socket};
@@ -103,8 +101,8 @@ pub enum Set {
 pub const ALIVE: &str = "alive";
 /// The timer for the addresses in [`Set::Finish`].
 pub const FINISHING: &str = "finishing";
-/// The timer that runs until this host's last lease ends. [`Set::Lease`] only counts meanwhile, because a saved ruleset
-/// can bring its elements back.
+/// The timer that runs until this host's last lease ends. Addresses in [`Set::Lease`] only pass while it runs,
+/// because a saved ruleset can bring their elements back.
 pub const LEASED: &str = "leased";
 
 /// The set with the names of the interfaces that the addresses in [`Set::Finish`] have left.
@@ -182,7 +180,7 @@ impl Family {
     }
 }
 
-/// A place in the kernel where chains of an interface see packets.
+/// A place in the kernel where chains see packets.
 pub struct Hook {
     /// Its chains are named after it.
     pub name: &'static str,
@@ -194,6 +192,7 @@ pub struct Hook {
 
 pub const INGRESS: Hook = Hook { name: "ingress", number: 0, priority: -1000, step: INGRESS_STEP };
 pub const EGRESS: Hook = Hook { name: "egress", number: 1, priority: 1000, step: EGRESS_STEP };
+pub const PREROUTING: Hook = Hook { name: "prerouting", number: 0, priority: -1000, step: IP_STEP };
 
 /// The families in which there is a table with this name. It may be from another layout, or another release.
 pub fn families_with(socket: &mut Socket, name: &str) -> Vec<TableFamily> {
@@ -219,24 +218,18 @@ pub fn delete_table(batch: &mut Batch, name: &str) {
     });
 }
 
-/// Creates the tables, with empty sets and without chains for interfaces.
-///
-/// `loopback`: name of the loopback interface.
-pub fn make(batch: &mut Batch, renewals: Option<&Renewals>, loopback: &str, features: Features, host: &Host) {
-    batch.in_each_table(|batch| {
-        new_table(batch);
-        for family in batch.family().address_families() {
-            for set in [Set::Guard, Set::Lease, Set::Quiet, Set::Kept, Set::Finish, Set::Await] {
-                new_set(batch, NAME, set.name(family), family.key(), set.kind());
-            }
+/// Creates the batch's present table, with empty sets and without chains.
+pub fn create(batch: &mut Batch) {
+    new_table(batch);
+    for family in batch.family().address_families() {
+        for set in [Set::Guard, Set::Lease, Set::Quiet, Set::Kept, Set::Finish, Set::Await] {
+            new_set(batch, NAME, set.name(family), family.key(), set.kind());
         }
-        new_set(batch, NAME, OUTER, INTERFACE_KEY, SetKind::Growing);
-        for timer in [ALIVE, FINISHING, LEASED] {
-            new_timer(batch, NAME, timer);
-        }
-        renewal::add_chains(batch, renewals, loopback);
-        layout::add_chains(batch, features, host);
-    });
+    }
+    new_set(batch, NAME, OUTER, INTERFACE_KEY, SetKind::Growing);
+    for timer in [ALIVE, FINISHING, LEASED] {
+        new_timer(batch, NAME, timer);
+    }
 }
 
 /// Creates a chain that packets only reach from another chain.
@@ -288,9 +281,9 @@ pub fn new_set(
     (key_type, key_length): (u32, u32),
     kind: SetKind,
 ) {
-    /// Elements that have timed out count until the kernel collects them.
+    /// Elements that have timed out take room until the kernel collects them.
     const MAX_TIMER_ELEMENTS: u32 = 8;
-    // It must be unique in the transaction.
+    // A set's ID must be unique in the transaction.
     let id = batch.len();
     let flags = match kind {
         SetKind::TimesOut => NFT_SET_TIMEOUT,

@@ -42,6 +42,11 @@ impl TableFamily {
         Family::BOTH.into_iter().filter(move |family| self.sees(*family))
     }
 
+    /// Whether such a table sees frames of any protocol, so that each rule must test the ethertype.
+    pub fn sees_all_ethertypes(self) -> bool {
+        self == TableFamily::Netdev
+    }
+
     pub fn sees(self, family: Family) -> bool {
         match self {
             TableFamily::Netdev | TableFamily::Inet => true,

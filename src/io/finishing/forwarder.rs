@@ -4,7 +4,7 @@ use super::forwarding::{ForwardingTable, Lifetime};
 use crate::io::fence::copies::{self, Copies, Purpose};
 use crate::io::fence::table::Family;
 use crate::io::fence::wire::Batch;
-use crate::io::fence::{self, Layout, others};
+use crate::io::fence::{self, layout};
 use haclusterd_proto::cluster::{Connection, Connections};
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,7 +113,7 @@ impl Forwarder {
             let mut batch = Batch::begin(None);
             copies::replace(&mut batch, Purpose::Errors, family, &all);
             // The fence warns if the kernel cannot copy.
-            let _ = crate::io::fence::socket().map(|mut socket| socket.commit(batch));
+            let _ = fence::socket().map(|mut socket| socket.commit(batch));
         }
     }
 
@@ -131,25 +131,17 @@ impl Forwarder {
         left.into_iter().map(|(connection, _)| connection).collect()
     }
 
-    /// [`Layout::Ip`] keeps a saved ruleset loadable. But its packets count as sent by this host, so they are routed, and a
-    /// firewall could drop them.
-    fn best_layout(&self) -> Layout {
-        let is_harmless = || {
-            self.ways.iter().all(|way| way.is_neighbor)
-                && ![true, false].into_iter().any(others::filters_output)
-        };
-        if !fence::accepts_missing_interfaces() && is_harmless() { Layout::Ip } else { Layout::Netdev }
-    }
-
     /// Builds the tables with all connections.
     fn build(&mut self) {
         let all: Vec<_> = self.connections.values().flatten().map(|(one, hop)| (*one, *hop)).collect();
         let ifindexes = self.ways.iter().map(|way| way.ifindex).collect();
         let create = |lifetime, layout| ForwardingTable::create(lifetime, layout, &ifindexes, &all);
-        let mut layout = self.best_layout();
+        let (mut layout, fallback) = layout::for_forwarding(self.ways.iter().all(|way| way.is_neighbor));
         let mut built = create(Lifetime::Restart, layout);
-        if built.is_err() && layout == Layout::Ip {
-            layout = Layout::Netdev;
+        if built.is_err()
+            && let Some(fallback) = fallback
+        {
+            layout = fallback;
             built = create(Lifetime::Restart, layout);
         }
         if let Err(error) = &built
@@ -157,7 +149,7 @@ impl Forwarder {
         {
             tracing::warn!("connections of previous owners are reset: {error}");
         }
-        // Only now, so that one table is always complete.
+        // This removes the old owned table. It had to forward the packets until the other table was complete.
         self.tables = built.into_iter().collect();
         self.tables.extend(create(Lifetime::Flush, layout));
         self.error_copies = all.iter().map(|(one, hop)| (*hop, one.server.ip())).collect();

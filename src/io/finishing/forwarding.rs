@@ -18,18 +18,18 @@
 //! - `fwd ip to` lowers the TTL. Not all kernels then drop a packet whose TTL has reached zero, so these rules do.
 //! - Each report of a node renews the rules' [lifetime](plain::LIFETIME).
 //!
-//! In [`Layout::Ip`], there are tables ip and ip6 instead, with the hook prerouting. They send a copy and drop the packet.
+//! In the other [`Layout`], there are tables ip and ip6 instead, with the hook prerouting. They send a copy and drop the packet.
 //!
 //! This is a table of its own, so that rebuilding the fence does not cut connections. It exists twice, because a single
 //! packet that is not forwarded resets its connection: see [`Lifetime`].
 
 use crate::io::fence::elements::{self, NFT_MSG_DELSETELEM, NFT_MSG_NEWSETELEM};
-use crate::io::fence::plain::{self, INGRESS, PREROUTING};
+use crate::io::fence::plain::{self, INGRESS};
 use crate::io::fence::rules::{self, ACK, NFT_REG_1, SYN, TCP};
 use crate::io::fence::rules::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER};
 use crate::io::fence::socket::Socket;
 use crate::io::fence::table::{self, Family, SetKind};
-use crate::io::fence::wire::{Batch, Bytes, TableFamily, address_bytes};
+use crate::io::fence::wire::{Batch, Bytes, address_bytes};
 use crate::io::fence::{FenceError, Layout, present, saved, socket};
 use haclusterd_proto::cluster::Connection;
 use std::collections::BTreeSet;
@@ -78,7 +78,7 @@ pub struct ForwardingTable {
     socket: Socket,
     name: &'static str,
     lifetime: Lifetime,
-    families: &'static [TableFamily],
+    layout: Layout,
 }
 
 impl ForwardingTable {
@@ -91,12 +91,8 @@ impl ForwardingTable {
         connections: &[(Connection, IpAddr)],
     ) -> Result<ForwardingTable, FenceError> {
         let name = lifetime.table();
-        let families: &[_] = match layout {
-            Layout::Netdev => &[TableFamily::Netdev],
-            Layout::Ip => &[TableFamily::Ip, TableFamily::Ip6],
-        };
-        let mut forwarding = ForwardingTable { socket: socket()?, name, lifetime, families };
-        // The first ones are there from the start, so that their packets always have a way.
+        let mut forwarding = ForwardingTable { socket: socket()?, name, lifetime, layout };
+        // The table is created with the first connections, so that forwarding them is never interrupted.
         let (first, rest) = connections.split_at(connections.len().min(MAX_CONNECTIONS_PER_TRANSACTION));
         let mut batch = forwarding.begin();
         plain::remove_everywhere(&mut batch, &mut forwarding.socket, name);
@@ -108,7 +104,7 @@ impl ForwardingTable {
     }
 
     fn begin(&self) -> Batch {
-        Batch::for_tables(None, self.families)
+        Batch::for_tables(None, self.layout.tables().ip_families())
     }
 
     /// Creates the batch's present table, without connections.
@@ -129,11 +125,8 @@ impl ForwardingTable {
         }
         for (ifindex, device) in present(&self.socket, ifindexes.iter().copied()) {
             let chain = format!("{}-{ifindex}", INGRESS.name);
-            match batch.family() {
-                TableFamily::Netdev => table::new_chain(batch, name, &INGRESS, &chain, Some(&device)),
-                _ => table::new_chain(batch, name, &PREROUTING, &chain, None),
-            }
-            add_rules(batch, name, &chain, &device);
+            self.layout.tables().new_forwarding_chain(batch, name, &chain, &device);
+            add_rules(batch, self.layout, name, &chain, &device);
         }
     }
 
@@ -196,31 +189,26 @@ fn key(connection: &Connection) -> Vec<u8> {
     [part(connection.client), part(connection.server)].concat()
 }
 
-fn add_rules(batch: &mut Batch, name: &str, chain: &str, device: &str) {
-    let table = batch.family();
-    for family in table.address_families() {
-        let require_packet = |list: &mut Bytes| match table {
-            TableFamily::Netdev => rules::require_family(list, family),
-            _ => rules::require_text(list, rules::NFT_META_IIFNAME, device),
-        };
+fn add_rules(batch: &mut Batch, layout: Layout, name: &str, chain: &str, device: &str) {
+    for family in batch.family().address_families() {
         // nft cannot read a rule that changes only some of the flags.
         for flags in [SYN, SYN | ECN_FLAGS] {
             rules::add_rule(batch, name, chain, |list| {
-                require_packet(list);
+                layout.tables().require_arrival(list, family, device);
                 rules::require_flags(list, u8::MAX, flags);
                 require_forwardable(list, family);
                 load_key(list, family);
                 rules::require_key_in_set(list, known(family), KEY_REGISTER);
                 replace_syn(list, flags);
-                forward(list, table, family);
+                forward(list, layout, family);
             });
         }
         rules::add_rule(batch, name, chain, |list| {
-            require_packet(list);
+            layout.tables().require_arrival(list, family, device);
             rules::load_meta(list, rules::NFT_META_L4PROTO);
             rules::require_equal(list, &[TCP]);
             require_forwardable(list, family);
-            forward(list, table, family);
+            forward(list, layout, family);
         });
     }
 }
@@ -231,10 +219,10 @@ fn require_forwardable(list: &mut Bytes, family: Family) {
 }
 
 /// Sends the packet to the node that serves its connection. Ends the rule if there is none.
-fn forward(list: &mut Bytes, table: TableFamily, family: Family) {
+fn forward(list: &mut Bytes, layout: Layout, family: Family) {
     load_key(list, family);
     rules::look_up(list, hops(family), KEY_REGISTER, NFT_REG_1);
-    rules::forward(list, table, family);
+    layout.tables().forward(list, family);
 }
 
 /// Loads the key of the packet's connection into [`KEY_REGISTER`].
