@@ -1,9 +1,13 @@
-//! Reference logs: what a cluster decides in five typical cases, as readable text in `tests/sim/traces`.
+//! Reference logs: what a cluster decides in typical cases, as readable text in `tests/sim/traces`.
 //!
 //! Read them to learn how the engine works. If a change of the engine changes a log, check whether the new one is right, and write it
 //! with `UPDATE_TRACES=1 cargo test -p haclusterd-engine --test sim traces`.
 
 use crate::edges::one_vip;
+use crate::sites::{PUBLIC, Site};
+use haclusterd_proto::cloud::Cloud::DigitalOcean;
+use haclusterd_sim::cloud::Api;
+use haclusterd_sim::connections::Firewall;
 use haclusterd_sim::world::{SECOND, World};
 use std::path::Path;
 
@@ -74,4 +78,31 @@ fn two_nodes_and_one_is_powered_off() {
     world.power_off(0);
     world.run_until(16 * SECOND);
     check("two-nodes", &world);
+}
+
+#[test]
+fn closed_ports_on_the_owner_and_the_first_backup() {
+    let mut site = Site::on_lan(1);
+    site.set_firewall(0..2, Firewall::Closed);
+    site.run(15 * SECOND);
+    check("closed-ports", &site.world);
+}
+
+#[test]
+fn owner_loses_a_client_behind_firewalls_that_only_admit_clients() {
+    let mut site = Site::on_lan(1);
+    site.set_firewall(0..3, Firewall::OnlyFromClients);
+    site.run(15 * SECOND);
+    site.set_firewall([0], Firewall::Closed);
+    site.run(15 * SECOND);
+    check("lost-client", &site.world);
+}
+
+#[test]
+fn cloud_refuses_the_next_owner() {
+    let mut site = Site::in_cloud(DigitalOcean, PUBLIC);
+    site.cloud().set_api([1], Api::Denies);
+    site.world.set_health(0, false);
+    site.run(20 * SECOND);
+    check("cloud-refuses", &site.world);
 }
