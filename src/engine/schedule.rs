@@ -2,14 +2,49 @@
 
 use crate::time::Instant;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-/// When a VIP is due although nothing changes.
-#[derive(Clone, Copy, Debug)]
+/// Routine work waits at most this long for the next regular advert: a little more than the interval of the default
+/// profile.
+const MAX_ROUTINE_DELAY: Duration = Duration::from_millis(110);
+
+/// When a VIP, or one of its parts, is due although nothing changes. The default is never.
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Next {
-    /// It must be stepped by then.
-    pub deadline: Option<Instant>,
+    /// The VIP must be stepped by then.
+    deadline: Option<Instant>,
     /// From then on, it has work that can wait for the next regular advert, so that the host wakes up once for both.
-    pub routine: Option<Instant>,
+    routine: Option<Instant>,
+}
+
+impl Next {
+    /// Work that must be done on time. If it has become due during this step, it follows with the next advert.
+    pub fn urgent(at: Option<Instant>, now: Instant) -> Next {
+        if at > Some(now) { Next { deadline: at, routine: None } } else { Next::routine(at, now) }
+    }
+
+    /// Work that can wait for the next regular advert.
+    pub fn routine(at: Option<Instant>, now: Instant) -> Next {
+        Next { deadline: at.map(|at| at.max(now) + MAX_ROUTINE_DELAY), routine: at }
+    }
+
+    /// Conditions change at these times. Times in the past have had their effect, and are ignored.
+    pub fn changes(times: &[Option<Instant>], now: Instant) -> Next {
+        Next { deadline: times.iter().flatten().copied().filter(|at| *at > now).min(), routine: None }
+    }
+
+    /// The earlier times of both.
+    pub fn min(self, other: Next) -> Next {
+        Next {
+            deadline: earlier(self.deadline, other.deadline),
+            routine: earlier(self.routine, other.routine),
+        }
+    }
+}
+
+/// The earlier of two times. `None` means never.
+fn earlier(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    a.min(b).or(a).or(b)
 }
 
 /// The times of all VIPs. A VIP is named by its position among them, ordered by ID.
@@ -21,7 +56,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// All of so many VIPs are due.
+    /// Makes a schedule for this number of VIPs. All are due.
     pub fn new(vips: usize) -> Schedule {
         let queue = Queue { times: vec![None; vips], order: BTreeSet::new() };
         Schedule { are_all_due: true, deadlines: queue.clone(), routine: queue }

@@ -7,6 +7,7 @@ use super::Vip;
 use crate::interface::Action;
 use crate::interface::reach::{Traffic, ports_at};
 use crate::outbox::Outbox;
+use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;
@@ -85,10 +86,12 @@ impl Watch {
 }
 
 impl Clients {
-    /// When the verdict may change by itself.
-    pub fn deadlines(&self) -> impl Iterator<Item = Instant> {
-        let starts = self.watch.iter().flat_map(|watch| [Some(watch.since), watch.pending.map(|(_, at)| at)]);
-        starts.flatten().map(|since| since + WATCH_TIME).chain([self.link_is_full_until])
+    /// When the time alone may change the verdict.
+    pub fn next(&self, now: Instant) -> Next {
+        let watch = self.watch.as_ref();
+        let waited_at = watch.map(|watch| watch.since + WATCH_TIME);
+        let confirmed_at = watch.and_then(|watch| watch.pending).map(|(_, at)| at + WATCH_TIME);
+        Next::changes(&[waited_at, confirmed_at, Some(self.link_is_full_until)], now)
     }
 
     fn seen(&self) -> Option<Traffic> {

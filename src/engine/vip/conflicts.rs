@@ -7,6 +7,7 @@ use crate::event::VipNotice;
 use crate::interface::Action;
 use crate::outbox::{Outbox, WARNING_INTERVAL};
 use crate::reason::Ineligible;
+use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::MacAddr;
@@ -28,6 +29,16 @@ pub(super) struct Conflicts {
     reported_at: Option<Instant>,
     /// The `place` of the last [`Input::UnmanagedAddress`](crate::Input::UnmanagedAddress).
     unmanaged: Option<String>,
+}
+
+impl Conflicts {
+    /// When the next probe is due, or the result of the earlier ones changes.
+    pub(super) fn next(&self, need: Need, is_owned_here: bool, now: Instant) -> Next {
+        let at = self.prober.next_probe(need);
+        let probe = if need == Need::Take { Next::urgent(at, now) } else { Next::routine(at, now) };
+        let silent_at = if is_owned_here { None } else { self.prober.silent_at() };
+        probe.min(Next::changes(&[self.prober.forgets(), silent_at], now))
+    }
 }
 
 impl Vip {

@@ -23,6 +23,7 @@ use crate::event::VipNotice;
 use crate::interface::{Action, Stale};
 use crate::node::ShutdownPhase;
 use crate::outbox::Outbox;
+use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::cluster::{Connections, Message};
@@ -66,6 +67,15 @@ impl Leftovers {
     /// Called if the kernel has refused to finish the connections.
     pub fn cancel(&mut self) {
         self.finishing = None;
+    }
+
+    /// When the fence must be extended, the connections must be reset, or forwarding ends.
+    pub(super) fn next(&self, view: &View) -> Next {
+        let finishing = self.finishing.as_ref().map(|finishing| match finishing.reset_at {
+            Some(at) => finishing.renew_at.min(at + RESET_TIMEOUT),
+            None => finishing.renew_at.min(finishing.ends_at(view)),
+        });
+        Next::urgent(self.forwarding.values().map(Forwarding::ends_at).chain(finishing).min(), view.now)
     }
 }
 
@@ -237,15 +247,6 @@ impl Vip {
         for to in std::mem::take(&mut self.leftovers.forwarding).into_keys() {
             outbox.push(Action::StopForwarding { vip: self.id(), to });
         }
-    }
-
-    /// When [`Vip::continue_finishing`] must be called again. `None`: no connection outlasts a switchover.
-    pub(super) fn finishing_deadline(&self, view: &View) -> Option<Instant> {
-        let finishing = self.leftovers.finishing.as_ref().map(|finishing| match finishing.reset_at {
-            Some(at) => finishing.renew_at.min(at + RESET_TIMEOUT),
-            None => finishing.renew_at.min(finishing.ends_at(view)),
-        });
-        self.leftovers.forwarding.values().map(Forwarding::ends_at).chain(finishing).min()
     }
 
     /// Has this host reset no unknown connections for a moment, if another node may still finish some.

@@ -5,6 +5,7 @@ use crate::addresses::VipAddresses;
 use crate::event::VipNotice;
 use crate::outbox::Outbox;
 use crate::reason::Ineligible;
+use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::{MacAddr, Role};
@@ -137,9 +138,17 @@ impl Local {
         !self.addresses.is_stuck() && self.broken.as_ref().is_none_or(|broken| now >= broken.ready_at)
     }
 
-    /// The times at which the last failure loses its effects.
-    pub(super) fn recovery_times(&self) -> impl Iterator<Item = Instant> {
-        self.broken.iter().flat_map(|broken| [broken.retry_at, broken.ready_at])
+    /// When the addresses are due, or the last failure loses an effect. A virtual router schedules its addresses itself.
+    pub(super) fn next(&self, has_router: bool, now: Instant) -> Next {
+        let (retry_at, ready_at) =
+            self.broken.as_ref().map(|broken| (broken.retry_at, broken.ready_at)).unzip();
+        let recovery = Next::changes(&[retry_at, ready_at], now);
+        if has_router {
+            return recovery;
+        }
+        recovery
+            .min(Next::urgent(self.addresses.next_step(), now))
+            .min(Next::routine(self.addresses.next_renewal(), now))
     }
 }
 

@@ -8,6 +8,7 @@ use crate::election::peers::Peer;
 use crate::event::VipNotice;
 use crate::interface::StoredMove;
 use crate::outbox::Outbox;
+use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::cluster::{Bid, Message, Move};
@@ -73,8 +74,8 @@ impl Pin {
     }
 
     /// When the command stops being fresh, or a move to this node ends by itself.
-    pub fn deadline(&self, now: Instant) -> Option<Instant> {
-        self.until.into_iter().chain(self.fresh_until).filter(|at| now < *at).min()
+    pub fn next(&self, now: Instant) -> Next {
+        Next::changes(&[self.until, self.fresh_until], now)
     }
 }
 

@@ -15,6 +15,7 @@ use crate::interface::Action;
 use crate::node::ports::{FAILURES_UNTIL_MISSED, RETRY_INTERVAL, TRY_INTERVAL};
 use crate::outbox::Outbox;
 use crate::reason::Ineligible;
+use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::cluster::{Message, Observation};
@@ -77,9 +78,11 @@ impl Observations {
         self.handed_over_at = None;
     }
 
-    /// When this node tries to connect to the VIP again.
-    pub fn deadline(&self) -> Instant {
-        self.next
+    /// When this node tries to connect to the VIP again, or may hand it over.
+    pub fn next(&self, now: Instant) -> Next {
+        let at = Some(self.next);
+        let attempt = if self.has_failed() { Next::urgent(at, now) } else { Next::routine(at, now) };
+        attempt.min(Next::changes(&[self.handover_at()], now))
     }
 
     /// Whether this node's last attempt has failed.

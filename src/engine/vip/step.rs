@@ -1,7 +1,6 @@
 //! One step of a VIP: updates what is known of it, passes the conditions to its candidacy, and makes its addresses
 //! follow.
 
-use super::address_probe::Need;
 use super::candidacy::{Conditions, Phase, Transition};
 use super::decider::Decider;
 use super::{Vip, reachability};
@@ -14,14 +13,11 @@ use crate::view::View;
 use haclusterd_proto::control::Mode;
 use std::time::Duration;
 
-/// For each so many VIPs, an address lives one renewal interval longer and is renewed less often. So the kernel does
-/// not get more work.
+/// With each multiple of this number of VIPs, addresses live one renewal interval longer and are renewed less often. So
+/// more VIPs do not cause more work for the kernel.
 const VIPS_PER_RENEWAL: u32 = 32;
 /// Maximum time that an address may live longer for that reason. The fence guards the addresses for longer: 30 s.
 const MAX_SLACK: Duration = Duration::from_secs(10);
-/// Routine work waits at most this long for the next regular advert: a little more than the interval of the default
-/// profile.
-const MAX_ROUTINE_DELAY: Duration = Duration::from_millis(110);
 /// After a release, the better candidates get this long to take the VIP over.
 const PAUSE_AFTER_RELEASE: Duration = Duration::from_millis(100);
 /// If a stall has ended the lease, only the advert with the release must leave before the next request.
@@ -105,7 +101,7 @@ impl Vip {
             return;
         }
         let until = self.until.filter(|until| view.now < *until);
-        // Requests that are finished need no moment to end before the VIP is released.
+        // If the connections will be reset, their requests first get a moment to end.
         let resets = self.config.finish.is_zero() || !view.node.config.fenced;
         let target = match (self.candidacy.phase(), until) {
             (Phase::Owner { .. }, Some(until)) => Target::Held(until),
@@ -176,39 +172,29 @@ impl Vip {
 
     /// When the VIP is due although nothing changes. The end of its lease is left out: see [`Vip::lease_end`].
     fn next(&self, conditions: &Conditions, view: &View) -> Next {
-        let (now, need) = (view.now, self.probe_need(view));
-        let addresses = (!self.has_router()).then_some(&self.local.addresses);
-        // When each kind of work is due, and whether it is urgent.
-        let work = [
-            (if self.is_owned_here() { None } else { self.candidacy.deadline(conditions) }, true),
-            (addresses.and_then(|addresses| addresses.next_step()), true),
-            (addresses.and_then(|addresses| addresses.next_renewal()), false),
-            (self.prober().next_probe(need), need == Need::Take),
-            (Some(self.observations.deadline()), self.observations.has_failed()),
-            (self.finishing_deadline(view), true),
-            (self.cloud_deadline(view), true),
-        ];
-        // Work that has become due during this step is routine work too, so that it is not forgotten.
-        let routine =
-            work.iter().filter_map(|(at, is_urgent)| at.filter(|at| !is_urgent || *at <= now)).min();
-        let urgent = work.iter().filter(|(_, is_urgent)| *is_urgent).map(|(at, _)| *at);
-        // The conditions change at these times. Those in the past have had their effect.
-        let changes = [
-            self.candidacy.postponed_until(),
-            self.prober().forgets(),
-            self.prober().silent_at().filter(|_| !self.is_owned_here()),
-            self.preemption_at(view),
-            if self.is_owned_here() { view.election.admits_new_owners_at() } else { None },
-            self.pin.deadline(now),
-            self.observations.handover_at(),
-            self.second_owner.deadline(),
-            // A virtual router keeps the addresses during a release, so that can outlast the lease.
-            self.until.filter(|_| !self.is_owned_here()),
-            routine.map(|at| at.max(now) + MAX_ROUTINE_DELAY),
-        ];
-        let deadlines = urgent.chain(changes).flatten();
-        let deadlines = deadlines.chain(self.local.recovery_times()).chain(self.clients.deadlines());
-        Next { deadline: deadlines.filter(|at| *at > now).min(), routine }
+        let (now, is_owned_here) = (view.now, self.is_owned_here());
+        self.next_transition(conditions, view)
+            .min(self.local.next(self.has_router(), now))
+            .min(self.conflicts.next(self.probe_need(view), is_owned_here, now))
+            .min(self.observations.next(now))
+            .min(self.clients.next(now))
+            .min(self.leftovers.next(view))
+            .min(Next::urgent(self.cloud_deadline(view), now))
+            .min(self.pin.next(now))
+            .min(self.second_owner.next(now))
+    }
+
+    /// When the time alone may cause a transition of the candidacy.
+    fn next_transition(&self, conditions: &Conditions, view: &View) -> Next {
+        if self.is_owned_here() {
+            return Next::changes(
+                &[self.preemption_at(view), view.election.admits_new_owners_at()],
+                view.now,
+            );
+        }
+        // A virtual router keeps the addresses during a release, so the release can outlast the lease.
+        Next::changes(&[self.candidacy.postponed_until(), self.until], view.now)
+            .min(Next::urgent(self.candidacy.deadline(conditions), view.now))
     }
 
     /// When this node's lease ends. `None`: it does not own the VIP.

@@ -9,6 +9,7 @@ use super::decider::Decider;
 use crate::election::peers::Peer;
 use crate::election::rank;
 use crate::reason::{Handover, Ineligible, OwnerReason};
+use crate::schedule::Next;
 use crate::time::{Instant, Timers};
 use crate::view::View;
 use haclusterd_proto::cluster::Bid;
@@ -114,9 +115,9 @@ impl SecondOwner {
         if self.blind_until.is_some() { Priority(1) } else { priority }
     }
 
-    /// When this node is no longer blind. `None`: it is not.
-    pub fn deadline(&self) -> Option<Instant> {
-        self.blind_until
+    /// When this node stops being blind.
+    pub fn next(&self, now: Instant) -> Next {
+        Next::changes(&[self.blind_until], now)
     }
 }
 
