@@ -30,7 +30,7 @@ impl Engine {
         if to_all {
             // After the adverts. Otherwise a VIP that is handed over because it is unreachable would seem to have recovered.
             self.send_reach(now);
-            for report in self.vips.iter().filter_map(|vip| vip.own_cloud_report(self.election.me)) {
+            for report in self.vips.iter().filter_map(|vip| vip.cloud.own_report(self.election.me)) {
                 self.outbox.send_to_all(self.election.listeners(), &Message::Cloud(report.clone()));
             }
         }

@@ -52,7 +52,7 @@ impl Engine {
                 }
             }
             Input::CloudAnswered { vip, number, result } => {
-                self.change_vip(vip, now, |vip, view, _| vip.cloud_answered(number, result, view));
+                self.change_vip(vip, now, |vip, view, _| vip.cloud.answered(number, result, view));
             }
             Input::Subnets(addresses) => self.set_subnets(&addresses, now),
             Input::PortsTested { from, tests } => self.ports_tested(from, tests, now),
@@ -154,7 +154,7 @@ impl Engine {
                 })
             }
             Message::Cloud(report) => {
-                self.change_vip(report.vip, now, |vip, view, _| vip.receive_cloud_report(from, report, view));
+                self.change_vip(report.vip, now, |vip, view, _| vip.cloud.receive_report(from, report, view));
             }
             Message::Findings(findings) => self.receive_findings(from, findings, now),
             Message::Reach(reach) => self.receive_reach(from, reach, now),
@@ -201,7 +201,7 @@ impl Engine {
             }
             Receipt::Returned | Receipt::OtherIncarnationBegins => {
                 for vip in self.vips.change_all() {
-                    vip.locate_in_cloud(now);
+                    vip.cloud.locate(now);
                 }
                 // If many nodes advertised to all members now, each new member would cause too many adverts.
                 match self.election.voters.is_voter(self.me()) && !self.outbox.due.is_large_cluster() {

@@ -83,11 +83,11 @@ impl Engine {
         {
             return Err(format!("{to} could not serve {name} now: {why}; to move it anyway, add --force"));
         }
-        if let Some(obstacle) = vip.cloud_obstacle(node, &view) {
+        if let Some(obstacle) = vip.cloud.obstacle(node, &view) {
             // If the cloud has not followed the owner, an operator may know that it still routes to that node.
             let owner = vip.owner_and_term(&view).map(|(owner, _)| owner);
             if let Some(owner) = owner.filter(|owner| force && !vip.is_routed_to(*owner, &view)) {
-                if vip.cloud_obstacle(owner, &view).is_some() {
+                if vip.cloud.obstacle(owner, &view).is_some() {
                     return Ok(format!("{name} moves to {to}"));
                 }
                 let owner = view.name_of(owner);
@@ -211,7 +211,7 @@ fn obstacle(vip: &Vip, node: NodeId, view: &View) -> String {
         (None, Some(bid)) if bid.priority.is_none() => {
             format!("{name} is not a candidate; run `haclusterd status` there to see why")
         }
-        (None, Some(_)) => vip.cloud_obstacle(node, view).map_or_else(
+        (None, Some(_)) => vip.cloud.obstacle(node, view).map_or_else(
             || format!("{name} reaches too few voters, or has just handed it over or failed to serve it"),
             str::to_owned,
         ),

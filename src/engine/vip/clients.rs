@@ -11,6 +11,7 @@ use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;
+use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::control::Health;
 use haclusterd_proto::reach::{Access, Serving};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -186,7 +187,8 @@ impl Vip {
         }
         let mut all = Vec::new();
         for ip in &self.config.ips {
-            let arrives_at = if self.is_translated(*ip) { Ipv4Addr::UNSPECIFIED.into() } else { *ip };
+            let arrives_at =
+                if is_translated(self.config.cloud, *ip) { Ipv4Addr::UNSPECIFIED.into() } else { *ip };
             all.extend(ports_at(&view.node.host.sockets, *ip).map(|port| SocketAddr::new(arrives_at, port)));
         }
         all
@@ -228,6 +230,12 @@ impl Vip {
     pub(super) fn may_help(&self, node: NodeId, view: &View) -> bool {
         self.is_better(node, view) || self.clients.seen() == Some(Traffic::ClientLost)
     }
+}
+
+/// Whether the cloud may deliver packets for this address of the VIP to the host's own address.
+fn is_translated(cloud: Option<Cloud>, ip: IpAddr) -> bool {
+    matches!(cloud, Some(Cloud::Aws | Cloud::DigitalOcean))
+        && matches!(ip, IpAddr::V4(ip) if !ip.is_private())
 }
 
 #[cfg(test)]

@@ -1,56 +1,81 @@
 //! VIPs that a cloud moves: starts the calls that [`cloud_calls`](super::cloud_calls) decides on, and shares their results with all members.
 
-use super::Vip;
 use super::cloud_calls::{CHECK_INTERVAL, CallResult, CloudCalls, budget_factor};
 use crate::election::rank;
 use crate::event::VipNotice;
-use crate::interface::Action;
+use crate::interface::{Action, VipConfig};
 use crate::outbox::Outbox;
+use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
-use haclusterd_proto::cloud::{Cloud, CloudReport, CloudStatus};
+use haclusterd_proto::cloud::{CloudReport, CloudStatus};
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::reach::Serving;
-use haclusterd_proto::{NodeId, VipId};
+use haclusterd_proto::{NodeId, Term, VipId};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Minimum average interval between the regular checks of two nodes. Hetzner Cloud allows one request per second.
 const MIN_CHECK_SPACING: Duration = Duration::from_secs(6);
 
-/// What this node knows about a VIP in its cloud.
-#[derive(Clone, Debug, Default)]
-pub(super) struct CloudState {
+/// What this node knows about a VIP in its cloud. If the VIP has no cloud, this makes no call and is no obstacle.
+#[derive(Clone)]
+pub(crate) struct CloudState {
+    config: Arc<VipConfig>,
     calls: CloudCalls,
     /// The last report of each node, including this one.
     reports: BTreeMap<NodeId, CloudReport>,
 }
 
 impl CloudState {
+    pub(super) fn new(config: Arc<VipConfig>) -> CloudState {
+        CloudState { config, calls: CloudCalls::default(), reports: BTreeMap::new() }
+    }
+
+    /// Applies a new configuration. If it names a different cloud, all results are dropped.
+    pub(super) fn reconfigure(&mut self, config: Arc<VipConfig>, now: Instant) {
+        if self.config.cloud == config.cloud {
+            self.config = config;
+            self.restart(now);
+        } else {
+            *self = CloudState::new(config);
+        }
+    }
+
+    fn name(&self) -> &str {
+        &self.config.name
+    }
+
     /// Forgets earlier failures, and checks again at once.
-    pub fn restart(&mut self, now: Instant) {
+    pub(super) fn restart(&mut self, now: Instant) {
         self.calls.restart(now);
     }
 
-    /// Asks the cloud by then where the VIP is.
-    pub fn check_by(&mut self, at: Instant) {
+    /// Asks the cloud where the VIP is, at this time at the latest.
+    pub(super) fn check_by(&mut self, at: Instant) {
         self.calls.check_by(at);
     }
-}
 
-impl Vip {
     /// Starts or extends a call to the VIP's cloud if that is due, and reports what has changed. Returns true if this
     /// node's report has changed, and so perhaps its rank.
-    pub(super) fn call_cloud(&mut self, view: &View, outbox: &mut Outbox) -> bool {
+    ///
+    /// See [`CloudCalls::step`] for `lease` and `resumed`.
+    pub(super) fn step(
+        &mut self,
+        lease: Option<(Term, Instant)>,
+        resumed: bool,
+        view: &View,
+        outbox: &mut Outbox,
+    ) -> bool {
         let Some(cloud) = self.config.cloud else { return false };
-        let (vip, lease, now) = (self.id(), self.held_term().zip(self.lease_end()), view.now);
-        let CloudState { calls, reports } = &mut self.cloud;
+        let (vip, now) = (self.config.id, view.now);
+        let CloudState { calls, reports, .. } = self;
         if view.is_witness() && calls.term().is_none() {
             return false;
         }
-        if let Some(call) = calls.step(lease, self.resumed, now) {
+        if let Some(call) = calls.step(lease, resumed, now) {
             outbox.push(Action::CallCloud { vip, call });
         }
         let report = CloudReport {
@@ -79,30 +104,32 @@ impl Vip {
         true
     }
 
-    /// When [`Vip::call_cloud`] must be called again. `None`: this node calls no cloud for the VIP.
-    pub(super) fn cloud_deadline(&self, view: &View) -> Option<Instant> {
-        let calls = self.config.cloud.is_some() && (self.is_owned_here() || !view.is_witness());
-        calls.then(|| self.cloud.calls.deadline(view.election.timers.advert, view.now))
+    /// When [`CloudState::step`] must be called again.
+    pub(super) fn next(&self, is_owned_here: bool, view: &View) -> Next {
+        if self.config.cloud.is_none() || (!is_owned_here && view.is_witness()) {
+            return Next::default();
+        }
+        Next::urgent(Some(self.calls.deadline(view.election.timers.advert, view.now)), view.now)
     }
 
     /// Processes [`Input::CloudAnswered`](crate::Input::CloudAnswered).
-    pub fn cloud_answered(&mut self, number: u64, result: CallResult, view: &View) {
+    pub fn answered(&mut self, number: u64, result: CallResult, view: &View) {
         let nodes = u32::try_from(view.election.peers.len()).unwrap_or(u32::MAX);
         let interval = CHECK_INTERVAL.max(MIN_CHECK_SPACING * nodes) * budget_factor(&result);
         // A node checks all its VIPs at the same moment, so that they share the requests.
         let period = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
         let phase =
             (view.now.micros() + rank::jitter_ms(VipId(0), view.me(), 0, period / 1000) * 1000) % period;
-        self.cloud.calls.finished(number, result, Duration::from_micros(period - phase), view.now);
+        self.calls.finished(number, result, Duration::from_micros(period - phase), view.now);
     }
 
     /// Stores another node's report.
-    pub fn receive_cloud_report(&mut self, from: NodeId, mut report: CloudReport, view: &View) {
+    pub fn receive_report(&mut self, from: NodeId, mut report: CloudReport, view: &View) {
         if self.config.cloud.is_none() {
             return;
         }
         let delay = Duration::from_millis(500 + rank::jitter_ms(VipId(0), view.me(), 0, 1000));
-        let CloudState { calls, reports } = &mut self.cloud;
+        let CloudState { calls, reports, .. } = self;
         report.problem = report.problem.map(|problem| line(&problem, CloudReport::MAX_PROBLEM));
         let old = reports.insert(from, report.clone());
         let progress = |report: &CloudReport| (report.term, report.routes_here);
@@ -123,30 +150,30 @@ impl Vip {
 
     /// A2: asks the cloud soon where the VIP is, if it was here. A node that was cut off is back, and its last call may
     /// have been late.
-    pub fn locate_in_cloud(&mut self, now: Instant) {
-        if self.cloud.calls.routes_here() {
-            self.cloud.check_by(now + Duration::from_millis(500));
+    pub fn locate(&mut self, now: Instant) {
+        if self.calls.routes_here() {
+            self.check_by(now + Duration::from_millis(500));
         }
     }
 
     /// This node's last report. `None`: no cloud moves the VIP.
-    pub fn own_cloud_report(&self, me: NodeId) -> Option<&CloudReport> {
-        self.cloud.reports.get(&me)
+    pub fn own_report(&self, me: NodeId) -> Option<&CloudReport> {
+        self.reports.get(&me)
     }
 
     /// The last report of the node's present incarnation. `None`: there is none, or the node is not alive or is a
     /// witness.
-    fn cloud_report(&self, node: NodeId, view: &View) -> Option<&CloudReport> {
-        let report = self.cloud.reports.get(&node)?;
+    fn report(&self, node: NodeId, view: &View) -> Option<&CloudReport> {
+        let report = self.reports.get(&node)?;
         let is_present = node == view.me()
             || view.election.alive_peer(node, view.now)?.incarnation() == Some(report.incarnation);
         (is_present && !view.election.is_witness(node)).then_some(report)
     }
 
     /// A3: why the cloud would not move the VIP to the node. `None`: it would, or no cloud moves the VIP.
-    pub fn cloud_obstacle(&self, node: NodeId, view: &View) -> Option<&str> {
+    pub fn obstacle(&self, node: NodeId, view: &View) -> Option<&str> {
         self.config.cloud?;
-        match self.cloud_report(node, view) {
+        match self.report(node, view) {
             Some(CloudReport { can_move: true, .. }) => None,
             Some(CloudReport { problem: Some(problem), .. }) => Some(problem),
             _ => Some("it has not checked its access to the cloud yet"),
@@ -155,31 +182,32 @@ impl Vip {
 
     /// The nodes that report a problem with the VIP's cloud.
     fn cloud_problems(&self, view: &View) -> impl Iterator<Item = (String, &CloudReport, &String)> {
-        self.cloud.reports.keys().filter_map(move |node| {
-            let report = self.cloud_report(*node, view)?;
+        self.reports.keys().filter_map(move |node| {
+            let report = self.report(*node, view)?;
             Some((view.name_of(*node), report, report.problem.as_ref()?))
         })
     }
 
-    /// The owner's report about its present term.
-    fn owner_report(&self, owner: NodeId, view: &View) -> Option<&CloudReport> {
-        self.cloud_report(owner, view).filter(|report| report.term == self.ownership.term())
+    /// The owner's report, if it is about this term.
+    fn owner_report(&self, owner: NodeId, term: Option<Term>, view: &View) -> Option<&CloudReport> {
+        self.report(owner, view).filter(|report| report.term == term)
     }
 
-    /// False while a cloud has not confirmed that it routes to this owner.
-    pub fn is_routed_to(&self, owner: NodeId, view: &View) -> bool {
-        self.config.cloud.is_none() || self.owner_report(owner, view).is_some_and(|report| report.routes_here)
+    /// False while a cloud has not confirmed that it routes to this owner in this term.
+    pub(super) fn routes_to(&self, owner: NodeId, term: Option<Term>, view: &View) -> bool {
+        self.config.cloud.is_none()
+            || self.owner_report(owner, term, view).is_some_and(|report| report.routes_here)
     }
 
-    /// Whether the cloud may deliver packets for this address of the VIP to the host's own address.
-    pub(super) fn is_translated(&self, ip: IpAddr) -> bool {
-        matches!(self.config.cloud, Some(Cloud::Aws | Cloud::DigitalOcean))
-            && matches!(ip, IpAddr::V4(ip) if !ip.is_private())
-    }
-
-    /// `None`: no cloud moves the VIP.
-    pub(super) fn cloud_status(&self, owner: Option<NodeId>, view: &View) -> Option<CloudStatus> {
-        let report = owner.and_then(|owner| self.owner_report(owner, view));
+    /// The cloud's part of the VIP's status. `None`: no cloud moves the VIP.
+    pub(super) fn status(
+        &self,
+        owner: Option<NodeId>,
+        term: Option<Term>,
+        serving: Option<Serving>,
+        view: &View,
+    ) -> Option<CloudStatus> {
+        let report = owner.and_then(|owner| self.owner_report(owner, term, view));
         let unable = self.cloud_problems(view).filter(|(_, report, _)| report.term.is_none());
         Some(CloudStatus {
             kind: self.config.cloud?,
@@ -187,7 +215,7 @@ impl Vip {
             took_ms: report.and_then(|report| report.took_ms),
             error: report.and_then(|report| report.problem.clone()),
             unable: unable.map(|(name, ..)| name).collect(),
-            is_missed: matches!(self.serving(view), Some(Serving::Doubtful | Serving::No)),
+            is_missed: matches!(serving, Some(Serving::Doubtful | Serving::No)),
         })
     }
 

@@ -143,7 +143,7 @@ impl Vip {
             severity: severity.unwrap_or(Severity::WORST),
             preference: self.preference(node, view),
             held_down: self.standing(node, view).is_held_down,
-            cloud_refuses: self.cloud_obstacle(node, view).is_some(),
+            cloud_refuses: self.cloud.obstacle(node, view).is_some(),
         }
     }
 
@@ -244,7 +244,7 @@ impl Vip {
             Handover::Ineligible(why)
         } else if self.failure(me, view).is_some() {
             Handover::Ineligible(view.node.health.why_unhealthy(self.tracks()))
-        } else if self.cloud_obstacle(me, view).is_some() {
+        } else if self.cloud.obstacle(me, view).is_some() {
             Handover::CloudRefuses
         } else if self.preference(better, view) < self.preference(me, view) {
             Handover::Preferred(node)
@@ -262,7 +262,7 @@ impl Vip {
     pub(super) fn preemption_at(&self, view: &View) -> Option<Instant> {
         let (better, since) = self.better_candidate?;
         let at_once = self.failure(view.me(), view).is_some()
-            || self.cloud_obstacle(view.me(), view).is_some()
+            || self.cloud.obstacle(view.me(), view).is_some()
             || self.moved_to(view) == Some(better);
         let tests = if self.is_untested(better, view) { MAX_TEST_TIME } else { Duration::ZERO };
         Some(if at_once { since } else { since + self.config.preempt_delay.max(tests) })
@@ -276,7 +276,7 @@ impl Vip {
             self.has_failed_check(view)
                 || self.link_down().is_some()
                 || self.priority(view) < Some(self.base(view))
-                || self.cloud_obstacle(me, view).is_some()
+                || self.cloud.obstacle(me, view).is_some()
         };
         // Otherwise, a second move could lead the VIP over the node with the highest priority.
         if self.awaits_move(view) && !has_problem() {
@@ -293,8 +293,8 @@ impl Vip {
         let is_healthier = theirs.is_none() || theirs < mine;
         let is_asked = self.pin.is_fresh(view.now) && self.moved_to(view) == Some(first);
         let helps = is_asked || (is_healthier && self.is_own_fault(view));
-        let is_forced = is_asked && self.cloud_obstacle(me, view).is_some();
-        (helps && (mine.is_some() || is_forced || self.cloud_obstacle(first, view).is_none()))
+        let is_forced = is_asked && self.cloud.obstacle(me, view).is_some();
+        (helps && (mine.is_some() || is_forced || self.cloud.obstacle(first, view).is_none()))
             .then_some(first)
     }
 }

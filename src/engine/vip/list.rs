@@ -17,6 +17,7 @@ use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::{Term, VipId};
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The VIPs, and when each one is due.
@@ -75,7 +76,7 @@ impl Vips {
     ) {
         let mut old: BTreeMap<VipId, Vip> = self.list.drain(..).map(|vip| (vip.id(), vip)).collect();
         let new: BTreeMap<VipId, &VipConfig> = configs.iter().map(|config| (config.id, config)).collect();
-        for (position, config) in new.into_values().cloned().enumerate() {
+        for (position, config) in new.into_values().cloned().map(Arc::new).enumerate() {
             let mut vip = match old.remove(&config.id) {
                 Some(mut vip) => {
                     vip.reconfigure(config, now);

@@ -43,12 +43,13 @@ use candidacy::{Candidacy, Phase};
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::{NodeId, Term, VipId};
 use serde::Serialize;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// What this node knows about one VIP, and where its own candidacy stands.
 #[derive(Clone, Serialize)]
 pub(crate) struct Vip {
-    config: VipConfig,
+    config: Arc<VipConfig>,
     /// Its position among the VIPs, ordered by ID as bids and verdicts are.
     #[serde(skip)] // follows from the other VIPs
     position: usize,
@@ -85,7 +86,7 @@ pub(crate) struct Vip {
     leftovers: finishing::Leftovers,
     balancing: balancing::Balancing,
     #[serde(skip)] // the model has no cloud
-    cloud: cloud::CloudState,
+    pub cloud: cloud::CloudState,
     pub pin: pin::Pin,
     #[serde(skip)] // no decision depends on it
     last_notified: LastNotified,
@@ -93,7 +94,7 @@ pub(crate) struct Vip {
 
 impl Vip {
     /// `first_term`: the lowest term of this incarnation.
-    fn new(config: VipConfig, first_term: Term, now: Instant) -> Vip {
+    fn new(config: Arc<VipConfig>, first_term: Term, now: Instant) -> Vip {
         Vip {
             position: 0,
             candidacy: Candidacy::new(now),
@@ -114,7 +115,7 @@ impl Vip {
             last_loss: Default::default(),
             leftovers: Default::default(),
             balancing: Default::default(),
-            cloud: Default::default(),
+            cloud: cloud::CloudState::new(config.clone()),
             pin: Default::default(),
             last_notified: LastNotified::default(),
             config,
@@ -122,13 +123,11 @@ impl Vip {
     }
 
     /// Applies a new configuration with the same addresses.
-    fn reconfigure(&mut self, config: VipConfig, now: Instant) {
-        if self.config.cloud == config.cloud {
-            self.cloud.restart(now);
-        } else {
-            self.cloud = Default::default();
+    fn reconfigure(&mut self, config: Arc<VipConfig>, now: Instant) {
+        if self.config.cloud != config.cloud {
             self.resumed = false;
         }
+        self.cloud.reconfigure(config.clone(), now);
         self.local.reconfigure(&config.name, config.announce_refresh);
         self.local.forget_failures();
         self.config = config;
@@ -186,8 +185,8 @@ impl Vip {
         self.held_term().is_none() && (self.free_since.is_some() || self.candidacy.needs_lease())
     }
 
-    /// Whether this node must send its adverts at the usual pace for this VIP. `line`: so many candidates are next in
-    /// line.
+    /// Whether this node must send its adverts at the usual pace for this VIP. `line`: the number of best candidates
+    /// that must do so.
     pub fn needs_attention(&self, line: usize, view: &View) -> bool {
         self.config.balanced
             || self.is_finishing()

@@ -122,6 +122,11 @@ impl Vip {
         peer.is_present(&view.election.timers, view.now).then_some(term)
     }
 
+    /// False while a cloud has not confirmed that it routes to this owner.
+    pub fn is_routed_to(&self, owner: NodeId, view: &View) -> bool {
+        self.cloud.routes_to(owner, self.ownership.term(), view)
+    }
+
     pub(super) fn has_had_owner(&self) -> bool {
         self.ownership.had_owner
     }

@@ -24,7 +24,7 @@ impl Vip {
         let peers = view.election.peers.iter();
         let holders =
             peers.filter(|(_, peer)| peer.holds(self.id(), &view.election.timers, now).is_some()).count();
-        let cloud = self.cloud_status(owner, view);
+        let cloud = self.cloud.status(owner, self.ownership.term(), self.serving(view), view);
         let state = match owner {
             _ if self.lasting_conflict(view).is_some() || holders + usize::from(is_mine) > 1 => {
                 VipState::Conflict
@@ -107,7 +107,7 @@ impl Vip {
         for why in self.lasting_conflict(view).into_iter().chain(self.unmanaged()) {
             warnings.push(ProblemKind::AddressInUse { vip, why: &why.to_string() }.into());
         }
-        warnings.extend(self.cloud_warnings(view));
+        warnings.extend(self.cloud.cloud_warnings(view));
         warnings.extend(self.balancing_warnings(view));
         // A name in `prefer` may wait for its node. With `only`, the VIP could never get an owner.
         let (only, names) = (&self.config.only, &view.election.names);

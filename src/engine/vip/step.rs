@@ -33,9 +33,10 @@ impl Vip {
             let conditions = self.conditions(view);
             let transition = self.candidacy.step(&conditions, view.now);
             self.move_addresses(view, outbox);
+            let lease = self.held_term().zip(self.lease_end());
             match transition {
                 Some(transition) => self.apply(transition, view, outbox),
-                None if self.call_cloud(view, outbox) => {}
+                None if self.cloud.step(lease, self.resumed, view, outbox) => {}
                 None => break conditions,
             }
         };
@@ -179,7 +180,7 @@ impl Vip {
             .min(self.observations.next(now))
             .min(self.clients.next(now))
             .min(self.leftovers.next(view))
-            .min(Next::urgent(self.cloud_deadline(view), now))
+            .min(self.cloud.next(is_owned_here, view))
             .min(self.pin.next(now))
             .min(self.second_owner.next(now))
     }
