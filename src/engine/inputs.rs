@@ -58,7 +58,7 @@ impl Engine {
             Input::PortsTested { from, tests } => self.ports_tested(from, tests, now),
             Input::Traffic(all) => {
                 for (vip, traffic) in all {
-                    self.change_vip(vip, now, |vip, _, _| vip.note_traffic(traffic, now));
+                    self.change_vip(vip, now, |vip, _, _| vip.reachability.note_traffic(traffic, now));
                 }
             }
             Input::LinksDown(all) => {
@@ -68,11 +68,13 @@ impl Engine {
                 }
             }
             Input::Tried { vip, attempt } => {
-                if self.vips.get(vip).is_some_and(|vip| vip.is_first_failure(&attempt)) {
+                if self.vips.get(vip).is_some_and(|vip| vip.reachability.is_first_failure(&attempt)) {
                     // The owner must know soon whether the other nodes have the same problem.
                     self.node.ports.hurry(now);
                 }
-                self.change_vip(vip, now, |vip, view, outbox| vip.tried(attempt, view, outbox))
+                self.change_vip(vip, now, |vip, view, outbox| {
+                    vip.reachability.tried(attempt, &vip.facts(view), view, outbox)
+                })
             }
             // The answer came from another interface of this host.
             Input::AddressAnswered { mac, .. } if self.node.host.macs.contains(&mac) => {}
@@ -145,7 +147,9 @@ impl Engine {
             Message::Missing(missing) => self.receive_missing(from, &missing, now),
             Message::Relayed(relayed) => self.receive_relayed(from, &relayed, now),
             Message::Observation(report) => {
-                self.change_vip(report.vip, now, |vip, _, _| vip.receive_observation(from, report, now));
+                self.change_vip(report.vip, now, |vip, view, _| {
+                    vip.reachability.receive_report(from, report, &vip.facts(view), now)
+                });
             }
             Message::Takeover(takeover) => self.receive_takeover(from, takeover),
             Message::Connections(connections) => {

@@ -106,7 +106,9 @@ impl Engine {
     /// Sends this node's report to all members, if it has changed or must be repeated.
     pub(crate) fn send_reach(&mut self, now: Instant) {
         let mut reach = self.own_port_tests();
-        reach.vips.extend(self.vips.iter().filter_map(|vip| Some((vip.id(), vip.own_serving()?))));
+        reach
+            .vips
+            .extend(self.vips.iter().filter_map(|vip| Some((vip.id(), vip.reachability.own_verdict()?))));
         reach.vips.sort_unstable_by_key(|(vip, _)| *vip);
         reach.links_down.extend(self.vips.iter().filter(|vip| vip.link_down().is_some()).map(Vip::id));
         reach.links_down.sort_unstable();

@@ -5,6 +5,7 @@
 use super::Vip;
 use super::candidacy::Conditions;
 use super::decider::{Decider, RANK_DELAY};
+use super::reachability::VipPorts;
 use super::two_node;
 use crate::election::peers::Peer;
 use crate::election::rank::{self, Candidate, Severity};
@@ -115,7 +116,8 @@ impl Vip {
             return None;
         }
         let priority = self.second_owner.advertised(self.candidate_priority(view)?);
-        // Nodes of earlier releases only learn of a blockage by this. They would hand the VIP over again and again.
+        // Nodes of earlier releases know no blockages. Without the lowest priority, they would hand the VIP over to a
+        // blocked node again and again.
         Some(if self.link_down().is_some() || self.blockage(view.me(), view).is_some() {
             Priority(1)
         } else {
@@ -193,7 +195,7 @@ impl Vip {
         let ranking = self.ranking(false, view);
         let at = ranking.iter().position(|node| *node == view.me())?;
         // All others may try first if this node's kernel refused the addresses, or if the observers do not reach it.
-        let is_last = !self.local.accepts_handover(view.now) || self.is_out_of_reach(view);
+        let is_last = !self.local.accepts_handover(view.now) || self.reachability.is_out_of_reach(view);
         u32::try_from(if is_last { ranking.len() - 1 } else { at }).ok()
     }
 
@@ -234,6 +236,19 @@ impl Vip {
         (view.now >= self.preemption_at(view)?).then(|| self.why_better(better, view))
     }
 
+    /// Why the owner must hand over an unreachable VIP. `None`: it keeps the VIP, for example because no other node
+    /// would be reachable either.
+    pub(super) fn unreachable_handover_reason(&self, view: &View) -> Option<Ineligible> {
+        if !self.reachability.is_handover_due(view.now) {
+            return None;
+        }
+        let (facts, rivals) = (self.facts(view), self.rivals(true, view));
+        let has_target = rivals
+            .iter()
+            .any(|rival| !rival.unhealthy && self.reachability.may_help(rival.node, &facts, view));
+        if has_target { self.reachability.unreachable(view) } else { None }
+    }
+
     fn why_better(&self, better: NodeId, view: &View) -> Handover {
         let (me, node) = (view.me(), view.name_of(better));
         let bid = view.election.peers.get(better).and_then(|peer| self.bid_of(peer, view));
@@ -264,7 +279,8 @@ impl Vip {
         let at_once = self.failure(view.me(), view).is_some()
             || self.cloud.obstacle(view.me(), view).is_some()
             || self.moved_to(view) == Some(better);
-        let tests = if self.is_untested(better, view) { MAX_TEST_TIME } else { Duration::ZERO };
+        let is_untested = VipPorts::new(&self.config, view).is_untested(better);
+        let tests = if is_untested { MAX_TEST_TIME } else { Duration::ZERO };
         Some(if at_once { since } else { since + self.config.preempt_delay.max(tests) })
     }
 

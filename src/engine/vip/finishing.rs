@@ -18,6 +18,7 @@
 use super::Vip;
 use super::candidacy::Phase;
 use super::decider::Decider;
+use super::reachability::VipPorts;
 use crate::election::peers::Peer;
 use crate::event::VipNotice;
 use crate::interface::{Action, Stale};
@@ -262,7 +263,7 @@ impl Vip {
             return;
         };
         if view.now < end + COPY_TIME && view.reach_of(node).is_some_and(|reach| reach.is_fenced) {
-            let to = self.addresses_of(node, view);
+            let to = VipPorts::new(&self.config, view).addresses_of(node);
             outbox.push(Action::CopyPackets { vip: self.id(), to, until: end + COPY_TIME });
         }
     }

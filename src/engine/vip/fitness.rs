@@ -1,6 +1,7 @@
 //! How well each node can serve the VIP, by the checks that count for it, and whether a move would help.
 
 use super::Vip;
+use super::reachability::VipPorts;
 use crate::election::rank::{Candidate, Severity};
 use crate::interface::checks::Track;
 use crate::node::health::Trust;
@@ -58,6 +59,23 @@ impl Vip {
             return view.own_standing(self.tracks(), self.priority(view));
         }
         view.peer_standing(node, self.tracks().map(|tracks| (self.id(), tracks)))
+    }
+
+    /// Why the node could not serve all clients, by its ports and its links. `None`: nothing shows that, or an operator
+    /// has just moved the VIP there anyway.
+    pub fn blockage(&self, node: NodeId, view: &View) -> Option<Blockage> {
+        let mut blockage = None;
+        // An owner's port tests do not matter, because observers test it at the VIP itself.
+        if VipPorts::new(&self.config, view).is_any_closed(node) && !self.is_claimed_by(node, view) {
+            blockage = self.reachability.blockage(node, &self.facts(view), view);
+        }
+        let is_link_down = match view.reach_of(node) {
+            Some(reach) => reach.links_down.binary_search(&self.id()).is_ok(),
+            None => node == view.me() && self.link_down().is_some(),
+        };
+        let blockage = blockage.or(is_link_down.then_some(Blockage::Link))?;
+        let is_forced = self.pin.is_fresh(view.now) && self.moved_to(view) == Some(node);
+        (!is_forced).then_some(blockage)
     }
 
     /// How badly the node would serve the VIP, by its checks, its ports and its links. `None`: it is healthy.

@@ -169,10 +169,22 @@ impl Default for Interface {
     }
 }
 
+impl Interface {
+    /// Its hardware address. `None`: it cannot be used.
+    pub fn mac(&self) -> Option<MacAddr> {
+        self.state.as_ref().ok().copied()
+    }
+}
+
 impl Vip {
     /// The hardware address of the VIP's interface, or why it cannot be used.
     pub fn interface(&self) -> Result<MacAddr, Ineligible> {
         self.interface.state.clone()
+    }
+
+    /// Whether only routes lead to the VIP, because it is in a cloud or on the loopback interface.
+    pub fn is_routed(&self) -> bool {
+        self.config.cloud.is_some() || self.interface.mac() == Some(MacAddr::ZERO)
     }
 
     /// Whether the daemon has reported that the interface cannot be used.

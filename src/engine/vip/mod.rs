@@ -5,14 +5,13 @@
 
 pub mod address_probe;
 mod balancing;
-mod blockage;
 pub mod candidacy;
-mod clients;
 mod cloud;
 pub mod cloud_calls;
 mod conflicts;
 mod decider;
 mod eligibility;
+mod facts;
 mod finishing;
 mod fitness;
 mod guard;
@@ -40,6 +39,7 @@ use crate::reason::Ineligible;
 use crate::time::Instant;
 use crate::view::View;
 use candidacy::{Candidacy, Phase};
+use facts::Facts;
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::{NodeId, Term, VipId};
 use serde::Serialize;
@@ -78,9 +78,7 @@ pub(crate) struct Vip {
     /// `None`: the VIP has no virtual router.
     router: Option<RouterLink>,
     #[serde(skip)] // no host of the model connects to the VIP
-    observations: reachability::Observations,
-    #[serde(skip)] // the model has no clients
-    clients: clients::Clients,
+    pub reachability: reachability::Reachability,
     #[serde(skip)] // no decision depends on it
     last_loss: moves::LastLoss,
     leftovers: finishing::Leftovers,
@@ -110,8 +108,7 @@ impl Vip {
             conflicts: Default::default(),
             second_owner: Default::default(),
             router: None,
-            observations: Default::default(),
-            clients: Default::default(),
+            reachability: Default::default(),
             last_loss: Default::default(),
             leftovers: Default::default(),
             balancing: Default::default(),
@@ -144,7 +141,7 @@ impl Vip {
     /// Lets this node try again at once what has failed before.
     pub fn forget_failures(&mut self, now: Instant) {
         self.local.forget_failures();
-        self.observations.forgive();
+        self.reachability.forgive();
         self.cloud.restart(now);
     }
 
@@ -154,6 +151,22 @@ impl Vip {
 
     pub fn name(&self) -> &str {
         &self.config.name
+    }
+
+    /// What the VIP's parts may read about it now.
+    pub fn facts(&self, view: &View) -> Facts {
+        Facts {
+            config: self.config.clone(),
+            phase: self.candidacy.phase(),
+            owner: self.ownership.owner(),
+            has_interface: self.interface.mac().is_some(),
+            has_router: self.has_router(),
+            has_unmanaged: self.unmanaged().is_some(),
+            is_finishing: self.is_finishing(),
+            is_routed: self.is_routed(),
+            is_routed_to_owner: self.ownership.node().is_some_and(|owner| self.is_routed_to(owner, view)),
+            is_routed_here: self.is_routed_to(view.me(), view),
+        }
     }
 
     /// The VIP's addresses on this host.

@@ -122,6 +122,14 @@ impl Vip {
         peer.is_present(&view.election.timers, view.now).then_some(term)
     }
 
+    /// Whether the node, which may be this one, says that it owns the VIP.
+    pub(super) fn is_claimed_by(&self, node: NodeId, view: &View) -> bool {
+        match view.election.peers.get(node) {
+            Some(peer) => self.claimed_term(peer, view).is_some(),
+            None => self.held_term().is_some(),
+        }
+    }
+
     /// False while a cloud has not confirmed that it routes to this owner.
     pub fn is_routed_to(&self, owner: NodeId, view: &View) -> bool {
         self.cloud.routes_to(owner, self.ownership.term(), view)
@@ -165,7 +173,7 @@ impl Vip {
         outbox.due.state_changed();
         let Some((node, term)) = owner else { return true };
         self.ownership.had_owner = true;
-        self.forget_observations(view.now);
+        self.reachability.note_new_owner(self.position, view.now);
         if node != view.me() {
             self.has_lapsed = false;
             outbox.info(VipNotice::OwnedBy(view.name_of(node)).of(self.name()), view.now);

@@ -1,6 +1,7 @@
 //! What operators are shown about a VIP: its state, the reason for its owner, and its warnings.
 
 use super::Vip;
+use super::reachability::VipPorts;
 use crate::reason::{Ineligible, OwnerReason, number};
 use crate::time::ms;
 use crate::view::View;
@@ -32,7 +33,7 @@ impl Vip {
             None if self.free_since.is_some_and(|at| now.since(at) < MOVING_TIME) => VipState::Moving,
             None => VipState::Unowned,
             Some(_) if is_mine && !self.local.addresses.is_held() => VipState::Moving,
-            Some(_) if self.unreachable(view).is_some() => VipState::Unreachable,
+            Some(_) if self.reachability.unreachable(view).is_some() => VipState::Unreachable,
             Some(_) => match &cloud {
                 Some(CloudStatus { routes_to_owner: false, error: Some(_), .. }) => VipState::Unreachable,
                 Some(CloudStatus { routes_to_owner: false, .. }) => VipState::Moving,
@@ -77,6 +78,16 @@ impl Vip {
             blocked: names_where(view, |node| self.blockage(node, view).is_some()),
             unverified: names_where(view, |node| Some(node) != owner && self.is_unverified(node, view)),
         }
+    }
+
+    /// Whether the owner serves clients. `None`: there is no owner, or no sign of a problem.
+    fn serving(&self, view: &View) -> Option<Serving> {
+        self.reachability.serving(&self.facts(view), view)
+    }
+
+    /// Whether the node refuses port tests, but is not blocked.
+    fn is_unverified(&self, node: NodeId, view: &View) -> bool {
+        VipPorts::new(&self.config, view).is_any_closed(node) && self.blockage(node, view).is_none()
     }
 
     /// The nodes whose priority for this VIP differs from the one in their member records.
@@ -139,7 +150,7 @@ impl Vip {
 
     /// Why the owner has the VIP, or why it has none.
     pub(super) fn owner_reason(&self, view: &View) -> OwnerReason {
-        if let Some(problem) = self.lasting_conflict(view).or_else(|| self.unreachable(view)) {
+        if let Some(problem) = self.lasting_conflict(view).or_else(|| self.reachability.unreachable(view)) {
             return OwnerReason::Problem(problem);
         }
         let ranking = self.ranking(true, view);

@@ -90,9 +90,8 @@ impl Vip {
         }
         self.note_contest(view, outbox);
         let has_new_owner = self.refresh_owner(view, outbox);
-        self.watch_clients(view, outbox);
-        if !has_new_owner {
-            self.observe_reachability(view, outbox);
+        if self.reachability.step(has_new_owner, &self.facts(view), view, outbox) {
+            self.local.addresses.announce_again(now);
         }
     }
 
@@ -139,7 +138,7 @@ impl Vip {
             Transition::TakesOver(term) => {
                 outbox.effects.push(Effect::TookOver { after_lapse: std::mem::take(&mut self.has_lapsed) });
                 self.ownership.took_over(term);
-                self.forget_observations(now);
+                self.reachability.note_new_owner(self.position, now);
                 self.await_connections(view, outbox);
                 let why = self.with_cause(self.takeover_reason(view), view);
                 self.reset_second_owner(view);
@@ -177,8 +176,7 @@ impl Vip {
         self.next_transition(conditions, view)
             .min(self.local.next(self.has_router(), now))
             .min(self.conflicts.next(self.probe_need(view), is_owned_here, now))
-            .min(self.observations.next(now))
-            .min(self.clients.next(now))
+            .min(self.reachability.next(now))
             .min(self.leftovers.next(view))
             .min(self.cloud.next(is_owned_here, view))
             .min(self.pin.next(now))

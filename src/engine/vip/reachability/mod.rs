@@ -1,0 +1,263 @@
+//! Whether clients reach a VIP on its owner, and would reach it on other nodes.
+//!
+//! There are three kinds of evidence:
+//!
+//! - Up to three other nodes connect to the VIP (`observer`), and report to all members if that fails (`reports`).
+//! - Nodes test the ports of each other's own addresses (`ports`).
+//! - While either shows a problem, the owner watches its new connections (`clients`).
+//!
+//! The owner weighs them (`verdict`), and all nodes show its verdict. If it does not serve clients, it announces the VIP
+//! again, and then hands it over to a node that may do better.
+
+mod clients;
+mod observer;
+mod ports;
+mod reports;
+mod verdict;
+
+pub use crate::interface::reach::{Attempt, PortTarget, Traffic, ports_at};
+pub(super) use ports::VipPorts;
+
+use super::facts::Facts;
+use crate::election::peers;
+use crate::event::VipNotice;
+use crate::outbox::Outbox;
+use crate::reason::{Blockage, Ineligible};
+use crate::schedule::Next;
+use crate::time::Instant;
+use crate::view::View;
+use clients::Clients;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cluster::{Message, Observation};
+use haclusterd_proto::control::Health;
+use haclusterd_proto::reach::Serving;
+use observer::Observer;
+use reports::Reports;
+use std::time::Duration;
+use verdict::{Judge, Signs};
+
+/// An owner sends its first verdict within this time after an observer has missed the VIP.
+const VERDICT_TIME: Duration = Duration::from_millis(1500);
+/// After it has announced an unreachable VIP again, the owner waits this long before it hands the VIP over.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// If the owner still serves clients after observers have missed the VIP for this long, closed ports count as intended.
+/// The observers then stop reporting them, so this time must allow for lost and late messages.
+const INTENDED_AFTER: Duration = Duration::from_secs(10);
+/// A VIP changes its owner at most once in this time because it is unreachable.
+pub(super) const HANDOVER_INTERVAL: Duration = Duration::from_secs(600);
+
+/// What this node knows about the reachability of one VIP.
+#[derive(Clone, Default)]
+pub(crate) struct Reachability {
+    observer: Observer,
+    reports: Reports,
+    clients: Clients,
+    /// This node's verdict. `None`: it does not own the VIP, or there is no sign of a problem.
+    verdict: Option<Serving>,
+    /// Since when the owner does not serve clients.
+    unreachable_since: Option<Instant>,
+    /// When an owner last handed the VIP over because it was unreachable.
+    handed_over_at: Option<Instant>,
+}
+
+impl Reachability {
+    // Inputs.
+
+    /// Handles [`Input::Traffic`](crate::Input::Traffic).
+    pub fn note_traffic(&mut self, traffic: Traffic, now: Instant) {
+        self.clients.note(traffic, now);
+    }
+
+    /// Whether this attempt has failed, and the one before has not.
+    pub fn is_first_failure(&self, attempt: &Attempt) -> bool {
+        self.observer.is_first_failure(attempt)
+    }
+
+    /// Notes the result of this node's own attempt, and sends a report to all members if this or another observer
+    /// misses the VIP.
+    pub fn tried(&mut self, attempt: Attempt, facts: &Facts, view: &View, outbox: &mut Outbox) {
+        let Some((owner, _)) = facts.owning_peer(view) else { return };
+        let Some(reaches) = self.observer.tried(attempt, &self.reports, view) else { return };
+        let missed_for = self.observer.missed_for(view.now);
+        self.reports.note(view.me(), missed_for, reaches.clone(), view.now);
+        let missed_ms = missed_for.map(|span| u32::try_from(span.as_millis()).unwrap_or(u32::MAX));
+        let message = Message::Observation(Observation { vip: facts.config.id, owner, missed_ms, reaches });
+        outbox.send_to_all(view.election.listeners(), &message);
+    }
+
+    /// Stores another observer's report, if it is about the present owner.
+    pub fn receive_report(&mut self, from: NodeId, report: Observation, facts: &Facts, now: Instant) {
+        if facts.owner_node() != Some(report.owner) || report.reaches.len() > peers::MAX_PEERS {
+            return;
+        }
+        let missed_for = report.missed_ms.map(|ms| Duration::from_millis(ms.into()));
+        if missed_for.is_some() && self.reports.missed_by(now) == 0 {
+            self.observer.try_at(now);
+        }
+        self.reports.note(from, missed_for, report.reaches, now);
+    }
+
+    /// Drops the reports about the previous owner. `position`: that of the VIP among all VIPs.
+    pub(super) fn note_new_owner(&mut self, position: usize, now: Instant) {
+        self.observer.restart(position, now);
+        self.reports = Reports::default();
+        if self.unreachable_since.take().is_some() {
+            self.handed_over_at = Some(now);
+        }
+    }
+
+    /// Allows the owner to hand an unreachable VIP over again, even if [`HANDOVER_INTERVAL`] has not passed.
+    pub(super) fn forgive(&mut self) {
+        self.handed_over_at = None;
+    }
+
+    // Steps.
+
+    /// Updates this node's verdict, and connects to the VIP if that is due. Returns true if the VIP has just become
+    /// unreachable, and must be announced again.
+    pub(super) fn step(
+        &mut self,
+        has_new_owner: bool,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) -> bool {
+        self.clients.watch(self.signs(facts, view), &facts.config, view, outbox);
+        let verdict = self.judge(facts, view);
+        if std::mem::replace(&mut self.verdict, verdict) != verdict {
+            outbox.due.members_must_know_soon();
+        }
+        if has_new_owner {
+            return false;
+        }
+        self.observer.step(&mut self.reports, facts, view, outbox);
+        facts.owner.is_some() && self.follow_verdict(facts, view, outbox)
+    }
+
+    /// Why this node must watch its clients. `None`: it does not own the VIP, or other nodes reach it or do not try.
+    fn signs(&self, facts: &Facts, view: &View) -> Option<Signs> {
+        if !facts.is_held() || facts.has_router || is_saturated(view.me(), view) {
+            return None;
+        }
+        let ports = VipPorts::new(&facts.config, view);
+        let is_missed = facts.is_routed_here && self.reports.is_missed(view.now);
+        let is_silent = ports.is_any_silent(view.me());
+        (is_missed || is_silent || ports.are_all_closed(view.me())).then_some(Signs { is_missed, is_silent })
+    }
+
+    /// This node's verdict, as it must be now.
+    fn judge(&self, facts: &Facts, view: &View) -> Option<Serving> {
+        let evidence = self.clients.evidence(&self.reports, self.verdict, view.now)?;
+        evidence.verdict(|| {
+            view.election.active_peers(view.now).any(|(node, _)| self.is_better(node, facts, view))
+        })
+    }
+
+    /// Notes and logs a change of the owner's verdict. Returns true if the VIP has just become unreachable.
+    fn follow_verdict(&mut self, facts: &Facts, view: &View, outbox: &mut Outbox) -> bool {
+        let (serving, now) = (self.serving(facts, view), view.now);
+        // Before this time, the owner may have sent its verdict without knowing that observers miss the VIP.
+        if serving == Some(Serving::Yes) && self.reports.missed_for(now) >= INTENDED_AFTER {
+            self.observer.accept_closed_ports();
+        }
+        let is_unreachable = serving == Some(Serving::No);
+        if self.unreachable_since.is_some() == is_unreachable {
+            return false;
+        }
+        self.unreachable_since = is_unreachable.then_some(now);
+        match self.unreachable(view) {
+            Some(problem) => {
+                outbox.counters.unreachable += 1;
+                outbox.warn(VipNotice::Problem(problem).of(&facts.config.name), now);
+            }
+            None => outbox.info(VipNotice::Reachable.of(&facts.config.name), now),
+        }
+        is_unreachable
+    }
+
+    /// When [`Reachability::step`] must be called again, or a handover becomes due.
+    pub(super) fn next(&self, now: Instant) -> Next {
+        self.observer.next(now).min(self.clients.next(now)).min(Next::changes(&[self.handover_at()], now))
+    }
+
+    // The owner.
+
+    /// This node's verdict. `None`: it does not own the VIP, or there is no sign of a problem.
+    pub fn own_verdict(&self) -> Option<Serving> {
+        self.verdict
+    }
+
+    /// Whether the owner serves clients. `None`: there is no owner, or no sign of a problem.
+    pub(super) fn serving(&self, facts: &Facts, view: &View) -> Option<Serving> {
+        let owner = facts.owner_node()?;
+        if owner == view.me() {
+            return self.verdict;
+        }
+        match Judge::of(owner, facts.is_routed, view) {
+            Judge::Owner(reach) => reach.serving(facts.config.id),
+            Judge::Observers => {
+                let is_missed =
+                    self.reports.is_missed(view.now) && self.reports.missed_for(view.now) >= VERDICT_TIME;
+                (is_missed && !is_saturated(owner, view)).then_some(Serving::No)
+            }
+            Judge::Nobody => None,
+        }
+    }
+
+    /// From which nodes the VIP is unreachable, and for how long. `None`: it is reachable.
+    pub(super) fn unreachable(&self, view: &View) -> Option<Ineligible> {
+        self.unreachable_since?;
+        Some(self.reports.summary(view))
+    }
+
+    /// When the owner stops waiting for its announcement to make the VIP reachable.
+    fn handover_at(&self) -> Option<Instant> {
+        self.unreachable_since.map(|since| since + ANNOUNCEMENT_TIMEOUT)
+    }
+
+    /// Whether the owner must hand the VIP over now, if another node [may help](Reachability::may_help).
+    pub(super) fn is_handover_due(&self, now: Instant) -> bool {
+        self.handover_at().is_some_and(|at| at <= now)
+            && self.handed_over_at.is_none_or(|at| now.since(at) >= HANDOVER_INTERVAL)
+    }
+
+    // The candidates.
+
+    /// A port that would keep clients from the node, which does not own the VIP. `None`: the tests show none.
+    pub(super) fn blockage(&self, node: NodeId, facts: &Facts, view: &View) -> Option<Blockage> {
+        let serving_owner = match self.serving(facts, view) {
+            None | Some(Serving::Yes) => facts.owner_node(),
+            Some(_) => None,
+        };
+        let blockage = VipPorts::new(&facts.config, view).blockage(node, serving_owner)?;
+        (!is_saturated(node, view)).then_some(blockage)
+    }
+
+    /// Whether tests or observers reach that node better than this one.
+    fn is_better(&self, node: NodeId, facts: &Facts, view: &View) -> bool {
+        if view.election.is_witness(node) {
+            return false;
+        }
+        if let Some(are_better) = VipPorts::new(&facts.config, view).are_better_on(node) {
+            return are_better;
+        }
+        // Observers may lack a route to a routed VIP, wherever it is. So the owner's own address must be worse too.
+        self.reports.reach(node, view.now) && !(facts.is_routed && self.reports.reach(view.me(), view.now))
+    }
+
+    /// Whether a move to the node may help the clients that this one does not serve. If this one has lost clients that it
+    /// served, a node that refuses observers in the same way is worth a try.
+    pub(super) fn may_help(&self, node: NodeId, facts: &Facts, view: &View) -> bool {
+        self.is_better(node, facts, view) || self.clients.seen() == Some(Traffic::ClientLost)
+    }
+
+    /// Whether the observers that missed the VIP at its last owner do not reach this node either.
+    pub(super) fn is_out_of_reach(&self, view: &View) -> bool {
+        self.reports.missed_by(view.now) > 1 && !self.reports.reach(view.me(), view.now)
+    }
+}
+
+/// Whether the node's nginx is at its limit of connections. It then answers only some, so failed tests prove nothing.
+fn is_saturated(node: NodeId, view: &View) -> bool {
+    view.health_of(node) == Some(Health::Saturated)
+}

@@ -1,0 +1,197 @@
+//! This node's attempts to connect to a VIP that another node owns.
+//!
+//! An observer *misses* the VIP when three attempts in a row have failed while it still reached another host on the same
+//! network.
+
+use super::ports::VipPorts;
+use super::reports::Reports;
+use super::verdict::Judge;
+use crate::election::peers::Peer;
+use crate::interface::reach::Attempt;
+use crate::interface::{Action, VipConfig};
+use crate::node::ports::{FAILURES_UNTIL_MISSED, RETRY_INTERVAL, TRY_INTERVAL};
+use crate::outbox::Outbox;
+use crate::schedule::Next;
+use crate::time::Instant;
+use crate::view::View;
+use crate::vip::conflicts::PROBE_INTERVAL;
+use crate::vip::facts::Facts;
+use haclusterd_proto::{NodeId, VipId};
+use siphasher::sip::SipHasher13;
+use std::hash::Hasher;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Maximum number of observers of a VIP. So the cost for the owner does not grow with the cluster.
+const MAX_OBSERVERS: usize = 3;
+
+/// This node as an observer of one VIP.
+#[derive(Clone, Default)]
+pub(super) struct Observer {
+    /// When the next attempt is due.
+    next: Instant,
+    /// Number of attempts in a row that have failed, and when the first one did.
+    failures: u32,
+    missed_since: Option<Instant>,
+    /// The VIP has accepted a connection of this node, and no client has shown since that closed ports are intended.
+    was_open: bool,
+}
+
+impl Observer {
+    /// Asks the daemon to connect to the VIP, if this node is one of its observers and the next attempt is due.
+    pub fn step(&mut self, reports: &mut Reports, facts: &Facts, view: &View, outbox: &mut Outbox) {
+        if view.now < self.next {
+            return;
+        }
+        let interval = TRY_INTERVAL.max(PROBE_INTERVAL * view.vip_factor());
+        reports.set_interval(interval);
+        if let Some((owner, _)) = facts.owning_peer(view)
+            && can_observe(owner, facts, view)
+            && is_chosen(owner, &facts.config, view)
+        {
+            // Up to 255 ms, which depend on the node's ID, keep the observers of a VIP from trying it at the same time.
+            let offset = Duration::from_millis(view.me().0[15].into());
+            self.next = view.now + interval * 3 / 4 + offset;
+            outbox.push(try_vip(owner, &facts.config, view));
+        } else {
+            self.forget_failures();
+            self.next = view.now + interval;
+        }
+    }
+
+    /// When [`Observer::step`] must be called again.
+    pub fn next(&self, now: Instant) -> Next {
+        let at = Some(self.next);
+        if self.failures > 0 { Next::urgent(at, now) } else { Next::routine(at, now) }
+    }
+
+    pub fn try_at(&mut self, at: Instant) {
+        self.next = at;
+    }
+
+    /// Begins to observe a new owner. VIPs that have moved together are tried in the order of their positions.
+    pub fn restart(&mut self, position: usize, now: Instant) {
+        self.forget_failures();
+        self.next = now + TRY_INTERVAL + PROBE_INTERVAL * u32::try_from(position).unwrap_or(u32::MAX);
+    }
+
+    /// Stops treating closed ports as failures, until the VIP accepts a connection of this node again.
+    pub fn accept_closed_ports(&mut self) {
+        self.was_open = false;
+    }
+
+    /// Whether this attempt has failed, and the one before has not.
+    pub fn is_first_failure(&self, attempt: &Attempt) -> bool {
+        let has_failed = match attempt {
+            Attempt::Missed { .. } => true,
+            Attempt::Closed { .. } => self.was_open,
+            Attempt::Reached | Attempt::Answered | Attempt::Unknown => false,
+        };
+        has_failed && self.failures == 0
+    }
+
+    /// Notes the result of an attempt. If this node must send a report, returns the members that it has reached instead
+    /// of the VIP.
+    pub fn tried(&mut self, attempt: Attempt, reports: &Reports, view: &View) -> Option<Vec<NodeId>> {
+        let now = view.now;
+        match attempt {
+            Attempt::Unknown => None,
+            // A node that reaches the VIP only reports that while an observer misses it.
+            Attempt::Reached | Attempt::Answered => {
+                self.was_open |= attempt == Attempt::Reached;
+                self.forget_failures();
+                (reports.missed_by(now) > 0).then(Vec::new)
+            }
+            // The ports may be closed on purpose, so this node only takes back an earlier report.
+            Attempt::Closed { .. } if !self.was_open => {
+                self.forget_failures();
+                reports.misses(view.me(), now).then(Vec::new)
+            }
+            Attempt::Closed { reaches } | Attempt::Missed { reaches } => {
+                self.failures += 1;
+                self.missed_since = self.missed_since.or(Some(now));
+                self.next = now + RETRY_INTERVAL.max(reports.interval() / 8);
+                (self.failures >= FAILURES_UNTIL_MISSED).then_some(reaches)
+            }
+        }
+    }
+
+    /// How long the attempts have failed. `None`: the last one did not.
+    pub fn missed_for(&self, now: Instant) -> Option<Duration> {
+        self.missed_since.map(|since| now.since(since))
+    }
+
+    fn forget_failures(&mut self) {
+        self.failures = 0;
+        self.missed_since = None;
+    }
+}
+
+/// Whether a failed attempt of this node would show anything about clients.
+fn can_observe(owner: NodeId, facts: &Facts, view: &View) -> bool {
+    if facts.has_router || view.node.is_stopping() || !view.is_alive(owner) {
+        return false;
+    }
+    // A host that has the VIP on one of its interfaces would only reach itself.
+    let has_copy = facts.is_finishing || view.node.host.is_real_server(facts.config.id);
+    if facts.has_unmanaged || (has_copy && real_server_addresses(owner, facts.config.id, view).is_empty()) {
+        return false;
+    }
+    if facts.is_routed && (!facts.is_routed_to_owner || would_misjudge_route(view)) {
+        return false;
+    }
+    (view.is_witness() || facts.has_interface) && is_on_network(view.me(), &facts.config, view)
+}
+
+/// Whether any member would draw wrong conclusions from reports about a routed VIP.
+fn would_misjudge_route(view: &View) -> bool {
+    let mut peers = view.election.active_peers(view.now);
+    peers.any(|(node, _)| {
+        !view.election.is_witness(node) && matches!(Judge::of(node, true, view), Judge::Nobody)
+    })
+}
+
+/// Whether the node is on the VIP's network. A witness has no interface for the VIP, but may be in its subnet.
+fn is_on_network(node: NodeId, config: &VipConfig, view: &View) -> bool {
+    !view.election.is_witness(node) || !VipPorts::new(config, view).addresses_of(node).is_empty()
+}
+
+/// Whether this node is among the first [`MAX_OBSERVERS`]. All nodes use the same order, by a hash of VIP and node.
+fn is_chosen(owner: NodeId, config: &VipConfig, view: &View) -> bool {
+    let order = |node: NodeId| {
+        let mut hash = SipHasher13::new();
+        hash.write_u64(config.id.0);
+        hash.write(&node.0);
+        (hash.finish(), node)
+    };
+    let mine = order(view.me());
+    let peers = view.election.active_peers(view.now).map(|(node, _)| node);
+    let others = peers.filter(|node| *node != owner && is_on_network(*node, config, view));
+    others.filter(|node| order(*node) < mine).count() < MAX_OBSERVERS
+}
+
+/// The action for one attempt.
+fn try_vip(owner: NodeId, config: &VipConfig, view: &View) -> Action {
+    let ports = VipPorts::new(config, view);
+    let sockets = match view.election.peers.get(owner).and_then(Peer::record) {
+        Some(record) if !config.ignores_nginx => record.sockets.clone(),
+        _ => Vec::new(),
+    };
+    let mut members = Vec::new();
+    for (node, peer) in view.election.active_peers(view.now) {
+        let mut addresses = ports.addresses_of(node);
+        if addresses.is_empty() {
+            addresses.extend(peer.record().map(|record| record.addr.ip()));
+        }
+        members.extend(addresses.into_iter().map(|addr| (node, addr)));
+    }
+    let instead = real_server_addresses(owner, config.id, view);
+    Action::TryVip { vip: config.id, sockets, members, open: ports.expected_open(owner), instead }
+}
+
+/// The addresses at which the node serves the VIP's balanced connections. Empty: it serves none.
+fn real_server_addresses(node: NodeId, id: VipId, view: &View) -> Vec<IpAddr> {
+    let record = view.election.peers.get(node).and_then(Peer::record);
+    let all = record.into_iter().flat_map(|record| &record.real_servers);
+    all.filter(|(vip, _)| *vip == id).map(|(_, addr)| *addr).collect()
+}

@@ -1,0 +1,118 @@
+//! Whether a node could serve the VIP's clients, by the tests of its ports.
+//!
+//! A closed port alone proves nothing, because a firewall may only admit clients. So a node is *blocked* if it is worse
+//! than an owner that serves clients. Without such an owner, it must be as good as the best node.
+
+use crate::interface::VipConfig;
+use crate::node::ports::{Port, PortTable};
+use crate::reason::Blockage;
+use crate::view::View;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::reach::Access;
+use ipnet::IpNet;
+use std::net::{IpAddr, SocketAddr};
+
+/// The results of the port tests in one VIP's subnets.
+pub(crate) struct VipPorts<'a> {
+    config: &'a VipConfig,
+    view: &'a View<'a>,
+    table: &'a PortTable,
+}
+
+impl<'a> VipPorts<'a> {
+    pub fn new(config: &'a VipConfig, view: &'a View<'a>) -> VipPorts<'a> {
+        VipPorts { config, view, table: &view.node.ports.table }
+    }
+
+    fn is_in(&self, net: &IpNet) -> bool {
+        self.config.ips.iter().any(|ip| net.contains(ip))
+    }
+
+    /// The node's ports that matter for the VIP.
+    fn of(&self, node: NodeId) -> impl Iterator<Item = &Port> {
+        let matters = |port: &&Port| (port.port == 0 || !self.config.ignores_nginx) && self.is_in(&port.net);
+        self.table.of(node).iter().filter(matters)
+    }
+
+    /// The VIP's addresses in these subnets, each with the port.
+    fn sockets_in(&self, ports: impl Iterator<Item = (IpNet, u16)>) -> Vec<SocketAddr> {
+        let sockets = |(net, port): (IpNet, u16)| {
+            self.config
+                .ips
+                .iter()
+                .filter(move |ip| net.contains(*ip))
+                .map(move |ip| SocketAddr::new(*ip, port))
+        };
+        ports.filter(|(_, port)| *port > 0).flat_map(sockets).collect()
+    }
+
+    /// The VIP's addresses with the ports that are more open on some other node than on `node`.
+    pub fn worse_sockets(&self, node: NodeId) -> Vec<SocketAddr> {
+        let is_worse = |port: &&Port| port.access.is_worse_than(self.table.best_like(port));
+        self.sockets_in(self.of(node).filter(is_worse).map(|port| (port.net, port.port)))
+    }
+
+    /// The VIP's sockets that should be open on its owner, because their ports are open on some node.
+    pub fn expected_open(&self, owner: NodeId) -> Vec<SocketAddr> {
+        let mut open = self.sockets_in(self.table.accepted());
+        // A service that only listens on the VIP accepts no port test, but a firewall still makes a difference.
+        let worse = self.worse_sockets(owner).into_iter();
+        open.extend(worse.filter(|socket| self.table.is_open_somewhere(*socket)));
+        open
+    }
+
+    /// The node's own addresses in the VIP's subnets.
+    pub fn addresses_of(&self, node: NodeId) -> Vec<IpAddr> {
+        let nets: Vec<IpNet> = match self.view.reach_of(node) {
+            Some(reach) => crate::node::ports::subnets(&reach.addresses).collect(),
+            None if node == self.view.me() => self.view.node.ports.subnets.clone(),
+            None => Vec::new(),
+        };
+        nets.iter().filter(|net| self.is_in(net)).map(IpNet::addr).collect()
+    }
+
+    /// Whether a test of the node was refused, dropped or unanswered.
+    pub fn is_any_closed(&self, node: NodeId) -> bool {
+        self.of(node).any(|port| !port.access.is_open())
+    }
+
+    /// Whether the node's service has tested ports, and none of them is open.
+    pub fn are_all_closed(&self, node: NodeId) -> bool {
+        let mut ports = self.of(node).filter(|port| port.port > 0).peekable();
+        ports.peek().is_some() && ports.all(|port| !port.access.is_open())
+    }
+
+    /// Whether one of the node's own addresses does not answer at all.
+    pub fn is_any_silent(&self, node: NodeId) -> bool {
+        self.of(node).any(|port| port.access == Access::Silent)
+    }
+
+    /// The node's first port that is worse than on `owner`, which serves clients, or otherwise than on the best node.
+    pub fn blockage(&self, node: NodeId, owner: Option<NodeId>) -> Option<Blockage> {
+        let is_worse = |port: &&Port| match owner.and_then(|owner| self.table.same_on(owner, port)) {
+            Some(of_owner) => !port.access.is_open() && port.access < of_owner,
+            None => port.access.is_worse_than(self.table.best_like(port)),
+        };
+        match *self.of(node).find(is_worse)? {
+            Port { net, port: 0, .. } => Some(Blockage::Address(net.addr())),
+            Port { net, port, .. } => Some(Blockage::Port(SocketAddr::new(net.addr(), port))),
+        }
+    }
+
+    /// Whether the node will soon have results that it lacks now, because it has just started.
+    pub fn is_untested(&self, node: NodeId) -> bool {
+        let has_ports = |node| self.of(node).any(|port| port.port > 0);
+        let serves_ports = !self.config.ignores_nginx && !self.view.node.host.sockets.is_empty();
+        let lacks_results = self.of(node).next().is_none() || (serves_ports && !has_ports(node));
+        lacks_results && [node, self.view.me()].iter().all(|node| !self.addresses_of(*node).is_empty())
+    }
+
+    /// Whether port tests show that that node is better than this one, or has all ports open. `None`: there are no tests.
+    pub fn are_better_on(&self, node: NodeId) -> Option<bool> {
+        self.of(node).next().and(self.of(self.view.me()).next())?;
+        let pairs = || self.of(self.view.me()).map(|port| (port.access, self.table.same_on(node, port)));
+        let is_any_better =
+            pairs().any(|(mine, theirs)| theirs.is_some_and(|theirs| mine.is_worse_than(theirs)));
+        Some(is_any_better || pairs().all(|(_, theirs)| theirs.is_some_and(|theirs| theirs.is_open())))
+    }
+}
