@@ -43,7 +43,7 @@ impl Engine {
             Input::Connections(connections) => {
                 let Parts { view, vips, outbox, .. } = self.parts(now);
                 if let Some(vip) = vips.change_soon(connections.vip) {
-                    vip.report_connections(connections, &view, outbox);
+                    vip.leftovers.report_connections(connections, &vip.facts(&view), &view, outbox);
                 }
             }
             Input::UnmanagedAddress { vip, place } => {
@@ -154,7 +154,7 @@ impl Engine {
             Message::Takeover(takeover) => self.receive_takeover(from, takeover),
             Message::Connections(connections) => {
                 self.change_vip(connections.vip, now, |vip, view, outbox| {
-                    vip.receive_connections(from, connections, view, outbox);
+                    vip.leftovers.receive_connections(from, connections, &vip.facts(view), view, outbox);
                 })
             }
             Message::Cloud(report) => {

@@ -84,7 +84,7 @@ impl Engine {
     pub(crate) fn exit_for_restart(&mut self, now: Instant) {
         self.outbox.info(Notice::Restarting, now);
         for vip in self.vips.change_all() {
-            vip.abort_finishing(&mut self.outbox);
+            vip.leftovers.abort_finishing(vip.id(), &mut self.outbox);
         }
         self.outbox.push(Action::Exit);
     }

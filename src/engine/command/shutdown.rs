@@ -40,7 +40,8 @@ impl Engine {
         match shutdown {
             // The connections have a time limit of their own, which is shorter.
             ShutdownPhase::Stopping { since }
-                if now < *since + MAX_FINISH_TIME && self.vips.iter().any(Vip::is_finishing) => {}
+                if now < *since + MAX_FINISH_TIME
+                    && self.vips.iter().any(|vip| vip.leftovers.is_finishing()) => {}
             ShutdownPhase::Stopping { since } if is_released || now >= *since + SHUTDOWN_TIMEOUT => {
                 if !is_released {
                     self.outbox.warn(Notice::NotReleased(SHUTDOWN_TIMEOUT.as_secs()), now);

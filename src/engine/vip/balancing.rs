@@ -51,11 +51,11 @@ impl Vip {
         // An owner begins to finish its connections when it hands the VIP over.
         let must_begin = draining
             && old.draining_since.is_none()
-            && !self.is_finishing()
+            && !self.leftovers.is_finishing()
             && self.local.addresses.is_absent();
         outbox.push(Action::Balance { vip: self.id(), servers: new.servers.clone(), draining });
         self.balancing = new;
-        if must_begin && self.begin_finishing(view, outbox) {
+        if must_begin && self.finish_or_reset(view, outbox) {
             outbox.push(Action::Drain(self.id()));
         }
     }

@@ -9,27 +9,27 @@
 //!   reports changes at least every second -----------> Forward
 //!   EndFinish: none is left, or the time is up         StopForwarding
 //! ```
-//! If an owner fails, nobody finishes its connections. So each owner lets the next candidates know them. The next owner then
+//! If an owner fails, nobody finishes its connections. So each owner sends their list to the next candidates. The next owner then
 //! makes the clients notice that their server is gone.
 //!
 //! A host that finishes connections is bound to the voters like an owner: if it loses contact with their majority, the fence drops its
 //! packets within a lease.
 
-use super::Vip;
 use super::candidacy::Phase;
-use super::decider::Decider;
+use super::facts::Facts;
+use super::ownership::Ownership;
 use super::reachability::VipPorts;
 use crate::election::peers::Peer;
 use crate::event::VipNotice;
-use crate::interface::{Action, Stale};
+use crate::interface::{Action, Stale, VipConfig};
 use crate::node::ShutdownPhase;
 use crate::outbox::Outbox;
 use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::cluster::{Connections, Message};
-use haclusterd_proto::control::{self, Degree};
-use haclusterd_proto::{Incarnation, NodeId, Term};
+use haclusterd_proto::control;
+use haclusterd_proto::{Incarnation, NodeId, Term, VipId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,12 +49,12 @@ const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 const COPY_TIME: Duration = Duration::from_millis(180);
 /// An owner forwards no packets to a node whose last report is older than this. Reports come every second.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// So many of the next candidates get an owner's connections. With all members, its traffic would grow with the cluster.
+/// Maximum number of candidates that get an owner's connections. With all members, its traffic would grow with the cluster.
 const MAX_SUCCESSORS: usize = 4;
 
 /// The connections of a VIP that outlast a switchover.
 #[derive(Clone, Default, Serialize)]
-pub(super) struct Leftovers {
+pub(crate) struct Leftovers {
     /// This node still serves connections of the VIP, although it has handed the VIP over.
     finishing: Option<Finishing>,
     /// The nodes that finish connections of the VIP, which this node has taken over.
@@ -64,20 +64,14 @@ pub(super) struct Leftovers {
     successors: Option<BTreeMap<NodeId, Incarnation>>,
 }
 
-impl Leftovers {
-    /// Called if the kernel has refused to finish the connections.
-    pub fn cancel(&mut self) {
-        self.finishing = None;
-    }
-
-    /// When the fence must be extended, the connections must be reset, or forwarding ends.
-    pub(super) fn next(&self, view: &View) -> Next {
-        let finishing = self.finishing.as_ref().map(|finishing| match finishing.reset_at {
-            Some(at) => finishing.renew_at.min(at + RESET_TIMEOUT),
-            None => finishing.renew_at.min(finishing.ends_at(view)),
-        });
-        Next::urgent(self.forwarding.values().map(Forwarding::ends_at).chain(finishing).min(), view.now)
-    }
+/// The facts on which the next step of finishing depends.
+pub(super) struct Conditions {
+    /// Until when the fence may let the connections pass. `None`: this node has lost contact with the voters.
+    pub contact_until: Option<Instant>,
+    /// This node's service is down, so it will not read further requests.
+    pub is_down: bool,
+    /// The owner may still balance new connections to this node.
+    pub expects_connections: bool,
 }
 
 /// This node finishes the connections of a VIP that it has handed over.
@@ -130,25 +124,19 @@ fn idle_reset_at(view: &View) -> Option<Instant> {
     }
 }
 
-impl Vip {
+impl Leftovers {
     pub fn is_finishing(&self) -> bool {
-        self.leftovers.finishing.is_some()
+        self.finishing.is_some()
     }
 
-    /// Called when this node removes the VIP's addresses although its lease has not ended. Returns true if it finishes
-    /// its connections. Otherwise, it resets them, so that no client waits for an answer that cannot come.
-    pub(super) fn begin_finishing(&mut self, view: &View, outbox: &mut Outbox) -> bool {
-        // A former primary must not take further writes.
-        let has_lost_role =
-            matches!(self.placement_exclusion(view), Some(crate::reason::Ineligible::LacksRole(_)));
-        let finish = if has_lost_role { Duration::ZERO } else { self.config.finish };
-        let limit = if self.is_served_well(view) { finish } else { finish.min(UNHEALTHY_LIMIT) };
-        if limit.is_zero() || !view.node.config.fenced || self.interface().is_err() {
-            outbox.push(Action::ResetConnections { vip: self.id(), until: self.until });
+    /// Begins to finish this node's connections. Returns false if the configuration or the host does not allow that.
+    pub(super) fn begin_finishing(&mut self, is_healthy: bool, facts: &Facts, view: &View) -> bool {
+        let limit = if is_healthy { facts.config.finish } else { facts.config.finish.min(UNHEALTHY_LIMIT) };
+        if limit.is_zero() || !view.node.config.fenced || !facts.has_interface {
             return false;
         }
         let (ends_at, renew_at) = (view.now + limit, view.now);
-        self.leftovers.finishing = Some(Finishing {
+        self.finishing = Some(Finishing {
             ends_at,
             renew_at,
             remaining: None,
@@ -159,33 +147,41 @@ impl Vip {
         true
     }
 
-    /// Takes the next step with the connections that this node finishes, and with those that it forwards.
-    pub(super) fn continue_finishing(&mut self, view: &View, outbox: &mut Outbox) {
-        let (vip, now) = (self.id(), view.now);
-        self.leftovers.forwarding.retain(|to, forwarding| {
+    /// Stops forwarding packets to nodes whose reports no longer arrive.
+    pub(super) fn expire_forwarding(&mut self, vip: VipId, outbox: &mut Outbox, now: Instant) {
+        self.forwarding.retain(|to, forwarding| {
             let continues = forwarding.ends_at() > now;
             if !continues {
                 outbox.push(Action::StopForwarding { vip, to: *to });
             }
             continues
         });
-        self.update_successors(view, outbox);
-        let Some(mut finishing) = self.leftovers.finishing else { return };
-        match self.candidacy.phase() {
+    }
+
+    /// Takes the next step with the connections that this node finishes.
+    pub(super) fn continue_finishing(
+        &mut self,
+        conditions: &Conditions,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        let (vip, now) = (facts.config.id, view.now);
+        let Some(mut finishing) = self.finishing else { return };
+        match facts.phase {
             // The addresses have not been moved yet.
             Phase::Releasing { .. } => return,
             // The VIP is back, so its connections are served as before.
-            Phase::Owner { .. } => return self.leftovers.cancel(),
+            Phase::Owner { .. } => return self.cancel(),
             Phase::Idle | Phase::Requesting { .. } => {}
         }
         let is_reset = finishing.reset_at.is_some_and(|at| now >= at + RESET_TIMEOUT);
-        let is_done = finishing.remaining == Some(0) && !self.balancing.expects_connections(now);
-        let (Some(until), false) = (Decider::of(view).contact_until(view), is_done || is_reset) else {
-            return self.end_finishing(&finishing, outbox, now);
+        let is_done = finishing.remaining == Some(0) && !conditions.expects_connections;
+        let (Some(until), false) = (conditions.contact_until, is_done || is_reset) else {
+            return self.end_finishing(&finishing, facts, outbox, now);
         };
-        let is_down = self.standing(view.me(), view).failure == Some(Degree::Down);
         let is_late = idle_reset_at(view).is_some_and(|at| at <= now);
-        let stale = is_late.then_some(Stale::Idle).or(is_down.then_some(Stale::Unread));
+        let stale = is_late.then_some(Stale::Idle).or(conditions.is_down.then_some(Stale::Unread));
         if let Some(which) = stale.filter(|which| finishing.stale.replace(*which) != Some(*which)) {
             outbox.push(Action::ResetStale { vip, which });
         }
@@ -197,108 +193,123 @@ impl Vip {
             finishing.renew_at = now + (view.election.renewal_timers().lease / 4).min(MAX_RENEWAL_INTERVAL);
             outbox.push(Action::ExtendFinish(until));
         }
-        if let Some((owner, term)) = self.ownership.peer(view)
+        if let Some((owner, term)) = facts.owning_peer(view)
             && let Some(incarnation) = view.election.peers.get(owner).and_then(Peer::incarnation)
             && finishing.reported_to != Some((owner, term, incarnation))
         {
             finishing.reported_to = Some((owner, term, incarnation));
             outbox.push(Action::ListConnections(vip));
         }
-        self.leftovers.finishing = Some(finishing);
+        self.finishing = Some(finishing);
     }
 
-    fn find_successors(&self, view: &View) -> BTreeMap<NodeId, Incarnation> {
+    /// Whether this node sends its connections to the next candidates.
+    pub(super) fn is_sharing(&self) -> bool {
+        self.successors.is_some()
+    }
+
+    /// Sends this node's connections to the first nodes of the ranking from now on. All connections are sent at the
+    /// beginning, and again if one of these nodes is new or has lost them in a restart.
+    pub(super) fn share(&mut self, vip: VipId, ranking: Vec<NodeId>, view: &View, outbox: &mut Outbox) {
         let with_incarnation = |node| Some((node, view.election.peers.get(node)?.incarnation()?));
-        self.ranking(true, view).into_iter().filter_map(with_incarnation).take(MAX_SUCCESSORS).collect()
+        let successors: BTreeMap<NodeId, Incarnation> =
+            ranking.into_iter().filter_map(with_incarnation).take(MAX_SUCCESSORS).collect();
+        let is_any_new = match &self.successors {
+            Some(before) => {
+                successors.iter().any(|(node, incarnation)| before.get(node) != Some(incarnation))
+            }
+            None => true,
+        };
+        if is_any_new {
+            outbox.push(Action::ShareConnections(vip));
+        }
+        self.successors = Some(successors);
     }
 
-    /// Shares all connections again if a next candidate is new, or has lost them in a restart.
-    fn update_successors(&mut self, view: &View, outbox: &mut Outbox) {
-        let (Some(before), true) = (self.leftovers.successors.take(), self.is_owned_here()) else { return };
-        let successors = self.find_successors(view);
-        if successors.iter().any(|(node, incarnation)| before.get(node) != Some(incarnation)) {
-            outbox.push(Action::ShareConnections(self.id()));
-        }
-        self.leftovers.successors = Some(successors);
+    pub(super) fn stop_sharing(&mut self) {
+        self.successors = None;
     }
 
     /// Removes the VIP completely. Its connections have ended, or this node has lost contact with the voters.
-    fn end_finishing(&mut self, finishing: &Finishing, outbox: &mut Outbox, now: Instant) {
-        self.leftovers.finishing = None;
-        outbox.push(Action::EndFinish(self.id()));
+    fn end_finishing(&mut self, finishing: &Finishing, facts: &Facts, outbox: &mut Outbox, now: Instant) {
+        self.finishing = None;
+        outbox.push(Action::EndFinish(facts.config.id));
         let count = finishing.remaining.unwrap_or_default();
         if finishing.reset_at.is_some() {
-            outbox.warn(VipNotice::ConnectionsReset.of(self.name()), now);
+            outbox.warn(VipNotice::ConnectionsReset.of(&facts.config.name), now);
         } else if count > 0 {
-            outbox.warn(VipNotice::ConnectionsLost(count).of(self.name()), now);
+            outbox.warn(VipNotice::ConnectionsLost(count).of(&facts.config.name), now);
         }
     }
 
     /// Resets the connections that this node finishes, because its daemon restarts or the VIP is removed.
-    pub fn abort_finishing(&mut self, outbox: &mut Outbox) {
-        if self.leftovers.finishing.take().is_some() {
-            outbox.push(Action::ResetConnections { vip: self.id(), until: None });
-            outbox.push(Action::EndFinish(self.id()));
+    pub fn abort_finishing(&mut self, vip: VipId, outbox: &mut Outbox) {
+        if self.finishing.take().is_some() {
+            outbox.push(Action::ResetConnections { vip, until: None });
+            outbox.push(Action::EndFinish(vip));
         }
     }
 
     /// Called when the VIP is removed from the configuration.
-    pub(super) fn forget_connections(&mut self, outbox: &mut Outbox) {
-        self.abort_finishing(outbox);
-        for to in std::mem::take(&mut self.leftovers.forwarding).into_keys() {
-            outbox.push(Action::StopForwarding { vip: self.id(), to });
+    pub(super) fn forget_connections(&mut self, vip: VipId, outbox: &mut Outbox) {
+        self.abort_finishing(vip, outbox);
+        for to in std::mem::take(&mut self.forwarding).into_keys() {
+            outbox.push(Action::StopForwarding { vip, to });
         }
     }
 
-    /// Has this host reset no unknown connections for a moment, if another node may still finish some.
-    pub(super) fn await_connections(&self, view: &View, outbox: &mut Outbox) {
-        let may_finish = |(node, end)| view.now.since(end) < self.config.finish && view.is_alive(node);
-        if !view.node.config.fenced || !self.ownership.earlier_owners().any(may_finish) {
-            return;
-        }
-        outbox.push(Action::AwaitConnections(self.id()));
-        // A real server's resets pass its fence, so it must not get the packets of other hosts' connections.
-        let Some((node, end)) = self.last_owner().filter(|last| may_finish(*last) && !self.config.balanced)
-        else {
-            return;
-        };
-        if view.now < end + COPY_TIME && view.reach_of(node).is_some_and(|reach| reach.is_fenced) {
-            let to = VipPorts::new(&self.config, view).addresses_of(node);
-            outbox.push(Action::CopyPackets { vip: self.id(), to, until: end + COPY_TIME });
-        }
+    /// Called if the kernel has refused to finish the connections.
+    pub(super) fn cancel(&mut self) {
+        self.finishing = None;
     }
 
-    /// The node that has owned the VIP last, and until when.
-    fn last_owner(&self) -> Option<(NodeId, Instant)> {
-        self.ownership.earlier_owners().max_by_key(|(_, end)| *end)
+    /// When the fence must be extended, the connections must be reset, or forwarding ends.
+    pub(super) fn next(&self, view: &View) -> Next {
+        let finishing = self.finishing.as_ref().map(|finishing| match finishing.reset_at {
+            Some(at) => finishing.renew_at.min(at + RESET_TIMEOUT),
+            None => finishing.renew_at.min(finishing.ends_at(view)),
+        });
+        Next::urgent(self.forwarding.values().map(Forwarding::ends_at).chain(finishing).min(), view.now)
     }
 
     /// Called when the addresses have been added to this host. If the previous owner does not finish its connections,
-    /// its clients are told. Otherwise, those that only wait would wait forever.
-    pub(super) fn begin_serving(&mut self, view: &View, outbox: &mut Outbox) {
-        if self.last_owner().is_some_and(|(node, _)| self.config.finish.is_zero() || !view.is_alive(node)) {
-            outbox.push(Action::ResetClients(self.id()));
+    /// they are reset. Otherwise, a client that only waits for data would wait forever.
+    pub(super) fn begin_serving(
+        &mut self,
+        config: &VipConfig,
+        ownership: &Ownership,
+        ranking: Vec<NodeId>,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        if ownership.last_owner().is_some_and(|(node, _)| config.finish.is_zero() || !view.is_alive(node)) {
+            outbox.push(Action::ResetClients(config.id));
         }
-        self.leftovers.successors = Some(self.find_successors(view));
-        outbox.push(Action::ShareConnections(self.id()));
+        self.successors = None;
+        self.share(config.id, ranking, view, outbox);
     }
 
     /// Processes [`Input::Connections`](crate::Input::Connections). The owner's report goes to the next candidates, and that of
     /// a previous owner to the present one.
-    pub fn report_connections(&mut self, connections: Connections, view: &View, outbox: &mut Outbox) {
-        if self.is_owned_here() {
-            let to: Vec<NodeId> =
-                self.leftovers.successors.iter().flat_map(BTreeMap::keys).copied().collect();
+    pub fn report_connections(
+        &mut self,
+        connections: Connections,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        if matches!(facts.phase, Phase::Owner { .. }) {
+            let to: Vec<NodeId> = self.successors.iter().flat_map(BTreeMap::keys).copied().collect();
             return outbox.send_to_all(to, &Message::Connections(connections));
         }
         // A report from the time when this node still owned the VIP can arrive late.
-        let (Some(finishing), true) = (self.leftovers.finishing, connections.handed_over) else { return };
+        let (Some(finishing), true) = (self.finishing, connections.handed_over) else { return };
         let count = connections.remaining;
         if finishing.remaining.is_none() && count > 0 {
             let seconds = finishing.ends_at(view).since(view.now).as_secs() + 1;
-            outbox.info(VipNotice::Finishing { count, seconds }.of(self.name()), view.now);
+            outbox.info(VipNotice::Finishing { count, seconds }.of(&facts.config.name), view.now);
         }
-        self.leftovers.finishing = Some(Finishing { remaining: Some(count), ..finishing });
+        self.finishing = Some(Finishing { remaining: Some(count), ..finishing });
         // Otherwise, a thousand VIPs without connections would cause a thousand messages.
         let has_news = count > 0 || finishing.remaining.is_some();
         if has_news && let Some((owner, ..)) = finishing.reported_to {
@@ -306,18 +317,19 @@ impl Vip {
         }
     }
 
-    /// Processes another node's report. It only counts if either node owns the VIP.
+    /// Processes another node's report. It is ignored unless that node or this one owns the VIP.
     pub fn receive_connections(
         &mut self,
         from: NodeId,
         connections: Connections,
+        facts: &Facts,
         view: &View,
         outbox: &mut Outbox,
     ) {
         if !connections.is_sound() {
             return;
         }
-        if self.ownership.node() == Some(from) {
+        if facts.owner_node() == Some(from) {
             return outbox.push(Action::StoreConnections { owner: from, connections });
         }
         // The last list of a previous owner can arrive late.
@@ -325,23 +337,42 @@ impl Vip {
             return;
         }
         let Connections { remaining, list, .. } = connections;
-        let last_list = self.leftovers.forwarding.get(&from).map(|forwarding| forwarding.list);
-        if last_list > Some(list) || self.held_term().is_none() || view.election.is_witness(from) {
+        let last_list = self.forwarding.get(&from).map(|forwarding| forwarding.list);
+        if last_list > Some(list) || !facts.is_held() || view.election.is_witness(from) {
             return;
         }
-        self.leftovers.forwarding.insert(from, Forwarding { remaining, list, reported_at: view.now });
+        self.forwarding.insert(from, Forwarding { remaining, list, reported_at: view.now });
         if !connections.complete || last_list != Some(list) {
-            outbox.push(Action::AwaitConnections(self.id()));
+            outbox.push(Action::AwaitConnections(facts.config.id));
         }
         outbox.push(Action::Forward { to: from, connections });
     }
 
     /// The nodes that finish connections of this VIP, as far as this node knows.
     pub(super) fn finishing_nodes(&self, view: &View) -> Vec<control::Finishing> {
-        let Leftovers { finishing, forwarding, .. } = &self.leftovers;
+        let Leftovers { finishing, forwarding, .. } = self;
         let here = finishing.map(|finishing| (view.me(), finishing.remaining));
         let others = forwarding.iter().map(|(node, forwarding)| (*node, Some(forwarding.remaining)));
         let all = here.into_iter().chain(others).filter(|(_, connections)| *connections != Some(0));
         all.map(|(node, connections)| control::Finishing { node: view.name_of(node), connections }).collect()
+    }
+}
+
+/// Called at a takeover. If an earlier owner may still finish connections, this host must not reset unknown ones until
+/// their list has arrived.
+pub(super) fn await_connections(config: &VipConfig, ownership: &Ownership, view: &View, outbox: &mut Outbox) {
+    let may_finish = |(node, end)| view.now.since(end) < config.finish && view.is_alive(node);
+    if !view.node.config.fenced || !ownership.earlier_owners().any(may_finish) {
+        return;
+    }
+    outbox.push(Action::AwaitConnections(config.id));
+    // A real server's resets pass its fence, so it must not get the packets of other hosts' connections.
+    let Some((node, end)) = ownership.last_owner().filter(|last| may_finish(*last) && !config.balanced)
+    else {
+        return;
+    };
+    if view.now < end + COPY_TIME && view.reach_of(node).is_some_and(|reach| reach.is_fenced) {
+        let to = VipPorts::new(config, view).addresses_of(node);
+        outbox.push(Action::CopyPackets { vip: config.id, to, until: end + COPY_TIME });
     }
 }

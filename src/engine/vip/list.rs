@@ -88,7 +88,7 @@ impl Vips {
             self.list.push(vip);
         }
         for vip in old.values_mut() {
-            vip.forget_connections(outbox);
+            vip.leftovers.forget_connections(vip.id(), outbox);
         }
         self.positions = self.list.iter().map(|vip| (vip.id(), vip.position)).collect();
         self.configured = configs.iter().map(|config| self.positions[&config.id]).collect();

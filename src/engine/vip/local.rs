@@ -242,7 +242,8 @@ impl Vip {
     pub fn installed(&mut self, result: Result<(), String>, view: &View, outbox: &mut Outbox) {
         let interval = self.with_router_interval(view.renewal_interval() + self.slack(view));
         if self.local.installed(result, interval, outbox, view.now) && self.is_owned_here() {
-            self.begin_serving(view, outbox);
+            let ranking = self.ranking(true, view);
+            self.leftovers.begin_serving(&self.config, &self.ownership, ranking, view, outbox);
         }
     }
 

@@ -81,7 +81,7 @@ pub(crate) struct Vip {
     pub reachability: reachability::Reachability,
     #[serde(skip)] // no decision depends on it
     last_loss: moves::LastLoss,
-    leftovers: finishing::Leftovers,
+    pub leftovers: finishing::Leftovers,
     balancing: balancing::Balancing,
     #[serde(skip)] // the model has no cloud
     pub cloud: cloud::CloudState,
@@ -162,7 +162,7 @@ impl Vip {
             has_interface: self.interface.mac().is_some(),
             has_router: self.has_router(),
             has_unmanaged: self.unmanaged().is_some(),
-            is_finishing: self.is_finishing(),
+            is_finishing: self.leftovers.is_finishing(),
             is_routed: self.is_routed(),
             is_routed_to_owner: self.ownership.node().is_some_and(|owner| self.is_routed_to(owner, view)),
             is_routed_here: self.is_routed_to(view.me(), view),
@@ -202,7 +202,7 @@ impl Vip {
     /// that must do so.
     pub fn needs_attention(&self, line: usize, view: &View) -> bool {
         self.config.balanced
-            || self.is_finishing()
+            || self.leftovers.is_finishing()
             || self.ranking(false, view).iter().take(line).any(|node| *node == view.me())
     }
 

@@ -86,6 +86,11 @@ impl Ownership {
         self.earlier_owners.iter().map(|(node, end)| (*node, *end))
     }
 
+    /// The other node that has owned the VIP last, and until when.
+    pub fn last_owner(&self) -> Option<(NodeId, Instant)> {
+        self.earlier_owners().max_by_key(|(_, end)| *end)
+    }
+
     /// Why the present owner has taken the VIP over. `None`: its message has not arrived.
     pub fn takeover_reason(&self) -> Option<&str> {
         self.takeover.as_ref().filter(|(owner, _)| Some(*owner) == self.owner).map(|(_, why)| why.as_str())

@@ -56,7 +56,7 @@ impl Vip {
             neighbors_asked: None,
             neighbors_acked: None,
             neighbors_silent: Vec::new(),
-            finishing: self.finishing_nodes(view),
+            finishing: self.leftovers.finishing_nodes(view),
             cloud,
             moved_to: self.moved_to(view).map(|node| view.name_of(node)),
             next_owner: self.ranking(true, view).into_iter().find(is_next).map(|node| view.name_of(node)),

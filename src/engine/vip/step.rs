@@ -3,14 +3,16 @@
 
 use super::candidacy::{Conditions, Phase, Transition};
 use super::decider::Decider;
-use super::{Vip, reachability};
+use super::{Vip, finishing, reachability};
 use crate::addresses::{AddressAction, Target};
 use crate::event::{Notice, VipNotice};
+use crate::interface::Action;
 use crate::outbox::{Effect, Outbox};
+use crate::reason::Ineligible;
 use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
-use haclusterd_proto::control::Mode;
+use haclusterd_proto::control::{Degree, Mode};
 use std::time::Duration;
 
 /// With each multiple of this number of VIPs, addresses live one renewal interval longer and are renewed less often. So
@@ -42,7 +44,7 @@ impl Vip {
         };
         self.assert_rules(view);
         self.repeat_move(view, outbox);
-        self.continue_finishing(view, outbox);
+        self.step_leftovers(view, outbox);
         self.notify(view, outbox);
         let bid = Some(self.make_bid(view));
         if self.bid != bid {
@@ -112,12 +114,43 @@ impl Vip {
         let mut actions = self.local.addresses.follow(target, view.renewal_interval() + slack, view.now);
         if let Some(until) = until
             && actions.contains(&AddressAction::Remove)
-            && self.begin_finishing(view, outbox)
+            && self.finish_or_reset(view, outbox)
         {
             actions =
                 vec![AddressAction::Finish { until: until.min(view.now + view.election.timers.holder()) }];
         }
         outbox.change_addresses(self.id(), self.held_term().unwrap_or_default(), slack, actions);
+    }
+
+    /// Called when this node stops serving the VIP although its lease has not ended. Returns true if it finishes its
+    /// connections. Otherwise, it resets them, so that no client waits for an answer that cannot come.
+    pub(super) fn finish_or_reset(&mut self, view: &View, outbox: &mut Outbox) -> bool {
+        // A former primary must not take further writes.
+        let has_lost_role = matches!(self.placement_exclusion(view), Some(Ineligible::LacksRole(_)));
+        let finishes = !has_lost_role
+            && self.leftovers.begin_finishing(self.is_served_well(view), &self.facts(view), view);
+        if !finishes {
+            outbox.push(Action::ResetConnections { vip: self.id(), until: self.until });
+        }
+        finishes
+    }
+
+    /// Takes the next step with the connections that this node forwards, shares and finishes.
+    fn step_leftovers(&mut self, view: &View, outbox: &mut Outbox) {
+        self.leftovers.expire_forwarding(self.id(), outbox, view.now);
+        if !self.is_owned_here() {
+            self.leftovers.stop_sharing();
+        } else if self.leftovers.is_sharing() {
+            self.leftovers.share(self.id(), self.ranking(true, view), view, outbox);
+        }
+        if self.leftovers.is_finishing() {
+            let conditions = finishing::Conditions {
+                contact_until: Decider::of(view).contact_until(view),
+                is_down: self.standing(view.me(), view).failure == Some(Degree::Down),
+                expects_connections: self.balancing.expects_connections(view.now),
+            };
+            self.leftovers.continue_finishing(&conditions, &self.facts(view), view, outbox);
+        }
     }
 
     /// How much longer than necessary the addresses live. See [`VIPS_PER_RENEWAL`]. Without a fence this is zero: then
@@ -139,7 +172,7 @@ impl Vip {
                 outbox.effects.push(Effect::TookOver { after_lapse: std::mem::take(&mut self.has_lapsed) });
                 self.ownership.took_over(term);
                 self.reachability.note_new_owner(self.position, now);
-                self.await_connections(view, outbox);
+                finishing::await_connections(&self.config, &self.ownership, view, outbox);
                 let why = self.with_cause(self.takeover_reason(view), view);
                 self.reset_second_owner(view);
                 self.note_takeover(view.me(), term, why.to_string());
