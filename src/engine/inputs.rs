@@ -47,8 +47,11 @@ impl Engine {
                 }
             }
             Input::UnmanagedAddress { vip, place } => {
-                if self.vips.change(vip).is_some_and(|vip| vip.set_unmanaged(place, &mut self.outbox, now)) {
-                    self.vips.guard_again(); // the fence must know of this address at once
+                let Parts { view, vips, outbox, .. } = self.parts(now);
+                if let Some(vip) = vips.change(vip)
+                    && vip.conflicts.set_unmanaged(place, &vip.facts(&view), outbox, now)
+                {
+                    vips.guard_again(); // the fence must know of this address at once
                 }
             }
             Input::CloudAnswered { vip, number, result } => {
@@ -183,7 +186,7 @@ impl Engine {
     fn receive_release(&mut self, from: NodeId, release: &Release) {
         for (id, term) in release.vips.iter().take(MAX_VIPS) {
             if let Some(vip) = self.vips.change_soon(*id) {
-                vip.note_release((from, *term), &release.cause, release.is_outranked);
+                vip.last_loss.note_release((from, *term), &release.cause, release.is_outranked);
             }
         }
     }

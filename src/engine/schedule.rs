@@ -1,6 +1,7 @@
 //! When each VIP is due for its next step. A call of the engine costs as much as the VIPs that are due in it.
 
 use crate::time::Instant;
+use haclusterd_proto::VipId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -45,6 +46,12 @@ impl Next {
 /// The earlier of two times. `None` means never.
 fn earlier(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
     a.min(b).or(a).or(b)
+}
+
+/// Returns a duration between half of `longest` and `longest`, which depends on the VIP. So periodic work for many
+/// VIPs is not due for all of them at once.
+pub(crate) fn spread(vip: VipId, longest: Duration) -> Duration {
+    longest / 2 + longest / 128 * u32::try_from(vip.0 % 64).unwrap_or(0)
 }
 
 /// The times of all VIPs. A VIP is named by its position among them, ordered by ID.

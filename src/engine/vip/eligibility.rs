@@ -3,6 +3,7 @@
 //! This file only reads. What follows from the conditions is decided in `candidacy` and `step`.
 
 use super::Vip;
+use super::address_probe::Need;
 use super::candidacy::Conditions;
 use super::decider::{Decider, RANK_DELAY};
 use super::reachability::VipPorts;
@@ -75,7 +76,7 @@ impl Vip {
         if view.node.standby {
             return Some(Ineligible::Standby);
         }
-        let unmanaged = if self.held_term().is_none() { self.unmanaged() } else { None };
+        let unmanaged = if self.held_term().is_none() { self.conflicts.unmanaged() } else { None };
         self.placement_exclusion(view)
             .or(unmanaged)
             .or_else(|| self.interface_fault(view))
@@ -85,7 +86,10 @@ impl Vip {
 
     /// Why this node must not own the VIP, whatever its checks say. `None`: nothing prevents it.
     fn obstacle_besides_checks(&self, view: &View) -> Option<Ineligible> {
-        self.exclusion(view).or_else(|| self.stranger(view)).or_else(|| self.local.fault(view.now))
+        // An owner keeps the VIP although a host outside the cluster answers for it. A VRRP master may be such a host.
+        let ignores_strangers = self.held_term().is_some() || self.has_router();
+        let stranger = if ignores_strangers { None } else { self.conflicts.stranger(view) };
+        self.exclusion(view).or(stranger).or_else(|| self.local.fault(view.now))
     }
 
     /// Why this node must not own the VIP, by its configuration, interfaces and checks. `None`: it may.
@@ -212,7 +216,23 @@ impl Vip {
             doubt_until.clamp(free_since, free_since + timers.lease)
                 + Decider::of(view).rank_delay(view) * rank
         };
-        self.prober().recently_probed(view.now).then_some(at)
+        self.conflicts.prober().recently_probed(view.now).then_some(at)
+    }
+
+    /// How urgently this node needs to know which hosts answer for the VIP.
+    pub(super) fn probe_need(&self, view: &View) -> Need {
+        let is_leaving = view.node.is_stopping() || view.election.voters.is_removed(view.me());
+        if is_leaving || self.interface().is_err() || Decider::of(view) == Decider::Nobody {
+            return Need::None;
+        }
+        if self.candidate_priority(view).is_none()
+            || self.held_term().is_some()
+            || self.exclusion(view).is_some()
+        {
+            return Need::Watch;
+        }
+        let is_unprobed = self.free_since.is_some() && !self.conflicts.prober().recently_probed(view.now);
+        if is_unprobed || view.other_voter_is_suspect() { Need::Take } else { Need::Watch }
     }
 
     // Handovers.

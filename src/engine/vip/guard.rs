@@ -32,7 +32,7 @@ impl Guard {
         let must_block = |vip: &&Vip| vip.has_had_owner() && vip.is_released() && !vip.has_router();
         let blocked: Vec<VipId> = vips.iter().filter(must_block).map(Vip::id).collect();
         if is_due || blocked.iter().any(|vip| self.blocked.binary_search(vip).is_err()) {
-            let has_unmanaged = vips.iter().any(|vip| vip.unmanaged().is_some());
+            let has_unmanaged = vips.iter().any(|vip| vip.conflicts.unmanaged().is_some());
             self.repeat_at = now + if has_unmanaged { INTERVAL_UNMANAGED } else { INTERVAL };
             if !blocked.is_empty() {
                 outbox.push(Action::Guard(blocked.clone()));

@@ -238,6 +238,17 @@ impl Vip {
         self.resumed = false;
     }
 
+    /// Handles [`Input::AddressAnswered`](crate::Input::AddressAnswered).
+    pub fn address_answered(&mut self, mac: MacAddr, view: &View, outbox: &mut Outbox) {
+        self.conflicts.answered(mac, view.now);
+        if self.local.addresses.is_held() {
+            self.second_owner.answered(view.election.member_of(mac, view.now), view);
+        }
+        if !self.has_router() && self.conflicts.report(&self.config.name, &self.ownership, view, outbox) {
+            self.local.addresses.announce_again(view.now); // RFC 5227 2.4 (c): an owner defends its address
+        }
+    }
+
     /// Handles [`Input::Installed`](crate::Input::Installed).
     pub fn installed(&mut self, result: Result<(), String>, view: &View, outbox: &mut Outbox) {
         let interval = self.with_router_interval(view.renewal_interval() + self.slack(view));

@@ -44,7 +44,6 @@ use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::{NodeId, Term, VipId};
 use serde::Serialize;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// What this node knows about one VIP, and where its own candidacy stands.
 #[derive(Clone, Serialize)]
@@ -73,14 +72,14 @@ pub(crate) struct Vip {
     #[serde(skip)] // the model's interfaces never change
     interface: local::Interface,
     ownership: ownership::Ownership,
-    conflicts: conflicts::Conflicts,
+    pub conflicts: conflicts::Conflicts,
     second_owner: two_node::SecondOwner,
     /// `None`: the VIP has no virtual router.
     router: Option<RouterLink>,
     #[serde(skip)] // no host of the model connects to the VIP
     pub reachability: reachability::Reachability,
     #[serde(skip)] // no decision depends on it
-    last_loss: moves::LastLoss,
+    pub last_loss: moves::LastLoss,
     pub leftovers: finishing::Leftovers,
     balancing: balancing::Balancing,
     #[serde(skip)] // the model has no cloud
@@ -161,7 +160,7 @@ impl Vip {
             owner: self.ownership.owner(),
             has_interface: self.interface.mac().is_some(),
             has_router: self.has_router(),
-            has_unmanaged: self.unmanaged().is_some(),
+            has_unmanaged: self.conflicts.unmanaged().is_some(),
             is_finishing: self.leftovers.is_finishing(),
             is_routed: self.is_routed(),
             is_routed_to_owner: self.ownership.node().is_some_and(|owner| self.is_routed_to(owner, view)),
@@ -220,11 +219,5 @@ impl Vip {
         // Usually, all nodes have the same VIPs.
         let usual = bids.get(self.position).filter(|bid| bid.vip == self.id());
         usual.or_else(|| bids.get(bids.binary_search_by_key(&self.id(), |bid| bid.vip).ok()?))
-    }
-
-    /// Returns a duration between half of `longest` and `longest`, which depends on the VIP. So periodic work for many
-    /// VIPs is not due for all of them at once.
-    fn spread(&self, longest: Duration) -> Duration {
-        longest / 2 + longest / 128 * u32::try_from(self.id().0 % 64).unwrap_or(0)
     }
 }

@@ -1,6 +1,7 @@
 //! Why the VIP has changed its owner, and how long it had none. Only operators need this.
 
-use super::Vip;
+use super::facts::Facts;
+use crate::election::peers::Peer;
 use crate::interface::Action;
 use crate::outbox::Outbox;
 use crate::reason::{Cause, Handover, Ineligible, OwnerReason};
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 /// What this node knows about the end of the last ownership.
 #[derive(Clone, Default)]
-pub(super) struct LastLoss {
+pub(crate) struct LastLoss {
     /// `None`: this incarnation has known no owner.
     loss: Option<Loss>,
     /// The owner that has last said why it hands the VIP over, the cause, and whether it was only outranked.
@@ -29,43 +30,43 @@ struct Loss {
     silence: Option<Duration>,
 }
 
-impl Vip {
+impl LastLoss {
     /// Notes what an owner has said about its handover.
     pub fn note_release(&mut self, owner: (NodeId, Term), cause: &str, is_outranked: bool) {
-        self.last_loss.release = Some((owner, line(cause, OwnerChange::MAX_CAUSE), is_outranked));
+        self.release = Some((owner, line(cause, OwnerChange::MAX_CAUSE), is_outranked));
     }
 
-    /// Tells all nodes why this one hands the VIP over.
-    pub(super) fn announce_release(&mut self, why: &Handover, view: &View, outbox: &mut Outbox) {
+    /// Reports to all nodes why this one hands the VIP over.
+    pub(super) fn announce_release(
+        &mut self,
+        why: &Handover,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
         // If the lease has expired, this node has already noted the loss.
-        let lost = self.last_loss.loss.map(|loss| loss.owner);
-        let Some(owner @ (_, term)) = self.ownership.owner().or(lost).filter(|(node, _)| *node == view.me())
-        else {
+        let lost = self.loss.map(|loss| loss.owner);
+        let Some(owner @ (_, term)) = facts.owner.or(lost).filter(|(node, _)| *node == view.me()) else {
             return;
         };
         let cause = cause_of(why, view.name_of(view.me()), view);
         let (text, is_outranked) = (cause.to_string(), matches!(cause, Cause::Outranked(_)));
         self.note_release(owner, &text, is_outranked);
-        outbox.note_release(self.id(), term, line(&text, OwnerChange::MAX_CAUSE), is_outranked);
+        outbox.note_release(facts.config.id, term, line(&text, OwnerChange::MAX_CAUSE), is_outranked);
     }
 
-    /// Notes that the last known owner, if there is one, no longer owns the VIP.
-    pub(super) fn note_loss(&mut self, view: &View) {
-        let Some(owner @ (node, term)) = self.ownership.owner() else { return };
-        let peer = view.election.peers.get(node);
-        let silent = peer.filter(|peer| self.bid_of(peer, view).is_some_and(|bid| bid.holds == Some(term)));
+    /// Notes that this owner has lost the VIP. `silent`: the same node, if its last advert still claims the VIP.
+    pub(super) fn note(&mut self, owner: (NodeId, Term), silent: Option<&Peer>, view: &View) {
         // The last advert is older if a voter has relayed the later ones.
         let silence = silent.and_then(|peer| peer.last_advert_at()).map(|at| view.now.since(at));
         let silence = silence.map(|silence| silence.min(view.election.timers.lease * 2));
-        self.last_loss.loss = Some(Loss { owner, noticed_at: view.now, silence });
+        self.loss = Some(Loss { owner, noticed_at: view.now, silence });
     }
 
     /// Why the last owner has lost the VIP, and whether it was only outranked. `None`: not known.
     fn cause(&self, view: &View) -> Option<(String, bool)> {
-        let Loss { owner, silence, .. } = self.last_loss.loss?;
-        if let Some((_, cause, is_outranked)) =
-            self.last_loss.release.as_ref().filter(|(by, ..)| *by == owner)
-        {
+        let Loss { owner, silence, .. } = self.loss?;
+        if let Some((_, cause, is_outranked)) = self.release.as_ref().filter(|(by, ..)| *by == owner) {
             return Some((cause.clone(), *is_outranked));
         }
         // Earlier releases name no cause, and the message can be lost.
@@ -83,34 +84,38 @@ impl Vip {
     }
 
     /// Puts the failure of the previous owner before the reason for this node's takeover.
-    pub(super) fn with_cause(&mut self, why: OwnerReason, view: &View) -> OwnerReason {
-        self.note_loss(view);
+    pub(super) fn with_cause(&self, why: OwnerReason, view: &View) -> OwnerReason {
         match self.cause(view) {
             Some((cause, false)) => OwnerReason::After(cause, Box::new(why)),
             _ => why,
         }
     }
 
-    /// Adds the new owner to the history, unless it is only new to this node.
+    /// Adds the new owner to the history, unless it had the VIP before and this node has only just learned that.
+    ///
+    /// `resumed`: an earlier incarnation took the VIP over. `reason` is recorded if the cause of the loss is not known.
     pub(super) fn record_owner(
         &self,
+        name: &str,
         owner @ (node, term): (NodeId, Term),
+        resumed: bool,
+        reason: impl FnOnce() -> OwnerReason,
         view: &View,
         outbox: &mut Outbox,
     ) {
-        let loss = self.last_loss.loss;
-        if loss.map_or(node != view.me() || self.resumed, |loss| loss.owner == owner) {
+        let loss = self.loss;
+        if loss.map_or(node != view.me() || resumed, |loss| loss.owner == owner) {
             return;
         }
         let cause = match (self.cause(view), loss) {
             (Some((cause, _)), _) => cause,
-            (None, Some(_)) => self.owner_reason(view).to_string(),
+            (None, Some(_)) => reason().to_string(),
             (None, None) => Cause::First.to_string(),
         };
         let unowned = |loss: Loss| ms(view.now.since(loss.noticed_at) + loss.silence.unwrap_or_default());
         outbox.push(Action::Record(Box::new(OwnerChange {
             unix_ms: 0,
-            vip: self.name().to_owned(),
+            vip: name.to_owned(),
             term: term.0,
             from: loss.map(|loss| view.name_of(loss.owner.0)),
             to: view.name_of(node),

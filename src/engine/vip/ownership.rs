@@ -162,6 +162,14 @@ impl Vip {
         self.ownership.takeover = Some(((node, term), why));
     }
 
+    /// Notes that the last known owner, if there is one, no longer owns the VIP.
+    pub(super) fn note_loss(&mut self, view: &View) {
+        let Some(owner @ (node, term)) = self.ownership.owner() else { return };
+        let peer = view.election.peers.get(node);
+        let silent = peer.filter(|peer| self.bid_of(peer, view).is_some_and(|bid| bid.holds == Some(term)));
+        self.last_loss.note(owner, silent, view);
+    }
+
     /// Notes and logs a change of the owner. Returns true if there was one. An owner that lost the VIP and took it over
     /// again has another term.
     pub(super) fn refresh_owner(&mut self, view: &View, outbox: &mut Outbox) -> bool {
@@ -184,7 +192,8 @@ impl Vip {
             outbox.info(VipNotice::OwnedBy(view.name_of(node)).of(self.name()), view.now);
         }
         self.last_notified.note_owner(view.name_of(node));
-        self.record_owner((node, term), view, outbox);
+        let reason = || self.owner_reason(view);
+        self.last_loss.record_owner(self.name(), (node, term), self.resumed, reason, view, outbox);
         true
     }
 

@@ -80,6 +80,11 @@ impl Vip {
         }
     }
 
+    /// A host that keeps answering for the VIP although it must not. With a virtual router, any host may be the master.
+    fn lasting_conflict(&self, view: &View) -> Option<Ineligible> {
+        if self.has_router() { None } else { self.conflicts.lasting(&self.ownership, view) }
+    }
+
     /// Whether the owner serves clients. `None`: there is no owner, or no sign of a problem.
     fn serving(&self, view: &View) -> Option<Serving> {
         self.reachability.serving(&self.facts(view), view)
@@ -115,7 +120,7 @@ impl Vip {
 
     pub fn warnings(&self, view: &View) -> Vec<Problem> {
         let (vip, mut warnings) = (self.name(), Vec::new());
-        for why in self.lasting_conflict(view).into_iter().chain(self.unmanaged()) {
+        for why in self.lasting_conflict(view).into_iter().chain(self.conflicts.unmanaged()) {
             warnings.push(ProblemKind::AddressInUse { vip, why: &why.to_string() }.into());
         }
         warnings.extend(self.cloud.cloud_warnings(view));

@@ -9,7 +9,7 @@ use crate::event::{Notice, VipNotice};
 use crate::interface::Action;
 use crate::outbox::{Effect, Outbox};
 use crate::reason::Ineligible;
-use crate::schedule::Next;
+use crate::schedule::{Next, spread};
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::control::{Degree, Mode};
@@ -85,8 +85,9 @@ impl Vip {
         if better != self.better_candidate.map(|(node, _)| node) {
             self.better_candidate = better.map(|node| (node, now));
         }
+        self.conflicts.set_pace(self.id(), view);
         // After `free_since`, because a free VIP may have to be probed at once.
-        self.probe(view, outbox);
+        self.conflicts.probe(self.id(), self.probe_need(view), outbox, now);
         if let Some(reason) = self.takeover_obstacle(view) {
             outbox.warn_once(Notice::NoTakeover(reason), now);
         }
@@ -159,7 +160,7 @@ impl Vip {
         if !view.node.config.fenced {
             return Duration::ZERO;
         }
-        self.spread((view.renewal_interval() * (view.vip_factor() / VIPS_PER_RENEWAL)).min(MAX_SLACK))
+        spread(self.id(), (view.renewal_interval() * (view.vip_factor() / VIPS_PER_RENEWAL)).min(MAX_SLACK))
     }
 
     /// Advertises the transition, logs it, and updates the VIP.
@@ -173,7 +174,8 @@ impl Vip {
                 self.ownership.took_over(term);
                 self.reachability.note_new_owner(self.position, now);
                 finishing::await_connections(&self.config, &self.ownership, view, outbox);
-                let why = self.with_cause(self.takeover_reason(view), view);
+                self.note_loss(view);
+                let why = self.last_loss.with_cause(self.takeover_reason(view), view);
                 self.reset_second_owner(view);
                 self.note_takeover(view.me(), term, why.to_string());
                 outbox.note_takeover(self.id(), term, &why);
@@ -183,11 +185,11 @@ impl Vip {
                 if let Some(reason) = self.unreachable_handover_reason(view) {
                     self.local.note_failure(reason, reachability::HANDOVER_INTERVAL, now);
                 }
-                self.announce_release(&why, view, outbox);
+                self.last_loss.announce_release(&why, &self.facts(view), view, outbox);
                 outbox.info(VipNotice::HandedOver(why).of(self.name()), now);
             }
             Transition::Releases { why, lapsed: true } => {
-                self.announce_release(&why, view, outbox);
+                self.last_loss.announce_release(&why, &self.facts(view), view, outbox);
                 self.has_lapsed = true;
                 outbox.effects.push(Effect::LeaseExpired);
                 outbox.warn(lease_expired(view).of(self.name()), now);

@@ -133,7 +133,11 @@ impl Vip {
             Some(peer) => {
                 self.bid_of(peer, view).is_none_or(|bid| bid.holds.is_none()) && !conditions.is_copy
             }
-            None => conditions.has_waited && conditions.gateway_answers && self.prober().is_silent(view.now),
+            None => {
+                conditions.has_waited
+                    && conditions.gateway_answers
+                    && self.conflicts.prober().is_silent(view.now)
+            }
         }
     }
 
@@ -145,7 +149,7 @@ impl Vip {
             return None;
         }
         let (other, vip) = (view.name_of(conditions.other), self.name().to_owned());
-        match self.prober().answers(view.now) {
+        match self.conflicts.prober().answers(view.now) {
             Some(mac) => Some(OwnerReason::OtherAnswers { other, mac, vip }),
             None if conditions.has_waited && !conditions.gateway_answers => {
                 Some(OwnerReason::NoGateway { other, vip })
