@@ -174,6 +174,39 @@ fn old_paths_of_io_are_only_for_other_crates() {
     }
 }
 
+/// A new topic must be a type of its own that never sees `Vip`, as `Reachability` is. Do not add files to these lists.
+#[test]
+fn no_new_topic_extends_vip() {
+    let extend = [
+        "balancing",
+        "decider",
+        "eligibility",
+        "fitness",
+        "local",
+        "mod",
+        "notify",
+        "ownership",
+        "pin",
+        "router",
+        "status",
+        "step",
+        "two_node",
+    ];
+    let only_use = ["guard", "list"];
+    for (name, text) in read_sources("src/engine") {
+        let is_in = |files: &[&str]| files.iter().any(|file| name == format!("src/engine/vip/{file}.rs"));
+        let (mut extends_vip, mut names_vip) = (false, false);
+        for line in code(&text).lines().filter(|line| !line.trim_start().starts_with("//")) {
+            let words: Vec<&str> = line.trim().split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+            extends_vip |= words[0] == "impl" && words.contains(&"Vip");
+            names_vip |= words.contains(&"Vip") || words.contains(&"Vips");
+        }
+        assert_eq!(extends_vip, is_in(&extend), "{name}: exactly the listed files must have `impl Vip`");
+        let is_part = name.starts_with("src/engine/vip/") && !is_in(&extend) && !is_in(&only_use);
+        assert!(!(is_part && names_vip), "{name} names Vip; pass it `Facts` instead");
+    }
+}
+
 #[test]
 fn engine_does_no_io() {
     let forbidden = [

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// A node drains for at least this long, because it gets new connections until the owner has received its advert.
 const MIN_DRAIN_TIME: Duration = Duration::from_millis(500);
 
-/// What the daemon was last told about a VIP.
+/// The content of a VIP's last [`Action::Balance`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Balancing {
     servers: Vec<NodeServer>,
@@ -35,7 +35,7 @@ impl Balancing {
 }
 
 impl Vip {
-    /// Tells the daemon if the real servers of the VIP have changed, and begins to drain this node if it must.
+    /// Sends the daemon the VIP's real servers if they have changed, and begins to drain this node if it must.
     pub(super) fn balance(&mut self, view: &View, outbox: &mut Outbox) {
         if !self.config.balanced {
             self.balancing = Balancing::default();

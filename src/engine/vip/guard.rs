@@ -7,13 +7,12 @@ use crate::time::Instant;
 use haclusterd_proto::VipId;
 use std::time::Duration;
 
-/// Interval at which the fence is told again which VIPs this node does not own: another program may have removed the
-/// fence.
+/// Interval at which [`Action::Guard`] is repeated: another program may have removed the fence.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The same while this host has an address of a VIP that haclusterd did not add: without the fence, it would answer.
+/// The interval while this host has an address of a VIP that haclusterd did not add: without the fence, it would answer.
 const INTERVAL_UNMANAGED: Duration = Duration::from_millis(100);
 
-/// What the fence was last told.
+/// The VIPs that the fence blocks.
 #[derive(Clone, Default)]
 pub(super) struct Guard {
     /// Ordered by ID.
@@ -22,7 +21,7 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// Tells the fence of VIPs that it must block from now on, and repeats all of them if that is due.
+    /// Sends the fence the list of VIPs to block, if one of them is new or a repetition is due.
     pub fn update(&mut self, vips: &[Vip], outbox: &mut Outbox, now: Instant) {
         let is_due = self.repeat_at <= now;
         if !is_due && !outbox.due.must_report() {

@@ -275,7 +275,7 @@ impl Vips {
         self.guard.update(&self.list, outbox, now);
     }
 
-    /// Makes the next call of [`Vips::guard`] tell the fence again.
+    /// Makes the next call of [`Vips::guard`] send its list to the fence again.
     pub fn guard_again(&mut self) {
         self.guard = Guard::default();
     }

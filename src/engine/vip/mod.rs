@@ -1,7 +1,10 @@
 //! One VIP: what this node knows about it, and what it does about it.
 //!
-//! Only this folder sees a VIP's fields, and each file owns the state of its topic. A VIP reads the rest of the engine
-//! through a [`View`], and acts through an [`Outbox`](crate::outbox::Outbox). `step` has the order of the work.
+//! [`Vip`] ranks the candidates and decides on ownership. It reads the rest of the engine through a [`View`], and acts
+//! through an [`Outbox`](crate::outbox::Outbox). `step` has the order of the work.
+//!
+//! Topics such as reachability, finishing and the cloud are its *parts*: types with private fields that never see `Vip`.
+//! A part gets [`Facts`] or single values as arguments, and its method `next` returns when it is due again.
 
 pub mod address_probe;
 mod balancing;
@@ -137,7 +140,7 @@ impl Vip {
         self.resumed = true;
     }
 
-    /// Lets this node try again at once what has failed before.
+    /// Lets this node retry failed addresses, handovers and calls to the cloud at once.
     pub fn forget_failures(&mut self, now: Instant) {
         self.local.forget_failures();
         self.reachability.forgive();

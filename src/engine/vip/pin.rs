@@ -1,6 +1,6 @@
 //! An operator's move of the VIP.
 //!
-//! The node to which the VIP is moved stores the move, and its adverts tell all others. A move only makes that node the
+//! The node to which the VIP is moved stores the move, and reports it in its adverts. A move only makes that node the
 //! first candidate, so a lost message can delay a switchover but never cause a second owner.
 
 use super::Vip;
@@ -115,7 +115,7 @@ impl Vip {
         self.pin.until = rest.filter(|_| is_here).map(|rest| view.now + rest);
         self.pin.target = command.to;
         self.pin.fresh_until = Some(view.now + FRESH);
-        // The sender makes up for lost messages. All nodes tell those that are away, in case the sender restarts.
+        // The sender repeats the command to all members. Other nodes repeat it to absent ones, in case the sender restarts.
         let may_miss =
             |node: &NodeId| sender == view.me() || view.election.present_peer(*node, view.now).is_none();
         let members = view.election.names.keys().copied().chain(view.election.listeners());
