@@ -13,20 +13,20 @@
 //! of 1, by which the fence of a host that no longer has the VIP knows it. A router would answer it with an ICMP error, and
 //! that makes a client's `connect` fail. `dup` does not exist for the family inet.
 
-use super::elements;
-use super::plain;
 use super::rules::{self, NFT_META_IIF, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, SYN};
 use super::table::{self, Family, Hook, SetKind};
 use super::wire::{Batch, address_bytes};
+use super::{elements, plain, remaining, trial};
+use crate::engine::time::Instant;
 use crate::io::sys::netlink::LOOPBACK;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::time::Duration;
 
 const INPUT: Hook =
     Hook { name: "input", number: 1, priority: -300, step: "add nftables rules that copy packets" };
 
-/// By the address of each previous owner: the addresses whose packets it gets, each with the time for which it does.
+/// Maps each previous owner to the addresses whose packets it gets, each with the remaining time.
 pub type Copies = BTreeMap<IpAddr, Vec<(IpAddr, Duration)>>;
 
 /// Which packets a table copies.
@@ -40,12 +40,57 @@ pub enum Purpose {
     Trial,
 }
 
+/// Tracks the copies for [`Purpose::Connections`].
+#[derive(Debug, Default)]
+pub struct Copier {
+    /// The address families for which the kernel can copy packets.
+    families: Vec<Family>,
+    /// Addresses whose packets are copied: to which previous owner, and until when.
+    copied: HashMap<IpAddr, (IpAddr, Instant)>,
+}
+
+impl Copier {
+    pub fn enable(&mut self, families: Vec<Family>) {
+        self.families = families;
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.copied.is_empty()
+    }
+
+    /// Adds addresses, each with its previous owner and an end. Returns all copies that have not ended.
+    pub fn record(&mut self, pairs: &[(IpAddr, (IpAddr, Instant))], now: Instant) -> Copies {
+        self.copied.retain(|_, (_, end)| *end > now);
+        self.copied.extend(pairs.iter().copied());
+        let mut all = Copies::new();
+        for (addr, (to, end)) in &self.copied {
+            all.entry(*to).or_default().extend(remaining(Some(*end), now).map(|timeout| (*addr, timeout)));
+        }
+        all
+    }
+
+    /// Replaces the table of each family that has one of the `changed` addresses.
+    pub fn replace_tables(&self, batch: &mut Batch, changed: &[IpAddr], copies: &Copies) {
+        for &family in &self.families {
+            if changed.iter().any(|addr| Family::of(*addr) == family) {
+                replace(batch, Purpose::Connections, family, copies);
+            }
+        }
+    }
+
+    pub fn remove_tables(&self, batch: &mut Batch) {
+        for &family in &self.families {
+            replace(batch, Purpose::Connections, family, &Copies::new());
+        }
+    }
+}
+
 /// Replaces the table of a family. Without copies of this family, it is only removed.
 pub fn replace(batch: &mut Batch, purpose: Purpose, family: Family, copies: &Copies) {
     let name = match purpose {
         Purpose::Connections => "haclusterd-copy",
         Purpose::Errors => "haclusterd-errors",
-        Purpose::Trial => super::trial::TABLE,
+        Purpose::Trial => trial::TABLE,
     };
     batch.in_family(family.into(), |batch| {
         plain::remove(batch, name);

@@ -1,12 +1,12 @@
 //! Adds addresses to the sets of the fence's table, removes them, and reads how long they stay.
 
+use super::MAX_JIFFY;
 use super::rules::{NFTA_DATA_VALUE, NFTA_LIST_ELEM, add_value};
 use super::saved::TIMER_KEY;
 use super::socket::{Refusal, Socket};
-use super::table::{self, ALIVE, Family, LEASED, NAME, Set};
+use super::table::{self, Family, NAME, Set};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE, TableFamily, address_bytes};
-use super::{Layout, MAX_JIFFY};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -104,7 +104,8 @@ pub fn time_left(socket: &mut Socket, family: TableFamily, timer: &str) -> Optio
     time_of_timer(&elements(socket, family, timer).ok()??)
 }
 
-fn time_of_timer(elements: &Elements) -> Option<Duration> {
+/// The time that a timer with these elements has left. `None`: it does not run.
+pub fn time_of_timer(elements: &Elements) -> Option<Duration> {
     elements.iter().find(|(key, _)| *key == TIMER_KEY)?.1
 }
 
@@ -160,51 +161,11 @@ pub fn add_pair(list: &mut Bytes, key: &[u8], value: &[u8]) {
     });
 }
 
-/// The addresses that the fence lets pass, each with the remaining time. An address can be listed twice. `None`: the
-/// sets changed while they were read.
-pub fn open_addresses(socket: &mut Socket) -> Result<Option<Vec<(IpAddr, Duration)>>, Refusal> {
-    let mut open = Vec::new();
-    for &table in Layout::BOTH.iter().flat_map(|layout| layout.tables().ip_families()) {
-        let Some(addresses) = open_in(socket, table)? else { return Ok(None) };
-        open.extend(addresses);
-    }
-    Ok(Some(open))
-}
-
-fn open_in(socket: &mut Socket, table: TableFamily) -> Result<Option<Vec<(IpAddr, Duration)>>, Refusal> {
-    let Some(alive) = elements(socket, table, ALIVE)? else { return Ok(None) };
-    let Some(leased) = elements(socket, table, LEASED)? else { return Ok(None) };
-    let Some(has_leased) = table::has_set(socket, table, LEASED)? else { return Ok(None) };
-    let (common_end, last_end) = if has_leased {
-        (time_of_timer(&alive), time_of_timer(&leased))
-    } else {
-        // The table of a03b87d. Its keys are ethertypes, and this one has the time for finishing connections.
-        let common = alive.iter().filter(|(key, _)| *key != [0x88, 0xb5]);
-        (common.filter_map(|(_, remaining)| *remaining).min(), Some(Duration::MAX))
-    };
-    let mut open = Vec::new();
-    for family in table.address_families() {
-        let sets = [Set::Lease, Set::Kept, Set::Finish].map(|set| elements(socket, table, set.name(family)));
-        let [leases, kept, finishing] = sets;
-        let (Some(leases), Some(mut kept), Some(finishing)) = (leases?, kept?, finishing?) else {
-            return Ok(None);
-        };
-        // The table of an earlier release can have an address in both sets. It does not pass then.
-        let finishing: BTreeSet<_> = finishing.into_iter().map(|(key, _)| key).collect();
-        kept.retain(|(key, _)| !finishing.contains(key));
-        open.extend(
-            leases.iter().filter_map(|(key, remaining)| Some((address(key)?, last_end.min(*remaining)?))),
-        );
-        open.extend(kept.iter().filter_map(|(key, _)| Some((address(key)?, common_end?))));
-    }
-    Ok(Some(open))
-}
-
 /// The elements of a set: each has a key and the remaining time, if it times out.
 type Elements = Vec<(Vec<u8>, Option<Duration>)>;
 
-/// `None`: the set changed while it was read.
-fn elements(socket: &mut Socket, family: TableFamily, set: &str) -> Result<Option<Elements>, Refusal> {
+/// Reads a set of the fence. `None`: it changed meanwhile.
+pub fn elements(socket: &mut Socket, family: TableFamily, set: &str) -> Result<Option<Elements>, Refusal> {
     let parts = table::list(socket, family, NFT_MSG_GETSETELEM, |question| {
         question.text(NFTA_SET_ELEM_LIST_SET, set);
     })?;
@@ -218,11 +179,4 @@ fn key_and_time(element: &[u8]) -> Option<(Vec<u8>, Option<Duration>)> {
     let remaining =
         wire::attribute(element, NFTA_SET_ELEM_EXPIRATION).and_then(|remaining| wire::octets(remaining, 0));
     Some((key.to_vec(), remaining.map(|millis| Duration::from_millis(u64::from_be_bytes(millis)))))
-}
-
-fn address(key: &[u8]) -> Option<IpAddr> {
-    match key.len() {
-        4 => Some(IpAddr::from(wire::octets::<4>(key, 0)?)),
-        _ => Some(IpAddr::from(wire::octets::<16>(key, 0)?)),
-    }
 }
