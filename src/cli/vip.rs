@@ -116,7 +116,7 @@ Exit codes:
         interface: Option<String>,
         /// Go back to the default of these keys
         #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
-        #[arg(value_parser = [key::CHECKS, key::ROLE, key::PREFER, key::ONLY, INTERFACE])]
+        #[arg(value_parser = [key::vip::CHECKS.name(), key::vip::ROLE.name(), key::vip::PREFER.name(), key::vip::ONLY.name(), INTERFACE])]
         clear: Vec<String>,
         /// Continue even if no member has a check
         #[arg(long)]
@@ -202,7 +202,9 @@ pub(super) fn run(command: &Command, paths: &Paths) -> u8 {
             let placement = placement.placement();
             let mut keys =
                 placement.to_toml() + &interface.as_deref().map(interface_line).unwrap_or_default();
-            keys.extend(preemption.value(&placement).map(|value| format!("{} = {value}\n", key::PREEMPT)));
+            keys.extend(
+                preemption.value(&placement).map(|value| format!("{} = {value}\n", key::vip::PREEMPT.name())),
+            );
             if let Some(key) = clear.iter().find(|key| keys.lines().any(|line| line.starts_with(*key))) {
                 return fail(&format!("{key} cannot be both set and cleared; remove one of the options"));
             }
@@ -213,8 +215,11 @@ pub(super) fn run(command: &Command, paths: &Paths) -> u8 {
             } else {
                 keys
             };
-            let clear =
-                clear.iter().cloned().chain(interface.iter().map(|_| key::FIND_INTERFACE.into())).collect();
+            let clear = clear
+                .iter()
+                .cloned()
+                .chain(interface.iter().map(|_| key::vip::FIND_INTERFACE.name().into()))
+                .collect();
             let request = SettingsRequest::Set { name: name.clone(), keys, clear };
             place(request, &placement, (*force, *dry_run), socket)
         }
@@ -251,7 +256,7 @@ fn interface_line(name: &str) -> String {
 }
 
 fn find_line() -> String {
-    format!("{} = true\n", key::FIND_INTERFACE)
+    format!("{} = true\n", key::vip::FIND_INTERFACE.name())
 }
 
 /// Checks the addresses of a new VIP, and returns the keys that put it on the right interface. `named`: `--interface`.

@@ -58,9 +58,9 @@ impl Announce {
     pub fn to_toml(self) -> String {
         match self {
             Announce::Arp => String::new(),
-            Announce::NoCloud => text_line(key::CLOUD, "none"),
-            Announce::Cloud(cloud) => text_line(key::CLOUD, cloud.as_str()),
-            Announce::Bgp => text_line(key::ANNOUNCE, "bgp"),
+            Announce::NoCloud => text_line(key::vip::CLOUD, "none"),
+            Announce::Cloud(cloud) => text_line(key::vip::CLOUD, cloud.as_str()),
+            Announce::Bgp => text_line(key::vip::ANNOUNCE, "bgp"),
         }
     }
 }

@@ -13,7 +13,7 @@ use super::{ConfigError, key, level};
 use haclusterd_proto::{Level, VipId};
 use std::path::{Path, PathBuf};
 pub use tables::Shared;
-pub(super) use tables::{Table, default_of};
+pub(super) use tables::{TIMERS, Table};
 use toml::Value;
 use toml::de::DeTable;
 use toml_edit::{DocumentMut, Item, TableLike};
@@ -85,8 +85,9 @@ impl Edit {
             Place::Cluster => root.get("cluster"),
             Place::Vip(at) => root.get("vip").and_then(|all| all.get_ref().get(*at)),
         };
-        let value =
-            table.and_then(|table| [key, key::PROFILE].iter().find_map(|key| table.get_ref().get(*key)));
+        let value = table.and_then(|table| {
+            [key, key::cluster::PROFILE.name()].iter().find_map(|key| table.get_ref().get(*key))
+        });
         let at = value.or(table).map_or(0, |value| value.span().start);
         let line = 1 + self.text.bytes().take(at).filter(|byte| *byte == b'\n').count();
         format!("{}:{line}: {text}", self.path.display())
@@ -96,7 +97,7 @@ impl Edit {
     #[must_use]
     pub fn changes_timers(&self) -> bool {
         let differs = |key: &&str| self.old.cluster.get(key) != self.new.cluster.get(key);
-        !self.new.is_empty() && tables::TIMERS.iter().any(differs)
+        !self.new.is_empty() && TIMERS.iter().any(differs)
     }
 
     /// Applies the edit to the text of the cluster settings. Their comments are kept.
@@ -164,16 +165,21 @@ impl Edit {
                         "{label}: this file changes it, but the cluster settings do not have it; remove it from the file, \
                          or first run `haclusterd vip add`"
                     );
-                    merger.conflicts.push(Conflict { table: place, key: key::ADDRESSES.into(), text });
+                    merger.conflicts.push(Conflict {
+                        table: place,
+                        key: key::vip::ADDRESSES.name().into(),
+                        text,
+                    });
                     continue;
                 }
                 added += &new.to_toml();
                 // Otherwise the other nodes would put it on their default interface.
                 if let Some(interface) = &new.interface
                     && level >= Level::ONE_PLACE
-                    && !new.table.has(key::FIND_INTERFACE)
+                    && !new.table.has(key::vip::FIND_INTERFACE.name())
                 {
-                    added += &(text_line("interface", interface) + &line(key::FIND_INTERFACE, true));
+                    added +=
+                        &(text_line(key::vip::INTERFACE, interface) + &line(key::vip::FIND_INTERFACE, true));
                 }
                 merger.merged.changes.push(format!("{label}: added"));
                 continue;
@@ -229,7 +235,7 @@ impl Merger {
             let is_edited = before != wanted || new.has(&key) && !old.has(&key);
             if !is_edited
                 || wanted == now
-                || key == key::ADDRESSES && new.only_places_addresses_of(present, old)
+                || key == key::vip::ADDRESSES.name() && new.only_places_addresses_of(present, old)
             {
                 continue;
             }
@@ -255,9 +261,9 @@ impl Merger {
 
 fn set_cluster(table: &mut dyn TableLike, changes: &[(String, Option<Value>)], present: &Table) {
     // The two timers are only valid together, and without a profile.
-    if changes.iter().any(|(key, _)| tables::TIMERS.contains(&key.as_str())) {
-        table.remove(key::PROFILE);
-        set_keys(table, &tables::TIMERS.map(|key| (key.to_owned(), present.get(key).cloned())));
+    if changes.iter().any(|(key, _)| TIMERS.contains(&key.as_str())) {
+        table.remove(key::cluster::PROFILE.name());
+        set_keys(table, &TIMERS.map(|key| (key.to_owned(), present.get(key).cloned())));
     }
     set_keys(table, changes);
 }
@@ -284,7 +290,7 @@ pub fn differences(file: &Shared, settings: &str) -> Result<Vec<String>, ConfigE
         let differs = |key: &String| {
             own.has(key)
                 && own.get(key) != present.get(key)
-                && (key != key::ADDRESSES || own.nets() != present.nets())
+                && (key != key::vip::ADDRESSES.name() || own.nets() != present.nets())
         };
         let line = |key: String| {
             format!(

@@ -1,24 +1,11 @@
 //! The [`Level`] that cluster settings or a cluster document need, and the level of this program.
 
+use super::key;
 use haclusterd_proto::Level;
 use haclusterd_proto::document::Document;
 use std::sync::LazyLock;
 
-/// The keys and tables of the cluster settings that the first level lacks, such as `cluster.zones`, each with its level.
-/// Releases cannot ask each other which values they accept, so a new kind of value needs a new key too.
-const NEW_KEYS: &[(Level, &str)] = &[
-    (Level::RECOVERIES, "cluster.level"),
-    (Level::PLACEMENT, "vip.checks"),
-    (Level::PLACEMENT, "vip.role"),
-    (Level::PLACEMENT, "vip.prefer"),
-    (Level::PLACEMENT, "vip.only"),
-    (Level::ONE_PLACE, "vip.find_interface"),
-    (Level::ONE_PLACE, "check"),
-    (Level::ONE_PLACE, "hook"),
-    (Level::ONE_PLACE, "mail"),
-];
-
-/// A test build plays the next release if this variable names a key, which then counts as new in that release.
+/// If this variable names a key, a test build acts as a later release that has introduced the key.
 static MADE_UP_KEY: LazyLock<Option<String>> =
     LazyLock::new(|| if cfg!(test_build) { std::env::var("HACLUSTERD_TEST_NEW_KEY").ok() } else { None });
 
@@ -36,14 +23,15 @@ pub fn own() -> Level {
     Level(Level::NEWEST.0 + u8::from(MADE_UP_KEY.is_some()))
 }
 
-/// What a text of the cluster settings needs. Keys that this program does not know need nothing.
+/// The level that members must have to read these cluster settings. Unknown keys are ignored.
 #[must_use]
 pub fn of_settings(text: &str) -> Need {
     let made_up = MADE_UP_KEY.as_deref().map(|key| (own(), key));
-    highest(text, NEW_KEYS.iter().copied().chain(made_up))
+    let new_keys = key::all().filter(|key| key.level() > Level::FIRST).map(|key| (key.level(), key.path()));
+    highest(text, new_keys.chain(made_up))
 }
 
-/// What a cluster document with its settings needs.
+/// The level that members must have to read this cluster document and its settings.
 #[must_use]
 pub fn of_document(document: &Document) -> Need {
     let of_settings = of_settings(&document.settings.text);
@@ -58,7 +46,7 @@ pub fn of_document(document: &Document) -> Need {
     of_settings
 }
 
-/// The highest need of those `keys` that the text has.
+/// The key with the highest level that the text has. `keys` are paths such as `vip.role`, each with its level.
 fn highest<'k>(text: &str, keys: impl Iterator<Item = (Level, &'k str)>) -> Need {
     let file = text.parse::<toml::Table>().unwrap_or_default();
     let has = |path: &str| {

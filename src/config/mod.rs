@@ -12,7 +12,7 @@ pub mod file;
 pub mod hooks;
 mod interfaces;
 pub mod keepalived;
-pub mod key;
+pub(crate) mod key;
 pub mod level;
 mod parse;
 mod place;
@@ -32,9 +32,9 @@ pub use check::{
 };
 pub use error::{ConfigError, Fault, Problem, decode, read};
 pub use interfaces::interface_near;
-pub(crate) use parse::profiles;
 pub use parse::settled::{cluster_and_vips, counterparts, is_readable};
 pub use parse::shared::checks_of;
+pub(crate) use parse::values::profiles;
 pub use parse::values::{address, as_typed, interface, name, node_address, priority, url, vip_address};
 pub use place::{Address, is_link_local};
 pub use placement::Placement;
@@ -347,19 +347,7 @@ impl Config {
     /// voters have granted leases by it. `None`: the daemon can apply `new` while it runs.
     #[must_use]
     pub fn needs_restart(&self, new: &Config) -> Option<&'static str> {
-        let timers = self.cluster.timers != new.cluster.timers;
-        let (old, new) = (&self.node, &new.node);
-        [
-            ("cluster.lease", timers),
-            ("node.name", old.name != new.name),
-            ("node.listen", old.listen != new.listen),
-            ("node.second_listen", old.second_listen != new.second_listen),
-            ("node.role", old.role != new.role),
-            ("node.realtime", old.realtime != new.realtime),
-            ("node.track_connections", old.track_connections != new.track_connections),
-        ]
-        .into_iter()
-        .find_map(|(key, changed)| changed.then_some(key))
+        key::all().find(|key| key.needs_restart(self, new)).map(key::KeySpec::path)
     }
 }
 

@@ -27,10 +27,10 @@ impl Placement {
         let mut text = String::new();
         if let Some(checks) = checks {
             let entries: Vec<String> = checks.iter().map(entry).collect();
-            text += &line(key::CHECKS, format!("[{}]", entries.join(", ")));
+            text += &line(key::vip::CHECKS, format!("[{}]", entries.join(", ")));
         }
-        text.extend(role.as_ref().map(|role| text_line(key::ROLE, role)));
-        text + &list(key::PREFER, prefer) + &list(key::ONLY, only)
+        text.extend(role.as_ref().map(|role| text_line(key::vip::ROLE, role)));
+        text + &list(key::vip::PREFER, prefer) + &list(key::vip::ONLY, only)
     }
 
     /// The same placement, with those lists sorted whose order has no meaning.
@@ -50,8 +50,8 @@ impl Placement {
 
     /// The names in `prefer` and `only`, each with its key.
     pub fn named_nodes(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        let preferred = self.prefer.iter().map(|name| (key::PREFER, name));
-        preferred.chain(self.only.iter().map(|name| (key::ONLY, name)))
+        let preferred = self.prefer.iter().map(|name| (key::vip::PREFER.name(), name));
+        preferred.chain(self.only.iter().map(|name| (key::vip::ONLY.name(), name)))
     }
 
     /// Whether `only` lets the node with this name own the VIP.

@@ -1,24 +1,10 @@
 //! Edits the text of the cluster settings. Comments and formatting are kept.
 
-use super::key;
+use super::key::{self, Flag};
 use toml_edit::visit_mut::{VisitMut, visit_table_like_kv_mut};
 use toml_edit::{DocumentMut, Item, KeyMut, TomlError, Value, value};
 
 const VERSION: &str = "version";
-/// The keys of the first level whose values are words, times or names of nodes.
-const CASELESS_KEYS: [&str; 11] = [
-    key::PROFILE,
-    key::ON_MINORITY,
-    key::ALL_FAILED,
-    key::ADVERT_INTERVAL,
-    key::LEASE,
-    key::MANAGED_FROM,
-    key::PREEMPT_DELAY,
-    key::ANNOUNCE_REFRESH,
-    key::FINISH,
-    key::CLOUD,
-    key::ANNOUNCE,
-];
 
 /// Adds the version at the top, so that the text an operator edits names the version it was made from.
 pub fn with_version(text: &str, version: u64) -> Result<String, TomlError> {
@@ -68,8 +54,10 @@ impl VisitMut for Spelling {
             Some(one @ Value::String(_)) => vec![one],
             _ => return visit_table_like_kv_mut(self, key, item),
         };
-        let has_no_case = CASELESS_KEYS.contains(&key.get());
-        if !has_no_case && ![key::NAME, "interface"].contains(&key.get()) {
+        let row = key::find(&[key::cluster::ALL, key::vip::ALL], key.get());
+        let Some(row) = row.or_else(|| key::of_merged_tables(key.get())) else { return };
+        let has_no_case = row.is(Flag::Caseless);
+        if !has_no_case && !row.is(Flag::Trimmed) {
             return;
         }
         for value in values {

@@ -1,25 +1,17 @@
 //! Lists the values that are in force on a node, and where each one comes from.
 
-use super::edit::{Table, default_of};
+use super::edit::{TIMERS, Table};
+use super::key::{self, Flag, KeySpec, Scope};
 use super::parse::shared::{NODE, inherited_keys};
 use super::parse::values::show;
-use super::{Config, Vip, cluster_and_vips, counterparts, key};
+use super::{Config, Vip, cluster_and_vips, counterparts};
 use haclusterd_proto::control::{ConfigTable, ConfigValue, Origin};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use toml::Value;
 use toml::de::DeTable;
 
-/// Keys that are shown even if they have their default.
-const CLUSTER_KEYS: [&str; 3] = [key::ON_MINORITY, key::ALL_FAILED, key::STRICT_HEALTH];
-const VIP_KEYS: [&str; 2] = [key::PREEMPT, key::PREEMPT_DELAY];
-/// Keys that come first in a table.
-const FIRST_KEYS: [&str; 3] = ["name", "kind", key::ADDRESSES];
-/// Keys whose values are never shown.
-const SECRETS: [&str; 2] = ["password", "hmac_keys"];
 const HIDDEN: &str = "(hidden)";
-/// Keys of checks, hooks and mail that are expected to differ between hosts.
-const HOST_KEYS: [&str; 7] = ["name", "kind", "pid_file", "log_dirs", "interface", "hello", "router_id"];
 
 /// What a node's file and the cluster settings say, and the configuration that was made of them.
 #[derive(Debug)]
@@ -45,15 +37,14 @@ impl Sources<'_> {
     pub fn tables(&self) -> Vec<ConfigTable> {
         let Config { node, cluster, vips, .. } = self.config;
         let mut own = Values::of(self.file.get("node"), Origin::File);
-        own.or_default("role", node.role.as_str());
-        own.or_default("priority", i64::from(node.priority.0));
-        own.or_default("realtime", node.realtime);
-        own.or_default("track_connections", node.track_connections);
+        own.or_default(key::node::ROLE, node.role.as_str());
+        own.or_default(key::node::PRIORITY, i64::from(node.priority.0));
+        own.or_default(key::node::REALTIME, node.realtime);
+        own.or_default(key::node::TRACK_CONNECTIONS, node.track_connections);
         let mut tables = vec![own.finish("node", false)];
-        let mut shared =
-            self.shared(&Table::of_cluster(cluster, self.shared_text().get("cluster")), &CLUSTER_KEYS);
+        let mut shared = self.shared(&Table::of_cluster(cluster, self.shared_text().get("cluster")));
         if self.config.later.is_some() {
-            for key in [key::ADVERT_INTERVAL, key::LEASE] {
+            for key in TIMERS {
                 shared.0.entry(key.into()).and_modify(|(_, origin)| *origin = Origin::LastStart);
             }
         }
@@ -66,7 +57,10 @@ impl Sources<'_> {
         {
             let mut values = self.vip(vip, written, at.and_then(|at| own_tables.get(at).copied()));
             if at.is_some_and(|at| own_vips[at].addresses.iter().any(|address| address.interface.is_some())) {
-                values.0.entry(key::ADDRESSES.into()).and_modify(|(_, origin)| *origin = Origin::File);
+                values
+                    .0
+                    .entry(key::vip::ADDRESSES.name().into())
+                    .and_modify(|(_, origin)| *origin = Origin::File);
             }
             tables.push(values.finish("vip", true));
         }
@@ -75,7 +69,8 @@ impl Sources<'_> {
             values.hide_secrets();
             tables.push(values.finish(kind, kind != "mail"));
         }
-        let is_listed = |name: &str| ["node", "cluster", "vip", "check", "hook", "mail"].contains(&name);
+        let is_listed =
+            |name: &str| name == "node" || key::scope_in(key::root::ALL, name) != Some(Scope::Host);
         for (name, value) in self.file.iter().filter(|(name, _)| !is_listed(name)) {
             for table in value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice) {
                 let mut values = Values::of(Some(table), Origin::File);
@@ -98,7 +93,7 @@ impl Sources<'_> {
         let mut digests = BTreeMap::new();
         for (label, values) in self.alerts_and_checks() {
             // Other nodes could find a password by its digest.
-            let is_compared = |key: &str| !HOST_KEYS.contains(&key) && !SECRETS.contains(&key);
+            let is_compared = |key: &str| !has_flag(key, Flag::MayDiffer) && !has_flag(key, Flag::Secret);
             let compared = values.0.iter().filter(|(key, _)| is_compared(key));
             let compared = compared.filter(|(_, (_, origin))| *origin != Origin::Default);
             digests.insert(
@@ -107,7 +102,7 @@ impl Sources<'_> {
             );
         }
         let notify = |vip: &Value| {
-            let keys = vip.as_table().into_iter().flatten().filter(|(key, _)| key.starts_with("notify"));
+            let keys = vip.as_table().into_iter().flatten().filter(|(key, _)| is_notify(key));
             keys.map(|(key, value)| format!("{key}={value}\n")).collect::<String>()
         };
         let programs: BTreeSet<String> =
@@ -124,7 +119,7 @@ impl Sources<'_> {
         let mut keys = Vec::new();
         for (label, values) in self.alerts_and_checks() {
             let shared = find(&self.settings, &label).and_then(Value::as_table).into_iter().flatten();
-            for (key, shared) in shared.filter(|(key, _)| !HOST_KEYS.contains(&key.as_str())) {
+            for (key, shared) in shared.filter(|(key, _)| !has_flag(key, Flag::MayDiffer)) {
                 if values
                     .0
                     .get(key)
@@ -170,10 +165,11 @@ impl Sources<'_> {
         if self.config.settings > 0 { Origin::Settings } else { Origin::File }
     }
 
-    fn shared(&self, table: &Table, always: &[&str]) -> Values {
-        let keys = Table::keys_of(&[table]).into_iter().chain(always.iter().map(|key| (*key).to_owned()));
+    fn shared(&self, table: &Table) -> Values {
+        let always = table.rows().iter().filter(|key| key.is(Flag::AlwaysShown));
+        let keys = Table::keys_of(&[table]).into_iter().chain(always.map(|key| key.name().to_owned()));
         let value = |key: String| {
-            let value = table.get(&key).cloned().or_else(|| default_of(&key))?;
+            let value = table.get_or_default(&key)?;
             let origin = if table.has(&key) { self.shared_origin() } else { Origin::Default };
             Some((key, (value, origin)))
         };
@@ -181,17 +177,21 @@ impl Sources<'_> {
     }
 
     fn vip(&self, vip: &Vip, written: &Value, own: Option<&Value>) -> Values {
-        let mut values = self.shared(&Table::of_vip(vip, Some(written)), &VIP_KEYS);
+        let mut values = self.shared(&Table::of_vip(vip, Some(written)));
         for (table, origin) in [(Some(written), self.shared_origin()), (own, Origin::File)] {
-            let is_used = |key: &str| match key {
-                "label" | "priority" => true,
-                "smtp_alert" => table.and_then(|table| table[key].as_bool()) == Some(vip.notify.alert),
-                _ => key.starts_with("notify") && (own.is_none() || origin == Origin::File),
+            let is_used = |name: &str| match key::scope_in(key::vip::ALL, name) {
+                None | Some(Scope::Cluster) => false,
+                Some(Scope::Withheld) => own.is_none() || origin == Origin::File,
+                _ if name == key::vip::SMTP_ALERT.name() => {
+                    table.and_then(|table| table[name].as_bool()) == Some(vip.notify.alert)
+                }
+                // The interface in force is added below.
+                _ => name != key::vip::INTERFACE.name(),
             };
             values.0.extend(Values::of(table, origin).0.into_iter().filter(|(key, _)| is_used(key)));
         }
         if self.config.withheld.iter().any(|(id, _)| *id == vip.id) {
-            values.0.retain(|key, _| !key.starts_with("notify"));
+            values.0.retain(|key, _| !is_notify(key));
         }
         if let Some(interface) = &vip.interface {
             let origin = if vip.announce.is_routed() {
@@ -226,13 +226,13 @@ impl Sources<'_> {
         let mut all = Vec::new();
         for check in &self.config.checks {
             let (label, mut values) = merged(format!("check {}", check.name));
-            values.or_default("name", check.name.as_str());
-            values.or_default("kind", check.kind.word());
-            values.or_default("interval", show(check.interval));
-            values.or_default("timeout", show(check.timeout));
-            values.or_default("rise", check.counting.rise);
-            values.or_default("fall", check.counting.fall);
-            values.or_default("weight", i64::from(check.counting.weight));
+            values.or_default(key::check::NAME, check.name.as_str());
+            values.or_default(key::check::KIND, check.kind.word());
+            values.or_default(key::check::INTERVAL, show(check.interval));
+            values.or_default(key::check::TIMEOUT, show(check.timeout));
+            values.or_default(key::check::RISE, check.counting.rise);
+            values.or_default(key::check::FALL, check.counting.fall);
+            values.or_default(key::check::WEIGHT, i64::from(check.counting.weight));
             all.push((label, values));
         }
         all.extend(self.config.hooks.iter().map(|hook| merged(format!("hook {}", hook.name))));
@@ -250,15 +250,15 @@ impl Values {
         Values(all.map(|(key, value)| (key.clone(), (value.clone(), origin))).collect())
     }
 
-    fn or_default(&mut self, key: &str, value: impl Into<Value>) {
-        self.0.entry(key.into()).or_insert((value.into(), Origin::Default));
+    fn or_default(&mut self, key: &KeySpec, value: impl Into<Value>) {
+        self.0.entry(key.name().into()).or_insert((value.into(), Origin::Default));
     }
 
     fn hide_secrets(&mut self) {
         for (key, (value, origin)) in &mut self.0 {
-            if SECRETS.contains(&key.as_str()) {
+            if has_flag(key, Flag::Secret) {
                 *value = HIDDEN.into();
-            } else if key == "webhook" && *origin == Origin::File {
+            } else if has_flag(key, Flag::SecretUrl) && *origin == Origin::File {
                 let url = value.as_str().unwrap_or_default();
                 let server: Vec<&str> = url.split(['/', '?']).take(3).collect();
                 *value = format!("{}/{HIDDEN}", server.join("/")).into();
@@ -273,11 +273,21 @@ impl Values {
             origin,
         };
         let mut values: Vec<ConfigValue> = self.0.into_iter().map(value).collect();
-        values.sort_by_key(|value| {
-            FIRST_KEYS.iter().position(|key| *key == value.key).unwrap_or(FIRST_KEYS.len())
+        values.sort_by_cached_key(|value| {
+            key::names_with(Flag::Identifies).position(|name| name == value.key).unwrap_or(usize::MAX)
         });
         ConfigTable { table: table.into(), repeats, values }
     }
+}
+
+/// Whether a key with this name has the flag, in any table.
+fn has_flag(name: &str, flag: Flag) -> bool {
+    key::names_with(flag).any(|flagged| flagged == name)
+}
+
+/// Whether this key of a `[[vip]]` names a notify program or its user.
+fn is_notify(name: &str) -> bool {
+    key::scope_in(key::vip::ALL, name) == Some(Scope::Withheld)
 }
 
 fn list<'t>(text: &'t toml::Table, name: &str) -> impl Iterator<Item = &'t Value> + use<'t> {

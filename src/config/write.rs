@@ -1,8 +1,9 @@
 //! Writes the configuration files of `haclusterd init` and `haclusterd join`, with comments for the operator.
 
+use super::key::{self, KeySpec};
 use super::parse::shared::NODE;
 use super::parse::values::{as_typed, show};
-use super::{Address, Announce, Cluster, Config, Vip, key};
+use super::{Address, Announce, Cluster, Config, Vip};
 use crate::engine::time::Timers;
 use haclusterd_proto::{Level, Priority, Role};
 use ipnet::IpNet;
@@ -84,9 +85,9 @@ impl NewNode {
             None => {
                 text.push_str(WITH_SHARED);
                 text += "[cluster]\n";
-                text += &line(key::PROFILE, "\"lan\"         # advert interval 50 ms, lease 500 ms");
+                text += &line(key::cluster::PROFILE, "\"lan\"         # advert interval 50 ms, lease 500 ms");
                 let comment = "# all members need a release with this level";
-                text += &line(key::LEVEL, format!("{}               {comment}", Level::RECOVERIES));
+                text += &line(key::cluster::LEVEL, format!("{}               {comment}", Level::RECOVERIES));
                 for addresses in &self.vips {
                     text += &(vip_section(None, addresses, true, Duration::ZERO) + &balanced(&self.balance));
                     text += &self.announce.to_toml();
@@ -95,7 +96,7 @@ impl NewNode {
                     }
                     if self.by_subnet.contains(addresses) {
                         text += &line(
-                            key::FIND_INTERFACE,
+                            key::vip::FIND_INTERFACE,
                             "true   # each node uses its interface with this subnet",
                         );
                     }
@@ -125,7 +126,10 @@ impl NewNode {
             let own = (ip == self.listen.ip()).then(|| url.text.replacen(&host, NODE, 1));
             if ip.is_loopback() { Some(url.text) } else { own.filter(|text| text.contains(NODE)) }
         });
-        format!("\n[[check]]\nkind = \"nginx\"\n{}", url.map(|url| text_line("url", url)).unwrap_or_default())
+        format!(
+            "\n[[check]]\nkind = \"nginx\"\n{}",
+            url.map(|url| text_line(key::check::URL, url)).unwrap_or_default()
+        )
     }
 
     /// The `[[check]]` for nginx, or an empty text if it is not wanted.
@@ -163,7 +167,7 @@ impl Config {
             text += &shared_vip(vip);
             // For nodes that do not find the subnet.
             if vip.is_placed_by_subnet() && vip.interface != self.node.interface {
-                text.extend(vip.interface.iter().map(|interface| text_line("interface", interface)));
+                text.extend(vip.interface.iter().map(|interface| text_line(key::vip::INTERFACE, interface)));
             }
         }
         text + checks
@@ -183,22 +187,22 @@ impl Cluster {
             managed_from,
             level,
         } = self;
-        let mut text = String::from("[cluster]\n") + &line(key::VOTERS_MAX, voters_max);
-        text += &text_line(key::ADVERT_INTERVAL, show(*advert));
-        text += &text_line(key::LEASE, show(*lease));
+        let mut text = String::from("[cluster]\n") + &line(key::cluster::VOTERS_MAX, voters_max);
+        text += &text_line(key::cluster::ADVERT_INTERVAL, show(*advert));
+        text += &text_line(key::cluster::LEASE, show(*lease));
         if *strict_pair {
-            text += &text_line(key::ON_MINORITY, "release");
+            text += &text_line(key::cluster::ON_MINORITY, "release");
         }
         if !strict_health {
-            text += &line(key::STRICT_HEALTH, false);
+            text += &line(key::cluster::STRICT_HEALTH, false);
         }
         if *release_if_all_failed {
-            text += &text_line(key::ALL_FAILED, "release");
+            text += &text_line(key::cluster::ALL_FAILED, "release");
         }
-        text.extend(gateway.map(|gateway| text_line(key::GATEWAY, gateway)));
-        text += &list(key::MANAGED_FROM, managed_from);
+        text.extend(gateway.map(|gateway| text_line(key::cluster::GATEWAY, gateway)));
+        text += &list(key::cluster::MANAGED_FROM, managed_from);
         if *level > Level::FIRST {
-            text += &line(key::LEVEL, level);
+            text += &line(key::cluster::LEVEL, level);
         }
         text
     }
@@ -236,17 +240,17 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
     };
     [
         VIP.into(),
-        text_line(key::NAME, name),
-        list(key::ADDRESSES, addresses.iter().map(shared)),
-        list(key::ROUTES, routes.iter().map(|route| &route.text)),
-        list(key::RULES, rules.iter().map(|rule| &rule.text)),
+        text_line(key::vip::NAME, name),
+        list(key::vip::ADDRESSES, addresses.iter().map(shared)),
+        list(key::vip::ROUTES, routes.iter().map(|route| &route.text)),
+        list(key::vip::RULES, rules.iter().map(|rule| &rule.text)),
         preemption(*preempt, *preempt_delay),
-        text_line(key::ANNOUNCE_REFRESH, show(announce_refresh.unwrap_or_default())),
-        text_line(key::FINISH, show(*finish)),
+        text_line(key::vip::ANNOUNCE_REFRESH, show(announce_refresh.unwrap_or_default())),
+        text_line(key::vip::FINISH, show(*finish)),
         balanced(balance),
         announce.to_toml(),
         placement.to_toml(),
-        if *find_interface { line(key::FIND_INTERFACE, true) } else { String::new() },
+        if *find_interface { line(key::vip::FIND_INTERFACE, true) } else { String::new() },
     ]
     .concat()
 }
@@ -254,32 +258,32 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
 /// The text of a new `[[vip]]`. Without `name`, the VIP is named after its first address.
 #[must_use]
 pub fn vip_section(name: Option<&str>, addresses: &[IpNet], preempt: bool, delay: Duration) -> String {
-    let name = name.map(|name| text_line(key::NAME, name)).unwrap_or_default();
-    [VIP, &name, &list(key::ADDRESSES, addresses), &preemption(preempt, delay)].concat()
+    let name = name.map(|name| text_line(key::vip::NAME, name)).unwrap_or_default();
+    [VIP, &name, &list(key::vip::ADDRESSES, addresses), &preemption(preempt, delay)].concat()
 }
 
 fn preemption(preempt: bool, delay: Duration) -> String {
-    let text = if preempt { String::new() } else { line(key::PREEMPT, false) };
-    if delay.is_zero() { text } else { text + &text_line(key::PREEMPT_DELAY, show(delay)) }
+    let text = if preempt { String::new() } else { line(key::vip::PREEMPT, false) };
+    if delay.is_zero() { text } else { text + &text_line(key::vip::PREEMPT_DELAY, show(delay)) }
 }
 
 fn balanced(ports: &[u16]) -> String {
-    if ports.is_empty() { String::new() } else { line(key::BALANCE, format!("{ports:?}")) }
+    if ports.is_empty() { String::new() } else { line(key::vip::BALANCE, format!("{ports:?}")) }
 }
 
 /// `key = ["…", "…"]`, or nothing for an empty list.
-pub(super) fn list(key: &str, all: impl IntoIterator<Item = impl ToString>) -> String {
+pub(super) fn list(key: &KeySpec, all: impl IntoIterator<Item = impl ToString>) -> String {
     let all: Vec<String> = all.into_iter().map(|one| quoted(&one.to_string())).collect();
     if all.is_empty() { String::new() } else { line(key, format!("[{}]", all.join(", "))) }
 }
 
 /// `key = "…"`
-pub(super) fn text_line(key: &str, value: impl ToString) -> String {
+pub(super) fn text_line(key: &KeySpec, value: impl ToString) -> String {
     line(key, quoted(&value.to_string()))
 }
 
-pub(super) fn line(key: &str, value: impl Display) -> String {
-    format!("{key} = {value}\n")
+pub(super) fn line(key: &KeySpec, value: impl Display) -> String {
+    format!("{} = {value}\n", key.name())
 }
 
 pub(super) fn quoted(text: &str) -> String {

@@ -3,6 +3,7 @@
 use super::super::{fail, import, print};
 use super::BAD_CONFIG;
 use crate::config::keepalived::{Kind, Mode, Read, program_rules, read, to_toml};
+use crate::config::key::{self, Flag};
 use crate::io::sys::{command, netlink};
 use keepalived_conf::At;
 use std::path::Path;
@@ -21,7 +22,7 @@ fn translate(file: &Path, id: &str) -> (Read, String) {
 /// Logs the translated configuration, without its secrets.
 pub(super) fn log_translation(file: &Path, id: &str) {
     let is_shown =
-        |line: &&str| !line.is_empty() && !line.starts_with("password") && !line.starts_with("hmac_keys");
+        |line: &&str| !line.is_empty() && !key::names_with(Flag::Secret).any(|name| line.starts_with(name));
     translate(file, id).1.lines().filter(is_shown).for_each(|line| tracing::info!("{line}"));
 }
 

@@ -1,16 +1,16 @@
 //! `[cluster]` and `[[vip]]` with each value in one spelling, so that texts can be compared.
 
+use crate::config::key::{self, Flag, KeySpec, Scope};
 use crate::config::parse::settled::cluster_and_vips;
 use crate::config::write::shared_vip;
-use crate::config::{Cluster, ConfigError, Vip, key, place};
+use crate::config::{Cluster, ConfigError, Vip, place};
 use haclusterd_proto::VipId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use toml::Value;
 
-pub(super) const TIMERS: [&str; 2] = [key::ADVERT_INTERVAL, key::LEASE];
-/// Keys of a `[[vip]]` that each host sets for itself. So do those that begin with `notify`.
-const HOST_KEYS: [&str; 4] = ["interface", "label", "priority", "smtp_alert"];
+/// The two keys that `profile` stands for.
+pub const TIMERS: [&str; 2] = [key::cluster::ADVERT_INTERVAL.name(), key::cluster::LEASE.name()];
 
 /// The tables of a file, or of the cluster settings, that are the same on all nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -19,7 +19,7 @@ pub struct Shared {
     pub(super) cluster: Table,
     pub(super) vips: Vec<SharedVip>,
     positions: BTreeMap<VipId, usize>,
-    /// What the addresses of each `[[vrrp]]` would be as a VIP.
+    /// For each `[[vrrp]]`, the ID of a VIP with the same addresses.
     routers: BTreeSet<VipId>,
 }
 
@@ -38,6 +38,8 @@ pub(super) struct SharedVip {
 /// The values of one table.
 #[derive(Debug, Clone, PartialEq)]
 pub(in crate::config) struct Table {
+    /// True for a `[[vip]]`, false for `[cluster]`.
+    is_vip: bool,
     /// Most keys are left out if they have their default.
     values: toml::Table,
     /// The keys that the text has.
@@ -60,7 +62,9 @@ impl Shared {
             is_only_for_host: written.as_table().is_some_and(|table| {
                 let mut others = table
                     .keys()
-                    .filter(|key| ![key::NAME, key::ADDRESSES].contains(&key.as_str()))
+                    .filter(|key| {
+                        !key::find(&[key::vip::ALL], key).is_some_and(|key| key.is(Flag::Identifies))
+                    })
                     .peekable();
                 others.peek().is_some() && others.all(|key| is_host_key(key))
             }),
@@ -88,7 +92,7 @@ impl Shared {
     #[must_use]
     pub fn extract(file: &str) -> String {
         let mut file: toml::Table = file.parse().unwrap_or_default();
-        file.retain(|name, _| name == "cluster" || name == "vip");
+        file.retain(|name, _| key::scope_in(key::root::ALL, name) == Some(Scope::Cluster));
         let vips = file.get_mut("vip").and_then(Value::as_array_mut).into_iter().flatten();
         for vip in vips.filter_map(Value::as_table_mut) {
             vip.retain(|key, _| !is_host_key(key));
@@ -131,7 +135,11 @@ impl SharedVip {
 
     /// The table of a VIP that has only these addresses.
     pub fn defaults(&self) -> Table {
-        let text = format!("[[vip]]\n{} = {}\n", key::ADDRESSES, self.table.text(key::ADDRESSES));
+        let text = format!(
+            "[[vip]]\n{} = {}\n",
+            key::vip::ADDRESSES.name(),
+            self.table.text(key::vip::ADDRESSES.name())
+        );
         let plain = Shared::of_settings(&text).ok().and_then(|mut shared| shared.vips.pop());
         Table { written: BTreeSet::new(), ..plain.map_or_else(|| self.table.clone(), |plain| plain.table) }
     }
@@ -141,7 +149,7 @@ impl Table {
     /// `written`: the table as the text has it.
     pub fn of_cluster(cluster: &Cluster, written: Option<&Value>) -> Table {
         let mut table = Table::new(&cluster.to_toml(), written);
-        if table.written.remove(key::PROFILE) {
+        if table.written.remove(key::cluster::PROFILE.name()) {
             table.written.extend(TIMERS.map(String::from));
         }
         table
@@ -149,7 +157,8 @@ impl Table {
 
     /// `written`: the table as the text has it.
     pub fn of_vip(vip: &Vip, written: Option<&Value>) -> Table {
-        Table::new(&shared_vip(&Vip { placement: vip.placement.sorted(), ..vip.clone() }), written)
+        let text = shared_vip(&Vip { placement: vip.placement.sorted(), ..vip.clone() });
+        Table { is_vip: true, ..Table::new(&text, written) }
     }
 
     /// `text`: a header, and keys in their one spelling.
@@ -157,7 +166,7 @@ impl Table {
         let keys = text.trim_start().split_once('\n').map_or("", |(_, keys)| keys);
         let written = written.and_then(Value::as_table).into_iter().flat_map(toml::Table::keys);
         let written = written.filter(|key| !is_host_key(key)).cloned().collect();
-        Table { values: keys.parse().unwrap_or_default(), written }
+        Table { is_vip: false, values: keys.parse().unwrap_or_default(), written }
     }
 
     /// The keys that any of the tables has a value for, or has written.
@@ -170,6 +179,16 @@ impl Table {
         self.values.get(key)
     }
 
+    /// `None`: the key has neither a value nor a default.
+    pub fn get_or_default(&self, key: &str) -> Option<Value> {
+        self.get(key).cloned().or_else(|| key::find(&[self.rows()], key)?.default_toml())
+    }
+
+    /// The keys that such a table can have.
+    pub fn rows(&self) -> &'static [&'static KeySpec] {
+        if self.is_vip { key::vip::ALL } else { key::cluster::ALL }
+    }
+
     /// Whether the text has the key.
     pub fn has(&self, key: &str) -> bool {
         self.written.contains(key)
@@ -177,10 +196,7 @@ impl Table {
 
     /// The value of a key, for messages.
     pub fn text(&self, key: &str) -> String {
-        self.get(key)
-            .cloned()
-            .or_else(|| default_of(key))
-            .map_or("(not set)".into(), |value| value.to_string())
+        self.get_or_default(key).map_or("(not set)".into(), |value| value.to_string())
     }
 
     /// The addresses without `dev` and `label`.
@@ -189,38 +205,37 @@ impl Table {
     }
 
     fn addresses(&self) -> impl Iterator<Item = &str> {
-        self.get(key::ADDRESSES).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
+        self.get(key::vip::ADDRESSES.name())
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
     }
 
-    /// Whether this table has the `present` addresses, and only says where they are on this host. Removing a `dev` that the
-    /// `old` file has brought into the settings does more.
+    /// Whether this table has the addresses of the `present` settings, apart from `dev` and `label`. False if it removes a
+    /// `dev` that the settings got from the `old` file, because that edit must reach the settings too.
     pub fn only_places_addresses_of(&self, present: &Table, old: &Table) -> bool {
         let has_dev = |table: &Table| table.addresses().any(|address| address.contains(' '));
-        let removes_dev =
-            !has_dev(self) && has_dev(old) && old.get(key::ADDRESSES) == present.get(key::ADDRESSES);
+        let removes_dev = !has_dev(self)
+            && has_dev(old)
+            && old.get(key::vip::ADDRESSES.name()) == present.get(key::vip::ADDRESSES.name());
         self.nets() == present.nets() && !removes_dev
     }
 }
 
 fn id_of(table: &Value) -> VipId {
-    let all =
-        table.get(key::ADDRESSES).map(|all| all.as_array().map_or(std::slice::from_ref(all), Vec::as_slice));
+    let all = table
+        .get(key::vip::ADDRESSES.name())
+        .map(|all| all.as_array().map_or(std::slice::from_ref(all), Vec::as_slice));
     let addresses = all.into_iter().flatten().filter_map(|text| place::address(text.as_str()?).ok());
     VipId::of(&addresses.map(|address| address.ip()).collect::<Vec<_>>())
 }
 
-fn is_host_key(key: &str) -> bool {
-    HOST_KEYS.contains(&key) || key.starts_with("notify")
-}
-
-/// The value of a key that a [`Table`] leaves out. `None`: it has none.
-pub(in crate::config) fn default_of(key: &str) -> Option<Value> {
-    match key {
-        key::ON_MINORITY | key::ALL_FAILED => Some("hold".into()),
-        key::STRICT_HEALTH | key::PREEMPT => Some(true.into()),
-        key::PREEMPT_DELAY => Some("0s".into()),
-        key::ANNOUNCE => Some("arp".into()),
-        key::FIND_INTERFACE => Some(false.into()),
-        _ => None,
+/// Whether each host sets this key of a `[[vip]]` for itself.
+fn is_host_key(name: &str) -> bool {
+    match key::scope_in(key::vip::ALL, name) {
+        Some(scope) => scope != Scope::Cluster,
+        // A misspelled notify key is a mistake of this host, and not an edit of the cluster settings.
+        None => name.starts_with(key::vip::NOTIFY.name()),
     }
 }

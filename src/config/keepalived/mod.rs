@@ -49,7 +49,7 @@ pub(super) fn load_as_member(
     // `finish` is part of the digest, which must equal that of the other members, also of earlier releases.
     config.never_finishes = true;
     for vip in &mut config.vips {
-        vip.finish = super::parse::DEFAULT_FINISH;
+        vip.finish = super::key::vip::FINISH.default_value();
     }
     config.let_cluster_decide(membership.is_complete);
     Ok((config, warnings))

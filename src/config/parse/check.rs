@@ -1,51 +1,39 @@
 //! Parses `[[check]]`.
 
-use super::section::{Section, boolean, number, text, texts};
-use super::{SECOND, absolute, ip, socket_address, time, values, within};
+use super::section::Section;
+use super::types::{SECOND, count, text};
+use super::values;
 use crate::config::check::{
     Check, Counting, Gateway, Http, Kind, Method, Nginx, Process, Programs, Restart, Script, Udp,
 };
 use crate::config::error::{Fault, Problems};
-use crate::engine::health::Initial;
-use data_encoding::HEXLOWER_PERMISSIVE;
-use haclusterd_proto::member::{MAX_CHECK_NAME, MAX_CHECKS};
+use crate::config::key;
+use haclusterd_proto::member::MAX_CHECKS;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Duration;
-use toml::de::DeValue;
 
 const HOST_KINDS: &[&str] =
     &["nginx", "http", "tcp", "udp", "script", "process", "file", "interface", "gateway", "bgp"];
 const SERVER_KINDS: &[&str] = &["http", "tcp", "udp", "script", "ping"];
-const DAY: Duration = Duration::from_secs(24 * 3600);
-const MINUTE: Duration = Duration::from_secs(60);
-/// Default of `min_free`: enough for nginx's buffers and a few minutes of a busy log.
-const MIN_FREE_BYTES: u64 = 16 << 20;
-/// Default of `min_free_inodes`. A log rotation creates a handful of files.
-const MIN_FREE_INODES: u64 = 16;
-/// Maximum number of words in a command: the program and its arguments.
-const MAX_WORDS: usize = 64;
-/// Maximum length of a text or of a word in a command, in bytes.
-const MAX_TEXT: usize = 1024;
 
 /// `needs_bgp`: adds a check of the kind `bgp` if there is none.
 pub(super) fn checks(file: &mut Section<'_>, problems: &mut Problems<'_>, needs_bgp: bool) -> Vec<Check> {
     let mut checks: Vec<Check> = Vec::new();
-    for mut section in file.tables(problems, "check") {
+    for mut section in file.tables(problems, key::root::CHECK) {
         let Some(check) = check(&mut section, problems, None) else { continue };
         if checks.iter().any(|other| other.name == check.name) {
             let fault = Fault::new(format!("{} is used twice", check.name), "give each check its own name");
-            section.report(problems, "name", fault);
+            section.report(problems, key::check::NAME, fault);
         }
         section.report_unknown_keys(problems);
         checks.push(check);
     }
     if needs_bgp && !checks.iter().any(|check| check.kind == Kind::Bgp || check.name == "bgp") {
-        checks.extend(check_of_kind("bgp", &mut Section::new("check", 0, None), problems, None));
+        checks.extend(check_of_kind("bgp", &mut Section::missing(key::root::CHECK), problems, None));
     }
     if checks.len() > MAX_CHECKS {
         let fault = Fault::new(format!("{} checks", checks.len()), format!("the maximum is {MAX_CHECKS}"));
-        file.report(problems, "check", fault);
+        file.report(problems, key::root::CHECK, fault);
     }
     checks
 }
@@ -56,9 +44,12 @@ pub(super) fn check(
     problems: &mut Problems<'_>,
     server: Option<SocketAddr>,
 ) -> Option<Check> {
-    let kinds = if server.is_some() { SERVER_KINDS } else { HOST_KINDS };
-    let word =
-        s.require(problems, "kind", &format!("{:?}", kinds[0]), text(|word| kind_word(word, kinds)))?;
+    let (key, kinds) = if server.is_some() {
+        (key::server_check::KIND, SERVER_KINDS)
+    } else {
+        (key::check::KIND, HOST_KINDS)
+    };
+    let word = s.require_with(problems, key, text(|word| kind_word(word, kinds)))?;
     check_of_kind(word, s, problems, server)
 }
 
@@ -69,14 +60,12 @@ fn check_of_kind(
     problems: &mut Problems<'_>,
     server: Option<SocketAddr>,
 ) -> Option<Check> {
-    let name = s.read(problems, "name", text(check_name)).unwrap_or_else(|| word.to_owned());
+    let name = s.read(problems, key::check::NAME).unwrap_or_else(|| word.to_owned());
     let is_local = matches!(word, "file" | "interface" | "bgp");
     let default_interval = if is_local { Duration::from_millis(100) } else { SECOND };
-    let period = || time(Duration::from_millis(10)..=MINUTE * 10);
-    let interval = s.read(problems, "interval", period()).unwrap_or(default_interval);
-    let timeout = s.read(problems, "timeout", period()).unwrap_or(interval.max(Duration::from_millis(100)));
-    let retry_delay =
-        server.and_then(|_| s.read(problems, "retry_delay", time(Duration::ZERO..=MINUTE * 10)));
+    let interval = s.read(problems, key::check::INTERVAL).unwrap_or(default_interval);
+    let timeout = s.read(problems, key::check::TIMEOUT).unwrap_or(interval.max(Duration::from_millis(100)));
+    let retry_delay = server.and_then(|_| s.read(problems, key::server_check::RETRY_DELAY));
     let counting = counting(s, problems, word);
     let kind = match word {
         "nginx" => nginx(s, problems).map(|nginx| Kind::Nginx(Box::new(nginx))),
@@ -84,15 +73,13 @@ fn check_of_kind(
         "tcp" => address(s, problems, server).map(Kind::Tcp),
         "udp" => udp(s, problems, server).map(Kind::Udp),
         "ping" => {
-            let address = s.read(problems, "address", text(ip)).or(server.map(|server| server.ip()));
+            let address = s.read(problems, key::check::IP_ADDRESS).or(server.map(|server| server.ip()));
             address.map(|address| Kind::Gateway(Gateway { address, method: Method::Icmp, interface: None }))
         }
         "script" => script(s, problems, server.is_some()).map(Kind::Script),
         "process" => process(s, problems).map(Kind::Process),
-        "file" => s.require(problems, "path", "\"/etc/haclusterd/weight\"", text(absolute)).map(Kind::File),
-        "interface" => {
-            s.require(problems, "interface", "\"eth1\"", text(values::interface)).map(Kind::Interface)
-        }
+        "file" => s.require(problems, key::check::PATH).map(Kind::File),
+        "interface" => s.require(problems, key::check::INTERFACE).map(Kind::Interface),
         "bgp" => Some(Kind::Bgp),
         _ => gateway(s, problems).map(Kind::Gateway),
     };
@@ -106,38 +93,20 @@ fn address(
     server: Option<SocketAddr>,
 ) -> Option<SocketAddr> {
     match server.filter(|server| server.port() != 0) {
-        Some(server) => s.read(problems, "address", text(socket_address)).or(Some(server)),
-        None => s.require(problems, "address", "\"127.0.0.1:80\"", text(socket_address)),
+        Some(server) => s.read(problems, key::check::ADDRESS).or(Some(server)),
+        None => s.require(problems, key::check::ADDRESS),
     }
 }
 
 fn udp(s: &mut Section<'_>, problems: &mut Problems<'_>, server: Option<SocketAddr>) -> Option<Udp> {
-    let (send, expect) = (s.read(problems, "send", text(hex)), s.read(problems, "expect", text(hex)));
+    let (send, expect) = (s.read(problems, key::check::SEND), s.read(problems, key::check::EXPECT));
     Some(Udp { address: address(s, problems, server)?, send: send.unwrap_or_default(), expect })
-}
-
-fn hex(text: &str) -> Result<Vec<u8>, Fault> {
-    let bytes = HEXLOWER_PERMISSIVE.decode(text.replace(' ', "").as_bytes());
-    bytes.map_err(|_| Fault::expected("pairs of hexadecimal digits", text))
-}
-
-fn md5(text: &str) -> Result<[u8; 16], Fault> {
-    hex(text)?.try_into().map_err(|_| Fault::expected("the 32 digits that md5sum prints", text))
 }
 
 fn kind_word(word: &str, kinds: &[&'static str]) -> Result<&'static str, Fault> {
     let known = kinds.iter().copied().find(|kind| *kind == word);
     known.ok_or_else(|| {
         Fault::new(format!("unknown kind {word:?}"), format!("write one of: {}", kinds.join(", ")))
-    })
-}
-
-pub(super) fn check_name(name: &str) -> Result<String, Fault> {
-    let legal = |c: char| c.is_ascii_alphanumeric() || "-_. ".contains(c);
-    let ok = (1..=MAX_CHECK_NAME).contains(&name.len()) && name.chars().all(legal) && name.trim() == name;
-    ok.then(|| name.to_owned()).ok_or_else(|| {
-        let remedy = format!("use 1 to {MAX_CHECK_NAME} letters, digits, spaces and any of - _ .");
-        Fault::new(format!("invalid name {name:?}"), remedy)
     })
 }
 
@@ -151,62 +120,47 @@ fn counting(section: &mut Section<'_>, problems: &mut Problems<'_>, word: &str) 
         "process" => (-254, 254, 0),
         _ => (-253, 253, 0),
     };
-    let count = || number(|n| within(n, 1..=100).map(i32::unsigned_abs));
     Counting {
-        rise: section.read(problems, "rise", count()).unwrap_or(rise),
-        fall: section.read(problems, "fall", count()).unwrap_or(fall),
-        weight: section
-            .read(problems, "weight", number(|n| within(n, min..=max)))
-            .and_then(|weight| i16::try_from(weight).ok())
-            .unwrap_or(default),
-        reverse: section.read(problems, "reverse", boolean).unwrap_or(false),
-        initial: section.read(problems, "initial", text(initial)).unwrap_or_default(),
-    }
-}
-
-fn initial(word: &str) -> Result<Initial, Fault> {
-    match word {
-        "undecided" => Ok(Initial::Undecided),
-        "up" => Ok(Initial::Up),
-        "down" => Ok(Initial::Down),
-        _ => Err(Fault::expected("undecided, up or down", word)),
+        rise: section.read(problems, key::check::RISE).unwrap_or(rise),
+        fall: section.read(problems, key::check::FALL).unwrap_or(fall),
+        weight: section.read_with(problems, key::check::WEIGHT, count(min..=max)).unwrap_or(default),
+        reverse: section.get(problems, key::check::REVERSE),
+        initial: section.get(problems, key::check::INITIAL),
     }
 }
 
 fn nginx(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Nginx> {
-    let request = s.has("url").then(|| request(s, problems, None));
-    let command = s.read(problems, "command", command_line);
-    let restart = s.read(problems, "restart", command_line);
-    let restart_timeout = s.read(problems, "restart_timeout", time(Duration::from_millis(100)..=MINUTE));
+    let request = s.has(key::check::URL).then(|| request(s, problems, None));
+    let command = s.read(problems, key::check::COMMAND);
+    let restart = s.read(problems, key::check::RESTART);
+    let restart_timeout = s.read(problems, key::check::RESTART_TIMEOUT);
     if restart_timeout.is_some() && restart.is_none() {
         let remedy = "write restart = [\"systemctl\", \"restart\", \"nginx\"], or remove it";
-        s.report(problems, "restart_timeout", Fault::new("has no effect without restart", remedy));
+        s.report(problems, key::check::RESTART_TIMEOUT, Fault::new("has no effect without restart", remedy));
     }
-    let timeout = restart_timeout.unwrap_or(SECOND * 5);
+    let timeout = restart_timeout.unwrap_or_else(|| key::check::RESTART_TIMEOUT.default_value());
     Some(Nginx {
         command,
-        pid_file: s.read(problems, "pid_file", text(absolute)),
+        pid_file: s.read(problems, key::check::PID_FILE),
         request: match request {
             Some(request) => Some(request?),
             None => None,
         },
-        log_dirs: s.read(problems, "log_dirs", texts(absolute)),
-        min_free_bytes: s.read(problems, "min_free", text(bytes)).unwrap_or(MIN_FREE_BYTES),
-        min_free_inodes: s
-            .read(problems, "min_free_inodes", number(|n| within(n, 0..=1_000_000)))
-            .map_or(MIN_FREE_INODES, |n| n.unsigned_abs().into()),
-        mounts: s.read(problems, "mounts", texts(absolute)).unwrap_or_default(),
-        stub_status: s.read(problems, "stub_status", text(values::url)),
+        log_dirs: s.read(problems, key::check::LOG_DIRS),
+        min_free_bytes: s.get(problems, key::check::MIN_FREE),
+        min_free_inodes: s.get(problems, key::check::MIN_FREE_INODES),
+        mounts: s.read(problems, key::check::MOUNTS).unwrap_or_default(),
+        stub_status: s.read(problems, key::check::STUB_STATUS),
         restart: restart.map(|command| Restart { command, timeout }),
-        nonlocal_bind: s.read(problems, "nonlocal_bind", boolean).unwrap_or(true),
-        certificate_warning: certificate_warning(s, problems),
+        nonlocal_bind: s.get(problems, key::check::NONLOCAL_BIND),
+        certificate_warning: s.get(problems, key::check::CERTIFICATE_WARNING),
     })
 }
 
 /// Reads the keys of an HTTP request. If there is a real server, `url` is optional, and `{server}` in it stands for its IP address.
 fn request(s: &mut Section<'_>, problems: &mut Problems<'_>, server: Option<SocketAddr>) -> Option<Http> {
     let url = match server {
-        None => s.require(problems, "url", "\"http://127.0.0.1/\"", text(values::url)),
+        None => s.require(problems, key::check::URL),
         Some(server) => {
             let host = if server.is_ipv6() { format!("[{}]", server.ip()) } else { server.ip().to_string() };
             let port = if server.port() == 0 { 80 } else { server.port() };
@@ -214,48 +168,46 @@ fn request(s: &mut Section<'_>, problems: &mut Problems<'_>, server: Option<Sock
                 true => values::url(&format!("http://{host}:{port}{text}")),
                 false => values::url(&text.replace("{server}", &host)),
             };
-            s.read(problems, "url", text(url)).or_else(|| url("/").ok())
+            s.read_with(problems, key::check::URL, text(url)).or_else(|| url("/").ok())
         }
     };
-    let md5 = s.read(problems, "md5", text(md5));
-    let allow_expired = s.read(problems, "allow_expired", boolean).unwrap_or(false);
-    let status = s.read(problems, "status", text(values::status));
-    let (host, body) = (s.read(problems, "host", text(host)), s.read(problems, "body", text(short_text)));
-    let ca: Option<PathBuf> = s.read(problems, "ca", text(absolute));
-    let certificate_warning = certificate_warning(s, problems);
+    let md5 = s.read(problems, key::check::MD5);
+    let allow_expired = s.get(problems, key::check::ALLOW_EXPIRED);
+    let status = s.get(problems, key::check::STATUS);
+    let (host, body) = (s.read(problems, key::check::HOST), s.read(problems, key::check::BODY));
+    let ca = s.read(problems, key::check::CA);
+    let certificate_warning = s.get(problems, key::check::CERTIFICATE_WARNING);
     let url = url?;
     if ca.is_some() && !url.tls {
-        s.report(problems, "ca", Fault::new("has no effect without HTTPS", "write url = \"https://…\""));
+        s.report(
+            problems,
+            key::check::CA,
+            Fault::new("has no effect without HTTPS", "write url = \"https://…\""),
+        );
     }
-    let status = status.or_else(|| values::status("200-399").ok())?;
     Some(Http { url, host, status, body, md5, allow_expired, ca, certificate_warning })
 }
 
-fn certificate_warning(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Duration {
-    s.read(problems, "certificate_warning", time(Duration::ZERO..=DAY * 365)).unwrap_or(DAY * 14)
-}
-
 fn script(s: &mut Section<'_>, problems: &mut Problems<'_>, of_server: bool) -> Option<Script> {
-    let sets_weight = of_server && s.read(problems, "sets_weight", boolean).unwrap_or(false);
-    let user = s.read(problems, "user", text(short_text)).unwrap_or_else(|| "nobody".into());
-    let command = s.require(problems, "command", "[\"/usr/local/bin/check-app\", \"--fast\"]", command_line);
+    let sets_weight = of_server && s.get(problems, key::server_check::SETS_WEIGHT);
+    let user = s.get(problems, key::check::USER);
+    let command = s.require(problems, key::check::COMMAND);
     let command = command?;
     if !command[0].starts_with('/') {
         let fault = Fault::expected("an absolute path for the program", &command[0]);
-        s.report(problems, "command", fault);
+        s.report(problems, key::check::COMMAND, fault);
     }
     Some(Script { command, user, sets_weight })
 }
 
 fn process(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Process> {
-    let name = s.read(problems, "program", text(short_text));
-    let command = s.read(problems, "command", command_line);
-    let count = || number(|n| within(n, 0..=1_000_000).map(i32::unsigned_abs));
-    let min = s.read(problems, "quorum", count()).unwrap_or(1);
-    let max = s.read(problems, "quorum_max", count()).unwrap_or(u32::MAX);
+    let name = s.read(problems, key::check::PROGRAM);
+    let command = s.read(problems, key::check::COMMAND);
+    let min = s.get(problems, key::check::QUORUM);
+    let max = s.read(problems, key::check::QUORUM_MAX).unwrap_or(u32::MAX);
     if min > max {
         let fault = Fault::new(format!("{min} is more than quorum_max"), format!("write at most {max}"));
-        s.report(problems, "quorum", fault);
+        s.report(problems, key::check::QUORUM, fault);
     }
     let programs = match (name, command) {
         // The kernel keeps only 15 characters of a process name.
@@ -264,7 +216,7 @@ fn process(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Process> 
         _ => {
             let remedy = "write program = \"nginx\" or command = [\"/usr/sbin/nginx\", \"-g\", …]";
             let fault = Fault::new("exactly one of program and command is required", remedy);
-            s.report(problems, "program", fault);
+            s.report(problems, key::check::PROGRAM, fault);
             return None;
         }
     };
@@ -272,62 +224,10 @@ fn process(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Process> 
 }
 
 fn gateway(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Gateway> {
-    let address = s.require(problems, "address", "\"10.0.0.1\"", text(ip));
-    let method = s.read(problems, "method", text(method)).unwrap_or(Method::Arp);
-    let interface = s.read(problems, "interface", text(values::interface));
+    let address = s.require(problems, key::check::IP_ADDRESS);
+    let method = s.get(problems, key::check::METHOD);
+    let interface = s.read(problems, key::check::INTERFACE);
     Some(Gateway { address: address?, method, interface })
-}
-
-fn method(word: &str) -> Result<Method, Fault> {
-    match word {
-        "arp" => Ok(Method::Arp),
-        "icmp" => Ok(Method::Icmp),
-        _ => Err(Fault::expected("arp or icmp", word)),
-    }
-}
-
-fn host(text: &str) -> Result<String, Fault> {
-    let legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
-    let ok = (1..=253).contains(&text.len()) && text.bytes().all(legal);
-    ok.then(|| text.to_owned()).ok_or_else(|| Fault::expected("a host name such as www.example.com", text))
-}
-
-/// Any text that is not empty and not too long.
-pub(super) fn short_text(text: &str) -> Result<String, Fault> {
-    let ok = (1..=MAX_TEXT).contains(&text.len());
-    ok.then(|| text.to_owned())
-        .ok_or_else(|| Fault::new(format!("{} bytes", text.len()), format!("write 1 to {MAX_TEXT} bytes")))
-}
-
-/// A program and its arguments. No shell splits them into words.
-pub(super) fn command_line(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
-    let words: Vec<String> = texts(|word| Ok(word.to_owned()))(value)?;
-    let ok = (1..=MAX_WORDS).contains(&words.len())
-        && words.iter().all(|word| word.len() <= MAX_TEXT && !word.contains('\0'))
-        && !words[0].is_empty();
-    ok.then_some(words).ok_or_else(|| {
-        let remedy = "write the program and its arguments as a list: [\"/bin/x\", \"-a\"]; no shell is used";
-        Fault::new("not a valid command", remedy)
-    })
-}
-
-/// A size in bytes: `64MiB`, `1GB` or `100000`. As in nginx, `64m` means `64MiB`.
-fn bytes(text: &str) -> Result<u64, Fault> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let factor: Option<u64> = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => Some(1),
-        "kb" => Some(1_000),
-        "mb" => Some(1_000_000),
-        "gb" => Some(1_000_000_000),
-        "k" | "kib" => Some(1 << 10),
-        "m" | "mib" => Some(1 << 20),
-        "g" | "gib" => Some(1 << 30),
-        _ => None,
-    };
-    let size =
-        factor.zip(number.parse().ok()).and_then(|(factor, number): (u64, u64)| number.checked_mul(factor));
-    size.ok_or_else(|| Fault::expected("a size such as \"64MiB\" (KiB, MiB or GiB)", text))
 }
 
 #[cfg(test)]

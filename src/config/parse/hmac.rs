@@ -1,9 +1,9 @@
 //! Parses `hmac_keys`, `hmac_window` and `hmac_mode` of a `[[vrrp]]`.
 
-use super::section::{Section, text, texts};
-use super::time;
+use super::section::Section;
 use crate::config::Hmac;
 use crate::config::error::{Fault, Problems};
+use crate::config::key::{self, KeySpec};
 use data_encoding::HEXLOWER_PERMISSIVE;
 use haclusterd_proto::vrrp::hmac::HmacKey;
 use std::fs;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Shortest default of `hmac_window`.
 const MIN_WINDOW: Duration = Duration::from_secs(5);
-const MAX_WINDOW: Duration = Duration::from_secs(300);
+pub const MAX_WINDOW: Duration = Duration::from_secs(300);
 
 /// `advert_interval`: that of the virtual router.
 pub(super) fn hmac(
@@ -19,12 +19,13 @@ pub(super) fn hmac(
     problems: &mut Problems<'_>,
     advert_interval: Duration,
 ) -> Option<Hmac> {
-    let keys = s.read(problems, "hmac_keys", texts(key));
-    let window = s.read(problems, "hmac_window", time(Duration::ZERO..=MAX_WINDOW));
-    let mode = s.read(problems, "hmac_mode", text(mode));
+    let keys = s.read(problems, key::vrrp::HMAC_KEYS);
+    let window = s.read(problems, key::vrrp::HMAC_WINDOW);
+    let (sends, required) = s.get(problems, key::vrrp::HMAC_MODE);
     let keys = keys.unwrap_or_default();
     if keys.is_empty() {
-        for key in ["hmac_window", "hmac_mode"].into_iter().filter(|key| s.has(key)) {
+        let others: [&KeySpec; 2] = [key::vrrp::HMAC_WINDOW, key::vrrp::HMAC_MODE];
+        for key in others.into_iter().filter(|key| s.has(key)) {
             s.report(problems, key, Fault::new("has no effect without hmac_keys", "add them, or remove it"));
         }
         return None;
@@ -33,9 +34,8 @@ pub(super) fn hmac(
         keys.iter().enumerate().find(|(at, key)| keys[..*at].iter().any(|k| k.id() == key.id()))
     {
         let what = format!("the number {} is used twice", keys[at].id());
-        s.report(problems, "hmac_keys", Fault::new(what, "give each key its own number"));
+        s.report(problems, key::vrrp::HMAC_KEYS, Fault::new(what, "give each key its own number"));
     }
-    let (sends, required) = mode.unwrap_or((true, true));
     let window = window.unwrap_or((advert_interval * 3).clamp(MIN_WINDOW, MAX_WINDOW));
     Some(Hmac { keys, window, sends, required })
 }
@@ -73,16 +73,6 @@ pub(in crate::config) fn key(text: &str) -> Result<HmacKey, Fault> {
         let what = format!("key {id} has {len} bytes, but must have 32 to 64, and a number from 1 to 255");
         Fault::new(what, "create one: openssl rand -hex 32, and write hex: before it")
     })
-}
-
-/// Whether this router signs its adverts, and whether it refuses those without an HMAC.
-fn mode(text: &str) -> Result<(bool, bool), Fault> {
-    match text {
-        "enforce" => Ok((true, true)),
-        "permissive" => Ok((true, false)),
-        "receive-only" => Ok((false, false)),
-        _ => Err(Fault::expected("enforce, permissive or receive-only", text)),
-    }
 }
 
 #[cfg(test)]

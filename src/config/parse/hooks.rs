@@ -1,44 +1,37 @@
 //! `notify…`, `[[group]]`, `[notify]`, `[[setup]]`, `[[hook]]` and `[mail]`.
 
-use super::check::{command_line, short_text};
-use super::section::{Section, boolean, text, texts};
-use super::{SECOND, absolute, optional_table, time, values, vip_name};
+use super::section::Section;
+use super::types::texts;
+use super::values::vip_name;
 use crate::config::error::{Fault, Problems};
-use crate::config::hooks::{
-    AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Program, Security, Setup, Webhook, Words,
-};
-use std::time::Duration;
-use toml::de::DeValue;
+use crate::config::hooks::{AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Setup};
+use crate::config::key::{self, KeySpec};
 
 /// Maximum number of hooks of a node. Each of them can run for every VIP at the same time.
 const MAX_HOOKS: usize = 16;
-const MAX_RECIPIENTS: usize = 16;
-const MAX_PASSWORD: usize = 1024;
-const DAY: Duration = Duration::from_secs(24 * 3600);
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The `notify…` keys of a VIP, virtual router or group.
 pub(super) fn notify(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Notify {
     Notify {
-        master: s.read(problems, "notify_master", notify_program),
-        backup: s.read(problems, "notify_backup", notify_program),
-        fault: s.read(problems, "notify_fault", notify_program),
-        stop: s.read(problems, "notify_stop", notify_program),
-        any: s.read(problems, "notify", notify_program),
-        user: s.read(problems, "notify_user", text(short_text)),
-        alert: s.read(problems, "smtp_alert", boolean).unwrap_or(false),
+        master: s.read(problems, key::vip::NOTIFY_MASTER),
+        backup: s.read(problems, key::vip::NOTIFY_BACKUP),
+        fault: s.read(problems, key::vip::NOTIFY_FAULT),
+        stop: s.read(problems, key::vip::NOTIFY_STOP),
+        any: s.read(problems, key::vip::NOTIFY),
+        user: s.read(problems, key::vip::NOTIFY_USER),
+        alert: s.get(problems, key::vip::SMTP_ALERT),
     }
 }
 
 pub(super) fn groups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
-    for mut s in file.tables(problems, "group") {
-        let name = s.require(problems, "name", "\"G1\"", text(vip_name));
+    for mut s in file.tables(problems, key::root::GROUP) {
+        let name = s.require(problems, key::group::NAME);
         let notify = notify(&mut s, problems);
         if let Some(name) = name {
             if groups.iter().any(|group| group.name == name) {
                 let fault = Fault::new(format!("{name} is used twice"), "give each group its own name");
-                s.report(problems, "name", fault);
+                s.report(problems, key::group::NAME, fault);
             }
             groups.push(Group { name, notify });
         }
@@ -48,22 +41,22 @@ pub(super) fn groups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec
 }
 
 pub(super) fn fifo(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Fifo> {
-    let mut s = optional_table(file, problems, "notify")?;
-    let path = s.require(problems, "fifo", "\"/run/haclusterd/notify\"", text(absolute));
-    let script = s.read(problems, "fifo_script", program);
-    let user = s.read(problems, "user", text(short_text));
+    let mut s = file.optional_table(problems, key::root::NOTIFY)?;
+    let path = s.require(problems, key::notify::FIFO);
+    let script = s.read(problems, key::notify::FIFO_SCRIPT);
+    let user = s.read(problems, key::notify::USER);
     s.report_unknown_keys(problems);
     Some(Fifo { path: path?, script, user })
 }
 
 pub(super) fn setups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Setup> {
     let mut setups = Vec::new();
-    for mut s in file.tables(problems, "setup") {
-        let (start, stop) = (s.read(problems, "start", program), s.read(problems, "stop", program));
-        let user = s.read(problems, "user", text(short_text));
-        let timeout = s.read(problems, "timeout", time(SECOND..=SECOND * 1000)).unwrap_or(SECOND * 10);
-        if !s.has("start") && !s.has("stop") {
-            s.report(problems, "start", Fault::new("missing", "write start = [\"/PATH\", …], stop, or both"));
+    for mut s in file.tables(problems, key::root::SETUP) {
+        let (start, stop) = (s.read(problems, key::setup::START), s.read(problems, key::setup::STOP));
+        let user = s.read(problems, key::setup::USER);
+        let timeout = s.get(problems, key::setup::TIMEOUT);
+        if !s.has(key::setup::START) && !s.has(key::setup::STOP) {
+            s.report(problems, key::setup::START, key::setup::START.missing());
         }
         s.report_unknown_keys(problems);
         setups.push(Setup { start, stop, user, timeout });
@@ -92,27 +85,28 @@ fn read_hooks(
     needs_deed: bool,
 ) -> Vec<Hook> {
     let (mut hooks, mut names) = (Vec::new(), Vec::new());
-    for mut s in file.tables(problems, "hook") {
-        let name = s.require(problems, "name", "\"cloud\"", text(vip_name));
+    for mut s in file.tables(problems, key::root::HOOK) {
+        let name = s.require(problems, key::hook::NAME);
         if let Some(name) = name.as_ref().filter(|name| names.contains(*name)) {
             s.report(
                 problems,
-                "name",
+                key::hook::NAME,
                 Fault::new(format!("{name} is used twice"), "give each hook its own name"),
             );
         }
         names.extend(name.clone());
         hooks.extend(hook(&mut s, problems, name, vips));
-        if s.has("command") == s.has("webhook") && (needs_deed || s.has("command")) {
+        if s.has(key::hook::COMMAND) == s.has(key::hook::WEBHOOK) && (needs_deed || s.has(key::hook::COMMAND))
+        {
             let remedy = "write command = [\"/usr/local/sbin/move-address\"] or webhook = \"https://…\"";
             let fault = Fault::new("exactly one of command and webhook is required", remedy);
-            s.report(problems, "command", fault);
+            s.report(problems, key::hook::COMMAND, fault);
         }
         s.report_unknown_keys(problems);
     }
     if names.len() > MAX_HOOKS {
         let fault = Fault::new(format!("{} hooks", names.len()), format!("the maximum is {MAX_HOOKS}"));
-        file.report(problems, "hook", fault);
+        file.report(problems, key::root::HOOK, fault);
     }
     hooks
 }
@@ -123,47 +117,43 @@ fn hook(
     name: Option<String>,
     known: Option<&[String]>,
 ) -> Option<Hook> {
-    let command = s.read(problems, "command", program);
-    let webhook = s.read(problems, "webhook", text(webhook));
-    let vips = s.read(
+    let command = s.read(problems, key::hook::COMMAND);
+    let webhook = s.read(problems, key::hook::WEBHOOK);
+    let vips = s.read_with(
         problems,
-        "vips",
+        key::hook::VIPS,
         texts(|vip| known.map_or_else(|| vip_name(vip), |known| known_vip(vip, known))),
     );
-    let user = s.read(problems, "user", text(short_text));
-    let timeout = s.read(problems, "timeout", time(Duration::from_millis(100)..=SECOND * 600));
-    let reconcile = s.read(problems, "reconcile", time(SECOND..=DAY));
+    let user = s.read(problems, key::hook::USER);
+    let timeout = s.get(problems, key::hook::TIMEOUT);
+    let reconcile = s.read(problems, key::hook::RECONCILE);
     if webhook.is_some() && user.is_some() {
         let fault = Fault::new("has no effect with webhook", "remove it, or write command = […]");
-        s.report(problems, "user", fault);
+        s.report(problems, key::hook::USER, fault);
     }
     let alerts = alerts(s, problems);
     let deed = command.map(Deed::Command).or(webhook.map(Deed::Webhook))?;
-    Some(Hook {
-        name: name?,
-        deed,
-        vips,
-        user,
-        timeout: timeout.unwrap_or(DEFAULT_TIMEOUT),
-        reconcile,
-        alerts,
-    })
+    Some(Hook { name: name?, deed, vips, user, timeout, reconcile, alerts })
 }
 
 /// The keys `alerts` and `format` of a hook.
 fn alerts(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<AlertFormat> {
-    let is_on = s.read(problems, "alerts", boolean).unwrap_or(false);
-    let format = s.read(problems, "format", text(alert_format));
+    let is_on = s.get(problems, key::hook::ALERTS);
+    let format = s.read(problems, key::hook::FORMAT);
     if format.is_some() && !is_on {
-        s.report(problems, "format", Fault::new("only applies to alerts", "add alerts = true, or remove it"));
-    } else if format.is_some() && s.has("command") {
         s.report(
             problems,
-            "format",
+            key::hook::FORMAT,
+            Fault::new("only applies to alerts", "add alerts = true, or remove it"),
+        );
+    } else if format.is_some() && s.has(key::hook::COMMAND) {
+        s.report(
+            problems,
+            key::hook::FORMAT,
             Fault::new("has no effect with command", "remove it, or write webhook = \"https://…\""),
         );
     }
-    for key in ["vips", "reconcile"] {
+    for key in [key::hook::VIPS as &KeySpec, key::hook::RECONCILE] {
         if is_on && s.has(key) {
             s.report(
                 problems,
@@ -175,77 +165,36 @@ fn alerts(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<AlertForma
             );
         }
     }
-    is_on.then(|| format.unwrap_or(AlertFormat::Json))
+    is_on.then(|| format.unwrap_or_else(|| key::hook::FORMAT.default_value()))
 }
 
-fn alert_format(word: &str) -> Result<AlertFormat, Fault> {
-    match word {
-        "json" => Ok(AlertFormat::Json),
-        "slack" => Ok(AlertFormat::Slack),
-        "ntfy" => Ok(AlertFormat::Ntfy),
-        "alertmanager" => Ok(AlertFormat::Alertmanager),
-        _ => Err(Fault::expected("json, slack, ntfy or alertmanager", word)),
-    }
-}
-
-/// The keys `username` and `password` of the mail. No message quotes the password, and it is taken as written.
+/// The keys `username` and `password` of the mail.
 fn login(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Login> {
-    if !s.has("username") && !s.has("password") {
+    if !s.has(key::mail::USERNAME) && !s.has(key::mail::PASSWORD) {
         // So that they are suggested for a misspelled key.
-        s.value("username");
-        s.value("password");
+        s.mark_known(key::mail::USERNAME);
+        s.mark_known(key::mail::PASSWORD);
         return None;
     }
-    let password = |value: &DeValue<'_>| {
-        let text = value
-            .as_str()
-            .filter(|text| (1..=MAX_PASSWORD).contains(&text.len()) && !text.contains(char::is_control));
-        let remedy = format!("write 1 to {MAX_PASSWORD} bytes in quotes, without control characters");
-        text.map(str::to_owned).ok_or_else(|| Fault::new("is not a valid password", remedy))
-    };
-    let username = s.require(problems, "username", "\"haclusterd@example.com\"", text(short_text));
-    let password = s.require(problems, "password", "\"SECRET\"", password);
+    let username = s.require(problems, key::mail::USERNAME);
+    let password = s.require(problems, key::mail::PASSWORD);
     Some(Login { username: username?, password: password? })
 }
 
 pub(super) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Mail> {
-    let mut s = optional_table(file, problems, "mail")?;
-    let server = s.require(problems, "server", "\"mail.example.com:587\"", text(server));
-    let security = s.read(problems, "tls", text(security)).unwrap_or(Security::Starttls);
-    let from = s.require(problems, "from", "\"haclusterd@example.com\"", text(mailbox));
-    let to = s.require(problems, "to", "[\"admin@example.com\"]", recipients);
-    let hello = s.read(problems, "hello", text(short_text));
-    let router_id = s.read(problems, "router_id", text(short_text));
-    let timeout = s.read(problems, "timeout", time(SECOND..=SECOND * 600)).unwrap_or(DEFAULT_TIMEOUT);
+    let mut s = file.optional_table(problems, key::root::MAIL)?;
+    let server = s.require(problems, key::mail::SERVER);
+    let security = s.get(problems, key::mail::TLS);
+    let from = s.require(problems, key::mail::FROM);
+    let to = s.require(problems, key::mail::TO);
+    let hello = s.read(problems, key::mail::HELLO);
+    let router_id = s.read(problems, key::mail::ROUTER_ID);
+    let timeout = s.get(problems, key::mail::TIMEOUT);
     let login = login(&mut s, problems);
-    let alerts = s.read(problems, "alerts", boolean).unwrap_or(true);
+    let alerts = s.get(problems, key::mail::ALERTS);
     s.report_unknown_keys(problems);
     let (host, port) = server?;
     Some(Mail { host, port, security, from: from?, to: to?, hello, router_id, login, alerts, timeout })
-}
-
-/// A program with its arguments, or a table that also names its user.
-pub(super) fn notify_program(value: &DeValue<'_>) -> Result<Program, Fault> {
-    let DeValue::Table(table) = value else { return Ok(Program { words: program(value)?, user: None }) };
-    let fault = |what: String| Fault::new(what, "write { command = [\"/bin/x\", \"-a\"], user = \"USER\" }");
-    let (mut words, mut user) = (None, None);
-    for (key, value) in table {
-        match key.get_ref().as_ref() {
-            "command" => words = Some(program(value.get_ref())?),
-            "user" => user = Some(text(short_text)(value.get_ref())?),
-            other => return Err(fault(format!("unknown key {other}"))),
-        }
-    }
-    Ok(Program { words: words.ok_or_else(|| fault("command is missing".into()))?, user })
-}
-
-/// A program with its arguments. Its path must be absolute, because no shell searches for it.
-fn program(value: &DeValue<'_>) -> Result<Words, Fault> {
-    let words = command_line(value)?;
-    if words[0].starts_with('/') {
-        return Ok(words);
-    }
-    Err(Fault::expected("an absolute path for the program", &words[0]))
 }
 
 pub(in crate::config) fn known_vip(vip: &str, known: &[String]) -> Result<String, Fault> {
@@ -260,85 +209,12 @@ pub(in crate::config) fn known_vip(vip: &str, known: &[String]) -> Result<String
     Err(Fault::new(format!("no VIP is named {vip}"), remedy))
 }
 
-/// `http://` or `https://`, with a host name or IP address.
-fn webhook(text: &str) -> Result<Webhook, Fault> {
-    let fault = || Fault::expected("a URL such as https://HOST[:PORT]/PATH", text);
-    let (tls, rest) = values::split_scheme(text).ok_or_else(fault)?;
-    let at = rest.find(['/', '?']).unwrap_or(rest.len());
-    let (authority, path) = rest.split_at(at);
-    let (host, port) = split_port(authority).unwrap_or((authority, if tls { 443 } else { 80 }));
-    let printable = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
-    if !is_host(without_brackets(host)) || !printable(path) || text.len() > 1024 {
-        return Err(fault());
-    }
-    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-    Ok(Webhook {
-        text: text.into(),
-        tls,
-        host: without_brackets(host).into(),
-        port,
-        authority: authority.into(),
-        path,
-    })
-}
-
-/// Host and port of the mail server.
-fn server(text: &str) -> Result<(String, u16), Fault> {
-    let parts = split_port(text).filter(|(host, _)| is_host(without_brackets(host)));
-    let parts = parts.map(|(host, port)| (without_brackets(host).to_owned(), port));
-    parts.ok_or_else(|| Fault::expected("HOST:PORT", text))
-}
-
-/// Host and port. `None`: the text has no port.
-fn split_port(text: &str) -> Option<(&str, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let is_complete = !host.contains(':') || host.ends_with(']');
-    Some((host, port.parse().ok().filter(|port| *port > 0)?)).filter(|_| is_complete)
-}
-
-/// An IPv6 address without its brackets. Other texts are not changed.
-fn without_brackets(host: &str) -> &str {
-    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
-}
-
-fn is_host(host: &str) -> bool {
-    let name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    host.parse::<std::net::IpAddr>().is_ok() || ((1..=253).contains(&host.len()) && host.bytes().all(name))
-}
-
-fn security(word: &str) -> Result<Security, Fault> {
-    match word {
-        "none" => Ok(Security::None),
-        "starttls" => Ok(Security::Starttls),
-        "tls" => Ok(Security::Tls),
-        _ => Err(Fault::expected("starttls, tls or none", word)),
-    }
-}
-
-pub(in crate::config) fn is_mailbox(text: &str) -> bool {
-    let parts = text.rsplit_once('@').filter(|(local, domain)| !local.is_empty() && !domain.is_empty());
-    parts.is_some() && text.len() <= 254 && text.bytes().all(|byte| byte.is_ascii_graphic())
-}
-
-fn mailbox(text: &str) -> Result<String, Fault> {
-    is_mailbox(text)
-        .then(|| text.to_owned())
-        .ok_or_else(|| Fault::expected("a mail address such as admin@example.com", text))
-}
-
-fn recipients(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
-    let all: Vec<String> = texts(mailbox)(value)?;
-    let count = all.len();
-    (1..=MAX_RECIPIENTS)
-        .contains(&count)
-        .then_some(all)
-        .ok_or_else(|| Fault::new(format!("{count} addresses"), format!("write 1 to {MAX_RECIPIENTS}")))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::Config;
+    use crate::config::hooks::{Program, Security};
+    use crate::config::parse::types::SECOND;
     use std::path::Path;
 
     fn parse(more: &str) -> Result<Config, String> {

@@ -9,35 +9,33 @@ mod section;
 mod service;
 pub(super) mod settled;
 pub(super) mod shared;
-mod track;
+pub mod track;
 #[cfg(test)]
 mod typed_tests;
+pub mod types;
 pub mod values;
 pub mod vrrp;
 
 use super::error::{ConfigError, Fault, Problems};
-use super::place::{self, checked_label};
-use super::{Address, Announce, Cluster, Config, Node, Placement, Vip, Web, key};
-use crate::engine::time::{MAX_LEASE, MIN_LEASE, Timers};
+use super::key::{self, KeySpec, Scope};
+use super::{Address, Announce, Cluster, Config, Node, Placement, Vip, Web, place};
+use crate::engine::time::Timers;
 use haclusterd_proto::cloud::Cloud;
-use haclusterd_proto::cluster::{self, MAX_VIPS, MAX_VOTERS};
+use haclusterd_proto::cluster::{self, MAX_VIPS};
 use haclusterd_proto::settings::Settings;
-use haclusterd_proto::{Level, Priority, Role, VipId};
-use section::{Section, boolean, kind, number, text, texts};
+use haclusterd_proto::{Role, VipId};
+use section::Section;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::DeTable;
+use types::SECOND;
 
-const SECOND: Duration = Duration::from_secs(1);
 /// Minimum number of advert intervals in a lease. With fewer, one lost packet in each direction could cost the VIP.
 const MIN_ADVERTS_PER_LEASE: u32 = 4;
 const MAX_SEEDS: usize = 16;
-/// Enough for most downloads. Connections that never end, such as WebSockets, move to the new owner after that.
-pub(super) const DEFAULT_FINISH: Duration = Duration::from_secs(600);
 /// Maximum number of addresses of a node, in all `[[vip]]` and `[[vrrp]]` together. The fence guards four times as many,
 /// because it also guards removed addresses for some time.
 pub(super) const MAX_NODE_ADDRESSES: usize = 1024;
@@ -45,16 +43,14 @@ pub(super) const MAX_NODE_ADDRESSES: usize = 1024;
 const _: () = assert!(MAX_NODE_ADDRESSES <= cluster::MAX_ADDRESSES);
 /// Maximum number of addresses that clouds move. Each needs its own calls.
 const MAX_CLOUD_ADDRESSES: usize = 64;
-/// Maximum length of the name of a VIP, group or hook.
-const MAX_NAME: usize = 63;
 
 /// See [`Config::parse_with`].
 pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> Result<Config, ConfigError> {
     let mut problems = Problems::new(source, path);
     let Some(root) = document(source, &mut problems) else { return problems.into_result(None) };
-    let mut file = Section::new("", 0, Some(root.get_ref()));
-    let node = node(&mut table(&mut file, &mut problems, "node"), &mut problems);
-    let mut cluster = cluster(&mut table(&mut file, &mut problems, "cluster"), &mut problems);
+    let mut file = Section::of_file(root.get_ref());
+    let node = node(&mut file.table(&mut problems, key::root::NODE), &mut problems);
+    let mut cluster = cluster(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
     let mut seen = node.as_ref().map(Seen::new).unwrap_or_default();
     let mut vips = vips(&mut file, &mut problems, node.as_ref(), &mut seen);
     let (mut shared_tables, mut withheld) = (DeTable::new(), Vec::new());
@@ -67,13 +63,15 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
     let is_member = node.as_ref().is_some_and(|node| node.role == Role::Member);
     let needs_bgp = is_member && vips.iter().any(|vip| vip.announce == Announce::Bgp);
     let (merged, lacks) = shared::merge(root.get_ref(), &shared_tables, !is_member);
-    let mut merged = Section::new("", 0, Some(&merged));
-    for name in shared::TABLES {
-        file.value(name);
+    let mut merged = Section::of_file(&merged);
+    // These are read from `merged`.
+    for table in key::root::ALL.iter().filter(|table| table.scope() == Scope::HostOverrides) {
+        file.mark_known(table);
     }
-    if let Some(old) = file.value("nginx") {
+    file.mark_known(key::root::NGINX);
+    if file.has(key::root::NGINX) {
         let remedy = "write [[check]] with kind = \"nginx\" instead";
-        problems.add(old.span().start, "nginx", Fault::new("no longer supported", remedy));
+        file.report(&mut problems, key::root::NGINX, Fault::new("no longer supported", remedy));
     }
     let checks = check::checks(&mut merged, &mut problems, needs_bgp);
     // A check of the cluster settings may be left out on this node.
@@ -130,68 +128,39 @@ fn document<'t>(text: &'t str, problems: &mut Problems<'_>) -> Option<Spanned<De
 }
 
 fn web(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Web> {
-    let mut s = optional_table(file, problems, "web")?;
-    let listen = s.require(problems, "listen", "\"127.0.0.1:9746\"", text(socket_address));
-    let page = s.read(problems, "page", boolean).unwrap_or(false);
-    let hosts = s.read(problems, "hosts", texts(|name| Ok(name.to_owned()))).unwrap_or_default();
+    let mut s = file.optional_table(problems, key::root::WEB)?;
+    let listen = s.require(problems, key::web::LISTEN);
+    let page = s.get(problems, key::web::PAGE);
+    let hosts = s.read(problems, key::web::HOSTS).unwrap_or_default();
     s.report_unknown_keys(problems);
     Some(Web { listen: listen?, page, hosts })
 }
 
-fn socket_address(text: &str) -> Result<SocketAddr, Fault> {
-    text.parse().map_err(|_| Fault::expected("IP:PORT", text))
-}
-
-/// `None`: the file does not have the table.
-fn optional_table<'a>(
-    file: &mut Section<'a>,
-    problems: &mut Problems<'_>,
-    name: &'static str,
-) -> Option<Section<'a>> {
-    file.value(name)?;
-    Some(table(file, problems, name))
-}
-
-/// The table `[name]`. If the file does not have it, an empty one.
-fn table<'a>(file: &mut Section<'a>, problems: &mut Problems<'_>, name: &'static str) -> Section<'a> {
-    match file.value(name).map(|value| (value, value.get_ref())) {
-        Some((value, DeValue::Table(table))) => Section::new(name, value.span().start, Some(table)),
-        Some((value, other)) => {
-            let what = format!("expected a table, got {}", kind(other));
-            problems.add(value.span().start, name, Fault::new(what, format!("write [{name}]")));
-            Section::new(name, 0, None)
-        }
-        None => Section::new(name, 0, None),
-    }
-}
-
 fn node(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Node> {
-    let name = section.require(problems, "name", "\"lb1\"", text(values::name));
-    let listen = section.require(problems, "listen", "\"10.0.0.11:7946\"", text(values::node_address));
-    let second_listen = section.read(problems, "second_listen", text(values::node_address));
+    let name = section.require(problems, key::node::NAME);
+    let listen = section.require(problems, key::node::LISTEN);
+    let second_listen = section.read(problems, key::node::SECOND_LISTEN);
     if let Some((first, second)) = listen.zip(second_listen)
         && first.ip() == second.ip()
     {
         let remedy = "use this host's address on another network, or remove the key";
         section.report(
             problems,
-            "second_listen",
+            key::node::SECOND_LISTEN,
             Fault::new(format!("{} is also node.listen", first.ip()), remedy),
         );
     }
-    let role = section.read(problems, "role", text(values::role)).unwrap_or(Role::Member);
-    let priority = section.read(problems, "priority", number(values::priority)).unwrap_or(Priority::DEFAULT);
-    let interface = section.read(problems, "interface", text(values::interface));
-    let seeds = section.read(problems, "seeds", texts(values::address)).unwrap_or_default();
+    let role = section.get(problems, key::node::ROLE);
+    let priority = section.get(problems, key::node::PRIORITY);
+    let interface = section.read(problems, key::node::INTERFACE);
+    let seeds = section.read(problems, key::node::SEEDS).unwrap_or_default();
     if seeds.len() > MAX_SEEDS {
         let fault = Fault::new(format!("{} seeds", seeds.len()), format!("the maximum is {MAX_SEEDS}"));
-        section.report(problems, "seeds", fault);
+        section.report(problems, key::node::SEEDS, fault);
     }
-    let realtime = section.read(problems, "realtime", boolean).unwrap_or(true);
-    let track_connections = section.read(problems, "track_connections", boolean).unwrap_or(true);
-    let cloud_token_file = section
-        .read(problems, "cloud_token_file", text(absolute))
-        .unwrap_or_else(|| "/etc/haclusterd/cloud-token".into());
+    let realtime = section.get(problems, key::node::REALTIME);
+    let track_connections = section.get(problems, key::node::TRACK_CONNECTIONS);
+    let cloud_token_file = section.get(problems, key::node::CLOUD_TOKEN_FILE);
     section.report_unknown_keys(problems);
     Some(Node {
         name: name?,
@@ -208,17 +177,16 @@ fn node(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Node> 
 }
 
 fn cluster(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Cluster> {
-    let voters_max = section.read(problems, key::VOTERS_MAX, number(odd_voters)).unwrap_or(3);
-    let strict_pair = section.read(problems, key::ON_MINORITY, text(hold_or_release)).unwrap_or(false);
-    let release_if_all_failed =
-        section.read(problems, key::ALL_FAILED, text(hold_or_release)).unwrap_or(false);
-    let profile = section.read(problems, key::PROFILE, text(profile));
-    let advert = section.read(problems, key::ADVERT_INTERVAL, time(Duration::from_millis(5)..=SECOND * 10));
-    let lease = section.read(problems, key::LEASE, time(MIN_LEASE..=MAX_LEASE));
-    let gateway = section.read(problems, key::GATEWAY, text(ip));
-    let strict_health = section.read(problems, key::STRICT_HEALTH, boolean).unwrap_or(true);
-    let managed_from = section.read(problems, key::MANAGED_FROM, texts(values::name)).unwrap_or_default();
-    let level = section.read(problems, key::LEVEL, number(level)).unwrap_or_default();
+    let voters_max = section.get(problems, key::cluster::VOTERS_MAX);
+    let strict_pair = section.get(problems, key::cluster::ON_MINORITY);
+    let release_if_all_failed = section.get(problems, key::cluster::ALL_FAILED);
+    let profile = section.read(problems, key::cluster::PROFILE);
+    let advert = section.read(problems, key::cluster::ADVERT_INTERVAL);
+    let lease = section.read(problems, key::cluster::LEASE);
+    let gateway = section.read(problems, key::cluster::GATEWAY);
+    let strict_health = section.get(problems, key::cluster::STRICT_HEALTH);
+    let managed_from = section.read(problems, key::cluster::MANAGED_FROM).unwrap_or_default();
+    let level = section.read(problems, key::cluster::LEVEL).unwrap_or_default();
     let mut timers = timers(section, problems, profile, advert, lease);
     // The lab cannot write its long timers into a keepalived.conf, or into the recorded files of a release.
     if cfg!(test_build) && std::env::var_os("HACLUSTERD_TEST_LONG_TIMERS").is_some() {
@@ -245,7 +213,7 @@ fn timers(
     advert: Option<Duration>,
     lease: Option<Duration>,
 ) -> Timers {
-    let lan = Timers { advert: Duration::from_millis(50), lease: Duration::from_millis(500) };
+    let lan = key::cluster::PROFILE.default_value();
     let timers = match (profile, advert, lease) {
         (Some(profile), None, None) => return profile,
         (None, None, None) => return lan,
@@ -253,14 +221,14 @@ fn timers(
         (Some(_), _, _) => {
             let remedy = "keep either the profile or the other two";
             let fault = Fault::new("conflicts with advert_interval and lease", remedy);
-            section.report(problems, key::PROFILE, fault);
+            section.report(problems, key::cluster::PROFILE, fault);
             return lan;
         }
         (None, _, _) => {
             let remedy = "set both, or only profile";
             section.report(
                 problems,
-                key::LEASE,
+                key::cluster::LEASE,
                 Fault::new("must be set together with advert_interval", remedy),
             );
             return lan;
@@ -270,7 +238,7 @@ fn timers(
     if timers.lease < min {
         let remedy =
             format!("write at least {MIN_ADVERTS_PER_LEASE} times advert_interval: {}", values::show(min));
-        section.report(problems, key::LEASE, Fault::new("too short", remedy));
+        section.report(problems, key::cluster::LEASE, Fault::new("too short", remedy));
     }
     timers
 }
@@ -282,34 +250,34 @@ fn vips(
     seen: &mut Seen,
 ) -> Vec<Vip> {
     let mut vips = Vec::new();
-    for mut section in file.tables(problems, "vip") {
-        let finish = section.read(problems, key::FINISH, time(Duration::ZERO..=SECOND * 86_400));
+    for mut section in file.tables(problems, key::root::VIP) {
+        let finish = section.read(problems, key::vip::FINISH);
         let vip = vip(&mut section, problems, node, seen, false, Vec::new());
         let balance = service::balance(&mut section, problems, vip.as_ref(), &vips);
         // The next owner could not forward packets through a router.
         let is_routed = vip.as_ref().is_some_and(|vip| vip.announce.is_routed());
         let placement = placement::read(&mut section, problems);
         // Clients must not go on writing to a former primary.
-        let default_finish = if placement.role.is_some() { Duration::ZERO } else { DEFAULT_FINISH };
+        let default_finish =
+            if placement.role.is_some() { Duration::ZERO } else { key::vip::FINISH.default_value() };
         let finish = if is_routed { Duration::ZERO } else { finish.unwrap_or(default_finish) };
-        let priority = section.read(problems, "priority", number(values::priority));
-        if priority.is_some() && seen.in_cluster_settings {
-            let remedy =
-                "write prefer = [\"NODE\", …] here, or priority into the [[vip]] of that node's file";
-            section.report(problems, "priority", Fault::new("belongs to one node", remedy));
-        }
-        let find_interface = section.read(problems, key::FIND_INTERFACE, boolean).unwrap_or(false);
+        let priority = section.read(problems, key::vip::PRIORITY);
+        let find_interface = section.get(problems, key::vip::FIND_INTERFACE);
         vips.extend(vip.map(|vip| Vip { finish, balance, placement, priority, find_interface, ..vip }));
         section.report_unknown_keys(problems);
     }
     if vips.len() > MAX_VIPS {
         let fault = Fault::new(format!("{} VIPs", vips.len()), format!("the maximum is {MAX_VIPS}"));
-        file.report(problems, "vip", fault);
+        file.report(problems, key::root::VIP, fault);
     }
     let in_clouds = vips.iter().filter(|vip| vip.announce.cloud().is_some()).flat_map(Vip::ips).count();
     if in_clouds > MAX_CLOUD_ADDRESSES {
         let remedy = format!("the maximum is {MAX_CLOUD_ADDRESSES}, because clouds limit the rate of calls");
-        file.report(problems, "vip", Fault::new(format!("{in_clouds} addresses with cloud"), remedy));
+        file.report(
+            problems,
+            key::root::VIP,
+            Fault::new(format!("{in_clouds} addresses with cloud"), remedy),
+        );
     }
     for (cloud, remedy) in [
         (Cloud::Aws, "use private VIPs, and associate the Elastic IP addresses with them"),
@@ -319,7 +287,7 @@ fn vips(
         if addresses.filter(|ip| super::is_public_ipv4(*ip)).count() > 1 {
             file.report(
                 problems,
-                "vip",
+                key::root::VIP,
                 Fault::new(format!("{cloud} gives a host only one public VIP"), remedy),
             );
         }
@@ -327,7 +295,7 @@ fn vips(
     if seen.addresses.len() > MAX_NODE_ADDRESSES {
         let what = format!("{} addresses", seen.addresses.len());
         let remedy = format!("a node can have at most {MAX_NODE_ADDRESSES}, with those of [[vrrp]]");
-        file.report(problems, "vip", Fault::new(what, remedy));
+        file.report(problems, key::root::VIP, Fault::new(what, remedy));
     }
     seen.vips.clone_from(&vips);
     vips
@@ -345,8 +313,6 @@ struct Seen {
     names: Vec<String>,
     /// What makes each route or rule unique, with the name of its VIP.
     routing: BTreeMap<String, String>,
-    /// True while the cluster settings are read, and false for the file.
-    in_cluster_settings: bool,
     /// While the cluster settings are read: the addresses of those VIPs whose interface is in the file.
     with_interface: BTreeSet<IpAddr>,
     /// Checks that virtual routers track: offset in the text, and name.
@@ -376,8 +342,8 @@ fn vip(
     is_router: bool,
     mut excluded: Vec<Address>,
 ) -> Option<Vip> {
-    let mut addresses = match section.has(key::ADDRESSES) || excluded.is_empty() {
-        true => section.require(problems, key::ADDRESSES, "[\"10.0.0.100/24\"]", texts(place::address)),
+    let mut addresses = match section.has(key::vip::ADDRESSES) || excluded.is_empty() {
+        true => section.require(problems, key::vip::ADDRESSES),
         false => Some(Vec::new()),
     };
     // A virtual router may have none, if its notify programs move an address.
@@ -385,7 +351,7 @@ fn vip(
     if !is_router {
         let faults =
             addresses.iter().flatten().filter_map(|address| values::not_a_network(address.net).err());
-        faults.for_each(|fault| section.report(problems, key::ADDRESSES, fault));
+        faults.for_each(|fault| section.report(problems, key::vip::ADDRESSES, fault));
     }
     // True for a virtual router with addresses of a `[[vip]]`.
     let is_of_vip = |address: &Address| seen.vips.iter().any(|vip| vip.ips().any(|ip| ip == address.ip()));
@@ -393,8 +359,8 @@ fn vip(
     let first = addresses.iter().flatten().chain(&excluded).next();
     let first = first
         .map(|first| format!("{}{}", first.ip(), if is_also_vip { super::vrrp::ROUTER_END } else { "" }));
-    let name = section.read(problems, key::NAME, text(vip_name)).or(first).unwrap_or_default();
-    let own = section.read(problems, "interface", text(values::interface));
+    let name = section.read(problems, key::vip::NAME).or(first).unwrap_or_default();
+    let own = section.read(problems, key::vip::INTERFACE);
     let announce = if is_router {
         Announce::Arp
     } else {
@@ -403,31 +369,33 @@ fn vip(
     // On a network interface, a cloud would answer ARP probes for the VIP, which looks like a conflict.
     let own = if announce.is_routed() { Some("lo".to_owned()) } else { own };
     let interface = own.or_else(|| node.and_then(|node| node.interface.clone()));
-    let label = section.read(problems, "label", text(checked_label));
-    for (key, all) in [(key::ADDRESSES, addresses.as_mut()), ("excluded", Some(&mut excluded))] {
+    let label = section.read(problems, key::vip::LABEL);
+    for (key, all) in [(key::vip::ADDRESSES, addresses.as_mut()), (key::vrrp::EXCLUDED, Some(&mut excluded))]
+    {
         let result = all.map_or(Ok(()), |all| place::set_labels(all, label.as_ref()));
         result.unwrap_or_else(|fault| section.report(problems, key, fault));
     }
-    let preempt = section.read(problems, key::PREEMPT, boolean).unwrap_or(true);
-    let preempt_delay =
-        section.read(problems, key::PREEMPT_DELAY, time(Duration::ZERO..=SECOND * 1000)).unwrap_or_default();
-    let own_refresh = section.read(problems, key::ANNOUNCE_REFRESH, time(Duration::ZERO..=SECOND * 3600));
-    let announce_refresh = own_refresh.unwrap_or(if is_router { Duration::ZERO } else { SECOND * 30 });
+    let preempt = section.get(problems, key::vip::PREEMPT);
+    let preempt_delay = section.get(problems, key::vip::PREEMPT_DELAY);
+    let refresh_key = if is_router { key::vrrp::ANNOUNCE_REFRESH } else { key::vip::ANNOUNCE_REFRESH };
+    let announce_refresh = section.get(problems, refresh_key);
     let notify = hooks::notify(section, problems);
     let member = node.is_none_or(|node| node.role == Role::Member);
     let is_in_file = addresses.iter().flatten().any(|address| seen.with_interface.contains(&address.ip()));
     if interface.is_none() && member && !is_in_file {
         let remedy = "write interface = \"eth0\" here or in [node]";
-        section.report(problems, "interface", Fault::new("missing", remedy));
+        section.report(problems, key::vip::INTERFACE, Fault::new("missing", remedy));
     }
-    if section.has(key::ADDRESSES) && addresses.is_none() {
+    if section.has(key::vip::ADDRESSES) && addresses.is_none() {
         let fault = Fault::new("no valid address", "write addresses = [\"10.0.0.100/24\"]");
-        section.report(problems, key::ADDRESSES, fault);
+        section.report(problems, key::vip::ADDRESSES, fault);
     }
     let mut own = BTreeSet::new();
     let listed = addresses.iter().flatten().filter(|address| own.insert(address.ip()) || !is_router);
-    let listed: Vec<_> = listed.map(|address| (key::ADDRESSES, address)).collect();
-    for (key, address) in listed.into_iter().chain(excluded.iter().map(|address| ("excluded", address))) {
+    let listed: Vec<_> = listed.map(|address| (key::vip::ADDRESSES, address)).collect();
+    for (key, address) in
+        listed.into_iter().chain(excluded.iter().map(|address| (key::vrrp::EXCLUDED, address)))
+    {
         let (ip, link) = (address.ip(), address.interface.clone().or(interface.clone()));
         let is_first_router = is_router && seen.router_addresses.insert(ip);
         let is_on_new_link = is_router && address.is_link_local() && seen.link_local.insert((ip, link));
@@ -439,13 +407,13 @@ fn vip(
     if name.is_empty() && addresses.is_some() {
         section.report(
             problems,
-            key::NAME,
+            key::vip::NAME,
             Fault::new("missing", "write name = \"VI_1\", as there is no address"),
         );
     }
     if seen.names.contains(&name) {
         let fault = Fault::new(format!("{name} is used twice"), "give each VIP its own name");
-        section.report(problems, key::NAME, fault);
+        section.report(problems, key::vip::NAME, fault);
     }
     seen.names.push(name.clone());
     let addresses = addresses?;
@@ -457,7 +425,7 @@ fn vip(
         routes: Vec::new(),
         rules: Vec::new(),
         interface,
-        has_own_interface: section.has("interface"),
+        has_own_interface: section.has(key::vip::INTERFACE),
         find_interface: false,
         virtual_mac: None,
         preempt,
@@ -476,18 +444,20 @@ fn vip(
 
 /// Reads `cloud` and `announce`.
 fn announce(section: &mut Section<'_>, problems: &mut Problems<'_>, addresses: &[Address]) -> Announce {
-    let cloud = section.read(problems, key::CLOUD, text(Announce::parse_cloud));
-    let bgp = section
-        .read(problems, key::ANNOUNCE, text(Announce::parse))
-        .filter(|announce| *announce == Announce::Bgp);
+    let cloud = section.read(problems, key::vip::CLOUD);
+    let bgp = section.read(problems, key::vip::ANNOUNCE).filter(|announce| *announce == Announce::Bgp);
     if bgp.is_some() && cloud.is_some_and(Announce::is_routed) {
-        section.report(problems, key::ANNOUNCE, Fault::new("conflicts with cloud", "remove one of the two"));
+        section.report(
+            problems,
+            key::vip::ANNOUNCE,
+            Fault::new("conflicts with cloud", "remove one of the two"),
+        );
     }
     let announce = bgp.or(cloud).unwrap_or_default();
     if announce.is_routed() && addresses.iter().any(|address| address.interface.is_some()) {
         let fault =
             Fault::new("a VIP that a cloud or BGP moves is always on lo", "write the addresses without dev");
-        section.report(problems, key::ADDRESSES, fault);
+        section.report(problems, key::vip::ADDRESSES, fault);
     }
     announce
 }
@@ -503,7 +473,7 @@ fn report_repeated_address(
     section: &Section<'_>,
     problems: &mut Problems<'_>,
     seen: &mut Seen,
-    (key, ip): (&str, IpAddr),
+    (key, ip): (&KeySpec, IpAddr),
     name: &str,
 ) {
     for (own_key, own) in [("listen", seen.listen), ("second_listen", seen.second_listen)] {
@@ -516,69 +486,6 @@ fn report_repeated_address(
         let what = format!("{ip} is already in the VIP {other}");
         section.report(problems, key, Fault::new(what, "an address can be in only one VIP"));
     }
-}
-
-fn time(range: RangeInclusive<Duration>) -> impl Fn(&DeValue<'_>) -> Result<Duration, Fault> {
-    text(move |text| values::duration(text, &range))
-}
-
-fn within(text: &str, range: RangeInclusive<i32>) -> Result<i32, Fault> {
-    text.parse()
-        .ok()
-        .filter(|n| range.contains(n))
-        .ok_or_else(|| Fault::expected(format!("a number from {} to {}", range.start(), range.end()), text))
-}
-
-fn odd_voters(text: &str) -> Result<usize, Fault> {
-    let number = text.parse::<usize>().ok().filter(|n| n % 2 == 1 && *n <= MAX_VOTERS);
-    number.ok_or_else(|| Fault::expected("1, 3, 5 or 7", text))
-}
-
-fn level(text: &str) -> Result<Level, Fault> {
-    let level = text.parse().ok().map(Level).filter(|level| *level == Level::RECOVERIES);
-    // Releases of level 1 could not read `level = 1`.
-    level.ok_or_else(|| Fault::expected("2, or no such key for level 1", text))
-}
-
-/// True for `release`.
-fn hold_or_release(text: &str) -> Result<bool, Fault> {
-    match text {
-        "hold" => Ok(false),
-        "release" => Ok(true),
-        _ => Err(Fault::expected("hold or release", text)),
-    }
-}
-
-/// The values of `cluster.profile`, from the shortest lease to the longest.
-pub(crate) fn profiles() -> impl Iterator<Item = (&'static str, Timers)> {
-    let ms = Duration::from_millis;
-    [("aggressive", 5, 50), ("fast", 15, 150), ("lan", 50, 500), ("wan", 200, 2000)]
-        .into_iter()
-        .map(move |(name, advert, lease)| (name, Timers { advert: ms(advert), lease: ms(lease) }))
-}
-
-fn profile(text: &str) -> Result<Timers, Fault> {
-    let found = profiles().find(|(name, _)| *name == text).map(|(_, timers)| timers);
-    found.ok_or_else(|| Fault::expected("lan, fast, aggressive or wan", text))
-}
-
-fn ip(text: &str) -> Result<IpAddr, Fault> {
-    text.parse().map_err(|_| Fault::expected("an IP address such as 10.0.0.1", text))
-}
-
-fn absolute(text: &str) -> Result<PathBuf, Fault> {
-    let path = PathBuf::from(text);
-    if path.is_absolute() { Ok(path) } else { Err(Fault::expected("an absolute path", text)) }
-}
-
-/// Name of a VIP, virtual router, group or hook.
-fn vip_name(text: &str) -> Result<String, Fault> {
-    let legal = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
-    let ok = (1..=MAX_NAME).contains(&text.len()) && text.chars().all(legal);
-    ok.then(|| text.to_owned()).ok_or_else(|| {
-        let remedy = format!("use 1 to {MAX_NAME} letters, digits and any of - _ . :");
-        Fault::new(format!("invalid name {text:?}"), remedy)
-    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! `routes` and `rules` of a `[[vip]]` or `[[vrrp]]`.
 
-use super::section::{Section, texts};
+use super::section::Section;
+use super::types::texts;
 use super::{Seen, Vip};
 use crate::config::error::{Fault, Problems};
 use crate::config::{key, routing};
@@ -22,19 +23,20 @@ pub(super) fn read(
     let ipv6 = vip.is_ipv6() && vip.ips().all(|ip| ip.is_ipv6());
     let route = |text: &str| routing::route(text, ipv6).map_err(|problem| fault(text, &problem, "route"));
     let rule = |text: &str| routing::rule(text, ipv6).map_err(|problem| fault(text, &problem, "rule"));
-    vip.routes = section.read(problems, key::ROUTES, texts(route)).unwrap_or_default();
-    vip.rules = section.read(problems, key::RULES, texts(rule)).unwrap_or_default();
-    for (key, count) in [(key::ROUTES, vip.routes.len()), (key::RULES, vip.rules.len())] {
+    vip.routes = section.read_with(problems, key::vip::ROUTES, texts(route)).unwrap_or_default();
+    vip.rules = section.read_with(problems, key::vip::RULES, texts(rule)).unwrap_or_default();
+    for (key, count) in [(key::vip::ROUTES, vip.routes.len()), (key::vip::RULES, vip.rules.len())] {
         if count > MAX_ENTRIES {
-            let fault = Fault::new(format!("{count} {key}"), format!("the maximum is {MAX_ENTRIES}"));
+            let fault =
+                Fault::new(format!("{count} {}", key.name()), format!("the maximum is {MAX_ENTRIES}"));
             section.report(problems, key, fault);
         }
     }
-    let routes = vip.routes.iter().map(|route| (key::ROUTES, &route.text, format!("{:?}", route.key())));
-    let rules = vip.rules.iter().map(|rule| (key::RULES, &rule.text, rule.key()));
+    let routes = vip.routes.iter().map(|route| (key::vip::ROUTES, &route.text, format!("{:?}", route.key())));
+    let rules = vip.rules.iter().map(|rule| (key::vip::RULES, &rule.text, rule.key()));
     for (key, text, unique) in routes.chain(rules).filter(|_| !is_also_vip) {
         if let Some(other) = seen.routing.insert(unique, vip.name.clone()) {
-            let what = format!("{text:?} conflicts with the {key} of {other}");
+            let what = format!("{text:?} conflicts with the {} of {other}", key.name());
             let remedy =
                 "give each route its own destination, table or metric, and each rule its own priority";
             section.report(problems, key, Fault::new(what, remedy));

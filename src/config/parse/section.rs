@@ -1,28 +1,16 @@
 //! One table of the file. It remembers which keys were read, so that it can report the others as unknown.
 
-use super::values::as_typed;
+use super::types::kind;
 use crate::config::error::{Fault, Problems};
+use crate::config::key::{Flag, Key, KeySpec, Parser, Scope};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// keepalived's keys, each with the key that has the same meaning here.
-const KEEPALIVED_KEYS: [(&str, &str); 8] = [
-    ("virtual_ipaddress", "addresses"),
-    ("virtual_routes", "routes"),
-    ("virtual_rules", "rules"),
-    ("virtual_router_id", "vrid"),
-    ("advert_int", "advert_interval"),
-    ("track_script", "checks"),
-    ("auth_pass", "password"),
-    ("script", "command"),
-];
-/// Keys that are true by default, and the beginnings with which people write their opposites.
-const SWITCHES: [&str; 6] =
-    ["preempt", "realtime", "track_connections", "strict_health", "nonlocal_bind", "accept"];
+/// Prefixes with which people write the opposite of a key.
 const NEGATIONS: [&str; 7] = ["no_", "no", "non_", "non", "not_", "dont_", "disable_"];
 
 #[derive(Clone)]
-pub(super) struct Section<'a> {
+pub(in crate::config) struct Section<'a> {
     /// `node`, `vip` …; empty for the top level of the file.
     name: &'static str,
     /// Offset of the table in the text.
@@ -30,70 +18,120 @@ pub(super) struct Section<'a> {
     /// `None`: the file does not have this table.
     table: Option<&'a DeTable<'a>>,
     /// The keys that were read.
-    known: Vec<&'static str>,
+    known: Vec<&'static KeySpec>,
+    /// The table is in the cluster settings, so keys of one host are refused.
+    in_settings: bool,
 }
 
 impl<'a> Section<'a> {
-    pub(super) fn new(name: &'static str, at: usize, table: Option<&'a DeTable<'a>>) -> Section<'a> {
-        Section { name, at, table, known: Vec::new() }
+    /// The top level of a node's file.
+    pub fn of_file(root: &'a DeTable<'a>) -> Section<'a> {
+        Section { name: "", at: 0, table: Some(root), known: Vec::new(), in_settings: false }
     }
 
-    pub(super) fn has(&self, key: &str) -> bool {
+    /// The top level of the cluster settings.
+    pub fn of_settings(root: &'a DeTable<'a>) -> Section<'a> {
+        Section { in_settings: true, ..Section::of_file(root) }
+    }
+
+    /// A table that the text does not have.
+    pub fn missing(key: &KeySpec) -> Section<'a> {
+        Section { name: key.path(), at: 0, table: None, known: Vec::new(), in_settings: false }
+    }
+
+    fn inner(&self, key: &KeySpec, at: usize, table: &'a DeTable<'a>) -> Section<'a> {
+        Section { at, table: Some(table), in_settings: self.in_settings, ..Section::missing(key) }
+    }
+
+    pub fn has(&self, key: &KeySpec) -> bool {
         self.find(key).is_some()
     }
 
     /// Offset of the key in the text, or of the table if it does not have the key.
-    pub(super) fn position(&self, key: &str) -> usize {
+    pub fn position(&self, key: &KeySpec) -> usize {
         self.find(key).map_or(self.at, |value| value.span().start)
     }
 
-    /// The value of an optional key.
-    pub(super) fn value(&mut self, key: &'static str) -> Option<&'a Spanned<DeValue<'a>>> {
+    /// The key will not be reported as unknown, and is suggested for misspelled ones.
+    pub fn mark_known(&mut self, key: &'static KeySpec) {
         self.known.push(key);
-        self.find(key)
     }
 
     /// Parses the value of an optional key. `None`: the key is not there, or its value is invalid, which is reported.
-    pub(super) fn read<T>(
-        &mut self,
-        problems: &mut Problems<'_>,
-        key: &'static str,
-        parse: impl FnOnce(&DeValue<'_>) -> Result<T, Fault>,
-    ) -> Option<T> {
-        let value = self.value(key)?;
-        match parse(value.get_ref()) {
-            Ok(parsed) => Some(parsed),
-            Err(fault) => {
-                problems.add(value.span().start, self.path(key), fault);
-                None
-            }
-        }
+    pub fn read<T>(&mut self, problems: &mut Problems<'_>, key: &'static Key<Parser<T>>) -> Option<T> {
+        self.read_with(problems, key, key.parser())
     }
 
-    /// Parses the value of a required key, and reports if it is missing. `example` is a valid value, as written in TOML.
-    pub(super) fn require<T>(
+    /// Like [`Section::read`], for a key whose row has a default.
+    pub fn get<T>(&mut self, problems: &mut Problems<'_>, key: &'static Key<Parser<T>>) -> T {
+        self.read(problems, key).unwrap_or_else(|| key.default_value())
+    }
+
+    /// Like [`Section::read`], and reports if the key is missing.
+    pub fn require<T>(&mut self, problems: &mut Problems<'_>, key: &'static Key<Parser<T>>) -> Option<T> {
+        self.require_with(problems, key, key.parser())
+    }
+
+    /// Like [`Section::read`], for a key whose valid values depend on other keys.
+    pub fn read_with<T>(
         &mut self,
         problems: &mut Problems<'_>,
-        key: &'static str,
-        example: &str,
+        key: &'static KeySpec,
         parse: impl FnOnce(&DeValue<'_>) -> Result<T, Fault>,
     ) -> Option<T> {
-        if self.find(key).is_none() {
-            self.known.push(key);
-            problems.add(self.at, self.path(key), Fault::new("missing", format!("write {key} = {example}")));
-            return None;
+        let fault = match parse(self.value(key)?.get_ref()) {
+            Ok(_) if self.in_settings && key.scope() == Scope::Host => key.refused(),
+            Ok(parsed) => return Some(parsed),
+            Err(fault) => fault,
+        };
+        self.report(problems, key, fault);
+        None
+    }
+
+    /// Like [`Section::read_with`], and reports if the key is missing.
+    pub fn require_with<T>(
+        &mut self,
+        problems: &mut Problems<'_>,
+        key: &'static KeySpec,
+        parse: impl FnOnce(&DeValue<'_>) -> Result<T, Fault>,
+    ) -> Option<T> {
+        if !self.has(key) {
+            self.report(problems, key, key.missing());
         }
-        self.read(problems, key, parse)
+        self.read_with(problems, key, parse)
     }
 
     /// Reports a mistake in the value of the key, or that the key is missing.
-    pub(super) fn report(&self, problems: &mut Problems<'_>, key: &str, fault: Fault) {
-        problems.add(self.position(key), self.path(key), fault);
+    pub fn report(&self, problems: &mut Problems<'_>, key: &KeySpec, fault: Fault) {
+        problems.add(self.position(key), self.path(key.name()), fault);
     }
 
-    /// All tables `[[name]]`. The name of an inner table begins with that of this one: `service.server`.
-    pub(super) fn tables(&mut self, problems: &mut Problems<'_>, name: &'static str) -> Vec<Section<'a>> {
-        let key = name.rsplit('.').next().unwrap_or(name);
+    /// The table `[key]`. If the text does not have it, an empty one.
+    pub fn table(&mut self, problems: &mut Problems<'_>, key: &'static KeySpec) -> Section<'a> {
+        match self.value(key).map(Spanned::get_ref) {
+            Some(DeValue::Table(table)) => return self.inner(key, self.position(key), table),
+            Some(other) => {
+                let what = format!("expected a table, got {}", kind(other));
+                self.report(problems, key, Fault::new(what, format!("write [{}]", key.path())));
+            }
+            None => {}
+        }
+        Section::missing(key)
+    }
+
+    /// The table `[key]`. `None`: the text does not have it.
+    pub fn optional_table(
+        &mut self,
+        problems: &mut Problems<'_>,
+        key: &'static KeySpec,
+    ) -> Option<Section<'a>> {
+        self.value(key)?;
+        Some(self.table(problems, key))
+    }
+
+    /// All tables `[[key]]`.
+    pub fn tables(&mut self, problems: &mut Problems<'_>, key: &'static KeySpec) -> Vec<Section<'a>> {
+        let name = key.path();
         let Some(list) = self.value(key) else { return Vec::new() };
         let fault = |value| {
             Fault::new(
@@ -108,7 +146,7 @@ impl<'a> Section<'a> {
         let mut sections = Vec::new();
         for entry in all {
             match entry.get_ref() {
-                DeValue::Table(table) => sections.push(Section::new(name, entry.span().start, Some(table))),
+                DeValue::Table(table) => sections.push(self.inner(key, entry.span().start, table)),
                 other => problems.add(entry.span().start, name, fault(other)),
             }
         }
@@ -116,10 +154,10 @@ impl<'a> Section<'a> {
     }
 
     /// Reports every key that was not read.
-    pub(super) fn report_unknown_keys(&self, problems: &mut Problems<'_>) {
+    pub fn report_unknown_keys(&self, problems: &mut Problems<'_>) {
         for (key, _) in self.table.into_iter().flatten() {
             let word: &str = key.get_ref();
-            if self.known.contains(&word) {
+            if self.known.iter().any(|known| known.name() == word) {
                 continue;
             }
             problems.add(key.span().start, self.path(word), Fault::new("unknown key", self.remedy(word)));
@@ -129,92 +167,38 @@ impl<'a> Section<'a> {
     /// What to write instead of an unknown key.
     fn remedy(&self, word: &str) -> String {
         let word = word.to_ascii_lowercase().replace('-', "_");
-        let own_word = KEEPALIVED_KEYS.iter().find(|(theirs, _)| *theirs == word).map(|(_, own)| own);
-        if let Some(own) = own_word.filter(|own| self.known.contains(own)) {
-            return format!("this is keepalived's word; write {own}");
+        if let Some(own) = self.known.iter().find(|key| key.keepalived_word() == Some(&word)) {
+            return format!("this is keepalived's word; write {}", own.name());
         }
-        if let Some(near) = self.known.iter().find(|known| **known == word) {
-            return format!("did you mean {near}?");
+        let names: Vec<&str> = self.known.iter().map(|key| key.name()).collect();
+        if names.contains(&word.as_str()) {
+            return format!("did you mean {word}?");
         }
         // The nearest key would have the opposite meaning.
         for rest in NEGATIONS.iter().filter_map(|prefix| word.strip_prefix(prefix)) {
-            if let Some(key) = SWITCHES.iter().find(|key| rest.starts_with(**key) && self.known.contains(key))
+            if let Some(key) =
+                self.known.iter().find(|key| key.is(Flag::Switch) && rest.starts_with(key.name()))
             {
-                return format!("to turn {key} off, write {key} = false");
+                return format!("to turn {0} off, write {0} = false", key.name());
             }
         }
-        match keepalived_conf::nearest(&word, &self.known) {
+        match keepalived_conf::nearest(&word, &names) {
             Some(near) => format!("did you mean {near}?"),
-            None => format!("remove it, or use one of: {}", self.known.join(", ")),
+            None => format!("remove it, or use one of: {}", names.join(", ")),
         }
     }
 
     /// `node.name`, for example.
-    pub(super) fn path(&self, key: &str) -> String {
+    fn path(&self, key: &str) -> String {
         if self.name.is_empty() { key.to_owned() } else { format!("{}.{key}", self.name) }
     }
 
-    fn find(&self, key: &str) -> Option<&'a Spanned<DeValue<'a>>> {
-        self.table?.iter().find(|(known, _)| known.get_ref() == key).map(|(_, value)| value)
+    fn value(&mut self, key: &'static KeySpec) -> Option<&'a Spanned<DeValue<'a>>> {
+        self.mark_known(key);
+        self.find(key)
     }
-}
 
-/// Parses a text.
-pub(super) fn text<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
-    move |value| match value {
-        DeValue::String(text) => as_typed(text, &parse),
-        other => Err(wrong_type("a text in quotes", other)),
-    }
-}
-
-/// Parses a whole number in decimal notation, without quotes.
-pub(super) fn number<T>(
-    parse: impl Fn(&str) -> Result<T, Fault>,
-) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
-    move |value| match value {
-        DeValue::Integer(number) if number.radix() == 10 => parse(number.as_str()),
-        DeValue::Integer(_) => {
-            Err(Fault::new("not in decimal notation", "write the number with the digits 0 to 9"))
-        }
-        // If the text is not a number in the range, the message of `parse` names the range.
-        DeValue::String(text) => {
-            Err(parse(text).err().unwrap_or_else(|| wrong_type("a number without quotes", value)))
-        }
-        other => Err(wrong_type("a whole number", other)),
-    }
-}
-
-pub(super) fn boolean(value: &DeValue<'_>) -> Result<bool, Fault> {
-    match value {
-        DeValue::Boolean(value) => Ok(*value),
-        other => Err(wrong_type("true or false", other)),
-    }
-}
-
-/// Parses a text, or each text of a list.
-pub(super) fn texts<T>(
-    parse: impl Fn(&str) -> Result<T, Fault>,
-) -> impl Fn(&DeValue<'_>) -> Result<Vec<T>, Fault> {
-    move |value| match value {
-        DeValue::String(one) => Ok(vec![as_typed(one, &parse)?]),
-        DeValue::Array(all) => all.iter().map(|one| text(&parse)(one.get_ref())).collect(),
-        other => Err(wrong_type("a list of texts: [\"…\", \"…\"]", other)),
-    }
-}
-
-fn wrong_type(expected: &str, value: &DeValue<'_>) -> Fault {
-    Fault::new(format!("expected {expected}, got {}", kind(value)), "")
-}
-
-/// The type of the value, for messages.
-pub(super) fn kind(value: &DeValue<'_>) -> &'static str {
-    match value {
-        DeValue::String(_) => "a text",
-        DeValue::Integer(_) => "a number",
-        DeValue::Float(_) => "a decimal number",
-        DeValue::Boolean(_) => "a boolean",
-        DeValue::Datetime(_) => "a date",
-        DeValue::Array(_) => "a list",
-        DeValue::Table(_) => "a table",
+    fn find(&self, key: &KeySpec) -> Option<&'a Spanned<DeValue<'a>>> {
+        self.table?.get(key.name())
     }
 }

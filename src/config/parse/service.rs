@@ -1,28 +1,20 @@
 //! Parses `[[service]]`, `[ipvs]`, and the key `balance` of a `[[vip]]`.
 
 use super::check::check;
-use super::hooks::notify_program;
-use super::section::{Section, boolean, number, text, texts};
-use super::{SECOND, optional_table, time, values, vip_name, within};
+use super::section::Section;
+use super::types::{count, texts};
 use crate::config::error::{Fault, Problems};
+use crate::config::key::{self, KeySpec};
 use crate::config::service::{Ipvs, Scheduling, Server, Service, UpDown};
-use crate::config::{Check, Vip, key};
+use crate::config::{Check, Vip};
 use crate::engine::pool::{Quorum, Share};
 use haclusterd_proto::member::MAX_BALANCED_VIPS;
 use haclusterd_proto::service::{Forwarding, Protocol, Target};
-use keepalived_conf::SCHEDULERS;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
-use std::time::Duration;
-use toml::de::DeValue;
+use std::net::SocketAddr;
 
 /// Maximum number of real servers in the kernel, for all addresses of all services together.
 const MAX_SERVERS: usize = 65_536;
-/// Maximum number of ports in `balance`. Each has rules in the fence.
-const MAX_BALANCED_PORTS: usize = 16;
-/// The longest time that the kernel accepts with any clock rate.
-const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 86_400);
 
 pub(super) fn services(file: &mut Section<'_>, problems: &mut Problems<'_>, vips: &[Vip]) -> Vec<Service> {
     let mut users: BTreeMap<Target, String> = BTreeMap::new();
@@ -30,7 +22,7 @@ pub(super) fn services(file: &mut Section<'_>, problems: &mut Problems<'_>, vips
         users.extend(vip.balanced().map(|target| (target, format!("`balance` of the VIP {}", vip.name))));
     }
     let (mut services, mut names) = (Vec::new(), BTreeSet::new());
-    for mut s in file.tables(problems, "service") {
+    for mut s in file.tables(problems, key::root::SERVICE) {
         let service = service(&mut s, problems);
         s.report_unknown_keys(problems);
         let Some(service) = service else { continue };
@@ -38,7 +30,7 @@ pub(super) fn services(file: &mut Section<'_>, problems: &mut Problems<'_>, vips
             if let Some(other) = users.insert(*target, format!("the service {}", service.name)) {
                 s.report(
                     problems,
-                    "addresses",
+                    key::service::ADDRESSES,
                     Fault::new(format!("{target} is already in {other}"), "remove one"),
                 );
             }
@@ -46,24 +38,24 @@ pub(super) fn services(file: &mut Section<'_>, problems: &mut Problems<'_>, vips
         if !names.insert(service.name.clone()) {
             let fault =
                 Fault::new(format!("{} is used twice", service.name), "give each service its own name");
-            s.report(problems, "name", fault);
+            s.report(problems, key::service::NAME, fault);
         }
         services.push(service);
     }
     let count: usize = services.iter().map(|service| service.targets.len() * service.servers.len()).sum();
     if count > MAX_SERVERS {
         let what = format!("{count} real servers for all addresses together");
-        file.report(problems, "service", Fault::new(what, format!("the maximum is {MAX_SERVERS}")));
+        file.report(problems, key::root::SERVICE, Fault::new(what, format!("the maximum is {MAX_SERVERS}")));
     }
     services
 }
 
 pub(super) fn ipvs(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Ipvs {
-    let Some(mut s) = optional_table(file, problems, "ipvs") else { return Ipvs::default() };
-    let timeouts = ["tcp_timeout", "tcp_fin_timeout", "udp_timeout"]
-        .map(|key| s.read(problems, key, time(SECOND..=MAX_TIMEOUT)).unwrap_or_default());
-    let interface = s.read(problems, "sync_interface", text(values::interface));
-    let id = s.read(problems, "sync_id", count(0..=255)).unwrap_or(0);
+    let Some(mut s) = file.optional_table(problems, key::root::IPVS) else { return Ipvs::default() };
+    let timeouts = [key::ipvs::TCP_TIMEOUT, key::ipvs::TCP_FIN_TIMEOUT, key::ipvs::UDP_TIMEOUT]
+        .map(|key| s.read(problems, key).unwrap_or_default());
+    let interface = s.read(problems, key::ipvs::SYNC_INTERFACE);
+    let id = s.get(problems, key::ipvs::SYNC_ID);
     s.report_unknown_keys(problems);
     Ipvs { timeouts, sync: interface.map(|interface| (interface, id)) }
 }
@@ -75,50 +67,43 @@ pub(super) fn balance(
     vip: Option<&Vip>,
     earlier: &[Vip],
 ) -> Vec<u16> {
-    let ports = s.read(problems, key::BALANCE, |value| match value {
-        DeValue::Array(all) if all.len() <= MAX_BALANCED_PORTS => {
-            all.iter().map(|port| count(1..=65_535)(port.get_ref())).collect::<Result<BTreeSet<u16>, _>>()
-        }
-        _ => Err(Fault::new(
-            format!("expected up to {MAX_BALANCED_PORTS} TCP ports"),
-            "write balance = [80, 443]",
-        )),
-    });
+    let ports = s.read(problems, key::vip::BALANCE);
     let Some((ports, vip)) = ports.filter(|ports| !ports.is_empty()).zip(vip) else { return Vec::new() };
     if vip.interface.as_deref() == Some("lo") || vip.all().any(|address| address.interface.is_some()) {
         let what = "needs a VIP whose addresses are all on one network interface";
         s.report(
             problems,
-            key::BALANCE,
+            key::vip::BALANCE,
             Fault::new(what, "write the addresses without dev, and do not use lo, cloud or BGP"),
         );
     }
     if earlier.iter().filter(|vip| !vip.balance.is_empty()).count() == MAX_BALANCED_VIPS {
         let what = format!("at most {MAX_BALANCED_VIPS} VIPs can be balanced");
-        s.report(problems, key::BALANCE, Fault::new(what, "put several addresses into one VIP"));
+        s.report(problems, key::vip::BALANCE, Fault::new(what, "put several addresses into one VIP"));
     }
     ports.into_iter().collect()
 }
 
 fn service(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Service> {
-    let name = s.read(problems, "name", text(vip_name));
-    let protocols = Protocol::ALL.map(|protocol| (protocol.as_str(), protocol));
-    let protocol =
-        s.read(problems, "protocol", text(|word| one_of(word, &protocols))).unwrap_or(Protocol::Tcp);
-    let targets =
-        s.require(problems, "addresses", "[\"10.0.0.100:80\"]", texts(|text| target(text, protocol)));
+    let name = s.read(problems, key::service::NAME);
+    let protocol = s.get(problems, key::service::PROTOCOL);
+    let targets = s.require_with(problems, key::service::ADDRESSES, texts(|text| target(text, protocol)));
     if targets.as_ref().is_some_and(Vec::is_empty) {
-        s.report(problems, "addresses", Fault::new("empty", "write addresses = [\"10.0.0.100:80\"]"));
+        s.report(
+            problems,
+            key::service::ADDRESSES,
+            Fault::new("empty", "write addresses = [\"10.0.0.100:80\"]"),
+        );
     }
     let targets = targets.unwrap_or_default();
     let scheduling = scheduling(s, problems, &targets);
     let servers = servers(s, problems, &targets);
     let quorum = Quorum {
-        weight: s.read(problems, "quorum", count(1..=i32::MAX)).unwrap_or(1),
-        hysteresis: s.read(problems, "hysteresis", count(0..=i32::MAX)).unwrap_or(0),
+        weight: s.get(problems, key::service::QUORUM),
+        hysteresis: s.get(problems, key::service::HYSTERESIS),
     };
     let notify = up_down(s, problems);
-    let notify_at_stop = s.read(problems, "notify_at_stop", boolean).unwrap_or(false);
+    let notify_at_stop = s.get(problems, key::service::NOTIFY_AT_STOP);
     let name = name.unwrap_or(targets.first()?.to_string());
     Some(Service { name, targets, scheduling, servers, quorum, notify, notify_at_stop })
 }
@@ -138,16 +123,15 @@ fn target(text: &str, protocol: Protocol) -> Result<Target, Fault> {
 }
 
 fn scheduling(s: &mut Section<'_>, problems: &mut Problems<'_>, targets: &[Target]) -> Scheduling {
-    let schedulers: Vec<_> = SCHEDULERS.iter().map(|name| (*name, *name)).collect();
-    let scheduler = s.read(problems, "scheduler", text(|word| one_of(word, &schedulers))).unwrap_or("wlc");
-    let flags = s.read(problems, "flags", texts(|word| one_of(word, &Scheduling::FLAGS))).unwrap_or_default();
-    let persistence = s.read(problems, "persistence", time(SECOND..=MAX_TIMEOUT));
+    let scheduler = s.get(problems, key::service::SCHEDULER);
+    let flags = s.read(problems, key::service::FLAGS).unwrap_or_default();
+    let persistence = s.read(problems, key::service::PERSISTENCE);
     let bits = if targets.iter().all(|target| target.is_ipv6()) { 128 } else { 32 };
-    let persistence_prefix = s.read(problems, "persistence_prefix", count(1..=bits));
+    let persistence_prefix = s.read_with(problems, key::service::PERSISTENCE_PREFIX, count(1..=bits));
     let has_all_ports = targets.iter().filter_map(|target| target.socket()).any(|socket| socket.port() == 0);
-    if !s.has("persistence") && (has_all_ports || persistence_prefix.is_some()) {
+    if !s.has(key::service::PERSISTENCE) && (has_all_ports || persistence_prefix.is_some()) {
         let what = "missing, but port 0 and persistence_prefix need it";
-        s.report(problems, "persistence", Fault::new(what, "write persistence = \"5m\""));
+        s.report(problems, key::service::PERSISTENCE, Fault::new(what, "write persistence = \"5m\""));
     }
     Scheduling {
         scheduler: scheduler.to_owned(),
@@ -159,31 +143,29 @@ fn scheduling(s: &mut Section<'_>, problems: &mut Problems<'_>, targets: &[Targe
 
 /// Reads `[[service.server]]`, and the keys of the service that apply to all its servers.
 fn servers(service: &mut Section<'_>, problems: &mut Problems<'_>, targets: &[Target]) -> Vec<Server> {
-    let methods = Forwarding::ALL.map(|method| (method.as_str(), method));
-    let method = || text(|word| one_of(word, &methods));
-    let default_method = service.require(problems, "method", "\"dr\", \"nat\" or \"tun\"", method());
-    let inhibit = service.read(problems, "inhibit_on_failure", boolean).unwrap_or(false);
-    let common_checks = service.tables(problems, "service.check");
-    let sections = service.tables(problems, "service.server");
+    let default_method = service.require(problems, key::service::METHOD);
+    let inhibit = service.get(problems, key::service::INHIBIT_ON_FAILURE);
+    let common_checks = service.tables(problems, key::service::CHECK);
+    let sections = service.tables(problems, key::service::SERVER);
     if sections.is_empty() {
         let remedy = "add [[service.server]] with address = \"10.0.0.21\"";
-        service.report(problems, "server", Fault::new("missing", remedy));
+        service.report(problems, key::service::SERVER, Fault::new("missing", remedy));
     }
     let (mut servers, mut seen) = (Vec::new(), BTreeSet::new());
     for mut s in sections {
-        let Some(address) = s.require(problems, "address", "\"10.0.0.21\"", text(server_address)) else {
+        let Some(address) = s.require(problems, key::server::ADDRESS) else {
             continue;
         };
         let mut server = Server {
             address,
-            method: s.read(problems, "method", method()).or(default_method).unwrap_or(Forwarding::Nat),
+            method: s.read(problems, key::service::METHOD).or(default_method).unwrap_or(Forwarding::Nat),
             share: Share {
-                weight: s.read(problems, "weight", count(0..=65_535)).unwrap_or(1),
-                inhibit_on_failure: s.read(problems, "inhibit_on_failure", boolean).unwrap_or(inhibit),
-                sorry: s.read(problems, "sorry", boolean).unwrap_or(false),
+                weight: s.get(problems, key::server::WEIGHT),
+                inhibit_on_failure: s.read(problems, key::service::INHIBIT_ON_FAILURE).unwrap_or(inhibit),
+                sorry: s.get(problems, key::server::SORRY),
             },
-            max_connections: s.read(problems, "max_connections", count(0..=i32::MAX)).unwrap_or(0),
-            resume_connections: s.read(problems, "resume_connections", count(0..=i32::MAX)).unwrap_or(0),
+            max_connections: s.get(problems, key::server::MAX_CONNECTIONS),
+            resume_connections: s.get(problems, key::server::RESUME_CONNECTIONS),
             checks: Vec::new(),
             notify: up_down(&mut s, problems),
         };
@@ -193,11 +175,15 @@ fn servers(service: &mut Section<'_>, problems: &mut Problems<'_>, targets: &[Ta
         let checked = targets.iter().find_map(|target| server.address_for(*target)).unwrap_or(address);
         // A server may also be the sorry server.
         if !seen.insert((checked, server.share.sorry)) {
-            s.report(problems, "address", Fault::new(format!("{checked} is used twice"), "remove one"));
+            s.report(
+                problems,
+                key::server::ADDRESS,
+                Fault::new(format!("{checked} is used twice"), "remove one"),
+            );
         }
         // The page of a sorry server would fail the checks for the others.
         let common = common_checks.iter().filter(|_| !server.share.sorry).cloned();
-        server.checks = checks(common.chain(s.tables(problems, "service.server.check")), problems, checked);
+        server.checks = checks(common.chain(s.tables(problems, key::server::CHECK)), problems, checked);
         s.report_unknown_keys(problems);
         servers.push(server);
     }
@@ -205,19 +191,22 @@ fn servers(service: &mut Section<'_>, problems: &mut Problems<'_>, targets: &[Ta
 }
 
 /// The first value of the server that does not fit the others, with its key.
-fn mistake(server: &Server, targets: &[Target]) -> Option<(&'static str, Fault)> {
+fn mistake(server: &Server, targets: &[Target]) -> Option<(&'static KeySpec, Fault)> {
     if !targets.is_empty() && targets.iter().all(|target| server.address_for(*target).is_none()) {
         let what = "the service has no address of this family (IPv4 or IPv6)";
-        return Some(("address", Fault::new(what, "use one family, or method = \"tun\"")));
+        return Some((key::server::ADDRESS, Fault::new(what, "use one family, or method = \"tun\"")));
     }
     let port = server.address.port();
     let differs = targets.iter().filter_map(|target| target.socket()).any(|socket| socket.port() != port);
     if server.method != Forwarding::Nat && port != 0 && differs {
         let what = format!("method {} cannot change the port to {port}", server.method.as_str());
-        return Some(("address", Fault::new(what, "leave the port out, or use method = \"nat\"")));
+        return Some((key::server::ADDRESS, Fault::new(what, "leave the port out, or use method = \"nat\"")));
     }
-    (server.resume_connections > server.max_connections)
-        .then(|| ("resume_connections", Fault::new("more than max_connections", "write a lower number")))
+    if server.resume_connections > server.max_connections {
+        let fault = Fault::new("more than max_connections", "write a lower number");
+        return Some((key::server::RESUME_CONNECTIONS, fault));
+    }
+    None
 }
 
 fn checks<'a>(
@@ -228,8 +217,12 @@ fn checks<'a>(
     let mut checks: Vec<Check> = Vec::new();
     for mut s in sections {
         let Some(mut check) = check(&mut s, problems, Some(server)) else { continue };
-        if s.has("weight") {
-            s.report(problems, "weight", Fault::new("has no effect here", "set it in [[service.server]]"));
+        if s.has(key::check::WEIGHT) {
+            s.report(
+                problems,
+                key::check::WEIGHT,
+                Fault::new("has no effect here", "set it in [[service.server]]"),
+            );
         }
         // Results are assigned by name.
         if checks.iter().any(|other| other.name == check.name) {
@@ -241,29 +234,11 @@ fn checks<'a>(
     checks
 }
 
-fn server_address(text: &str) -> Result<SocketAddr, Fault> {
-    let with_port = text.parse().map(|socket: SocketAddr| (socket.ip(), socket.port()));
-    let address = with_port.or_else(|_| text.parse().map(|ip: IpAddr| (ip, 0)));
-    address.map(SocketAddr::from).map_err(|_| Fault::expected("IP or IP:PORT", text))
-}
-
 fn up_down(s: &mut Section<'_>, problems: &mut Problems<'_>) -> UpDown {
     UpDown {
-        up: s.read(problems, "notify_up", notify_program),
-        down: s.read(problems, "notify_down", notify_program),
+        up: s.read(problems, key::service::NOTIFY_UP),
+        down: s.read(problems, key::service::NOTIFY_DOWN),
     }
-}
-
-/// Parses a number in a range that fits `T`.
-fn count<T: TryFrom<i32> + Default>(range: RangeInclusive<i32>) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
-    number(move |text| Ok(within(text, range.clone())?.try_into().unwrap_or_default()))
-}
-
-fn one_of<T: Copy>(word: &str, known: &[(&str, T)]) -> Result<T, Fault> {
-    known.iter().find(|(name, _)| *name == word).map(|(_, value)| *value).ok_or_else(|| {
-        let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
-        Fault::new(format!("unknown value {word:?}"), format!("write one of: {}", names.join(", ")))
-    })
 }
 
 #[cfg(test)]

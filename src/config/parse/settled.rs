@@ -1,17 +1,14 @@
 //! Reads the cluster settings for one node.
 
-use super::{Problems, Section, Seen, check, cluster, document, hooks, shared, table, vips};
+use super::{Problems, Section, Seen, check, cluster, document, hooks, shared, vips};
 use crate::config::hooks::Notify;
-use crate::config::{Address, Cluster, ConfigError, Fault, Node, Vip};
+use crate::config::{Address, Cluster, ConfigError, Node, Vip, key};
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{Priority, Role, VipId};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
-
-/// Tables that only a node's own file can have.
-const HOST_TABLES: [&str; 7] = ["node", "web", "vrrp", "group", "notify", "service", "ipvs"];
 
 pub(super) struct ClusterSettings<'t> {
     pub cluster: Cluster,
@@ -37,25 +34,15 @@ pub(super) fn read<'t>(
     let Some(root) = document(&settings.text, &mut problems) else { return problems.into_result(None) };
     let mut tables = root.into_inner();
     shared::restrict(&mut tables, &mut problems, node.listen.ip(), programs);
-    for name in HOST_TABLES {
-        if let Some(table) = tables.remove(name) {
-            problems.add(
-                table.span().start,
-                name,
-                Fault::new("belongs to one host", "write it into that node's file"),
-            );
-        }
-    }
     if problems.exist() {
         return problems.into_result(None);
     }
-    let mut file = Section::new("", 0, Some(&tables));
-    let cluster = cluster(&mut table(&mut file, &mut problems, "cluster"), &mut problems);
+    let mut file = Section::of_settings(&tables);
+    let cluster = cluster(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
     let node = Node { interface: node.interface.clone().or_else(|| only_interface(own)), ..node.clone() };
     let with_interface =
         own.iter().filter(|vip| vip.interface.is_some() && !vip.announce.is_routed()).flat_map(Vip::ips);
-    let mut seen =
-        Seen { in_cluster_settings: true, with_interface: with_interface.collect(), ..Seen::new(&node) };
+    let mut seen = Seen { with_interface: with_interface.collect(), ..Seen::new(&node) };
     let mut vips = vips(&mut file, &mut problems, Some(&node), &mut seen);
     // Only to report mistakes with their lines. The values are read once the node's file is merged with them.
     check::checks(&mut file, &mut problems, false);
@@ -75,7 +62,6 @@ pub(super) fn read<'t>(
     }
     seen.vips.clone_from(&vips);
     seen.with_interface.clear();
-    seen.in_cluster_settings = false;
     problems.into_result(cluster.map(|cluster| ClusterSettings { cluster, vips, seen, tables, withheld }))
 }
 
@@ -108,8 +94,8 @@ pub fn is_readable(settings: &Settings) -> bool {
 pub fn cluster_and_vips(text: &str, path: &Path) -> Result<(Cluster, Vec<Vip>), ConfigError> {
     let mut problems = Problems::new(text, path);
     let Some(root) = document(text, &mut problems) else { return problems.into_result(None) };
-    let mut file = Section::new("", 0, Some(root.get_ref()));
-    let cluster = cluster(&mut table(&mut file, &mut problems, "cluster"), &mut problems);
+    let mut file = Section::of_file(root.get_ref());
+    let cluster = cluster(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
     let vips = vips(&mut file, &mut problems, Some(&any_node()), &mut Seen::default());
     problems.into_result(cluster.map(|cluster| (cluster, vips)))
 }
@@ -131,8 +117,8 @@ fn keep_local_keys(vip: &mut Vip, own: &Vip) {
     vip.notify = Notify { alert: vip.notify.alert || own.notify.alert, ..own.notify.clone() };
 }
 
-/// For each VIP of the cluster settings, the position of the file's VIP that has one of its addresses. If the settings
-/// have changed them all, the name counts.
+/// For each VIP of the cluster settings, the position of the file's VIP that has one of its addresses. If there is
+/// none, that of the VIP with the same name.
 #[must_use]
 pub fn counterparts(vips: &[Vip], own: &[Vip]) -> Vec<Option<usize>> {
     let by_ip: BTreeMap<_, usize> =

@@ -3,72 +3,73 @@
 //! Members can change the cluster settings, but that must not give them a shell on other hosts. So these tables name no
 //! path, user or argument, and their checks only reach the node itself. Each node enforces that when it reads them.
 
-use super::{socket_address, values, vip_name};
+use super::values::{self, socket_address, vip_name};
 use crate::config::error::{Fault, Problems};
+use crate::config::key::{self, Flag, KeySpec, Scope};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
-/// The tables that the cluster settings and a node's file can both have.
-pub(super) const TABLES: [&str; 3] = ["check", "hook", "mail"];
 /// The other kinds read files, or reach other hosts.
 const CHECK_KINDS: [&str; 8] = ["nginx", "http", "tcp", "udp", "script", "process", "interface", "bgp"];
-/// Keys that name a path, a user or a command line.
-const HOST_KEYS: [&str; 7] = ["user", "pid_file", "restart", "restart_timeout", "log_dirs", "mounts", "ca"];
-const ADDRESS_KEYS: [&str; 3] = ["address", "url", "stub_status"];
-/// Keys of which a table has only one. If a node's table has one, it inherits none.
-const ALTERNATIVES: [&str; 3] = ["command", "webhook", "program"];
 /// Stands for the IP address in `node.listen`.
 pub(in crate::config) const NODE: &str = "{node}";
 
-/// Reports what the cluster settings must not contain, and fills in this node's address and the directory of the
-/// programs.
+/// Fills in this node's address and the directory of the programs. Reports addresses of other hosts, paths of programs,
+/// and keys with [`Flag::RefusedFirst`]. The other keys of one host are refused when the parser reads them.
 pub(super) fn restrict(
     settings: &mut DeTable<'_>,
     problems: &mut Problems<'_>,
     own: IpAddr,
     programs: &Path,
 ) {
-    let mail = settings.get("mail").and_then(|mail| mail.get_ref().as_table());
-    for key in ["username", "password"] {
-        if let Some(value) = mail.and_then(|mail| mail.get(key)) {
-            let remedy = "write server, username and password into [mail] in each node's file";
-            problems.add(
-                value.span().start,
-                format!("mail.{key}"),
-                Fault::new("the cluster settings keep no secrets", remedy),
-            );
-        }
+    refuse_first(settings, key::root::ALL, problems);
+    if let Some(mail) = settings.get("mail").and_then(|mail| mail.get_ref().as_table()) {
+        refuse_first(mail, key::mail::ALL, problems);
     }
-    for name in ["check", "hook"] {
+    for (name, rows) in [("check", key::check::ALL), ("hook", key::hook::ALL)] {
         for table in tables_mut(settings, name) {
             let kind = word(table, "kind");
             for (key, value) in table.iter_mut() {
                 let (key, at): (&str, _) = (key.get_ref(), value.span().start);
-                let result = match key {
-                    "kind" if !CHECK_KINDS.contains(&kind.as_str()) => Err(Fault::new(
-                        format!("the cluster settings cannot have the kind {kind:?}"),
-                        format!(
-                            "write this check into each node's file, or use one of: {}",
-                            CHECK_KINDS.join(", ")
-                        ),
-                    )),
-                    "command" if name == "hook" || kind == "script" => {
+                // A key of a check gets the same message in a hook.
+                let Some(row) = key::find(&[rows, key::check::ALL], key) else { continue };
+                let result = match row.scope() {
+                    _ if key == key::check::KIND.name() && !CHECK_KINDS.contains(&kind.as_str()) => {
+                        Err(Fault::new(
+                            format!("the cluster settings cannot have the kind {kind:?}"),
+                            format!(
+                                "write this check into each node's file, or use one of: {}",
+                                CHECK_KINDS.join(", ")
+                            ),
+                        ))
+                    }
+                    Scope::ProgramNameOnly if name == "hook" || kind == "script" => {
                         find_program(value.get_mut(), programs)
                     }
-                    _ if ADDRESS_KEYS.contains(&key) => keep_on_node(value.get_mut(), own),
-                    _ if key == "command" || HOST_KEYS.contains(&key) => Err(Fault::new(
-                        "belongs to one host",
-                        format!("write it into a [[{name}]] of the same name in each node's file"),
-                    )),
+                    Scope::OwnAddressOnly => keep_on_node(value.get_mut(), own),
+                    scope if scope == Scope::ProgramNameOnly || row.is(Flag::RefusedFirst) => {
+                        Err(Fault::new(
+                            "belongs to one host",
+                            format!("write it into a [[{name}]] of the same name in each node's file"),
+                        ))
+                    }
                     _ => Ok(()),
                 };
                 if let Err(fault) = result {
                     problems.add(at, format!("{name}.{key}"), fault);
                 }
             }
+        }
+    }
+}
+
+fn refuse_first(table: &DeTable<'_>, rows: &[&KeySpec], problems: &mut Problems<'_>) {
+    for key in rows.iter().filter(|key| key.is(Flag::RefusedFirst)) {
+        if let Some(value) = table.get(key.name()) {
+            problems.add(value.span().start, key.path(), key.refused());
         }
     }
 }
@@ -132,7 +133,9 @@ pub(super) fn merge<'t>(
     settings: &DeTable<'t>,
     is_witness: bool,
 ) -> (DeTable<'t>, Vec<String>) {
-    let own = file.iter().filter(|(key, _)| TABLES.contains(&key.get_ref().as_ref()));
+    let own = file
+        .iter()
+        .filter(|(key, _)| key::scope_in(key::root::ALL, key.get_ref()) == Some(Scope::HostOverrides));
     let mut merged: DeTable<'t> = own.map(|(key, value)| (key.clone(), value.clone())).collect();
     let mut lacks = Vec::new();
     // A witness serves nothing that could be checked.
@@ -147,11 +150,10 @@ pub(super) fn merge<'t>(
                 list.iter().position(|own| own.get_ref().as_table().map(name_of).as_ref() == Some(&name));
             let own = at.and_then(|at| list[at].get_ref().as_table());
             let needs_shared = own.is_none_or(|own| {
-                word(own, "kind") == word(shared, "kind")
-                    && !ALTERNATIVES.iter().any(|key| own.contains_key(*key))
+                word(own, "kind") == word(shared, "kind") && !has_key_with(own, Flag::Alternative)
             });
             match (lack(kind, &name, shared).filter(|_| needs_shared), at) {
-                // It is left out, so that no VIP moves.
+                // A table that cannot run is left out, because a failed check would move VIPs.
                 (Some(lack), _) => {
                     *list = list
                         .iter()
@@ -185,23 +187,32 @@ fn inherit<'t>(own: &mut Spanned<DeValue<'t>>, shared: &DeTable<'t>) {
     }
 }
 
-/// The keys of a shared table that a node's table lacks and gets. The settings must not choose what a command of the file
-/// means, or what a check sends to another host. So a check of another kind or host gets none.
+/// The keys that a node's table inherits from the table with its name in the cluster settings.
+///
+/// A check of another kind or host inherits none. Otherwise, a member could choose what the file's command means, or what
+/// the check sends to that host.
 pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>) -> Vec<String> {
-    let mut targets = ADDRESS_KEYS.iter().filter_map(|key| target(own.get(*key)?.get_ref().as_str()?));
+    let addresses = key::all().filter(|key| key.scope() == Scope::OwnAddressOnly);
+    let mut targets = addresses.filter_map(|key| target(own.get(key.name())?.get_ref().as_str()?));
     if word(own, "kind") != word(shared, "kind") || targets.any(|ip| !ip.is_loopback()) {
         return Vec::new();
     }
-    let has_chosen = ALTERNATIVES.iter().any(|key| own.contains_key(*key));
-    // The settings must not choose who gets a password.
-    let is_withheld =
-        |key: &String| own.contains_key("password") && ["server", "tls"].contains(&key.as_str());
-    let keys = shared.keys().map(|key| key.get_ref().to_string()).filter(|key| !is_withheld(key));
-    keys.filter(|key| !(own.contains_key(key.as_str()) || has_chosen && ALTERNATIVES.contains(&key.as_str())))
-        .collect()
+    let mut inherited = Vec::new();
+    for key in shared.keys().filter_map(|name| key::of_merged_tables(name.get_ref())) {
+        let is_replaced = key.is(Flag::Alternative) && has_key_with(own, Flag::Alternative);
+        let could_leak = key.is(Flag::RoutesSecret) && has_key_with(own, Flag::Secret);
+        if !own.contains_key(key.name()) && !is_replaced && !could_leak {
+            inherited.push(key.name().to_owned());
+        }
+    }
+    inherited
 }
 
-/// What this host lacks to run a check or hook of the cluster settings.
+fn has_key_with(table: &DeTable<'_>, flag: Flag) -> bool {
+    table.keys().filter_map(|name| key::of_merged_tables(name.get_ref())).any(|key| key.is(flag))
+}
+
+/// A warning if this host lacks the program or the URL for a check or hook of the cluster settings.
 fn lack(kind: &str, name: &str, table: &DeTable<'_>) -> Option<String> {
     if let Some(program) = table.get("command").and_then(|command| command.get_ref().as_str()) {
         let file = std::fs::metadata(program).ok().filter(std::fs::Metadata::is_file);

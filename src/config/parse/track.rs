@@ -1,7 +1,7 @@
 //! `track` and `checks`: the checks that count for a virtual router or a VIP.
 
-use super::section::{boolean, kind, number};
-use super::within;
+use super::types::{boolean, kind, number};
+use super::values::{check_name, within};
 use crate::config::Check;
 use crate::config::error::{Fault, Problems};
 use crate::engine::health::Track;
@@ -16,7 +16,24 @@ fn fault(key: &str, what: impl Into<String>) -> Fault {
     )
 }
 
-pub(super) fn list(key: &str, value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
+/// Parses `track` of a `[[vrrp]]`.
+pub fn of_router(value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
+    list("track", value)
+}
+
+/// Parses `checks` of a `[[vip]]`.
+pub fn of_vip(value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
+    let tracks = match value {
+        DeValue::String(_) => vec![entry("checks", value)?],
+        _ => list("checks", value)?,
+    };
+    for track in &tracks {
+        check_name(&track.check)?;
+    }
+    Ok(tracks)
+}
+
+fn list(key: &str, value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
     let DeValue::Array(all) = value else {
         return Err(fault(key, format!("expected a list, got {}", kind(value))));
     };
@@ -31,7 +48,7 @@ pub(super) fn list(key: &str, value: &DeValue<'_>) -> Result<Vec<Track>, Fault> 
     }
 }
 
-pub(super) fn entry(key: &str, value: &DeValue<'_>) -> Result<Track, Fault> {
+fn entry(key: &str, value: &DeValue<'_>) -> Result<Track, Fault> {
     let mut track = Track { check: String::new(), weight: None, reverse: None };
     match value {
         DeValue::String(name) => track.check = name.to_string(),

@@ -1,15 +1,31 @@
 //! Parsers of single values: each returns a valid value or a [`Fault`]. The command line uses them too.
 
 use crate::config::error::Fault;
+use crate::config::hooks::Webhook;
 use crate::config::{DEFAULT_PORT, StatusSet, Url};
-use haclusterd_proto::{Priority, Role, units};
+use crate::engine::routers::UnicastPeer;
+use crate::engine::time::Timers;
+use crate::engine::vrrp::Version;
+use data_encoding::HEXLOWER_PERMISSIVE;
+use haclusterd_proto::cluster::MAX_VOTERS;
+use haclusterd_proto::member::MAX_CHECK_NAME;
+use haclusterd_proto::service::{Forwarding, Protocol};
+use haclusterd_proto::{Level, Priority, Role, units};
 use ipnet::IpNet;
+use keepalived_conf::SCHEDULERS;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Maximum length of an interface name in the kernel: `IFNAMSIZ` without the final zero byte.
 const MAX_INTERFACE: usize = 15;
+/// Maximum length of the name of a VIP, group or hook.
+const MAX_NAME: usize = 63;
+/// Maximum length of a text or of a word in a command, in bytes.
+pub(super) const MAX_TEXT: usize = 1024;
+/// Maximum length of a VRRP password. Adverts have no room for more.
+const MAX_VRRP_PASSWORD: usize = 8;
 const HOST_ADDRESS: &str = "a unicast address that a host can have";
 
 /// Parses a value. If that fails, tries it without surrounding spaces, and then in lower case: `500MS`, `HTTP`.
@@ -23,7 +39,7 @@ pub fn as_typed<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Resul
 }
 
 /// Whether a URL has the scheme `https`, and the text after `://`. `None`: it has neither `http` nor `https`.
-pub(super) fn split_scheme(text: &str) -> Option<(bool, &str)> {
+fn split_scheme(text: &str) -> Option<(bool, &str)> {
     let (scheme, rest) = text.split_once("://")?;
     let tls = scheme.eq_ignore_ascii_case("https");
     (tls || scheme.eq_ignore_ascii_case("http")).then_some((tls, rest))
@@ -147,6 +163,214 @@ pub fn status(text: &str) -> Result<StatusSet, Fault> {
     ranges
         .map(StatusSet)
         .ok_or_else(|| Fault::expected("status codes such as \"200-399\" or \"200,204,301-302\"", text))
+}
+
+pub fn socket_address(text: &str) -> Result<SocketAddr, Fault> {
+    text.parse().map_err(|_| Fault::expected("IP:PORT", text))
+}
+
+pub fn within(text: &str, range: RangeInclusive<i32>) -> Result<i32, Fault> {
+    text.parse()
+        .ok()
+        .filter(|n| range.contains(n))
+        .ok_or_else(|| Fault::expected(format!("a number from {} to {}", range.start(), range.end()), text))
+}
+
+pub fn odd_voters(text: &str) -> Result<usize, Fault> {
+    let number = text.parse::<usize>().ok().filter(|n| n % 2 == 1 && *n <= MAX_VOTERS);
+    number.ok_or_else(|| Fault::expected("1, 3, 5 or 7", text))
+}
+
+pub fn level(text: &str) -> Result<Level, Fault> {
+    let level = text.parse().ok().map(Level).filter(|level| *level == Level::RECOVERIES);
+    // Releases of level 1 could not read `level = 1`.
+    level.ok_or_else(|| Fault::expected("2, or no such key for level 1", text))
+}
+
+/// The values of `cluster.profile`, from the shortest lease to the longest.
+pub fn profiles() -> impl Iterator<Item = (&'static str, Timers)> {
+    let ms = Duration::from_millis;
+    [("aggressive", 5, 50), ("fast", 15, 150), ("lan", 50, 500), ("wan", 200, 2000)]
+        .into_iter()
+        .map(move |(name, advert, lease)| (name, Timers { advert: ms(advert), lease: ms(lease) }))
+}
+
+pub fn profile(text: &str) -> Result<Timers, Fault> {
+    let found = profiles().find(|(name, _)| *name == text).map(|(_, timers)| timers);
+    found.ok_or_else(|| Fault::expected("lan, fast, aggressive or wan", text))
+}
+
+pub fn ip(text: &str) -> Result<IpAddr, Fault> {
+    text.parse().map_err(|_| Fault::expected("an IP address such as 10.0.0.1", text))
+}
+
+pub fn absolute(text: &str) -> Result<PathBuf, Fault> {
+    let path = PathBuf::from(text);
+    if path.is_absolute() { Ok(path) } else { Err(Fault::expected("an absolute path", text)) }
+}
+
+/// Name of a VIP, virtual router, group or hook.
+pub fn vip_name(text: &str) -> Result<String, Fault> {
+    let legal = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
+    let ok = (1..=MAX_NAME).contains(&text.len()) && text.chars().all(legal);
+    ok.then(|| text.to_owned()).ok_or_else(|| {
+        let remedy = format!("use 1 to {MAX_NAME} letters, digits and any of - _ . :");
+        Fault::new(format!("invalid name {text:?}"), remedy)
+    })
+}
+
+pub fn check_name(name: &str) -> Result<String, Fault> {
+    let legal = |c: char| c.is_ascii_alphanumeric() || "-_. ".contains(c);
+    let ok = (1..=MAX_CHECK_NAME).contains(&name.len()) && name.chars().all(legal) && name.trim() == name;
+    ok.then(|| name.to_owned()).ok_or_else(|| {
+        let remedy = format!("use 1 to {MAX_CHECK_NAME} letters, digits, spaces and any of - _ .");
+        Fault::new(format!("invalid name {name:?}"), remedy)
+    })
+}
+
+pub fn hex(text: &str) -> Result<Vec<u8>, Fault> {
+    let bytes = HEXLOWER_PERMISSIVE.decode(text.replace(' ', "").as_bytes());
+    bytes.map_err(|_| Fault::expected("pairs of hexadecimal digits", text))
+}
+
+pub fn md5(text: &str) -> Result<[u8; 16], Fault> {
+    hex(text)?.try_into().map_err(|_| Fault::expected("the 32 digits that md5sum prints", text))
+}
+
+pub fn host(text: &str) -> Result<String, Fault> {
+    let legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
+    let ok = (1..=253).contains(&text.len()) && text.bytes().all(legal);
+    ok.then(|| text.to_owned()).ok_or_else(|| Fault::expected("a host name such as www.example.com", text))
+}
+
+/// Any text that is not empty and not too long.
+pub fn short_text(text: &str) -> Result<String, Fault> {
+    let ok = (1..=MAX_TEXT).contains(&text.len());
+    ok.then(|| text.to_owned())
+        .ok_or_else(|| Fault::new(format!("{} bytes", text.len()), format!("write 1 to {MAX_TEXT} bytes")))
+}
+
+/// A size in bytes: `64MiB`, `1GB` or `100000`. As in nginx, `64m` means `64MiB`.
+pub fn bytes(text: &str) -> Result<u64, Fault> {
+    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
+    let (number, unit) = text.split_at(digits);
+    let factor: Option<u64> = match unit.trim().to_ascii_lowercase().as_str() {
+        "" | "b" => Some(1),
+        "kb" => Some(1_000),
+        "mb" => Some(1_000_000),
+        "gb" => Some(1_000_000_000),
+        "k" | "kib" => Some(1 << 10),
+        "m" | "mib" => Some(1 << 20),
+        "g" | "gib" => Some(1 << 30),
+        _ => None,
+    };
+    let size =
+        factor.zip(number.parse().ok()).and_then(|(factor, number): (u64, u64)| number.checked_mul(factor));
+    size.ok_or_else(|| Fault::expected("a size such as \"64MiB\" (KiB, MiB or GiB)", text))
+}
+
+/// `http://` or `https://`, with a host name or IP address.
+pub fn webhook(text: &str) -> Result<Webhook, Fault> {
+    let fault = || Fault::expected("a URL such as https://HOST[:PORT]/PATH", text);
+    let (tls, rest) = split_scheme(text).ok_or_else(fault)?;
+    let at = rest.find(['/', '?']).unwrap_or(rest.len());
+    let (authority, path) = rest.split_at(at);
+    let (host, port) = split_port(authority).unwrap_or((authority, if tls { 443 } else { 80 }));
+    let printable = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
+    if !is_host(without_brackets(host)) || !printable(path) || text.len() > 1024 {
+        return Err(fault());
+    }
+    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+    Ok(Webhook {
+        text: text.into(),
+        tls,
+        host: without_brackets(host).into(),
+        port,
+        authority: authority.into(),
+        path,
+    })
+}
+
+/// Host and port of the mail server.
+pub fn mail_server(text: &str) -> Result<(String, u16), Fault> {
+    let parts = split_port(text).filter(|(host, _)| is_host(without_brackets(host)));
+    let parts = parts.map(|(host, port)| (without_brackets(host).to_owned(), port));
+    parts.ok_or_else(|| Fault::expected("HOST:PORT", text))
+}
+
+/// Host and port. `None`: the text has no port.
+fn split_port(text: &str) -> Option<(&str, u16)> {
+    let (host, port) = text.rsplit_once(':')?;
+    let is_complete = !host.contains(':') || host.ends_with(']');
+    Some((host, port.parse().ok().filter(|port| *port > 0)?)).filter(|_| is_complete)
+}
+
+/// An IPv6 address without its brackets. Other texts are not changed.
+fn without_brackets(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+}
+
+fn is_host(host: &str) -> bool {
+    let name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    host.parse::<std::net::IpAddr>().is_ok() || ((1..=253).contains(&host.len()) && host.bytes().all(name))
+}
+
+pub fn is_mailbox(text: &str) -> bool {
+    let parts = text.rsplit_once('@').filter(|(local, domain)| !local.is_empty() && !domain.is_empty());
+    parts.is_some() && text.len() <= 254 && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+pub fn mailbox(text: &str) -> Result<String, Fault> {
+    is_mailbox(text)
+        .then(|| text.to_owned())
+        .ok_or_else(|| Fault::expected("a mail address such as admin@example.com", text))
+}
+
+pub fn unicast_peer(text: &str) -> Result<UnicastPeer, Fault> {
+    text.parse()
+        .map_err(|()| Fault::expected("an address such as \"10.0.0.12 min_ttl 254 max_ttl 255\"", text))
+}
+
+pub fn vrrp_version(text: &str) -> Result<Version, Fault> {
+    match text {
+        "2" => Ok(Version::V2),
+        "3" => Ok(Version::V3),
+        _ => Err(Fault::expected("2 or 3", text)),
+    }
+}
+
+/// The message does not show the password.
+pub fn vrrp_password(text: &str) -> Result<String, Fault> {
+    let ok = (1..=MAX_VRRP_PASSWORD).contains(&text.len()) && text.is_ascii();
+    ok.then(|| text.to_owned()).ok_or_else(|| {
+        let remedy = format!("write 1 to {MAX_VRRP_PASSWORD} ASCII characters");
+        Fault::new(format!("invalid password of {} bytes", text.len()), remedy)
+    })
+}
+
+pub fn server_address(text: &str) -> Result<SocketAddr, Fault> {
+    let with_port = text.parse().map(|socket: SocketAddr| (socket.ip(), socket.port()));
+    let address = with_port.or_else(|_| text.parse().map(|ip: IpAddr| (ip, 0)));
+    address.map(SocketAddr::from).map_err(|_| Fault::expected("IP or IP:PORT", text))
+}
+
+pub fn one_of<T: Copy>(word: &str, known: &[(&str, T)]) -> Result<T, Fault> {
+    known.iter().find(|(name, _)| *name == word).map(|(_, value)| *value).ok_or_else(|| {
+        let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
+        Fault::new(format!("unknown value {word:?}"), format!("write one of: {}", names.join(", ")))
+    })
+}
+
+pub fn protocol(word: &str) -> Result<Protocol, Fault> {
+    one_of(word, &Protocol::ALL.map(|protocol| (protocol.as_str(), protocol)))
+}
+
+pub fn forwarding(word: &str) -> Result<Forwarding, Fault> {
+    one_of(word, &Forwarding::ALL.map(|method| (method.as_str(), method)))
+}
+
+pub fn scheduler(word: &str) -> Result<&'static str, Fault> {
+    one_of(word, &SCHEDULERS.iter().map(|name| (*name, *name)).collect::<Vec<_>>())
 }
 
 #[cfg(test)]

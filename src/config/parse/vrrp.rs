@@ -1,20 +1,17 @@
 //! Parses `[[vrrp]]`.
 
-use super::section::{Section, boolean, number, text, texts};
-use super::{MAX_NODE_ADDRESSES, SECOND, Seen, ip, time, track, values, vip_name, within};
+use super::section::Section;
+use super::{MAX_NODE_ADDRESSES, Seen};
 use crate::config::error::{Fault, Problems};
-use crate::config::{Address, Node, Vip, VirtualMac, Vrrp, key, place};
-use crate::engine::routers::UnicastPeer;
+use crate::config::key::{self, KeySpec};
+use crate::config::{Address, Node, Vip, VirtualMac, Vrrp};
 use crate::engine::vrrp::{ADDRESS_OWNER, Version};
 use haclusterd_proto::VipId;
 use haclusterd_proto::vrrp::{Centis, Seconds, Vrid};
 use std::net::IpAddr;
-use std::time::Duration;
 
 /// Maximum number of virtual routers: one for each VRID and address family.
 const MAX_ROUTERS: usize = 510;
-/// Maximum length of a password. Adverts have no room for more.
-const MAX_PASSWORD: usize = 8;
 const MAX_PEERS: usize = 64;
 /// Maximum number of `excluded` addresses of a virtual router.
 pub(in crate::config) const MAX_EXCLUDED: usize = 64;
@@ -27,7 +24,7 @@ pub(super) fn routers(
 ) -> Vec<Vrrp> {
     let mut routers: Vec<Vrrp> = Vec::new();
     let vip_addresses = seen.addresses.len();
-    for mut section in file.tables(problems, "vrrp") {
+    for mut section in file.tables(problems, key::root::VRRP) {
         let router = router(&mut section, problems, node, seen);
         for mut router in router.map(split_families).unwrap_or_default() {
             check_vrid(&section, problems, &routers, &router);
@@ -50,18 +47,22 @@ pub(super) fn routers(
             None if routers.iter().any(|router| router.vip.id == vip.id) => continue,
             None => format!("no virtual router of the VIP {} is on its interface", vip.name),
         };
-        file.report(problems, "vrrp", Fault::new(what, "write the same addresses and interface in both"));
+        file.report(
+            problems,
+            key::root::VRRP,
+            Fault::new(what, "write the same addresses and interface in both"),
+        );
     }
     if routers.len() > MAX_ROUTERS {
         let what = format!("{} virtual routers", routers.len());
         let fault = Fault::new(what, format!("the maximum is {MAX_ROUTERS}"));
-        file.report(problems, "vrrp", fault);
+        file.report(problems, key::root::VRRP, fault);
     }
     // If the VIPs alone have too many, that is already reported.
     if vip_addresses <= MAX_NODE_ADDRESSES && seen.addresses.len() > MAX_NODE_ADDRESSES {
         let what = format!("{} addresses, with those of [[vip]]", seen.addresses.len());
         let remedy = format!("a node can have at most {MAX_NODE_ADDRESSES}");
-        file.report(problems, "vrrp", Fault::new(what, remedy));
+        file.report(problems, key::root::VRRP, Fault::new(what, remedy));
     }
     routers
 }
@@ -98,7 +99,7 @@ fn check_vrid(section: &Section<'_>, problems: &mut Problems<'_>, others: &[Vrrp
     let key = |router: &Vrrp| (router.vrid, router.is_ipv6(), router.vip.interface.clone());
     if let Some(other) = others.iter().find(|other| key(other) == key(router)) {
         let what = format!("{} is already used by {} on this interface", other.vrid, other.vip.name);
-        section.report(problems, "vrid", Fault::new(what, "choose another VRID"));
+        section.report(problems, key::vrrp::VRID, Fault::new(what, "choose another VRID"));
     }
 }
 
@@ -119,7 +120,7 @@ fn join_vip(
         let what = format!("some, but not all, are in the VIP {}", vip.name);
         return section.report(
             problems,
-            key::ADDRESSES,
+            key::vip::ADDRESSES,
             Fault::new(what, "write the same addresses in both"),
         );
     }
@@ -127,25 +128,25 @@ fn join_vip(
     let mut siblings = others.iter().filter(|other| other.part_of == Some(vip.id));
     // A virtual router that has all addresses must also have all routes and rules.
     let is_alone = own.all().count() == vip.addresses.len() && router.group.is_none();
-    let differences = [
-        ("interface", is_alone && own.interface != vip.interface),
-        (key::ADDRESSES, pairs().any(|(address, twin)| own.link_of(address) != vip.link_of(twin))),
+    let differences: [(&KeySpec, bool); 7] = [
+        (key::vip::INTERFACE, is_alone && own.interface != vip.interface),
+        (key::vip::ADDRESSES, pairs().any(|(address, twin)| own.link_of(address) != vip.link_of(twin))),
         (
-            key::ADDRESSES,
+            key::vip::ADDRESSES,
             pairs().any(|(address, twin)| (address.net, &address.label) != (twin.net, &twin.label)),
         ),
         (
-            key::ROUTES,
+            key::vip::ROUTES,
             is_alone && own.routes.len() != vip.routes.len()
                 || own.routes.iter().any(|route| !vip.routes.contains(route)),
         ),
         (
-            key::RULES,
+            key::vip::RULES,
             is_alone && own.rules.len() != vip.rules.len()
                 || own.rules.iter().any(|rule| !vip.rules.contains(rule)),
         ),
-        ("group", siblings.any(|other| other.group.is_none() || other.group != router.group)),
-        ("virtual_mac", own.virtual_mac.is_some()),
+        (key::vrrp::GROUP, siblings.any(|other| other.group.is_none() || other.group != router.group)),
+        (key::vrrp::VIRTUAL_MAC, own.virtual_mac.is_some()),
     ];
     for (key, _) in differences.into_iter().filter(|(_, differs)| *differs) {
         let what = format!("differs from the VIP {}, which has the same addresses", vip.name);
@@ -176,7 +177,7 @@ fn check_virtual_mac(section: &Section<'_>, problems: &mut Problems<'_>, others:
         return;
     };
     let remedy = "choose another name, for example virtual_mac_interface = \"vrrp.51b\"";
-    section.report(problems, "virtual_mac_interface", Fault::new(what, remedy));
+    section.report(problems, key::vrrp::VIRTUAL_MAC_INTERFACE, Fault::new(what, remedy));
 }
 
 fn router(
@@ -185,40 +186,40 @@ fn router(
     node: Option<&Node>,
     seen: &mut Seen,
 ) -> Option<Vrrp> {
-    let excluded = s.read(problems, "excluded", texts(place::address)).unwrap_or_default();
+    let excluded = s.read(problems, key::vrrp::EXCLUDED).unwrap_or_default();
     if excluded.len() > MAX_EXCLUDED {
         let fault =
             Fault::new(format!("{} addresses", excluded.len()), format!("the maximum is {MAX_EXCLUDED}"));
-        s.report(problems, "excluded", fault);
+        s.report(problems, key::vrrp::EXCLUDED, fault);
     }
     let vip = super::vip(s, problems, node, seen, true, excluded);
-    let vrid = s.require(problems, "vrid", "51", number(|n| within(n, 1..=255)));
-    let default_priority = node.map_or(100, |node| i32::from(node.priority.0));
-    let priority = s.read(problems, "priority", number(|n| within(n, 1..=255))).unwrap_or(default_priority);
-    let version = s.read(problems, "version", number(version)).unwrap_or(Version::V3);
-    let interval = s.read(problems, "advert_interval", time(Duration::from_millis(10)..=SECOND * 255));
-    let eager = s.read(problems, "state", text(state)).unwrap_or(false);
-    let password = s.read(problems, "password", text(password));
-    let ah = s.read(problems, "authentication", text(authentication)).unwrap_or(false);
-    let hmac = super::hmac::hmac(s, problems, interval.unwrap_or(SECOND));
-    let peers = s.read(problems, "unicast_peers", texts(unicast_peer)).unwrap_or_default();
-    let source = s.read(problems, "source", text(ip));
-    let multicast_group = s.read(problems, "multicast_group", text(ip));
-    let startup_delay =
-        s.read(problems, "startup_delay", time(Duration::ZERO..=SECOND * 4294)).unwrap_or_default();
-    let tracks_link = s.read(problems, "track_link", boolean).unwrap_or(true);
-    let pseudo_header = s.read(problems, "checksum_pseudo_header", boolean).unwrap_or(true);
-    let accept = s.read(problems, "accept", boolean).unwrap_or(true);
-    let group = s.read(problems, "group", text(vip_name));
-    let track = s.read(problems, "track", |value| track::list("track", value));
-    seen.tracked.extend(track.iter().flatten().map(|track| (s.position("track"), track.check.clone())));
-    let has_virtual_mac = s.read(problems, "virtual_mac", boolean).unwrap_or(false);
-    let mac_interface = s.read(problems, "virtual_mac_interface", text(values::interface));
+    let vrid = s.require(problems, key::vrrp::VRID);
+    let default_priority = node.map_or(100, |node| node.priority.0);
+    let priority = s.read(problems, key::vrrp::PRIORITY).unwrap_or(default_priority);
+    let version = s.get(problems, key::vrrp::VERSION);
+    let interval = s.get(problems, key::vrrp::ADVERT_INTERVAL);
+    let eager = s.get(problems, key::vrrp::STATE);
+    let password = s.read(problems, key::vrrp::PASSWORD);
+    let ah = s.get(problems, key::vrrp::AUTHENTICATION);
+    let hmac = super::hmac::hmac(s, problems, interval);
+    let peers = s.read(problems, key::vrrp::UNICAST_PEERS).unwrap_or_default();
+    let source = s.read(problems, key::vrrp::SOURCE);
+    let multicast_group = s.read(problems, key::vrrp::MULTICAST_GROUP);
+    let startup_delay = s.get(problems, key::vrrp::STARTUP_DELAY);
+    let tracks_link = s.get(problems, key::vrrp::TRACK_LINK);
+    let pseudo_header = s.get(problems, key::vrrp::CHECKSUM_PSEUDO_HEADER);
+    let accept = s.get(problems, key::vrrp::ACCEPT);
+    let group = s.read(problems, key::vrrp::GROUP);
+    let track = s.read(problems, key::vrrp::TRACK);
+    seen.tracked
+        .extend(track.iter().flatten().map(|track| (s.position(key::vrrp::TRACK), track.check.clone())));
+    let has_virtual_mac = s.get(problems, key::vrrp::VIRTUAL_MAC);
+    let mac_interface = s.read(problems, key::vrrp::VIRTUAL_MAC_INTERFACE);
     if mac_interface.is_some() && !has_virtual_mac {
         let fault = Fault::new("has no effect without virtual_mac", "write virtual_mac = true, or remove it");
-        s.report(problems, "virtual_mac_interface", fault);
+        s.report(problems, key::vrrp::VIRTUAL_MAC_INTERFACE, fault);
     }
-    let vrid = u8::try_from(vrid?).ok()?;
+    let vrid = vrid?;
     let mut vip = vip?;
     // keepalived lists an address as often as its file has it, and rejects adverts with another number of addresses.
     let listed: Vec<IpAddr> = vip.ips().collect();
@@ -227,7 +228,8 @@ fn router(
     vip.id = super::id(&vip.addresses, &vip.excluded);
     let both_families = vip.is_ipv6() && vip.ips().any(|ip| ip.is_ipv4());
     if both_families && (source.is_some() || mac_interface.is_some()) {
-        let key = if source.is_some() { "source" } else { "virtual_mac_interface" };
+        let key: &KeySpec =
+            if source.is_some() { key::vrrp::SOURCE } else { key::vrrp::VIRTUAL_MAC_INTERFACE };
         let remedy = "remove it, or write one [[vrrp]] for each family, with the same group";
         s.report(problems, key, Fault::new("cannot apply to both IPv4 and IPv6", remedy));
     }
@@ -236,7 +238,7 @@ fn router(
         let remedy = "write an IPv4 and an IPv6 address of each peer";
         s.report(
             problems,
-            "unicast_peers",
+            key::vrrp::UNICAST_PEERS,
             Fault::new("no peer for one of the two address families", remedy),
         );
     }
@@ -252,16 +254,16 @@ fn router(
         tracks_link,
         vrid,
         version,
-        priority: u8::try_from(priority).ok()?,
-        interval: interval.unwrap_or(SECOND),
-        eager: eager || priority == i32::from(ADDRESS_OWNER),
+        priority,
+        interval,
+        eager: eager || priority == ADDRESS_OWNER,
         password,
         ah,
         hmac,
         peers,
         source,
         pseudo_header,
-        accept: accept || priority == i32::from(ADDRESS_OWNER),
+        accept: accept || priority == ADDRESS_OWNER,
         group,
         track,
     };
@@ -281,11 +283,6 @@ fn id_without_address(vrid: u8, interface: &str) -> VipId {
     VipId::of(&[bytes.into()])
 }
 
-fn unicast_peer(text: &str) -> Result<UnicastPeer, Fault> {
-    text.parse()
-        .map_err(|()| Fault::expected("an address such as \"10.0.0.12 min_ttl 254 max_ttl 255\"", text))
-}
-
 /// The default name of the interface is `vrrp.VRID`, as in keepalived, and `vrrp6.VRID` for IPv6.
 fn virtual_mac(vrid: u8, ipv6: bool, interface: Option<String>) -> Option<VirtualMac> {
     let interface = interface.unwrap_or_else(|| format!("vrrp{}.{vrid}", if ipv6 { "6" } else { "" }));
@@ -295,12 +292,12 @@ fn virtual_mac(vrid: u8, ipv6: bool, interface: Option<String>) -> Option<Virtua
 /// Reports values that do not fit together.
 fn check_combinations(s: &Section<'_>, problems: &mut Problems<'_>, router: &Vrrp) {
     let ipv6 = router.is_ipv6();
-    let mut report = |key: &'static str, what: &str, remedy: &str| {
+    let mut report = |key: &KeySpec, what: &str, remedy: &str| {
         s.report(problems, key, Fault::new(what, remedy));
     };
     let Vip { preempt, preempt_delay, .. } = &router.vip;
     if ipv6 && router.password.is_some() && router.version == Version::V2 {
-        report("password", "IPv6 has no authentication", "remove it on all hosts");
+        report(key::vrrp::PASSWORD, "IPv6 has no authentication", "remove it on all hosts");
     }
     let is_valid_interval = match router.version {
         Version::V2 => Seconds::try_from(router.interval).is_ok(),
@@ -308,77 +305,47 @@ fn check_combinations(s: &Section<'_>, problems: &mut Problems<'_>, router: &Vrr
     };
     if !is_valid_interval {
         let remedy = "write whole seconds (version 2), or 10ms to 40.95s in steps of 10ms (version 3)";
-        report("advert_interval", "adverts cannot contain this interval", remedy);
+        report(key::vrrp::ADVERT_INTERVAL, "adverts cannot contain this interval", remedy);
     }
     if router.password.is_some() && router.version == Version::V3 {
-        report("password", "VRRP version 3 has no authentication", "remove it");
+        report(key::vrrp::PASSWORD, "VRRP version 3 has no authentication", "remove it");
     }
     if router.hmac.is_some() && router.password.is_some() {
-        report("password", "has no effect with hmac_keys", "remove one of the two");
+        report(key::vrrp::PASSWORD, "has no effect with hmac_keys", "remove one of the two");
     }
     if router.ah && router.password.is_none() {
-        report("authentication", "needs a password", "write password = \"…\", with up to 8 characters");
+        report(
+            key::vrrp::AUTHENTICATION,
+            "needs a password",
+            "write password = \"…\", with up to 8 characters",
+        );
     }
     let same_family = |ip: &IpAddr| ip.is_ipv6() == ipv6;
     if !router.peers.iter().all(|peer| same_family(&peer.addr)) || router.peers.len() > MAX_PEERS {
         let remedy = "write up to 64 addresses of the same family as addresses";
-        report("unicast_peers", "wrong address family, or too many peers", remedy);
+        report(key::vrrp::UNICAST_PEERS, "wrong address family, or too many peers", remedy);
     }
     if !router.source.iter().all(same_family) {
         let remedy = "write an address of this host, of the same family as addresses";
-        report("source", "wrong address family", remedy);
+        report(key::vrrp::SOURCE, "wrong address family", remedy);
     }
     if !router.multicast_group.iter().all(|group| same_family(group) && group.is_multicast()) {
         report(
-            "multicast_group",
+            key::vrrp::MULTICAST_GROUP,
             "not a group of this address family",
             "write an address such as 224.0.0.18 or ff02::12",
         );
     }
     if !preempt_delay.is_zero() && !preempt {
-        report(key::PREEMPT_DELAY, "has no effect with preempt = false", "remove one of the two");
+        report(key::vip::PREEMPT_DELAY, "has no effect with preempt = false", "remove one of the two");
     }
-}
-
-fn version(text: &str) -> Result<Version, Fault> {
-    match text {
-        "2" => Ok(Version::V2),
-        "3" => Ok(Version::V3),
-        _ => Err(Fault::expected("2 or 3", text)),
-    }
-}
-
-/// True for `ah`, false for `pass`.
-fn authentication(text: &str) -> Result<bool, Fault> {
-    match text {
-        "pass" => Ok(false),
-        "ah" => Ok(true),
-        _ => Err(Fault::expected("pass or ah", text)),
-    }
-}
-
-/// True for `master`, false for `backup`.
-fn state(text: &str) -> Result<bool, Fault> {
-    match text {
-        "master" => Ok(true),
-        "backup" => Ok(false),
-        _ => Err(Fault::expected("master or backup", text)),
-    }
-}
-
-/// The message does not show the password.
-fn password(text: &str) -> Result<String, Fault> {
-    let ok = (1..=MAX_PASSWORD).contains(&text.len()) && text.is_ascii();
-    ok.then(|| text.to_owned()).ok_or_else(|| {
-        let remedy = format!("write 1 to {MAX_PASSWORD} ASCII characters");
-        Fault::new(format!("invalid password of {} bytes", text.len()), remedy)
-    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::Config;
+    use crate::config::parse::types::SECOND;
     use std::path::Path;
 
     fn parse(text: &str) -> Result<Vec<Vrrp>, String> {

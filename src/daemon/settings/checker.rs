@@ -166,14 +166,14 @@ fn check_node_names(new: &Config, present: Option<&Config>, document: &Document)
 fn set_vip(text: &str, config: &Config, name: &str, keys: &str, clear: &[String]) -> Result<String, String> {
     let at = find_vip(config, name)?;
     let mut clear = clear.to_vec();
-    let sets_role = keys.parse::<toml::Table>().is_ok_and(|keys| keys.contains_key(key::ROLE));
+    let sets_role = keys.parse::<toml::Table>().is_ok_and(|keys| keys.contains_key(key::vip::ROLE.name()));
     let had_role = config.vips[at].placement.role.is_some();
-    let has_role = sets_role || had_role && !clear.iter().any(|cleared| cleared == key::ROLE);
+    let has_role = sets_role || had_role && !clear.iter().any(|cleared| cleared == key::vip::ROLE.name());
     // The default of `finish` depends on the role, and the text may spell out the previous default. Without nginx, "0s" stays.
     let has_nginx = config.checks.iter().any(|check| matches!(check.kind, crate::config::Kind::Nginx(_)));
     let is_old_default = if config.vips[at].finish.is_zero() { had_role && has_nginx } else { !had_role };
     if has_role != had_role && is_old_default {
-        clear.push(key::FINISH.into());
+        clear.push(key::vip::FINISH.name().into());
     }
     settle::with_vip_keys(text, at, keys, &clear).map_err(|error| error.to_string())
 }

@@ -260,19 +260,19 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: Option<bool>) -> bool {
     doc.table("[[vip]]", &comments);
     let name = doc.name(&first.at, &vip.name, MAX_NAME, is_vip_name);
     doc.key("name", name);
-    doc.key(key::ADDRESSES, addresses);
+    doc.key(key::vip::ADDRESSES.name(), addresses);
     doc.key("interface", interface.unwrap_or_default());
     // With keepalived, a move ends old connections. A database relies on that.
-    doc.time(key::FINISH, Duration::ZERO);
+    doc.time(key::vip::FINISH.name(), Duration::ZERO);
     if vip.instances.iter().any(|instance| instance.nopreempt.is_some() && !instance.is_master()) {
-        doc.key(key::PREEMPT, false);
+        doc.key(key::vip::PREEMPT.name(), false);
     } else if let Some((_, delay)) =
         first.preempt_delay.as_ref().filter(|(_, delay)| !delay.is_zero() && !first.is_master())
     {
-        doc.time(key::PREEMPT_DELAY, *delay);
+        doc.time(key::vip::PREEMPT_DELAY.name(), *delay);
     }
     if let Some(refresh) = first.garp_refresh.filter(|refresh| !refresh.is_zero()) {
-        doc.time(key::ANNOUNCE_REFRESH, refresh.min(Duration::from_secs(3600)));
+        doc.time(key::vip::ANNOUNCE_REFRESH.name(), refresh.min(Duration::from_secs(3600)));
     }
     let all = |of: fn(&Instance) -> &Vec<RoutingEntry>| -> Vec<RoutingEntry> {
         vip.instances.iter().flat_map(|instance| of(instance)).cloned().collect()

@@ -219,9 +219,9 @@ impl Doc<'_> {
     /// Writes `routes` and `rules`. `ipv6` is the family of those without an address.
     fn routing(&mut self, routes: &[RoutingEntry], rules: &[RoutingEntry], ipv6: bool) {
         let check = |route: &RoutingEntry| routing::route(&route.text, ipv6).map(drop);
-        self.valid_entries(key::ROUTES, routes, check);
+        self.valid_entries(key::vip::ROUTES.name(), routes, check);
         let check = |rule: &RoutingEntry| routing::rule(&rule.text, ipv6).map(drop);
-        self.valid_entries(key::RULES, rules, check);
+        self.valid_entries(key::vip::RULES.name(), rules, check);
     }
 
     /// Writes the entries that pass the check, and reports the others.

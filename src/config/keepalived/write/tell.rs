@@ -1,7 +1,7 @@
 //! Writes the notifications: `notify…`, `[notify]` and `[mail]`.
 
 use super::Doc;
-use crate::config::parse::hooks::is_mailbox;
+use crate::config::parse::values::is_mailbox;
 use keepalived_conf::Kind;
 use keepalived_conf::model::{Command, Mail, Model, Notify};
 

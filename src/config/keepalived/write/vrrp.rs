@@ -174,7 +174,7 @@ fn router(
     if i.is_master() && group.is_none() && (!strict || priority == 255) {
         doc.key("state", "master");
     }
-    doc.key(key::ADDRESSES, addresses);
+    doc.key(key::vip::ADDRESSES.name(), addresses);
     doc.texts("excluded", excluded);
     match &i.auth_hmac {
         Some(auth) => hmac(doc, i, auth),
@@ -209,7 +209,7 @@ fn router(
         doc.key("group", group.name.clone());
     }
     if let Some(refresh) = i.garp_refresh.or(global.garp_refresh).filter(|refresh| !refresh.is_zero()) {
-        doc.time(key::ANNOUNCE_REFRESH, refresh.min(Duration::from_secs(3600)));
+        doc.time(key::vip::ANNOUNCE_REFRESH.name(), refresh.min(Duration::from_secs(3600)));
     }
     doc.key("track", names.list(tracks));
     doc.routing(&i.routes, &i.rules, i.is_ipv6());
@@ -350,7 +350,7 @@ fn preemption(doc: &mut Doc<'_>, i: &Instance, global: &Global, priority: u8) {
             let remedy = "write state BACKUP on all hosts; keepalived ignores nopreempt too";
             doc.add(Kind::Invalid, at, what, remedy);
         }
-        Some(_) => doc.key(key::PREEMPT, false),
+        Some(_) => doc.key(key::vip::PREEMPT.name(), false),
         None => {}
     }
     let strict = i.strict.unwrap_or(global.strict);
@@ -362,7 +362,7 @@ fn preemption(doc: &mut Doc<'_>, i: &Instance, global: &Global, priority: u8) {
             );
             doc.add(Kind::Invalid, at, what, "remove it; keepalived ignores it too");
         }
-        Some((_, delay)) if !delay.is_zero() => doc.time(key::PREEMPT_DELAY, *delay),
+        Some((_, delay)) if !delay.is_zero() => doc.time(key::vip::PREEMPT_DELAY.name(), *delay),
         _ => {}
     }
 }
