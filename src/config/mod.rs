@@ -26,10 +26,7 @@ mod vrrp;
 mod write;
 
 pub use announce::{Announce, is_public_ipv4};
-pub use check::{
-    Check, Counting, Gateway, Http, Kind, Method, Nginx, Process, Programs, Restart, Script, StatusSet, Udp,
-    Url,
-};
+pub use check::*;
 pub use error::{ConfigError, Fault, Problem, decode, read};
 pub use interfaces::interface_near;
 pub use parse::settled::{cluster_and_vips, counterparts, is_readable};

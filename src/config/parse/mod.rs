@@ -5,7 +5,7 @@ pub(in crate::config) mod hmac;
 pub mod hooks;
 mod placement;
 mod routing;
-mod section;
+pub mod section;
 mod service;
 pub(super) mod settled;
 pub(super) mod shared;

@@ -4,6 +4,7 @@
 //! path, user or argument, and their checks only reach the node itself. Each node enforces that when it reads them.
 
 use super::values::{self, socket_address, vip_name};
+use crate::config::check::Place;
 use crate::config::error::{Fault, Problems};
 use crate::config::key::{self, Flag, KeySpec, Scope};
 use std::net::IpAddr;
@@ -12,8 +13,6 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
-/// The other kinds read files, or reach other hosts.
-const CHECK_KINDS: [&str; 8] = ["nginx", "http", "tcp", "udp", "script", "process", "interface", "bgp"];
 /// Stands for the IP address in `node.listen`.
 pub(in crate::config) const NODE: &str = "{node}";
 
@@ -37,25 +36,14 @@ pub(super) fn restrict(
                 // A key of a check gets the same message in a hook.
                 let Some(row) = key::find(&[rows, key::check::ALL], key) else { continue };
                 let result = match row.scope() {
-                    _ if key == key::check::KIND.name() && !CHECK_KINDS.contains(&kind.as_str()) => {
-                        Err(Fault::new(
-                            format!("the cluster settings cannot have the kind {kind:?}"),
-                            format!(
-                                "write this check into each node's file, or use one of: {}",
-                                CHECK_KINDS.join(", ")
-                            ),
-                        ))
-                    }
+                    _ if key == key::check::KIND.name() => allow_kind(&kind),
+                    Scope::OwnAddressOnly => keep_on_node(value.get_mut(), own),
                     Scope::ProgramNameOnly if name == "hook" || kind == "script" => {
                         find_program(value.get_mut(), programs)
                     }
-                    Scope::OwnAddressOnly => keep_on_node(value.get_mut(), own),
-                    scope if scope == Scope::ProgramNameOnly || row.is(Flag::RefusedFirst) => {
-                        Err(Fault::new(
-                            "belongs to one host",
-                            format!("write it into a [[{name}]] of the same name in each node's file"),
-                        ))
-                    }
+                    // For the other kinds, it is the command line of a service on the host.
+                    Scope::ProgramNameOnly => Err(of_one_host(name)),
+                    Scope::Host if row.is(Flag::RefusedFirst) => Err(of_one_host(name)),
                     _ => Ok(()),
                 };
                 if let Err(fault) = result {
@@ -72,6 +60,20 @@ fn refuse_first(table: &DeTable<'_>, rows: &[&KeySpec], problems: &mut Problems<
             problems.add(value.span().start, key.path(), key.refused());
         }
     }
+}
+
+fn of_one_host(table: &str) -> Fault {
+    let remedy = format!("write it into a [[{table}]] of the same name in each node's file");
+    Fault::new("belongs to one host", remedy)
+}
+
+fn allow_kind(kind: &str) -> Result<(), Fault> {
+    if Place::Settings.kind(kind).is_some() {
+        return Ok(());
+    }
+    let remedy =
+        format!("write this check into each node's file, or use one of: {}", Place::Settings.words());
+    Err(Fault::new(format!("the cluster settings cannot have the kind {kind:?}"), remedy))
 }
 
 /// Replaces the name of a program by its path.
