@@ -116,7 +116,9 @@ Exit codes:
         interface: Option<String>,
         /// Go back to the default of these keys
         #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
-        #[arg(value_parser = [key::vip::CHECKS.name(), key::vip::ROLE.name(), key::vip::PREFER.name(), key::vip::ONLY.name(), INTERFACE])]
+        #[arg(value_parser = [
+            key::vip::CHECKS.name(), key::vip::ROLE.name(), key::vip::PREFER.name(), key::vip::ONLY.name(), INTERFACE
+        ])]
         clear: Vec<String>,
         /// Continue even if no member has a check
         #[arg(long)]

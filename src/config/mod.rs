@@ -5,6 +5,7 @@
 
 mod announce;
 mod check;
+mod cluster;
 mod digest;
 pub mod edit;
 mod error;
@@ -14,6 +15,7 @@ mod interfaces;
 pub mod keepalived;
 pub(crate) mod key;
 pub mod level;
+mod node;
 mod parse;
 mod place;
 mod placement;
@@ -22,13 +24,16 @@ pub mod service;
 pub mod settle;
 pub mod show;
 mod source;
+mod vip;
 mod vrrp;
 mod write;
 
 pub use announce::{Announce, is_public_ipv4};
 pub use check::*;
+pub use cluster::Cluster;
 pub use error::{ConfigError, Fault, Problem, decode, read};
 pub use interfaces::interface_near;
+pub use node::Node;
 pub use parse::settled::{cluster_and_vips, counterparts, is_readable};
 pub use parse::shared::checks_of;
 pub(crate) use parse::values::profiles;
@@ -37,20 +42,19 @@ pub use place::{Address, is_link_local};
 pub use placement::Placement;
 pub use routing::{Action, Hop, Preference, Route, RouteKind, Rule};
 pub use source::{Membership, Source};
+pub use vip::Vip;
 pub use vrrp::{Hmac, VirtualMac, Vrrp};
 pub use write::{NO_FINISH, NewNode, SETTINGS_HEADER, vip_section};
 
 use crate::engine::time::Timers;
 use haclusterd_proto::cloud::Cloud;
-use haclusterd_proto::service::{Protocol, Target};
 use haclusterd_proto::settings::Settings;
-use haclusterd_proto::{AddrId, Level, Priority, Role, VipId};
+use haclusterd_proto::{Role, VipId};
 use hooks::{Fifo, Group, Hook, Mail, Notify, Setup};
 use service::{Ipvs, Service};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// UDP port of a node whose address names none.
 pub const DEFAULT_PORT: u16 = 7946;
@@ -115,84 +119,6 @@ pub struct Web {
     pub page: bool,
     /// DNS names that clients may use for this server. IP addresses always work.
     pub hosts: Vec<String>,
-}
-
-/// `[node]`: what applies to this node only.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Node {
-    pub name: String,
-    pub listen: SocketAddr,
-    /// This host's address on another network. Nodes that both have one talk over both networks.
-    pub second_listen: Option<SocketAddr>,
-    pub role: Role,
-    pub priority: Priority,
-    /// Interface of VIPs that name none themselves.
-    pub interface: Option<String>,
-    /// Addresses to contact, besides those already known.
-    pub seeds: Vec<SocketAddr>,
-    /// Run the threads that renew leases with real-time priority, before other work on this host.
-    pub realtime: bool,
-    /// Let the next candidate know each connection, and store those of other owners.
-    pub track_connections: bool,
-    /// File with the API token for Hetzner Cloud or DigitalOcean.
-    pub cloud_token_file: PathBuf,
-}
-
-/// `[cluster]`: what must be the same on every node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cluster {
-    /// Joining nodes become voters up to this number.
-    pub voters_max: usize,
-    /// With two voters: a node that has lost the other one owns no VIP (`on_minority = "release"`).
-    pub strict_pair: bool,
-    pub timers: Timers,
-    /// With two voters: a node takes over only while this address answers.
-    pub gateway: Option<IpAddr>,
-    /// Nodes with a failed check rank after all healthy nodes, whatever their priorities.
-    pub strict_health: bool,
-    /// While no candidate is healthy, the VIPs have no owner. Otherwise an unhealthy node owns them.
-    pub release_if_all_failed: bool,
-    /// Names of the nodes that may change the cluster. Empty: all.
-    pub managed_from: Vec<String>,
-    /// The level whose rules the cluster uses. All members must have it.
-    pub level: Level,
-}
-
-/// Addresses that always move together: a `[[vip]]`, or the addresses of a `[[vrrp]]`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Vip {
-    pub id: VipId,
-    pub name: String,
-    /// All addresses of a `[[vip]]`. Of a `[[vrrp]]`, those in VRRP adverts, which may be empty only if `excluded` is not.
-    pub addresses: Vec<Address>,
-    /// `[[vrrp]]` only: addresses that move with the others, but are not in VRRP adverts. IPv4 and IPv6 may be mixed.
-    pub excluded: Vec<Address>,
-    /// Routes are added after the addresses and removed before them.
-    pub routes: Vec<Route>,
-    pub rules: Vec<Rule>,
-    /// Interface of the addresses that name none themselves. `None` only on a witness, which owns no VIP.
-    pub interface: Option<String>,
-    /// The node's file names the interface in the VIP's own table.
-    pub has_own_interface: bool,
-    /// `[[vip]]` only: each node uses its interface with the VIP's subnet, unless its file names one for the VIP.
-    pub find_interface: bool,
-    /// Interface with the virtual MAC on top of `interface`, if the addresses are on one.
-    pub virtual_mac: Option<VirtualMac>,
-    pub preempt: bool,
-    pub preempt_delay: Duration,
-    /// Interval of announcements while this node owns the VIP. `None`: announce only after a takeover.
-    pub announce_refresh: Option<Duration>,
-    /// `[[vip]]` only: time for which a previous owner finishes its connections. Zero: it resets them at once.
-    pub finish: Duration,
-    /// `[[vip]]` only: TCP ports whose connections the owner balances among the nodes.
-    pub balance: Vec<u16>,
-    /// `[[vip]]` only.
-    pub announce: Announce,
-    /// `[[vip]]` only.
-    pub placement: Placement,
-    /// `[[vip]]` only: this node's base priority for the VIP. `None`: `node.priority`.
-    pub priority: Option<Priority>,
-    pub notify: Notify,
 }
 
 impl Config {
@@ -318,7 +244,7 @@ impl Config {
         self.vips.iter().chain(self.routers.iter().map(|router| &router.vip))
     }
 
-    /// Makes followers of the virtual routers whose addresses are in VIPs, or the other way round.
+    /// If `decides`, the virtual routers whose addresses are in VIPs become followers. Otherwise, all send adverts again.
     pub fn let_cluster_decide(&mut self, decides: bool) {
         let all = std::mem::take(&mut self.routers).into_iter().chain(std::mem::take(&mut self.followers));
         (self.followers, self.routers) = all.partition(|router| decides && router.part_of.is_some());
@@ -348,51 +274,10 @@ impl Config {
     }
 }
 
-impl Vip {
-    /// The interface that the addresses are installed on: the one with the virtual MAC, if there is one.
-    #[must_use]
-    pub fn address_interface(&self) -> Option<&str> {
-        self.virtual_mac.as_ref().map(|own| own.interface.as_str()).or(self.interface.as_deref())
-    }
-
-    /// The interface of one address, ignoring a virtual MAC: its own, or that of the VIP.
-    #[must_use]
-    pub fn link_of<'a>(&'a self, address: &'a Address) -> Option<&'a str> {
-        address.interface.as_deref().or(self.interface.as_deref())
-    }
-
-    /// All addresses that move together, including the excluded ones.
-    pub fn all(&self) -> impl Iterator<Item = &Address> {
-        self.addresses.iter().chain(&self.excluded)
-    }
-
-    /// The services that `balance` stands for.
-    pub fn balanced(&self) -> impl Iterator<Item = Target> {
-        let sockets =
-            self.ips().flat_map(|ip| self.balance.iter().map(move |port| SocketAddr::new(ip, *port)));
-        sockets.map(|socket| Target::Socket(Protocol::Tcp, socket))
-    }
-
-    /// Without the excluded addresses.
-    pub fn ips(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        self.addresses.iter().map(Address::ip)
-    }
-
-    /// Whether there is an IPv6 address, apart from the excluded ones.
-    #[must_use]
-    pub fn is_ipv6(&self) -> bool {
-        self.ips().any(|ip| ip.is_ipv6())
-    }
-
-    #[must_use]
-    pub fn addr_ids(&self) -> Vec<AddrId> {
-        self.ips().map(AddrId::of).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     fn parse(text: &str) -> Config {
         Config::parse(text, Path::new("test.toml")).unwrap()

@@ -3,8 +3,8 @@
 use super::key::{self, KeySpec};
 use super::parse::shared::NODE;
 use super::parse::values::{as_typed, show};
-use super::{Address, Announce, Cluster, Config, Vip};
-use crate::engine::time::Timers;
+pub(super) use super::vip::shared_vip;
+use super::{Announce, Config};
 use haclusterd_proto::{Level, Priority, Role};
 use ipnet::IpNet;
 use std::fmt::{Display, Write};
@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const VIP: &str = "\n[[vip]]\n";
+pub(super) const VIP: &str = "\n[[vip]]\n";
 /// The line of a `[[vip]]` whose connections end with a move.
 pub const NO_FINISH: &str = "finish = \"0s\"\n";
 /// Begins the cluster settings that `init` makes.
@@ -39,7 +39,7 @@ pub struct NewNode {
     pub interface: Option<String>,
     /// Each inner list is one VIP: addresses that move together.
     pub vips: Vec<Vec<IpNet>>,
-    /// Those of them that get `find_interface`.
+    /// The VIPs that get `find_interface`.
     pub by_subnet: Vec<Vec<IpNet>>,
     /// TCP ports of these VIPs whose connections are balanced among the nodes.
     pub balance: Vec<u16>,
@@ -174,87 +174,6 @@ impl Config {
     }
 }
 
-impl Cluster {
-    /// The table `[cluster]`.
-    pub(super) fn to_toml(&self) -> String {
-        let Cluster {
-            voters_max,
-            strict_pair,
-            timers: Timers { advert, lease },
-            gateway,
-            strict_health,
-            release_if_all_failed,
-            managed_from,
-            level,
-        } = self;
-        let mut text = String::from("[cluster]\n") + &line(key::cluster::VOTERS_MAX, voters_max);
-        text += &text_line(key::cluster::ADVERT_INTERVAL, show(*advert));
-        text += &text_line(key::cluster::LEASE, show(*lease));
-        if *strict_pair {
-            text += &text_line(key::cluster::ON_MINORITY, "release");
-        }
-        if !strict_health {
-            text += &line(key::cluster::STRICT_HEALTH, false);
-        }
-        if *release_if_all_failed {
-            text += &text_line(key::cluster::ALL_FAILED, "release");
-        }
-        text.extend(gateway.map(|gateway| text_line(key::cluster::GATEWAY, gateway)));
-        text += &list(key::cluster::MANAGED_FROM, managed_from);
-        if *level > Level::FIRST {
-            text += &line(key::cluster::LEVEL, level);
-        }
-        text
-    }
-}
-
-/// A `[[vip]]` with the keys that every node must have.
-pub(super) fn shared_vip(vip: &Vip) -> String {
-    let Vip {
-        name,
-        addresses,
-        routes,
-        rules,
-        preempt,
-        preempt_delay,
-        announce_refresh,
-        finish,
-        balance,
-        announce,
-        placement,
-        find_interface,
-        // Each host has its own: see `keep_local_keys`.
-        has_own_interface: _,
-        priority: _,
-        interface: _,
-        notify: _,
-        // No key of a `[[vip]]` sets these.
-        id: _,
-        excluded: _,
-        virtual_mac: _,
-    } = vip;
-    // Without `dev`, a label depends on the interface of the VIP.
-    let shared = |address: &Address| match address.interface {
-        Some(_) => address.to_string(),
-        None => address.net.to_string(),
-    };
-    [
-        VIP.into(),
-        text_line(key::vip::NAME, name),
-        list(key::vip::ADDRESSES, addresses.iter().map(shared)),
-        list(key::vip::ROUTES, routes.iter().map(|route| &route.text)),
-        list(key::vip::RULES, rules.iter().map(|rule| &rule.text)),
-        preemption(*preempt, *preempt_delay),
-        text_line(key::vip::ANNOUNCE_REFRESH, show(announce_refresh.unwrap_or_default())),
-        text_line(key::vip::FINISH, show(*finish)),
-        balanced(balance),
-        announce.to_toml(),
-        placement.to_toml(),
-        if *find_interface { line(key::vip::FIND_INTERFACE, true) } else { String::new() },
-    ]
-    .concat()
-}
-
 /// The text of a new `[[vip]]`. Without `name`, the VIP is named after its first address.
 #[must_use]
 pub fn vip_section(name: Option<&str>, addresses: &[IpNet], preempt: bool, delay: Duration) -> String {
@@ -262,12 +181,12 @@ pub fn vip_section(name: Option<&str>, addresses: &[IpNet], preempt: bool, delay
     [VIP, &name, &list(key::vip::ADDRESSES, addresses), &preemption(preempt, delay)].concat()
 }
 
-fn preemption(preempt: bool, delay: Duration) -> String {
+pub(super) fn preemption(preempt: bool, delay: Duration) -> String {
     let text = if preempt { String::new() } else { line(key::vip::PREEMPT, false) };
     if delay.is_zero() { text } else { text + &text_line(key::vip::PREEMPT_DELAY, show(delay)) }
 }
 
-fn balanced(ports: &[u16]) -> String {
+pub(super) fn balanced(ports: &[u16]) -> String {
     if ports.is_empty() { String::new() } else { line(key::vip::BALANCE, format!("{ports:?}")) }
 }
 

@@ -268,11 +268,8 @@ fn request(s: &mut Section<'_>, problems: &mut Problems<'_>, server: Option<Sock
     let certificate_warning = s.get(problems, key::check::CERTIFICATE_WARNING);
     let url = url?;
     if ca.is_some() && !url.tls {
-        s.report(
-            problems,
-            key::check::CA,
-            Fault::new("has no effect without HTTPS", "write url = \"https://…\""),
-        );
+        let fault = Fault::new("has no effect without HTTPS", "write url = \"https://…\"");
+        s.report(problems, key::check::CA, fault);
     }
     Some(Http { url, host, status, body, md5, allow_expired, ca, certificate_warning })
 }

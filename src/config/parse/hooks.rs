@@ -11,7 +11,7 @@ use crate::config::key::{self, KeySpec};
 const MAX_HOOKS: usize = 16;
 
 /// The `notify…` keys of a VIP, virtual router or group.
-pub(super) fn notify(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Notify {
+pub(in crate::config) fn notify(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Notify {
     Notify {
         master: s.read(problems, key::vip::NOTIFY_MASTER),
         backup: s.read(problems, key::vip::NOTIFY_BACKUP),
@@ -88,11 +88,8 @@ fn read_hooks(
     for mut s in file.tables(problems, key::root::HOOK) {
         let name = s.require(problems, key::hook::NAME);
         if let Some(name) = name.as_ref().filter(|name| names.contains(*name)) {
-            s.report(
-                problems,
-                key::hook::NAME,
-                Fault::new(format!("{name} is used twice"), "give each hook its own name"),
-            );
+            let fault = Fault::new(format!("{name} is used twice"), "give each hook its own name");
+            s.report(problems, key::hook::NAME, fault);
         }
         names.extend(name.clone());
         hooks.extend(hook(&mut s, problems, name, vips));
@@ -141,17 +138,11 @@ fn alerts(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<AlertForma
     let is_on = s.get(problems, key::hook::ALERTS);
     let format = s.read(problems, key::hook::FORMAT);
     if format.is_some() && !is_on {
-        s.report(
-            problems,
-            key::hook::FORMAT,
-            Fault::new("only applies to alerts", "add alerts = true, or remove it"),
-        );
+        let fault = Fault::new("only applies to alerts", "add alerts = true, or remove it");
+        s.report(problems, key::hook::FORMAT, fault);
     } else if format.is_some() && s.has(key::hook::COMMAND) {
-        s.report(
-            problems,
-            key::hook::FORMAT,
-            Fault::new("has no effect with command", "remove it, or write webhook = \"https://…\""),
-        );
+        let fault = Fault::new("has no effect with command", "remove it, or write webhook = \"https://…\"");
+        s.report(problems, key::hook::FORMAT, fault);
     }
     for key in [key::hook::VIPS as &KeySpec, key::hook::RECONCILE] {
         if is_on && s.has(key) {

@@ -5,7 +5,7 @@ use crate::config::error::{Fault, Problems};
 use crate::config::{Placement, key};
 
 /// The names need not exist: other nodes may have the checks, and the nodes may join later.
-pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Placement {
+pub(in crate::config) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Placement {
     let checks = section.read(problems, key::vip::CHECKS);
     let role = section.read(problems, key::vip::ROLE);
     let prefer = section.read(problems, key::vip::PREFER).unwrap_or_default();
@@ -19,19 +19,13 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Pl
     if let Some(role) = &placement.role
         && placement.checks.iter().flatten().any(|track| track.check == *role)
     {
-        section.report(
-            problems,
-            key::vip::CHECKS,
-            Fault::new(format!("{role} is also the role"), "remove it here"),
-        );
+        let fault = Fault::new(format!("{role} is also the role"), "remove it here");
+        section.report(problems, key::vip::CHECKS, fault);
     }
     for name in placement.prefer.iter().filter(|name| !placement.allows(name)) {
         let what = format!("{name} is not in only, so it cannot own the VIP");
-        section.report(
-            problems,
-            key::vip::PREFER,
-            Fault::new(what, "add it to only, or remove it from prefer"),
-        );
+        let fault = Fault::new(what, "add it to only, or remove it from prefer");
+        section.report(problems, key::vip::PREFER, fault);
     }
     placement
 }

@@ -12,7 +12,7 @@ const MAX_ENTRIES: usize = 64;
 
 /// Reads both keys into `vip`. `is_also_vip`: this is a virtual router with the addresses of a `[[vip]]`, whose routes and
 /// rules it may repeat.
-pub(super) fn read(
+pub(in crate::config) fn read(
     section: &mut Section<'_>,
     problems: &mut Problems<'_>,
     seen: &mut Seen,

@@ -28,11 +28,8 @@ pub(super) fn services(file: &mut Section<'_>, problems: &mut Problems<'_>, vips
         let Some(service) = service else { continue };
         for target in &service.targets {
             if let Some(other) = users.insert(*target, format!("the service {}", service.name)) {
-                s.report(
-                    problems,
-                    key::service::ADDRESSES,
-                    Fault::new(format!("{target} is already in {other}"), "remove one"),
-                );
+                let fault = Fault::new(format!("{target} is already in {other}"), "remove one");
+                s.report(problems, key::service::ADDRESSES, fault);
             }
         }
         if !names.insert(service.name.clone()) {
@@ -61,7 +58,7 @@ pub(super) fn ipvs(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Ipvs 
 }
 
 /// The ports of `balance`, sorted. `vip`: the rest of this table, if it is valid. `earlier`: the VIPs above it.
-pub(super) fn balance(
+pub(in crate::config) fn balance(
     s: &mut Section<'_>,
     problems: &mut Problems<'_>,
     vip: Option<&Vip>,
@@ -71,11 +68,8 @@ pub(super) fn balance(
     let Some((ports, vip)) = ports.filter(|ports| !ports.is_empty()).zip(vip) else { return Vec::new() };
     if vip.interface.as_deref() == Some("lo") || vip.all().any(|address| address.interface.is_some()) {
         let what = "needs a VIP whose addresses are all on one network interface";
-        s.report(
-            problems,
-            key::vip::BALANCE,
-            Fault::new(what, "write the addresses without dev, and do not use lo, cloud or BGP"),
-        );
+        let fault = Fault::new(what, "write the addresses without dev, and do not use lo, cloud or BGP");
+        s.report(problems, key::vip::BALANCE, fault);
     }
     if earlier.iter().filter(|vip| !vip.balance.is_empty()).count() == MAX_BALANCED_VIPS {
         let what = format!("at most {MAX_BALANCED_VIPS} VIPs can be balanced");
@@ -89,11 +83,8 @@ fn service(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Service> 
     let protocol = s.get(problems, key::service::PROTOCOL);
     let targets = s.require_with(problems, key::service::ADDRESSES, texts(|text| target(text, protocol)));
     if targets.as_ref().is_some_and(Vec::is_empty) {
-        s.report(
-            problems,
-            key::service::ADDRESSES,
-            Fault::new("empty", "write addresses = [\"10.0.0.100:80\"]"),
-        );
+        let fault = Fault::new("empty", "write addresses = [\"10.0.0.100:80\"]");
+        s.report(problems, key::service::ADDRESSES, fault);
     }
     let targets = targets.unwrap_or_default();
     let scheduling = scheduling(s, problems, &targets);
@@ -175,11 +166,8 @@ fn servers(service: &mut Section<'_>, problems: &mut Problems<'_>, targets: &[Ta
         let checked = targets.iter().find_map(|target| server.address_for(*target)).unwrap_or(address);
         // A server may also be the sorry server.
         if !seen.insert((checked, server.share.sorry)) {
-            s.report(
-                problems,
-                key::server::ADDRESS,
-                Fault::new(format!("{checked} is used twice"), "remove one"),
-            );
+            let fault = Fault::new(format!("{checked} is used twice"), "remove one");
+            s.report(problems, key::server::ADDRESS, fault);
         }
         // The page of a sorry server would fail the checks for the others.
         let common = common_checks.iter().filter(|_| !server.share.sorry).cloned();
@@ -218,11 +206,8 @@ fn checks<'a>(
     for mut s in sections {
         let Some(mut check) = check(&mut s, problems, Some(server)) else { continue };
         if s.has(key::check::WEIGHT) {
-            s.report(
-                problems,
-                key::check::WEIGHT,
-                Fault::new("has no effect here", "set it in [[service.server]]"),
-            );
+            let fault = Fault::new("has no effect here", "set it in [[service.server]]");
+            s.report(problems, key::check::WEIGHT, fault);
         }
         // Results are assigned by name.
         if checks.iter().any(|other| other.name == check.name) {

@@ -1,12 +1,13 @@
 //! Reads the cluster settings for one node.
 
-use super::{Problems, Section, Seen, check, cluster, document, hooks, shared, vips};
+use super::{Problems, Section, Seen, check, document, hooks, shared, vips};
 use crate::config::hooks::Notify;
-use crate::config::{Address, Cluster, ConfigError, Node, Vip, key};
+use crate::config::node::any_node;
+use crate::config::vip::keep_local_keys;
+use crate::config::{Cluster, ConfigError, Node, Vip, cluster, key};
+use haclusterd_proto::VipId;
 use haclusterd_proto::settings::Settings;
-use haclusterd_proto::{Priority, Role, VipId};
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
@@ -38,7 +39,7 @@ pub(super) fn read<'t>(
         return problems.into_result(None);
     }
     let mut file = Section::of_settings(&tables);
-    let cluster = cluster(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
+    let cluster = cluster::read(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
     let node = Node { interface: node.interface.clone().or_else(|| only_interface(own)), ..node.clone() };
     let with_interface =
         own.iter().filter(|vip| vip.interface.is_some() && !vip.announce.is_routed()).flat_map(Vip::ips);
@@ -65,22 +66,6 @@ pub(super) fn read<'t>(
     problems.into_result(cluster.map(|cluster| ClusterSettings { cluster, vips, seen, tables, withheld }))
 }
 
-/// A node that fits all settings: no VIP can have its address, and a witness needs no interface.
-fn any_node() -> Node {
-    Node {
-        name: String::new(),
-        listen: (Ipv4Addr::UNSPECIFIED, 0).into(),
-        second_listen: None,
-        role: Role::Witness,
-        priority: Priority::DEFAULT,
-        interface: None,
-        seeds: Vec::new(),
-        realtime: false,
-        track_connections: false,
-        cloud_token_file: PathBuf::new(),
-    }
-}
-
 /// Returns true if this release understands the cluster settings. They may still not fit a node's own file.
 #[must_use]
 pub fn is_readable(settings: &Settings) -> bool {
@@ -95,26 +80,9 @@ pub fn cluster_and_vips(text: &str, path: &Path) -> Result<(Cluster, Vec<Vip>), 
     let mut problems = Problems::new(text, path);
     let Some(root) = document(text, &mut problems) else { return problems.into_result(None) };
     let mut file = Section::of_file(root.get_ref());
-    let cluster = cluster(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
+    let cluster = cluster::read(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
     let vips = vips(&mut file, &mut problems, Some(&any_node()), &mut Seen::default());
     problems.into_result(cluster.map(|cluster| (cluster, vips)))
-}
-
-/// Copies what each node's file sets for its own host.
-fn keep_local_keys(vip: &mut Vip, own: &Vip) {
-    if !vip.announce.is_routed() && !own.announce.is_routed() {
-        if own.has_own_interface {
-            vip.interface.clone_from(&own.interface);
-            vip.has_own_interface = true;
-        }
-        for address in &mut vip.addresses {
-            if let Some(own) = own.addresses.iter().find(|own| own.ip() == address.ip() && own.is_placed()) {
-                *address = Address { net: address.net, ..own.clone() };
-            }
-        }
-    }
-    vip.priority = own.priority;
-    vip.notify = Notify { alert: vip.notify.alert || own.notify.alert, ..own.notify.clone() };
 }
 
 /// For each VIP of the cluster settings, the position of the file's VIP that has one of its addresses. If there is
@@ -141,6 +109,7 @@ fn only_interface(own: &[Vip]) -> Option<String> {
 mod tests {
     use super::*;
     use crate::config::Config;
+    use haclusterd_proto::Priority;
     use std::path::Path;
 
     const NODE: &str = "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n";

@@ -4,7 +4,7 @@ use super::section::Section;
 use super::{MAX_NODE_ADDRESSES, Seen};
 use crate::config::error::{Fault, Problems};
 use crate::config::key::{self, KeySpec};
-use crate::config::{Address, Node, Vip, VirtualMac, Vrrp};
+use crate::config::{Address, Node, Vip, VirtualMac, Vrrp, vip};
 use crate::engine::vrrp::{ADDRESS_OWNER, Version};
 use haclusterd_proto::VipId;
 use haclusterd_proto::vrrp::{Centis, Seconds, Vrid};
@@ -47,11 +47,8 @@ pub(super) fn routers(
             None if routers.iter().any(|router| router.vip.id == vip.id) => continue,
             None => format!("no virtual router of the VIP {} is on its interface", vip.name),
         };
-        file.report(
-            problems,
-            key::root::VRRP,
-            Fault::new(what, "write the same addresses and interface in both"),
-        );
+        let fault = Fault::new(what, "write the same addresses and interface in both");
+        file.report(problems, key::root::VRRP, fault);
     }
     if routers.len() > MAX_ROUTERS {
         let what = format!("{} virtual routers", routers.len());
@@ -83,7 +80,7 @@ fn split_families(router: Vrrp) -> Vec<Vrrp> {
             .virtual_mac
             .as_ref()
             .map(|own| virtual_mac(router.vrid, ipv6, None).unwrap_or(own.clone()));
-        let id = super::id(&addresses, &excluded);
+        let id = vip::id(&addresses, &excluded);
         let mut vip = Vip { id, name, addresses, excluded, virtual_mac, ..router.vip.clone() };
         vip.routes.retain(|route| route.to.addr().is_ipv6() == ipv6);
         vip.rules.retain(|rule| rule.ipv6 == ipv6);
@@ -192,7 +189,7 @@ fn router(
             Fault::new(format!("{} addresses", excluded.len()), format!("the maximum is {MAX_EXCLUDED}"));
         s.report(problems, key::vrrp::EXCLUDED, fault);
     }
-    let vip = super::vip(s, problems, node, seen, true, excluded);
+    let vip = vip::read_common(s, problems, node, seen, true, excluded);
     let vrid = s.require(problems, key::vrrp::VRID);
     let default_priority = node.map_or(100, |node| node.priority.0);
     let priority = s.read(problems, key::vrrp::PRIORITY).unwrap_or(default_priority);
@@ -225,7 +222,7 @@ fn router(
     let listed: Vec<IpAddr> = vip.ips().collect();
     let mut distinct = std::collections::BTreeSet::new();
     vip.addresses.retain(|address| distinct.insert(address.ip()));
-    vip.id = super::id(&vip.addresses, &vip.excluded);
+    vip.id = vip::id(&vip.addresses, &vip.excluded);
     let both_families = vip.is_ipv6() && vip.ips().any(|ip| ip.is_ipv4());
     if both_families && (source.is_some() || mac_interface.is_some()) {
         let key: &KeySpec =
@@ -236,11 +233,8 @@ fn router(
     let has_peers = |v6: bool| peers.iter().any(|peer| peer.addr.is_ipv6() == v6);
     if both_families && has_peers(true) != has_peers(false) {
         let remedy = "write an IPv4 and an IPv6 address of each peer";
-        s.report(
-            problems,
-            key::vrrp::UNICAST_PEERS,
-            Fault::new("no peer for one of the two address families", remedy),
-        );
+        let fault = Fault::new("no peer for one of the two address families", remedy);
+        s.report(problems, key::vrrp::UNICAST_PEERS, fault);
     }
     if vip.all().next().is_none() {
         vip.id = id_without_address(vrid, vip.interface.as_deref().unwrap_or_default());

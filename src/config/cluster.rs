@@ -1,0 +1,134 @@
+//! `[cluster]`: its values, and how they are read and written.
+//!
+//! The writer and `digest.rs` name all fields, so a new field does not compile until both handle it.
+
+use super::error::{Fault, Problems};
+use super::key;
+use super::parse::section::Section;
+use super::parse::types::SECOND;
+use super::parse::values::show;
+use super::write::{line, list, text_line};
+use crate::engine::time::Timers;
+use haclusterd_proto::Level;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Minimum number of advert intervals in a lease. With fewer, one lost packet in each direction could cost the VIP.
+const MIN_ADVERTS_PER_LEASE: u32 = 4;
+
+/// `[cluster]`: what must be the same on every node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cluster {
+    /// Joining nodes become voters up to this number.
+    pub voters_max: usize,
+    /// With two voters: a node that has lost the other one owns no VIP (`on_minority = "release"`).
+    pub strict_pair: bool,
+    pub timers: Timers,
+    /// With two voters: a node takes over only while this address answers.
+    pub gateway: Option<IpAddr>,
+    /// Nodes with a failed check rank after all healthy nodes, whatever their priorities.
+    pub strict_health: bool,
+    /// While no candidate is healthy, the VIPs have no owner. Otherwise an unhealthy node owns them.
+    pub release_if_all_failed: bool,
+    /// Names of the nodes that may change the cluster. Empty: all.
+    pub managed_from: Vec<String>,
+    /// The level whose rules the cluster uses. All members must have it.
+    pub level: Level,
+}
+
+pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Cluster> {
+    let voters_max = section.get(problems, key::cluster::VOTERS_MAX);
+    let strict_pair = section.get(problems, key::cluster::ON_MINORITY);
+    let release_if_all_failed = section.get(problems, key::cluster::ALL_FAILED);
+    let profile = section.read(problems, key::cluster::PROFILE);
+    let advert = section.read(problems, key::cluster::ADVERT_INTERVAL);
+    let lease = section.read(problems, key::cluster::LEASE);
+    let gateway = section.read(problems, key::cluster::GATEWAY);
+    let strict_health = section.get(problems, key::cluster::STRICT_HEALTH);
+    let managed_from = section.read(problems, key::cluster::MANAGED_FROM).unwrap_or_default();
+    let level = section.read(problems, key::cluster::LEVEL).unwrap_or_default();
+    let mut timers = timers(section, problems, profile, advert, lease);
+    // The lab cannot write its long timers into a keepalived.conf, or into the recorded files of a release.
+    if cfg!(test_build) && std::env::var_os("HACLUSTERD_TEST_LONG_TIMERS").is_some() {
+        timers = Timers { advert: SECOND / 2, lease: SECOND * 4 };
+    }
+    section.report_unknown_keys(problems);
+    Some(Cluster {
+        voters_max,
+        strict_pair,
+        timers,
+        gateway,
+        strict_health,
+        release_if_all_failed,
+        managed_from,
+        level,
+    })
+}
+
+/// Advert interval and lease, from `profile` or from the two keys. Without any of them, those of the profile `lan`.
+fn timers(
+    section: &Section<'_>,
+    problems: &mut Problems<'_>,
+    profile: Option<Timers>,
+    advert: Option<Duration>,
+    lease: Option<Duration>,
+) -> Timers {
+    let lan = key::cluster::PROFILE.default_value();
+    let timers = match (profile, advert, lease) {
+        (Some(profile), None, None) => return profile,
+        (None, None, None) => return lan,
+        (None, Some(advert), Some(lease)) => Timers { advert, lease },
+        (Some(_), _, _) => {
+            let remedy = "keep either the profile or the other two";
+            let fault = Fault::new("conflicts with advert_interval and lease", remedy);
+            section.report(problems, key::cluster::PROFILE, fault);
+            return lan;
+        }
+        (None, _, _) => {
+            let remedy = "set both, or only profile";
+            let fault = Fault::new("must be set together with advert_interval", remedy);
+            section.report(problems, key::cluster::LEASE, fault);
+            return lan;
+        }
+    };
+    let min = timers.advert * MIN_ADVERTS_PER_LEASE;
+    if timers.lease < min {
+        let remedy = format!("write at least {MIN_ADVERTS_PER_LEASE} times advert_interval: {}", show(min));
+        section.report(problems, key::cluster::LEASE, Fault::new("too short", remedy));
+    }
+    timers
+}
+
+impl Cluster {
+    /// The table `[cluster]`.
+    pub(super) fn to_toml(&self) -> String {
+        let Cluster {
+            voters_max,
+            strict_pair,
+            timers: Timers { advert, lease },
+            gateway,
+            strict_health,
+            release_if_all_failed,
+            managed_from,
+            level,
+        } = self;
+        let mut text = String::from("[cluster]\n") + &line(key::cluster::VOTERS_MAX, voters_max);
+        text += &text_line(key::cluster::ADVERT_INTERVAL, show(*advert));
+        text += &text_line(key::cluster::LEASE, show(*lease));
+        if *strict_pair {
+            text += &text_line(key::cluster::ON_MINORITY, "release");
+        }
+        if !strict_health {
+            text += &line(key::cluster::STRICT_HEALTH, false);
+        }
+        if *release_if_all_failed {
+            text += &text_line(key::cluster::ALL_FAILED, "release");
+        }
+        text.extend(gateway.map(|gateway| text_line(key::cluster::GATEWAY, gateway)));
+        text += &list(key::cluster::MANAGED_FROM, managed_from);
+        if *level > Level::FIRST {
+            text += &line(key::cluster::LEVEL, level);
+        }
+        text
+    }
+}

@@ -1,0 +1,333 @@
+//! One `[[vip]]`: its values, and how they are read and written.
+//!
+//! The writer and `digest.rs` name all fields, so a new field does not compile until both handle it.
+
+use super::error::{Fault, Problems};
+use super::hooks::Notify;
+use super::key::{self, KeySpec};
+use super::parse::section::Section;
+use super::parse::values::{self, show};
+use super::parse::{Seen, hooks, placement, routing, service};
+use super::write::{VIP, balanced, line, list, preemption, text_line};
+use super::{Address, Announce, Node, Placement, Route, Rule, VirtualMac, place};
+use haclusterd_proto::service::{Protocol, Target};
+use haclusterd_proto::{AddrId, Priority, Role, VipId};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// Addresses that always move together: a `[[vip]]`, or the addresses of a `[[vrrp]]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Vip {
+    pub id: VipId,
+    pub name: String,
+    /// All addresses of a `[[vip]]`. Of a `[[vrrp]]`, those in VRRP adverts, which may be empty only if `excluded` is not.
+    pub addresses: Vec<Address>,
+    /// `[[vrrp]]` only: addresses that move with the others, but are not in VRRP adverts. IPv4 and IPv6 may be mixed.
+    pub excluded: Vec<Address>,
+    /// Routes are added after the addresses and removed before them.
+    pub routes: Vec<Route>,
+    pub rules: Vec<Rule>,
+    /// Interface of the addresses that name none themselves. `None` only on a witness, which owns no VIP.
+    pub interface: Option<String>,
+    /// The node's file names the interface in the VIP's own table.
+    pub has_own_interface: bool,
+    /// `[[vip]]` only: each node uses its interface with the VIP's subnet, unless its file names one for the VIP.
+    pub find_interface: bool,
+    /// Interface with the virtual MAC on top of `interface`, if the addresses are on one.
+    pub virtual_mac: Option<VirtualMac>,
+    pub preempt: bool,
+    pub preempt_delay: Duration,
+    /// Interval of announcements while this node owns the VIP. `None`: announce only after a takeover.
+    pub announce_refresh: Option<Duration>,
+    /// `[[vip]]` only: time for which a previous owner finishes its connections. Zero: it resets them at once.
+    pub finish: Duration,
+    /// `[[vip]]` only: TCP ports whose connections the owner balances among the nodes.
+    pub balance: Vec<u16>,
+    /// `[[vip]]` only.
+    pub announce: Announce,
+    /// `[[vip]]` only.
+    pub placement: Placement,
+    /// `[[vip]]` only: this node's base priority for the VIP. `None`: `node.priority`.
+    pub priority: Option<Priority>,
+    pub notify: Notify,
+}
+
+impl Vip {
+    /// The interface that the addresses are installed on: the one with the virtual MAC, if there is one.
+    #[must_use]
+    pub fn address_interface(&self) -> Option<&str> {
+        self.virtual_mac.as_ref().map(|own| own.interface.as_str()).or(self.interface.as_deref())
+    }
+
+    /// The interface of one address, ignoring a virtual MAC: its own, or that of the VIP.
+    #[must_use]
+    pub fn link_of<'a>(&'a self, address: &'a Address) -> Option<&'a str> {
+        address.interface.as_deref().or(self.interface.as_deref())
+    }
+
+    /// All addresses that move together, including the excluded ones.
+    pub fn all(&self) -> impl Iterator<Item = &Address> {
+        self.addresses.iter().chain(&self.excluded)
+    }
+
+    /// The services that `balance` stands for.
+    pub fn balanced(&self) -> impl Iterator<Item = Target> {
+        let sockets =
+            self.ips().flat_map(|ip| self.balance.iter().map(move |port| SocketAddr::new(ip, *port)));
+        sockets.map(|socket| Target::Socket(Protocol::Tcp, socket))
+    }
+
+    /// Without the excluded addresses.
+    pub fn ips(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        self.addresses.iter().map(Address::ip)
+    }
+
+    /// Whether there is an IPv6 address, apart from the excluded ones.
+    #[must_use]
+    pub fn is_ipv6(&self) -> bool {
+        self.ips().any(|ip| ip.is_ipv6())
+    }
+
+    #[must_use]
+    pub fn addr_ids(&self) -> Vec<AddrId> {
+        self.ips().map(AddrId::of).collect()
+    }
+}
+
+/// Reads a `[[vip]]`. `earlier`: the VIPs above it.
+pub(super) fn read(
+    section: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    node: Option<&Node>,
+    seen: &mut Seen,
+    earlier: &[Vip],
+) -> Option<Vip> {
+    let finish = section.read(problems, key::vip::FINISH);
+    let vip = read_common(section, problems, node, seen, false, Vec::new());
+    let balance = service::balance(section, problems, vip.as_ref(), earlier);
+    // The next owner could not forward packets through a router.
+    let is_routed = vip.as_ref().is_some_and(|vip| vip.announce.is_routed());
+    let placement = placement::read(section, problems);
+    // Clients must not go on writing to a former primary.
+    let default_finish =
+        if placement.role.is_some() { Duration::ZERO } else { key::vip::FINISH.default_value() };
+    let finish = if is_routed { Duration::ZERO } else { finish.unwrap_or(default_finish) };
+    let priority = section.read(problems, key::vip::PRIORITY);
+    let find_interface = section.get(problems, key::vip::FIND_INTERFACE);
+    Some(Vip { finish, balance, placement, priority, find_interface, ..vip? })
+}
+
+/// Reads the keys that `[[vip]]` and `[[vrrp]]` have in common. `addresses` is required only if
+/// `excluded` is empty. `is_router`: this is a `[[vrrp]]`.
+pub(super) fn read_common(
+    section: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    node: Option<&Node>,
+    seen: &mut Seen,
+    is_router: bool,
+    mut excluded: Vec<Address>,
+) -> Option<Vip> {
+    let mut addresses = match section.has(key::vip::ADDRESSES) || excluded.is_empty() {
+        true => section.require(problems, key::vip::ADDRESSES),
+        false => Some(Vec::new()),
+    };
+    // A virtual router may have no address, because its notify programs can move one.
+    addresses = addresses.filter(|all: &Vec<Address>| !all.is_empty() || !excluded.is_empty() || is_router);
+    if !is_router {
+        let faults =
+            addresses.iter().flatten().filter_map(|address| values::not_a_network(address.net).err());
+        faults.for_each(|fault| section.report(problems, key::vip::ADDRESSES, fault));
+    }
+    // True for a virtual router with addresses of a `[[vip]]`.
+    let is_of_vip = |address: &Address| seen.vips.iter().any(|vip| vip.ips().any(|ip| ip == address.ip()));
+    let is_also_vip = is_router && addresses.iter().flatten().chain(&excluded).any(is_of_vip);
+    let first = addresses.iter().flatten().chain(&excluded).next();
+    let first = first
+        .map(|first| format!("{}{}", first.ip(), if is_also_vip { super::vrrp::ROUTER_END } else { "" }));
+    let name = section.read(problems, key::vip::NAME).or(first).unwrap_or_default();
+    let own = section.read(problems, key::vip::INTERFACE);
+    let announce = if is_router {
+        Announce::Arp
+    } else {
+        announce(section, problems, addresses.as_deref().unwrap_or_default())
+    };
+    // On a network interface, a cloud would answer ARP probes for the VIP, which looks like a conflict.
+    let own = if announce.is_routed() { Some("lo".to_owned()) } else { own };
+    let interface = own.or_else(|| node.and_then(|node| node.interface.clone()));
+    let label = section.read(problems, key::vip::LABEL);
+    for (key, all) in [(key::vip::ADDRESSES, addresses.as_mut()), (key::vrrp::EXCLUDED, Some(&mut excluded))]
+    {
+        let result = all.map_or(Ok(()), |all| place::set_labels(all, label.as_ref()));
+        result.unwrap_or_else(|fault| section.report(problems, key, fault));
+    }
+    let preempt = section.get(problems, key::vip::PREEMPT);
+    let preempt_delay = section.get(problems, key::vip::PREEMPT_DELAY);
+    let refresh_key = if is_router { key::vrrp::ANNOUNCE_REFRESH } else { key::vip::ANNOUNCE_REFRESH };
+    let announce_refresh = section.get(problems, refresh_key);
+    let notify = hooks::notify(section, problems);
+    let member = node.is_none_or(|node| node.role == Role::Member);
+    let is_in_file = addresses.iter().flatten().any(|address| seen.with_interface.contains(&address.ip()));
+    if interface.is_none() && member && !is_in_file {
+        let remedy = "write interface = \"eth0\" here or in [node]";
+        section.report(problems, key::vip::INTERFACE, Fault::new("missing", remedy));
+    }
+    if section.has(key::vip::ADDRESSES) && addresses.is_none() {
+        let fault = Fault::new("no valid address", "write addresses = [\"10.0.0.100/24\"]");
+        section.report(problems, key::vip::ADDRESSES, fault);
+    }
+    let mut own = BTreeSet::new();
+    let listed = addresses.iter().flatten().filter(|address| own.insert(address.ip()) || !is_router);
+    let listed: Vec<_> = listed.map(|address| (key::vip::ADDRESSES, address)).collect();
+    for (key, address) in
+        listed.into_iter().chain(excluded.iter().map(|address| (key::vrrp::EXCLUDED, address)))
+    {
+        let (ip, link) = (address.ip(), address.interface.clone().or(interface.clone()));
+        let is_first_router = is_router && seen.router_addresses.insert(ip);
+        let is_on_new_link = is_router && address.is_link_local() && seen.link_local.insert((ip, link));
+        let may_repeat = if is_first_router { is_also_vip } else { is_on_new_link };
+        if !may_repeat {
+            report_repeated_address(section, problems, seen, (key, ip), &name);
+        }
+    }
+    if name.is_empty() && addresses.is_some() {
+        let fault = Fault::new("missing", "write name = \"VI_1\", as there is no address");
+        section.report(problems, key::vip::NAME, fault);
+    }
+    if seen.names.contains(&name) {
+        let fault = Fault::new(format!("{name} is used twice"), "give each VIP its own name");
+        section.report(problems, key::vip::NAME, fault);
+    }
+    seen.names.push(name.clone());
+    let addresses = addresses?;
+    let mut vip = Vip {
+        id: id(&addresses, &excluded),
+        name,
+        addresses,
+        excluded,
+        routes: Vec::new(),
+        rules: Vec::new(),
+        interface,
+        has_own_interface: section.has(key::vip::INTERFACE),
+        find_interface: false,
+        virtual_mac: None,
+        preempt,
+        preempt_delay,
+        announce_refresh: (!announce_refresh.is_zero()).then_some(announce_refresh),
+        finish: Duration::ZERO,
+        balance: Vec::new(),
+        announce,
+        placement: Placement::default(),
+        priority: None,
+        notify,
+    };
+    routing::read(section, problems, seen, &mut vip, is_also_vip);
+    Some(vip)
+}
+
+/// Reads `cloud` and `announce`.
+fn announce(section: &mut Section<'_>, problems: &mut Problems<'_>, addresses: &[Address]) -> Announce {
+    let cloud = section.read(problems, key::vip::CLOUD);
+    let bgp = section.read(problems, key::vip::ANNOUNCE).filter(|announce| *announce == Announce::Bgp);
+    if bgp.is_some() && cloud.is_some_and(Announce::is_routed) {
+        let fault = Fault::new("conflicts with cloud", "remove one of the two");
+        section.report(problems, key::vip::ANNOUNCE, fault);
+    }
+    let announce = bgp.or(cloud).unwrap_or_default();
+    if announce.is_routed() && addresses.iter().any(|address| address.interface.is_some()) {
+        let fault =
+            Fault::new("a VIP that a cloud or BGP moves is always on lo", "write the addresses without dev");
+        section.report(problems, key::vip::ADDRESSES, fault);
+    }
+    announce
+}
+
+/// The ID depends on the addresses in adverts. Excluded addresses count only if there are no others.
+pub(super) fn id(addresses: &[Address], excluded: &[Address]) -> VipId {
+    let counted = if addresses.is_empty() { excluded } else { addresses };
+    VipId::of(&counted.iter().map(Address::ip).collect::<Vec<_>>())
+}
+
+/// Reports an address that is the node's own or already in a VIP. `name` is the VIP that now has the address.
+fn report_repeated_address(
+    section: &Section<'_>,
+    problems: &mut Problems<'_>,
+    seen: &mut Seen,
+    (key, ip): (&KeySpec, IpAddr),
+    name: &str,
+) {
+    for (own_key, own) in [("listen", seen.listen), ("second_listen", seen.second_listen)] {
+        if own == Some(ip) {
+            let remedy = "use an address that no host has as its own";
+            section.report(problems, key, Fault::new(format!("{ip} is also node.{own_key}"), remedy));
+        }
+    }
+    if let Some(other) = seen.addresses.insert(ip, name.to_owned()) {
+        let what = format!("{ip} is already in the VIP {other}");
+        section.report(problems, key, Fault::new(what, "an address can be in only one VIP"));
+    }
+}
+
+/// Copies the keys of this host from `own`, a VIP of the node's file, into a VIP of the cluster settings.
+pub(super) fn keep_local_keys(vip: &mut Vip, own: &Vip) {
+    if !vip.announce.is_routed() && !own.announce.is_routed() {
+        if own.has_own_interface {
+            vip.interface.clone_from(&own.interface);
+            vip.has_own_interface = true;
+        }
+        for address in &mut vip.addresses {
+            if let Some(own) = own.addresses.iter().find(|own| own.ip() == address.ip() && own.is_placed()) {
+                *address = Address { net: address.net, ..own.clone() };
+            }
+        }
+    }
+    vip.priority = own.priority;
+    vip.notify = Notify { alert: vip.notify.alert || own.notify.alert, ..own.notify.clone() };
+}
+
+/// A `[[vip]]` with the keys that every node must have.
+pub(super) fn shared_vip(vip: &Vip) -> String {
+    let Vip {
+        name,
+        addresses,
+        routes,
+        rules,
+        preempt,
+        preempt_delay,
+        announce_refresh,
+        finish,
+        balance,
+        announce,
+        placement,
+        find_interface,
+        // Each host has its own: see `keep_local_keys`.
+        has_own_interface: _,
+        priority: _,
+        interface: _,
+        notify: _,
+        // No key of a `[[vip]]` sets these.
+        id: _,
+        excluded: _,
+        virtual_mac: _,
+    } = vip;
+    // Without `dev`, a label depends on the interface of the VIP.
+    let shared = |address: &Address| match address.interface {
+        Some(_) => address.to_string(),
+        None => address.net.to_string(),
+    };
+    [
+        VIP.into(),
+        text_line(key::vip::NAME, name),
+        list(key::vip::ADDRESSES, addresses.iter().map(shared)),
+        list(key::vip::ROUTES, routes.iter().map(|route| &route.text)),
+        list(key::vip::RULES, rules.iter().map(|rule| &rule.text)),
+        preemption(*preempt, *preempt_delay),
+        text_line(key::vip::ANNOUNCE_REFRESH, show(announce_refresh.unwrap_or_default())),
+        text_line(key::vip::FINISH, show(*finish)),
+        balanced(balance),
+        announce.to_toml(),
+        placement.to_toml(),
+        if *find_interface { line(key::vip::FIND_INTERFACE, true) } else { String::new() },
+    ]
+    .concat()
+}
