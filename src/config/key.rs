@@ -1,6 +1,8 @@
 //! What the program knows about a key of the configuration. `key/table.rs` has a row for each key.
 
 mod table;
+#[cfg(test)]
+mod tests;
 
 use super::{Config, Fault};
 use haclusterd_proto::Level;
