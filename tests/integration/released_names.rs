@@ -49,7 +49,10 @@ fn names_of_all_releases_still_work() {
         }
         if let Some(("key [cluster" | "key [vip", _)) = name.split_once("] ") {
             let settings = format!("{} = 1", name["key ".len()..].replace("] ", "]\n"));
-            assert!(level::of_settings(&settings).level > Level::FIRST, "{name} is not in NEW_KEYS");
+            assert!(
+                level::of_settings(&settings).level > Level::FIRST,
+                "{name} is not in src/config/key/table.rs with `since`"
+            );
         }
     }
     for old in ["command token release", "option voter recover --the-others-are-off"] {
