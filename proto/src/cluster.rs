@@ -377,11 +377,12 @@ pub struct VoterSet {
     pub confirm: Vec<NodeId>,
     /// Voters that an operator made witnesses: they own no VIP, whatever their role was when they joined.
     pub witnesses: Vec<NodeId>,
-    /// An operator has chosen the voters, so none is added automatically.
+    /// An operator has given or taken a vote. Version 0.1.0 then adds no voter automatically.
     pub chosen: bool,
     /// Two voters need a majority, which is both: neither owns a VIP without the other.
     pub strict: bool,
-    /// Nodes that were removed from the cluster. No node accepts messages from them.
+    /// Nodes that were removed from the cluster. No node accepts messages from them. The list also holds the
+    /// marks of members, under IDs that no node has (docs/protocol.md).
     pub removed: Vec<NodeId>,
     /// The longest lease that a voter of the previous versions may have granted, in microseconds. 0: the configured
     /// one.
@@ -410,6 +411,8 @@ pub enum Step {
 impl Advert {
     /// Seconds between two adverts of a spare member to the voters.
     pub const SPARE_PAUSE_S: u8 = 2;
+    /// The value of `pause_s` while the sender's daemon stops. For version 0.1.0, it means one second.
+    pub const STOPPING: u8 = 0;
 
     /// Whether this advert to a voter comes from a spare member: one that requests no VIP, and sends adverts rarely.
     #[must_use]

@@ -417,6 +417,9 @@ pub struct Forecast {
     pub needed: usize,
     /// The present and the new owner of each VIP.
     pub vips: Vec<VipForecast>,
+    /// No VIP would lose its owner if the members were stopped cleanly instead, so that they could yield their votes.
+    #[serde(default)]
+    pub safe_to_stop: bool,
 }
 
 /// The present and the new owner of a VIP. `None`: no node owns it.

@@ -130,6 +130,12 @@ pub enum MemberError {
 }
 
 impl MemberRecord {
+    /// Whether the member's release lets the voters follow the living. A level cannot say that of a member that is down.
+    #[must_use]
+    pub fn has_succession(&self) -> bool {
+        !self.version.is_empty() && !self.version.starts_with("0.1.")
+    }
+
     /// The record of a member that has not published one yet.
     #[must_use]
     pub fn new(node: NodeId, name: String, addr: SocketAddr, incarnation: Incarnation) -> MemberRecord {

@@ -137,7 +137,8 @@ impl Snapshot {
     }
 
     fn lacks_majority(&self) -> bool {
-        self.cluster.mode == Mode::Quorum && self.cluster.voters_in_contact < self.cluster.quorum
+        matches!(self.cluster.mode, Mode::Quorum | Mode::Single)
+            && self.cluster.voters_in_contact < self.cluster.quorum
     }
 
     fn vip_problem(&self, vip: &Vip) -> Option<Problem> {
@@ -233,7 +234,7 @@ impl Snapshot {
         let kind = if cluster.mode == Mode::Joining {
             ProblemKind::VotersUnknown
         } else if self.lacks_majority() {
-            ProblemKind::NoMajority { contacts, voters, quorum, absent, start }
+            ProblemKind::NoMajority { contacts, voters: &cluster.voters, quorum, absent, start }
         } else if contacts + failed < voters {
             ProblemKind::VoterOutOfContact { contacts, voters, quorum, absent, start }
         } else {

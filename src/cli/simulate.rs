@@ -65,7 +65,7 @@ pub(super) fn warn_of_outage(node: Option<&str>, socket: &Path) -> bool {
 }
 
 fn outage(name: &str, forecast: &Forecast) -> Option<String> {
-    let Forecast { voters, needed, vips } = forecast;
+    let Forecast { voters, needed, vips, safe_to_stop: false } = forecast else { return None };
     let mut lost = vips.iter().filter(|vip| vip.owner.is_some() && vip.new_owner.is_none());
     let first = &lost.next()?.name;
     let vips = match lost.count() {
@@ -84,9 +84,15 @@ fn outage(name: &str, forecast: &Forecast) -> Option<String> {
 }
 
 fn render(down: &[String], forecast: &Forecast, color: bool) -> String {
-    let Forecast { voters, needed, vips } = forecast;
+    let Forecast { voters, needed, vips, safe_to_stop } = forecast;
     let down = if down.is_empty() { "none".to_owned() } else { down.join(", ") };
     let result = if voters >= needed { "" } else { " (too few, so no VIP has an owner)" };
+    let note = match *safe_to_stop && voters < needed {
+        true => {
+            "That is the result of a crash. A clean stop or reboot is safe: the daemon first yields its vote.\n"
+        }
+        false => "",
+    };
     let mut rows = vec![HEADER.iter().map(Cell::from).collect()];
     rows.extend(vips.iter().map(|vip| {
         let tone = if vip.new_owner.is_some() { Tone::Good } else { Tone::Bad };
@@ -98,6 +104,7 @@ fn render(down: &[String], forecast: &Forecast, color: bool) -> String {
     }));
     format!("nodes down: {down}; voters left: {voters}, needed: {needed}{result}\n")
         + &table::render(&rows, color)
+        + note
 }
 
 #[cfg(test)]
@@ -112,7 +119,12 @@ mod tests {
             owner: Some("lb1".into()),
             new_owner: new_owner.map(str::to_owned),
         };
-        let forecast = |voters, new_owner| Forecast { voters, needed: 2, vips: vec![vip(new_owner)] };
+        let forecast = |voters, new_owner| Forecast {
+            voters,
+            needed: 2,
+            safe_to_stop: false,
+            vips: vec![vip(new_owner)],
+        };
         assert_eq!(
             render(&["lb1".into()], &forecast(2, Some("lb2")), false),
             "nodes down: lb1; voters left: 2, needed: 2\nVIP  NOW  THEN\nweb  lb1  lb2\n"

@@ -21,7 +21,7 @@ Exit codes:
     List,
     /// Make a member a voter.
     #[command(after_help = "\
-From now on, the cluster no longer chooses voters itself: see `voter auto`.
+Another member can stand in while it is away. `voter auto` ends this choice.
 
 Example: haclusterd voter add lb4
 
@@ -39,7 +39,7 @@ Exit codes:
     },
     /// Take a member's vote. It stays a member, and can own VIPs.
     #[command(after_help = "\
-From now on, the cluster no longer chooses voters itself: see `voter auto`.
+Another member may get the vote. `voter auto` ends this choice.
 
 Example: haclusterd voter remove lb2
 

@@ -83,6 +83,7 @@ impl Engine {
                 .unwrap_or(u32::MAX),
             unhealthy: self.view(now).standing(self.me()).failure.is_some(),
             pause_s: match self.election.voters.is_voter(to) {
+                _ if self.node.yields_since.is_some() => Advert::STOPPING,
                 true if self.pacing.pace == Pace::Spare => Advert::SPARE_PAUSE_S,
                 true => 1,
                 false => self.outbox.due.idle_pause(),

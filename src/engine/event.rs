@@ -40,6 +40,10 @@ pub(crate) enum Notice {
     )]
     StillVoter(u64),
     #[error(
+        "this node cannot yield its vote in time, so no VIP has an owner until a majority of the voters runs again"
+    )]
+    NotYielded,
+    #[error(
         "standby is refused, because no other node can own the VIPs any longer; if the others were put in \
          standby at the same time, run `haclusterd unstandby NODE` for one of them first"
     )]

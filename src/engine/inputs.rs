@@ -125,7 +125,7 @@ impl Engine {
             Input::NodeCommand(command) => self.execute_command(&command, now),
             Input::Reconfigure(config) => self.reconfigure(*config, now),
             Input::Clone(from) => self.outbox.warn_once(Notice::KeyInUse(from), now),
-            Input::Shutdown { leave } => self.shutdown(leave, now),
+            Input::Shutdown { leave } => self.stop(leave, now),
             Input::Stalled { length, is_busy } => self.node.stalls.note_own(length, is_busy, now),
             Input::Restart => self.shutdown(false, now),
         }

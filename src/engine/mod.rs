@@ -19,7 +19,7 @@
 //! | `view` | what a VIP may read of these two |
 //! | `vip/` | all that concerns one VIP, and the steps of those that are due |
 //! | [`vrrp`]`/` | virtual routers |
-//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `voter_updates`, `command/`, `report/` | the methods of [`Engine`] |
+//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `voter_updates`, `yielding`, `command/`, `report/` | the methods of [`Engine`] |
 //! | `document/`, [`pool`], [`acks`], [`alerts`] | the cluster document, real servers, neighbors and alerts; independent of [`Engine`] |
 
 #![warn(missing_docs)]
@@ -52,6 +52,7 @@ mod view;
 mod vip;
 mod voter_updates;
 pub mod vrrp;
+mod yielding;
 
 pub use command::{restart, voter_requests};
 pub use document::{consensus, membership};

@@ -52,7 +52,19 @@ impl Engine {
     /// Proposes the next voter set if the voters must change.
     pub(crate) fn propose_voters(&mut self, now: Instant) {
         let is_leaving = matches!(self.node.shutdown, Some(ShutdownPhase::Leaving { .. }));
+        let (lease, candidates, roster) =
+            (self.election.longest_lease(), self.election.voter_candidates(now), self.roster(now));
+        if let Some(roster) = &roster {
+            self.election.take_attendance(roster, now);
+            // Any voter may have to yield, and must not begin to wait only then.
+            self.election.voters.note_majority(&candidates, now);
+        }
         if self.node.is_stopping() && !is_leaving {
+            if let Some(next) = roster.and_then(|roster| self.next_yield(&roster, now))
+                && let Some(set) = self.election.voters.propose_yield(next, lease, now)
+            {
+                self.outbox.push(Action::ProposeVoters(set));
+            }
             return;
         }
         let plan = Plan {
@@ -60,9 +72,7 @@ impl Engine {
             leaves: is_leaving,
             strict: self.node.config.strict_pair,
         };
-        let lease = self.election.lease.longest().max(self.election.timers.lease);
-        let (candidates, was_two_node) =
-            (self.election.voter_candidates(now), self.view(now).needs_no_grants());
+        let was_two_node = self.view(now).needs_no_grants();
         if let Some(text) = self.election.voters.give_up(&plan, &candidates, lease, now).map(str::to_owned) {
             self.outbox.push(Action::WithdrawVoters);
             self.outbox.warn(Notice::ChangeCanceled(text), now);
@@ -70,7 +80,7 @@ impl Engine {
         if self.election.voters.follow_prepare(&candidates, now) {
             self.voters_changed(was_two_node, now);
         }
-        if let Some(set) = self.election.voters.next(&plan, &candidates, lease, now) {
+        if let Some(set) = self.election.voters.next_by(roster.as_ref(), &plan, &candidates, lease, now) {
             self.outbox.push(Action::ProposeVoters(set));
         }
     }

@@ -67,7 +67,7 @@ pub mod seeds {
         };
         let responses = [
             Response::Snapshot(Box::new(members::snapshot())),
-            Response::Forecast(Forecast { voters: 2, needed: 2, vips: vec![then] }),
+            Response::Forecast(Forecast { safe_to_stop: false, voters: 2, needed: 2, vips: vec![then] }),
             Response::Events(vec![event]),
             Response::Done("web moves to lb2".into()),
             Response::Error("there is no VIP web".into()),

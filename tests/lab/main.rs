@@ -56,6 +56,7 @@ mod secure;
 mod services;
 mod settings;
 mod sites;
+mod succession;
 mod timing;
 mod truth;
 mod two_networks;

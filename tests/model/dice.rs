@@ -57,6 +57,7 @@ impl WalkBias {
             Step::Stores(_) => 3,
             Step::Learns(_) | Step::ConnectionsEnd(_) => 10,
             Step::Fault(Fault::ChangeVoters(..) | Fault::Recover(_)) => 2,
+            Step::Fault(Fault::Stop(_)) => self.fault_weights[3],
             Step::Fault(Fault::Return(_)) => 20,
             Step::ArrivesLate(_) => {
                 if self.burst {

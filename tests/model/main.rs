@@ -73,6 +73,7 @@ impl Model for Cluster {
             }),
             Property::sometimes("lapsed", |_, world: &World| world.was_said("lease expired")),
             Property::sometimes("voters changed", |_, world: &World| world.was_said("new voter set")),
+            Property::sometimes("yielded", |_, world: &World| world.was_said("new voter set: A (")),
             Property::sometimes("taken over", |_, world: &World| world.was_said("this node keeps its VIPs")),
         ]
     }
@@ -141,6 +142,7 @@ const ALL_FAULTS: Budget = Budget {
     changes: 0,
     recoveries: 0,
     slow_disks: false,
+    stops: 0,
 };
 
 /// One late packet, and no other fault.
@@ -154,6 +156,7 @@ const ONE_LATE_PACKET: Budget = Budget {
     changes: 0,
     recoveries: 0,
     slow_disks: false,
+    stops: 0,
 };
 
 #[test]
@@ -238,6 +241,25 @@ fn no_change_of_voters_gives_the_vip_two_owners() {
         let (found, _) = random_walks(&format!("{mutation:?}"), world, MAX_WALK_TOTAL, &INVARIANTS);
         assert!(found.is_some(), "{mutation:?}: no two owners found; the model does not cover this rule");
     }
+}
+
+/// F2, F3: daemons stop and yield their votes, and return with the voter sets that they had.
+#[test]
+fn no_yielded_vote_gives_the_vip_two_owners() {
+    let start = |budget, mutation| World::new(&plan(Start::Yielding, budget, mutation, true));
+    let few = Budget { stops: 2, cuts: 4, restarts: 1, ..ONE_LATE_PACKET };
+    let mut seen = Vec::new();
+    for budget in [few, Budget { stops: 4, ..ALL_FAULTS }, Budget { stops: 3, slow_disks: true, ..few }] {
+        let (found, also) = random_walks("walks with stops", start(budget, None), states() * 2, &[ONE_OWNER]);
+        assert!(found.is_none(), "two owners:\n{}", describe_path(found.unwrap()));
+        seen.extend(also);
+    }
+    assert!(seen.contains(&"yielded"), "no walk leaves a single voter");
+    let loose = start(Budget { stops: 2, ..ALL_FAULTS }, Some(Mutation::LoosePair));
+    assert!(
+        random_walks("LoosePair", loose, MAX_WALK_TOTAL, &[ONE_OWNER]).0.is_some(),
+        "the model does not cover F2"
+    );
 }
 
 /// Hosts act by voter sets that they have not stored yet, and restart.

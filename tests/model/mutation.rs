@@ -31,6 +31,8 @@ pub enum Mutation {
     OtherVoters,
     /// S2: a new voter set leaves out all voters but one.
     TwoVotersAtOnce,
+    /// F2: the two voters on the way to a single one need no majority.
+    LoosePair,
     /// S5: the new voters grant VIPs at once after a recovery.
     NoWaitAfterRecovery,
     /// D4: hosts that were declared lost keep their voter set when they return.
@@ -73,6 +75,7 @@ impl Mutation {
     /// [`Mutation::TwoVotersAtOnce`]: what is decided instead of the proposed voter set.
     pub fn proposed(mutation: Option<Mutation>, set: VoterSet) -> VoterSet {
         match mutation {
+            Some(Mutation::LoosePair) => VoterSet { strict: false, ..set },
             Some(Mutation::TwoVotersAtOnce) => {
                 VoterSet { voters: set.voters.last().copied().into_iter().collect(), ..set }
             }

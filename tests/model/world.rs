@@ -53,6 +53,8 @@ pub struct Budget {
     pub recoveries: u8,
     /// Hosts act by a voter set before they have stored it, so a restart can take them back to an earlier one (D5).
     pub slow_disks: bool,
+    /// Clean stops. If there are any, the voters follow the living. A restart brings a stopped host back.
+    pub stops: u8,
 }
 
 /// The state in which the search begins.
@@ -64,6 +66,8 @@ pub enum Start {
     Free,
     /// A owns the VIP, and W is the only voter.
     WitnessVotes,
+    /// A owns the VIP, and W is stopped. B has begun to stop, and is about to yield its vote.
+    Yielding,
     /// A owns the VIP, and needs the grants of both voters, itself and W. B is a spare member while its nginx is dead.
     SpareMember,
 }
@@ -113,6 +117,8 @@ pub enum Fault {
     /// SIGKILL and a new start. The new incarnation resumes what the kernel still serves. Everything else that the
     /// daemon knew is lost.
     Restart(usize),
+    /// SIGTERM.
+    Stop(usize),
     NginxDies(usize),
     NginxRuns(usize),
     /// An operator on the first host adds the second one to the voters, or removes it.
@@ -138,6 +144,8 @@ pub struct Host {
     pub paused: bool,
     /// It is powered off, and so also paused.
     is_lost: bool,
+    /// Its daemon has ended, and so it is also paused.
+    has_exited: bool,
     waiting: Vec<Packet>,
     /// Until when the kernel passes the VIP's packets. `None`: the host does not serve the VIP.
     pub serves_until: Option<Instant>,
@@ -174,6 +182,8 @@ pub struct World {
     pub left: Budget,
     /// How long hosts may finish connections.
     finish: Duration,
+    /// The voters follow the living.
+    yields: bool,
     /// Number of members, including absent ones.
     members: usize,
     /// The newest voter set that was decided.
@@ -192,7 +202,7 @@ pub fn node(at: usize) -> NodeId {
     NodeId([u8::try_from(at).unwrap() + 1; 16])
 }
 
-fn record(at: usize, incarnation: u64) -> MemberRecord {
+fn record(at: usize, incarnation: u64, yields: bool) -> MemberRecord {
     let addr = ([10, 0, 0, 1 + u8::try_from(at).unwrap()], 7946).into();
     let incarnation = Incarnation(u128::from(incarnation) << 64 | at as u128);
     let name = ["A", "B", "W"].get(at).map_or_else(|| format!("absent{at}"), ToString::to_string);
@@ -200,6 +210,7 @@ fn record(at: usize, incarnation: u64) -> MemberRecord {
         role: if at == WITNESS { Role::Witness } else { Role::Member },
         base_priority: if at == 0 { 150 } else { 100 },
         config_digest: 1,
+        version: if yields { "0.2.0".into() } else { String::new() },
         ..MemberRecord::new(node(at), name, addr, incarnation)
     }
 }
@@ -210,6 +221,7 @@ fn engine(
     timers: Timers,
     voters: &VoterSet,
     finish: Duration,
+    yields: bool,
     now: Instant,
 ) -> Engine {
     let vip = VipConfig {
@@ -222,12 +234,13 @@ fn engine(
     let check = CheckConfig::new("nginx", 1, 1, 0);
     let config = Config {
         cluster: CLUSTER,
-        record: record(at, incarnation),
+        record: record(at, incarnation, yields),
         timers,
         earlier_lease: Duration::ZERO,
         first_term: None,
         voters_max: HOSTS,
-        strict_pair: voters.strict,
+        strict_pair: voters.strict && !yields,
+        pair_fallback: false,
         gateway: false,
         standby: false,
         moves: Vec::new(),
@@ -248,7 +261,7 @@ impl World {
         let now = Instant::from_micros(1_000_000_000);
         let has_spare = plan.start == Start::SpareMember;
         let voters: &[usize] = match plan.start {
-            Start::Owned | Start::Free => &[0, 1, WITNESS],
+            Start::Owned | Start::Free | Start::Yielding => &[0, 1, WITNESS],
             Start::WitnessVotes => &[WITNESS],
             Start::SpareMember => &[0, WITNESS],
         };
@@ -262,9 +275,18 @@ impl World {
         let finish = if plan.finish { FINISH } else { Duration::ZERO };
         let host = |at| {
             Arc::new(Host {
-                engine: engine(at, 1, Mutation::timers(plan.mutation, at), &voters, finish, now),
+                engine: engine(
+                    at,
+                    1,
+                    Mutation::timers(plan.mutation, at),
+                    &voters,
+                    finish,
+                    plan.budget.stops > 0,
+                    now,
+                ),
                 paused: false,
                 is_lost: false,
+                has_exited: false,
                 waiting: Vec::new(),
                 serves_until: None,
                 finishes_until: None,
@@ -287,6 +309,7 @@ impl World {
             held_back: Vec::new(),
             cut: Default::default(),
             left: plan.budget,
+            yields: plan.budget.stops > 0,
             finish,
             members: if has_spare { HOSTS + ABSENT_MEMBERS } else { HOSTS },
             voters: voters.clone(),
@@ -297,14 +320,24 @@ impl World {
             logged: Vec::new(),
         };
         (0..HOSTS).for_each(|at| world.send_first_inputs(at));
-        for _ in 0..40 {
-            world.tick();
-            while !world.in_flight.is_empty() {
-                world.arrive(false);
-            }
+        world.run_without_faults(40);
+        if plan.start == Start::Yielding {
+            world.inject(Fault::Stop(WITNESS));
+            world.run_without_faults(20);
+            world.inject(Fault::Stop(1));
+            world.run_without_faults(7);
         }
         world.mutation = plan.mutation;
         world
+    }
+
+    fn run_without_faults(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.tick();
+            while !self.in_flight.is_empty() {
+                self.arrive(false);
+            }
+        }
     }
 
     /// Lists the steps that are possible now.
@@ -342,8 +375,9 @@ impl World {
         }
         faults.extend((left.restarts > 0).then_some(Fault::Restart(at)));
         if host.paused {
-            return faults.push(Fault::Continue(at));
+            return faults.extend((!host.has_exited).then_some(Fault::Continue(at)));
         }
+        faults.extend((left.stops > 0 && !host.engine.is_stopping()).then_some(Fault::Stop(at)));
         faults.extend((left.pauses > 0).then_some(Fault::Pause(at)));
         if at != WITNESS {
             match host.nginx {
@@ -452,6 +486,10 @@ impl World {
                 self.left.deaths -= 1;
                 self.set_nginx(at, false);
             }
+            Fault::Stop(at) => {
+                self.left.stops -= 1;
+                self.feed(at, Input::Shutdown { leave: false });
+            }
             Fault::Recover(at) => self.recover(at),
             Fault::Return(at) => {
                 let newest = self.voters.clone();
@@ -502,7 +540,7 @@ impl World {
         let incarnation = self.hosts[at].incarnation + 1;
         let since = Mutation::start_time(self.mutation, self.now);
         let timers = Mutation::timers(self.mutation, at);
-        let (now, mutation, finish) = (self.now, self.mutation, self.finish);
+        let (now, mutation, finish, yields) = (self.now, self.mutation, self.finish, self.yields);
         let settled_at = self.left.slow_disks.then(|| now + TIMERS.silence());
         let host = self.host(at);
         (host.voters, host.settled_at) =
@@ -515,8 +553,10 @@ impl World {
             .map(|until| (VIP, Mutation::resumed_until(mutation, until, now)));
         host.serves_until = host.serves_until.filter(|_| held);
         let state = ResumeState { memory, open_until: fence.into_iter().collect() };
-        host.engine = engine(at, incarnation, timers, &host.voters, finish, since).resume(&state, now);
+        host.engine =
+            engine(at, incarnation, timers, &host.voters, finish, yields, since).resume(&state, now);
         (host.incarnation, host.paused, host.has_connections) = (incarnation, false, false);
+        host.has_exited = false;
         host.waiting.clear();
         self.send_first_inputs(at);
     }
@@ -531,7 +571,7 @@ impl World {
         }
         for other in (0..self.members).filter(|other| *other != at) {
             let incarnation = self.hosts.get(other).map_or(1, |host| host.incarnation);
-            self.feed(at, Input::Member(Box::new(record(other, incarnation))));
+            self.feed(at, Input::Member(Box::new(record(other, incarnation, self.yields))));
         }
         self.in_flight = flight;
     }
@@ -600,6 +640,9 @@ impl World {
 
     /// Passes an input to the engine, as the daemon does. The kernel's answers come before any other input.
     fn feed(&mut self, at: usize, input: Input) {
+        if self.hosts[at].has_exited {
+            return;
+        }
         let now = self.now;
         let mut todo = VecDeque::from([input]);
         while let Some(input) = todo.pop_front() {
@@ -640,6 +683,10 @@ impl World {
                         let host = self.host(at);
                         (host.finishes_until, host.has_connections) = (None, false);
                         todo.push_back(Input::Removed(vec![(vip, Ok(()))]));
+                    }
+                    Action::Exit => {
+                        let host = self.host(at);
+                        (host.has_exited, host.paused) = (true, true);
                     }
                     Action::Log(event) => self.logged.push((at, event.text)),
                     Action::ProposeVoters(set) => {

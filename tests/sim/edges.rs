@@ -409,8 +409,9 @@ fn node_that_leaves_grants_nothing() {
     };
     assert_eq!(refusal(advert(1), 1000), Some(None));
     refusal(Input::Shutdown { leave: true }, 1001);
-    refusal(Input::Deadline, 1100);
-    assert_eq!(refusal(advert(2), 1101), None, "it must not answer");
+    assert_eq!(refusal(advert(2), 1100), Some(None), "another voter may stop at the same moment");
+    refusal(Input::Deadline, 1500);
+    assert_eq!(refusal(advert(3), 1501), None, "it must not answer");
 }
 
 /// For example, a broken configuration was deployed to all hosts.

@@ -29,6 +29,7 @@ mod recoveries;
 mod routers;
 mod sites;
 mod slow_disks;
+mod succession;
 mod traces;
 
 use haclusterd_engine::owner::Owner;
@@ -75,7 +76,7 @@ fn inject_fault(world: &mut World) {
         3..=5 => world.start(at),
         6 | 7 => world.pause(at),
         8 | 9 => world.resume(at),
-        10 => world.stop(at, false),
+        10 | 42 => world.stop(at, false),
         11 | 12 => {
             let healthy = world.rng.bool();
             world.note(&format!("n{at} healthy: {healthy}"));
@@ -225,6 +226,9 @@ fn sized_world(seed: u64) -> World {
     let mut world = World::new(plan);
     if rng.u8(0..8) == 0 {
         world.routers.push(VipId(1));
+    }
+    if rng.u8(0..4) == 0 {
+        world.hosts[1].version = "0.1.0";
     }
     world
 }

@@ -17,6 +17,7 @@ use haclusterd_engine::restart::{ResumeState, SavedState};
 use haclusterd_engine::routers::RouterConfig;
 use haclusterd_engine::terms::{self, StoredTerm};
 use haclusterd_engine::time::{Instant, Timers};
+use haclusterd_engine::voters::Voters;
 use haclusterd_engine::vrrp::{Settings, Version};
 use haclusterd_engine::vrrp_receive::ReceivedAdvert;
 use haclusterd_engine::{Action, Config, Engine, Input, VipConfig};
@@ -74,6 +75,8 @@ pub struct Host {
     pub engine: Option<Engine>,
     /// Index of the host whose key and state it has. For a copied host, this is another host.
     identity: usize,
+    /// The version of its next daemon. With that of an earlier release, the voters do not follow the living.
+    pub version: &'static str,
     /// Timers of its configuration.
     pub timers: Timers,
     /// The lease of the running daemon. `timers` may already have another one for the next start.
@@ -287,6 +290,7 @@ impl World {
             .map(|at| Host {
                 engine: None,
                 identity: at,
+                version: "0.2.0",
                 timers: plan.timers,
                 lease: plan.timers.lease,
                 granted: Duration::ZERO,
@@ -467,6 +471,7 @@ impl World {
             role: if host.is_witness && !host.claims_membership { Role::Witness } else { Role::Member },
             base_priority: [150, 100, 100, 90, 80, 70, 60][host.identity.min(6)],
             config_digest: 1,
+            version: host.version.into(),
             generation: host.generation,
             ..MemberRecord::new(self.id(at), format!("n{at}"), addr, incarnation)
         };
@@ -1185,7 +1190,9 @@ impl World {
 
     /// Returns true if the node may not own VIPs, by its role or by an operator's decision.
     pub fn is_witness(&self, at: usize) -> bool {
-        let named = |set: &VoterSet| set.witnesses.contains(&node(at));
+        let named = |set: &VoterSet| {
+            Voters::new(node(at), Some(set.clone()), Instant::default()).is_witness(node(at))
+        };
         self.hosts[at].is_witness || self.newest_voters().is_some_and(named)
     }
 

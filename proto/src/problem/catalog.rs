@@ -243,10 +243,12 @@ catalog! {
         text: "this node does not know the voters yet";
         fix: "haclusterd doctor".to_owned();
     }
-    NoMajority { contacts: usize, voters: usize, quorum: usize, absent: &'a [String], start: &'a str }
+    NoMajority { contacts: usize, voters: &'a [String], quorum: usize, absent: &'a [String], start: &'a str }
         = "no_majority", Everywhere {
-        text: "{contacts} of {voters} voters are in contact with this node, {quorum} needed";
-        fix: start_voters(absent, start) + "; if they are lost for good: haclusterd voter recover --help";
+        text: "{contacts} of {} voters are in contact with this node, {quorum} needed; the voters that it last knew: {}",
+            voters.len(), voters.join(", ");
+        fix: start_voters(absent, start) + "; start all hosts, because the last one that ran may be the only voter; if \
+              they are lost for good: haclusterd voter recover --help";
     }
     VoterOutOfContact { contacts: usize, voters: usize, quorum: usize, absent: &'a [String], start: &'a str }
         = "voter_out_of_contact", Reporter {

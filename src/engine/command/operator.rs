@@ -170,10 +170,7 @@ impl Engine {
             let is_blocked = |node| vip.blockage(node, &view).is_some();
             let is_worse =
                 is_blocked(node) && vip.owner_and_term(&view).is_some_and(|(owner, _)| !is_blocked(owner));
-            voters >= needed
-                && !down.contains(&node)
-                && !is_worse
-                && vip.failure(node, &view) != Some(Degree::Down)
+            !down.contains(&node) && !is_worse && vip.failure(node, &view) != Some(Degree::Down)
         };
         let vip = |vip: &Vip| VipForecast {
             name: vip.name().to_owned(),
@@ -181,10 +178,16 @@ impl Engine {
             new_owner: vip
                 .ranking(false, &view)
                 .into_iter()
-                .find(|node| can_own(vip, *node))
+                .find(|node| voters >= needed && can_own(vip, *node))
                 .map(|node| view.name_of(node)),
         };
-        Ok(Forecast { voters, needed, vips: self.vips.iter().map(vip).collect() })
+        let is_served = |vip: &Vip| {
+            vip.owner_and_term(&view).is_none()
+                || vip.ranking(false, &view).into_iter().any(|node| can_own(vip, node))
+        };
+        let safe_to_stop =
+            (voters >= needed || self.would_yield(&down, now)) && self.vips.iter().all(is_served);
+        Ok(Forecast { voters, needed, safe_to_stop, vips: self.vips.iter().map(vip).collect() })
     }
 }
 

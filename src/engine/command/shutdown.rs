@@ -1,4 +1,4 @@
-//! How a node stops: it hands over its VIPs, then gives up its vote if it leaves the cluster for good, then exits.
+//! How a node stops: it hands over its VIPs, gives up its vote if the others need that or if it leaves the cluster, and exits.
 
 use crate::event::Notice;
 use crate::node::ShutdownPhase;
@@ -17,6 +17,15 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const LEAVE_GOSSIP_DELAY: Duration = Duration::from_millis(500);
 
 impl Engine {
+    /// Like [`Engine::shutdown`], if no next incarnation is expected.
+    pub(crate) fn stop(&mut self, leave: bool, now: Instant) {
+        if !self.node.is_stopping() && self.roster(now).is_some() {
+            self.node.yields_since = Some(now);
+            self.outbox.due.members_must_know();
+        }
+        self.shutdown(leave, now);
+    }
+
     /// Begins to stop. `leave`: and to leave the cluster for good. A node that is already stopping can still be told to leave.
     pub(crate) fn shutdown(&mut self, leave: bool, now: Instant) {
         if matches!(self.node.shutdown, Some(ShutdownPhase::Stopping { .. })) {
@@ -42,7 +51,11 @@ impl Engine {
             ShutdownPhase::Stopping { since }
                 if now < *since + MAX_FINISH_TIME
                     && self.vips.iter().any(|vip| vip.leftovers.is_finishing()) => {}
+            ShutdownPhase::Stopping { .. } if self.is_yielding(now) => {}
             ShutdownPhase::Stopping { since } if is_released || now >= *since + SHUTDOWN_TIMEOUT => {
+                if !self.node.is_leaving() && self.has_failed_to_yield(now) {
+                    self.outbox.warn(Notice::NotYielded, now);
+                }
                 if !is_released {
                     self.outbox.warn(Notice::NotReleased(SHUTDOWN_TIMEOUT.as_secs()), now);
                 }

@@ -4,6 +4,7 @@
 
 pub use haclusterd_proto::problem::REMOVED;
 
+use crate::election::marks::{self, Mark};
 use crate::election::peers::Peer;
 use crate::election::voters::VoterChange;
 use crate::event::Notice;
@@ -75,7 +76,7 @@ impl Engine {
     }
 
     /// Why the voters cannot decide any change, and what leads out. `None`: they can, or one of two decides alone.
-    fn why_undecidable(&self, now: Instant) -> Option<String> {
+    pub(crate) fn why_undecidable(&self, now: Instant) -> Option<String> {
         let set = self.election.voters.set().filter(|_| self.election.voters.mode() == Mode::Quorum)?;
         let (alive, absent): (Vec<NodeId>, Vec<NodeId>) =
             set.voters.iter().partition(|node| self.election.is_alive(**node, now));
@@ -152,7 +153,9 @@ impl Engine {
         name: &str,
         now: Instant,
     ) -> Result<(), String> {
-        if set.contains(node) && self.election.voters.is_witness(node) == witness {
+        // After `voter remove`, the cluster may just have given the free vote to this node.
+        let names_it = set.chosen && !Mark::Named.is_on(node, set);
+        if set.contains(node) && self.election.voters.is_witness(node) == witness && !names_it {
             return Err(format!("{name} is already a voter"));
         }
         if !set.contains(node) && set.voters.len() >= MAX_VOTERS {
@@ -171,7 +174,11 @@ impl Engine {
 
     fn may_remove(&self, set: &VoterSet, node: NodeId, name: &str, now: Instant) -> Result<(), String> {
         if !set.contains(node) {
-            return Err(format!("{name} is not a voter"));
+            // The cluster may have replaced it since the operator has last looked.
+            let could_vote = !self.election.is_alive(node, now)
+                && self.roster(now).is_some()
+                && !Mark::Excluded.is_on(node, set);
+            return if could_vote { Ok(()) } else { Err(format!("{name} is not a voter")) };
         }
         if set.voters.len() == 1 {
             return Err(format!("{name} is the only voter; add another one first"));
@@ -261,7 +268,8 @@ impl Engine {
 
     /// S6: forgets the members that the voter set names as removed, and closes their connections.
     pub(crate) fn dismiss(&mut self, now: Instant) {
-        let removed = self.election.voters.set().map(|set| set.removed.clone()).unwrap_or_default();
+        let mut removed = self.election.voters.set().map(|set| set.removed.clone()).unwrap_or_default();
+        removed.retain(|entry| !marks::is_mark(*entry));
         if removed.contains(&self.me()) {
             self.outbox.warn(Notice::Removed, now);
         }

@@ -1,10 +1,13 @@
 //! What this node knows of the other nodes: which of them are alive, which ones vote, and which VIPs they grant and own.
 
+mod attendance;
 pub mod lease;
+pub(crate) mod marks;
 mod names;
 pub mod owner;
 pub mod peers;
 pub mod rank;
+pub(crate) mod succession;
 pub mod terms;
 pub mod voter;
 pub mod voters;
@@ -20,6 +23,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use succession::{Presence, Roster};
 use terms::Ceiling;
 use voter::Voter;
 use voters::{VoterCandidate, Voters};
@@ -43,6 +47,8 @@ pub(crate) struct Election {
     pub names: BTreeMap<NodeId, String>,
     /// The voter set that this node acts by, and changes to it.
     pub voters: Voters,
+    #[serde(skip)] // no host of the model is absent for long
+    pub attendance: attendance::Attendance,
     /// The voters that grant VIPs, but do not vote about the cluster document (D3).
     pub abstaining: Vec<NodeId>,
     /// As a voter: the sessions and grants of all candidates.
@@ -72,6 +78,7 @@ impl Election {
             peers: Peers::default(),
             names: BTreeMap::new(),
             voters: Voters::new(me, voters, now),
+            attendance: Default::default(),
             abstaining: Vec::new(),
             no_new_owner_until: now,
             voter: Voter::new(
@@ -175,11 +182,29 @@ impl Election {
         self.lease.set_spare(is_spare, now + self.timers.holder());
     }
 
+    /// Whether adverts arrive from exactly one host with the peer's key, and its record is known.
+    pub fn can_vote(&self, peer: &Peer, now: Instant) -> bool {
+        peer.alive(&self.timers, now) && peer.record().is_some() && !peer.cloned(now)
+    }
+
+    /// The longest lease of this node and the voters.
+    pub fn longest_lease(&self) -> Duration {
+        self.lease.longest().max(self.timers.lease)
+    }
+
+    /// Notes which members are present and vote now.
+    pub fn take_attendance(&mut self, roster: &Roster, now: Instant) {
+        let members = roster.members.iter().map(|member| {
+            (member.node, member.presence > Presence::Absent, self.voters.is_voter(member.node))
+        });
+        self.attendance.update(members, self.lease.in_contact(now), now);
+    }
+
     /// The other nodes, for the choice of the next voters.
     pub fn voter_candidates(&self, now: Instant) -> Vec<VoterCandidate> {
         let candidate = |(node, peer): (NodeId, &Peer)| VoterCandidate {
             node,
-            alive: peer.alive(&self.timers, now) && peer.record().is_some() && !peer.cloned(now),
+            alive: self.can_vote(peer, now),
             left: peer.left(),
             stamp: peer.voters(),
         };

@@ -115,6 +115,7 @@ struct LastAdvert {
     /// See [`Advert::is_spare`].
     #[serde(skip)] // follows from `bids` and `idle_interval`
     is_spare: bool,
+    is_stopping: bool,
 }
 
 impl LastAdvert {
@@ -135,6 +136,7 @@ impl LastAdvert {
             bids_seq: advert.seq,
             wants: false,
             is_spare: advert.is_spare(),
+            is_stopping: advert.pause_s == Advert::STOPPING,
         }
     }
 
@@ -475,6 +477,11 @@ impl Peer {
     #[must_use]
     pub fn voters(&self) -> VoterSetId {
         self.last_advert.as_ref().map(|h| h.voters).unwrap_or_default()
+    }
+
+    /// Returns true if its last advert says that its daemon is about to end.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.newest().is_some_and(|advert| advert.is_stopping)
     }
 
     /// Returns true if its last advert says that a check has failed.

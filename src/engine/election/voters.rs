@@ -7,9 +7,11 @@
 //! that has proposed it decides [`Step::Commit`]. Until the others have confirmed, this node acts by the version before: if the other voter
 //! is lost meanwhile, it must be able to go on alone.
 
+use super::marks::{self, Mark};
+use super::succession::Roster;
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::cluster::{MAX_REMOVED, MAX_VOTERS, Step, VoterSet, VoterSetId};
+use haclusterd_proto::cluster::{MAX_VOTERS, Step, VoterSet, VoterSetId};
 use haclusterd_proto::control::Mode;
 use serde::Serialize;
 use std::time::Duration;
@@ -43,6 +45,14 @@ pub enum VoterChange {
 }
 
 impl VoterChange {
+    /// The member whose vote the operator chooses.
+    fn named(&self) -> Option<NodeId> {
+        match self {
+            VoterChange::Add { node, .. } | VoterChange::Remove(node) => Some(*node),
+            _ => None,
+        }
+    }
+
     fn is_made_in(&self, set: &VoterSet) -> bool {
         match self {
             VoterChange::Add { node, witness } => {
@@ -192,7 +202,7 @@ impl Voters {
     /// Returns true if an operator made the node a witness.
     #[must_use]
     pub fn is_witness(&self, node: NodeId) -> bool {
-        self.set().is_some_and(|set| set.witnesses.contains(&node))
+        self.set().is_some_and(|set| set.witnesses.contains(&node) || Mark::Witness.is_on(node, set))
     }
 
     /// Returns true if the node was removed from the cluster.
@@ -346,24 +356,69 @@ impl Voters {
         lease: Duration,
         now: Instant,
     ) -> Option<VoterSet> {
+        self.next_by(None, plan, others, lease, now)
+    }
+
+    /// Like [`Voters::next`]. With a `roster`, the voters follow the living.
+    pub(crate) fn next_by(
+        &mut self,
+        roster: Option<&Roster>,
+        plan: &Plan,
+        others: &[VoterCandidate],
+        lease: Duration,
+        now: Instant,
+    ) -> Option<VoterSet> {
         let newest = self.prepared.as_ref().or(self.current.as_ref())?;
         let version = newest.version + 1;
-        let is_proposed = self.proposed.0 >= version && now.since(self.proposed.2) < PROPOSAL_TIMEOUT;
+        let is_proposed = self.is_proposed(version, now);
         // If a voter is lost while a Commit waits for it, the return to two voters must not wait.
         let is_waiting = is_proposed && !self.is_preparing();
         if is_waiting || (self.pending_change.is_none() && !self.is_responsible(plan.leaves, others)) {
             return None;
         }
-        let next = self.draft(version, plan, others, lease, now);
+        let next = self.draft(version, roster, plan, others, lease, now);
         let next = next.filter(|next| !is_proposed || next.step != self.proposed.1)?;
-        self.proposed = (version, next.step, now);
+        Some(self.propose(next, lease, now))
+    }
+
+    /// Makes `next` the next version, for this stopping node to propose. `None`: it must wait (S2), or was just proposed.
+    pub(crate) fn propose_yield(
+        &mut self,
+        next: VoterSet,
+        lease: Duration,
+        now: Instant,
+    ) -> Option<VoterSet> {
+        let version = self.stamp.version + 1;
+        let is_due = now >= self.settles_at(lease, now) && !self.is_proposed(version, now);
+        is_due.then(|| self.propose(VoterSet { version, ..next }, lease, now))
+    }
+
+    fn is_proposed(&self, version: u64, now: Instant) -> bool {
+        self.proposed.0 >= version && now.since(self.proposed.2) < PROPOSAL_TIMEOUT
+    }
+
+    fn propose(&mut self, next: VoterSet, lease: Duration, now: Instant) -> VoterSet {
+        self.proposed = (next.version, next.step, now);
         let lease_us = u64::try_from(lease.as_micros()).unwrap_or(u64::MAX);
-        Some(VoterSet { lease_us, proposer: self.me, ..next })
+        VoterSet { lease_us, proposer: self.me, ..next }
+    }
+
+    /// Notes when a majority first acts by the present version.
+    pub(crate) fn note_majority(&mut self, others: &[VoterCandidate], now: Instant) {
+        if self.settled_since.is_none() && self.set().is_some_and(|set| self.majority_has(set, others)) {
+            self.settled_since = Some(now);
+        }
+    }
+
+    /// S2: the earliest time for the next version. A lease that the previous set has granted may last until then.
+    pub(crate) fn settles_at(&self, lease: Duration, now: Instant) -> Instant {
+        self.settled_since.unwrap_or(now) + lease * 2
     }
 
     fn draft(
         &mut self,
         version: u64,
+        roster: Option<&Roster>,
         plan: &Plan,
         others: &[VoterCandidate],
         lease: Duration,
@@ -396,32 +451,44 @@ impl Voters {
                 let voters = prepare.confirm.clone();
                 let witnesses =
                     prepare.witnesses.iter().copied().filter(|node| voters.contains(node)).collect();
-                VoterSet { step: Step::Plain, voters, witnesses, strict: false, ..next }
+                let mut pair = VoterSet { step: Step::Plain, voters, witnesses, strict: false, ..next };
+                for node in prepare
+                    .witnesses
+                    .iter()
+                    .filter(|node| roster.is_some() && !prepare.confirm.contains(node))
+                {
+                    Mark::Witness.put(*node, true, &mut pair);
+                }
+                pair
             });
         }
         if let Some(prepare) = prepare {
             set.removed = prepare.removed.clone();
         }
+        self.note_majority(others, now);
         // Two voters without a majority grant nothing, and the other one is powered off, so nothing has to settle.
-        let alone = || (overtakes && set.is_guarded_pair()).then_some(self.adopted_at);
-        let since =
-            self.settled_since.or_else(|| self.majority_has(&set, others).then_some(now)).or_else(alone);
-        self.settled_since = since;
-        // A lease that the previous set granted may last longer than it takes a majority to change the set.
-        let settled = since.is_some_and(|since| now >= since + lease * 2);
-        if !settled && !recovery {
+        if overtakes && set.is_guarded_pair() {
+            self.settled_since.get_or_insert(self.adopted_at);
+        }
+        if now < self.settles_at(lease, now) && !recovery {
             return None;
         }
         if let Some(VoterChange::Expel(node)) = &change
+            && roster.is_none()
             && let Some(voters) = with_replacement(&set, *node, others)
         {
             // The operator's change is then made by the version after this one.
             return Some(VoterSet { version, voters, step: Step::Plain, confirm: Vec::new(), ..set });
         }
-        let next = match &change {
-            Some(change) => with_change(&set, change, plan),
-            None => automatic_change(&set, plan, others, self.me)?,
+        let next = match (&change, roster) {
+            (Some(change), None) => with_change(&set, change, plan),
+            (Some(change), Some(roster)) => {
+                roster.with_choice(&set, &with_change(&set, change, plan), change.named())
+            }
+            (None, None) => automatic_change(&set, plan, others, self.me)?,
+            (None, Some(roster)) => roster.next(&set)?,
         };
+        let next = with_prepare(&set, next, change.as_ref());
         if next.step == Step::Prepare && !self.confirmed(&next, self.stamp, others) {
             return None; // both must be able to confirm it: while they wait for each other, they grant nothing
         }
@@ -452,8 +519,8 @@ fn with_change(set: &VoterSet, change: &VoterChange, plan: &Plan) -> VoterSet {
     let without = |list: &[NodeId], gone: NodeId| list.iter().copied().filter(|node| *node != gone).collect();
     let with =
         |list: &[NodeId], new: NodeId| list.iter().copied().filter(|n| *n != new).chain([new]).collect();
-    let base = VoterSet { step: Step::Plain, chosen: true, ..set.clone() };
-    let next = match change {
+    let base = VoterSet { step: Step::Plain, chosen: true, strict: plan.strict, ..set.clone() };
+    let mut next = match change {
         VoterChange::Add { node, witness } => {
             let witnesses =
                 if *witness { with(&set.witnesses, *node) } else { without(&set.witnesses, *node) };
@@ -468,7 +535,6 @@ fn with_change(set: &VoterSet, change: &VoterChange, plan: &Plan) -> VoterSet {
         VoterChange::Expel(node) => VoterSet {
             voters: without(&set.voters, *node),
             witnesses: without(&set.witnesses, *node),
-            removed: with(&set.removed[set.removed.len().saturating_sub(MAX_REMOVED - 1)..], *node),
             chosen: set.chosen,
             ..base
         },
@@ -481,7 +547,10 @@ fn with_change(set: &VoterSet, change: &VoterChange, plan: &Plan) -> VoterSet {
             ..base
         },
     };
-    with_prepare(set, next, plan, Some(change))
+    if let VoterChange::Expel(node) = change {
+        marks::add_removed(&mut next, *node);
+    }
+    next
 }
 
 /// A member that can become a voter: it sends adverts and acts by the current version.
@@ -504,8 +573,8 @@ fn with_replacement(set: &VoterSet, gone: NodeId, others: &[VoterCandidate]) -> 
     Some(set.voters.iter().copied().chain([new]).collect())
 }
 
-/// The next version that needs no operator: with one voter more while there are too few, or without a voter that has
-/// left.
+/// The next version that needs no operator, while a member has version 0.1.0: with one voter more while there are too few, or
+/// without a voter that has left.
 fn automatic_change(set: &VoterSet, plan: &Plan, others: &[VoterCandidate], me: NodeId) -> Option<VoterSet> {
     let left = |node: NodeId| match node == me {
         true => plan.leaves,
@@ -521,8 +590,9 @@ fn automatic_change(set: &VoterSet, plan: &Plan, others: &[VoterCandidate], me: 
         (None, _) if set.voters.len() == 2 && set.strict != plan.strict => set.voters.clone(),
         _ => return None,
     };
-    let witnesses = set.witnesses.iter().copied().filter(|node| voters.contains(node)).collect();
-    Some(with_prepare(set, VoterSet { step: Step::Plain, voters, witnesses, ..set.clone() }, plan, None))
+    let is_witness = |node: &NodeId| set.witnesses.contains(node) || Mark::Witness.is_on(*node, set);
+    let witnesses = voters.iter().copied().filter(is_witness).collect();
+    Some(VoterSet { step: Step::Plain, voters, witnesses, strict: plan.strict, ..set.clone() })
 }
 
 /// Turns the next version into a [`Step::Prepare`] if two voters will need a majority from now on, or no longer need
@@ -531,8 +601,8 @@ fn automatic_change(set: &VoterSet, plan: &Plan, others: &[VoterCandidate], me: 
 /// Both voters must have stopped to act without a majority before a majority counts. And before they may act without
 /// one, both must have stopped to rely on the old majority. A voter that has left has released everything, and so has
 /// one that an operator reports as powered off. A voter that only loses its vote may still grant VIPs.
-fn with_prepare(set: &VoterSet, next: VoterSet, plan: &Plan, change: Option<&VoterChange>) -> VoterSet {
-    let next = VoterSet { strict: plan.strict, confirm: Vec::new(), ..next };
+fn with_prepare(set: &VoterSet, next: VoterSet, change: Option<&VoterChange>) -> VoterSet {
+    let next = VoterSet { confirm: Vec::new(), ..next };
     let removes = matches!(change, Some(VoterChange::Remove(_)));
     let expels = matches!(change, Some(VoterChange::Expel(_)));
     let out = set.is_guarded_pair() && !next.is_guarded_pair() && (removes || next.voters.len() > 1);

@@ -123,6 +123,9 @@ pub struct Config {
     pub voters_max: usize,
     /// `on_minority = "release"`: of two voters, neither owns a VIP without the other.
     pub strict_pair: bool,
+    /// If the third voter stays away, the other two go on without a majority (F6).
+    #[serde(default)]
+    pub pair_fallback: bool,
     /// A gateway is configured: in two-node mode, this node takes over only while the gateway answers.
     pub gateway: bool,
     /// An operator put this node in standby before the daemon started.
@@ -516,6 +519,7 @@ impl Config {
             first_term: None,
             voters_max: 3,
             strict_pair: false,
+            pair_fallback: false,
             gateway: false,
             standby: false,
             moves: Vec::new(),

@@ -38,6 +38,8 @@ pub(crate) struct Node {
     pub standby: bool,
     /// `None`: this node is not stopping.
     pub shutdown: Option<ShutdownPhase>,
+    /// When a stop began for which this node may yield its vote (F2). `None`: it runs, or only restarts.
+    pub yields_since: Option<Instant>,
     /// Whether this host can serve VIPs: checks, fence and earlier failures.
     pub health: LocalHealth,
     /// This host's MAC addresses and sockets, and its gateway.
@@ -67,6 +69,7 @@ impl Node {
             resumed: false,
             standby: config.standby,
             shutdown: None,
+            yields_since: None,
             health: LocalHealth::new(&config, now),
             host: Host::default(),
             ports: Ports::default(),

@@ -4,6 +4,7 @@ mod members;
 mod warnings;
 
 use crate::Engine;
+use crate::election::marks::Mark;
 use crate::time::{Instant, ms};
 use haclusterd_proto::cluster::Step;
 use haclusterd_proto::control::{Cluster, Event, Health, Member, MemberState, Mode, SCHEMA, Snapshot};
@@ -77,18 +78,27 @@ impl Engine {
     pub fn protection(&self) -> String {
         match self.election.voters.mode() {
             Mode::Joining => "this node owns no VIP until it has received the voter set".into(),
-            Mode::Single => {
+            Mode::Single if self.election.voters.set().is_some_and(|set| set.strict) && self.election.names.len() > 2 => {
+"a VIP never has two owners, and has none without the only voter; start the other hosts".into()
+}
+Mode::Single => {
                 "one voter: if it fails, no other node takes over; add two more members or witnesses".into()
             }
             Mode::TwoNode if self.election.voters.step() == Step::Prepare => {
                 "the voters are changing; until then, no VIP gets a new owner".into()
             }
-            Mode::TwoNode => {
+Mode::TwoNode if self.node.config.pair_fallback && self.election.names.len() > 2 => {
+"two voters (pair_fallback): if the network between them fails, a VIP may have two owners; start a third host".into()
+}
+Mode::TwoNode => {
                 "two voters: if the network between them fails, a VIP may have two owners; add a third \
                  member or a witness"
                     .into()
             }
-            Mode::Quorum if self.election.voters.set().is_some_and(|set| set.voters.len() == 2) => {
+            Mode::Quorum if self.node.config.pair_fallback => {
+"a VIP has at most one owner until the third voter stays away; then it may have two (pair_fallback)".into()
+}
+Mode::Quorum if self.election.voters.set().is_some_and(|set| set.voters.len() == 2) => {
                 "a VIP never has two owners, and has none while one of the two voters is down".into()
             }
             Mode::Quorum => "a VIP never has two owners, even if the network splits or a node hangs".into(),
@@ -121,7 +131,11 @@ impl Engine {
             settings_version: self.node.config.record.settings,
             witnesses: set
                 .iter()
-                .flat_map(|set| &set.witnesses)
+                .flat_map(|set| {
+                    set.witnesses
+                        .iter()
+                        .chain(self.election.names.keys().filter(|node| Mark::Witness.is_on(**node, set)))
+                })
                 .map(|node| self.election.name_of(*node))
                 .collect(),
             as_keepalived: false,

@@ -6,7 +6,7 @@ use crate::lab::{JOINS_LATER, Lab};
 use crate::node::{OLD_NFTABLES, own_program};
 use crate::orders::ends;
 use crate::two_networks::{HEARTBEAT, lose, until_second_addresses_are_stored, use_heartbeat_network};
-use crate::{in_parallel, timed, timing};
+use crate::{in_parallel, timed, timing, with_default_timers};
 use std::path::Path;
 use std::time::Duration;
 
@@ -176,6 +176,31 @@ fn a03b87d_holds_a_new_key_back_and_refuses_the_files_that_have_it() {
             lab.node(3).restart();
             lab.until_ok(1..=3);
             assert_eq!(status(&lab, 3)["cluster"]["settings_version"], 2);
+        });
+    }
+}
+
+#[test]
+fn c6f502c_goes_on_after_a_replacement_and_a_yield() {
+    if is_built(C6F502C) {
+        with_default_timers(|| {
+            let mut lab = Lab::form(&["member", "member", "member", JOINS_LATER], VIP);
+            lab.join(4, 80);
+            ends(&lab, 1, "voter add lb3 --witness", 0, "");
+            lab.node(3).kill();
+            lab.until_voters(&[1, 2, 4], &["lb1", "lb2", "lb4"]);
+            [4, 2].into_iter().for_each(|host| lab.node(host).stop());
+            lab.until_voters(&[1], &["lb1"]);
+            lab.node(1).stop();
+            for host in 1..=3 {
+                lab.node(host).program = C6F502C.into();
+                ends(&lab, host, "check", 0, "is valid");
+                lab.node(host).start();
+            }
+            lab.until_voters(&[1, 2, 3], &["lb1"]);
+            lab.until_only_at(1);
+            ends(&lab, 1, "voter auto", 0, "");
+            lab.until_voters(&[1, 2, 3], &["lb1", "lb2", "lb3"]);
         });
     }
 }

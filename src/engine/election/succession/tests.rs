@@ -1,0 +1,101 @@
+use super::*;
+use Presence::*;
+use haclusterd_proto::ClusterId;
+
+fn node(n: usize) -> NodeId {
+    NodeId([u8::try_from(n).unwrap() + 1; 16])
+}
+
+fn roster(all: &[Presence]) -> Roster {
+    let member =
+        |(n, presence): (usize, &Presence)| Member { node: node(n), presence: *presence, is_witness: false };
+    Roster {
+        members: all.iter().enumerate().map(member).collect(),
+        voters_max: 3,
+        is_always_strict: false,
+        falls_back: false,
+    }
+}
+
+fn set(voters: usize) -> VoterSet {
+    VoterSet {
+        voters: (0..voters).map(node).collect(),
+        strict: voters < 3,
+        ..VoterSet::first(ClusterId([1; 16]), node(0))
+    }
+}
+
+/// All voter sets that follow.
+fn way(roster: &Roster, set: &VoterSet) -> Vec<VoterSet> {
+    let next = |set: &VoterSet| roster.next(set).or_else(|| roster.yield_plan(set)?.next);
+    std::iter::successors(next(set), next).take(20).collect()
+}
+
+/// For example `01 013`. A pair without a majority has a `!`.
+fn text(way: &[VoterSet]) -> String {
+    let one = |set: &VoterSet| {
+        let voters = set.voters.iter().map(|node| char::from(b'0' + node.0[0] - 1));
+        voters.chain(set.is_guarded_pair().then_some('!')).collect::<String>()
+    };
+    way.iter().map(one).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn voters_follow_the_living() {
+    for (voters, members, expected) in [
+        (3, &[Steady, Steady, Absent, Steady][..], ""),
+        (3, &[Steady, Steady, Gone, Steady], "01 013"),
+        (3, &[Steady, Steady, Gone, Stopping], ""),
+        (3, &[Steady, Steady, Gone], ""),
+        (3, &[Steady, Steady, Left], "01!"),
+        (3, &[Steady, Steady, Left, Gone], "01"),
+        (3, &[Steady, Steady, Stopping], ""),
+        (3, &[Steady, Stopping, Absent], "01 0"),
+        (3, &[Stopping, Stopping, Steady], "02 2"),
+        (3, &[Stopping, Stopping, Stopping], ""),
+        (3, &[Stopping, Absent, Absent, Steady], ""),
+        (1, &[Stopping, Steady, Gone], "01 1"),
+        (1, &[Stopping, Starting, Gone], ""),
+        (1, &[Steady, Steady, Steady], "01 012"),
+        (1, &[Steady, Flapping, Gone], ""),
+        (1, &[Steady, Flapping, Flapping], "01 012"),
+    ] {
+        assert_eq!(text(&way(&roster(members), &set(voters))), expected, "{voters} of {members:?}");
+    }
+    assert_eq!(way(&roster(&[Steady, Stopping]), &VoterSet { strict: false, ..set(2) }), []);
+    let falls_back = Roster { falls_back: true, ..roster(&[Steady, Steady, Gone]) };
+    assert_eq!(text(&way(&falls_back, &set(3))), "01 01!");
+}
+
+#[test]
+fn choice_of_an_earlier_release_names_all_its_voters() {
+    let chosen = VoterSet { chosen: true, ..set(5) };
+    let replaced = way(&roster(&[Steady, Steady, Steady, Steady, Gone, Steady]), &chosen);
+    assert_eq!(text(&replaced), "0123 01235");
+    assert_eq!(text(&way(&roster(&[Steady; 6]), &replaced[1])), "012354 01234");
+}
+
+/// The premises of the proof, for all states of five members.
+#[test]
+fn each_step_changes_one_voter_keeps_a_majority_and_the_steps_end() {
+    let states = [Gone, Absent, Stopping, Starting, Steady];
+    for (number, voters) in (0..5_usize.pow(5)).flat_map(|number| (1..=5).map(move |voters| (number, voters)))
+    {
+        let mut roster = roster(&[1, 5, 25, 125, 625].map(|place| states[number / place % 5]));
+        roster.members[1].is_witness = true;
+        let can_decide = |set: &VoterSet| {
+            roster.voters(set).filter(|voter| voter.presence >= Stopping).count() >= set.quorum()
+        };
+        let mut before = set(voters);
+        let all = if can_decide(&before) { way(&roster, &before) } else { Vec::new() };
+        assert!(all.len() < 20, "{roster:?}");
+        for next in all {
+            let changed = (0..5).filter(|n| before.contains(node(*n)) != next.contains(node(*n))).count();
+            assert!(
+                changed == 1 && next.is_sound() && !next.is_guarded_pair() && can_decide(&next),
+                "{roster:?} {next:?}"
+            );
+            before = next;
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Collects the members' states for [`Roster`], and lets a stopping voter yield its vote (F2).
+
+use crate::Engine;
+use crate::election::peers::Peer;
+use crate::election::succession::{Member, Presence, Roster, Yield};
+use crate::node::ShutdownPhase;
+use crate::time::{Instant, Timers};
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cluster::VoterSet;
+use haclusterd_proto::member::MemberRecord;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A stopping voter waits this long before it decides anything, so that it knows of others that stop at the same moment.
+/// It waits as long after each new voter set, until the other nodes have that.
+const NOTICE: Duration = Duration::from_millis(400);
+/// A stopping voter ends after this time. With 3 s for its hooks, that is within the unit's `TimeoutStopSec`.
+const MAX_YIELD_TIME: Duration = Duration::from_millis(6500);
+
+impl Engine {
+    /// `None`: a member is known to have a release whose voters do not follow the living.
+    pub(crate) fn roster(&self, now: Instant) -> Option<Roster> {
+        let (election, config) = (&self.election, &self.node.config);
+        let records =
+            election.peers.iter().filter(|(_, peer)| !peer.left()).filter_map(|(_, peer)| peer.record());
+        if ![&config.record].into_iter().chain(records).all(MemberRecord::has_succession) {
+            return None;
+        }
+        let mut nodes: BTreeSet<NodeId> =
+            election.peers.iter().map(|(node, _)| node).chain([self.me()]).collect();
+        nodes.extend(election.names.keys().chain(&election.voters.set()?.voters));
+        let member = |node| Member {
+            node,
+            presence: election.attendance.judge(node, self.presence(node, now), now),
+            is_witness: election.is_witness(node),
+        };
+        Some(Roster {
+            members: nodes.into_iter().map(member).collect(),
+            voters_max: config.voters_max,
+            is_always_strict: config.strict_pair,
+            falls_back: config.pair_fallback && !config.strict_pair,
+        })
+    }
+
+    fn presence(&self, node: NodeId, now: Instant) -> Presence {
+        if node == self.me() {
+            return match self.node.shutdown {
+                None => Presence::Steady,
+                Some(ShutdownPhase::Leaving { .. }) => Presence::Left,
+                Some(_) => Presence::Stopping,
+            };
+        }
+        let election = &self.election;
+        let is_fit = |peer: &Peer| election.can_vote(peer, now) && peer.voters() == election.voters.stamp();
+        let silence = Timers::silence_of(election.longest_lease()) + election.timers.advert;
+        match election.peers.get(node) {
+            Some(peer) if peer.left() => Presence::Left,
+            Some(peer) if !peer.is_present(&election.timers, now) => Presence::Absent,
+            Some(peer) if peer.is_stopping() => Presence::Stopping,
+            Some(peer) if !is_fit(peer) => Presence::Unfit,
+            Some(peer) if peer.known_for(now) < silence => Presence::Starting,
+            Some(_) => Presence::Steady,
+            None => Presence::Absent,
+        }
+    }
+
+    /// The next voter set of this node's stop. `None`: there is none now, or another stopping voter proposes it.
+    pub(crate) fn next_yield(&self, roster: &Roster, now: Instant) -> Option<VoterSet> {
+        let since = self.node.yields_since?;
+        let first =
+            roster.voters(self.election.voters.set()?).find(|voter| voter.presence == Presence::Stopping)?;
+        if first.node != self.me() || now < since + NOTICE {
+            return None;
+        }
+        self.yield_in_time(roster, since, now)?.next
+    }
+
+    /// Whether this stopping node must go on voting.
+    pub(crate) fn is_yielding(&self, now: Instant) -> bool {
+        let voters = &self.election.voters;
+        let (Some(since), Some(roster), Some(set)) = (self.node.yields_since, self.roster(now), voters.set())
+        else {
+            return false;
+        };
+        let is_alone = self.election.active_peers(now).next().is_none();
+        if now >= since + MAX_YIELD_TIME || set.is_guarded_pair() || is_alone {
+            return false;
+        }
+        let has_work = || now < since + NOTICE || self.yield_in_time(&roster, since, now).is_some();
+        now < voters.adopted_at() + NOTICE || set.contains(self.me()) && has_work()
+    }
+
+    /// Whether this node should have yielded its vote, but still has it.
+    pub(crate) fn has_failed_to_yield(&self, now: Instant) -> bool {
+        let plan = || self.roster(now)?.yield_plan(self.election.voters.set()?);
+        self.node.yields_since.is_some() && self.votes() && plan().is_some()
+    }
+
+    /// Whether these nodes would yield their votes if they were stopped now.
+    pub(crate) fn would_yield(&self, nodes: &[NodeId], now: Instant) -> bool {
+        let Some(mut roster) = self.roster(now) else { return false };
+        for member in roster.members.iter_mut().filter(|member| nodes.contains(&member.node)) {
+            member.presence = member.presence.min(Presence::Stopping);
+        }
+        self.yield_in_time(&roster, now, now + NOTICE).is_some()
+    }
+
+    /// `since`: when the stop began. A yield that cannot end in time is not begun, because half of it leaves fewer ways back to a
+    /// majority.
+    fn yield_in_time(&self, roster: &Roster, since: Instant, now: Instant) -> Option<Yield> {
+        let (voters, lease) = (&self.election.voters, self.election.longest_lease());
+        let plan = roster.yield_plan(voters.set()?)?;
+        let last_step = now.max(voters.settles_at(lease, now)) + lease * 2 * (plan.steps - 1);
+        let can_decide = !voters.is_preparing() && self.why_undecidable(now).is_none();
+        (can_decide && last_step + NOTICE <= since + MAX_YIELD_TIME).then_some(plan)
+    }
+}
