@@ -31,8 +31,10 @@ impl Level {
     pub const NEW_KEYS: Level = Level(2);
     /// Adds the messages about port tests, the cause of a handover, the history of owners, and alerts.
     pub const TRUTH: Level = Level(2);
+    /// Adds `cluster.pair_fallback`.
+    pub const PAIR_FALLBACK: Level = Level(3);
     /// The level of this release.
-    pub const NEWEST: Level = Level::MIGRATION;
+    pub const NEWEST: Level = Level::PAIR_FALLBACK;
 
     /// This level and all lower ones, the highest first.
     pub fn and_lower(self) -> impl Iterator<Item = Level> {

@@ -23,6 +23,8 @@ pub struct Cluster {
     pub voters_max: usize,
     /// With two voters: a node that has lost the other one owns no VIP (`on_minority = "release"`).
     pub strict_pair: bool,
+    /// If the third voter stays away, the other two go on without a majority.
+    pub pair_fallback: bool,
     pub timers: Timers,
     /// With two voters: a node takes over only while this address answers.
     pub gateway: Option<IpAddr>,
@@ -39,6 +41,11 @@ pub struct Cluster {
 pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Cluster> {
     let voters_max = section.get(problems, key::cluster::VOTERS_MAX);
     let strict_pair = section.get(problems, key::cluster::ON_MINORITY);
+    let pair_fallback = section.get(problems, key::cluster::PAIR_FALLBACK);
+    if pair_fallback && strict_pair {
+        let fault = Fault::new("conflicts with on_minority = \"release\"", "remove one of the two");
+        section.report(problems, key::cluster::PAIR_FALLBACK, fault);
+    }
     let release_if_all_failed = section.get(problems, key::cluster::ALL_FAILED);
     let profile = section.read(problems, key::cluster::PROFILE);
     let advert = section.read(problems, key::cluster::ADVERT_INTERVAL);
@@ -56,6 +63,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
     Some(Cluster {
         voters_max,
         strict_pair,
+        pair_fallback,
         timers,
         gateway,
         strict_health,
@@ -105,6 +113,7 @@ impl Cluster {
         let Cluster {
             voters_max,
             strict_pair,
+            pair_fallback,
             timers: Timers { advert, lease },
             gateway,
             strict_health,
@@ -117,6 +126,9 @@ impl Cluster {
         text += &text_line(key::cluster::LEASE, show(*lease));
         if *strict_pair {
             text += &text_line(key::cluster::ON_MINORITY, "release");
+        }
+        if *pair_fallback {
+            text += &line(key::cluster::PAIR_FALLBACK, true);
         }
         if !strict_health {
             text += &line(key::cluster::STRICT_HEALTH, false);

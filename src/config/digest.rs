@@ -21,6 +21,7 @@ impl Config {
         let Cluster {
             voters_max,
             strict_pair,
+            pair_fallback,
             timers: Timers { advert, lease },
             strict_health,
             release_if_all_failed,
@@ -34,6 +35,9 @@ impl Config {
         );
         if strict_pair {
             text.push_str("on_minority release\n");
+        }
+        if pair_fallback {
+            text.push_str("pair_fallback true\n");
         }
         if !strict_health {
             text.push_str("strict_health false\n");

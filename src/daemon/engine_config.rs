@@ -52,7 +52,7 @@ pub(super) fn engine_config(
         first_term: None,
         voters_max: config.cluster.voters_max,
         strict_pair: config.cluster.strict_pair,
-        pair_fallback: false,
+        pair_fallback: config.cluster.pair_fallback,
         gateway: config.cluster.gateway.is_some(),
         standby: false,
         moves: Vec::new(),

@@ -38,7 +38,7 @@ impl Engine {
             members: nodes.into_iter().map(member).collect(),
             voters_max: config.voters_max,
             is_always_strict: config.strict_pair,
-            falls_back: config.pair_fallback && !config.strict_pair,
+            falls_back: config.pair_fallback,
         })
     }
 

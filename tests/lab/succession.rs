@@ -1,8 +1,8 @@
-//! The voters follow the living. A yield does not fit into a stop with the long lease, so these cases have the default timers.
+//! The voters follow the living. A yield does not fit into a stop with the long lease, so its cases have the default timers.
 
 use crate::lab::Lab;
 use crate::orders::ends;
-use crate::{in_virtual_time, with_default_timers};
+use crate::{in_parallel, in_virtual_time, with_default_timers};
 
 const VIP: &str = "10.0.0.100/24";
 
@@ -42,5 +42,26 @@ fn no_request_fails_while_both_backups_stop_and_return() {
             lab.until_voters(&[1, 2, 3], &["lb1", "lb2", "lb3"]);
         });
         assert_eq!(seen.never_two().ends_with(1).failed(), 0, "{seen:?}");
+    });
+}
+
+#[test]
+fn last_host_serves_after_two_crashes_with_the_fallback() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member"; 3], VIP);
+        let with = |keys: &str| lab.nodes[0].config().replace("[cluster]\n", &format!("[cluster]\n{keys}\n"));
+        let [wrong, right] =
+            ["pair_fallback = true\non_minority = 'release'", "pair_fallback = true"].map(with);
+        lab.nodes[0].set_config(&wrong);
+        ends(&lab, 1, "reload", 1, "conflicts with on_minority");
+        lab.nodes[0].set_config(&right);
+        ends(&lab, 1, "reload", 0, "pair_fallback");
+        lab.node(3).kill();
+        lab.until("two voters need no majority", |lab| {
+            lab.nodes[1].ask("status").unwrap_or_default()["cluster"]["mode"] == "two-node"
+        });
+        ends(&lab, 2, "status", 1, "may have two owners");
+        lab.net.cut(1);
+        lab.until_owned_by(2);
     });
 }

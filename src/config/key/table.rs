@@ -91,6 +91,7 @@ keys! {
     cluster "cluster." {
         VOTERS_MAX("voters_max", Cluster): usize = number(odd_voters), default("3");
         ON_MINORITY("on_minority", Cluster, Caseless, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
+        PAIR_FALLBACK("pair_fallback", Cluster): bool = boolean, default("false"), since(Level::PAIR_FALLBACK);
         ALL_FAILED("all_failed", Cluster, Caseless, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
         PROFILE("profile", Cluster, Caseless): Timers = text(profile), default("'lan'");
         ADVERT_INTERVAL("advert_interval", Cluster, Caseless): Duration = time(MS * 5..=SECOND * 10),
