@@ -83,11 +83,15 @@ impl Engine {
             return false;
         };
         let is_alone = self.election.active_peers(now).next().is_none();
-        if now >= since + MAX_YIELD_TIME || set.is_guarded_pair() || is_alone {
+        if now >= since + MAX_YIELD_TIME || set.is_guarded_pair() || is_alone && voters.adopted_at() <= since
+        {
             return false;
         }
         let has_work = || now < since + NOTICE || self.yield_in_time(&roster, since, now).is_some();
-        now < voters.adopted_at() + NOTICE || set.contains(self.me()) && has_work()
+        // A voter that has only accepted the last step could not decide it without this node.
+        let is_spreading =
+            voters.adopted_at() > since && (now < voters.adopted_at() + NOTICE || !voters.has_majority());
+        is_spreading || set.contains(self.me()) && has_work()
     }
 
     /// Whether this node should have yielded its vote, but still has it.
@@ -102,7 +106,7 @@ impl Engine {
         for member in roster.members.iter_mut().filter(|member| nodes.contains(&member.node)) {
             member.presence = member.presence.min(Presence::Stopping);
         }
-        self.yield_in_time(&roster, now, now + NOTICE).is_some()
+        self.yield_in_time(&roster, now, now).is_some()
     }
 
     /// `since`: when the stop began. A yield that cannot end in time is not begun, because half of it leaves fewer ways back to a
@@ -110,7 +114,8 @@ impl Engine {
     fn yield_in_time(&self, roster: &Roster, since: Instant, now: Instant) -> Option<Yield> {
         let (voters, lease) = (&self.election.voters, self.election.longest_lease());
         let plan = roster.yield_plan(voters.set()?)?;
-        let last_step = now.max(voters.settles_at(lease, now)) + lease * 2 * (plan.steps - 1);
+        let last_step =
+            now.max(since + NOTICE).max(voters.settles_at(lease, now)) + lease * 2 * (plan.steps - 1);
         let can_decide = !voters.is_preparing() && self.why_undecidable(now).is_none();
         (can_decide && last_step + NOTICE <= since + MAX_YIELD_TIME).then_some(plan)
     }

@@ -174,10 +174,8 @@ impl Engine {
 
     fn may_remove(&self, set: &VoterSet, node: NodeId, name: &str, now: Instant) -> Result<(), String> {
         if !set.contains(node) {
-            // The cluster may have replaced it since the operator has last looked.
-            let could_vote = !self.election.is_alive(node, now)
-                && self.roster(now).is_some()
-                && !Mark::Excluded.is_on(node, set);
+            // The cluster may have replaced it, or could give it a vote later.
+            let could_vote = self.roster(now).is_some() && !Mark::Excluded.is_on(node, set);
             return if could_vote { Ok(()) } else { Err(format!("{name} is not a voter")) };
         }
         if set.voters.len() == 1 {

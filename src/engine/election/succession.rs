@@ -64,6 +64,7 @@ impl Roster {
             .or_else(|| self.drop_departed(set))
             .or_else(|| self.give_back(set))
             .or_else(|| self.change_promise(set))
+            .or_else(|| self.with_absent_third(set))
     }
 
     /// F3: adds a voter while there are too few.
@@ -75,6 +76,10 @@ impl Roster {
         let spare = self.best_spare(set)?;
         let mut next = self.with_vote(set, spare.node, true);
         Mark::Owed.put(spare.node, false, &mut next);
+        // With an earlier release, an operator may have chosen a single voter to rule out two owners.
+        if next.is_guarded_pair() && is_old_choice(set) {
+            return None;
+        }
         let is_needed = next.voters.len() == 2 && next.strict
             || set.voters.len() > 2 && !self.has_running(set, next.quorum());
         // Without a third member, a second voter only adds a host that must not fail.
@@ -90,7 +95,8 @@ impl Roster {
     /// Removes a voter that has left (S7), or one that is gone and is replaced next (F1) or not waited for (F6).
     fn drop_departed(&self, set: &VoterSet) -> Option<VoterSet> {
         let worst = self.voters(set).min_by_key(|voter| voter.presence)?;
-        let is_replaced = self.target(set) > 2 && self.best_spare(set).is_some();
+        let is_replaced =
+            self.target(set) > 2 && self.spares(set).any(|spare| spare.presence == Presence::Steady);
         let goes = match worst.presence {
             Presence::Left => self.voters(set).any(|voter| voter.presence != Presence::Left),
             Presence::Gone => set.voters.len() > 2 && (is_replaced || self.falls_back),
@@ -104,20 +110,20 @@ impl Roster {
         if !self.has_running(set, set.voters.len()) || set.voters.len() < 3 {
             return None;
         }
-        let is_deputy = |node: &&NodeId| self.member(**node).is_some_and(|voter| !has_claim(voter, set));
-        let deputy = *set.voters.iter().rfind(is_deputy)?;
+        let newest_first = set.voters.iter().rev().filter_map(|node| self.member(*node));
+        let deputy = newest_first.min_by_key(|voter| claim(voter, set))?;
+        let is_owed =
+            |member: &Member| Mark::Owed.is_on(member.node, set) && claim(member, set) > claim(deputy, set);
         if set.voters.len() > self.target(set)
-            && let Some(returned) = self.voters(set).find(|voter| Mark::Owed.is_on(voter.node, set))
+            && let Some(returned) = self.voters(set).find(|voter| is_owed(voter))
         {
-            let mut next = self.with_vote(set, deputy, false);
+            let mut next = self.with_vote(set, deputy.node, false);
             Mark::Owed.put(returned.node, false, &mut next);
             return Some(next);
         }
-        let returned = self
-            .spares(set)
-            .find(|spare| spare.presence == Presence::Steady && Mark::Owed.is_on(spare.node, set))?;
+        let returned = self.spares(set).find(|spare| spare.presence == Presence::Steady && is_owed(spare))?;
         Some(match set.voters.len() {
-            MAX_VOTERS => self.with_vote(set, deputy, false),
+            MAX_VOTERS => self.with_vote(set, deputy.node, false),
             _ => self.with_vote(set, returned.node, true),
         })
     }
@@ -131,6 +137,18 @@ impl Roster {
         (set.voters.len() == 2 && strict != set.strict).then(|| VoterSet { strict, ..plain(set) })
     }
 
+    /// F3: gives a strict pair a third voter that is away. A majority is still two, but then any two will do.
+    fn with_absent_third(&self, set: &VoterSet) -> Option<VoterSet> {
+        if set.voters.len() != 2 || !set.strict || self.target(set) < 3 || self.falls_back {
+            return None;
+        }
+        let others = self.eligible(set).filter(|member| !set.contains(member.node));
+        let third = others.max_by_key(|member| (member.presence, claim(member, set)))?;
+        let mut next = self.with_vote(set, third.node, true);
+        Mark::Owed.put(third.node, false, &mut next);
+        (third.presence <= Presence::Stopping).then_some(next)
+    }
+
     /// F2: the way to voters that have a majority without the stopping ones. `None`: none is needed, or there is none.
     pub fn yield_plan(&self, set: &VoterSet) -> Option<Yield> {
         let alive = self.voters(set).filter(|voter| voter.presence >= Presence::Stopping).count();
@@ -138,8 +156,12 @@ impl Roster {
             self.voters(set).filter(|voter| voter.presence > Presence::Stopping).chain(self.spares(set));
         // A witness alone serves nothing, and as the only voter, it would have to be there at the next start.
         let helps = heirs.any(|heir| !heir.is_witness || set.voters.len() < 3);
-        if set.is_guarded_pair() || alive < set.quorum() || !helps {
+        if set.is_guarded_pair() || alive < set.quorum() {
             return None;
+        }
+        if !helps {
+            // The heir may have begun to stop after the first step.
+            return Some(Yield { steps: 1, next: Some(self.with_absent_third(set)?) });
         }
         let mut way = std::iter::successors(self.yield_step(set), |set| self.yield_step(set));
         let next = way.next()?;
@@ -196,7 +218,7 @@ impl Roster {
     /// `set` without a voter that is away or about to be. A witness or a named voter is owed its vote.
     fn without_absent(&self, set: &VoterSet, voter: &Member) -> VoterSet {
         let mut next = self.with_vote(set, voter.node, false);
-        Mark::Owed.put(voter.node, has_claim(voter, set), &mut next);
+        Mark::Owed.put(voter.node, claim(voter, set) > Claim::None, &mut next);
         if voter.presence == Presence::Left {
             Mark::ALL.iter().for_each(|mark| mark.put(voter.node, false, &mut next));
         }
@@ -228,7 +250,8 @@ impl Roster {
     /// Whether "never two owners" holds under `set`, and `next` is not meant to have exactly two voters for good.
     fn keeps_promise(&self, set: &VoterSet, next: &VoterSet) -> bool {
         let members = self.eligible(next).count();
-        (set.strict || set.voters.len() > 2) && members > 1 && self.target(next).min(members) != 2
+        let holds = set.strict || set.voters.len() > 2 || set.voters.len() == 1 && is_old_choice(set);
+        holds && members > 1 && self.target(next).min(members) != 2
     }
 
     /// The number of voters that the cluster should have.
@@ -265,12 +288,29 @@ impl Roster {
     }
 
     fn best_spare(&self, set: &VoterSet) -> Option<&Member> {
-        self.spares(set).min_by_key(|spare| (Reverse(spare.presence), !has_claim(spare, set)))
+        self.spares(set).min_by_key(|spare| (Reverse(spare.presence), Reverse(claim(spare, set))))
     }
 }
 
-fn has_claim(member: &Member, set: &VoterSet) -> bool {
-    member.is_witness || Mark::Named.is_on(member.node, set)
+/// A member's right to a vote, the weakest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    None,
+    Witness,
+    Named,
+}
+
+fn claim(member: &Member, set: &VoterSet) -> Claim {
+    match (Mark::Named.is_on(member.node, set), member.is_witness) {
+        (true, _) => Claim::Named,
+        (false, true) => Claim::Witness,
+        (false, false) => Claim::None,
+    }
+}
+
+/// Whether an operator has chosen the voters with a release that had no marks.
+fn is_old_choice(set: &VoterSet) -> bool {
+    set.chosen && !marks::has_choices(set)
 }
 
 /// The base of the next version. The choices that an earlier release has made or ended become marks.
@@ -278,7 +318,7 @@ fn plain(set: &VoterSet) -> VoterSet {
     let mut next = VoterSet { step: Step::Plain, confirm: Vec::new(), ..set.clone() };
     if !set.chosen {
         next.removed.retain(|entry| !marks::is_choice(*entry));
-    } else if !marks::has_choices(set) {
+    } else if is_old_choice(set) {
         set.voters.iter().for_each(|voter| Mark::Named.put(*voter, true, &mut next));
     }
     next

@@ -410,6 +410,11 @@ impl Voters {
         }
     }
 
+    /// Whether a majority was seen to act by the present version.
+    pub(crate) fn has_majority(&self) -> bool {
+        self.settled_since.is_some()
+    }
+
     /// S2: the earliest time for the next version. A lease that the previous set has granted may last until then.
     pub(crate) fn settles_at(&self, lease: Duration, now: Instant) -> Instant {
         self.settled_since.unwrap_or(now) + lease * 2
@@ -558,7 +563,10 @@ fn new_voter(set: &VoterSet, others: &[VoterCandidate]) -> Option<NodeId> {
     let stamp = set.stamp();
     let is_fit = |other: &&VoterCandidate| {
         let knows = other.alive && !other.left && other.stamp == stamp;
-        knows && !set.contains(other.node) && !set.removed.contains(&other.node)
+        knows
+            && !set.contains(other.node)
+            && !set.removed.contains(&other.node)
+            && !Mark::Excluded.is_on(other.node, set)
     };
     others.iter().find(is_fit).map(|other| other.node)
 }
@@ -582,17 +590,22 @@ fn automatic_change(set: &VoterSet, plan: &Plan, others: &[VoterCandidate], me: 
     };
     let gone = set.voters.iter().copied().find(|node| left(*node));
     let staying = set.voters.iter().filter(|node| !left(**node)).count();
-    let has_room = !set.chosen && staying < plan.voters_max && set.voters.len() < MAX_VOTERS;
+    // The older member may have been down while the others yielded their votes.
+    let strict = plan.strict
+        || set.strict && set.voters.len() < 3 && others.iter().filter(|other| !other.left).count() > 1;
+    let has_room = (!set.chosen || marks::has_choices(set))
+        && staying < plan.voters_max
+        && set.voters.len() < MAX_VOTERS;
     let joins = has_room.then(|| new_voter(set, others)).flatten();
     let voters = match (joins, gone) {
         (Some(new), _) => set.voters.iter().copied().chain([new]).collect(),
         (None, Some(gone)) if staying > 0 => set.voters.iter().copied().filter(|n| *n != gone).collect(),
-        (None, _) if set.voters.len() == 2 && set.strict != plan.strict => set.voters.clone(),
+        (None, _) if set.voters.len() == 2 && set.strict != strict => set.voters.clone(),
         _ => return None,
     };
     let is_witness = |node: &NodeId| set.witnesses.contains(node) || Mark::Witness.is_on(*node, set);
     let witnesses = voters.iter().copied().filter(is_witness).collect();
-    Some(VoterSet { step: Step::Plain, voters, witnesses, strict: plan.strict, ..set.clone() })
+    Some(VoterSet { step: Step::Plain, voters, witnesses, strict, ..set.clone() })
 }
 
 /// Turns the next version into a [`Step::Prepare`] if two voters will need a majority from now on, or no longer need

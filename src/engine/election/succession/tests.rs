@@ -48,7 +48,10 @@ fn voters_follow_the_living() {
         (3, &[Steady, Steady, Gone, Stopping], ""),
         (3, &[Steady, Steady, Gone], ""),
         (3, &[Steady, Steady, Left], "01!"),
-        (3, &[Steady, Steady, Left, Gone], "01"),
+        (3, &[Steady, Steady, Left, Gone], "01 013"),
+        (3, &[Steady, Steady, Gone, Flapping], ""),
+        (2, &[Stopping, Stopping, Absent], "012"),
+        (1, &[Steady, Steady, Gone], "01 012"),
         (3, &[Steady, Steady, Stopping], ""),
         (3, &[Steady, Stopping, Absent], "01 0"),
         (3, &[Stopping, Stopping, Steady], "02 2"),
@@ -69,6 +72,8 @@ fn voters_follow_the_living() {
 
 #[test]
 fn choice_of_an_earlier_release_names_all_its_voters() {
+    let single = VoterSet { chosen: true, strict: false, ..set(1) };
+    assert_eq!([2, 3].map(|members| text(&way(&roster(&vec![Steady; members]), &single))), ["", "01 012"]);
     let chosen = VoterSet { chosen: true, ..set(5) };
     let replaced = way(&roster(&[Steady, Steady, Steady, Steady, Gone, Steady]), &chosen);
     assert_eq!(text(&replaced), "0123 01235");
