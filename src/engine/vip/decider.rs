@@ -109,7 +109,7 @@ impl Decider {
 impl View<'_> {
     /// Interval at which the lifetime of an installed address is extended. It is at most half of that lifetime.
     pub fn renewal_interval(&self) -> Duration {
-        if Decider::of(self).is_pair() {
+        if self.needs_no_grants() {
             return two_node::RENEWAL_INTERVAL;
         }
         self.election.timers.lease.min(MAX_RENEWAL_INTERVAL)
