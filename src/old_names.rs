@@ -119,6 +119,12 @@ pub fn recognize<'a>(all: impl Iterator<Item = &'a mut Problem>, members: &[&str
     }
 }
 
+/// Whether a node could not take over a VIP in its cloud, also if a release without codes says so.
+pub fn is_cloud_unusable(problem: &Problem) -> bool {
+    problem.code == "cloud_unusable"
+        || problem.code == Problem::UNKNOWN && problem.text.contains(" could not take over ")
+}
+
 /// The scope of a problem, also if this release does not know its code.
 pub fn scope(problem: &Problem) -> Scope {
     let names_subject = problem.subject.is_some() && !problem.text.contains("this node");
