@@ -116,11 +116,12 @@ pub(super) async fn run(
     tasks.spawn(report_ready_after_lease(background.node.state_dir.clone(), lease, earlier_lease));
     let leaving = background.node.directory.leaving.clone();
     let end = background.serve(work, core_end, signals).await?;
+    // This closes the control socket, so the command after `haclusterd leave` finds no daemon.
+    tasks.shutdown().await;
     let _ = end_sender.send(true);
     if leaving.load(Ordering::Relaxed) {
         tokio::time::sleep(FINAL_MESSAGE_TIME).await;
     }
-    tasks.abort_all();
     Ok(end)
 }
 

@@ -56,6 +56,9 @@ fn host_that_has_run_init_too_or_has_left_can_join_by_the_advice() {
             lab.until_voters(&[1, 2], &["lb1", "lb2"]);
             lab.until_ok(1..=2);
             ends(&lab, 2, "leave", 0, "haclusterd reset");
+            if round == 2 {
+                ends(&lab, 2, "reset", 0, "a copy is in");
+            }
             lab.node(2).reap();
         }
     });
