@@ -122,6 +122,21 @@ pub(super) fn tokens(socket: &Path) -> Result<Vec<TokenSummary>, u8> {
     })
 }
 
+/// Warns of each token that can still be used, or revokes it. The node `name` has the keys of all tokens, not only of its own.
+pub(super) fn after_removal(name: &str, must_revoke: bool, socket: &Path) {
+    for token in tokens(socket).unwrap_or_default().iter().filter(|token| token.state == "ready") {
+        let Ok(id) = token.id.parse() else { continue };
+        let revoke = Request::Tokens(TokenRequest::Revoke { id });
+        if must_revoke && ask::request_change(socket, &revoke, ask::CHANGE_TIMEOUT).is_ok() {
+            print::text(&format!("token {id} is revoked, because {name} could join again with it\n"));
+        } else {
+            print::error(&format!(
+                "{name} may know the valid token {id}; if you do not trust that host, run `haclusterd token revoke {id}`"
+            ));
+        }
+    }
+}
+
 fn create(args: &Create, paths: &Paths) -> Result<String, u8> {
     if let Some(name) = &args.replace {
         let role = role_of(name, &ask::snapshot(&paths.socket, None)?)

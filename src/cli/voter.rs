@@ -89,7 +89,8 @@ Exit codes:
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The node's key and vote no longer count. If it still runs, use
-`haclusterd leave` there instead.
+`haclusterd leave` there instead. If --force removes a node that is alive, all
+join tokens are revoked, because that node knows them.
 
 Example: haclusterd remove lb3
 
@@ -158,8 +159,24 @@ pub(super) fn remove(args: &Remove, socket: &Path) -> u8 {
              Is its host off?"
         );
         let is_off = *powered_off || needs_confirmation(name, socket) && prompt::ask(&question) == Some(true);
-        change(socket, VoterRequest::Expel { name: name.clone(), force: *force, is_off })
+        // A script may already have the token for the successor of a lost node.
+        let is_forced_out = *force && !is_off && is_alive(name, socket);
+        let code = change(socket, VoterRequest::Expel { name: name.clone(), force: *force, is_off });
+        // A removal that takes too long continues.
+        if code == 0 || is_forced_out {
+            super::token::after_removal(name, code == 0 && is_forced_out, socket);
+        }
+        code
     })
+}
+
+/// Whether another node with this name or ID is alive.
+fn is_alive(name: &str, socket: &Path) -> bool {
+    let Ok(snapshot) = control::snapshot(socket, ANSWER_TIMEOUT) else { return false };
+    let mut alive = snapshot.members.iter().filter(|member| {
+        !member.is_self && matches!(member.state, MemberState::Alive | MemberState::Suspect)
+    });
+    alive.any(|member| member.name == name || member.id == name)
 }
 
 /// Like [`remove`] without `--force`, but fails if the node has left the cluster: its name is already free.

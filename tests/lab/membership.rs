@@ -252,3 +252,24 @@ fn only_some_nodes_may_change_the_cluster_if_configured() {
         lab.until_voters(&[2, 4], &["lb1", "lb2", "lb4"]);
     });
 }
+
+/// The row of `haclusterd members` for the node with this name.
+fn member(lab: &Lab, host: usize, name: &str) -> String {
+    let table = lab.nodes[host - 1].must(&["members"]);
+    table.lines().rfind(|row| row.starts_with(name)).unwrap_or_default().to_owned()
+}
+
+#[test]
+fn only_the_removal_of_an_alive_node_revokes_tokens() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member"; 5], VIP);
+        lab.nodes[3].must(&["token", "create"]);
+        lab.node(5).kill();
+        lab.until("lb5 has failed", |lab| member(lab, 1, "lb5").contains("failed"));
+        ends(&lab, 1, "remove lb5 --force", 0, "haclusterd token revoke");
+        ends(&lab, 1, "token list", 0, "ready");
+        lab.until("lb4 is alive", |lab| member(lab, 1, "lb4").contains("alive"));
+        ends(&lab, 1, "remove lb4 --force", 0, "is revoked");
+        ends(&lab, 1, "token list", 0, "revoked");
+    });
+}
