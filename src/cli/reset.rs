@@ -1,7 +1,7 @@
 //! `haclusterd reset`: removes this node's configuration and state, so that `init` or `join` can run again.
 
 use super::prompt::Confirmation;
-use super::{ANSWER_TIMEOUT, LEAVE_TIMEOUT, Paths, ask, fail, no_daemon};
+use super::{ANSWER_TIMEOUT, LEAVE_TIMEOUT, Paths, ask, fail, no_daemon, print};
 use crate::daemon::failure;
 use crate::io::api::control::{self, ControlError};
 use crate::io::cluster::identity::Identity;
@@ -49,6 +49,13 @@ pub(super) fn run(confirmation: &Confirmation, paths: &Paths) -> u8 {
     if snapshot.is_some() && !others.is_empty() {
         super::simulate::warn_of_outage(None, &paths.socket);
     }
+    // This is not refused, because the host may be a copy.
+    if snapshot.is_none() && !others.is_empty() && is_only_manager(&name, &others, &paths.state_dir) {
+        print::error(&format!(
+            "WARNING: cluster.managed_from lists no member except {name}; unless another host runs {name}, the cluster \
+             cannot be changed until you copy this node's files back and start it"
+        ));
+    }
     confirmation.then(&format!("{what} this node's configuration and key? A copy is kept."), || {
         let copy = match reset(&files, snapshot.as_ref(), paths) {
             Ok(copy) => copy,
@@ -76,12 +83,25 @@ fn members(dir: &Path) -> Option<(String, Vec<String>)> {
     Some((name, others.map(|member| member.name).collect()))
 }
 
+/// Whether `managed_from` lists the node `name`, and none of the `others`.
+fn is_only_manager(name: &String, others: &[String], dir: &Path) -> bool {
+    let Ok(cluster) = state::load_cluster(dir) else { return false };
+    let managers = cluster.newest.document.managed_from;
+    managers.contains(name) && !others.iter().any(|other| managers.contains(other))
+}
+
 /// Copies the files, lets a daemon leave its cluster, and removes the files. Returns the directory of the copy.
 fn reset(files: &[PathBuf], daemon: Option<&Snapshot>, paths: &Paths) -> Result<PathBuf, u8> {
     let copy =
         copy(files, &paths.state_dir).map_err(|error| fail(&format!("nothing was removed: {error}")))?;
     if let Some(snapshot) = daemon {
-        ask::request_change(&paths.socket, &Request::Leave, LEAVE_TIMEOUT)?;
+        if let Err(code) = ask::request_change(&paths.socket, &Request::Leave, LEAVE_TIMEOUT) {
+            let is_refused = code == 1 && state::refuse_left(&paths.state_dir).is_ok();
+            if is_refused && !state::is_unused(&paths.state_dir) {
+                let _ = fs::remove_dir_all(&copy);
+            }
+            return Err(code);
+        }
         // A node that has left must never vote again, not from its copy either.
         if snapshot.members.len() > 1 {
             state::mark_left(&copy).map_err(|error| fail(&error))?;

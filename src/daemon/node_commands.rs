@@ -1,10 +1,11 @@
 //! Operators' commands for this node that take more than one question to the engine.
 
 use super::handles::Handles;
-use super::queues::ToCore;
+use super::queues::{NO_ANSWER, ToCore};
+use super::status::Status;
 use crate::engine::Input;
 use crate::io::cluster::state;
-use haclusterd_proto::control::{NodeCommand, Response};
+use haclusterd_proto::control::{MemberState, NodeCommand, Response};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -40,9 +41,31 @@ async fn wait_while_premature(node: &Handles, command: &NodeCommand, max_wait: D
     }
 }
 
+/// Fails if the other members would be harmed by this node's leaving.
+async fn may_leave(node: &Handles, status: &Status) -> Result<(), String> {
+    let snapshot = status.snapshot().await.ok_or(NO_ANSWER)?;
+    let (document, left) = (&node.document.newest().document, node.directory.left());
+    let me = node.identity.node;
+    let is_last = document.members.iter().all(|member| member.node() == me || left.contains(&member.node()));
+    let has_other_manager = snapshot.members.iter().any(|member| {
+        !member.is_self
+            && matches!(member.state, MemberState::Alive | MemberState::Suspect)
+            && document.managed_from.contains(&member.name)
+    });
+    if document.managed_from.is_empty() || !document.may_manage(me) || is_last || has_other_manager {
+        return Ok(());
+    }
+    Err("cluster.managed_from lists no other node that is alive, so no node could change the cluster; first add one with \
+         `haclusterd settings edit`; to give up the whole cluster, stop the daemon and run `haclusterd reset`"
+        .into())
+}
+
 /// Hands the VIPs over, leaves the cluster for good, ends the daemon and deletes this node's identity.
 /// `end` becomes true once the core thread has ended.
-pub(super) async fn leave(node: &Handles, mut end: watch::Receiver<bool>) -> Response {
+pub(super) async fn leave(node: &Handles, status: &Status, mut end: watch::Receiver<bool>) -> Response {
+    if let Err(why) = may_leave(node, status).await {
+        return Response::Error(format!("this node has not left: {why}"));
+    }
     let dir = node.state_dir.clone();
     let marked = tokio::task::spawn_blocking(move || state::mark_left(&dir)).await;
     match marked {

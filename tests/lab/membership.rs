@@ -273,3 +273,24 @@ fn only_the_removal_of_an_alive_node_revokes_tokens() {
         ends(&lab, 1, "token list", 0, "revoked");
     });
 }
+
+#[test]
+fn last_node_that_may_change_the_cluster_leaves_last() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member", "member"], VIP);
+        let file = lab.nodes[0].log_file().with_file_name("settings.toml");
+        let apply = |old: &str, new: &str| {
+            std::fs::write(&file, lab.nodes[0].must(&["settings", "show"]).replace(old, new)).unwrap();
+            ends(&lab, 1, &format!("settings apply {}", file.display()), 0, "in force");
+        };
+        apply("[cluster]", "[cluster]\nmanaged_from = [\"lb1\"]");
+        for command in ["leave", "reset"] {
+            ends(&lab, 1, command, 1, "managed_from lists no other node");
+        }
+        assert!(!lab.nodes[0].state().join("before-reset.1").exists());
+        apply("[\"lb1\"]", "[\"lb1\", \"lb2\"]");
+        for host in [1, 2] {
+            lab.until("the node has left", |lab| lab.nodes[host - 1].run(&["leave"]).status.success());
+        }
+    });
+}
