@@ -76,7 +76,9 @@ impl ControlApi {
                 Some(snapshot) => Response::Snapshot(Box::new(snapshot)),
                 None => Response::Error(NO_ANSWER.into()),
             },
-            Request::Leave => node_commands::leave(&self.node, &self.status, self.end.clone()).await,
+            Request::Leave => node_commands::leave(&self.node, &self.status, self.end.clone())
+                .await
+                .map_or_else(Response::Error, Response::Done),
             Request::Voters(request) => {
                 let result = self.node.core.ask_for_result(|answer| ToCore::Voters(request, answer)).await;
                 result.map_or_else(Response::Error, Response::Done)

@@ -43,6 +43,8 @@ pub(super) enum ToCore {
     NodeCommand(NodeCommand, oneshot::Sender<CommandResult>),
     /// Asks how long the command should wait at most. `None`: it need not wait.
     IsPremature(NodeCommand, oneshot::Sender<Option<Duration>>),
+    /// See [`engine::Engine::is_copy`].
+    IsCopy(oneshot::Sender<Option<bool>>),
     Forecast(Vec<String>, oneshot::Sender<Result<Forecast, String>>),
     Reload(Box<Config>),
 }

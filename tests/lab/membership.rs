@@ -294,3 +294,21 @@ fn last_node_that_may_change_the_cluster_leaves_last() {
         }
     });
 }
+
+#[test]
+fn reset_of_a_copied_host_keeps_the_original() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIP);
+        lab.start_clone(2);
+        lab.until("lb2 knows of its copy", |lab| {
+            lab.nodes[1].ask("status").unwrap_or_default().to_string().contains("node_copied")
+        });
+        lab.until("the copy is refused", |lab| lab.nodes[3].log().contains("this host does not vote"));
+        ends(&lab, 4, "reset", 0, "a copy is in");
+        lab.node(4).reap();
+        lab.until("lb1 has the original's record", |lab| member(lab, 1, "lb2").contains("10.0.0.12:"));
+        lab.until_voters(&[1, 2, 3], &["lb1", "lb2", "lb3"]);
+        lab.node(1).kill_nginx();
+        lab.until_owned_by(2);
+    });
+}

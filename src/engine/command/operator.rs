@@ -1,7 +1,7 @@
 //! Operators' commands for a node: standby, moving a VIP, forgetting failures, and the forecast of `haclusterd simulate`.
 
 use crate::node::ports::{RETRY_INTERVAL, TRY_INTERVAL};
-use crate::time::Instant;
+use crate::time::{Instant, SPARE_SESSION};
 use crate::view::View;
 use crate::vip::Vip;
 use crate::vip::pin::Pin;
@@ -63,6 +63,23 @@ impl Engine {
     #[must_use]
     pub fn max_command_wait(&self) -> Duration {
         self.election.timers.silence() + TRY_INTERVAL + RETRY_INTERVAL
+    }
+
+    /// Whether a voter refuses this host because another one uses its key. `None`: not known yet, so soon after the start.
+    #[must_use]
+    pub fn is_copy(&self, now: Instant) -> Option<bool> {
+        let (election, lease) = (&self.election, &self.election.lease);
+        let mut others = election.voters.set().map(|set| set.voters.clone()).unwrap_or_default();
+        others.retain(|voter| *voter != self.me());
+        let is_refused =
+            others.iter().any(|voter| lease.is_duplicate(*voter) && election.is_alive(*voter, now));
+        let is_certain = match is_refused {
+            true => lease.copy_reporter().is_some(),
+            false => others.is_empty() || others.iter().any(|voter| lease.session(*voter) != 0),
+        };
+        // Until then, a voter may still have the session of this host's last incarnation.
+        let settles_at = self.node.started + election.timers.silence() + SPARE_SESSION;
+        (is_certain || now >= settles_at).then_some(is_refused)
     }
 
     fn validate_move(&self, vip: &str, to: &str, force: bool, now: Instant) -> Result<String, String> {
