@@ -49,8 +49,11 @@ pub(super) fn run(confirmation: &Confirmation, paths: &Paths) -> u8 {
     if snapshot.is_some() && !others.is_empty() {
         super::simulate::warn_of_outage(None, &paths.socket);
     }
+    let cluster = state::load_cluster(&paths.state_dir);
+    let managers = cluster.map(|cluster| cluster.newest.document.managed_from).unwrap_or_default();
+    let manager = others.iter().find(|other| managers.is_empty() || managers.contains(other));
     // This is not refused, because the host may be a copy.
-    if snapshot.is_none() && !others.is_empty() && is_only_manager(&name, &others, &paths.state_dir) {
+    if snapshot.is_none() && !others.is_empty() && manager.is_none() && managers.contains(&name) {
         print::error(&format!(
             "WARNING: cluster.managed_from lists no member except {name}; unless another host runs {name}, the cluster \
              cannot be changed until you copy this node's files back and start it"
@@ -62,8 +65,8 @@ pub(super) fn run(confirmation: &Confirmation, paths: &Paths) -> u8 {
             Err(code) => return code,
         };
         let was_heard = snapshot.as_ref().is_some_and(|Snapshot { cluster, .. }| cluster.voters_in_contact == cluster.voters.len());
-        let rest = if !was_heard && !others.is_empty() {
-            format!("If `haclusterd members` on {} shows {name} as failed, run there: haclusterd remove {name}\n", others[0])
+        let rest = if !was_heard && let Some(manager) = manager {
+            format!("If `haclusterd members` on {manager} shows {name} as failed, run there: haclusterd remove {name}\n")
         } else {
             String::new()
         };
@@ -81,13 +84,6 @@ fn members(dir: &Path) -> Option<(String, Vec<String>)> {
     let name = document.member(node)?.name.clone();
     let others = document.members.into_iter().filter(|member| member.node() != node);
     Some((name, others.map(|member| member.name).collect()))
-}
-
-/// Whether `managed_from` lists the node `name`, and none of the `others`.
-fn is_only_manager(name: &String, others: &[String], dir: &Path) -> bool {
-    let Ok(cluster) = state::load_cluster(dir) else { return false };
-    let managers = cluster.newest.document.managed_from;
-    managers.contains(name) && !others.iter().any(|other| managers.contains(other))
 }
 
 /// Copies the files, lets a daemon leave its cluster, and removes the files. Returns the directory of the copy.
