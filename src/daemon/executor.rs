@@ -425,6 +425,7 @@ impl Executor {
                     announcer.probe(vip, interfaces);
                 }
             }
+            Action::ProbeHost(vip, mac) => announcer.probe_host(vip, mac, interfaces),
             Action::TryVip { vip, sockets, mut members, open, instead } => {
                 // With two networks, it is usually the second address that is on the VIP's one.
                 let second = self.transport.second_addresses().borrow().clone();

@@ -103,7 +103,7 @@ use vip::{Vip, Vips};
 /// | [`TryVip`](Action::TryVip) | [`Tried`](Input::Tried) |
 /// | [`TestPorts`](Action::TestPorts) | [`PortsTested`](Input::PortsTested) |
 /// | [`WatchClients`](Action::WatchClients) | [`Traffic`](Input::Traffic), while there is any |
-/// | [`Probe`](Action::Probe) | [`AddressAnswered`](Input::AddressAnswered), for each host that answers |
+/// | [`Probe`](Action::Probe), [`ProbeHost`](Action::ProbeHost) | [`AddressAnswered`](Input::AddressAnswered), for each host that answers |
 /// | [`ProbeGateway`](Action::ProbeGateway) | [`GatewayAnswered`](Input::GatewayAnswered), if it answers |
 /// | [`Send`](Action::Send) of an advert | [`Message`](Input::Message) with the voter's answer, if neither is lost |
 ///

@@ -440,6 +440,8 @@ fn probe_reports_which_host_has_an_address() {
         for (address, kind) in [("10.9.0.100", ClaimKind::Answer), ("fd00::100", ClaimKind::Announcement)] {
             neighbor.probe(ip(address)).unwrap();
             claims.soon(Claim { addr: ip(address), mac: PEERS, ifindex: index("v0"), kind }).await;
+            neighbor.probe_host(ip(address), PEERS).unwrap();
+            claims.soon(Claim { addr: ip(address), mac: PEERS, ifindex: index("v0"), kind }).await;
         }
         run("ip -n peer addr add 10.9.0.101/24 dev v1");
         neighbor.probe(ip("10.9.0.101")).unwrap();

@@ -23,6 +23,7 @@ mod hostile;
 mod liveness;
 mod many_vips;
 mod pace;
+mod pairs;
 mod partitions;
 mod pauses;
 mod recoveries;

@@ -239,6 +239,8 @@ pub struct World {
     pub slow_answers: Option<Micros>,
     /// Selects messages that the network loses.
     pub loses: fn(&Message) -> bool,
+    /// The host in whose name the switch answers broadcast probes. `None`: the switch forwards them.
+    pub cached_owner: Option<usize>,
     /// Changes the configuration of each host.
     pub adjust: fn(usize, &mut Config),
     /// Percentage of the requests that the application behind all hosts does not answer. See [`World::check_pages`].
@@ -350,6 +352,7 @@ impl World {
             order: 0,
             slow_answers: None,
             loses: |_| false,
+            cached_owner: None,
             adjust: |_, _| (),
             application_failures: 0,
             routers: Vec::new(),
@@ -905,7 +908,8 @@ impl World {
                 let delay = self.rng.u64(30..300);
                 self.schedule_input(at, delay, Input::Removed(vec![(vip, Ok(()))]));
             }
-            Action::Probe(vip) => self.probe(at, vip),
+            Action::Probe(vip) => self.probe(at, vip, None),
+            Action::ProbeHost(vip, mac) => self.probe(at, vip, Some(mac)),
             Action::Publish(record) => {
                 self.hosts[at].record = Some(*record);
                 self.gossip_from(at);
@@ -929,7 +933,8 @@ impl World {
             Action::StoreMoves(moves) => self.hosts[at].moves = moves,
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
-            Action::Notify(_) | Action::Announce(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
+            Action::Announce(_) => self.cached_owner = self.cached_owner.and(Some(at)),
+            Action::Notify(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
             Action::Guard(_) | Action::Record(_) => {}
             Action::TestPorts { from, targets } => self.test_ports(at, from, targets),
             Action::TryVip { vip, members, open, .. } => self.try_vip(at, vip, &members, !open.is_empty()),
@@ -1104,10 +1109,17 @@ impl World {
         if self.hosts[at].has_extra_address { VipId(vip.0 + EXTRA_ADDRESS) } else { vip }
     }
 
-    fn probe(&mut self, at: usize, vip: VipId) {
+    fn probe(&mut self, at: usize, vip: VipId, to: Option<MacAddr>) {
+        if let (Some(cached), None) = (self.cached_owner, to) {
+            if cached != at {
+                self.schedule_input(at, 60, Input::AddressAnswered { vip, mac: mac(cached) });
+            }
+            return;
+        }
         let address = VipId(if vip.0 >= EXTRA_ADDRESS { vip.0 - EXTRA_ADDRESS } else { vip.0 });
         for other in 0..self.hosts.len() {
             if other != at
+                && to.is_none_or(|to| to == mac(other))
                 && self.serves(other, address)
                 && self.reaches(at, other)
                 && self.reaches(other, at)

@@ -287,6 +287,7 @@ impl Names {
                 (Some(*vip), *what == Verify::Again, format!("{text} {}", self.vip(*vip)))
             }
             Action::Probe(vip) => (Some(*vip), true, format!("probe {}", self.vip(*vip))),
+            Action::ProbeHost(vip, mac) => (Some(*vip), true, format!("probe {} at {mac}", self.vip(*vip))),
             Action::TryVip { vip, .. } => (Some(*vip), true, format!("connect to {}", self.vip(*vip))),
             Action::TestPorts { targets, .. } => {
                 let nodes: Vec<NodeId> = targets.iter().map(|target| target.node).collect();

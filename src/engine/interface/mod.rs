@@ -420,6 +420,8 @@ pub enum Action {
     },
     /// Send an ARP probe or neighbor solicitation for the VIP, to learn which hosts answer for it.
     Probe(VipId),
+    /// Like [`Action::Probe`], but sent only to this MAC address.
+    ProbeHost(VipId, MacAddr),
     /// Connect to another node's VIP as a client does. If that fails, connect to these members, to learn whether this node's own
     /// network works.
     TryVip {

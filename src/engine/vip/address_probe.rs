@@ -89,8 +89,12 @@ impl AddressProber {
     /// arrives.
     #[must_use]
     pub fn foreign_mac(&self, is_member: impl Fn(MacAddr) -> bool, now: Instant) -> Option<MacAddr> {
-        let recent = self.responders.iter().filter(|host| now.since(host.last) < ANSWER_TTL);
-        recent.map(|host| host.mac).find(|mac| !is_member(*mac))
+        self.macs(now).find(|mac| !is_member(*mac))
+    }
+
+    /// The hosts that have answered within the last 10 s.
+    pub fn macs(&self, now: Instant) -> impl Iterator<Item = MacAddr> {
+        self.responders.iter().filter(move |host| now.since(host.last) < ANSWER_TTL).map(|host| host.mac)
     }
 
     /// A host that answers for the VIP and for which `may` returns false. It must have answered for at least

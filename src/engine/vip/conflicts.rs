@@ -44,10 +44,26 @@ impl Conflicts {
     }
 
     /// Probes the VIP if that is due.
-    pub(super) fn probe(&mut self, vip: VipId, need: Need, outbox: &mut Outbox, now: Instant) {
-        if self.prober.probe(need, now) {
+    pub(super) fn probe(&mut self, vip: VipId, need: Need, view: &View, outbox: &mut Outbox) {
+        if !self.prober.probe(need, view.now) {
+            return;
+        }
+        if self.only_suspect_answers(view) {
+            // P5: a switch may answer a broadcast from its cache, in the name of a host that has failed.
+            for mac in self.prober.macs(view.now) {
+                outbox.push(Action::ProbeHost(vip, mac));
+            }
+        } else {
             outbox.push(Action::Probe(vip));
         }
+    }
+
+    /// Whether the other one of two voters may have failed, and is the only host that has answered recently.
+    fn only_suspect_answers(&self, view: &View) -> bool {
+        let View { election, now, .. } = *view;
+        view.other_voter_is_suspect()
+            && self.prober.macs(now).next().is_some()
+            && self.prober.macs(now).all(|mac| election.member_of(mac, now) == election.voters.other())
     }
 
     /// When the next probe is due, or the result of the earlier ones changes.

@@ -1,4 +1,4 @@
-//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P4).
+//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P5).
 //!
 //! Both can own a VIP while the network is split. Afterwards, the lower-ranked one stops. With `preempt = false`, the
 //! VIP must stay where clients have used it. So a *blind* owner stops instead (P4): one that took the VIP over without

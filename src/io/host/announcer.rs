@@ -5,7 +5,7 @@ use super::interfaces::Interfaces;
 use super::verify::Verifier;
 use crate::config::{Address, Vip};
 use crate::io::sys::neighbor::{Neighbor, NeighborError};
-use haclusterd_proto::VipId;
+use haclusterd_proto::{MacAddr, VipId};
 use std::net::IpAddr;
 
 /// Sends packets, and counts those that could not be sent.
@@ -26,12 +26,19 @@ impl Announcer {
         self.send_for_each(vip, interfaces, |_| true, Neighbor::probe);
     }
 
+    /// Asks the host with this MAC address whether it has one of the VIP's addresses.
+    pub fn probe_host(&mut self, vip: VipId, mac: MacAddr, interfaces: &Interfaces) {
+        if let Some((vip, _)) = interfaces.vip_and_link(vip) {
+            self.send_for_each(vip, interfaces, |_| true, |neighbor, addr| neighbor.probe_host(addr, mac));
+        }
+    }
+
     fn send_for_each(
         &mut self,
         vip: &Vip,
         interfaces: &Interfaces,
         filter: impl Fn(&Address) -> bool,
-        send: fn(&Neighbor, IpAddr) -> Result<(), NeighborError>,
+        send: impl Fn(&Neighbor, IpAddr) -> Result<(), NeighborError>,
     ) {
         for address in vip.all().filter(|address| filter(address)) {
             if let Some(neighbor) = interfaces.neighbor_for(vip, address) {

@@ -11,7 +11,7 @@ use crate::engine::acks::Question;
 use crate::io::{locked, watch_descriptor};
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::arp::{self, Operation};
-use haclusterd_proto::ethernet::BadFrame;
+use haclusterd_proto::ethernet::{BadFrame, Header};
 use haclusterd_proto::ndp::{self, Kind as NdpKind};
 use rustix::io::Errno;
 use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, sendmmsg};
@@ -207,6 +207,19 @@ impl Neighbor {
         match addr {
             IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::probe(self.mac, addr).emit()),
             IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::probe(self.mac, addr).emit()),
+        }
+    }
+
+    /// Like [`Neighbor::probe`], but asks only the host `to`.
+    pub fn probe_host(&self, addr: IpAddr, to: MacAddr) -> Result<(), NeighborError> {
+        let ethernet = Header { to, from: self.mac };
+        match addr {
+            IpAddr::V4(addr) => {
+                self.send(&self.arp, &arp::Repr { ethernet, ..arp::Repr::probe(self.mac, addr) }.emit())
+            }
+            IpAddr::V6(addr) => {
+                self.send(&self.ndp, &ndp::Repr { ethernet, ..ndp::Repr::probe(self.mac, addr) }.emit())
+            }
         }
     }
 
