@@ -84,7 +84,10 @@ impl Engine {
             Input::AddressAnswered { vip, mac } => {
                 self.change_vip(vip, now, |vip, view, outbox| vip.address_answered(mac, view, outbox));
             }
-            Input::GatewayAnswered => self.node.host.gateway_answered(now),
+            Input::GatewayAnswered => {
+                let is_urgent = self.view(now).other_voter_is_suspect();
+                self.node.host.gateway_answered(is_urgent, now);
+            }
             Input::Vrrp(advert) => {
                 let Parts { view, vips, routers, outbox } = self.parts(now);
                 routers.receive(&advert, &view, vips, outbox);

@@ -227,6 +227,7 @@ impl Engine {
         routers.step(&view, vips, outbox);
         routers.notify(&view, vips, outbox);
         vips.guard(outbox, now);
+        self.probe_gateway(now);
         self.do_housekeeping(now);
         if self.outbox.due.take_report() || self.node.is_stopping() {
             self.publish(now);
@@ -300,15 +301,23 @@ impl Engine {
         }
     }
 
-    /// Probes the gateway if the other one of two voters may have failed, logs which nodes are alive, forgets those that
-    /// are long gone, and keeps the stored term ahead.
-    fn do_housekeeping(&mut self, now: Instant) {
-        if self.node.config.gateway
-            && self.view(now).other_voter_is_suspect()
-            && self.node.host.probe_gateway(now)
+    /// Probes the gateway if a takeover by this node would need its answer.
+    fn probe_gateway(&mut self, now: Instant) {
+        if !self.node.config.gateway
+            || self.election.voters.other().is_none()
+            || self.vips.is_empty()
+            || self.view(now).is_witness()
         {
+            return self.node.host.forget_gateway();
+        }
+        let is_urgent = self.view(now).other_voter_is_suspect();
+        if self.node.host.probe_gateway(is_urgent, now) {
             self.outbox.push(Action::ProbeGateway);
         }
+    }
+
+    /// Logs which nodes are alive, forgets those that are long gone, and keeps the stored term ahead.
+    fn do_housekeeping(&mut self, now: Instant) {
         for (node, is_alive) in self.election.peers.transitions(&self.election.timers, now) {
             let name = self.election.name_of(node);
             if is_alive {

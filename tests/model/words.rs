@@ -29,7 +29,7 @@ const LEFT_OUT: [(&str, &[&str]); 15] = [
     ("Node", &["config", "started"]),
     ("Election", &["me", "name", "role", "timers", "voters", "next_housekeeping", "bids"]),
     ("LocalHealth", &["hold_down", "changed_at", "has_links"]),
-    ("Host", &["gateway_at", "gateway_probed"]),
+    ("Host", &["gateway_at", "gateway_probed", "gateway_awaited"]),
     ("Outbox", &["published", "saved_state"]),
     // `next_idle_advert` is only used for peers that do not vote, and those only listen here. Like `bids` and `has_links`
     // above, the others are derived from the other fields.

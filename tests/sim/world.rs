@@ -241,6 +241,7 @@ pub struct World {
     pub loses: fn(&Message) -> bool,
     /// The host in whose name the switch answers broadcast probes. `None`: the switch forwards them.
     pub cached_owner: Option<usize>,
+    pub gateway_answers: bool,
     /// Changes the configuration of each host.
     pub adjust: fn(usize, &mut Config),
     /// Percentage of the requests that the application behind all hosts does not answer. See [`World::check_pages`].
@@ -353,6 +354,7 @@ impl World {
             slow_answers: None,
             loses: |_| false,
             cached_owner: None,
+            gateway_answers: true,
             adjust: |_, _| (),
             application_failures: 0,
             routers: Vec::new(),
@@ -975,6 +977,9 @@ impl World {
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
             Action::Forward { .. } | Action::StopForwarding { .. } => {}
             Action::Vrrp { vip, priority } => self.send_vrrp(at, vip, priority),
+            Action::ProbeGateway if self.gateway_answers => {
+                self.schedule_input(at, 120, Input::GatewayAnswered)
+            }
             Action::ProbeGateway => {}
         }
     }

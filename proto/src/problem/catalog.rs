@@ -261,6 +261,11 @@ catalog! {
         text: "{node} cannot become a voter until {absent} returns or is removed; if {absent} is lost for good, run \
                `haclusterd remove {absent}`";
     }
+    GatewayUnreached { node: &'a str } = "gateway_unreached", Subject {
+        subject: node;
+        text: "{node} gets no answer from cluster.gateway, so it cannot take over from a failed node; repair that \
+               network, or run `haclusterd settings edit` and set gateway to a router on a VIP's network";
+    }
     /// `refusal`: the answer that a command would get.
     Unchangeable { refusal: &'a str } = "cluster_unchangeable", Reporter {
         each: refusal;

@@ -187,7 +187,14 @@ impl Engine {
             let is_blocked = |node| vip.blockage(node, &view).is_some();
             let is_worse =
                 is_blocked(node) && vip.owner_and_term(&view).is_some_and(|(owner, _)| !is_blocked(owner));
-            !down.contains(&node) && !is_worse && vip.failure(node, &view) != Some(Degree::Down)
+            // Both voters have the same gateway, so this node's result stands for the other one's too.
+            let lacks_gateway = voters < 2
+                && self.node.host.misses_gateway()
+                && vip.owner_and_term(&view).is_none_or(|(owner, _)| owner != node);
+            !lacks_gateway
+                && !down.contains(&node)
+                && !is_worse
+                && vip.failure(node, &view) != Some(Degree::Down)
         };
         let vip = |vip: &Vip| VipForecast {
             name: vip.name().to_owned(),

@@ -8,6 +8,10 @@ use std::time::Duration;
 
 /// In two-node mode, a node only takes over if the gateway has answered within this time.
 const GATEWAY_TIMEOUT: Duration = Duration::from_millis(300);
+/// Interval between two probes of the gateway while the other voter's adverts arrive.
+const GATEWAY_INTERVAL: Duration = Duration::from_secs(1);
+/// The gateway is reported once it has answered no probe for this long.
+const GATEWAY_REPORT_DELAY: Duration = Duration::from_secs(5);
 
 /// This host, as the daemon last described it.
 #[derive(Clone, Default, Serialize)]
@@ -18,10 +22,12 @@ pub(crate) struct Host {
     pub sockets: Vec<SocketAddr>,
     /// See [`Input::RealServers`](crate::Input::RealServers).
     pub real_servers: Vec<(VipId, IpAddr)>,
-    /// When the gateway last answered. `None`: it has not answered yet.
+    /// When the gateway last answered while the other voter was suspect. `None`: never.
     gateway_at: Option<Instant>,
     /// When the gateway was last probed.
     gateway_probed: Instant,
+    /// When the first probe since the gateway's last answer was sent. `None`: there was no such probe.
+    gateway_awaited: Option<Instant>,
 }
 
 impl Host {
@@ -30,8 +36,23 @@ impl Host {
         self.real_servers.iter().any(|(id, _)| *id == vip)
     }
 
-    pub fn gateway_answered(&mut self, now: Instant) {
-        self.gateway_at = Some(now);
+    /// `is_urgent`: the other voter is suspect. An earlier answer permits no takeover, because this node may have been
+    /// cut off since.
+    pub fn gateway_answered(&mut self, is_urgent: bool, now: Instant) {
+        self.gateway_awaited = None;
+        if is_urgent {
+            self.gateway_at = Some(now);
+        }
+    }
+
+    /// Forgets unanswered probes, because this node needs no gateway.
+    pub fn forget_gateway(&mut self) {
+        self.gateway_awaited = None;
+    }
+
+    /// Whether this node needs the gateway for a takeover, and its probes have been unanswered for a while.
+    pub fn misses_gateway(&self) -> bool {
+        self.gateway_awaited.is_some_and(|at| self.gateway_probed.since(at) >= GATEWAY_REPORT_DELAY)
     }
 
     /// Whether the gateway has answered just now.
@@ -39,11 +60,13 @@ impl Host {
         self.gateway_at.is_some_and(|at| now.since(at) < GATEWAY_TIMEOUT)
     }
 
-    /// Returns true if the caller must probe the gateway now.
-    pub fn probe_gateway(&mut self, now: Instant) -> bool {
-        let is_due = now.since(self.gateway_probed) >= FAST_PROBE;
+    /// Returns true if the caller must probe the gateway now. `is_urgent`: the other voter is suspect.
+    pub fn probe_gateway(&mut self, is_urgent: bool, now: Instant) -> bool {
+        let interval = if is_urgent { FAST_PROBE } else { GATEWAY_INTERVAL };
+        let is_due = now.since(self.gateway_probed) >= interval;
         if is_due {
             self.gateway_probed = now;
+            self.gateway_awaited.get_or_insert(now);
         }
         is_due
     }

@@ -48,6 +48,9 @@ impl Engine {
             warnings.push(ProblemKind::Removed.into());
         }
         warnings.extend(self.waits_for_removal(now));
+        if self.node.host.misses_gateway() {
+            warnings.push(ProblemKind::GatewayUnreached { node: &self.node.config.record.name }.into());
+        }
         warnings.extend(self.restore_warning(now));
         warnings.extend(self.path_warnings(now));
         warnings.extend(self.port_warnings(view));

@@ -4,6 +4,7 @@
 use super::interfaces::Interfaces;
 use super::verify::Verifier;
 use crate::config::{Address, Vip};
+use crate::engine::acks::Question;
 use crate::io::sys::neighbor::{Neighbor, NeighborError};
 use haclusterd_proto::{MacAddr, VipId};
 use std::net::IpAddr;
@@ -47,11 +48,19 @@ impl Announcer {
         }
     }
 
-    /// Asks for the gateway on all interfaces.
+    /// Asks for the gateway on all interfaces, if possible from an address of this host. A probe has no such address,
+    /// and a router that is just starting would take it for a conflict.
     pub fn probe_gateway(&mut self, interfaces: &Interfaces) {
         let Some(gateway) = interfaces.gateway else { return };
-        for neighbor in interfaces.links.values().filter_map(|link| link.neighbor.as_ref()) {
-            self.unsent += u64::from(neighbor.probe(gateway).is_err());
+        for link in interfaces.links.values() {
+            let Some(neighbor) = &link.neighbor else { continue };
+            let is_sent = match interfaces.address_towards(link.index, gateway) {
+                Some(from) => {
+                    neighbor.ask(&[Question { ifindex: link.index, from, to: gateway, mac: None }]) > 0
+                }
+                None => neighbor.probe(gateway).is_ok(),
+            };
+            self.unsent += u64::from(!is_sent);
         }
     }
 

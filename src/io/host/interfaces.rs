@@ -227,6 +227,17 @@ impl Interfaces {
         self.host_addresses.iter().any(|(at, net)| *at == index && net.contains(addr))
     }
 
+    /// An address of this host from which it can ask a neighbor on this interface. `None`: it has none.
+    pub fn address_towards(&self, index: u32, neighbor: IpAddr) -> Option<IpAddr> {
+        for (_, net) in self.host_addresses.iter().filter(|(at, _)| *at == index) {
+            let own = net.addr();
+            if net.contains(&neighbor) || (neighbor.is_ipv6() && own.is_ipv6() && is_link_local(own)) {
+                return Some(own);
+            }
+        }
+        None
+    }
+
     /// This host's own addresses on the VIP's interface, by which the next owner can send it packets: one for each family of
     /// the VIP's addresses. `None`: one is missing, or the VIP is on several interfaces, on the loopback interface or on
     /// one with a virtual MAC.
