@@ -102,6 +102,8 @@ pub enum Handover {
     Blind,
     #[error("{0} owns it too and ranks before this node")]
     SecondOwner(String),
+    #[error("{0} keeps answering for it too, and no adverts are received from {0}")]
+    SilentOwner(String),
     #[error("an operator moved it to {0}")]
     Moved(String),
     #[error("the cloud does not move it to this node")]

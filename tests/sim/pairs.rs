@@ -1,6 +1,6 @@
 //! Two voters without a majority, on networks that only work in part.
 
-use super::edges::{one_vip, running, watch};
+use super::edges::{isolate, one_vip, running, watch};
 use super::*;
 
 #[test]
@@ -61,4 +61,61 @@ fn three_voters_need_no_gateway() {
     world.gateway_answers = false;
     world.run_until(world.now + 8 * SECOND);
     assert!(codes(&world, 1).is_empty());
+}
+
+/// Both nodes own the VIP, and only ARP passes between them. `rebooted`: the hosts that have started during the split.
+fn two_owners(plan: Plan, rebooted: &[usize], unhealthy: Option<usize>) -> World {
+    let mut world = running(plan, 2);
+    for at in rebooted {
+        world.stop(*at, false);
+        world.run_until(world.now + 6 * SECOND);
+        world.power_off(*at);
+    }
+    isolate(&mut world, 0);
+    world.loses = |_| true;
+    for at in rebooted {
+        world.run_until(world.now + 700 * MS);
+        world.start(*at);
+    }
+    world.run_until(world.now + 6 * SECOND);
+    if let Some(at) = unhealthy {
+        world.set_health(at, false);
+    }
+    world.run_until(world.now + SECOND + world.plan.seed * 530 * MS);
+    assert_eq!(world.holders(world.vips()[0]), [0, 1], "{}", world.log.join("\n"));
+    world.cut.clear();
+    world
+}
+
+#[test]
+fn exactly_one_of_two_owners_stops_if_only_arp_passes() {
+    let cases: [(bool, &[usize], Option<usize>, usize); 9] = [
+        (true, &[], None, 0),
+        (true, &[1], None, 0),
+        (true, &[0], None, 1),
+        (true, &[0, 1], None, 0),
+        (true, &[1], Some(0), 1),
+        (true, &[0, 1], Some(0), 1),
+        (false, &[], None, 0),
+        (false, &[1], None, 0),
+        (false, &[0], None, 1),
+    ];
+    for case @ (preempt, rebooted, unhealthy, owner) in cases {
+        for seed in 0..4 {
+            let mut world = two_owners(Plan { preempt, ..one_vip(seed, 2) }, rebooted, unhealthy);
+            let seen = watch(&mut world, 20 * SECOND);
+            let result = (seen.gap, seen.moves, world.holders(world.vips()[0]));
+            assert_eq!(result, (0, 1, vec![owner]), "{case:?}, seed {seed}: {}", world.log.join("\n"));
+        }
+    }
+}
+
+#[test]
+fn one_of_two_owners_stops_after_blindness_has_ended() {
+    let mut world = two_owners(one_vip(1, 2), &[1], None);
+    isolate(&mut world, 0);
+    world.run_until(world.now + 300 * SECOND);
+    world.cut.clear();
+    let seen = watch(&mut world, 20 * SECOND);
+    assert_eq!((seen.gap, seen.moves), (0, 1), "{}", world.log.join("\n"));
 }

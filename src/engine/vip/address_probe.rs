@@ -57,7 +57,7 @@ pub enum Need {
     None,
     /// The VIP has another owner, or this node cannot take it over: probes only find conflicts.
     Watch,
-    /// This node is about to take over the VIP.
+    /// This node is about to take over the VIP, or waits for a second owner to stop.
     Take,
 }
 

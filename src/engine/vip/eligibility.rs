@@ -119,7 +119,7 @@ impl Vip {
         if self.obstacle_besides_checks(view).is_some() {
             return None;
         }
-        let priority = self.second_owner.advertised(self.candidate_priority(view)?);
+        let priority = self.second_owner.advertised(self.candidate_priority(view)?, self.config.preempt);
         // Nodes of earlier releases know no blockages. Without the lowest priority, they would hand the VIP over to a
         // blocked node again and again.
         Some(if self.link_down().is_some() || self.blockage(view.me(), view).is_some() {
@@ -224,6 +224,9 @@ impl Vip {
         let is_leaving = view.node.is_stopping() || view.election.voters.is_removed(view.me());
         if is_leaving || self.interface().is_err() || Decider::of(view) == Decider::Nobody {
             return Need::None;
+        }
+        if self.second_owner.is_active() && self.is_owned_here() && !self.has_router() {
+            return Need::Take;
         }
         if self.candidate_priority(view).is_none()
             || self.held_term().is_some()

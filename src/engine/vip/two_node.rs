@@ -1,8 +1,9 @@
-//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P5).
+//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P6).
 //!
 //! Both can own a VIP while the network is split. Afterwards, the lower-ranked one stops. With `preempt = false`, the
 //! VIP must stay where clients have used it. So a *blind* owner stops instead (P4): one that took the VIP over without
 //! any advert of the other voter, for example while its switch port did not forward yet.
+//! Without adverts, each may believe that it ranks first. Then they stop in turns (P6).
 
 use super::Vip;
 use super::decider::Decider;
@@ -29,6 +30,10 @@ const MAX_BLIND_TIME: Duration = Duration::from_secs(300);
 /// With `preempt = false`, an owner gives the other one this long to stop first, because that may be blind. Each probes
 /// every 2 s.
 const BLIND_OWNER_GRACE: Duration = Duration::from_secs(5);
+/// P6: time between two turns to stop. One owner may notice the other one 2 s later.
+const TURN: Duration = Duration::from_millis(2500);
+/// A second owner has stopped once it has answered no probe for this long.
+const STOPPED_AFTER: Duration = Duration::from_millis(300);
 
 /// What this node, one of the two voters, knows of the other one and of the network. It holds for all VIPs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -89,6 +94,8 @@ pub(super) struct SecondOwner {
     answers: Option<(Instant, Instant)>,
     /// Until when this node is blind. `None`: it is not.
     blind_until: Option<Instant>,
+    /// When a second owner without adverts counts as stopped, unless it answers again. `None`: there is no such owner.
+    active_until: Option<Instant>,
 }
 
 impl SecondOwner {
@@ -96,7 +103,21 @@ impl SecondOwner {
     pub fn answered(&mut self, member: Option<NodeId>, view: &View) {
         if (member.is_some() && member == view.election.voters.other()) || self.blind_until.is_some() {
             self.answers = Some((self.answers_since(view.now).unwrap_or(view.now), view.now));
+            if view.other_voter_is_suspect() {
+                self.active_until = Some(view.now + STOPPED_AFTER);
+            }
         }
+    }
+
+    /// Whether a second owner answers for the VIP, and sends no adverts.
+    pub fn is_active(&self) -> bool {
+        self.active_until.is_some()
+    }
+
+    /// Whether the other host still answers, and its answers span this time.
+    fn has_answered_for(&self, time: Duration, now: Instant) -> bool {
+        self.answers.is_some_and(|(first, last)| last.since(first) >= time)
+            && self.answers_since(now).is_some()
     }
 
     /// Whether the other host has ever answered since this node took the VIP over.
@@ -109,15 +130,15 @@ impl SecondOwner {
         self.answers.filter(|(_, last)| now.since(*last) < SELF_LEASE).map(|(first, _)| first)
     }
 
-    /// The priority in this node's adverts. That of a blind owner is the lowest one, so that the other owner keeps the
-    /// VIP.
-    pub fn advertised(&self, priority: Priority) -> Priority {
-        if self.blind_until.is_some() { Priority(1) } else { priority }
+    /// The priority in this node's adverts. Without `preempt`, that of a blind owner is the lowest one, so that the
+    /// other owner keeps the VIP.
+    pub fn advertised(&self, priority: Priority, preempt: bool) -> Priority {
+        if self.blind_until.is_some() && !preempt { Priority(1) } else { priority }
     }
 
-    /// When this node stops being blind.
+    /// When this node stops being blind, or the second owner counts as stopped.
     pub fn next(&self, now: Instant) -> Next {
-        Next::changes(&[self.blind_until], now)
+        Next::changes(&[self.blind_until, self.active_until], now)
     }
 }
 
@@ -179,15 +200,20 @@ impl Vip {
     /// Called when this node takes the VIP over.
     pub(super) fn reset_second_owner(&mut self, view: &View) {
         let other = view.election.voters.other();
-        let is_blind =
-            !self.config.preempt && other.is_some_and(|node| view.election.last_advert_at(node).is_none());
-        self.second_owner =
-            SecondOwner { answers: None, blind_until: is_blind.then(|| view.now + MAX_BLIND_TIME) };
+        let is_blind = other.is_some_and(|node| view.election.last_advert_at(node).is_none());
+        self.second_owner = SecondOwner {
+            blind_until: is_blind.then(|| view.now + MAX_BLIND_TIME),
+            ..SecondOwner::default()
+        };
     }
 
     /// Ends this node's blindness once it is known that the VIP has no second owner. It lasts while the addresses are
     /// removed: an advert with the real priority would make the other owner stop too.
     pub(super) fn refresh_second_owner(&mut self, view: &View) {
+        if self.second_owner.active_until.take_if(|until| view.now >= *until).is_some() {
+            // Neighbors may have learned the MAC address of the owner that has stopped.
+            self.local.addresses.announce_again(view.now);
+        }
         let Some(until) = self.second_owner.blind_until else { return };
         let may_own = |other| {
             view.election
@@ -207,13 +233,29 @@ impl Vip {
     pub(super) fn reason_to_yield(&self, view: &View) -> Option<Handover> {
         let other = view.election.voters.other()?;
         // If adverts arrive, both nodes decide by them.
-        if self.second_owner.blind_until.is_some()
-            && self.second_owner.has_answered()
-            && !view.is_alive(other)
+        if !view.is_alive(other)
+            && self.second_owner.is_active()
+            && self.second_owner.has_answered_for(self.time_to_yield(other, view), view.now)
         {
-            return Some(Handover::Blind);
+            let is_blind = self.second_owner.blind_until.is_some();
+            return Some(if is_blind { Handover::Blind } else { Handover::SilentOwner(view.name_of(other)) });
         }
         self.is_outranked(other, view).then(|| Handover::SecondOwner(view.name_of(other)))
+    }
+
+    /// P6: how long this node keeps the VIP beside a second owner without adverts, whatever their ranks.
+    fn time_to_yield(&self, other: NodeId, view: &View) -> Duration {
+        let is_blind = self.second_owner.blind_until.is_some();
+        if is_blind && !self.config.preempt {
+            return Duration::ZERO; // P4
+        }
+        let is_unhealthy = self.standing(view.me(), view).failure.is_some();
+        let turn = match (is_unhealthy, is_blind) {
+            (true, _) => 1,
+            (false, true) => 3,
+            (false, false) => 5,
+        };
+        TURN * (turn + u32::from(view.me() < other))
     }
 
     /// Whether the other node owns the VIP as well, by its adverts or its answers for the VIP, and must keep it.
@@ -221,8 +263,7 @@ impl Vip {
         let Some(peer) = view.election.peers.get(other) else { return false };
         let advertises = self.claimed_term(peer, view).is_some();
         let grace = if self.config.preempt { Duration::ZERO } else { BLIND_OWNER_GRACE };
-        let answers = self.second_owner.answers.is_some_and(|(first, last)| last.since(first) >= grace)
-            && self.second_owner.answers_since(view.now).is_some();
+        let answers = self.second_owner.has_answered_for(grace, view.now);
         if !advertises && !answers {
             return false;
         }
