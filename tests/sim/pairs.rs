@@ -119,3 +119,39 @@ fn one_of_two_owners_stops_after_blindness_has_ended() {
     let seen = watch(&mut world, 20 * SECOND);
     assert_eq!((seen.gap, seen.moves), (0, 1), "{}", world.log.join("\n"));
 }
+
+#[test]
+fn node_whose_adverts_do_not_arrive_reports_that() {
+    for (from, to) in [(0, 1), (1, 0)] {
+        let mut world = running(one_vip(1, 2), 2);
+        world.cut.insert((from, to));
+        world.run_until(world.now + 4 * SECOND);
+        assert!(codes(&world, from).contains(&"path_one_way".into()));
+        world.cut.clear();
+        world.run_until(world.now + SECOND);
+        assert!(!codes(&world, from).contains(&"path_one_way".into()));
+    }
+}
+
+#[test]
+fn restarts_and_stops_cause_no_warning_about_the_network() {
+    let mut world = with_gateway(2);
+    let steps: [fn(&mut World, usize); 3] =
+        [|world, at| world.restart(at, 50 * MS), |world, at| world.stop(at, false), World::start];
+    for at in 0..2 {
+        for step in steps {
+            step(&mut world, at);
+            for _ in 0..800 {
+                world.run_until(world.now + 10 * MS);
+                for at in (0..2).filter(|at| world.hosts[*at].runs()) {
+                    let codes = codes(&world, at).concat();
+                    assert!(
+                        !codes.contains("path") && !codes.contains("gateway"),
+                        "{codes} {}",
+                        world.log.join("\n")
+                    );
+                }
+            }
+        }
+    }
+}

@@ -291,6 +291,12 @@ catalog! {
         text: "{node} and {other} cannot reach each other, so {voter} relays their state; repair the network between \
                them, and allow their cluster port (UDP) in both directions";
     }
+    OneWay { node: &'a str, sender: &'a str } = "path_one_way", Subject {
+        subject: node;
+        each: sender;
+        text: "{node} sends adverts, but does not answer those of {sender}; allow their cluster port (UDP) in both \
+               directions, in firewalls and security groups";
+    }
     PathDead { node: &'a str, own: SocketAddr, other: SocketAddr } = "path_dead", Reporter {
         each: own, other;
         text: "only one of two paths to {node} works: nothing arrives from {other} at {own}; repair that network, or \

@@ -8,6 +8,10 @@ use haclusterd_proto::Role;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Unanswered adverts are reported after this time and two leases. A restarted voter's answers count late (H7).
+const UNANSWERED_DELAY: Duration = Duration::from_secs(2);
 
 impl Engine {
     /// The warning that a third node cannot become a voter, because one of the two present voters is down and cannot confirm the change (S3).
@@ -16,6 +20,23 @@ impl Engine {
         let (third, _) = self.election.active_peers(now).find(|(node, _)| *node != other)?;
         let (other, third) = (self.election.name_of(other), self.election.name_of(third));
         Some(ProblemKind::ThirdVoterWaits { node: &third, absent: &other }.into())
+    }
+
+    /// The warning that the other one of two voters sends adverts, but does not answer those of this node.
+    fn one_way_warning(&self, now: Instant) -> Option<Problem> {
+        let election = &self.election;
+        let other = election.voters.other()?;
+        let peer = election.alive_peer(other, now)?;
+        let (_, answered) = election.lease.last_answered().find(|(node, _)| *node == other)?;
+        let since = answered.max(election.voters.adopted_at()).max(peer.changed_at());
+        let delay = UNANSWERED_DELAY + election.voters.longest_lease(election.timers.lease) * 2;
+        if now.since(since).min(peer.known_for(now)) < delay {
+            return None;
+        }
+        Some(
+            ProblemKind::OneWay { node: &election.name_of(other), sender: &self.node.config.record.name }
+                .into(),
+        )
     }
 
     /// A warning for each closed port of a healthy node, for all VIPs together. A node reports its links itself.
@@ -53,6 +74,7 @@ impl Engine {
         }
         warnings.extend(self.restore_warning(now));
         warnings.extend(self.path_warnings(now));
+        warnings.extend(self.one_way_warning(now));
         warnings.extend(self.port_warnings(view));
         warnings.extend(self.vips.iter().flat_map(|vip| vip.warnings(view)));
         for why in self.routers.iter().flat_map(|router| router.troubles(now)) {
