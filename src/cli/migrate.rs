@@ -4,6 +4,7 @@
 use super::join::member::Member;
 use super::{ANSWER_TIMEOUT, LEAVE_TIMEOUT, Paths, ask, fail, import, init, join, print, prompt, token};
 use crate::config::keepalived::Tolerated;
+use crate::config::key::vip::{ADDRESSES, CHECKS, PREEMPT, PREEMPT_DELAY};
 use crate::config::{self, Config, Membership, Source, Vip, edit};
 use crate::daemon::keepalived::migration::{self, Running};
 use crate::io::api::control;
@@ -155,21 +156,16 @@ fn own_address(config: &Config, member: Option<SocketAddr>) -> Option<SocketAddr
 
 /// `theirs`: the shared tables of the other host.
 fn warn_of_differences(config: &Config, theirs: &str) {
-    let own = config.shared_toml();
-    let lines = |one: &str, other: &str| edit::differences(&edit::Shared::of_settings(one).ok()?, other).ok();
-    let here = lines(&own, theirs)
-        .unwrap_or_default()
-        .into_iter()
-        .map(|line| line.replace("in the cluster settings", "on the other host"));
-    let there = lines(theirs, &own).unwrap_or_default().into_iter();
-    let there = there.map(|line| {
-        line.replace("in this file", "on the other host").replace("in the cluster settings", "here")
-    });
-    for line in here
-        .chain(there)
-        .filter(|line| line.contains("preempt") || line.contains("addresses") || line.contains("checks"))
-    {
-        print::error(&format!("warning: {line}"));
+    let [Ok(own), Ok(theirs)] = [&config.shared_toml(), theirs].map(edit::Shared::of_settings) else {
+        return;
+    };
+    let mut all = edit::compare(&own, &theirs, ["in this file", "on the other host"]);
+    all.extend(edit::compare(&theirs, &own, ["on the other host", "here"]));
+    let must_agree = [ADDRESSES.name(), CHECKS.name(), PREEMPT.name(), PREEMPT_DELAY.name()];
+    for (key, line) in all {
+        if key.is_some_and(|key| must_agree.contains(&key.as_str())) {
+            print::error(&format!("warning: {line}"));
+        }
     }
 }
 

@@ -284,32 +284,43 @@ fn set_keys(table: &mut dyn TableLike, changes: &[(String, Option<Value>)]) {
 /// # Errors
 /// If the settings cannot be read.
 pub fn differences(file: &Shared, settings: &str) -> Result<Vec<String>, ConfigError> {
-    let present = Shared::of_settings(settings)?;
+    let all = compare(file, &Shared::of_settings(settings)?, ["in this file", "in the cluster settings"]);
+    Ok(shortened(all.into_iter().map(|(_, line)| line).collect()))
+}
+
+/// Each key of `one` for which `other` has another value, with a sentence that names both places. The key is `None` for a VIP
+/// that `other` lacks.
+pub(crate) fn compare(
+    one: &Shared,
+    other: &Shared,
+    [here, there]: [&str; 2],
+) -> Vec<(Option<String>, String)> {
+    let mut tables = vec![("cluster".to_owned(), &one.cluster, Some(&other.cluster))];
+    for vip in &one.vips {
+        tables.push((
+            format!("vip {}", vip.name),
+            &vip.table,
+            other.find(vip).map(|at| &other.vips[at].table),
+        ));
+    }
     let mut lines = Vec::new();
-    let compare = |label: &str, own: &Table, present: &Table| {
-        let differs = |key: &String| {
-            own.has(key)
-                && own.get(key) != present.get(key)
-                && (key != key::vip::ADDRESSES.name() || own.nets() != present.nets())
+    for (label, own, theirs) in tables {
+        let Some(theirs) = theirs else {
+            lines.push((None, format!("{label} is {here}, but not {there}")));
+            continue;
         };
-        let line = |key: String| {
-            format!(
-                "{label}: {key} is {} in this file, but {} in the cluster settings",
-                own.text(&key),
-                present.text(&key)
-            )
-        };
-        Table::keys_of(&[own, present]).into_iter().filter(differs).map(line).collect::<Vec<_>>()
-    };
-    lines.extend(compare("cluster", &file.cluster, &present.cluster));
-    for vip in &file.vips {
-        let label = format!("vip {}", vip.name);
-        match present.find(vip) {
-            Some(at) => lines.extend(compare(&label, &vip.table, &present.vips[at].table)),
-            None => lines.push(format!("{label} is in this file, but not in the cluster settings")),
+        for key in Table::keys_of(&[own, theirs]) {
+            if own.has(&key)
+                && own.get(&key) != theirs.get(&key)
+                && (key != key::vip::ADDRESSES.name() || own.nets() != theirs.nets())
+            {
+                let line =
+                    format!("{label}: {key} is {} {here}, but {} {there}", own.text(&key), theirs.text(&key));
+                lines.push((Some(key), line));
+            }
         }
     }
-    Ok(shortened(lines))
+    lines
 }
 
 fn shortened(mut lines: Vec<String>) -> Vec<String> {
