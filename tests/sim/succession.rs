@@ -265,3 +265,14 @@ fn cut_at_any_step_gives_no_second_owner() {
         }
     }
 }
+
+#[test]
+fn copy_does_not_yield_the_vote_of_its_original() {
+    let mut world = running(one_vip(1, 4), 3);
+    world.power_off(2);
+    world.copy(1, 3);
+    world.start(3);
+    calm(&mut world, 8);
+    stop(&mut world, &[3], 0);
+    assert_eq!(voters(&world), [0, 1, 2]);
+}

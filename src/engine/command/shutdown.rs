@@ -19,7 +19,8 @@ const LEAVE_GOSSIP_DELAY: Duration = Duration::from_millis(500);
 impl Engine {
     /// Like [`Engine::shutdown`], if no next incarnation is expected.
     pub(crate) fn stop(&mut self, leave: bool, now: Instant) {
-        if !self.node.is_stopping() && self.roster(now).is_some() {
+        // A copied host must not give the original's vote away.
+        if !self.node.is_stopping() && self.roster(now).is_some() && self.is_copy(now) != Some(true) {
             self.node.yields_since = Some(now);
             self.outbox.due.members_must_know();
         }
