@@ -84,7 +84,9 @@ impl Roster {
             || set.voters.len() > 2 && !self.has_running(set, next.quorum());
         // Without a third member, a second voter only adds a host that must not fail.
         let is_only_a_risk = staying == 1 && self.spares(set).count() == 1 && !self.falls_back;
-        let least = match (is_needed, is_only_a_risk) {
+        // A voter that has left grants nothing, and only takes part in decisions for a short time.
+        let can_wait = staying == set.voters.len();
+        let least = match (is_needed && can_wait, is_only_a_risk) {
             (false, _) => Presence::Starting,
             (true, false) => Presence::Flapping,
             (true, true) => Presence::Steady,
@@ -102,7 +104,14 @@ impl Roster {
             Presence::Gone => set.voters.len() > 2 && (is_replaced || self.falls_back),
             _ => false,
         };
-        goes.then(|| self.without_absent(set, worst))
+        let next = goes.then(|| self.without_absent(set, worst))?;
+        if next.is_guarded_pair() || self.has_running(&next, next.quorum()) {
+            return Some(next);
+        }
+        // The rest could decide nothing without the voter that leaves, so an absent one goes first.
+        let absent =
+            self.voters(set).find(|voter| matches!(voter.presence, Presence::Gone | Presence::Absent));
+        Some(absent.map_or(next, |absent| self.without_absent(set, absent)))
     }
 
     /// F4: a witness or a named voter that has returned gets a vote, and then its deputy loses one.
