@@ -274,3 +274,17 @@ fn firewall_is_not_blamed_for_a_service_that_was_down() {
     world.run_until(world.now + 4 * SECOND);
     assert_eq!(world.engine(0).snapshot(world.local(0)).vips[0].blocked, ["n1"], "a known firewall stays");
 }
+
+#[test]
+fn best_candidate_takes_over_if_the_owner_fails_just_after_a_commit() {
+    for seed in 0..20 {
+        let mut world = running(Plan { preempt: false, ..one_vip(seed, 4) }, 2);
+        world.start(3);
+        while [1, 3].iter().any(|at| world.hosts[*at].mode != Mode::Quorum) {
+            world.run_until(world.now + MS);
+        }
+        world.power_off(0);
+        world.run_until(world.now + SECOND);
+        assert_eq!(world.holders(world.vips()[0]), [1], "seed {seed}");
+    }
+}

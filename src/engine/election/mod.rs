@@ -61,7 +61,7 @@ pub(crate) struct Election {
     /// This node's bids in its next advert, ordered by VIP.
     bids: Arc<[Bid]>,
     /// See [`Election::admits_new_owners_at`].
-    #[serde(skip)] // it only delays handovers
+    #[serde(skip)] // it only delays handovers and requests
     no_new_owner_until: Instant,
     /// When members that left or failed long ago are forgotten next.
     next_housekeeping: Instant,

@@ -206,7 +206,11 @@ impl Vip {
     /// When this node may request the VIP, if nothing changes. `rank`: how many candidates rank before it. `None`: the
     /// VIP has an owner, or it is not known yet whether another host answers for it.
     fn may_request_at(&self, rank: u32, view: &View) -> Option<Instant> {
-        let free_since = self.free_since?;
+        let mut free_since = self.free_since?;
+        if Decider::of(view) == Decider::Majority {
+            // S4: the turns begin when the voters admit a new owner. Otherwise, the luckiest retry would win.
+            free_since = free_since.max(view.election.admits_new_owners_at().unwrap_or_default());
+        }
         // After a stall that all nodes may have shared, the previous owner goes first, because it has the connections.
         let timers = &view.election.timers;
         let doubt_until = view.node.stalls.doubt_until(timers);
