@@ -20,10 +20,13 @@ pub(crate) enum Mark {
     Witness = 3,
     /// It has lost its vote while it was away, and gets it back.
     Owed = 4,
+    /// It is one of two voters that only do without a majority because of `pair_fallback`.
+    FellBack = 5,
 }
 
 impl Mark {
-    pub const ALL: [Mark; 4] = [Mark::Named, Mark::Excluded, Mark::Witness, Mark::Owed];
+    /// The marks that follow a member from one voter set to the next.
+    pub const LASTING: [Mark; 4] = [Mark::Named, Mark::Excluded, Mark::Witness, Mark::Owed];
 
     pub fn is_on(self, node: NodeId, set: &VoterSet) -> bool {
         match self {

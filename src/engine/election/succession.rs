@@ -139,11 +139,19 @@ impl Roster {
 
     /// Lets two voters begin or cease to need each other.
     fn change_promise(&self, set: &VoterSet) -> Option<VoterSet> {
+        let [first, _] = set.voters[..] else { return None };
         let is_third_gone =
             self.eligible(set).all(|it| set.contains(it.node) || it.presence == Presence::Gone);
-        let strict =
-            self.is_always_strict || self.keeps_promise(set, set) && !(self.falls_back && is_third_gone);
-        (set.voters.len() == 2 && strict != set.strict).then(|| VoterSet { strict, ..plain(set) })
+        let is_passing = self.is_pair_passing(set);
+        let strict = self.is_always_strict
+            || is_passing
+                && match self.falls_back {
+                    true => set.strict && !is_third_gone,
+                    false => set.strict || Mark::FellBack.is_on(first, set),
+                };
+        let mut next = VoterSet { strict, ..plain(set) };
+        Mark::FellBack.put(first, is_passing && !strict, &mut next);
+        (strict != set.strict).then_some(next)
     }
 
     /// F3: gives a strict pair a third voter that is away. A majority is still two, but then any two will do.
@@ -206,7 +214,7 @@ impl Roster {
         }
         let expelled = next.removed.last().copied().filter(|node| !set.removed.contains(node));
         for node in named.into_iter().chain(expelled) {
-            Mark::ALL.iter().for_each(|mark| mark.put(node, false, &mut marked));
+            Mark::LASTING.iter().for_each(|mark| mark.put(node, false, &mut marked));
         }
         match named {
             // The number of voters only stays above `voters_max` if all are named.
@@ -229,7 +237,7 @@ impl Roster {
         let mut next = self.with_vote(set, voter.node, false);
         Mark::Owed.put(voter.node, claim(voter, set) > Claim::None, &mut next);
         if voter.presence == Presence::Left {
-            Mark::ALL.iter().for_each(|mark| mark.put(voter.node, false, &mut next));
+            Mark::LASTING.iter().for_each(|mark| mark.put(voter.node, false, &mut next));
         }
         let next = self.completed(set, next);
         // A voter that is only absent may still grant VIPs, so the others must go on with a majority.
@@ -252,15 +260,18 @@ impl Roster {
     fn completed(&self, set: &VoterSet, mut next: VoterSet) -> VoterSet {
         next.chosen = marks::has_choices(&next);
         let is_reduced = next.voters.len() < 3 && next.step != Step::Recover;
-        next.strict = self.is_always_strict || is_reduced && self.keeps_promise(set, &next);
+        let had_majority = set.strict || set.voters.len() > 2 || set.voters.len() == 1 && is_old_choice(set);
+        next.strict = self.is_always_strict || is_reduced && had_majority && self.is_pair_passing(&next);
+        if next.voters != set.voters {
+            set.voters.iter().for_each(|voter| Mark::FellBack.put(*voter, false, &mut next));
+        }
         next
     }
 
-    /// Whether "never two owners" holds under `set`, and `next` is not meant to have exactly two voters for good.
-    fn keeps_promise(&self, set: &VoterSet, next: &VoterSet) -> bool {
-        let members = self.eligible(next).count();
-        let holds = set.strict || set.voters.len() > 2 || set.voters.len() == 1 && is_old_choice(set);
-        holds && members > 1 && self.target(next).min(members) != 2
+    /// Whether two voters would only be a step on the way to another number.
+    fn is_pair_passing(&self, set: &VoterSet) -> bool {
+        let members = self.eligible(set).count();
+        members > 1 && self.target(set).min(members) != 2
     }
 
     /// The number of voters that the cluster should have.

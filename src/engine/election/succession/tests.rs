@@ -70,7 +70,9 @@ fn voters_follow_the_living() {
     }
     assert_eq!(way(&roster(&[Steady, Stopping]), &VoterSet { strict: false, ..set(2) }), []);
     let falls_back = Roster { falls_back: true, ..roster(&[Steady, Steady, Gone]) };
-    assert_eq!(text(&way(&falls_back, &set(3))), "01 01!");
+    let fallen = way(&falls_back, &set(3));
+    assert_eq!(text(&fallen), "01 01!");
+    assert_eq!(text(&way(&roster(&[Steady, Steady, Gone]), &fallen[1])), "01 012", "the key was removed");
 }
 
 #[test]
