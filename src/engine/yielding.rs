@@ -15,7 +15,10 @@ use std::time::Duration;
 /// It waits as long after each new voter set, until the other nodes have that.
 const NOTICE: Duration = Duration::from_millis(400);
 /// A stopping voter ends after this time. With 3 s for its hooks, that is within the unit's `TimeoutStopSec`.
-const MAX_YIELD_TIME: Duration = Duration::from_millis(6500);
+const MAX_YIELD_TIME: Duration = Duration::from_millis(9500);
+/// A yield only begins if its last step is due within this time. That is enough for two steps with the profile `wan`, also just
+/// after another change.
+const MAX_PLANNED_TIME: Duration = Duration::from_millis(8300);
 
 impl Engine {
     /// `None`: a member is known to have a release whose voters do not follow the living.
@@ -114,9 +117,11 @@ impl Engine {
     fn yield_in_time(&self, roster: &Roster, since: Instant, now: Instant) -> Option<Yield> {
         let (voters, lease) = (&self.election.voters, self.election.longest_lease());
         let plan = roster.yield_plan(voters.set()?)?;
-        let last_step =
-            now.max(since + NOTICE).max(voters.settles_at(lease, now)) + lease * 2 * (plan.steps - 1);
+        // Steps are proposed together with regular adverts, so they can be a little late.
+        let due = voters.settles_at(lease, now).max(since + NOTICE);
+        let last_step = if now > due + NOTICE { now } else { due } + lease * 2 * (plan.steps - 1);
         let can_decide = !voters.is_preparing() && self.why_undecidable(now).is_none();
-        (can_decide && last_step + NOTICE <= since + MAX_YIELD_TIME).then_some(plan)
+        let limit = if voters.adopted_at() > since { MAX_YIELD_TIME - NOTICE } else { MAX_PLANNED_TIME };
+        (can_decide && last_step <= since + limit).then_some(plan)
     }
 }

@@ -276,3 +276,21 @@ fn copy_does_not_yield_the_vote_of_its_original() {
     stop(&mut world, &[3], 0);
     assert_eq!(voters(&world), [0, 1, 2]);
 }
+
+#[test]
+fn yield_with_the_profile_wan_fits_in_just_after_another_change() {
+    let timers = Timers { advert: Duration::from_millis(200), lease: Duration::from_secs(2) };
+    for seed in 0..8 {
+        let mut world = running(Plan { timers, ..one_vip(seed, 3) }, 3);
+        calm(&mut world, 10);
+        stop(&mut world, &[1, 2], 0);
+        world.start(1);
+        while !world.votes(2) {
+            world.run_until(world.now + MS);
+        }
+        world.run_until(world.now + (5 + seed * 60) * MS);
+        world.stop(1, false);
+        calm(&mut world, 13);
+        assert_eq!(voters(&world), [0]);
+    }
+}
