@@ -195,6 +195,7 @@ fn hosts_that_stopped_earlier_wait_for_the_last_voter_or_a_recovery() {
     (1..3).for_each(|at| world.start(at));
     assert_eq!(watch(&mut world, 5 * SECOND).gap, 5000);
     let problems = world.engine(2).snapshot(world.local(2)).summary().problems;
+    assert!(problems[0].text.contains("too few voters"), "{problems:?}");
     let problem = problems.iter().find(|problem| problem.code == "no_majority").unwrap();
     assert!(
         problem.text.ends_with("last knew: n0") && problem.fix.as_ref().unwrap().contains("start all hosts")

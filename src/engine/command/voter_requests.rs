@@ -197,6 +197,9 @@ impl Engine {
         if alive > count / 2 {
             return Ok(());
         }
+        if count == 0 {
+            return Err("it is the only voter; start it, or see `haclusterd voter recover --help`".into());
+        }
         Err(format!(
             "only {alive} of the {count} remaining voters would be alive, which is no majority; start the \
              others first, or see `haclusterd voter recover --help`"

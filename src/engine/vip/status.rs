@@ -257,7 +257,10 @@ impl Vip {
     }
 
     fn no_owner_reason(&self, no_candidate: bool, view: &View) -> OwnerReason {
-        if view.election.voters.mode() == Mode::Quorum && !view.election.lease.in_contact(view.now) {
+        let voters = &view.election.voters;
+        let needs_others =
+            voters.mode() == Mode::Quorum || voters.mode() == Mode::Single && !voters.is_voter(view.me());
+        if needs_others && !view.election.lease.in_contact(view.now) {
             return OwnerReason::NoContact;
         }
         if let Some(reason) = self.takeover_obstacle(view) {
