@@ -245,7 +245,8 @@ fn scripts_that_cannot_run_keep_no_host_from_serving() {
         site.until("status names each", || {
             ["chmod go-w", "chmod +x", "CRLF", "not-in-path"].iter().all(|text| status().contains(text))
         });
-        assert_eq!(site.read(1, "ran"), "lab\n");
+        // Each run empties the file before it writes.
+        site.until("the script has run with its variable", || site.read(1, "ran") == "lab\n");
         assert!(!site.path(1, "ran-unsafe").exists());
         for script in scripts {
             let file = site.write(1, "one", 0o644, &conf(std::slice::from_ref(&script)));

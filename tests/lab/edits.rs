@@ -201,6 +201,9 @@ fn new_node_gets_checks_and_hooks_and_says_what_it_lacks() {
         lab.node(3).start();
         until_status_has(&lab, 1, "lb3: hook a does not run");
         let ran = install(&lab, 3);
+        lab.until("lb3 votes", |lab| {
+            lab.nodes[2].ask("status").unwrap_or_default()["cluster"]["mode"] == "quorum"
+        });
         lab.until_ok(1..=3);
         ends(&lab, 1, "move 10.0.0.100 lb3", 0, "");
         lab.until("the hook has run", |_| ran.exists());
