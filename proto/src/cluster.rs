@@ -20,6 +20,7 @@ use crate::cloud::CloudReport;
 use crate::findings::Findings;
 use crate::level::Level;
 use crate::reach::Reach;
+use crate::readiness::Readiness;
 use crate::service::Protocol;
 use crate::units::{AddrId, ClusterId, Incarnation, NodeId, Priority, Term, VipId};
 use serde::{Deserialize, Serialize};
@@ -70,6 +71,8 @@ pub enum Message {
     Reach(Reach),
     /// The sender no longer owns VIPs, and why.
     Release(Release),
+    /// What the sender could serve.
+    Readiness(Readiness),
 }
 
 impl Message {
@@ -80,6 +83,7 @@ impl Message {
             Message::Missing(_) | Message::Relayed(_) | Message::RelayedMove(..) => Level::RELAYS,
             Message::Findings(_) => Level::DEGREES,
             Message::Reach(_) | Message::Release(_) => Level::TRUTH,
+            Message::Readiness(_) => Level::FORECASTS,
             _ => Level::FIRST,
         }
     }

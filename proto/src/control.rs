@@ -508,6 +508,12 @@ pub struct Cluster {
     pub witnesses: Vec<String>,
     /// An operator has chosen the voters, so none is added automatically.
     pub voters_chosen: bool,
+    /// Each voter is needed for a majority, although the members and the configuration would allow more voters.
+    #[serde(default)]
+    pub lacks_voters: bool,
+    /// Names of the only nodes that may change the cluster. Empty: all may.
+    #[serde(default)]
+    pub managed_from: Vec<String>,
     /// Description of the change of the voter set that is under way, if this node knows of one.
     pub voters_change: Option<String>,
     /// Why the last change of the voter set that was requested on this node was canceled. `None`: it was not.
@@ -616,6 +622,22 @@ pub struct Member {
     /// How badly its checks fail. `None`: none has failed.
     #[serde(default)]
     pub failure: Option<Degree>,
+    /// No adverts arrive because its daemon was stopped cleanly.
+    #[serde(default)]
+    pub stopped: bool,
+    /// How `haclusterd remove` can remove it now. `None`: it is alive, or the voters would refuse.
+    #[serde(default)]
+    pub removal: Option<Removal>,
+}
+
+/// How a failed member can be removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Removal {
+    /// Without an option.
+    Plain,
+    /// An operator must vouch that its host is off.
+    PoweredOff,
 }
 
 /// Whether a member takes part in the cluster.
@@ -730,6 +752,24 @@ pub struct Vip {
     /// Names of the nodes that refuse port tests in the same way as its owner. Only clients can show whether they work.
     #[serde(default)]
     pub unverified: Vec<String>,
+    /// The owner's service answers, although `owner_failure` says that it is down.
+    #[serde(default)]
+    pub owner_answers: bool,
+    /// The nodes whose failure alone would leave it unserved. `None`: it is not served now, or they are not known.
+    #[serde(default)]
+    pub needs: Option<Vec<Need>>,
+    /// Names of the other nodes that its configuration allows, if none of them could take it over.
+    #[serde(default)]
+    pub unfit_backups: Vec<String>,
+}
+
+/// A node without which a VIP would not be served.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Need {
+    /// Name of the node.
+    pub node: String,
+    /// That only holds for a crash, not for a clean stop.
+    pub safe_to_stop: bool,
 }
 
 /// A node's effective priority for one VIP.

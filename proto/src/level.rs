@@ -33,6 +33,8 @@ impl Level {
     pub const TRUTH: Level = Level(2);
     /// Adds `cluster.pair_fallback`.
     pub const PAIR_FALLBACK: Level = Level(3);
+    /// Adds the message about what a node could serve.
+    pub const FORECASTS: Level = Level(3);
     /// The level of this release.
     pub const NEWEST: Level = Level::PAIR_FALLBACK;
 

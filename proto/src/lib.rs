@@ -21,6 +21,7 @@ pub mod ndp;
 pub mod packet;
 pub mod problem;
 pub mod reach;
+pub mod readiness;
 pub mod service;
 pub mod settings;
 pub mod summary;

@@ -2,7 +2,7 @@
 
 mod catalog;
 
-pub use catalog::{ProblemKind, REMOVED};
+pub use catalog::{ProblemKind, REMOVED, recover_command};
 use serde::{Deserialize, Serialize};
 use std::hash::Hasher;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! The state of a cluster in one word, and what is broken. Commands, metrics and the status page all show this one assessment.
 
-use crate::control::{Degree, Health, Member, MemberState, Mode, Snapshot, Vip, VipState};
+use crate::control::{Degree, Health, Member, MemberState, Mode, Removal, Snapshot, Vip, VipState};
 use crate::member::CheckState;
 pub use crate::problem::Problem;
-use crate::problem::ProblemKind;
+use crate::problem::{ProblemKind, recover_command};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -11,7 +11,8 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum State {
-    /// Every VIP is served, and nothing needs attention.
+    /// Every VIP is served, would survive the loss of any one node as far as its configuration allows, and nothing
+    /// needs attention.
     Ok = 0,
     /// Every VIP has an owner, but something needs attention.
     Degraded = 1,
@@ -74,7 +75,9 @@ impl Snapshot {
     pub fn summary_with(&self, reported: Vec<Problem>) -> Summary {
         let mut problems: Vec<Problem> = self.vips.iter().filter_map(|vip| self.vip_problem(vip)).collect();
         let served = self.vips.len() - problems.len();
-        if self.is_stranded() {
+        // A removed node that recovered would be a second owner.
+        let removed = Problem::from(ProblemKind::Removed).code;
+        if self.is_stranded() && !reported.iter().any(|problem| problem.code == removed) {
             problems.extend(self.voters_problem());
         }
         problems.extend(self.cluster.shared_failures.iter().filter_map(|check| self.shared_problem(check)));
@@ -82,10 +85,14 @@ impl Snapshot {
             self.members
                 .iter()
                 .filter(|member| !self.has_only_shared_pages(member))
-                .filter_map(|member| member_problem(member, self.start_command())),
+                .filter_map(|member| self.member_problem(member)),
         );
         problems.extend(self.standby_problem());
         problems.extend(reported);
+        // Any other problem is the likely cause of these, and has a better remedy.
+        if problems.is_empty() {
+            problems.extend(self.redundancy_problem());
+        }
         let state = match () {
             () if served < self.vips.len() => State::Down,
             () if problems.is_empty() => State::Ok,
@@ -123,16 +130,50 @@ impl Snapshot {
 
     /// The first VIP that could not fail over, because its other nodes are in standby.
     fn standby_problem(&self) -> Option<Problem> {
-        let is_alone = |vip: &&Vip| vip.owner.is_some() && vip.next_owner.is_none() && vip.role.is_none();
-        self.vips.iter().filter(is_alone).find_map(|vip| {
-            let could_own = |member: &&Member| {
-                member.standby
-                    && member.state == MemberState::Alive
-                    && member.role == crate::Role::Member
-                    && (vip.only.is_empty() || vip.only.contains(&member.name))
-            };
-            let node = &self.members.iter().find(could_own)?.name;
+        self.vips.iter().find_map(|vip| {
+            let mut backups = self.members.iter().filter(|member| vip.unfit_backups.contains(&member.name));
+            let node = &backups.find(|member| member.standby && member.state == MemberState::Alive)?.name;
             Some(ProblemKind::BackupInStandby { node, vip: &vip.name }.into())
+        })
+    }
+
+    /// The problem that a single failure would end the service, although the configuration offers better.
+    fn redundancy_problem(&self) -> Option<Problem> {
+        if let Some(Vip { name, owner: Some(owner), unfit_backups, .. }) =
+            self.vips.iter().find(|vip| !vip.unfit_backups.is_empty())
+        {
+            return Some(ProblemKind::NoBackup { vip: name, owner, backups: unfit_backups }.into());
+        }
+        let is_at_risk =
+            self.vips.iter().any(|vip| vip.needs.as_ref().is_some_and(|needs| !needs.is_empty()));
+        let auto = if self.cluster.voters_chosen { self.on_manager("haclusterd voter auto") } else { None };
+        (self.cluster.lacks_voters && is_at_risk)
+            .then(|| ProblemKind::TooFewVoters { voters: &self.cluster.voters, auto: auto.as_deref() }.into())
+    }
+
+    /// A command that changes the cluster, with the node on which it must run. `None`: no such node is alive.
+    fn on_manager(&self, command: &str) -> Option<String> {
+        let managers = &self.cluster.managed_from;
+        if managers.is_empty() || managers.contains(&self.node) {
+            return Some(command.into());
+        }
+        Some(format!("on {}: {command}", managers.iter().find(|name| self.is_alive(name))?))
+    }
+
+    fn member(&self, name: &str) -> Option<&Member> {
+        self.members.iter().find(|member| member.name == name && member.state != MemberState::Left)
+    }
+
+    fn is_alive(&self, name: &str) -> bool {
+        self.member(name).is_some_and(|member| member.state == MemberState::Alive)
+    }
+
+    /// The member's failed checks that count for the VIP, including its role.
+    fn failures<'a>(&self, vip: &Vip, member: &'a Member) -> impl Iterator<Item = &'a CheckState> {
+        failed_checks(member).filter(|check| match &vip.checks {
+            _ if vip.role.as_ref() == Some(&check.name) => true,
+            Some(names) => names.contains(&check.name),
+            None => vip.role.is_none() && !self.cluster.roles.contains(&check.name),
         })
     }
 
@@ -143,12 +184,13 @@ impl Snapshot {
 
     fn vip_problem(&self, vip: &Vip) -> Option<Problem> {
         let Vip { name, reason, interface, .. } = vip;
-        let owner = self.members.iter().find(|member| Some(&member.name) == vip.owner.as_ref());
+        let owner = vip.owner.as_ref().and_then(|name| self.member(name));
         let in_standby = self.members.iter().find(|member| {
             member.standby
                 && member.state == MemberState::Alive
                 && member.role == crate::Role::Member
-                && member.health != Health::Failed
+                && (vip.only.is_empty() || vip.only.contains(&member.name))
+                && self.failures(vip, member).next().is_none()
         });
         let in_standby = in_standby.map(|member| member.name.as_str());
         let cloud_error = vip.cloud.as_ref().and_then(|cloud| cloud.error.as_ref());
@@ -160,9 +202,13 @@ impl Snapshot {
                     (None, None) => {
                         vip.checks.is_none() && owner.health == Health::Failed && owner.priority.is_none()
                     }
-                    (degree, _) => degree == Some(Degree::Down),
+                    (degree, _) => degree == Some(Degree::Down) && !vip.owner_answers,
                 };
-                ProblemKind::OwnerFails { vip: name, owner: &owner.filter(is_down)?.name, in_standby }
+                let owner = owner.filter(is_down)?;
+                let why = &reasons(self.failures(vip, owner)).unwrap_or_else(|| owner.reason.clone());
+                return Some(
+                    ProblemKind::OwnerFails { vip: name, owner: &owner.name, why, in_standby }.into(),
+                );
             }
             VipState::Moving => ProblemKind::Moving { vip: name },
             VipState::Unowned if self.is_cut_off() => ProblemKind::OwnerUnknown { vip: name, why: reason },
@@ -182,12 +228,13 @@ impl Snapshot {
             VipState::Unreachable => ProblemKind::Unreachable {
                 vip: name,
                 why: cloud_error.unwrap_or(reason),
-                next: vip.next_owner.as_deref(),
+                next: vip.next_owner.as_deref().filter(|next| {
+                    self.member(next).is_some_and(|next| self.failures(vip, next).next().is_none())
+                }),
                 cloud_fails: cloud_error.is_some(),
-                is_stuck: match (&vip.cloud, &vip.next_owner) {
-                    (Some(cloud), Some(next)) => !cloud.routes_to_owner && cloud.unable.contains(next),
-                    _ => false,
-                },
+                is_stuck: vip.cloud.as_ref().is_some_and(|cloud| {
+                    !cloud.routes_to_owner && cloud.unable.iter().any(|node| Some(node) != vip.owner.as_ref())
+                }),
             },
         };
         Some(kind.into())
@@ -226,15 +273,25 @@ impl Snapshot {
         let cluster = &self.cluster;
         let (contacts, voters) = (cluster.voters_in_contact, cluster.voters.len());
         let failed = self.members.iter().filter(|member| member.voter && is_missing(member)).count();
-        let is_alive = |name: &&String| {
-            self.members.iter().any(|member| member.name == **name && member.state == MemberState::Alive)
+        let (alive, absent): (Vec<String>, Vec<String>) =
+            cluster.voters.iter().cloned().partition(|name| self.is_alive(name));
+        let recover = if alive.len() < cluster.quorum {
+            self.on_manager(&recover_command(&alive, &self.node))
+        } else {
+            None
         };
-        let absent: Vec<String> = cluster.voters.iter().filter(|name| !is_alive(name)).cloned().collect();
         let (quorum, absent, start) = (cluster.quorum, &absent[..], self.start_command());
         let kind = if cluster.mode == Mode::Joining {
             ProblemKind::VotersUnknown
         } else if self.lacks_majority() {
-            ProblemKind::NoMajority { contacts, voters: &cluster.voters, quorum, absent, start }
+            ProblemKind::NoMajority {
+                contacts,
+                voters: &cluster.voters,
+                quorum,
+                absent,
+                start,
+                recover: recover.as_deref(),
+            }
         } else if contacts + failed < voters {
             ProblemKind::VoterOutOfContact { contacts, voters, quorum, absent, start }
         } else {
@@ -242,6 +299,53 @@ impl Snapshot {
         };
         Some(kind.into())
     }
+
+    fn member_problem(&self, member: &Member) -> Option<Problem> {
+        let Member { name: node, state, .. } = member;
+        if is_missing(member) {
+            let start = self.start_command();
+            let remove = member.removal.and_then(|removal| {
+                let option = if removal == Removal::PoweredOff { " --powered-off" } else { "" };
+                self.on_manager(&format!("haclusterd remove {node}{option}"))
+            });
+            let remove = remove.as_deref();
+            let kind = match state {
+                _ if member.unreadable => ProblemKind::NoReadableAdverts { node },
+                _ if member.standby => ProblemKind::InMaintenance { node, start },
+                _ if member.stopped => ProblemKind::Stopped { node, start, remove },
+                MemberState::Suspect => ProblemKind::Suspect { node, start },
+                _ => ProblemKind::Failed { node, start, remove },
+            };
+            return Some(Problem { age_ms: member.last_advert_ms, ..kind.into() });
+        }
+        // The member's reason is only that of its worst check, but that in full length.
+        let others = failed_checks(member).filter(|check| {
+            !self.cluster.roles.contains(&check.name)
+                && !member.reason.starts_with(&format!("{}:", check.name))
+        });
+        let why = &match reasons(others) {
+            Some(others) => format!("{}; {others}", member.reason),
+            None => member.reason.clone(),
+        };
+        let nginx = failed_checks(member).find(|check| check.name == "nginx");
+        let kind = match member.health {
+            _ if *state != MemberState::Alive => return None,
+            Health::Failed if member.failure == Some(Degree::Page) => ProblemKind::PageFails { node, why },
+            Health::Failed if nginx.is_some_and(|check| !check.is_about_log_disk()) => {
+                ProblemKind::NginxFails { node, why }
+            }
+            Health::Failed => ProblemKind::CheckFails { node, why },
+            Health::Saturated => ProblemKind::Saturated { node, why },
+            Health::Warn => ProblemKind::CheckWarns { node, why },
+            Health::Ok | Health::Unknown | Health::Unchecked => return None,
+        };
+        Some(Problem { age_ms: Some(member.unchanged_ms), ..kind.into() })
+    }
+}
+
+/// Why these checks fail. Each reason begins with the check's name. `None`: there are no checks.
+fn reasons<'a>(checks: impl Iterator<Item = &'a CheckState>) -> Option<String> {
+    checks.map(|check| check.reason.clone()).reduce(|all, one| format!("{all}; {one}"))
 }
 
 fn failed_checks(member: &Member) -> impl Iterator<Item = &CheckState> {
@@ -254,31 +358,4 @@ fn is_missing(member: &Member) -> bool {
         MemberState::Joining => member.unchanged_ms > MAX_JOINING_MS,
         MemberState::Alive | MemberState::Left => false,
     }
-}
-
-/// `start`: the command that starts a daemon.
-fn member_problem(member: &Member, start: &str) -> Option<Problem> {
-    let Member { name: node, reason: why, state, .. } = member;
-    if is_missing(member) {
-        let kind = match state {
-            _ if member.unreadable => ProblemKind::NoReadableAdverts { node },
-            _ if member.standby => ProblemKind::InMaintenance { node, start },
-            MemberState::Suspect => ProblemKind::Suspect { node, start },
-            _ => ProblemKind::Failed { node, start },
-        };
-        return Some(Problem { age_ms: member.last_advert_ms, ..kind.into() });
-    }
-    let nginx = failed_checks(member).find(|check| check.name == "nginx");
-    let kind = match member.health {
-        _ if *state != MemberState::Alive => return None,
-        Health::Failed if member.failure == Some(Degree::Page) => ProblemKind::PageFails { node, why },
-        Health::Failed if nginx.is_some_and(|check| !check.is_about_log_disk()) => {
-            ProblemKind::NginxFails { node, why }
-        }
-        Health::Failed => ProblemKind::CheckFails { node, why },
-        Health::Saturated => ProblemKind::Saturated { node, why },
-        Health::Warn => ProblemKind::CheckWarns { node, why },
-        Health::Ok | Health::Unknown | Health::Unchecked => return None,
-    };
-    Some(Problem { age_ms: Some(member.unchanged_ms), ..kind.into() })
 }

@@ -7,7 +7,7 @@ use super::{ANSWER_TIMEOUT, fail, members, no_daemon, status};
 use crate::io::api::control;
 use crate::old_names;
 use haclusterd_proto::Role;
-use haclusterd_proto::control::{Health, Member, MemberState, Snapshot, Vip};
+use haclusterd_proto::control::{Health, Member, MemberState, Need, Snapshot, Vip};
 use haclusterd_proto::member::CheckState;
 use serde::Serialize;
 use std::path::Path;
@@ -92,9 +92,7 @@ pub(super) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> String {
     let mut text = format!("{}: {owner}: {}\n", vip.name, table::printable(&vip.reason));
     match &vip.next_owner {
         Some(next) => text += &format!("next owner: {next}{}\n", takeover_condition(vip, next, members)),
-        None if vip.owner.is_some() => {
-            text += "next owner: none, because no other node could take over now\n"
-        }
+        None if vip.owner.is_some() => text += &format!("next owner: {}\n", no_next_owner(vip)),
         None => {}
     }
     if !vip.blocked.is_empty() {
@@ -118,6 +116,7 @@ pub(super) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> String {
         let reason = match member.role {
             Role::Witness => "a witness never owns a VIP",
             Role::Member if could_own(member) => "not in only",
+            Role::Member if member.stopped => "stopped",
             Role::Member => member.state.as_str(),
         };
         rows.push(row(&marked(&member.name, member.is_self), "= priority", "out", None, reason));
@@ -125,11 +124,25 @@ pub(super) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> String {
     text + &table::render(&rows, color)
 }
 
+/// Why a VIP with an owner has no next one.
+fn no_next_owner(vip: &Vip) -> String {
+    match vip.needs.iter().flatten().find(|need| Some(&need.node) == vip.owner.as_ref()) {
+        Some(Need { node, safe_to_stop: true }) => {
+            format!("none after a crash of {node}; only a clean stop, `standby` or `move` hands it over")
+        }
+        None if vip.needs.is_none() && vip.term == 0 => {
+            "not known, because VRRP does not show backups".into()
+        }
+        _ => "none, because no other node could take over after a failure; see `haclusterd status`".into(),
+    }
+}
+
 /// When the next owner takes over, as the end of a sentence. Empty if the VIP has no owner.
 fn takeover_condition(vip: &Vip, next: &str, members: &[Member]) -> String {
     let Some(owner) = vip.owner.as_deref() else { return String::new() };
     let priority = |name: &str| priority(vip, members.iter().find(|member| member.name == name)?);
-    let priorities_decide = vip.moved_to.is_none() && place(vip, owner) == place(vip, next);
+    // A virtual router has no term, and priorities of its own.
+    let priorities_decide = vip.term > 0 && vip.moved_to.is_none() && place(vip, owner) == place(vip, next);
     let fails = if vip.role.is_some() { "fails or loses the role" } else { "fails" };
     match (priority(owner), priority(next)) {
         (Some(own), Some(other)) if own >= other && priorities_decide => {

@@ -29,6 +29,7 @@ States:
   alive    adverts arrive
   suspect  3 adverts missed
   failed   6 adverts missed, or a majority of voters lost contact with the node
+  stopped  shut down cleanly; `failed` in the JSON and for --state
   left     left the cluster for good
   joining  known, but no advert received yet
   standby  alive, but an operator keeps it from owning VIPs
@@ -123,6 +124,7 @@ fn row(member: &Member, roles: &[String], more: &[&str]) -> Vec<Cell> {
         addresses(member),
         match member.standby && is_present(member) {
             true => Cell::new("standby", Tone::Warn),
+            false if member.stopped => Cell::new("stopped", Tone::Warn),
             false => Cell::new(member.state.as_str(), state_tone(member.state)),
         },
         checks(member, roles),

@@ -2,8 +2,8 @@
 
 use haclusterd_proto::cloud::{Cloud, CloudStatus};
 use haclusterd_proto::control::{
-    Cluster, Event, Finishing, Health, Member, MemberState, Mode, SCHEMA, Snapshot, Vip, VipPriority,
-    VipState,
+    Cluster, Event, Finishing, Health, Member, MemberState, Mode, Need, Removal, SCHEMA, Snapshot, Vip,
+    VipPriority, VipState,
 };
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::CheckState;
@@ -31,6 +31,8 @@ pub fn three_nodes() -> Snapshot {
             as_keepalived: false,
             voters_settling: false,
             voters_chosen: false,
+            lacks_voters: false,
+            managed_from: vec![],
             voters_change: None,
             voters_change_canceled: None,
             voters_in_contact: 3,
@@ -71,6 +73,9 @@ pub fn three_nodes() -> Snapshot {
             unowned_ms: None,
             blocked: vec![],
             unverified: vec![],
+            owner_answers: false,
+            needs: Some(vec![]),
+            unfit_backups: vec![],
         }],
         warnings: vec![],
         events: vec![],
@@ -107,6 +112,10 @@ pub fn lb3_failed() -> Snapshot {
     let lb3 = &mut snapshot.members[2];
     (lb3.state, lb3.priority, lb3.last_advert_ms) = (MemberState::Failed, None, Some(41_300));
     lb3.unchanged_ms = 41_000;
+    lb3.removal = Some(Removal::Plain);
+    snapshot.vips[0].needs =
+        Some(["lb1", "lb2"].map(|node| Need { node: node.into(), safe_to_stop: true }).into());
+    snapshot.vips[0].next_owner = None;
     (snapshot.cluster.voters_in_contact, snapshot.cluster.members_alive) = (2, 2);
     snapshot.events = vec![event(41_000, "lb3 failed"), event(DAY_MS, "lb1 took web: priority 150 > 100")];
     snapshot.health = Some(snapshot.summary());
@@ -183,6 +192,7 @@ pub fn conflict() -> Snapshot {
     let vip = &mut snapshot.vips[0];
     (vip.state, vip.owner, vip.owned_here, vip.name) = (VipState::Conflict, None, false, String::new());
     (vip.owner_age_ms, vip.lease_remaining_ms, vip.next_owner) = (None, None, None);
+    vip.needs = None;
     vip.reason = "02:00:00:00:00:99 answers for 10.0.0.100".into();
     snapshot.warnings =
         vec!["conflict: 02:00:00:00:00:99, outside the cluster, answers for 10.0.0.100".into()];
@@ -222,6 +232,8 @@ fn member(number: u8, base_priority: u8) -> Member {
         role: Role::Member,
         voter: number <= 3,
         standby: false,
+        stopped: false,
+        removal: None,
         health: Health::Ok,
         failure: None,
         reason: String::new(),

@@ -61,7 +61,7 @@ Exit codes:
   1  refused
   3  the daemon does not answer")]
     Auto,
-    /// Choose new voters after a majority is lost for good (dangerous).
+    /// Choose new voters while a majority of them is off (dangerous).
     #[command(after_help = "\
 Only the nodes in --keep vote from now on. If another voter still runs somewhere,
 a VIP can get two owners. So power the other voters off first. Start them again

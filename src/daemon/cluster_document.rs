@@ -615,6 +615,6 @@ impl Keeper {
                 names(&abstained)
             );
         }
-        text + "; start the voters that are down, or if too many are lost for good, see `haclusterd voter recover --help`"
+        text + "; start the voters that are down, or if too many stay off, see `haclusterd voter recover --help`"
     }
 }

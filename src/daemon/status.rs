@@ -56,6 +56,7 @@ impl Status {
         snapshot.counters.extend(counters.map(|(name, count)| (name.to_owned(), count)));
         snapshot.counters.insert("events_unwritten".into(), self.node.events.unwritten());
         snapshot.cluster.as_keepalived = super::keepalived::AS_KEEPALIVED.get().is_some();
+        snapshot.cluster.managed_from.clone_from(&self.node.document.newest().document.managed_from);
         snapshot.events.extend(self.commands.latest());
         snapshot.events.sort_by_key(|event| event.age_ms);
         problems.extend(self.reports.found_by(Finder::CloudDetection));

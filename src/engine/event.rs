@@ -68,6 +68,8 @@ pub(crate) enum Notice {
     Alive(String),
     #[error("{0} has failed: no adverts are received from it")]
     Failed(String),
+    #[error("{0} was stopped")]
+    Stopped(String),
     #[error("{0} is a member of the cluster")]
     Joined(String),
     #[error("{0} left the cluster")]

@@ -168,6 +168,7 @@ impl Engine {
             }
             Message::Findings(findings) => self.receive_findings(from, findings, now),
             Message::Reach(reach) => self.receive_reach(from, reach, now),
+            Message::Readiness(readiness) => self.election.peers.set_readiness(from, readiness, now),
             Message::Release(release) => self.receive_release(from, &release),
             Message::Silent(silent) => self.election.receive_silent(from, &silent),
         }

@@ -19,7 +19,7 @@
 //! | `view` | what a VIP may read of these two |
 //! | `vip/` | all that concerns one VIP, and the steps of those that are due |
 //! | [`vrrp`]`/` | virtual routers |
-//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `voter_updates`, `yielding`, `command/`, `report/` | the methods of [`Engine`] |
+//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `voter_updates`, `yielding`, `command/`, `forecast/`, `report/` | the methods of [`Engine`] |
 //! | `document/`, [`pool`], [`acks`], [`alerts`] | the cluster document, real servers, neighbors and alerts; independent of [`Engine`] |
 
 #![warn(missing_docs)]
@@ -34,6 +34,7 @@ mod due;
 mod election;
 mod event;
 mod findings;
+mod forecast;
 pub mod hooks;
 mod inputs;
 mod interface;
@@ -322,6 +323,8 @@ impl Engine {
             let name = self.election.name_of(node);
             if is_alive {
                 self.outbox.info(Notice::Alive(name), now);
+            } else if self.election.peers.get(node).is_some_and(election::peers::Peer::is_stopping) {
+                self.outbox.warn(Notice::Stopped(name), now);
             } else {
                 self.outbox.warn(Notice::Failed(name), now);
             }

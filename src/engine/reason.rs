@@ -165,10 +165,7 @@ pub(crate) enum OwnerReason {
     RivalHeldDown(u8, String),
     #[error("priority {0}; {1} has priority {2}, but cannot take it over now")]
     RivalNotReady(u8, String, u8),
-    #[error(
-        "too few voters are in contact with this node, so it does not know the owner; run `haclusterd status` \
-         on another node"
-    )]
+    #[error("too few voters are in contact with this node")]
     NoContact,
     #[error(
         "no adverts are received from {other}, but {mac} answers for {vip}, so this node does not take it \

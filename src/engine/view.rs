@@ -6,9 +6,10 @@ use crate::interface::checks::Track;
 use crate::node::Node;
 use crate::node::ports::TRY_INTERVAL;
 use crate::time::{self, Instant};
-use haclusterd_proto::control::{Degree, Health};
+use haclusterd_proto::control::{Degree, Health, Mode};
 use haclusterd_proto::findings::{Findings, Standing};
 use haclusterd_proto::reach::Reach;
+use haclusterd_proto::readiness::Readiness;
 use haclusterd_proto::{NodeId, Priority, VipId};
 use std::time::Duration;
 
@@ -126,6 +127,17 @@ impl<'a> View<'a> {
         (self.now.since(at) < (self.idle_pause() + TRY_INTERVAL) * FINDINGS_VALID_ADVERTS).then_some(reach)
     }
 
+    /// What the node could serve, as of its last adverts. `None`: it has reported nothing with them.
+    pub fn readiness_of(&self, node: NodeId) -> Option<&Readiness> {
+        if node == self.me() {
+            return Some(&self.node.readiness);
+        }
+        let peer = self.election.peers.get(node).filter(|peer| !peer.left())?;
+        let (readiness, at) = peer.readiness()?;
+        (peer.last_advert_at()?.since(at) < (self.idle_pause() + TRY_INTERVAL) * FINDINGS_VALID_ADVERTS)
+            .then_some(readiness)
+    }
+
     /// The worst result of the node's checks. `None`: its record has not arrived.
     pub fn health_of(&self, node: NodeId) -> Option<Health> {
         match self.election.peers.get(node) {
@@ -134,15 +146,22 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether the node runs, but may be about to become a candidate, because a check has no result or has only just passed.
+    /// Whether the node runs, but may be about to become a candidate, because a check has no result or has only just passed,
+    /// or because it is about to become the third voter.
     pub fn is_getting_ready(&self, node: NodeId) -> bool {
         let is_recent = |peer: &Peer| self.now.since(peer.changed_at()) < MAX_ADVERT_LAG;
         self.is_alive(node)
             && match self.health_of(node) {
                 Some(Health::Unknown) => true,
                 Some(Health::Failed) => false,
+                _ if self.is_third(node) => true,
                 _ => self.election.peers.get(node).is_some_and(is_recent),
             }
+    }
+
+    /// Whether the node can own nothing because two others decide between them.
+    pub fn is_third(&self, node: NodeId) -> bool {
+        self.election.voters.mode() == Mode::TwoNode && !self.election.voters.is_voter(node)
     }
 
     /// Time between two regular adverts to all members.

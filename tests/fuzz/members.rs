@@ -168,6 +168,7 @@ pub mod seeds {
     use haclusterd_proto::member::CheckState;
     use haclusterd_proto::packet::{Have, List};
     use haclusterd_proto::reach::{Access, PortTest, Reach, Serving};
+    use haclusterd_proto::readiness::{Readiness, RouterRank};
     use haclusterd_proto::token::TokenId;
     use haclusterd_proto::{Incarnation, MacAddr, Role, Term, VipId};
     use wire::{DigestEntry, Id, Update};
@@ -227,6 +228,14 @@ pub mod seeds {
                 vips: vec![(vip, term)],
                 cause: "lb2 went into standby".into(),
                 is_outranked: false,
+            }),
+            Message::Readiness(Readiness {
+                misses_gateway: true,
+                answers: vec![VipId(1)],
+                routers: vec![(
+                    VipId(2),
+                    RouterRank { priority: Some(100), address: Some([10, 0, 0, 12].into()) },
+                )],
             }),
             Message::Reach(Reach {
                 incarnation: Default::default(),

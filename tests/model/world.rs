@@ -887,6 +887,7 @@ impl Packet {
             Message::Silent(_) => "silent".into(),
             Message::Observation(_) => "observation".into(),
             Message::Takeover(_) => "takeover".into(),
+            Message::Readiness(_) => "readiness".into(),
             Message::Release(_) => "release".into(),
             Message::Reach(_) => "port tests".into(),
             Message::Cloud(_) => "cloud".into(),

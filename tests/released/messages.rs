@@ -196,6 +196,7 @@ fn add_packets(examples: &mut Examples) {
             Message::RelayedMove(..) => "relayed move",
             Message::Findings(_) => "findings",
             Message::Reach(_) => "reach",
+            Message::Readiness(_) => "readiness",
             Message::Release(_) => "release",
         };
         examples.message(name, &Packet { have: Have::default(), list: List::Whole, message });

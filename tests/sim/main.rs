@@ -32,6 +32,7 @@ mod sites;
 mod slow_disks;
 mod succession;
 mod traces;
+mod verdicts;
 
 use haclusterd_engine::owner::Owner;
 use haclusterd_engine::time::Timers;

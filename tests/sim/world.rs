@@ -1263,7 +1263,7 @@ impl World {
     }
 
     /// A majority has lost its state, so I2 does not hold for the terms so far.
-    pub(crate) fn forget_terms(&mut self) {
+    pub fn forget_terms(&mut self) {
         self.highest_term.clear();
     }
 

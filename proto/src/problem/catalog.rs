@@ -63,10 +63,11 @@ macro_rules! catalog {
 catalog! {
     // VIPs that clients cannot use. `in_standby`: a node that could take over after `unstandby`.
 
-    OwnerFails { vip: &'a str, owner: &'a str, in_standby: Option<&'a str> } = "vip_owner_fails", Everywhere {
+    OwnerFails { vip: &'a str, owner: &'a str, why: &'a str, in_standby: Option<&'a str> }
+        = "vip_owner_fails", Everywhere {
         subject: vip;
         each: owner;
-        text: "{vip} is on {owner}, whose checks fail";
+        text: "{vip} is on {owner}, whose checks fail: {why}";
         fix: find_candidate(vip, in_standby);
     }
     Moving { vip: &'a str } = "vip_moving", Everywhere {
@@ -93,24 +94,29 @@ catalog! {
         text: "{vip} is on two hosts: {why}";
         fix: format!("find them: arping -I {interface} {address}{}", if is_alone { JOIN_INSTEAD } else { "" });
     }
-    /// `next`: the next owner. `is_stuck`: neither that node nor the owner can move the VIP in its cloud.
+    /// `next`: the next owner. `is_stuck`: neither a backup nor the owner can move the VIP in its cloud.
     Unreachable { vip: &'a str, why: &'a str, next: Option<&'a str>, cloud_fails: bool, is_stuck: bool }
         = "vip_unreachable", Everywhere {
         subject: vip;
         each: why;
         text: "{vip} cannot be reached: {why}";
         fix: match next {
-            None if cloud_fails => None,
-            None => Some("check the owner's firewall, VLAN and routes".to_owned()),
-            Some(_) if is_stuck => {
+            None if is_stuck => {
                 Some(format!("if the cloud still routes to another node: haclusterd move {vip} NODE --force"))
             }
+            None if cloud_fails => None,
+            None => Some("check the owner's firewall, VLAN and routes".to_owned()),
             Some(next) => Some(format!("haclusterd move {vip} {next}")),
         };
     }
 
     // Other problems of a VIP.
 
+    NoBackup { vip: &'a str, owner: &'a str, backups: &'a [String] } = "no_backup", Everywhere {
+        subject: vip;
+        text: "no node could take over {vip} if {owner} failed: not {}", backups.join(", nor ");
+        fix: format!("haclusterd explain {vip}");
+    }
     Doubtful { vip: &'a str, owner: &'a str } = "vip_doubtful", Reporter {
         each: vip, owner;
         text: "{vip}: {DOUBTFUL}; try it from a client, and check the firewall and the network of {owner}";
@@ -152,17 +158,22 @@ catalog! {
         text: "{why}";
     }
 
-    // Nodes. `start`: the command that starts a daemon.
+    // Nodes. `start`: the command that starts a daemon. `remove`: the one that removes the node, if that is possible.
 
-    Failed { node: &'a str, start: &'a str } = "node_failed", Everywhere {
+    Failed { node: &'a str, start: &'a str, remove: Option<&'a str> } = "node_failed", Everywhere {
         subject: node;
         text: "{node} has failed: no adverts are received from it";
-        fix: start_or_remove(node, start);
+        fix: start_or_remove(node, start, remove);
+    }
+    Stopped { node: &'a str, start: &'a str, remove: Option<&'a str> } = "node_stopped", Everywhere {
+        subject: node;
+        text: "{node} was stopped";
+        fix: start_or_remove(node, start, remove);
     }
     Suspect { node: &'a str, start: &'a str } = "node_suspect", Everywhere {
         subject: node;
         text: "{node} is suspect: no adverts are received from it";
-        fix: start_or_remove(node, start);
+        fix: start_or_remove(node, start, None);
     }
     /// Its daemon may run. [`ProblemKind::Unreadable`] has the remedy.
     NoReadableAdverts { node: &'a str } = "node_failed", Everywhere {
@@ -243,12 +254,26 @@ catalog! {
         text: "this node does not know the voters yet";
         fix: "haclusterd doctor".to_owned();
     }
-    NoMajority { contacts: usize, voters: &'a [String], quorum: usize, absent: &'a [String], start: &'a str }
-        = "no_majority", Everywhere {
+    /// `recover`: the command that goes on without the absent voters, if that is possible.
+    NoMajority {
+        contacts: usize, voters: &'a [String], quorum: usize, absent: &'a [String], start: &'a str,
+        recover: Option<&'a str>
+    } = "no_majority", Everywhere {
         text: "{contacts} of {} voters are in contact with this node, {quorum} needed; the voters that it last knew: {}",
             voters.len(), voters.join(", ");
-        fix: start_voters(absent, start) + "; start all hosts, because the last one that ran may be the only voter; if \
-              they are lost for good: haclusterd voter recover --help";
+        fix: match recover {
+            Some(recover) => format!(
+                "{}; start all hosts, because the last one that ran may be the only voter; or, to serve without them, \
+                 check that they are off, then: {recover}",
+                start_voters(absent, start)
+            ),
+            None => start_voters(absent, start),
+        };
+    }
+    /// `auto`: the command that ends an operator's choice of the voters, if there is such a choice.
+    TooFewVoters { voters: &'a [String], auto: Option<&'a str> } = "too_few_voters", Everywhere {
+        text: "too few members vote, so no VIP would have an owner if {} failed", voters.join(" or ");
+        fix: auto.unwrap_or("wait until the cluster has added voters: haclusterd voter list").to_owned();
     }
     VoterOutOfContact { contacts: usize, voters: usize, quorum: usize, absent: &'a [String], start: &'a str }
         = "voter_out_of_contact", Reporter {
@@ -259,7 +284,7 @@ catalog! {
         subject: node;
         each: absent;
         text: "{node} cannot become a voter until {absent} returns or is removed; if {absent} is lost for good, run \
-               `haclusterd remove {absent}`";
+               `haclusterd remove {absent} --powered-off`";
     }
     GatewayUnreached { node: &'a str } = "gateway_unreached", Subject {
         subject: node;
@@ -462,7 +487,7 @@ catalog! {
                firewalls and security groups", address.port();
     }
     NoMoreAdverts { node: &'a str, address: SocketAddr, own: &'a str } = "no_adverts", Command {
-        text: "{node} has failed: start its host and haclusterd there; if both run, allow UDP port {} between {own} and \
+        text: "{node} does not answer: start its host and haclusterd there; if both run, allow UDP port {} between {own} and \
                {address} in both directions", address.port();
     }
     UnknownNode { vip: &'a str, node: &'a str } = "unknown_node", Command {
@@ -554,8 +579,18 @@ fn find_candidate(vip: &str, in_standby: Option<&str>) -> String {
     }
 }
 
-fn start_or_remove(node: &str, start: &str) -> String {
-    format!("on {node}: {start}; if it is lost for good: haclusterd remove {node}")
+fn start_or_remove(node: &str, start: &str, remove: Option<&str>) -> String {
+    match remove {
+        Some(remove) => format!("on {node}: {start}; if it is lost for good: {remove}"),
+        None => format!("on {node}: {start}"),
+    }
+}
+
+/// The command that lets only the `alive` voters vote, or `node` if there are none.
+#[must_use]
+pub fn recover_command(alive: &[String], node: &str) -> String {
+    let keep = if alive.is_empty() { node } else { &alive.join(" --keep ") };
+    format!("haclusterd voter recover --keep {keep} --others-powered-off")
 }
 
 fn start_voters(absent: &[String], start: &str) -> String {

@@ -95,7 +95,7 @@ mod tests {
         snapshot.vips[0].prefer = vec!["lb3".into(), "lb9".into()];
         let found = problems(&snapshot).join("\n");
         for part in
-            ["lb3 has failed", "UDP port", "CAP_SYS_NICE", "lb1 is in standby", "web names the node lb9"]
+            ["lb3 does not answer", "UDP port", "CAP_SYS_NICE", "lb1 is in standby", "web names the node lb9"]
         {
             assert!(found.contains(part), "{part}: {found}");
         }

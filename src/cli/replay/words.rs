@@ -360,6 +360,7 @@ fn message_kind(message: &Message) -> &'static str {
         Message::RelayedMove(..) => "relayed move",
         Message::Findings(_) => "findings",
         Message::Reach(_) => "port tests",
+        Message::Readiness(_) => "readiness",
         Message::Release(_) => "release",
     }
 }

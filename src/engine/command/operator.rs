@@ -1,5 +1,6 @@
-//! Operators' commands for a node: standby, moving a VIP, forgetting failures, and the forecast of `haclusterd simulate`.
+//! Operators' commands for a node: standby, moving a VIP, and forgetting failures.
 
+use crate::forecast::Outlook;
 use crate::node::ports::{RETRY_INTERVAL, TRY_INTERVAL};
 use crate::time::{Instant, SPARE_SESSION};
 use crate::view::View;
@@ -7,8 +8,8 @@ use crate::vip::Vip;
 use crate::vip::pin::Pin;
 use crate::{Action, Engine, reason};
 use haclusterd_proto::NodeId;
-use haclusterd_proto::cluster::{Message, Move, VoterSet};
-use haclusterd_proto::control::{Degree, Forecast, Mode, NodeCommand, VipForecast};
+use haclusterd_proto::cluster::{Message, Move};
+use haclusterd_proto::control::{Degree, NodeCommand};
 use std::time::Duration;
 
 impl Engine {
@@ -46,6 +47,9 @@ impl Engine {
                 let (Ok(vip), Ok(node)) = (self.vips.named(vip), self.election.node_named(to)) else {
                     return false;
                 };
+                if !Outlook::present(&view).has_majority() {
+                    return self.node.is_starting(now);
+                }
                 // The last port test may be older than the service.
                 if matches!(command, NodeCommand::Move { .. }) && vip.blockage(node, &view).is_some() {
                     return true;
@@ -86,6 +90,12 @@ impl Engine {
         let vip = self.vips.named(vip)?;
         let node = self.election.node_named(to)?;
         let (view, name) = (self.view(now), vip.name());
+        if !Outlook::present(&view).has_majority() {
+            return Err(format!(
+                "no node can own {name} without a majority of the voters; {}",
+                self.way_to_majority(now)
+            ));
+        }
         // If the page fails on the owner too, the move makes nothing worse.
         let of_owner = vip.owner_and_term(&view).and_then(|(owner, _)| vip.failure(owner, &view));
         let is_fit = vip.standing(node, &view).failure <= of_owner.min(Some(Degree::Page));
@@ -167,52 +177,6 @@ impl Engine {
             self.stored_moves = moves;
         }
     }
-
-    /// Which node would own each VIP if the nodes in `down` failed.
-    ///
-    /// # Errors
-    /// Says which name in `down` is unknown or ambiguous.
-    pub fn forecast(&self, down: &[String], now: Instant) -> Result<Forecast, String> {
-        let down: Vec<NodeId> =
-            down.iter().map(|name| self.election.node_named(name)).collect::<Result<_, _>>()?;
-        let set = self.election.voters.set();
-        let remains = |voter: &&NodeId| !down.contains(voter) && self.election.is_alive(**voter, now);
-        let voters = set.map_or(0, |set| set.voters.iter().filter(remains).count());
-        let needed = match self.election.voters.mode() {
-            Mode::TwoNode => 1,
-            _ => set.map_or(usize::MAX, VoterSet::quorum),
-        };
-        let view = self.view(now);
-        let can_own = |vip: &Vip, node| {
-            let is_blocked = |node| vip.blockage(node, &view).is_some();
-            let is_worse =
-                is_blocked(node) && vip.owner_and_term(&view).is_some_and(|(owner, _)| !is_blocked(owner));
-            // Both voters have the same gateway, so this node's result stands for the other one's too.
-            let lacks_gateway = voters < 2
-                && self.node.host.misses_gateway()
-                && vip.owner_and_term(&view).is_none_or(|(owner, _)| owner != node);
-            !lacks_gateway
-                && !down.contains(&node)
-                && !is_worse
-                && vip.failure(node, &view) != Some(Degree::Down)
-        };
-        let vip = |vip: &Vip| VipForecast {
-            name: vip.name().to_owned(),
-            owner: vip.owner_and_term(&view).map(|(node, _)| view.name_of(node)),
-            new_owner: vip
-                .ranking(false, &view)
-                .into_iter()
-                .find(|node| voters >= needed && can_own(vip, *node))
-                .map(|node| view.name_of(node)),
-        };
-        let is_served = |vip: &Vip| {
-            vip.owner_and_term(&view).is_none()
-                || vip.ranking(false, &view).into_iter().any(|node| can_own(vip, node))
-        };
-        let safe_to_stop =
-            (voters >= needed || self.would_yield(&down, now)) && self.vips.iter().all(is_served);
-        Ok(Forecast { voters, needed, safe_to_stop, vips: self.vips.iter().map(vip).collect() })
-    }
 }
 
 /// Why the node could not own the VIP now.
@@ -227,6 +191,11 @@ fn obstacle(vip: &Vip, node: NodeId, view: &View) -> String {
     let record = peer.record();
     if record.is_some_and(|record| record.standby) {
         return format!("{name} is in standby; to undo: haclusterd unstandby {name}");
+    }
+    if view.is_third(node) {
+        return format!(
+            "while there are only two voters, only they own VIPs; wait until {name} votes, or run `haclusterd voter add {name}`"
+        );
     }
     if let Some(obstacle) = vip.placement_obstacle(node, view) {
         return obstacle;

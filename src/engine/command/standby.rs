@@ -6,11 +6,11 @@
 use crate::Engine;
 use crate::election::owner::Owner;
 use crate::event::Notice;
+use crate::forecast::Outlook;
 use crate::time::Instant;
 use crate::view::View;
 use crate::vip::Vip;
 use haclusterd_proto::VipId;
-use haclusterd_proto::control::Degree;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -27,13 +27,13 @@ pub(crate) struct Trial {
     pub review_at: Instant,
 }
 
-/// Whether another node could serve the VIP. If its page fails on this node too, a bad page there is no obstacle.
+/// Whether another node could serve the VIP at least as well as this one.
 /// `ready`: only nodes that could own it at once.
 fn has_successor(vip: &Vip, ready: bool, view: &View) -> bool {
-    let accepted = vip.failure(view.me(), view).min(Some(Degree::Page));
-    vip.rivals(ready, view)
-        .iter()
-        .any(|rival| rival.failure().map(|it| it.degree) <= accepted && !rival.cloud_refuses)
+    let accepted = vip.failure(view.me(), view);
+    Outlook::present(view)
+        .candidates(vip, ready)
+        .any(|node| node != view.me() && vip.failure(node, view) <= accepted)
 }
 
 impl Engine {

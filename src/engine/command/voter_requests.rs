@@ -8,12 +8,13 @@ use crate::election::marks::{self, Mark};
 use crate::election::peers::Peer;
 use crate::election::voters::VoterChange;
 use crate::event::Notice;
+use crate::forecast::Outlook;
 use crate::time::Instant;
 use crate::{Action, Engine};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{MAX_VOTERS, VoterSet};
-use haclusterd_proto::control::{Mode, VoterRequest};
-use haclusterd_proto::problem::{Problem, ProblemKind};
+use haclusterd_proto::control::{Mode, Removal, VoterRequest};
+use haclusterd_proto::problem::{Problem, ProblemKind, recover_command};
 
 impl Engine {
     /// Checks whether the change is possible now, without making it. Returns the change, with node IDs instead of names, and a message for the
@@ -85,8 +86,8 @@ impl Engine {
         if deciding.len() >= set.quorum() {
             return None;
         }
-        let names = |nodes: &[NodeId], between| {
-            nodes.iter().map(|node| self.election.name_of(*node)).collect::<Vec<_>>().join(between)
+        let names = |nodes: &[NodeId]| {
+            nodes.iter().map(|node| self.election.name_of(*node)).collect::<Vec<_>>().join(", ")
         };
         let mut text = format!(
             "the cluster cannot be changed: {} of {} voters must agree",
@@ -94,18 +95,27 @@ impl Engine {
             set.voters.len()
         );
         if !restored.is_empty() {
-            text += &format!(", and a restore from a backup has cost {} the vote", names(&restored, ", "));
+            text += &format!(", and a restore from a backup has cost {} the vote", names(&restored));
         }
         if absent.is_empty() {
             return Some(text + "; this ends by itself within 10 s");
         }
-        let keep =
-            if alive.is_empty() { self.election.name_of(self.me()) } else { names(&alive, " --keep ") };
-        Some(format!(
-            "{text}; start {}; if that is lost for good and powered off, run `haclusterd voter recover --keep {keep} \
-             --others-powered-off`",
-            names(&absent, ", ")
-        ))
+        Some(format!("{text}; {}", self.way_to_majority(now)))
+    }
+
+    /// What an operator can do while too many voters are absent.
+    pub(crate) fn way_to_majority(&self, now: Instant) -> String {
+        let Some(set) = self.election.voters.set() else { return "see `haclusterd doctor`".into() };
+        if self.election.voters.is_removed(self.me()) {
+            return REMOVED.into();
+        }
+        let names = |is_alive| {
+            let voters = set.voters.iter().filter(|node| self.election.is_alive(**node, now) == is_alive);
+            voters.map(|node| self.election.name_of(*node)).collect::<Vec<_>>()
+        };
+        let (absent, command) =
+            (names(false).join(", "), recover_command(&names(true), &self.node.config.record.name));
+        format!("start {absent}; or check that these hosts are off, and run `{command}`")
     }
 
     /// The warning that the VIPs have a majority, but changes of the cluster have none.
@@ -114,6 +124,18 @@ impl Engine {
             return None;
         }
         Some(ProblemKind::Unchangeable { refusal: &self.why_undecidable(now)? }.into())
+    }
+
+    /// The option with which `haclusterd remove` would remove this failed node. `None`: it would be refused.
+    pub(crate) fn removal(&self, node: NodeId, now: Instant) -> Option<Removal> {
+        let is_accepted = |is_off| {
+            let request = VoterRequest::Expel { name: node.to_string(), force: false, is_off };
+            self.validate_voter_request(&request, now).is_ok()
+        };
+        if !Outlook::present(&self.view(now)).has_majority() || !is_accepted(true) {
+            return None;
+        }
+        Some(if is_accepted(false) { Removal::Plain } else { Removal::PoweredOff })
     }
 
     /// Whether this node can change the voters at all now.
@@ -131,7 +153,7 @@ impl Engine {
         match self.election.voters.pending_change().filter(|_| !may_overtake) {
             Some(text) => Err(format!(
                 "another change of the voters is not finished yet ({text}); try again once `haclusterd voter \
-                 list` no longer shows it, or if too many voters are lost for good, see `haclusterd voter \
+                 list` no longer shows it, or if too many voters stay off, see `haclusterd voter \
                  recover --help`"
             )),
             None => Ok(()),
@@ -184,7 +206,7 @@ impl Engine {
         if set.is_guarded_pair() && !self.election.is_alive(node, now) {
             return Err(format!(
                 "no adverts are received from {name}, but it may still own a VIP; start its daemon first, or \
-                 if the host is lost for good, run `haclusterd remove {name}`"
+                 if the host is lost for good, run `haclusterd remove {name} --powered-off`"
             ));
         }
         self.leaves_a_majority(set, node, now)

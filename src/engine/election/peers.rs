@@ -8,6 +8,7 @@ use haclusterd_proto::cluster::{Advert, Bid, Silent, VoterSetId, is_same};
 use haclusterd_proto::findings::Findings;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::reach::Reach;
+use haclusterd_proto::readiness::Readiness;
 use haclusterd_proto::{Incarnation, MacAddr, NodeId, Role, Term, VipId};
 use relay::{Miss, Relay};
 use serde::Serialize;
@@ -65,6 +66,9 @@ pub struct Peer {
     /// Its last port tests, and when they arrived.
     #[serde(skip)] // only the order of candidates depends on it
     reach: Option<(Arc<Reach>, Instant)>,
+    /// What it could serve, and when that arrived.
+    #[serde(skip)] // only forecasts depend on it
+    readiness: Option<(Arc<Readiness>, Instant)>,
     /// When this node first learned of it.
     since: Instant,
     #[serde(skip)] // follows from the voter set
@@ -206,6 +210,15 @@ impl Peers {
     pub(crate) fn set_reach(&mut self, node: NodeId, reach: Reach, now: Instant) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.reach = Some((Arc::new(reach), now));
+        }
+    }
+
+    /// Notes what a known node could serve.
+    pub(crate) fn set_readiness(&mut self, node: NodeId, readiness: Readiness, now: Instant) {
+        if let Some(peer) = self.peers.get_mut(&node)
+            && readiness.is_sound()
+        {
+            peer.readiness = Some((Arc::new(readiness), now));
         }
     }
 
@@ -500,6 +513,11 @@ impl Peer {
     pub(crate) fn reach(&self) -> Option<(&Reach, Instant)> {
         let (reach, at) = self.reach.as_ref()?;
         (self.incarnation() == Some(reach.incarnation)).then_some((reach, *at))
+    }
+
+    /// What it could serve, and when that arrived.
+    pub(crate) fn readiness(&self) -> Option<(&Readiness, Instant)> {
+        self.readiness.as_ref().map(|(readiness, at)| (&**readiness, *at))
     }
 
     /// Time for which it remains in hold-down, by its last advert.

@@ -23,6 +23,22 @@ pub struct CheckConfig {
     pub reverse: bool,
     /// The state before the first result.
     pub initial: Initial,
+    /// What each part tests. Without an entry, that is [`Subject::Other`].
+    #[serde(default)]
+    pub subjects: Vec<Subject>,
+}
+
+/// What a check tests. The results of a greater one say more about whether clients get an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Subject {
+    /// A disk, a file, a process, or whatever a script tests.
+    Other,
+    /// A port, which may belong to the service or to something behind it.
+    Port,
+    /// The service itself.
+    Nginx,
+    /// The way to the clients.
+    Network,
 }
 
 /// The state of a check before its first result.

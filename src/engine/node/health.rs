@@ -10,7 +10,7 @@
 
 mod check;
 
-pub use crate::interface::checks::{CheckConfig, Initial, Outcome, Track};
+pub use crate::interface::checks::{CheckConfig, Initial, Outcome, Subject, Track};
 pub use check::Effect;
 
 use check::Check;
@@ -150,6 +150,19 @@ impl CheckSet {
             Some((is_fatal, check.failure_as(reverse)?))
         });
         failures.max().map(|(_, degree)| degree)
+    }
+
+    /// Whether a test of the service passes, and outweighs all that fail.
+    pub(crate) fn shows_answers(&self, tracks: Option<&[Track]>) -> bool {
+        let (mut passing, mut failing) = (Subject::Other, Subject::Other);
+        for (subject, works) in self.counted(tracks).flat_map(|(check, ..)| check.evidence()) {
+            if !works {
+                failing = failing.max(subject);
+            } else if subject != Subject::Network {
+                passing = passing.max(subject);
+            }
+        }
+        passing > failing
     }
 
     /// The degree in which this result speaks against the node. `None`: it does not.

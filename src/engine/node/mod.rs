@@ -11,6 +11,7 @@ mod stalls;
 use crate::interface::Config;
 use crate::reason::OwnerReason;
 use crate::time::Instant;
+use haclusterd_proto::readiness::Readiness;
 use health::Trust;
 use host::Host;
 use local_health::LocalHealth;
@@ -49,6 +50,9 @@ pub(crate) struct Node {
     pub ports: Ports,
     #[serde(skip)] // no daemon of the model reports a stall
     pub stalls: stalls::Stalls,
+    /// What the members have last learned about what this node could serve.
+    #[serde(skip)] // only forecasts depend on it
+    pub readiness: Readiness,
 }
 
 /// How far a stopping node has got.
@@ -73,6 +77,7 @@ impl Node {
             health: LocalHealth::new(&config, now),
             host: Host::default(),
             ports: Ports::default(),
+            readiness: Readiness::default(),
             stalls: Default::default(),
             config,
         }

@@ -30,6 +30,12 @@ impl Engine {
         Member {
             vips: vips.map(|v| v.name().to_owned()).collect(),
             state,
+            stopped: peer.is_stopping() && matches!(state, MemberState::Suspect | MemberState::Failed),
+            removal: if matches!(state, MemberState::Failed | MemberState::Joining) {
+                self.removal(node, now)
+            } else {
+                None
+            },
             last_advert_ms: silent.map(ms),
             rtt_us: self
                 .election
@@ -57,6 +63,7 @@ impl Engine {
         let state = if self.node.is_starting(now) { MemberState::Joining } else { MemberState::Failed };
         self.election.names.keys().copied().filter(is_absent).map(move |node| Member {
             state,
+            removal: self.removal(node, now),
             unchanged_ms: ms(now.since(self.node.started)),
             ..self.member_from_record(&self.unknown_record(node, "nothing has arrived from it"))
         })
@@ -105,6 +112,8 @@ impl Engine {
             role: if self.election.voters.is_witness(record.node) { Role::Witness } else { record.role },
             voter: self.election.voters.is_voter(record.node),
             standby: record.standby,
+            stopped: false,
+            removal: None,
             health: record.health,
             reason: record.reason.clone(),
             base_priority: record.base_priority,

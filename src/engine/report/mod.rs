@@ -39,7 +39,7 @@ impl Engine {
         members.push(self.own_member_view(now));
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let view = self.view(now);
-        let snapshot = Snapshot {
+        let mut snapshot = Snapshot {
             services: Default::default(),
             health: None,
             schema: SCHEMA,
@@ -61,6 +61,7 @@ impl Engine {
             counters: self.counters(),
             members,
         };
+        self.add_forecasts(&mut snapshot.vips, &view);
         (snapshot, self.warnings(&view))
     }
 
@@ -76,29 +77,35 @@ impl Engine {
     /// How well the present mode protects the VIPs against two owners and against none, for people to read.
     #[must_use]
     pub fn protection(&self) -> String {
+        let is_strict = self.election.voters.set().is_some_and(|set| set.strict);
         match self.election.voters.mode() {
             Mode::Joining => "this node owns no VIP until it has received the voter set".into(),
-            Mode::Single if self.election.voters.set().is_some_and(|set| set.strict) && self.election.names.len() > 2 => {
-"a VIP never has two owners, and has none without the only voter; start the other hosts".into()
-}
-Mode::Single => {
+            Mode::Single if is_strict && self.election.names.len() > 2 => {
+                "a VIP never has two owners, and has none without the only voter; start the other hosts"
+                    .into()
+            }
+            Mode::Single => {
                 "one voter: if it fails, no other node takes over; add two more members or witnesses".into()
             }
             Mode::TwoNode if self.election.voters.step() == Step::Prepare => {
                 "the voters are changing; until then, no VIP gets a new owner".into()
             }
-Mode::TwoNode if self.node.config.pair_fallback && self.election.names.len() > 2 => {
-"two voters (pair_fallback): if the network between them fails, a VIP may have two owners; start a third host".into()
-}
-Mode::TwoNode => {
+            Mode::TwoNode if self.node.config.pair_fallback && self.election.names.len() > 2 => {
+                "two voters (pair_fallback): if the network between them fails, a VIP may have two owners; \
+                 start a third host"
+                    .into()
+            }
+            Mode::TwoNode => {
                 "two voters: if the network between them fails, a VIP may have two owners; add a third \
                  member or a witness"
                     .into()
             }
             Mode::Quorum if self.node.config.pair_fallback => {
-"a VIP has at most one owner until the third voter stays away; then it may have two (pair_fallback)".into()
-}
-Mode::Quorum if self.election.voters.set().is_some_and(|set| set.voters.len() == 2) => {
+                "a VIP has at most one owner until the third voter stays away; then it may have two \
+                 (pair_fallback)"
+                    .into()
+            }
+            Mode::Quorum if self.election.voters.set().is_some_and(|set| set.voters.len() == 2) => {
                 "a VIP never has two owners, and has none while one of the two voters is down".into()
             }
             Mode::Quorum => "a VIP never has two owners, even if the network splits or a node hangs".into(),
@@ -140,6 +147,7 @@ Mode::Quorum if self.election.voters.set().is_some_and(|set| set.voters.len() ==
                 .collect(),
             as_keepalived: false,
             voters_settling: self.election.admits_new_owners_at().is_some_and(|at| now < at),
+            lacks_voters: self.lacks_voters(),
             voters_chosen: set.is_some_and(|set| set.chosen),
             voters_change: self.election.voters.pending_change().map(str::to_owned),
             voters_change_canceled: self.election.voters.canceled().map(str::to_owned),
@@ -154,6 +162,7 @@ Mode::Quorum if self.election.voters.set().is_some_and(|set| set.voters.len() ==
                 .cloned()
                 .collect(),
             // The daemon fills these in.
+            managed_from: Vec::new(),
             fence: false,
             level: Level::FIRST,
         }

@@ -4,7 +4,6 @@ use crate::Engine;
 use crate::reason::Blockage;
 use crate::time::Instant;
 use crate::view::View;
-use haclusterd_proto::Role;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::collections::BTreeMap;
@@ -64,6 +63,7 @@ impl Engine {
 
     pub(super) fn warnings(&self, view: &View) -> Vec<Problem> {
         let now = view.now;
+        let is_allowed = |node| self.vips.iter().any(|vip| vip.allows(node, view));
         let mut warnings = Vec::new();
         if self.election.voters.is_removed(self.me()) {
             warnings.push(ProblemKind::Removed.into());
@@ -82,7 +82,7 @@ impl Engine {
         }
         for node in self.election.peers.iter().map(|(node, _)| node).chain([self.me()]) {
             let left = view.held_down(node);
-            if !left.is_zero() {
+            if !left.is_zero() && view.is_alive(node) && (self.vips.is_empty() || is_allowed(node)) {
                 let name = self.election.name_of(node);
                 warnings.push(ProblemKind::HeldDown { node: &name, seconds: left.as_secs() + 1 }.into());
             }
@@ -92,11 +92,9 @@ impl Engine {
             if let Some(record) = peer.record().filter(|record| self.config_differs(record)) {
                 warnings.push(self.difference(&name, record).into());
             }
-            let has_no_check =
-                |record: &MemberRecord| record.role == Role::Member && record.checks.is_empty();
             if !self.node.config.checks.is_empty()
-                && !self.vips.is_empty()
-                && peer.record().is_some_and(has_no_check)
+                && peer.record().is_some_and(|record| record.checks.is_empty())
+                && is_allowed(node)
             {
                 warnings.push(ProblemKind::Unchecked { node: &name }.into());
             }
@@ -108,7 +106,7 @@ impl Engine {
     }
 
     /// Whether the member has other VIPs or timers than this node.
-    pub(super) fn config_differs(&self, record: &MemberRecord) -> bool {
+    pub(crate) fn config_differs(&self, record: &MemberRecord) -> bool {
         let own = &self.node.config.record;
         (record.config_digest, record.settings) != (own.config_digest, own.settings)
     }

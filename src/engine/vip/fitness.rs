@@ -14,7 +14,7 @@ use haclusterd_proto::{NodeId, Priority};
 
 impl Vip {
     /// The checks that count for the VIP, apart from its role. `None`: all except roles.
-    pub(super) fn tracks(&self) -> Option<&[Track]> {
+    pub fn tracks(&self) -> Option<&[Track]> {
         self.config.checks.as_deref().or(self.config.role.as_ref().map(|_| &[][..]))
     }
 
@@ -125,11 +125,16 @@ impl Vip {
         (!view.node.health.checks.passes(role, self.trust(view))).then(|| Ineligible::LacksRole(role.clone()))
     }
 
-    /// Whether the VIP's checks pass on the node, and `only` allows it.
-    pub fn could_own(&self, node: NodeId, view: &View) -> bool {
+    /// Whether the node is no witness, and `only` allows it.
+    pub fn allows(&self, node: NodeId, view: &View) -> bool {
         let only = &self.config.only;
-        self.standing(node, view).failure.is_none()
+        !view.election.is_witness(node)
             && (only.is_empty() || only.iter().any(|name| view.election.has_name(node, name)))
+    }
+
+    /// Whether the VIP's checks pass on the node, and it is [allowed](Vip::allows).
+    pub fn could_own(&self, node: NodeId, view: &View) -> bool {
+        self.standing(node, view).failure.is_none() && self.allows(node, view)
     }
 
     /// The node's place among the preferred ones. All others come after them.

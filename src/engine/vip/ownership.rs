@@ -140,6 +140,11 @@ impl Vip {
         self.cloud.routes_to(owner, self.ownership.term(), view)
     }
 
+    /// Since when the VIP has its owner, or none.
+    pub fn owned_since(&self) -> Instant {
+        self.ownership.since
+    }
+
     pub(super) fn has_had_owner(&self) -> bool {
         self.ownership.had_owner
     }

@@ -5,11 +5,11 @@ use super::reachability::VipPorts;
 use crate::reason::{Ineligible, OwnerReason, number};
 use crate::time::ms;
 use crate::view::View;
+use haclusterd_proto::NodeId;
 use haclusterd_proto::cloud::CloudStatus;
-use haclusterd_proto::control::{self, Degree, Health, Mode, VipPriority, VipState};
+use haclusterd_proto::control::{self, Health, Mode, VipPriority, VipState};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::reach::Serving;
-use haclusterd_proto::{NodeId, Role};
 use std::cmp::Ordering;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 const MOVING_TIME: Duration = Duration::from_secs(1);
 
 impl Vip {
-    /// Addresses, interface and neighbors are empty: the daemon fills them in.
+    /// Addresses, interface and neighbors are empty: the daemon fills them in. So is the forecast.
     pub fn status(&self, view: &View) -> control::Vip {
         let now = view.now;
         let (owner, term) = self.owner_and_term(view).unzip();
@@ -40,8 +40,6 @@ impl Vip {
                 _ => VipState::Active,
             },
         };
-        // A node whose service is down would only take over a VIP without an owner.
-        let is_next = |node: &NodeId| Some(*node) != owner && self.failure(*node, view) != Some(Degree::Down);
         control::Vip {
             name: self.config.name.clone(),
             id: self.id().to_string(),
@@ -59,7 +57,10 @@ impl Vip {
             finishing: self.leftovers.finishing_nodes(view),
             cloud,
             moved_to: self.moved_to(view).map(|node| view.name_of(node)),
-            next_owner: self.ranking(true, view).into_iter().find(is_next).map(|node| view.name_of(node)),
+            next_owner: None,
+            needs: None,
+            unfit_backups: Vec::new(),
+            owner_answers: false,
             reason: self.owner_reason(view).to_string(),
             checks: self
                 .config
@@ -75,7 +76,7 @@ impl Vip {
                 .and_then(|standing| standing.failure),
             priorities: self.own_priorities(view),
             unowned_ms: owner.is_none().then(|| ms(now.since(self.ownership.since()))),
-            blocked: names_where(view, |node| self.blockage(node, view).is_some()),
+            blocked: names_where(view, |node| self.blockage(node, view).is_some() && self.allows(node, view)),
             unverified: names_where(view, |node| Some(node) != owner && self.is_unverified(node, view)),
         }
     }
@@ -92,7 +93,9 @@ impl Vip {
 
     /// Whether the node refuses port tests, but is not blocked.
     fn is_unverified(&self, node: NodeId, view: &View) -> bool {
-        VipPorts::new(&self.config, view).is_any_closed(node) && self.blockage(node, view).is_none()
+        VipPorts::new(&self.config, view).is_any_closed(node)
+            && self.blockage(node, view).is_none()
+            && self.allows(node, view)
     }
 
     /// The nodes whose priority for this VIP differs from the one in their member records.
@@ -108,9 +111,7 @@ impl Vip {
         for (node, advertised, general) in peers.chain([me]) {
             let is_last_resort = self.standing(node, view).is_last_resort;
             let priority = if is_last_resort { None } else { advertised.map(|priority| priority.0) };
-            let only = &self.config.only;
-            let is_allowed = only.is_empty() || only.iter().any(|name| view.election.has_name(node, name));
-            if priority != general && is_allowed && !view.election.is_witness(node) {
+            if priority != general && self.allows(node, view) {
                 priorities.push(VipPriority { node: view.name_of(node), priority });
             }
         }
@@ -130,7 +131,7 @@ impl Vip {
         if !only.is_empty() && !names.is_empty() && !names.values().any(|name| only.contains(name)) {
             warnings.push(ProblemKind::NoListedMember { vip, only }.into());
         }
-        if view.node.config.record.role == Role::Member {
+        if self.allows(view.me(), view) {
             for why in self.interface().err().into_iter().chain(self.link_down()) {
                 warnings.push(ProblemKind::InterfaceUnusable { vip, why: &why.to_string() }.into());
             }
@@ -176,9 +177,17 @@ impl Vip {
         if self.moved_to(view) == Some(owner) {
             return OwnerReason::StaysMoved { owner: view.name_of(owner), vip: self.config.name.clone() };
         }
-        // The preferences may have changed since the takeover.
+        // The preferences and the candidates may have changed since the takeover.
+        let is_new = |node: &NodeId| {
+            view.election.peers.get(*node).is_some_and(|peer| peer.changed_at() > self.ownership.since())
+                && *node != owner
+                && self.failure(*node, view).is_none()
+        };
         let is_first_choice = !self.config.prefer.is_empty() && self.preference(owner, view) == 0;
-        if let Some(why) = self.ownership.takeover_reason().filter(|_| !is_first_choice) {
+        if let Some(why) = self.ownership.takeover_reason()
+            && !is_first_choice
+            && !ranking.iter().any(is_new)
+        {
             return OwnerReason::Received(why.to_owned());
         }
         let next = ranking.into_iter().find(|node| *node != owner);

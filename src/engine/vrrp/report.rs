@@ -1,13 +1,13 @@
 //! What hooks and operators are shown about the virtual routers and their groups.
 
 use super::receive::RejectReason;
-use super::router::State;
+use super::router::{Advert, State};
 use super::routers::{RouterState, VirtualRouters};
 use crate::hooks::{HookState, Kind, StateChange};
 use crate::interface::Action;
 use crate::outbox::Outbox;
 use crate::reason::{Ineligible, RouterReason};
-use crate::time::ms;
+use crate::time::{Instant, ms};
 use crate::view::View;
 use crate::vip::Vips;
 use haclusterd_proto::VipId;
@@ -171,7 +171,7 @@ impl VirtualRouters {
 
     fn status_of(&self, at: usize, view: &View, vips: &Vips) -> Vip {
         let (router, now) = (&self.list[at], view.now);
-        let master = router.master.filter(|(advert, at)| now.since(*at) < advert.interval * MASTER_ADVERTS);
+        let master = router.other_master(now);
         let why = match (router.router.state(), master) {
             (State::Master, _) => RouterReason::Master(router.router.priority()),
             (State::Backup, Some((advert, _))) => {
@@ -204,6 +204,9 @@ impl VirtualRouters {
             cloud: None,
             moved_to: None,
             next_owner: None,
+            needs: None,
+            unfit_backups: Vec::new(),
+            owner_answers: false,
             checks: None,
             role: None,
             prefer: Vec::new(),
@@ -223,6 +226,11 @@ impl VirtualRouters {
 }
 
 impl RouterState {
+    /// The last advert of another master, and when it arrived. `None`: there was none lately.
+    pub fn other_master(&self, now: Instant) -> Option<(Advert, Instant)> {
+        self.master.filter(|(advert, at)| now.since(*at) < advert.interval * MASTER_ADVERTS)
+    }
+
     /// `None`: the addresses are just being installed or removed.
     fn hook_state(&self, view: &View, vips: &Vips) -> Option<HookState> {
         let addresses = &self.used(vips).addresses;

@@ -18,6 +18,7 @@ use crate::reason::{Ineligible, RouterReason};
 use crate::time::Instant;
 use crate::view::View;
 use crate::vip::{LastNotified, Local, RouterLink, Vip, Vips};
+use haclusterd_proto::readiness::RouterRank;
 use haclusterd_proto::{MacAddr, Priority, Term, VipId};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -331,6 +332,13 @@ impl RouterState {
 
     pub fn id(&self) -> VipId {
         self.config.vip
+    }
+
+    pub fn rank(&self) -> RouterRank {
+        RouterRank {
+            priority: (self.router.state() != State::Init).then(|| self.router.priority()),
+            address: self.primary,
+        }
     }
 
     /// Returns true if this router is the master.

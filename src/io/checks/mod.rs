@@ -21,7 +21,7 @@ mod worker;
 pub use links::{answering_hosts, in_use};
 
 use crate::config::{Address, Check, Config, Kind, Vip};
-use crate::engine::health::{CheckConfig, Outcome};
+use crate::engine::health::{CheckConfig, Outcome, Subject};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,6 +73,16 @@ pub(crate) fn check_config(check: &Check) -> CheckConfig {
         numeric: matches!(check.kind, Kind::File(_)),
         reverse: check.counting.reverse,
         initial: check.counting.initial,
+        subjects: parts(check).iter().map(|part| subject(&check.kind, part)).collect(),
+    }
+}
+
+fn subject(kind: &Kind, part: &str) -> Subject {
+    match kind {
+        Kind::Nginx(_) if part != nginx::LOGS => Subject::Nginx,
+        Kind::Http(_) | Kind::Tcp(_) | Kind::Udp(_) => Subject::Port,
+        Kind::Interface(_) | Kind::Gateway(_) | Kind::Bgp => Subject::Network,
+        _ => Subject::Other,
     }
 }
 

@@ -5,7 +5,7 @@
 //! once.
 
 use super::Trust;
-use crate::interface::checks::{CheckConfig, Initial, Outcome};
+use crate::interface::checks::{CheckConfig, Initial, Outcome, Subject};
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::member::CheckState;
 use serde::Serialize;
@@ -176,6 +176,19 @@ impl Check {
         if self.config.reverse { Some(Degree::Down) } else { worst.or(Some(Degree::Down)) }
     }
 
+    /// What each part with a result tests, and whether that works.
+    pub fn evidence(&self) -> impl Iterator<Item = (Subject, bool)> {
+        let parts = self
+            .config
+            .subjects
+            .iter()
+            .zip(&self.parts)
+            .filter(|(_, part)| part.has_result && !self.config.reverse);
+        parts.map(|(subject, part)| {
+            (*subject, part.counter >= self.config.rise || part.degree == Some(Degree::Page))
+        })
+    }
+
     /// The degree in which this result is a failure. `None`: it is none.
     pub fn degree_of(&self, outcome: &Outcome) -> Option<Degree> {
         if self.config.reverse && !self.config.numeric {
@@ -311,6 +324,7 @@ impl CheckConfig {
         CheckConfig {
             name: name.into(),
             parts,
+            subjects: Vec::new(),
             rise,
             fall,
             weight,

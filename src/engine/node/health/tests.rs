@@ -217,3 +217,24 @@ fn virtual_router_counts_only_tracked_checks_with_its_own_weights() {
     assert_eq!((by("b", None, None), by("b", Some(-20), None)), (None, Some(80)));
     assert_eq!(health.effective_by(&[], Priority(100)), Some(Priority(100)));
 }
+
+#[test]
+fn service_answers_if_its_test_outweighs_those_that_fail() {
+    use Subject::{Network, Nginx, Other, Port};
+    for (passing, failing, answers) in [
+        (Nginx, Other, true),
+        (Nginx, Port, true),
+        (Port, Other, true),
+        (Nginx, Nginx, false),
+        (Nginx, Network, false),
+        (Port, Port, false),
+        (Network, Other, false),
+        (Other, Other, false),
+    ] {
+        let (parts, subjects) = (vec!["a".into(), "b".into()], vec![passing, failing]);
+        let mut health = CheckSet::new(&[CheckConfig { parts, subjects, ..check(1, 1, 0) }]);
+        health.report("nginx", "a", &Outcome::Pass);
+        health.report("nginx", "b", &outcome('f'));
+        assert_eq!(health.shows_answers(None), answers, "{passing:?} passes, {failing:?} fails");
+    }
+}

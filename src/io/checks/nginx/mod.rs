@@ -49,7 +49,7 @@ use tokio::time::Instant;
 pub(super) const PARTS: [&str; 3] = [PROCESS, HTTP, LOGS];
 const PROCESS: &str = "process";
 const HTTP: &str = "http";
-const LOGS: &str = "logs";
+pub(super) const LOGS: &str = "logs";
 
 /// Timeout of `nginx -T`.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,0 +1,232 @@
+//! Which node would serve a VIP if some nodes failed or stopped. All claims about the future come from here.
+
+use crate::view::View;
+use crate::vip::Vip;
+use crate::vrrp::routers::RouterState;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cluster::VoterSet;
+use haclusterd_proto::control::{Degree, Mode};
+use haclusterd_proto::readiness::RouterRank;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// A node that has just handed a VIP over says for a moment that it is not ready for it.
+const JUST_MOVED: Duration = Duration::from_millis(500);
+/// A path only counts as broken after this time. Nodes also miss each other while they connect.
+const BROKEN_PATH: Duration = Duration::from_secs(1);
+
+/// How nodes are lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Loss {
+    Crash,
+    /// They hand their VIPs over first.
+    Stop,
+    /// They also yield their votes (F2).
+    Yield,
+}
+
+/// Addresses that move together. If a VIP also has a virtual router, that decides.
+#[derive(Clone, Copy)]
+pub(crate) enum Served<'a> {
+    Vip(&'a Vip),
+    Router(&'a RouterState),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Server {
+    Node(NodeId),
+    /// A VRRP master that is not known as a member.
+    Outsider(IpAddr),
+    Nobody,
+    /// No other member has the virtual router, but a host outside the cluster may be its backup.
+    Unknown,
+}
+
+/// The cluster without some of its nodes.
+pub(crate) struct Outlook<'a> {
+    view: &'a View<'a>,
+    lost: Vec<NodeId>,
+    loss: Loss,
+    /// The voters that would be left.
+    voters: Vec<NodeId>,
+}
+
+impl<'a> Outlook<'a> {
+    pub fn new(view: &'a View<'a>, lost: &[NodeId], loss: Loss) -> Outlook<'a> {
+        let mut outlook = Outlook { view, lost: lost.to_vec(), loss, voters: Vec::new() };
+        let voters = view.election.voters.set().into_iter().flat_map(|set| &set.voters);
+        outlook.voters = voters.copied().filter(|voter| outlook.remains(*voter)).collect();
+        outlook
+    }
+
+    /// The cluster as it is, for a switchover.
+    pub fn present(view: &'a View<'a>) -> Outlook<'a> {
+        Outlook::new(view, &[], Loss::Stop)
+    }
+
+    /// Number of voters that would be left.
+    pub fn voters(&self) -> usize {
+        self.voters.len()
+    }
+
+    /// Number of voters that an owner needs.
+    pub fn needed(&self) -> usize {
+        match self.view.election.voters.mode() {
+            Mode::TwoNode => 1,
+            _ => self.view.election.voters.set().map_or(usize::MAX, VoterSet::quorum),
+        }
+    }
+
+    pub fn has_majority(&self) -> bool {
+        self.voters() >= self.needed()
+    }
+
+    /// The host that would answer the clients.
+    pub fn server(&self, served: Served) -> Server {
+        let (view, owner) = (self.view, served.owner(self.view));
+        match (served, owner) {
+            (_, Server::Outsider(_)) => owner,
+            (Served::Router(_), Server::Node(node)) if !self.lost.contains(&node) => owner,
+            (Served::Vip(vip), Server::Node(node)) if self.gets_lease(node) && serves(vip, node, view) => {
+                owner
+            }
+            _ => self.next(served),
+        }
+    }
+
+    /// The host that would take over from the present owner.
+    pub fn next(&self, served: Served) -> Server {
+        let (view, owner) = (self.view, served.owner(self.view));
+        match served {
+            Served::Vip(vip) => {
+                let mut next = self.successor(vip, true);
+                if next.is_none() && view.now.since(vip.owned_since()) < JUST_MOVED {
+                    next = self.successor(vip, false);
+                }
+                next.map_or(Server::Nobody, Server::Node)
+            }
+            Served::Router(router) => {
+                let backups = ranks(router, view).filter(|(rank, node)| {
+                    rank.priority.is_some() && self.remains(*node) && Server::Node(*node) != owner
+                });
+                match backups.max() {
+                    Some((_, node)) => Server::Node(node),
+                    None if ranks(router, view).count() > 1 => Server::Nobody,
+                    None => Server::Unknown,
+                }
+            }
+        }
+    }
+
+    /// The best node that could serve the VIP, except its owner. `ready`: only one that could own it at once.
+    pub fn successor(&self, vip: &Vip, ready: bool) -> Option<NodeId> {
+        let owner = vip.owner_and_term(self.view).map(|(owner, _)| owner);
+        self.candidates(vip, ready).find(|node| Some(*node) != owner)
+    }
+
+    /// The nodes that could take the VIP over and serve it, the best first.
+    pub fn candidates(&self, vip: &Vip, ready: bool) -> impl Iterator<Item = NodeId> {
+        let view = self.view;
+        let is_owner_blocked =
+            vip.owner_and_term(view).is_none_or(|(owner, _)| vip.blockage(owner, view).is_some());
+        vip.ranking(ready, view).into_iter().filter(move |node| {
+            let is_reached = match vip.blockage(*node, view) {
+                None => true,
+                Some(_) => is_owner_blocked && vip.failure(*node, view) != Some(Degree::Down),
+            };
+            is_reached
+                && (vip.standing(*node, view).failure != Some(Degree::Down)
+                    || answers_anyway(vip, *node, view))
+                && vip.cloud.obstacle(*node, view).is_none()
+                && self.gets_lease(*node)
+                && !self.waits_for_gateway(*node)
+        })
+    }
+
+    fn remains(&self, node: NodeId) -> bool {
+        let View { election, now, .. } = *self.view;
+        !self.lost.contains(&node)
+            && (node == election.me || election.present_peer(node, now).is_some_and(|peer| !peer.left()))
+    }
+
+    fn gets_lease(&self, node: NodeId) -> bool {
+        let reached =
+            self.voters.iter().filter(|voter| !self.misses(node, **voter) && !self.misses(**voter, node));
+        self.remains(node) && (self.loss == Loss::Yield || reached.count() >= self.needed())
+    }
+
+    /// Whether `node` is known to get no adverts of `other`.
+    fn misses(&self, node: NodeId, other: NodeId) -> bool {
+        match self.view.election.peers.get(node) {
+            Some(peer) => {
+                peer.misses(self.view.now).any(|(missed, time)| missed == other && time >= BROKEN_PATH)
+            }
+            None => !self.view.is_alive(other),
+        }
+    }
+
+    fn waits_for_gateway(&self, node: NodeId) -> bool {
+        self.loss == Loss::Crash
+            && self.voters() < 2
+            && self.view.readiness_of(node).is_some_and(|it| it.misses_gateway)
+    }
+}
+
+impl Served<'_> {
+    pub fn owner(self, view: &View) -> Server {
+        match self {
+            Served::Vip(vip) => {
+                vip.owner_and_term(view).map_or(Server::Nobody, |(node, _)| Server::Node(node))
+            }
+            Served::Router(router) if router.leads() => Server::Node(view.me()),
+            Served::Router(router) => {
+                let Some((advert, _)) = router.other_master(view.now) else { return Server::Nobody };
+                let member = ranks(router, view)
+                    .find(|(rank, node)| rank.address == Some(advert.source) && view.is_alive(*node));
+                member.map_or(Server::Outsider(advert.source), |(_, node)| Server::Node(node))
+            }
+        }
+    }
+
+    /// Whether the configuration lets the node serve the addresses.
+    pub fn allows(self, node: NodeId, view: &View) -> bool {
+        match self {
+            Served::Vip(vip) => vip.allows(node, view),
+            Served::Router(router) => {
+                view.readiness_of(node).is_some_and(|it| it.router(router.id()).is_some())
+            }
+        }
+    }
+}
+
+impl Server {
+    /// `None`: there is no server, or it is not known.
+    pub fn name(self, view: &View) -> Option<String> {
+        match self {
+            Server::Node(node) => Some(view.name_of(node)),
+            Server::Outsider(address) => Some(address.to_string()),
+            Server::Nobody | Server::Unknown => None,
+        }
+    }
+}
+
+/// The members that have this virtual router.
+fn ranks(router: &RouterState, view: &View) -> impl Iterator<Item = (RouterRank, NodeId)> {
+    let peers = view
+        .election
+        .peers
+        .iter()
+        .filter_map(|(node, _)| Some((view.readiness_of(node)?.router(router.id())?, node)));
+    peers.chain([(router.rank(), view.me())])
+}
+
+/// Whether the owner answers clients, by its checks.
+fn serves(vip: &Vip, owner: NodeId, view: &View) -> bool {
+    let standing = vip.standing(owner, view);
+    !standing.is_last_resort || standing.failure != Some(Degree::Down) || answers_anyway(vip, owner, view)
+}
+
+/// Whether the VIP's service answers on the node although a check fails, for example that of its log disk.
+pub(super) fn answers_anyway(vip: &Vip, node: NodeId, view: &View) -> bool {
+    view.readiness_of(node).is_some_and(|readiness| readiness.answers.binary_search(&vip.id()).is_ok())
+}
