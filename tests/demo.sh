@@ -57,7 +57,7 @@ for i in 2 3; do
     haclusterd "lb$i" join 10.0.0.11 --token-file token $(node "$i")
     start "lb$i"
 done
-is_ready() { quietly lb1 status 2>/dev/null | grep -q "mode quorum" && quietly lb1 status >/dev/null; }
+is_ready() { quietly lb1 status -o wide 2>/dev/null | grep -q "mode quorum" && quietly lb1 status >/dev/null; }
 for _ in $(seq 150); do is_ready && break; sleep 0.1; done
 
 say "The members of the cluster, and the owner of the VIP"
@@ -101,6 +101,6 @@ cut_off() {
     haclusterd lb2 members
     observe cut_off
     echo
-    { haclusterd lb2 status || true; } | sed '/^events:/,$d'
+    haclusterd lb2 status || true
 } 3>&1 | "$recording" "$svg"
 say "The demo is over. Its hosts and networks are removed. The last failover is recorded in $svg"

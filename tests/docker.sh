@@ -95,7 +95,7 @@ remove_nodes() {
 }
 at() { docker exec "$own-$1" haclusterd "${@:2}"; }
 answers() { [ "$(curl -s -m 1 "http://$1")" = "$2" ]; }
-is_quorum() { at lb1 status && at lb1 status | grep 'mode quorum'; }
+is_quorum() { at lb1 status && at lb1 status -o wide | grep 'mode quorum'; }
 servers=(-e "SERVERS=server $net.20; server $net.20:80 backup;")
 
 say "Starting two nodes and a witness at the same time"

@@ -108,7 +108,7 @@ observe() {
     cat seen
     grep -q "answered by $answered;" seen || fail "during '$*', the client expected answers from $answered"
 }
-is_healthy() { for node in lb1 lb2 lb3; do quietly_at $node haclusterd status | sed -n "1p;/mode quorum/p" | tr -d "\n" | grep "^OK.*quorum" || return; done; } >/dev/null 2>&1
+is_healthy() { for node in lb1 lb2 lb3; do quietly_at $node haclusterd status -o wide | sed -n "1p;/mode quorum/p" | tr -d "\n" | grep "^OK.*quorum" || return; done; } >/dev/null 2>&1
 
 if [ "${PACKAGE_CASE-}" = keepalived ]; then
     . "$tests/package-keepalived.sh"

@@ -254,7 +254,7 @@ impl Printer<'_> {
         let end = self.replay.end().map(|end| format!("the journal ends early: {end}\n")).unwrap_or_default();
         let name = printable(&snapshot.node);
         format!("\n{name}: {inputs} inputs in {time} ms, {result}\n{end}")
-            + &status::render(&snapshot, false, print::color())
+            + &status::render(&snapshot, true, print::color())
     }
 
     /// Prints what went wrong, if anything, and returns the exit code.

@@ -1,6 +1,8 @@
 //! `haclusterd status`: shows the owner of each VIP, and what needs attention. Monitoring can use the exit code.
 
-use super::human::{self, marked, short};
+mod survival;
+
+use super::human::{self, marked};
 use super::print::{self, Output, SnapshotArgs};
 use super::table::{self, Cell, Tone, paint, printable};
 use super::{ANSWER_TIMEOUT, absent, no_daemon};
@@ -26,8 +28,6 @@ pub(super) const KEYS: [Key; 4] = [
     ("PREFER", |vip| list(&vip.prefer)),
     ("ONLY", |vip| list(&vip.only)),
 ];
-/// Number of recent events in the table. `-o wide` and `-o json` show all events that the daemon has in memory.
-const MAX_EVENTS: usize = 5;
 /// Number of problems that are shown without `-o wide`.
 const MAX_PROBLEMS: usize = 20;
 
@@ -36,7 +36,8 @@ pub const NO_DAEMON: u8 = 3;
 /// Show the owner of each VIP, and what needs attention.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-In the table, an asterisk marks the node that answers.
+In the table, an asterisk marks the node that answers. `-o wide` adds the
+voters, releases, leases, reasons and recent events.
 
 Example: haclusterd status --watch 5
 
@@ -45,7 +46,7 @@ Exit codes:
   1  DEGRADED: a node or a voter is missing, a health check does not pass, or
      any node has a warning
   2  DOWN: a VIP is unowned, moving, unreachable, in conflict, or on a node
-     whose checks fail; UNKNOWN: this node is cut off from the others
+     whose service is down; UNKNOWN: this node is cut off from the others
   3  the daemon does not answer")]
 pub struct Args {
     #[command(flatten)]
@@ -103,26 +104,38 @@ pub fn json(snapshot: &Snapshot) -> String {
 
 pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
     let health = snapshot.summary();
-    let mut out = headline(&health, color)
-        + &problems(&health, wide)
-        + "\n"
-        + &summary(snapshot, wide, color)
-        + &releases(snapshot)
-        + &vips(snapshot, wide, color);
+    let mut out = headline(&health, color) + &problems(&health, wide) + "\n";
+    if wide {
+        out += &summary(snapshot, color);
+    } else if health.state != State::Ok {
+        // Released Ansible roles search for these words.
+        out += &format!("{}\n", voters(&snapshot.cluster, color));
+    }
+    out += &releases(snapshot, wide);
+    out +=
+        &if wide || snapshot.vips.is_empty() { vips(snapshot, true, color) } else { owners(snapshot, color) };
+    out.extend(survival::lines(snapshot).iter().map(|line| printable(line) + "\n"));
     out.extend(snapshot.cluster.differences.iter().map(|text| format!("note: {}\n", printable(text))));
     out.extend(unverified(snapshot));
     for vip in &snapshot.vips {
+        if let (Some(node), false) = (&vip.moved_to, wide) {
+            out += &printable(&format!(
+                "moved to {node} by an operator; to undo: haclusterd move {} auto",
+                vip.name
+            ));
+            out += "\n";
+        }
         out.extend(describe_cloud(vip).map(|text| format!("{}: {text}\n", vip.name)));
         for finishing in &vip.finishing {
             out += &format!("{} of {}\n", describe_finishing(finishing), vip.name);
         }
     }
-    let shown = if wide { snapshot.events.len() } else { MAX_EVENTS };
-    let events = snapshot.events.iter().take(shown);
-    let events: Vec<_> = events
+    let events: Vec<_> = snapshot
+        .events
+        .iter()
         .map(|event| vec![format!("  {}", human::duration(event.age_ms)).into(), (&event.text).into()])
         .collect();
-    if !events.is_empty() {
+    if wide && !events.is_empty() {
         out += "events:\n";
         out += &table::render(&events, color);
     }
@@ -184,19 +197,19 @@ pub fn describe_finishing(finishing: &Finishing) -> String {
     format!("{} is finishing {connections}", finishing.node)
 }
 
-fn summary(snapshot: &Snapshot, wide: bool, color: bool) -> String {
+fn summary(snapshot: &Snapshot, color: bool) -> String {
     let cluster = &snapshot.cluster;
     let total = snapshot.members.iter().filter(|member| member.state != MemberState::Left).count();
     let alive = cluster.members_alive;
     let members = format!("members {alive}/{total} alive");
     let members = paint(&members, if alive < total { Tone::Warn } else { Tone::Plain }, color);
-    let id = if wide { cluster.id.clone() } else { short(&cluster.id) };
+    let id = &cluster.id;
     let protection = printable(&cluster.protection);
     format!("cluster {id}  {members}  {}  mode {}: {protection}\n", voters(cluster, color), cluster.mode)
 }
 
-/// The members' releases and the cluster's level. Empty while there is one release, and a rollback to any other is possible.
-fn releases(snapshot: &Snapshot) -> String {
+/// The members' releases, if they differ. `wide`: also if the cluster's level limits a rollback, and with that level.
+fn releases(snapshot: &Snapshot, wide: bool) -> String {
     let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for member in &snapshot.members {
         if !member.version.is_empty() && member.state != MemberState::Left {
@@ -204,12 +217,13 @@ fn releases(snapshot: &Snapshot) -> String {
         }
     }
     let level = snapshot.cluster.level;
-    if names.len() < 2 && level == Level::FIRST {
+    if names.len() < 2 && (level == Level::FIRST || !wide) {
         return String::new();
     }
     let all: Vec<String> =
         names.iter().map(|(version, names)| format!("{version} ({})", names.join(", "))).collect();
-    format!("releases {}  the cluster needs level {level}\n", printable(&all.join(", ")))
+    let level = if wide { format!("  the cluster needs level {level}") } else { String::new() };
+    format!("releases {}{level}\n", printable(&all.join(", ")))
 }
 
 fn voters(cluster: &Cluster, color: bool) -> String {
@@ -223,6 +237,21 @@ fn voters(cluster: &Cluster, color: bool) -> String {
         () => Tone::Plain,
     };
     paint(&format!("voters {contact}/{voters} in contact (need {need})"), tone, color)
+}
+
+/// The short table of the VIPs. It has their addresses unless these are their names.
+fn owners(snapshot: &Snapshot, color: bool) -> String {
+    let has_name =
+        |vip: &Vip| vip.addresses.first().and_then(|first| first.split('/').next()) != Some(&vip.name);
+    let has_names = snapshot.vips.iter().any(has_name);
+    let is_shown = |header: &str| !matches!(header, "IF" | "LEASE") && (header != "ADDRESSES" || has_names);
+    let rows = [HEADER.iter().map(Cell::from).collect()]
+        .into_iter()
+        .chain(snapshot.vips.iter().map(|vip| row(vip, false, &[])));
+    let shorten = |row: Vec<Cell>| {
+        row.into_iter().zip(HEADER).filter(|(_, header)| is_shown(header)).map(|(cell, _)| cell).collect()
+    };
+    table::render(&rows.map(shorten).collect::<Vec<_>>(), color)
 }
 
 pub(super) fn vips(snapshot: &Snapshot, wide: bool, color: bool) -> String {
@@ -317,49 +346,60 @@ DEGRADED  1 of 1 VIPs served, 2 of 3 nodes alive
     #[test]
     fn three_healthy_nodes() {
         let snapshot = sample::three_nodes();
-        assert_eq!(details(&snapshot, false), "\
-cluster 3f9a01bc  members 3/3 alive  voters 3/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
-VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
-web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   lb2   priority 150 > 100
-");
+        assert_eq!(
+            details(&snapshot, false),
+            "\
+VIP  OWNER  STATE   ADDRESSES         SINCE  NEXT
+web  lb1 *  active  10.0.0.100/24 +1  4d2h   lb2
+the cluster would survive the failure of any one node
+"
+        );
         assert_eq!(exit_code(&snapshot), OK);
     }
 
     #[test]
     fn one_failed_node_is_degraded() {
         let snapshot = sample::lb3_failed();
-        assert_eq!(details(&snapshot, false), "\
-cluster 3f9a01bc  members 2/3 alive  voters 2/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
-VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
-web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   lb2   priority 150 > 100
+        assert_eq!(
+            details(&snapshot, false),
+            "\
+voters 2/3 in contact (need 2)
+VIP  OWNER  STATE   ADDRESSES         SINCE  NEXT
+web  lb1 *  active  10.0.0.100/24 +1  4d2h   -
+the cluster would survive a clean stop of lb1 or lb2, but not a crash
 web: AWS routes to lb1 since 0.9 s after the takeover
 lb2 is finishing 3 connections of web
-events:
-  41s  lb3 failed
-  1d   lb1 took web: priority 150 > 100
-");
+"
+        );
         assert_eq!(exit_code(&snapshot), DEGRADED);
     }
 
     #[test]
     fn two_healthy_nodes_are_not_degraded() {
         let snapshot = sample::two_nodes();
-        assert_eq!(details(&snapshot, false), "\
-cluster 3f9a01bc  members 2/2 alive  voters 2/2 in contact (need 2)  mode two-node: best effort, guarded by ARP
-VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
-web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   -      lb2   priority 150 > 100
-");
+        assert_eq!(
+            details(&snapshot, false),
+            "\
+VIP  OWNER  STATE   ADDRESSES         SINCE  NEXT
+web  lb1 *  active  10.0.0.100/24 +1  4d2h   lb2
+the cluster would survive the failure of any one node
+with two voters, a VIP may have two owners if the network splits
+"
+        );
         assert_eq!(exit_code(&snapshot), OK);
     }
 
     #[test]
     fn a_conflict_shows_the_mac_address_of_the_other_host() {
         let snapshot = sample::conflict();
-        assert_eq!(details(&snapshot, false), "\
-cluster 3f9a01bc  members 3/3 alive  voters 3/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
-VIP               OWNER  STATE     ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
-10.0.0.100/24 +1  -      conflict  10.0.0.100/24 +1  eth0  -      -      -     02:00:00:00:00:99 answers for 10.0.0.100
-");
+        assert_eq!(
+            details(&snapshot, false),
+            "\
+voters 3/3 in contact (need 2)
+VIP               OWNER  STATE     ADDRESSES         SINCE  NEXT
+10.0.0.100/24 +1  -      conflict  10.0.0.100/24 +1  -      -
+"
+        );
         assert_eq!(exit_code(&snapshot), DOWN);
         let warning = "conflict: 02:00:00:00:00:99, outside the cluster, answers for 10.0.0.100";
         assert!(render(&snapshot, false, false).contains(warning));
@@ -384,7 +424,7 @@ db   lb2    active  10.0.0.100/24 +1  eth0  4d2h   0.4s   -     -        primary
         assert_eq!(
             details(&snapshot, false),
             "\
-cluster 3f9a01bc  members 3/3 alive  voters not known yet  mode joining: none yet
+voters not known yet
 no VIP is configured on this node
 "
         );
@@ -399,6 +439,7 @@ no VIP is configured on this node
 cluster 3f9a01bc5d6e7f8091a2b3c4d5e6f708  members 3/3 alive  voters 3/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
 VIP  OWNER  STATE   ADDRESSES                   IF    SINCE  LEASE  NEXT  TERM  ID                WHY
 web  lb1 *  active  10.0.0.100/24,fd00::100/64  eth0  4d2h   0.4s   lb2   7     00c0ffee00c0ffee  priority 150 > 100
+the cluster would survive the failure of any one node
 events:
   5.0s  something happened
   10s   something happened
@@ -408,7 +449,7 @@ events:
   30s   something happened
   35s   something happened
 ");
-        assert_eq!(render(&snapshot, false, false).matches("happened").count(), MAX_EVENTS);
+        assert_eq!(render(&snapshot, false, false).matches("happened").count(), 0);
     }
 
     #[test]
@@ -417,9 +458,9 @@ events:
         snapshot.warnings.clear();
         snapshot.vips[0].name = "v".repeat(70);
         assert_eq!(details(&snapshot, false), "\
-cluster 3f9a01bc  members 3/3 alive  voters 3/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
-VIP                                                                     OWNER  STATE     ADDRESSES         IF    SINCE  LEASE  NEXT  WHY
-vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      conflict  10.0.0.100/24 +1  eth0  -      -      -     02:00:00:00:00:99 answers for 10.0.0.100
+voters 3/3 in contact (need 2)
+VIP                                                                     OWNER  STATE     ADDRESSES         SINCE  NEXT
+vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      conflict  10.0.0.100/24 +1  -      -
 ");
     }
 
@@ -469,6 +510,20 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
             member.checks[0].reason = reason.into();
             let suggested = snapshot.summary().problems.remove(0).fix.unwrap();
             assert!(suggested.ends_with(fix), "{reason}: {suggested}");
+        }
+    }
+
+    #[test]
+    fn remedy_names_the_node_that_may_change_the_cluster() {
+        for (manager, end) in [
+            ("lb1", "good: haclusterd remove lb3"),
+            ("lb2", "on lb2: haclusterd remove lb3"),
+            ("lb3", "start haclusterd"),
+        ] {
+            let mut snapshot = Snapshot { health: None, ..sample::lb3_failed() };
+            snapshot.cluster.managed_from = vec![manager.into()];
+            let fix = snapshot.summary().problems.remove(0).fix.unwrap();
+            assert!(fix.ends_with(end), "{fix}");
         }
     }
 

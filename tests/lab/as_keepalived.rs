@@ -394,7 +394,7 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
         fail_over();
         step("master migrates", 1, &["10.0.0.12", "--name", "lb1", "--token-file", &token]);
         site.until("VRRP has ended", || {
-            site.nodes.iter().all(|node| !node.must(&["status"]).contains("VRRP"))
+            site.nodes.iter().all(|node| !node.must(&["status", "-o", "wide"]).contains("VRRP"))
         });
         let pooled = site
             .net

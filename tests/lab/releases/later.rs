@@ -61,7 +61,7 @@ fn new_key_waits_for_all_members_and_undo_allows_a_rollback() {
         upgrade(&mut lab, 3);
         assert!(!stored(&lab, 3, "cluster.json").contains("\"level\""));
         ends(&lab, 1, &apply, 0, "version 1");
-        ends(&lab, 3, "status", 0, "the cluster needs level 4");
+        ends(&lab, 3, "status -o wide", 0, "the cluster needs level 4");
         lab.node(3).variables.clear();
         ends(&lab, 3, "check", 1, "another release with level 4, for cluster.all_failed");
         let token = lab.nodes[3].log_file().with_file_name("token");
