@@ -25,6 +25,7 @@ mod many_vips;
 mod pace;
 mod pairs;
 mod partitions;
+mod pasts;
 mod pauses;
 mod recoveries;
 mod routers;
