@@ -86,7 +86,7 @@ pub fn command_line(words: impl IntoIterator<Item = OsString>) -> CommandLine {
 }
 
 /// The positions of all words except the program's name, options, and the values of global options.
-fn command_positions(words: &[OsString]) -> Vec<usize> {
+pub fn command_positions(words: &[OsString]) -> Vec<usize> {
     let is_option = |at: usize| words[at].as_encoded_bytes().starts_with(b"-");
     let is_value = |at: usize| GLOBAL_OPTIONS.iter().any(|option| words[at - 1] == *option);
     (1..words.len()).filter(|at| !is_option(*at) && !is_value(*at)).collect()

@@ -39,6 +39,7 @@ mod settings;
 mod simulate;
 pub mod status;
 pub mod table;
+mod tips;
 mod token;
 mod top;
 mod vip;
@@ -367,7 +368,7 @@ pub fn main() -> u8 {
     }
     complete::answer_shell();
     let CommandLine { words, is_release } = old_names::command_line(std::env::args_os());
-    let Cli { paths, command } = Cli::parse_from(words);
+    let Cli { paths, command } = tips::parse(&words).unwrap_or_else(|error| error.exit());
     absent::PATHS.get_or_init(|| paths.clone());
     match command {
         Command::Run(args) => run(args, &paths),
