@@ -4,7 +4,9 @@ mod kinds;
 
 pub use kinds::*;
 
+use super::secret::{self, Secret};
 use crate::engine::health::Initial;
+use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -42,13 +44,20 @@ pub struct Counting {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Url {
     /// The URL as configured.
-    pub text: String,
+    pub text: Secret,
     pub tls: bool,
     pub address: SocketAddr,
     /// Host and port as written in the URL.
     pub host: String,
     /// Path and query. At least `/`.
-    pub path: String,
+    pub path: Secret,
+}
+
+/// Hides the query, which may have a token.
+impl fmt::Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&secret::without_query(self.text.expose()))
+    }
 }
 
 /// The HTTP status codes that count as a pass.

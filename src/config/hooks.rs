@@ -1,5 +1,6 @@
 //! Programs, webhooks and mails for changes of a VIP's state: keepalived's `notify…`, `[[hook]]` and `[mail]`.
 
+use super::secret::Secret;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -81,16 +82,10 @@ pub enum AlertFormat {
 }
 
 /// The account at the mail server.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Login {
     pub username: String,
-    pub password: String,
-}
-
-impl std::fmt::Debug for Login {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Login").field("username", &self.username).finish_non_exhaustive()
-    }
+    pub password: Secret,
 }
 
 /// What a hook does.
@@ -103,14 +98,13 @@ pub enum Deed {
 /// URL of a webhook. Its host can be a name, unlike that of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Webhook {
-    /// The URL as configured.
-    pub text: String,
     pub tls: bool,
     pub host: String,
     pub port: u16,
     /// Host and port as written in the URL.
     pub authority: String,
-    pub path: String,
+    /// Path and query. At least `/`.
+    pub path: Secret,
 }
 
 /// `[mail]`: the server and the addresses for alerts and `smtp_alert`.

@@ -59,6 +59,8 @@ pub enum Flag {
     Secret,
     /// If the URL comes from a node's file, only its server is shown.
     SecretUrl,
+    /// If the URL comes from a node's file, its query is not shown.
+    SecretQuery,
     /// Decides where or how a secret is sent. A table with a secret does not inherit it from the cluster settings.
     RoutesSecret,
     /// A table has only one such key. If a node's table has one, it inherits none from the cluster settings.

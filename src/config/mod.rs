@@ -20,6 +20,7 @@ mod parse;
 mod place;
 mod placement;
 pub(crate) mod routing;
+pub mod secret;
 pub mod service;
 pub mod settle;
 pub mod show;

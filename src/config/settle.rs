@@ -6,6 +6,15 @@ use toml_edit::{DocumentMut, Item, KeyMut, TomlError, Value, value};
 
 const VERSION: &str = "version";
 
+/// Parses an operator's text. Unlike a [`TomlError`], the error does not quote the line, which may have a secret.
+pub fn parse(text: &str) -> Result<DocumentMut, String> {
+    text.parse().map_err(|error: TomlError| {
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        let line = 1 + before.filter(|byte| *byte == b'\n').count();
+        format!("TOML parse error at line {line}: {}", error.message())
+    })
+}
+
 /// Adds the version at the top, so that the text an operator edits names the version it was made from.
 pub fn with_version(text: &str, version: u64) -> Result<String, TomlError> {
     let mut document: DocumentMut = format!("{VERSION} = 0\n\n{}", text.trim_start()).parse()?;
@@ -14,8 +23,8 @@ pub fn with_version(text: &str, version: u64) -> Result<String, TomlError> {
 }
 
 /// Returns the version, if the text names one, and the rest of the text, in which each line keeps its number.
-pub fn without_version(text: &str) -> Result<(Option<u64>, String), TomlError> {
-    let mut document: DocumentMut = text.parse()?;
+pub fn without_version(text: &str) -> Result<(Option<u64>, String), String> {
+    let mut document = parse(text)?;
     let version = document.remove(VERSION).and_then(|version| version.as_integer());
     let rest = document.to_string();
     let removed_lines = text.lines().count().saturating_sub(rest.lines().count());

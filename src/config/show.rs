@@ -4,14 +4,13 @@ use super::edit::{TIMERS, Table};
 use super::key::{self, Flag, KeySpec, Scope};
 use super::parse::shared::{NODE, inherited_keys};
 use super::parse::values::show;
+use super::secret::{HIDDEN, without_query};
 use super::{Config, Vip, cluster_and_vips, counterparts};
 use haclusterd_proto::control::{ConfigTable, ConfigValue, Origin};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use toml::Value;
 use toml::de::DeTable;
-
-const HIDDEN: &str = "(hidden)";
 
 /// What a node's file and the cluster settings say, and the configuration that was made of them.
 #[derive(Debug)]
@@ -256,12 +255,8 @@ impl Values {
 
     fn hide_secrets(&mut self) {
         for (key, (value, origin)) in &mut self.0 {
-            if has_flag(key, Flag::Secret) {
-                *value = HIDDEN.into();
-            } else if has_flag(key, Flag::SecretUrl) && *origin == Origin::File {
-                let url = value.as_str().unwrap_or_default();
-                let server: Vec<&str> = url.split(['/', '?']).take(3).collect();
-                *value = format!("{}/{HIDDEN}", server.join("/")).into();
+            if *origin == Origin::File {
+                hide_secrets(key, value);
             }
         }
     }
@@ -277,6 +272,21 @@ impl Values {
             key::names_with(Flag::Identifies).position(|name| name == value.key).unwrap_or(usize::MAX)
         });
         ConfigTable { table: table.into(), repeats, values }
+    }
+}
+
+/// Hides the secrets in a value of the node's file, also in inner tables such as `[[service.check]]`.
+fn hide_secrets(key: &str, value: &mut Value) {
+    match value {
+        _ if has_flag(key, Flag::Secret) => *value = HIDDEN.into(),
+        Value::String(url) if has_flag(key, Flag::SecretUrl) => {
+            let server: Vec<&str> = url.split(['/', '?']).take(3).collect();
+            *url = format!("{}/{HIDDEN}", server.join("/"));
+        }
+        Value::String(url) if has_flag(key, Flag::SecretQuery) => *url = without_query(url),
+        Value::Array(all) => all.iter_mut().for_each(|one| hide_secrets(key, one)),
+        Value::Table(table) => table.iter_mut().for_each(|(key, one)| hide_secrets(key, one)),
+        _ => {}
     }
 }
 

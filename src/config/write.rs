@@ -121,10 +121,14 @@ impl NewNode {
             return String::new();
         }
         let url = self.nginx_url.as_deref().and_then(|url| as_typed(url, super::url).ok()).and_then(|url| {
-            let ip = url.address.ip();
+            let (ip, text) = (url.address.ip(), url.text.expose());
+            // A query may have a token, and the cluster settings keep no secrets.
+            if text.contains('?') {
+                return None;
+            }
             let host = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
-            let own = (ip == self.listen.ip()).then(|| url.text.replacen(&host, NODE, 1));
-            if ip.is_loopback() { Some(url.text) } else { own.filter(|text| text.contains(NODE)) }
+            let own = (ip == self.listen.ip()).then(|| text.replacen(&host, NODE, 1));
+            if ip.is_loopback() { Some(text.to_owned()) } else { own.filter(|text| text.contains(NODE)) }
         });
         format!(
             "\n[[check]]\nkind = \"nginx\"\n{}",

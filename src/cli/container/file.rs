@@ -18,7 +18,7 @@ pub(super) fn updated(
     last_vips: Option<&[Vec<IpNet>]>,
     listen: Option<SocketAddr>,
 ) -> Result<String, String> {
-    let mut file: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| error.to_string())?;
+    let mut file = config::settle::parse(text)?;
     if let Some(listen) = listen {
         set_node_key(&mut file, "listen", listen.to_string());
     }
@@ -35,7 +35,7 @@ pub(super) fn updated(
         let checks = tables(&mut file, "check")?;
         checks.retain(|check| check.get("name").and_then(Item::as_str) != Some(CHECK_NAME));
         checks.push(
-            [("name", value(CHECK_NAME)), ("kind", value("http")), ("url", value(&url.text))]
+            [("name", value(CHECK_NAME)), ("kind", value("http")), ("url", value(url.text.expose()))]
                 .into_iter()
                 .collect(),
         );

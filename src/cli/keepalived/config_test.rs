@@ -4,6 +4,7 @@ use super::super::{fail, import, print};
 use super::BAD_CONFIG;
 use crate::config::keepalived::{Kind, Mode, Read, program_rules, read, to_toml};
 use crate::config::key::{self, Flag};
+use crate::config::secret::shown_command;
 use crate::io::sys::{command, netlink};
 use keepalived_conf::At;
 use std::path::Path;
@@ -23,7 +24,9 @@ fn translate(file: &Path, id: &str) -> (Read, String) {
 pub(super) fn log_translation(file: &Path, id: &str) {
     let is_shown =
         |line: &&str| !line.is_empty() && !key::names_with(Flag::Secret).any(|name| line.starts_with(name));
-    translate(file, id).1.lines().filter(is_shown).for_each(|line| tracing::info!("{line}"));
+    for line in translate(file, id).1.lines().filter(is_shown) {
+        tracing::info!("{}", shown_command(&[line.to_owned()]));
+    }
 }
 
 /// Prints the mistakes, or writes them to `output`. Returns the exit code.

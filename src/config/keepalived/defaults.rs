@@ -1,6 +1,7 @@
 //! Fills in values that a keepalived.conf can leave out, because keepalived finds them on the host.
 
 use super::write::Node;
+use crate::config::secret::shown_command;
 use keepalived_conf::model::{Command, Model, Settings, TrackKind, Value, Watch};
 use keepalived_conf::{Findings, Kind};
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ pub fn set(model: &mut Model, node: &Node, findings: &mut Findings) {
         let user = command.user.get_or_insert_with(|| default.clone());
         let exists = (node.has_account)(user);
         if !exists {
-            let what = format!("{} is left out: there is no user {user}", command.words.join(" "));
+            let what = format!("{} is left out: there is no user {user}", shown_command(&command.words));
             let remedy = match user.contains(['>', '<', '|', '&', ';']) {
                 true => "no shell runs the command; write \"/bin/sh -c 'COMMAND > FILE'\"",
                 false => {

@@ -12,6 +12,7 @@ use crate::config::hooks::{AlertFormat, Program, Security, Webhook, Words};
 use crate::config::parse::types::*;
 use crate::config::parse::values::*;
 use crate::config::parse::{hmac, track};
+use crate::config::secret;
 use crate::config::service::Scheduling;
 use crate::config::{Address, Announce, Method, StatusSet, Url, place};
 use crate::engine::health::{Initial, Track};
@@ -177,7 +178,7 @@ keys! {
             default("'undecided'");
 
         // http, and nginx with a URL
-        URL("url", OwnAddressOnly): Url = text(url), example(r#""http://127.0.0.1/""#);
+        URL("url", OwnAddressOnly, SecretQuery): Url = text(url), example(r#""http://127.0.0.1/""#);
         MD5("md5", HostOverrides): [u8; 16] = text(md5);
         ALLOW_EXPIRED("allow_expired", HostOverrides): bool = boolean, default("false");
         STATUS("status", HostOverrides): StatusSet = text(status), default("'200-399'");
@@ -198,7 +199,7 @@ keys! {
         // A log rotation creates a handful of files.
         MIN_FREE_INODES("min_free_inodes", HostOverrides): u64 = count(0..=1_000_000), default("16");
         MOUNTS("mounts", Host, RefusedFirst): Vec<PathBuf> = texts(absolute);
-        STUB_STATUS("stub_status", OwnAddressOnly): Url = text(url);
+        STUB_STATUS("stub_status", OwnAddressOnly, SecretQuery): Url = text(url);
         NONLOCAL_BIND("nonlocal_bind", HostOverrides, Switch): bool = boolean, default("true");
 
         // tcp and udp
@@ -252,7 +253,7 @@ keys! {
         TIMEOUT("timeout", HostOverrides): Duration = time(SECOND..=MINUTE * 10), default("'30s'");
         USERNAME("username", Host, RefusedFirst): String = text(short_text),
             example(r#""haclusterd@example.com""#), refusal(NO_LOGIN);
-        PASSWORD("password", Host, RefusedFirst, Secret): String = mail_password,
+        PASSWORD("password", Host, RefusedFirst, Secret): secret::Secret = mail_password,
             example(r#""SECRET""#), refusal(NO_LOGIN), keepalived("auth_pass");
         ALERTS("alerts", HostOverrides): bool = boolean, default("true");
     }

@@ -251,7 +251,7 @@ mod tests {
         assert!(hooks[0].is_for("web") && !hooks[0].is_for("mail") && hooks[1].is_for("mail"));
         let Deed::Webhook(webhook) = &hooks[1].deed else { panic!() };
         assert_eq!(
-            (webhook.host.as_str(), webhook.port, webhook.path.as_str()),
+            (webhook.host.as_str(), webhook.port, webhook.path.expose()),
             ("api.example.com", 8443, "/?x=1")
         );
     }

@@ -3,6 +3,7 @@
 use super::types::kind;
 use crate::config::error::{Fault, Problems};
 use crate::config::key::{Flag, Key, KeySpec, Parser, Scope};
+use crate::config::secret::{HIDDEN, has_url_or_login};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -102,7 +103,10 @@ impl<'a> Section<'a> {
     }
 
     /// Reports a mistake in the value of the key, or that the key is missing.
-    pub fn report(&self, problems: &mut Problems<'_>, key: &KeySpec, fault: Fault) {
+    pub fn report(&self, problems: &mut Problems<'_>, key: &KeySpec, mut fault: Fault) {
+        if let Some(value) = self.find(key) {
+            hide_urls(value.get_ref(), &mut fault.what);
+        }
         problems.add(self.position(key), self.path(key.name()), fault);
     }
 
@@ -160,7 +164,8 @@ impl<'a> Section<'a> {
             if self.known.iter().any(|known| known.name() == word) {
                 continue;
             }
-            problems.add(key.span().start, self.path(word), Fault::new("unknown key", self.remedy(word)));
+            let shown = if has_url_or_login(word) { HIDDEN } else { word };
+            problems.add(key.span().start, self.path(shown), Fault::new("unknown key", self.remedy(word)));
         }
     }
 
@@ -200,5 +205,23 @@ impl<'a> Section<'a> {
 
     fn find(&self, key: &KeySpec) -> Option<&'a Spanned<DeValue<'a>>> {
         self.table?.get(key.name())
+    }
+}
+
+/// Hides the URLs and logins of a value in a message that quotes it. They are secret under a wrong key too.
+fn hide_urls(value: &DeValue<'_>, message: &mut String) {
+    match value {
+        DeValue::String(text) => {
+            // A bare scheme also occurs in the message's own example.
+            for word in
+                text.split_whitespace().filter(|word| has_url_or_login(word) && !word.ends_with("://"))
+            {
+                *message =
+                    message.replace(format!("{word:?}").trim_matches('"'), HIDDEN).replace(word, HIDDEN);
+            }
+        }
+        DeValue::Array(all) => all.iter().for_each(|one| hide_urls(one.get_ref(), message)),
+        DeValue::Table(all) => all.values().for_each(|one| hide_urls(one.get_ref(), message)),
+        _ => {}
     }
 }

@@ -244,7 +244,7 @@ mod tests {
         let checks = "check = [{ kind = 'http', url = '/up' }, { kind = 'http', url = 'https://{server}/' }]";
         let config = parse(&format!("{SERVICE}{checks}")).unwrap();
         let urls = config.services[0].servers[1].checks.iter().map(|check| match &check.kind {
-            Kind::Http(http) => (check.name.as_str(), http.url.text.as_str()),
+            Kind::Http(http) => (check.name.as_str(), http.url.text.expose()),
             other => panic!("{other:?}"),
         });
         let expected = [("http", "http://10.0.0.22:8080/up"), ("http #2", "https://10.0.0.22/")];

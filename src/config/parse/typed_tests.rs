@@ -23,7 +23,7 @@ fn words_and_units_may_have_capitals_and_spaces() {
         panic!("{checks:?}")
     };
     assert_eq!((checks[0].name.as_str(), checks[0].interval.as_secs()), ("http", 60));
-    assert_eq!((http.url.path.as_str(), nginx.min_free_bytes), ("/Health", 64 << 20));
+    assert_eq!((http.url.path.expose(), nginx.min_free_bytes), ("/Health", 64 << 20));
 }
 
 #[test]

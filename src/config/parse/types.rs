@@ -3,6 +3,7 @@
 use super::values::{self, MAX_TEXT, as_typed, mailbox, short_text, within};
 use crate::config::error::Fault;
 use crate::config::hooks::{Program, Words};
+use crate::config::secret::Secret;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -96,7 +97,9 @@ pub fn program(value: &DeValue<'_>) -> Result<Words, Fault> {
     if words[0].starts_with('/') {
         return Ok(words);
     }
-    Err(Fault::expected("an absolute path for the program", &words[0]))
+    // The text may be a whole command line with a password.
+    let name = words[0].split_whitespace().next().unwrap_or_default();
+    Err(Fault::expected("an absolute path for the program", name))
 }
 
 /// A program with its arguments, or a table that also names its user.
@@ -134,12 +137,12 @@ pub fn nodes(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
 }
 
 /// The password is taken as written, and no message quotes it.
-pub fn mail_password(value: &DeValue<'_>) -> Result<String, Fault> {
+pub fn mail_password(value: &DeValue<'_>) -> Result<Secret, Fault> {
     let text = value
         .as_str()
         .filter(|text| (1..=MAX_PASSWORD).contains(&text.len()) && !text.contains(char::is_control));
     let remedy = format!("write 1 to {MAX_PASSWORD} bytes in quotes, without control characters");
-    text.map(str::to_owned).ok_or_else(|| Fault::new("is not a valid password", remedy))
+    text.map(Secret::from).ok_or_else(|| Fault::new("is not a valid password", remedy))
 }
 
 pub fn balanced_ports(value: &DeValue<'_>) -> Result<BTreeSet<u16>, Fault> {

@@ -128,13 +128,14 @@ pub(in crate::config) fn show(span: Duration) -> String {
 }
 
 /// `http://` or `https://`, with an IP address or `localhost`. Names are refused: with a name, a hanging resolver would
-/// look like a failed nginx.
+/// look like a failed nginx. No message quotes the URL.
 pub fn url(text: &str) -> Result<Url, Fault> {
-    let fault = |remedy: &str| Fault::new(format!("{text:?} cannot be checked"), remedy.to_owned());
+    let fault = |remedy: &str| Fault::new("the URL cannot be checked", remedy);
     let (tls, rest) =
         split_scheme(text).ok_or_else(|| fault("write http://IP[:PORT]/PATH or https://IP[:PORT]/PATH"))?;
     let port = if tls { 443 } else { 80 };
     let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    refuse_login(host)?;
     let numeric = match host.to_ascii_lowercase().strip_prefix("localhost") {
         Some(port) => format!("127.0.0.1{port}"),
         None => host.to_owned(),
@@ -149,7 +150,14 @@ pub fn url(text: &str) -> Result<Url, Fault> {
     if !printable || text.len() > 1024 {
         return Err(fault("write a path of at most 1000 printable ASCII characters, without spaces and #"));
     }
-    Ok(Url { text: text.to_owned(), tls, address, host: host.to_owned(), path })
+    Ok(Url { text: text.into(), tls, address, host: host.to_owned(), path: path.into() })
+}
+
+fn refuse_login(authority: &str) -> Result<(), Fault> {
+    if authority.contains('@') {
+        return Err(Fault::new("a login in the URL is not supported", "remove the part up to @"));
+    }
+    Ok(())
 }
 
 /// Accepted HTTP status codes: `200-399`, or a list such as `200,204,301-302`.
@@ -269,12 +277,18 @@ pub fn bytes(text: &str) -> Result<u64, Fault> {
     size.ok_or_else(|| Fault::expected("a size such as \"64MiB\" (KiB, MiB or GiB)", text))
 }
 
-/// `http://` or `https://`, with a host name or IP address.
+/// `http://` or `https://`, with a host name or IP address. No message quotes the URL.
 pub fn webhook(text: &str) -> Result<Webhook, Fault> {
-    let fault = || Fault::expected("a URL such as https://HOST[:PORT]/PATH", text);
+    let fault = || {
+        Fault::new(
+            "expected a URL such as https://HOST[:PORT]/PATH",
+            "write at most 1024 ASCII characters, without spaces and #",
+        )
+    };
     let (tls, rest) = split_scheme(text).ok_or_else(fault)?;
     let at = rest.find(['/', '?']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(at);
+    refuse_login(authority)?;
     let (host, port) = split_port(authority).unwrap_or((authority, if tls { 443 } else { 80 }));
     let printable = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
     if !is_host(without_brackets(host)) || !printable(path) || text.len() > 1024 {
@@ -282,12 +296,11 @@ pub fn webhook(text: &str) -> Result<Webhook, Fault> {
     }
     let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
     Ok(Webhook {
-        text: text.into(),
         tls,
         host: without_brackets(host).into(),
         port,
         authority: authority.into(),
-        path,
+        path: path.into(),
     })
 }
 
@@ -396,7 +409,7 @@ mod tests {
     #[test]
     fn url_needs_an_ip_address_or_localhost() {
         let read = url("http://localhost:8080/healthz?x=1").unwrap();
-        assert_eq!((read.address.to_string(), read.path.as_str()), ("127.0.0.1:8080".into(), "/healthz?x=1"));
+        assert_eq!((read.address.to_string(), read.path.expose()), ("127.0.0.1:8080".into(), "/healthz?x=1"));
         assert_eq!(url("http://[::1]").unwrap().address, "[::1]:80".parse().unwrap());
         assert_eq!(url("https://127.0.0.1").unwrap().address, "127.0.0.1:443".parse().unwrap());
         for bad in ["ftp://127.0.0.1/", "http://nginx/", "127.0.0.1", "http://", "http://127.0.0.1/a b"] {

@@ -122,7 +122,7 @@ impl Checker {
 /// Checks that an edited text is based on the present `version`, so that nobody undoes a change without having seen it.
 /// Returns the text without its version line.
 fn checked_text(text: &str, version: u64, made_by_init: bool) -> Result<String, String> {
-    let (from, text) = settle::without_version(text).map_err(|error| error.to_string())?;
+    let (from, text) = settle::without_version(text)?;
     match from {
         Some(from) if from == version => Ok(text),
         _ if earlier::means_first_version(from, version, made_by_init) => Ok(text),

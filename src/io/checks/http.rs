@@ -101,10 +101,7 @@ impl Client {
             Ok(Err(error)) => Err(Failure::new(kind_of(&error), connect_error(&error)).before_connecting()),
             Err(_) => Err(timed_out().before_connecting()),
         };
-        result.map_err(|failure| Failure {
-            text: format!("{}: {}", self.http.url.text, failure.text),
-            ..failure
-        })
+        result.map_err(|failure| Failure { text: format!("{}: {}", self.http.url, failure.text), ..failure })
     }
 
     /// Sends the request, with TLS if the URL asks for it.
@@ -154,7 +151,7 @@ impl Client {
 
     fn request(&self) -> Result<Request<Empty<Bytes>>, Failure> {
         let url = &self.http.url;
-        Request::get(&url.path)
+        Request::get(url.path.expose())
             .header("host", self.http.host.as_deref().unwrap_or(&url.host))
             .header("user-agent", concat!("haclusterd/", env!("CARGO_PKG_VERSION")))
             .header("connection", "close")
@@ -171,7 +168,7 @@ impl Client {
             let text = format!("answered {status}, but the first 64 KiB of the body do not contain {text:?}");
             return Err(Failure::new(FailureKind::Other, text));
         }
-        let text = |warning| format!("{}: {warning}", self.http.url.text);
+        let text = |warning| format!("{}: {warning}", self.http.url);
         Ok(Answer { outcome: warning.map_or(Outcome::Pass, |w| Outcome::Warn(text(w))), body })
     }
 }

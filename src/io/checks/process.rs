@@ -3,6 +3,7 @@
 
 use super::nginx::master::{has_exited, readiness};
 use super::worker::BlockingWorker;
+use crate::config::secret::shown_command;
 use crate::config::{Check, Process, Programs};
 use crate::engine::health::Outcome;
 use futures::future::select_all;
@@ -58,7 +59,7 @@ impl super::Checker for Checker {
 fn outcome(Process { programs, quorum }: &Process, count: u32) -> Outcome {
     let name = match programs {
         Programs::Named(name) => name.clone(),
-        Programs::Called(words) => words.join(" "),
+        Programs::Called(words) => shown_command(words),
     };
     match count {
         count if count < *quorum.start() => Outcome::Fail(format!(

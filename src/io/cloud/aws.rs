@@ -8,6 +8,7 @@ use super::client::{Client, Clients, MAX_PAGES, form};
 use super::response::{Response, parse, text_at};
 use super::{Api, Cause, Error, Location, Result, all, here_if};
 use crate::config::is_public_ipv4;
+use crate::config::secret::Secret;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use metadata::Metadata;
@@ -75,8 +76,8 @@ impl Aws {
             ip,
             keys: keys.map(|(key_id, secret)| Credentials {
                 key_id,
-                secret,
-                token: variable("AWS_SESSION_TOKEN"),
+                secret: secret.into(),
+                token: variable("AWS_SESSION_TOKEN").map(Secret::from),
             }),
             api: clients.api("AWS_ENDPOINT_URL", &partitions::url(&region))?,
             metadata: service.clone(),
@@ -93,7 +94,7 @@ impl Aws {
         let body = &form(&[&[("Action", action), ("Version", "2016-11-15")], parameters].concat());
         let time = &humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(['-', ':'], "");
         let mut headers = vec![("host", self.api.host()), ("x-amz-date", time)];
-        headers.extend(self.credentials.token.as_deref().map(|token| ("x-amz-security-token", token)));
+        headers.extend(self.credentials.token.as_ref().map(|token| ("x-amz-security-token", token.expose())));
         headers.insert(0, ("content-type", "application/x-www-form-urlencoded; charset=utf-8"));
         let request = sign::Request {
             region: &self.region,
@@ -302,8 +303,8 @@ impl Api for Aws {
         let json = parse(&metadata.get(&format!("iam/security-credentials/{role}")).await?)?;
         self.credentials = Credentials {
             key_id: text_at(&json, "/AccessKeyId")?,
-            secret: text_at(&json, "/SecretAccessKey")?,
-            token: text_at(&json, "/Token").ok(),
+            secret: text_at(&json, "/SecretAccessKey")?.into(),
+            token: text_at(&json, "/Token").ok().map(Secret::from),
         };
         Ok(())
     }

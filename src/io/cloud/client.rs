@@ -5,6 +5,7 @@
 use super::recent::Recent;
 use super::response::Response;
 use super::{Error, Result};
+use crate::config::secret::{HIDDEN, Secret};
 use crate::engine::cloud_calls::{Call, Cause};
 use crate::io::locked;
 use crate::io::sys::{clock, http};
@@ -125,7 +126,7 @@ impl Clients {
 pub(super) struct Client {
     url: Uri,
     /// For [`Client::send_json`].
-    token: Mutex<String>,
+    token: Mutex<Secret>,
     /// The server's address that last worked, so that a takeover does not wait for a name server.
     address: Mutex<Option<SocketAddr>>,
     idle: Mutex<Vec<Connection>>,
@@ -142,7 +143,7 @@ struct Connection {
 
 impl Client {
     pub fn set_token(&self, token: String) {
-        *locked(&self.token) = token;
+        *locked(&self.token) = token.into();
     }
 
     /// The value of the header `host`.
@@ -188,9 +189,12 @@ impl Client {
             *locked(&self.address) = None;
             locked(&self.idle).clear();
         }
-        let response = result.map_err(|error| {
+        let mut response = result.map_err(|error| {
             Error::new(Cause::Unavailable, format!("cannot reach {}: {error}", self.host()))
         })?;
+        if !response.status.is_success() {
+            hide_tokens(&mut response.text, headers);
+        }
         if let Some(left) = response.header("ratelimit-remaining").and_then(|left| left.parse::<u32>().ok()) {
             self.is_budget_low.store(left < RESERVE, Ordering::Relaxed);
         }
@@ -244,7 +248,7 @@ impl Client {
 
     /// Sends a request with a bearer token (RFC 6750) and JSON. `Value::Null`: without a body.
     pub async fn send_json(&self, method: &str, path: &str, body: Value) -> Result<Response> {
-        let bearer = format!("Bearer {}", locked(&self.token));
+        let bearer = format!("Bearer {}", locked(&self.token).expose());
         let headers = [("authorization", &*bearer), ("content-type", "application/json")];
         self.send(method, path, &headers, &if body.is_null() { String::new() } else { body.to_string() })
             .await
@@ -312,6 +316,16 @@ impl Client {
     }
 }
 
+/// Hides the tokens of a request in its answer. Only whole tokens are replaced, because the answer is yet to be parsed.
+fn hide_tokens(answer: &mut String, headers: &[(&str, &str)]) {
+    for (name, value) in headers {
+        let token = value.trim_start_matches("Bearer ");
+        if (*name == "authorization" || name.ends_with("-token")) && !token.is_empty() {
+            *answer = answer.replace(token, HIDDEN);
+        }
+    }
+}
+
 async fn connect_to_any(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<TcpStream> {
     let mut error = io::Error::other("the name has no address");
     for address in addresses {
@@ -353,4 +367,19 @@ pub(super) fn read_token(file: &Path) -> Result<String> {
         return Err(format!("{name} is empty; store the API token there").into());
     }
     Ok(token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_that_repeats_a_token_is_filtered() {
+        let mut answer = "api refuses T1 and T2".to_owned();
+        hide_tokens(
+            &mut answer,
+            &[("host", "api"), ("authorization", "Bearer T1"), ("x-amz-security-token", "T2")],
+        );
+        assert_eq!(answer, "api refuses (hidden) and (hidden)");
+    }
 }

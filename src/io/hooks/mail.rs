@@ -3,7 +3,9 @@
 use super::Counters;
 use super::message;
 use crate::config::hooks::{Mail, Security};
+use crate::config::secret::Filter;
 use crate::engine::hooks::StateChange;
+use data_encoding::BASE64;
 use lettre::message::{Mailbox, SinglePart};
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Tls, TlsParameters};
@@ -88,7 +90,7 @@ fn send(QueuedMail { settings, node, changed }: &QueuedMail) -> Result<(), Strin
         match (server.send(&message), delays.next()) {
             (Ok(_), _) => return Ok(()),
             (Err(error), Some(delay)) if !error.is_permanent() => std::thread::sleep(*delay),
-            (Err(error), _) => return Err(with_causes(&error)),
+            (Err(error), _) => return Err(without_password(settings, &error)),
         }
     }
 }
@@ -96,7 +98,9 @@ fn send(QueuedMail { settings, node, changed }: &QueuedMail) -> Result<(), Strin
 /// Makes one attempt to send a mail. Blocks.
 pub(super) fn send_once(settings: &Mail, node: &str, letter: &Letter) -> Result<(), String> {
     let result = server(settings, node)?.send(&message_of(settings, letter)?);
-    result.map(drop).map_err(|error| format!("{}:{}: {}", settings.host, settings.port, with_causes(&error)))
+    result.map(drop).map_err(|error| {
+        format!("{}:{}: {}", settings.host, settings.port, without_password(settings, &error))
+    })
 }
 
 fn message_of(settings: &Mail, letter: &Letter) -> Result<Message, String> {
@@ -120,9 +124,22 @@ fn server(settings: &Mail, node: &str) -> Result<SmtpTransport, String> {
     let hello = settings.hello.clone().unwrap_or_else(|| node.to_owned());
     let mut server = SmtpTransport::builder_dangerous(&settings.host).port(settings.port).tls(tls);
     if let Some(login) = &settings.login {
-        server = server.credentials(Credentials::new(login.username.clone(), login.password.clone()));
+        server =
+            server.credentials(Credentials::new(login.username.clone(), login.password.expose().to_owned()));
     }
     Ok(server.hello_name(ClientId::Domain(hello)).timeout(Some(settings.timeout)).build())
+}
+
+/// Describes an error. The server's answer may repeat the password, also as AUTH LOGIN and AUTH PLAIN encode it.
+fn without_password(settings: &Mail, error: &dyn std::error::Error) -> String {
+    let mut filter = Filter::default();
+    if let Some(login) = &settings.login {
+        let password = login.password.expose();
+        filter.add(password);
+        filter.add(&BASE64.encode(password.as_bytes()));
+        filter.add(&BASE64.encode(format!("\0{}\0{password}", login.username).as_bytes()));
+    }
+    filter.apply(&with_causes(error))
 }
 
 /// Returns the texts of an error and its causes, separated by colons.
@@ -163,6 +180,10 @@ mod tests {
                     is_known = true;
                     reply("235 welcome");
                 }
+                "AUTH" => {
+                    reply(&format!("535 {line} means S3CR"));
+                    return Some(line);
+                }
                 "MAIL" if !is_known => reply("530 log in first"),
                 "MAIL" if *refuse > 0 => {
                     *refuse -= 1;
@@ -182,21 +203,35 @@ mod tests {
         None
     }
 
-    #[test]
-    fn mail_is_sent_again_after_a_temporary_failure() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let settings = Mail {
+    fn settings(listener: &TcpListener, password: &str) -> Mail {
+        Mail {
             host: "127.0.0.1".into(),
             port: listener.local_addr().unwrap().port(),
             security: Security::None,
             from: "ha@example.com".into(),
             to: vec!["a@example.com".into(), "b@example.com".into()],
             hello: None,
-            login: Some(Login { username: "u".into(), password: "p".into() }),
+            login: Some(Login { username: "u".into(), password: password.into() }),
             alerts: false,
             router_id: Some("R1".into()),
             timeout: Duration::from_secs(5),
-        };
+        }
+    }
+
+    #[test]
+    fn answer_that_repeats_the_password_is_filtered() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let settings = settings(&listener, "S3CR");
+        std::thread::spawn(move || serve(&listener, 0));
+        let letter = Letter { id: 1, subject: "s".into(), text: "t".into() };
+        let reason = send_once(&settings, "lb1", &letter).unwrap_err();
+        assert!(reason.ends_with("AUTH PLAIN (hidden)== means (hidden)"), "{reason}");
+    }
+
+    #[test]
+    fn mail_is_sent_again_after_a_temporary_failure() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let settings = settings(&listener, "p");
         let changed = StateChange {
             kind: Kind::Vip,
             name: "web".into(),

@@ -4,6 +4,7 @@ use super::ledger::Ledger;
 use super::message::Message;
 use super::webhook::{self, Post};
 use crate::config::hooks::{Deed, Hook, Program};
+use crate::config::secret::shown_command;
 use crate::io::sys::command::{self, Account, Invocation, RunResult};
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ pub(crate) fn run_programs(all: &[Program], timed_out: &dyn Fn(&str)) -> Result<
     let run = |Program { words, user }: &Program| {
         let invocation = Invocation { read_output: false, ..Invocation::new(words, None, NOTIFY_TIMEOUT) };
         run_program(invocation, user.as_deref(), timed_out)
-            .map_err(|reason| format!("{}: {reason}", words.join(" ")))
+            .map_err(|reason| format!("{}: {reason}", shown_command(words)))
     };
     let failures: Vec<String> = all.iter().filter_map(|words| run(words).err()).collect();
     if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }

@@ -2,6 +2,7 @@
 
 use super::run::run_program;
 use crate::config::hooks::{Setup, Words};
+use crate::config::secret::shown_command;
 use crate::io::sys::command::Invocation;
 
 /// Stops the tables that only `old` has, the last one first. Then starts those that only `new` has.
@@ -20,6 +21,6 @@ fn run(setup: &Setup, words: Option<&Words>) {
     let Some(words) = words else { return };
     let invocation = Invocation { read_output: false, ..Invocation::new(words, None, setup.timeout) };
     if let Err(reason) = run_program(invocation, setup.user.as_deref(), &|_| ()) {
-        tracing::warn!("`{}` has failed: {reason}", words.join(" "));
+        tracing::warn!("`{}` has failed: {reason}", shown_command(words));
     }
 }

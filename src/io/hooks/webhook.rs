@@ -1,6 +1,7 @@
 //! Sends a message to a webhook by HTTP POST. Any status 2xx is a success.
 
 use crate::config::hooks::Webhook;
+use crate::config::secret::Filter;
 use crate::io::sys::http;
 use bytes::Bytes;
 use haclusterd_proto::member::line;
@@ -69,7 +70,7 @@ async fn exchange(
 ) -> Result<(), String> {
     let request = headers
         .into_iter()
-        .fold(Request::post(&webhook.path), |request, (name, value)| request.header(name, value))
+        .fold(Request::post(webhook.path.expose()), |request, (name, value)| request.header(name, value))
         .header("host", &webhook.authority)
         .header("user-agent", concat!("haclusterd/", env!("CARGO_PKG_VERSION")))
         .header("content-type", content_type)
@@ -83,7 +84,9 @@ async fn exchange(
         }
         let body = Limited::new(response.into_body(), MAX_BODY).collect().await;
         let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-        let text = String::from_utf8_lossy(&body);
+        let mut filter = Filter::default();
+        filter.add_path(webhook.path.expose());
+        let text = filter.apply(&String::from_utf8_lossy(&body));
         Err(format!(
             "answered {status}: {}",
             line(text.lines().next().unwrap_or_default().trim(), MAX_ANSWER)
@@ -102,7 +105,6 @@ mod tests {
 
     fn webhook(port: u16) -> Webhook {
         Webhook {
-            text: format!("http://localhost:{port}/x?key=secret"),
             tls: false,
             host: "localhost".into(),
             port,
@@ -147,6 +149,14 @@ mod tests {
             "{reason}"
         );
         assert!(!reason.contains("secret"), "{reason}");
+    }
+
+    #[test]
+    fn answer_that_repeats_the_url_is_filtered() {
+        let (_, result) =
+            post_to_server("HTTP/1.1 404 Not Found\r\ncontent-length: 16\r\n\r\nno /x?key=secret");
+        let reason = result.unwrap_err();
+        assert!(reason.ends_with("404 Not Found: no /(hidden)?key=(hidden)"), "{reason}");
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod program;
 pub use program::is_program;
 
 use crate::config::ProgramRules;
+use crate::config::secret::Filter;
 use crate::io::locked;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
@@ -89,7 +90,7 @@ pub(in crate::io) struct Invocation {
 pub(in crate::io) enum RunResult {
     Exited {
         status: ExitStatus,
-        /// The first line of output that is not empty.
+        /// The first line of output that is not empty, without the secrets of the command line.
         output: String,
     },
     /// The program still runs. The caller must terminate it, which can block forever.
@@ -246,6 +247,14 @@ impl Invocation {
 
 /// Runs a program until it exits or its timeout ends.
 pub(in crate::io) fn run(invocation: &Invocation) -> RunResult {
+    let mut result = run_unfiltered(invocation);
+    if let RunResult::Exited { output: text, .. } | RunResult::NotStarted(text) = &mut result {
+        *text = Filter::of_command(&invocation.words).apply(text);
+    }
+    result
+}
+
+fn run_unfiltered(invocation: &Invocation) -> RunResult {
     let deadline = Instant::now() + invocation.timeout;
     let command = match invocation.command() {
         Ok(command) => command,

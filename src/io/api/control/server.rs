@@ -39,6 +39,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 const TOO_MANY_CONNECTIONS: &str = "too many connections to the control socket: end your programs that keep connections to it open, then try again";
 const FORBIDDEN: &str = "only root and the daemon's user may run this command: use sudo";
+const NOT_RELOADED: &str = "configuration not reloaded; to see why, run the command again";
 
 /// Answers a request.
 pub type Handler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
@@ -154,6 +155,7 @@ async fn serve(
     slot.set_busy(true);
     let request = parse(&line);
     let command = request.as_ref().ok().and_then(Request::command);
+    let reads_file = request == Ok(Request::Reload) && caller.may_act();
     let response = match request {
         Err(why) => Response::Error(why),
         Ok(request) if request.needs_root() && !caller.may_act() => Response::Error(FORBIDDEN.into()),
@@ -164,7 +166,12 @@ async fn serve(
         }),
     };
     if let Some(text) = command {
-        let refusal = if let Response::Error(reason) = &response { Some(reason.clone()) } else { None };
+        let refusal = match &response {
+            // The reason may quote any value of the file, and other nodes can read the events.
+            Response::Error(_) if reads_file => Some(NOT_RELOADED.into()),
+            Response::Error(reason) => Some(reason.clone()),
+            _ => None,
+        };
         recorder(Command { caller, text, refusal }).await;
     }
     let _ = timeout(ANSWER_TIMEOUT, write_line(&mut stream, &response)).await;

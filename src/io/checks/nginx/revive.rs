@@ -5,6 +5,7 @@ use super::super::worker::BlockingWorker;
 use super::master::Master;
 use super::{Shared, liveness};
 use crate::config::Restart;
+use crate::config::secret::shown_command;
 use crate::io::locked;
 use crate::io::sys::command::{self, Invocation, RunResult};
 use std::net::SocketAddr;
@@ -63,7 +64,7 @@ impl Restarter {
     pub async fn restart(&mut self, nginx: &mut Master, test: &Test) -> Result<(), String> {
         let deadline = Instant::now() + self.restart.timeout;
         *locked(&self.shared.restarted_at) = Some(Instant::now());
-        let command = self.restart.command.join(" ");
+        let command = shown_command(&self.restart.command);
         let result = self.worker.run((), self.restart.timeout + EXTRA_TIMEOUT).await;
         let result = result.unwrap_or_else(|error| Err(error.describe("it hangs")));
         result.map_err(|reason| format!("`{command}` failed: {reason}"))?;

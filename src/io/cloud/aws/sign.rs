@@ -1,15 +1,15 @@
 //! AWS Signature Version 4, for requests without a query.
 
+use crate::config::secret::Secret;
 use data_encoding::HEXLOWER;
 use ring::{digest, hmac};
 
-/// Has no `Debug`, so that no log can show it.
 #[derive(Clone, Default)]
 pub(super) struct Credentials {
     pub key_id: String,
-    pub secret: String,
+    pub secret: Secret,
     /// `None`: the key does not expire.
-    pub token: Option<String>,
+    pub token: Option<Secret>,
 }
 
 /// The parts of a POST request that are signed.
@@ -35,7 +35,7 @@ impl Credentials {
         let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
         let canonical = format!("POST\n{path}\n\n{lines}\n{names}\n{}", hash(body));
         let scope = format!("{}/{region}/{service}/aws4_request", &time[..8]);
-        let key = scope.split('/').fold(format!("AWS4{}", self.secret).into_bytes(), mac);
+        let key = scope.split('/').fold(format!("AWS4{}", self.secret.expose()).into_bytes(), mac);
         let signature =
             HEXLOWER.encode(&mac(key, &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", hash(&canonical))));
         format!(
