@@ -1,8 +1,10 @@
-//! Random sites with one random fault each. The verdict of `status` on every node must match what a client gets.
+//! Random sites with a random past and one random fault each. The verdict of `status` on every node must match what a client gets.
 //! tests/README.md explains the rules and the output.
 
 mod fault;
 mod oracle;
+mod past;
+mod remedy;
 mod round;
 mod seen;
 mod site;
@@ -15,7 +17,7 @@ use std::time::{Duration, Instant};
 // The seeds of `make test`.
 const TWO_NODES: [u64; 2] = [4, 484];
 const WITNESS: [u64; 2] = [60, 15];
-const THREE_NODES: [u64; 2] = [698, 768];
+const THREE_NODES: [u64; 2] = [166_706, 16_553];
 const FIVE_NODES: [u64; 2] = [46, 77];
 const BALANCED: [u64; 2] = [457, 143];
 
@@ -39,12 +41,17 @@ fn verdict_matches_the_client_with_five_nodes() {
 
 #[test]
 fn verdict_matches_the_client_on_random_sites() {
-    in_parallel(|| run(chosen_seeds_or(THREE_NODES, false), false));
+    in_parallel(|| run(chosen_seeds_or(&THREE_NODES[..1], false), false));
 }
 
 #[test]
 fn verdict_matches_the_client_with_balance_in_virtual_time() {
-    with_ipvs(|| run(chosen_seeds_or(BALANCED, true), true));
+    with_ipvs(|| run(chosen_seeds_or(&BALANCED, true), true));
+}
+
+#[test]
+fn verdict_matches_the_client_after_an_undo() {
+    in_parallel(|| run([THREE_NODES[1]], false));
 }
 
 /// A change of the draws gives each seed another site. Then choose new seeds.
@@ -62,11 +69,19 @@ fn fixed_seeds_cover_all_shapes() {
     }
 }
 
+#[test]
+fn rounds_of_make_test_have_a_short_past() {
+    for seed in THREE_NODES {
+        let round = Round::draw(seed, false);
+        assert!(round.past.iter().all(past::Action::is_quick), "{round}");
+    }
+}
+
 /// The seeds from `NEMESIS_SEED` on until `NEMESIS_SECONDS` have passed, but at least one. Without that variable: `fixed`.
-fn chosen_seeds_or(fixed: [u64; 2], may_balance: bool) -> Box<dyn Iterator<Item = u64>> {
+fn chosen_seeds_or(fixed: &'static [u64], may_balance: bool) -> Box<dyn Iterator<Item = u64>> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let Some(first) = number("NEMESIS_SEED") else {
-        return Box::new(fixed.into_iter());
+        return Box::new(fixed.iter().copied());
     };
     let end = Instant::now() + Duration::from_secs(number("NEMESIS_SECONDS").unwrap_or(0));
     let texts = std::env::var("NEMESIS_FAULTS").unwrap_or_default();
@@ -74,7 +89,7 @@ fn chosen_seeds_or(fixed: [u64; 2], may_balance: bool) -> Box<dyn Iterator<Item 
         let round = Round::draw(*seed, may_balance).to_string();
         texts.split(',').any(|text| round.contains(text))
     });
-    let first = seeds.next().expect("NEMESIS_FAULTS matches a site or a fault");
+    let first = seeds.next().expect("NEMESIS_FAULTS matches a site, a past or a fault");
     Box::new([first].into_iter().chain(seeds.take_while(move |_| Instant::now() < end)))
 }
 

@@ -31,7 +31,9 @@ impl Oracle {
             violations.push(format!("the daemons of {silent:?} do not answer"));
         }
         let ok = seen.hosts_with(|verdict| verdict.state == "OK");
-        let down = seen.hosts_with(|verdict| verdict.state == "DOWN" && !verdict.does_not_know);
+        let down = seen.hosts_with(|verdict| {
+            verdict.state == "DOWN" && !verdict.does_not_know && !verdict.is_about_other_vip
+        });
         if seen.is_served() {
             if !down.is_empty() {
                 violations.push(format!("DOWN on {down:?}, but the client is served"));
@@ -57,6 +59,15 @@ impl Oracle {
         seen.verdicts.iter().any(|verdict| verdict.state == "OK") && !self.hides_broken_successor()
     }
 
+    /// The nodes that name a successor of this owner, each with that successor.
+    pub fn claims(&self, verdicts: &[Verdict], owner: usize) -> Vec<(usize, usize)> {
+        if self.hides_broken_successor() {
+            return Vec::new();
+        }
+        let informed = verdicts.iter().filter(|verdict| verdict.owner == Some(owner));
+        informed.filter_map(|verdict| Some((verdict.host, verdict.next_owner?))).collect()
+    }
+
     /// Describes two nodes that must give the same verdict, but do not. They must if they reach each other and the same
     /// other nodes.
     pub fn disagreement(&self, verdicts: &[Verdict]) -> Option<String> {
@@ -73,7 +84,7 @@ impl Oracle {
     }
 
     /// The running nodes with which this one exchanges heartbeats in both directions, and the node itself.
-    fn contacts(&self, host: usize) -> Vec<usize> {
+    pub fn contacts(&self, host: usize) -> Vec<usize> {
         let has_path = |other| {
             let mut networks = self.site.networks_between(host, other).into_iter();
             networks.any(|it| self.site.has_heartbeats_on(it) && !self.fault.separates(it, host, other))

@@ -1,11 +1,14 @@
-//! One round: builds a new site, injects one fault, and compares the verdicts of the nodes with the client.
+//! One round: builds a new site, gives it a past, injects one fault, and compares the verdicts of the nodes with the client.
 
 use super::fault::{Fault, Kind, OWNER};
 use super::oracle::Oracle;
+use super::past::{self, Action};
+use super::remedy::Remedy;
 use super::seen::{Client, Verdict, Window};
 use super::site::Site;
 use crate::lab::Lab;
 use crate::timing;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -16,13 +19,15 @@ const WARM_UP: Duration = Duration::from_secs(6);
 const REACTION_TIME: Duration = Duration::from_secs(15);
 /// Time in which nodes must agree once. Their reports travel with a delay of up to 2 s.
 const AGREEMENT_TIME: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Number of lines of each log that a failure shows.
 const LOG_LINES: usize = 10;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Round {
     pub seed: u64,
     pub site: Site,
+    pub past: Vec<Action>,
     pub fault: Fault,
 }
 
@@ -39,19 +44,24 @@ impl Round {
     pub fn draw(seed: u64, may_balance: bool) -> Round {
         let mut rng = fastrand::Rng::with_seed(seed);
         let site = Site::draw(&mut rng, may_balance);
-        Round { seed, site, fault: Fault::draw(&mut rng, &site) }
+        let fault = Fault::draw(&mut rng, &site);
+        Round { seed, site, past: past::draw(&mut rng, &site), fault }
     }
 
     pub fn run(&self) -> Outcome {
-        let lab = self.site.build();
-        let mut run = Run { client: Client::start(&lab), lab, outcome: Outcome::default() };
+        let mut lab = self.site.build();
+        // Behind an allowlist, only a client shows the nodes that the VIP is served.
+        let client = Client::start(&lab);
+        for action in &self.past {
+            action.perform(&self.site, &mut lab);
+        }
+        let mut run = Run { client, lab, outcome: Outcome::default() };
         if let Some(term) = run.check_intact_site(&self.site) {
             let oracle = Oracle { site: self.site, fault: self.fault, voters: run.voters(), term };
             let seen = run.check_fault(&oracle);
             run.check_agreement(&oracle);
-            if oracle.promises_failover(&seen) {
-                run.check_failover(&oracle);
-            }
+            let running = run.check_failover(&oracle, oracle.promises_failover(&seen));
+            run.check_remedies(&oracle, &running, self.seed);
         }
         run.outcome
     }
@@ -59,7 +69,9 @@ impl Round {
 
 impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        write!(f, "seed {} | {} | {}", self.seed, self.site, self.fault)
+        let actions: Vec<String> = self.past.iter().map(Action::to_string).collect();
+        let past = if actions.is_empty() { "no past".to_owned() } else { actions.join(", ") };
+        write!(f, "seed {} | {} | {past} | {}", self.seed, self.site, self.fault)
     }
 }
 
@@ -106,23 +118,66 @@ impl Run {
             if Instant::now() > limit {
                 return self.report(&oracle.running(), [violation]);
             }
-            sleep(Duration::from_millis(300));
+            sleep(POLL_INTERVAL);
         }
     }
 
-    fn check_failover(&mut self, oracle: &Oracle) {
+    /// Cuts the owner's power, if a node has said `OK` or names a next owner. Returns the hosts that still run.
+    fn check_failover(&mut self, oracle: &Oracle, is_promised: bool) -> Vec<usize> {
         let mut hosts = oracle.running();
         let verdicts = Verdict::of_each(&self.lab, &hosts);
         let Some(owner) = verdicts.iter().find(|it| it.own_term.is_some()).map(|it| it.host) else {
-            return self.report(&hosts, ["OK, but no node owns the VIP".to_owned()]);
+            self.report(&hosts, is_promised.then(|| "OK, but no node owns the VIP".to_owned()));
+            return hosts;
         };
+        let claims = oracle.claims(&verdicts, owner);
+        if !is_promised && claims.is_empty() {
+            return hosts;
+        }
         Fault { host: owner, kind: Kind::PowerLoss }.inject(&oracle.site, &mut self.lab);
         hosts.retain(|host| *host != owner);
-        let seen = self.watch_until(&hosts, Window::is_served);
+        let violations = |seen: &Window| {
+            let mut violations = Vec::new();
+            if is_promised && !seen.is_served() {
+                violations.push(format!("OK, but the client is not served after lb{owner} has lost power"));
+            }
+            for (host, next) in &claims {
+                if !seen.is_served() || !seen.hosts_with(|it| it.own_term.is_some()).contains(next) {
+                    violations
+                        .push(format!("lb{host} has named lb{next} as the next owner, which does not serve"));
+                }
+            }
+            violations
+        };
+        let seen = self.watch_until(&hosts, |seen| violations(seen).is_empty());
         self.outcome.steps.push(format!("without lb{owner}: {seen}"));
-        if !seen.is_served() {
-            self.report(&hosts, [format!("OK, but the client is not served after lb{owner} has lost power")]);
+        self.report(&hosts, violations(&seen));
+        hosts
+    }
+
+    /// Runs the remedies that change nothing, and then one other. That one ends the state for which the rest was printed.
+    fn check_remedies(&mut self, oracle: &Oracle, hosts: &[usize], seed: u64) {
+        let (questions, changes): (Vec<_>, Vec<_>) =
+            self.remedies(oracle, hosts).into_iter().partition(Remedy::is_question);
+        for remedy in questions.into_iter().chain(fastrand::Rng::with_seed(seed).choice(changes)) {
+            self.outcome.steps.push(remedy.to_string());
+            // The nodes may still be reacting to the loss of the owner, and withdraw the remedy.
+            let limit = Instant::now() + REACTION_TIME;
+            while let Err(refusal) = remedy.run(&self.lab)
+                && self.remedies(oracle, hosts).contains(&remedy)
+            {
+                if Instant::now() > limit {
+                    return self.report(hosts, [format!("the remedy {remedy} is refused: {refusal}")]);
+                }
+                sleep(POLL_INTERVAL);
+            }
         }
+    }
+
+    /// The commands that these running hosts suggest now.
+    fn remedies(&self, oracle: &Oracle, hosts: &[usize]) -> BTreeSet<Remedy> {
+        let all = Verdict::of_each(&self.lab, hosts).into_iter().flat_map(|verdict| verdict.remedies);
+        all.filter(|remedy| remedy.applies(hosts, &oracle.contacts(remedy.host))).collect()
     }
 
     /// Returns the first good window, or the first one that begins after `REACTION_TIME`.

@@ -1,5 +1,7 @@
 //! What the client gets and what the nodes say, at the same time.
 
+use super::past::{ROUTER, SECOND_VIP};
+use super::remedy::{Remedy, host_named};
 use crate::client::Request;
 use crate::lab::{ClientThread, Lab};
 use serde_json::Value;
@@ -25,6 +27,11 @@ pub struct Verdict {
     pub problems: Vec<String>,
     /// The term, if this node owns the VIP.
     pub own_term: Option<u64>,
+    pub owner: Option<usize>,
+    pub next_owner: Option<usize>,
+    /// The worst problem is about a VIP that the client does not use.
+    pub is_about_other_vip: bool,
+    pub remedies: Vec<Remedy>,
 }
 
 impl Verdict {
@@ -37,12 +44,20 @@ impl Verdict {
         let (health, vip) = (&status["health"], &status["vips"][0]);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let problem = |problem: &Value| text(&problem["text"]).replace(|c: char| c.is_ascii_digit(), "");
+        let problems = health["problems"].as_array().into_iter().flatten();
         Verdict {
             host,
             state: text(&health["state"]),
             does_not_know: health["cut_off"] == true && text(&health["text"]).contains("does not know"),
-            problems: health["problems"].as_array().into_iter().flatten().map(problem).collect(),
+            problems: problems.clone().map(problem).collect(),
             own_term: if vip["owned_here"] == true { vip["term"].as_u64() } else { None },
+            owner: vip["owner"].as_str().and_then(host_named),
+            next_owner: vip["next_owner"].as_str().and_then(host_named),
+            is_about_other_vip: matches!(
+                health["problems"][0]["subject"].as_str(),
+                Some(SECOND_VIP | ROUTER)
+            ),
+            remedies: problems.flat_map(|problem| Remedy::all_in(&text(&problem["fix"]), host)).collect(),
         }
     }
 }

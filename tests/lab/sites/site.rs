@@ -185,7 +185,7 @@ impl Site {
         };
         let chain = format!(
             "type filter hook input priority 0; policy drop; ct state established,related accept; \
-             iifname lo accept; meta l4proto {{ icmp, ipv6-icmp }} accept; udp dport 7946 accept; {web}"
+             iifname lo accept; meta l4proto {{ icmp, ipv6-icmp, 112 }} accept; udp dport 7946 accept; {web}"
         );
         Net.nft(host, &format!("table inet firewall {{ chain input {{ {chain} }}; }}"));
     }
