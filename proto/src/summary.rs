@@ -218,6 +218,10 @@ impl Snapshot {
                 has_majority: !self.lacks_majority(),
                 in_standby,
             },
+            // Only the master of a virtual router owns addresses without a term.
+            VipState::Conflict if vip.owned_here && vip.term == 0 => {
+                ProblemKind::RouterOnTwoHosts { vip: name, why: reason }
+            }
             VipState::Conflict => ProblemKind::OnTwoHosts {
                 vip: name,
                 why: reason,

@@ -82,6 +82,9 @@ impl Engine {
             // The answer came from another interface of this host.
             Input::AddressAnswered { mac, .. } if self.node.host.macs.contains(&mac) => {}
             Input::AddressAnswered { vip, mac } => {
+                if let Some(router) = self.routers.get_mut(vip) {
+                    router.address_answered(mac, &mut self.outbox, now);
+                }
                 self.change_vip(vip, now, |vip, view, outbox| vip.address_answered(mac, view, outbox));
             }
             Input::GatewayAnswered => {

@@ -202,6 +202,17 @@ pub(crate) enum RouterReason {
     NoMaster,
     #[error("fault: {0}")]
     Fault(Ineligible),
+    #[error("two masters: {0}")]
+    TwoMasters(OtherMaster),
+}
+
+/// How a master knows of another master of its virtual router.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Text)]
+pub(crate) enum OtherMaster {
+    #[error("{0} answers for it too")]
+    Answers(MacAddr),
+    #[error("{0} keeps sending adverts too")]
+    Advertises(IpAddr),
 }
 
 /// The text of a reason. Empty if there is none.

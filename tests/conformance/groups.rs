@@ -7,6 +7,7 @@ use haclusterd_engine::vrrp::{Settings, Version};
 use haclusterd_engine::vrrp_receive::ReceivedAdvert;
 use haclusterd_engine::{Action, Config, Engine, Input};
 use haclusterd_proto::cluster::VoterSet;
+use haclusterd_proto::control::VipState;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{ClusterId, Incarnation, MacAddr, NodeId, VipId};
 use std::net::IpAddr;
@@ -291,4 +292,44 @@ fn address_is_renewed_once_per_advert() {
     node.installs = 0;
     node.wait(SECOND * 10);
     assert_eq!(node.installs, 2 * 10);
+}
+
+const OTHER_ANSWERS: Input = Input::AddressAnswered { vip: V4, mac: MacAddr([2, 0, 0, 0, 0, 12]) };
+
+fn has_conflict(node: &Node) -> bool {
+    node.engine.snapshot(node.now).vips[0].state == VipState::Conflict
+}
+
+#[test]
+fn second_master_is_reported_while_it_lasts_and_changes_nothing() {
+    let signs: [fn(&mut Node); 2] =
+        [|node| node.feed(OTHER_ANSWERS), |node| node.receive(V4, "10.0.0.12", 50)];
+    for sign in signs {
+        let mut node = Node::new([200, 200]);
+        node.wait(SECOND * 10);
+        let changes = node.changes.len();
+        sign(&mut node);
+        node.wait(SECOND * 2);
+        assert!(!has_conflict(&node), "a single sign may come from a partition that has just healed");
+        sign(&mut node);
+        node.feed(Input::Reconfigure(Box::new(node.config.clone())));
+        assert!(has_conflict(&node));
+        let snapshot = node.engine.snapshot(node.now);
+        assert!(snapshot.warnings[0].contains("IP protocol 112"));
+        assert!(snapshot.summary().problems[0].fix.as_ref().unwrap().contains("IP protocol 112"));
+        node.wait(SECOND * 5);
+        assert!(!has_conflict(&node));
+        assert_eq!((node.installed, node.changes.len()), (vec![V4, V6], changes));
+    }
+}
+
+#[test]
+fn previous_master_that_is_slow_to_remove_its_addresses_is_no_conflict() {
+    let mut node = Node::new([200, 200]);
+    for _ in 0..60 {
+        node.wait(SECOND / 10);
+        node.feed(OTHER_ANSWERS);
+        assert!(!has_conflict(&node));
+    }
+    assert_eq!(node.installed, [V4, V6]);
 }

@@ -7,6 +7,7 @@ mod elections;
 mod group;
 mod pair;
 mod places;
+mod two_masters;
 mod way;
 
 use crate::{in_parallel, in_virtual_time, timed, timing};

@@ -94,6 +94,12 @@ catalog! {
         text: "{vip} is on two hosts: {why}";
         fix: format!("find them: arping -I {interface} {address}{}", if is_alone { JOIN_INSTEAD } else { "" });
     }
+    RouterOnTwoHosts { vip: &'a str, why: &'a str } = "vip_conflict", Everywhere {
+        subject: vip;
+        each: why;
+        text: "{vip} is on two hosts: {why}";
+        fix: ADMIT_VRRP.to_owned();
+    }
     /// `next`: the next owner. `is_stuck`: neither a backup nor the owner can move the VIP in its cloud.
     Unreachable { vip: &'a str, why: &'a str, next: Option<&'a str>, cloud_fails: bool, is_stuck: bool }
         = "vip_unreachable", Everywhere {
@@ -151,6 +157,11 @@ catalog! {
         each: gateway, vip;
         text: "the gateway {gateway} does not confirm that {vip} is on this host, so clients behind it may get no \
                answer; delete the VIP from its ARP or neighbor cache, and check its ARP inspection";
+    }
+    TwoMasters { vip: &'a str, why: &'a str } = "vrrp_two_masters", Reporter {
+        each: vip;
+        text: "{vip}: conflict: two masters: {why}; {ADMIT_VRRP}, and compare their settings with \
+               `haclusterd doctor --vrid`; if that host runs no VRRP, remove the address there";
     }
     /// `why`: how the adverts of another virtual router differ from this node's configuration.
     VrrpMismatch { why: &'a str } = "vrrp_mismatch", Reporter {
@@ -568,6 +579,7 @@ pub const REMOVED: &str = "this node was removed from the cluster, and the other
      run `haclusterd reset` and join it again";
 const JOIN_INSTEAD: &str = "; if the other host runs haclusterd too, join its cluster instead: run `haclusterd reset` \
      here, and then the command that `haclusterd token create` prints there";
+const ADMIT_VRRP: &str = "let VRRP (IP protocol 112, or 51 with AH) pass the firewalls of all hosts";
 const DOUBTFUL: &str = "other nodes cannot connect to it, and no client has been served since";
 const DIFFERS: &str = "has other VIPs or timers than this node";
 const RELOAD_ON: &str = "once repaired, run `haclusterd reload` on";

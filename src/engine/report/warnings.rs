@@ -77,6 +77,7 @@ impl Engine {
         warnings.extend(self.one_way_warning(now));
         warnings.extend(self.port_warnings(view));
         warnings.extend(self.vips.iter().flat_map(|vip| vip.warnings(view)));
+        warnings.extend(self.routers.iter().filter_map(|router| router.conflict(now)));
         for why in self.routers.iter().flat_map(|router| router.troubles(now)) {
             warnings.push(ProblemKind::VrrpMismatch { why }.into());
         }

@@ -106,6 +106,13 @@ impl AddressProber {
         recent.filter(certain).map(|host| host.mac).find(|mac| !may(*mac))
     }
 
+    /// A host whose answers span at least `span`, and whose last one is younger than `max_age`. Of several, always the same.
+    #[must_use]
+    pub fn steady_responder(&self, span: Duration, max_age: Duration, now: Instant) -> Option<MacAddr> {
+        let recent = self.responders.iter().filter(|host| now.since(host.last) < max_age);
+        recent.filter(|host| host.last.since(host.since) >= span).map(|host| host.mac).min()
+    }
+
     /// When the last answer no longer counts. `None`: there is none.
     #[must_use]
     pub fn forgets(&self) -> Option<Instant> {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Minimum average interval between two probes of VIPs that other nodes own. With more than 50 VIPs, each is therefore
 /// probed less often than every 2 s.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(40);
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(40);
 /// With 20 other members, a node probes each VIP only every 4 s instead of 2 s, with 30 every 6 s, and so on. Every
 /// probe reaches all hosts of the network, so they would get too many otherwise.
 const PEERS_PER_PROBE_INTERVAL: usize = 10;

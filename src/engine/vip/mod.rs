@@ -31,6 +31,7 @@ mod status;
 mod step;
 mod two_node;
 
+pub(crate) use conflicts::PROBE_INTERVAL;
 pub(crate) use list::Vips;
 pub(crate) use local::Local;
 pub(crate) use notify::LastNotified;

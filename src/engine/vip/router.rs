@@ -2,7 +2,7 @@
 //!
 //! Its addresses follow the virtual router, and only the master is a candidate. No virtual router takes the VIP from an
 //! owner in the cluster whose VRRP adverts do not arrive, for example because it no longer sends any. The master may
-//! be a keepalived, so such a VIP has no conflicts and no observers, and the fence does not guard it.
+//! be a keepalived, so only the virtual router reports conflicts. The VIP has no observers, and the fence does not guard it.
 
 use super::Vip;
 use crate::election::owner::Owner;

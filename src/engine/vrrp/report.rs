@@ -172,8 +172,11 @@ impl VirtualRouters {
     fn status_of(&self, at: usize, view: &View, vips: &Vips) -> Vip {
         let (router, now) = (&self.list[at], view.now);
         let master = router.other_master(now);
+        let second_master = router.second_master.found(now);
         let why = match (router.router.state(), master) {
-            (State::Master, _) => RouterReason::Master(router.router.priority()),
+            (State::Master, _) => {
+                second_master.map_or(RouterReason::Master(router.router.priority()), RouterReason::TwoMasters)
+            }
             (State::Backup, Some((advert, _))) => {
                 RouterReason::Backup(router.router.priority(), advert.priority)
             }
@@ -189,6 +192,7 @@ impl VirtualRouters {
             interface: String::new(),
             state: match owner {
                 None => VipState::Unowned,
+                Some(_) if second_master.is_some() => VipState::Conflict,
                 Some(_) if router.leads() && !router.used(vips).addresses.is_held() => VipState::Moving,
                 Some(_) => VipState::Active,
             },

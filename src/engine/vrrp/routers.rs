@@ -8,6 +8,7 @@ pub use crate::interface::vrrp::{RouterConfig, UnicastPeer};
 use super::receive::{ReceivedAdvert, RejectReason};
 use super::report::RouterCounts;
 use super::router::{ADDRESS_OWNER, Advert, LEAVING, Router, Send, State};
+use super::second_master::SecondMaster;
 use crate::addresses::Target;
 use crate::event::{Notice, VipNotice};
 use crate::hooks::HookState;
@@ -15,9 +16,11 @@ use crate::interface::Action;
 use crate::node::health::Trust;
 use crate::outbox::Outbox;
 use crate::reason::{Ineligible, RouterReason};
+use crate::schedule::spread;
 use crate::time::Instant;
 use crate::view::View;
-use crate::vip::{LastNotified, Local, RouterLink, Vip, Vips};
+use crate::vip::{LastNotified, Local, PROBE_INTERVAL, RouterLink, Vip, Vips};
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::readiness::RouterRank;
 use haclusterd_proto::{MacAddr, Priority, Term, VipId};
 use serde::Serialize;
@@ -54,6 +57,8 @@ pub(crate) struct RouterState {
     pub(super) counts: RouterCounts,
     /// The last accepted advert of another router, and when it arrived.
     pub(super) master: Option<(Advert, Instant)>,
+    #[serde(skip)] // decisions do not depend on it
+    pub(super) second_master: SecondMaster,
     /// Since when the router has its present state.
     pub(super) since: Instant,
     /// Number of rejected adverts.
@@ -204,6 +209,10 @@ impl VirtualRouters {
         if was_master && self.list[at].leads() {
             // Clients may still send to the other master.
             self.list[at].used_mut(vips).addresses.announce_again(now);
+            if advert.priority != LEAVING {
+                self.list[at].second_master.advertised(advert, now);
+                self.list[at].log_conflict(outbox, now);
+            }
         }
     }
 
@@ -244,6 +253,19 @@ impl VirtualRouters {
             outbox.change_addresses(router.id(), Term::default(), Duration::ZERO, actions);
         }
         outbox.extend_fence();
+        self.probe(vips, outbox, now);
+    }
+
+    /// Lets each master ask whether another host has its addresses. The regular adverts wake this node often enough for that.
+    fn probe(&mut self, vips: &Vips, outbox: &mut Outbox, now: Instant) {
+        let longest = PROBE_INTERVAL * u32::try_from(self.list.len()).unwrap_or(u32::MAX);
+        for router in self.iter_mut().filter(|router| router.leads()) {
+            let id = router.id();
+            // A VIP has probes of its own.
+            if router.second_master.probe(spread(id, longest), now) && vips.get(id).is_none() {
+                outbox.push(Action::Probe(id));
+            }
+        }
     }
 
     /// The router's priority. `None`: it is ineligible, or another router of its group is.
@@ -273,6 +295,7 @@ impl VirtualRouters {
             return;
         }
         router.since = now;
+        router.second_master = SecondMaster::new(now);
         router.counts.became_master += u64::from(router.leads());
         router.counts.released_master += u64::from(before == State::Master);
         outbox.due.state_changed();
@@ -321,6 +344,7 @@ impl RouterState {
             adopts: None,
             counts: RouterCounts::default(),
             master: None,
+            second_master: SecondMaster::new(now),
             since: now,
             rejected: BTreeMap::new(),
             warnings: Vec::new(),
@@ -352,6 +376,26 @@ impl RouterState {
             self.local.addresses.announce_again(now);
         }
         self.interface = state;
+    }
+
+    /// Handles [`Input::AddressAnswered`](crate::Input::AddressAnswered).
+    pub fn address_answered(&mut self, mac: MacAddr, outbox: &mut Outbox, now: Instant) {
+        if self.leads() {
+            self.second_master.answered(mac, now);
+            self.log_conflict(outbox, now);
+        }
+    }
+
+    /// The warning that this router and another host are both master. `None`: no other master is known.
+    pub fn conflict(&self, now: Instant) -> Option<Problem> {
+        let why = self.second_master.found(now)?.to_string();
+        Some(ProblemKind::TwoMasters { vip: &self.config.name, why: &why }.into())
+    }
+
+    fn log_conflict(&self, outbox: &mut Outbox, now: Instant) {
+        if let Some(conflict) = self.conflict(now) {
+            outbox.warn_once(Notice::Misconfigured(conflict.text), now);
+        }
     }
 
     /// Notes a mistake that an operator should correct.

@@ -24,7 +24,27 @@ impl Announcer {
 
     /// Asks whether another host has one of the VIP's addresses.
     pub fn probe(&mut self, vip: &Vip, interfaces: &Interfaces) {
-        self.send_for_each(vip, interfaces, |_| true, Neighbor::probe);
+        if interfaces.is_only_router(vip.id) {
+            self.probe_router(vip, interfaces);
+        } else {
+            self.send_for_each(vip, interfaces, |_| true, Neighbor::probe);
+        }
+    }
+
+    /// Asks for one address of a virtual router, because another master has all of them. The sender is never the virtual
+    /// MAC, which that master has too.
+    fn probe_router(&mut self, vip: &Vip, interfaces: &Interfaces) {
+        let Some(address) = vip.all().find(|address| vip.link_of(address) != Some("lo")) else { return };
+        let Some(link) = interfaces.link_of(vip, address) else { return };
+        let Some(neighbor) = &link.neighbor else { return };
+        let to = address.ip();
+        if to.is_ipv4() {
+            self.unsent += u64::from(neighbor.probe(to).is_err());
+        } else if let Some(from) = interfaces.address_towards(link.index, to) {
+            // The answer to an IPv6 probe would reach all clients, and send them to the other master.
+            self.unsent +=
+                u64::from(neighbor.ask(&[Question { ifindex: link.index, from, to, mac: None }]) == 0);
+        }
     }
 
     /// Asks the host with this MAC address whether it has one of the VIP's addresses.

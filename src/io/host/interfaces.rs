@@ -74,6 +74,8 @@ pub(crate) struct Interfaces {
     reported_links: Vec<(VipId, String)>,
     /// Indexes of the interfaces that the fence covers.
     fenced_interfaces: BTreeSet<u32>,
+    /// Their MAC addresses.
+    fenced_macs: Vec<MacAddr>,
     /// Where the packet sockets record what neighbors answer and ask.
     responses: Arc<Mutex<Responses>>,
     inputs: Inputs,
@@ -121,6 +123,7 @@ impl Interfaces {
             reported_subnets: Vec::new(),
             reported_links: Vec::new(),
             fenced_interfaces: BTreeSet::new(),
+            fenced_macs: Vec::new(),
             responses,
             inputs,
         }
@@ -150,6 +153,11 @@ impl Interfaces {
 
     pub fn vip(&self, id: VipId) -> Option<&Vip> {
         self.positions.get(&id).map(|at| &self.vips[*at])
+    }
+
+    /// Whether these are the addresses of a virtual router, and not also a VIP of the cluster.
+    pub fn is_only_router(&self, id: VipId) -> bool {
+        self.positions.get(&id).is_some_and(|at| *at >= self.cluster_vips().len())
     }
 
     /// A VIP and its interface. `None`: the VIP is not configured, or its interface does not exist.
@@ -400,8 +408,16 @@ impl Interfaces {
             fence.set_extra_interfaces(interfaces.clone());
             self.fenced_interfaces = interfaces;
         }
-        (macs != self.reported_macs).then(|| {
+        if macs != self.fenced_macs {
             fence.set_macs(macs.clone());
+            self.fenced_macs.clone_from(&macs);
+        }
+        // An answer that arrives from a router's virtual MAC comes from another master.
+        let routers = self.routers.iter().filter(|router| self.is_only_router(router.vip.id));
+        for shared in routers.filter_map(|router| router.vip.virtual_mac.as_ref()) {
+            macs.retain(|mac| *mac != shared.mac);
+        }
+        (macs != self.reported_macs).then(|| {
             self.reported_macs.clone_from(&macs);
             Input::Macs(macs)
         })
@@ -518,6 +534,7 @@ impl Interfaces {
             .map(|(vip, address)| (address.ip(), Some(vip.id)))
             .chain(self.gateway.map(|gateway| (gateway, None)))
             .collect();
+        let routers = watch.values().flatten().copied().filter(|id| self.is_only_router(*id)).collect();
         let Some(link) = self.links.get_mut(name) else { return };
         if link.up
             && let Err(error) = self.adverts.open(name, link.index)
@@ -529,7 +546,8 @@ impl Interfaces {
             return;
         }
         let addresses: BTreeSet<IpAddr> = watch.keys().copied().collect();
-        let listener = Listener { watch, inputs: self.inputs.clone(), responses: self.responses.clone() };
+        let listener =
+            Listener { watch, routers, inputs: self.inputs.clone(), responses: self.responses.clone() };
         match Neighbor::open(link.index, mac, addresses, Arc::new(listener)) {
             Ok(neighbor) => link.neighbor = Some(neighbor),
             Err(error) => tracing::warn!("{name}: {error}"),

@@ -17,7 +17,7 @@ use crate::io::{Inputs, locked};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::{MacAddr, VipId};
 use ipnet::IpNet;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -66,6 +66,8 @@ pub(crate) struct Responses {
     known: BTreeMap<u32, Vec<Peer>>,
     /// Number of such lists that have not arrived yet.
     awaited_lists: usize,
+    /// The interfaces whose lists are needed, to find out whether it is a gateway that answers for a virtual router.
+    requested_lists: BTreeSet<u32>,
     /// The neighbors that asked for a VIP's address, the latest first.
     askers: BTreeMap<IpAddr, VecDeque<Peer>>,
     /// VIP, its address, and the neighbor that answered.
@@ -78,6 +80,8 @@ pub(crate) struct Responses {
 /// gateway.
 pub(crate) struct Listener {
     pub watch: BTreeMap<IpAddr, Option<VipId>>,
+    /// Those of the IDs that only belong to virtual routers.
+    pub routers: BTreeSet<VipId>,
     pub inputs: Inputs,
     pub responses: Arc<Mutex<Responses>>,
 }
@@ -86,6 +90,8 @@ impl Ears for Listener {
     fn claim(&self, claim: Claim) {
         match self.watch.get(&claim.addr) {
             _ if claim.kind == ClaimKind::Probe => {}
+            Some(Some(vip))
+                if self.routers.contains(vip) && !locked(&self.responses).may_be_master(&claim) => {}
             Some(Some(vip)) => (self.inputs)(Input::AddressAnswered { vip: *vip, mac: claim.mac }),
             Some(None) => (self.inputs)(Input::GatewayAnswered),
             None => {}
@@ -180,6 +186,10 @@ impl Verifier {
             // First, so that a request of the engine for the same VIP counts.
             self.due.splice(0..0, self.acks.silent_gateways().map(|(vip, ..)| (vip, Verify::Again)));
         }
+        let requested = std::mem::take(&mut locked(&self.responses).requested_lists);
+        for ifindex in requested {
+            self.list_neighbors(ifindex);
+        }
         if self.due.is_empty() {
             return Vec::new();
         }
@@ -256,6 +266,18 @@ impl Verifier {
 }
 
 impl Responses {
+    /// Whether the claim may come from another master of a virtual router. Real servers may ask from its address, but do not
+    /// answer for it. A gateway with proxy ARP may answer for any address.
+    fn may_be_master(&mut self, claim: &Claim) -> bool {
+        let mut known = self.known.get(&claim.ifindex).into_iter().flatten();
+        if claim.kind != ClaimKind::Answer || known.any(|peer| peer.gateway && peer.mac == Some(claim.mac)) {
+            return false;
+        }
+        // A single answer is not reported, so the list arrives in time.
+        self.requested_lists.insert(claim.ifindex);
+        true
+    }
+
     /// The neighbors that have asked for a VIP's address in this subnet.
     pub fn askers_in(&self, subnet: &IpNet) -> impl Iterator<Item = Peer> {
         self.askers
