@@ -403,6 +403,10 @@ impl Engine {
         };
         let installed: BTreeMap<VipId, VipAddresses> = of_vips.chain(of_routers).filter_map(take).collect();
         self.vips.reconfigure(&config.vips, self.election.ceiling.first, &mut self.outbox, now);
+        // K1: new cluster settings are no sign that somebody has repaired this host.
+        if config.record.settings == self.node.config.record.settings {
+            self.vips.change_all().for_each(|vip| vip.local_mut().forget_refusal());
+        }
         self.routers.reconfigure(&config.routers, &mut self.outbox, now);
         self.routers.adopt(&self.vips, now);
         self.routers.link(&mut self.vips);

@@ -139,9 +139,12 @@ impl Engine {
             (last != Some(&reach), last.is_none_or(|last| last.addresses != reach.addresses));
         let has_vip_news =
             last.is_none_or(|last| (&last.vips, &last.links_down) != (&reach.vips, &reach.links_down));
+        // If only its addresses have changed, the results about those that it still has stay valid.
+        if last.is_none() {
+            self.node.ports.forget(from);
+        }
         self.election.peers.set_reach(from, reach, now);
         if has_moved {
-            self.node.ports.forget(from);
             self.node.ports.hurry(now);
             self.outbox.due.members_must_know_soon();
         }

@@ -28,6 +28,7 @@ mod partitions;
 mod pasts;
 mod pauses;
 mod recoveries;
+mod reloads;
 mod routers;
 mod sites;
 mod slow_disks;

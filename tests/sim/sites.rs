@@ -86,7 +86,7 @@ impl Site {
         self.world.engine(at).snapshot(self.world.local(at)).vips.remove(0)
     }
 
-    fn warnings(&self, at: usize) -> Vec<String> {
+    pub fn warnings(&self, at: usize) -> Vec<String> {
         self.world.engine(at).snapshot(self.world.local(at)).warnings
     }
 

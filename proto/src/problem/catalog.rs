@@ -140,9 +140,9 @@ catalog! {
         each: vip, why;
         text: "{vip}: {why}";
     }
-    AddressRefused { vip: &'a str, why: &'a str } = "address_refused", Reporter {
-        each: vip, why;
-        text: "{vip}: {why}; once repaired, run `haclusterd reload` on this node";
+    AddressRefused { node: &'a str, vip: &'a str, why: &'a str } = "address_refused", Reporter {
+        each: node, vip, why;
+        text: "{vip}: {why}; {}", clear_failures(node);
     }
     /// `word`: route or rule.
     RoutingRefused { vip: &'a str, word: &'a str, entry: &'a str, error: &'a str } = "routing_refused", Reporter {
@@ -440,17 +440,17 @@ catalog! {
     CloudUnusable { node: &'a str, vip: &'a str, cloud: Cloud, error: &'a str } = "cloud_unusable", Subject {
         subject: node;
         each: vip, error;
-        text: "{node} could not take over {vip} on {cloud}: {error}; {RELOAD_ON} {node}";
+        text: "{node} could not take over {vip} on {cloud}: {error}; {}", clear_failures(node);
     }
     CloudMoveFails { node: &'a str, vip: &'a str, cloud: Cloud, error: &'a str } = "cloud_move_fails", Subject {
         subject: node;
         each: vip, error;
-        text: "{node} owns {vip}, but cannot move it on {cloud}: {error}; {RELOAD_ON} {node}";
+        text: "{node} owns {vip}, but cannot move it on {cloud}: {error}; {}", clear_failures(node);
     }
     CloudCheckFails { node: &'a str, vip: &'a str, cloud: Cloud, error: &'a str } = "cloud_check_fails", Subject {
         subject: node;
         each: vip, error;
-        text: "{node} owns {vip}, but its last check of {cloud} failed: {error}; {RELOAD_ON} {node}";
+        text: "{node} owns {vip}, but its last check of {cloud} failed: {error}; {}", clear_failures(node);
     }
 
     // Load balancing.
@@ -582,7 +582,10 @@ const JOIN_INSTEAD: &str = "; if the other host runs haclusterd too, join its cl
 const ADMIT_VRRP: &str = "let VRRP (IP protocol 112, or 51 with AH) pass the firewalls of all hosts";
 const DOUBTFUL: &str = "other nodes cannot connect to it, and no client has been served since";
 const DIFFERS: &str = "has other VIPs or timers than this node";
-const RELOAD_ON: &str = "once repaired, run `haclusterd reload` on";
+
+fn clear_failures(node: &str) -> String {
+    format!("once repaired, run `haclusterd clear-failures {node}`")
+}
 
 fn find_candidate(vip: &str, in_standby: Option<&str>) -> String {
     match in_standby {

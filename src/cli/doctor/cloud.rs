@@ -75,7 +75,7 @@ pub(super) fn run(config: &Config, moves: bool, socket: &Path) -> u8 {
         0 if snapshot.is_err() => "no problems found on this host; run this again when the daemon runs",
         0 => "no problems found; for a real move, which interrupts clients, add --move",
         _ => {
-            "problems found; after you have fixed a node's access, `haclusterd reload` there checks it again"
+            "problems found; after you have fixed a node's access, `haclusterd clear-failures` there checks it again"
         }
     });
     if report.failures == 0 { OK } else { PROBLEMS_FOUND }

@@ -60,7 +60,7 @@ impl Ports {
         self.next = self.next.min(now + HURRY_DELAY);
     }
 
-    /// Forgets the results about a node that has started again or has other addresses.
+    /// Forgets the results about a node that has started again or was absent.
     pub fn forget(&mut self, node: NodeId) {
         self.tests.remove(&node);
     }

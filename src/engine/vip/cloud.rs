@@ -38,7 +38,7 @@ impl CloudState {
     pub(super) fn reconfigure(&mut self, config: Arc<VipConfig>, now: Instant) {
         if self.config.cloud == config.cloud {
             self.config = config;
-            self.restart(now);
+            self.calls.recheck(now);
         } else {
             *self = CloudState::new(config);
         }

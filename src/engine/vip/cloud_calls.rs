@@ -228,8 +228,15 @@ impl CloudCalls {
 
     /// Forgets earlier failures and calls at once, because an operator may have fixed their cause.
     pub fn restart(&mut self, now: Instant) {
-        (self.running, self.distrust, self.failures) = (None, None, 0);
+        (self.running, self.distrust) = (None, None);
         self.forget_failed_moves(now);
+        self.recheck(now);
+    }
+
+    /// Tests the access to the API at once. Failed moves still count, because a test cannot find all their causes.
+    pub fn recheck(&mut self, now: Instant) {
+        self.running.take_if(|(call, _)| call.purpose != Purpose::Move);
+        self.failures = 0;
         self.test_by(now);
     }
 

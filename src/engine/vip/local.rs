@@ -32,7 +32,7 @@ pub(crate) struct Local {
 /// This node could not serve a VIP: its kernel refused the addresses, or other nodes could not reach the VIP here.
 #[derive(Clone, Serialize)]
 struct Broken {
-    #[serde(skip)] // no decision depends on it
+    #[serde(skip)] // in the model, only the kernel causes failures
     reason: Ineligible,
     /// Number of failures since the last success, including this one.
     failures: u32,
@@ -116,6 +116,11 @@ impl Local {
 
     pub(super) fn forget_failures(&mut self) {
         self.broken = None;
+    }
+
+    /// K1: forgets that the kernel has refused the addresses, but not that clients could not reach them.
+    pub fn forget_refusal(&mut self) {
+        self.broken.take_if(|broken| matches!(broken.reason, Ineligible::Reported(_)));
     }
 
     /// `None`: there was none since the last success.
@@ -236,6 +241,8 @@ impl Vip {
     pub fn displace(&mut self) {
         self.interface.is_reported = false;
         self.resumed = false;
+        // Any node may get the VIP in its new place, and must be able to hand it over if clients do not reach it there.
+        self.reachability.forgive();
     }
 
     /// Handles [`Input::AddressAnswered`](crate::Input::AddressAnswered).

@@ -122,14 +122,13 @@ impl Vip {
         }
     }
 
-    /// Applies a new configuration with the same addresses.
+    /// Applies a new configuration with the same addresses. All that was observed about the VIP stays valid.
     fn reconfigure(&mut self, config: Arc<VipConfig>, now: Instant) {
         if self.config.cloud != config.cloud {
             self.resumed = false;
         }
         self.cloud.reconfigure(config.clone(), now);
         self.local.reconfigure(&config.name, config.announce_refresh);
-        self.local.forget_failures();
         self.config = config;
     }
 

@@ -144,7 +144,8 @@ impl Vip {
             });
         }
         if let Some(why) = self.local.last_failure() {
-            warnings.push(ProblemKind::AddressRefused { vip, why: &why.to_string() }.into());
+            let node = &view.name_of(view.me());
+            warnings.push(ProblemKind::AddressRefused { node, vip, why: &why.to_string() }.into());
         }
         warnings
     }

@@ -106,8 +106,12 @@ impl Check {
                 continue;
             };
             let up = old.0.counter >= self.config.rise;
-            let counter =
-                if up { check.config.max_counter() } else { old.0.counter.min(check.config.rise - 1) };
+            let failures = self.config.max_counter().saturating_sub(old.0.counter);
+            let counter = if up {
+                check.config.max_counter().saturating_sub(failures).max(check.config.rise)
+            } else {
+                old.0.counter.min(check.config.rise - 1)
+            };
             *part = Part { counter, ..old.0.clone() };
         }
         // A check that still waits for its first results since the start is not new.

@@ -193,6 +193,15 @@ fn reload_keeps_the_results() {
 }
 
 #[test]
+fn reload_keeps_the_count_of_failures() {
+    let mut health = after(check(1, 3, 0), "pff");
+    health.reconfigure(&[check(1, 3, 0)]);
+    assert_eq!(priority(&health), Some(100));
+    health.report("nginx", "", &outcome('f'));
+    assert_eq!(health.health(), Health::Failed);
+}
+
+#[test]
 fn results_are_forgotten_if_a_check_is_no_longer_numeric() {
     let mut health = CheckSet::new(&[CheckConfig { numeric: true, ..check(1, 1, 0) }]);
     health.report("nginx", "", &Outcome::Number(0));
