@@ -317,8 +317,12 @@ impl Engine {
         let name = record.name.clone();
         let before = self.election.peers.get(node).map(|p| (p.record().is_some(), p.left()));
         let has_name = |peer: &Peer| !peer.left() && peer.record().is_some_and(|record| record.name == name);
-        let name_is_taken = self.election.peers.iter().any(|(other, peer)| other != node && has_name(peer));
-        if name_is_taken || name == self.node.config.record.name {
+        let name_is_taken = self
+            .election
+            .peers
+            .iter()
+            .any(|(other, peer)| other != node && has_name(peer) && !self.election.is_replaced(other));
+        if !leaving && (name_is_taken || name == self.node.config.record.name) {
             self.outbox.warn_once(Notice::NameTaken(name.clone()), now);
         }
         if !self.election.peers.record(record, now) {

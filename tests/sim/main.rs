@@ -28,6 +28,7 @@ mod partitions;
 mod pasts;
 mod pauses;
 mod recoveries;
+mod rejoins;
 mod reloads;
 mod routers;
 mod sites;

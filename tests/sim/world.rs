@@ -274,7 +274,7 @@ pub fn node(at: usize) -> NodeId {
     NodeId([u8::try_from(at).unwrap() + 1; 16])
 }
 
-fn mac(at: usize) -> MacAddr {
+pub fn mac(at: usize) -> MacAddr {
     MacAddr([2, 0, 0, 0, 0, u8::try_from(at).unwrap() + 1])
 }
 

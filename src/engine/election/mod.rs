@@ -144,10 +144,14 @@ impl Election {
         self.peers.get(node).and_then(Peer::last_advert_at)
     }
 
-    /// The other member that has this MAC address, or had it until 10 s ago (C1).
+    /// The other member that has this MAC address, or had it until 10 s ago (C1). A host that has joined again has
+    /// several records, of which that of its present node counts.
     pub fn member_of(&self, mac: MacAddr, now: Instant) -> Option<NodeId> {
         let has = |peer: &Peer| peer.record().is_some_and(|record| record.macs.contains(&mac));
-        let member = self.peers.iter().find(|(_, peer)| has(peer)).map(|(node, _)| node);
+        let best = self.peers.iter().filter(|(_, peer)| has(peer)).min_by_key(|(node, peer)| {
+            (peer.left(), !peer.is_present(&self.timers, now), !self.voters.is_voter(*node))
+        });
+        let member = best.map(|(node, _)| node);
         member.or_else(|| self.peers.had(mac, now))
     }
 

@@ -22,6 +22,23 @@ impl Election {
         own.is_some_and(|own| own == name)
     }
 
+    /// Whether the node is no longer a member, and a member has its name. That is usually the same host.
+    pub fn is_replaced(&self, node: NodeId) -> bool {
+        if self.is_member(node) {
+            return false;
+        }
+        let name = self.name_of(node);
+        let mut all =
+            self.peers.iter().map(|(node, _)| node).chain(self.names.keys().copied()).chain([self.me]);
+        all.any(|other| self.is_member(other) && self.has_name(other, &name))
+    }
+
+    /// This node may have missed the last record of one that has left. The cluster document then shows it.
+    fn is_member(&self, node: NodeId) -> bool {
+        let is_listed = self.names.is_empty() || self.names.contains_key(&node);
+        is_listed && !self.peers.get(node).is_some_and(Peer::left)
+    }
+
     /// Finds a node by its name or its node ID. A node that has left is found too if no other one has the name.
     pub fn node_named(&self, name: &str) -> Result<NodeId, String> {
         let known = self.peers.iter().filter(|(_, peer)| peer.record().is_some());
@@ -31,7 +48,9 @@ impl Election {
         let others = self.names.keys().chain(voters).copied();
         let members = members.into_iter().map(|(node, _)| node);
         let nodes: BTreeSet<NodeId> = members.chain(others).chain([self.me]).collect();
-        let is_named = |node: &NodeId| node.to_string() == name || self.name_of(*node) == name;
+        let is_named = |node: &NodeId| {
+            node.to_string() == name || (self.name_of(*node) == name && !self.is_replaced(*node))
+        };
         let mut found: Vec<NodeId> = nodes.iter().copied().filter(is_named).collect();
         if found.is_empty() {
             found = left.into_iter().map(|(node, _)| node).filter(is_named).collect();

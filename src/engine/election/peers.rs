@@ -240,7 +240,7 @@ impl Peers {
     #[must_use]
     pub fn had(&self, mac: MacAddr, now: Instant) -> Option<NodeId> {
         let lately = |(old, _, at): &&(MacAddr, NodeId, Instant)| *old == mac && now.since(*at) < ANSWER_TTL;
-        self.former_macs.iter().find(lately).map(|(_, node, _)| *node)
+        self.former_macs.iter().rfind(lately).map(|(_, node, _)| *node)
     }
 
     /// Processes a node's advert.

@@ -128,7 +128,7 @@ impl Engine {
             version: record.version.clone(),
             incarnation: record.incarnation.to_string(),
             settings_version: record.settings,
-            config_differs: self.config_differs(record),
+            config_differs: !record.leaving && self.config_differs(record),
             // The daemon fills these in.
             level: None,
             unreadable: false,

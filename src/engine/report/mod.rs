@@ -33,8 +33,9 @@ impl Engine {
     /// Like [`Engine::snapshot`], but returns the warnings apart, with their codes and subjects.
     #[must_use]
     pub fn snapshot_and_problems(&self, now: Instant) -> (Snapshot, Vec<Problem>) {
-        let mut members: Vec<Member> =
-            self.election.peers.iter().map(|(node, peer)| self.member_view(node, peer, now)).collect();
+        // Readers of the snapshot find members by their names.
+        let peers = self.election.peers.iter().filter(|(node, _)| !self.election.is_replaced(*node));
+        let mut members: Vec<Member> = peers.map(|(node, peer)| self.member_view(node, peer, now)).collect();
         members.extend(self.absent_members(now));
         members.push(self.own_member_view(now));
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));

@@ -81,14 +81,20 @@ impl Engine {
         for why in self.routers.iter().flat_map(|router| router.troubles(now)) {
             warnings.push(ProblemKind::VrrpMismatch { why }.into());
         }
-        for node in self.election.peers.iter().map(|(node, _)| node).chain([self.me()]) {
+        let peers = || {
+            self.election
+                .peers
+                .iter()
+                .filter(|(node, peer)| !peer.left() && !self.election.is_replaced(*node))
+        };
+        for node in peers().map(|(node, _)| node).chain([self.me()]) {
             let left = view.held_down(node);
             if !left.is_zero() && view.is_alive(node) && (self.vips.is_empty() || is_allowed(node)) {
                 let name = self.election.name_of(node);
                 warnings.push(ProblemKind::HeldDown { node: &name, seconds: left.as_secs() + 1 }.into());
             }
         }
-        for (node, peer) in self.election.peers.iter().filter(|(_, peer)| !peer.left()) {
+        for (node, peer) in peers() {
             let name = self.election.name_of(node);
             if let Some(record) = peer.record().filter(|record| self.config_differs(record)) {
                 warnings.push(self.difference(&name, record).into());

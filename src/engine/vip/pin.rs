@@ -86,7 +86,7 @@ impl Vip {
             return Some(view.me());
         }
         let is_pinned = |(node, peer): &(NodeId, &Peer)| {
-            self.bid_in(peer.bids()).is_some_and(|bid| self.pin.is_at(*node, bid))
+            !peer.left() && self.bid_in(peer.bids()).is_some_and(|bid| self.pin.is_at(*node, bid))
         };
         view.election.peers.iter().find(is_pinned).map(|(node, _)| node)
     }
