@@ -122,10 +122,6 @@ impl NewNode {
         }
         let url = self.nginx_url.as_deref().and_then(|url| as_typed(url, super::url).ok()).and_then(|url| {
             let (ip, text) = (url.address.ip(), url.text.expose());
-            // A query may have a token, and the cluster settings keep no secrets.
-            if text.contains('?') {
-                return None;
-            }
             let host = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
             let own = (ip == self.listen.ip()).then(|| text.replacen(&host, NODE, 1));
             if ip.is_loopback() { Some(text.to_owned()) } else { own.filter(|text| text.contains(NODE)) }
