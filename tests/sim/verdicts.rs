@@ -188,3 +188,12 @@ fn reason_for_the_owner_follows_new_members() {
     }
     assert_eq!(status(&world, 0).vips[0].reason, "priority 150 > 100");
 }
+
+#[test]
+fn node_that_could_not_serve_is_not_its_own_next_owner() {
+    let mut world = started(3, |world| world.hosts[0].kernel_refuses = true);
+    world.hosts[0].kernel_refuses = false;
+    pass(&mut world, 8);
+    let next: Vec<_> = (0..3).map(|at| status(&world, at).vips.remove(0).next_owner.unwrap()).collect();
+    assert!(next.iter().all(|name| *name == next[0] && name != "n0"), "{next:?}");
+}

@@ -128,7 +128,9 @@ impl Engine {
             .chain(election.names.keys().copied())
             .chain([self.me()]);
         all.filter(|node| {
-            !election.voters.is_removed(*node) && !election.peers.get(*node).is_some_and(Peer::left)
+            !election.voters.is_removed(*node)
+                && !election.is_replaced(*node)
+                && !election.peers.get(*node).is_some_and(Peer::left)
         })
         .collect()
     }

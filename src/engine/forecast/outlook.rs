@@ -135,6 +135,7 @@ impl<'a> Outlook<'a> {
                 Some(_) => is_owner_blocked && vip.failure(*node, view) != Some(Degree::Down),
             };
             is_reached
+                && (!ready || *node != view.me() || vip.make_bid(view).ready)
                 && (vip.standing(*node, view).failure != Some(Degree::Down)
                     || answers_anyway(vip, *node, view))
                 && vip.cloud.obstacle(*node, view).is_none()
