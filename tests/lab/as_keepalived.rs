@@ -394,7 +394,11 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
         fail_over();
         step("master migrates", 1, &["10.0.0.12", "--name", "lb1", "--token-file", &token]);
         site.until("VRRP has ended", || {
-            site.nodes.iter().all(|node| !node.must(&["status", "-o", "wide"]).contains("VRRP"))
+            site.nodes.iter().all(|node| {
+                node.ask("status").is_some_and(|status| {
+                    status["health"]["state"] == "OK" && !status["vips"].to_string().contains("VRRP")
+                })
+            })
         });
         let pooled = site
             .net

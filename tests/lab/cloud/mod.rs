@@ -79,7 +79,7 @@ pub fn until_served_by(lab: &Lab, host: usize) {
 
 fn until_status_has(lab: &Lab, host: usize, text: &str) {
     lab.until(text, |lab| {
-        String::from_utf8_lossy(&lab.nodes[host - 1].run(&["status"]).stdout).contains(text)
+        String::from_utf8_lossy(&lab.nodes[host - 1].run(&["status", "-o", "wide"]).stdout).contains(text)
     });
 }
 
