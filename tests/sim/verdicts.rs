@@ -197,3 +197,26 @@ fn node_that_could_not_serve_is_not_its_own_next_owner() {
     let next: Vec<_> = (0..3).map(|at| status(&world, at).vips.remove(0).next_owner.unwrap()).collect();
     assert!(next.iter().all(|name| *name == next[0] && name != "n0"), "{next:?}");
 }
+
+#[test]
+fn recovery_is_accepted_from_the_moment_at_which_it_is_offered() {
+    let timers =
+        Timers { advert: std::time::Duration::from_millis(500), lease: std::time::Duration::from_secs(4) };
+    let mut world = World::new(Plan { timers, ..one_vip(1, 3) });
+    (0..3).for_each(|at| world.start(at));
+    pass(&mut world, 60);
+    (1..3).for_each(|at| world.power_off(at));
+    let is_offered = (0..1000).any(|_| {
+        world.run_until(world.now + 10 * MS);
+        status(&world, 0)
+            .summary()
+            .problems
+            .into_iter()
+            .filter_map(|it| it.fix)
+            .any(|fix| fix.contains("voter recover"))
+    });
+    assert!(is_offered);
+    world.ask_voters_on(0, VoterRequest::Recover { keep: vec!["n0".into()] });
+    pass(&mut world, 15);
+    assert_eq!(world.holders(world.vips()[0]), [0]);
+}

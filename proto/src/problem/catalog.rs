@@ -272,14 +272,8 @@ catalog! {
     } = "no_majority", Everywhere {
         text: "{contacts} of {} voters are in contact with this node, {quorum} needed; the voters that it last knew: {}",
             voters.len(), voters.join(", ");
-        fix: match recover {
-            Some(recover) => format!(
-                "{}; start all hosts, because the last one that ran may be the only voter; or, to serve without them, \
-                 check that they are off, then: {recover}",
-                start_voters(absent, start)
-            ),
-            None => start_voters(absent, start),
-        };
+        fix: start_voters(absent, start) + "; start all hosts, because the last one that ran may be the only voter"
+            + &recover.map(|command| format!("; or check that they are off, then: {command}")).unwrap_or_default();
     }
     /// `auto`: the command that ends an operator's choice of the voters, if there is such a choice.
     TooFewVoters { voters: &'a [String], auto: Option<&'a str> } = "too_few_voters", Everywhere {

@@ -256,11 +256,19 @@ impl Engine {
             let stamp = self.election.peers.get(*node).map(Peer::voters);
             stamp.is_none_or(|stamp| stamp == self.election.voters.stamp())
         };
-        let granting = set
-            .voters
-            .iter()
-            .copied()
-            .filter(|node| can_grant(node) && !self.election.abstaining.contains(node));
+        // `status` offers the recovery once the lease has ended, which can be before the voters count as failed.
+        let is_missed = |node: &NodeId| {
+            !self.election.lease.in_contact(now)
+                && self
+                    .election
+                    .peers
+                    .get(*node)
+                    .is_some_and(|peer| peer.is_missed(&self.election.timers, now))
+        };
+        let granting =
+            set.voters.iter().copied().filter(|node| {
+                can_grant(node) && !is_missed(node) && !self.election.abstaining.contains(node)
+            });
         if self.count_alive(granting, now) >= set.quorum() && set.voters.len() != 2 {
             return Err("a majority of the voters is alive, so there is nothing to recover".into());
         }
