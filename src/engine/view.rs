@@ -154,7 +154,7 @@ impl<'a> View<'a> {
             && match self.health_of(node) {
                 Some(Health::Unknown) => true,
                 Some(Health::Failed) => false,
-                _ if self.is_third(node) => true,
+                _ if self.is_third(node) && self.election.voters.set().is_some_and(|set| !set.chosen) => true,
                 _ => self.election.peers.get(node).is_some_and(is_recent),
             }
     }

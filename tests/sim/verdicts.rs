@@ -220,3 +220,12 @@ fn recovery_is_accepted_from_the_moment_at_which_it_is_offered() {
     pass(&mut world, 15);
     assert_eq!(world.holders(world.vips()[0]), [0]);
 }
+
+#[test]
+fn member_beside_two_chosen_voters_is_no_backup() {
+    let mut world = cluster(3, |_, _| ());
+    world.ask_voters(VoterRequest::Remove { name: "n2".into() });
+    pass(&mut world, 5);
+    standby(&mut world, 1);
+    all_show(&world, &["backup_in_standby"]);
+}

@@ -97,8 +97,15 @@ impl Engine {
                     && (view.is_getting_ready(*node) || peer.is_stopping() || self.config_differs(record))
             })
         };
-        let has_successor =
-            matches!(served, Served::Vip(vip) if Outlook::present(view).successor(vip, false).is_some());
+        let has_successor = match served {
+            Served::Vip(vip) => {
+                let is_unchecked =
+                    |node: &NodeId| backups.contains(node) && vip.cloud.is_unchecked(*node, view);
+                Outlook::present(view).successor(vip, false).is_some()
+                    || vip.ranking(false, view).iter().any(is_unchecked)
+            }
+            Served::Router(_) => false,
+        };
         if has_successor || backups.iter().any(is_passing) {
             return Vec::new();
         }

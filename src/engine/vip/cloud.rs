@@ -180,6 +180,12 @@ impl CloudState {
         }
     }
 
+    /// Whether the node's first check of the cloud has no result yet.
+    pub fn is_unchecked(&self, node: NodeId, view: &View) -> bool {
+        self.obstacle(node, view).is_some()
+            && self.report(node, view).is_none_or(|report| report.problem.is_none())
+    }
+
     /// The nodes that report a problem with the VIP's cloud.
     fn cloud_problems(&self, view: &View) -> impl Iterator<Item = (String, &CloudReport, &String)> {
         self.reports.keys().filter_map(move |node| {
