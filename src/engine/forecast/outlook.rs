@@ -85,6 +85,9 @@ impl<'a> Outlook<'a> {
     pub fn server(&self, served: Served) -> Server {
         let (view, owner) = (self.view, served.owner(self.view));
         match (served, owner) {
+            (_, Server::Outsider(_)) if self.lost.iter().any(|node| hides_routers(*node, view)) => {
+                self.next(served)
+            }
             (_, Server::Outsider(_)) => owner,
             (Served::Router(_), Server::Node(node)) if !self.lost.contains(&node) => owner,
             (Served::Vip(vip), Server::Node(node)) if self.gets_lease(node) && serves(vip, node, view) => {
@@ -111,6 +114,14 @@ impl<'a> Outlook<'a> {
                 });
                 match backups.max() {
                     Some((_, node)) => Server::Node(node),
+                    None if view
+                        .election
+                        .peers
+                        .iter()
+                        .any(|(node, _)| self.remains(node) && hides_routers(node, view)) =>
+                    {
+                        Server::Unknown
+                    }
                     None if ranks(router, view).count() > 1 => Server::Nobody,
                     None => Server::Unknown,
                 }
@@ -219,6 +230,12 @@ fn ranks(router: &RouterState, view: &View) -> impl Iterator<Item = (RouterRank,
         .iter()
         .filter_map(|(node, _)| Some((view.readiness_of(node)?.router(router.id())?, node)));
     peers.chain([(router.rank(), view.me())])
+}
+
+/// Whether the node may have virtual routers without reporting them, as releases before 0.2.0 do.
+fn hides_routers(node: NodeId, view: &View) -> bool {
+    let record = view.election.peers.get(node).and_then(|peer| peer.record());
+    record.is_some_and(|record| !record.has_succession()) && !view.election.is_witness(node)
 }
 
 /// Whether the owner answers clients, by its checks.
