@@ -67,9 +67,10 @@ impl Filter {
         let mut previous = "";
         for word in words.iter().flat_map(|word| word.split_whitespace()) {
             if let Some((_, url)) = word.split_once("://") {
-                let (login, rest) = url.rsplit_once('@').unwrap_or(("", url));
-                filter.add(login);
-                filter.add_path(rest.find(['/', '?']).map_or("", |at| &rest[at..]));
+                // A password may have a slash, and a query may have an `@`.
+                let before_query = url.split('?').next().unwrap_or(url);
+                filter.add(before_query.rsplit_once('@').map_or("", |(login, _)| login));
+                filter.add_path(url.find(['/', '?']).map_or("", |at| &url[at..]));
             } else if names_secret(previous) || matches!(previous, "-u" | "--user") && word.contains(':') {
                 filter.add(word);
             } else if let Some((name, value)) = word.split_once('=')
@@ -166,9 +167,14 @@ mod tests {
 
     #[test]
     fn command_is_shown_without_its_secrets() {
-        for arguments in
-            ["https://h/S3CR", "redis://:S3CR@h", "--token S3CR", "PGPASSWORD=S3CR", "Bearer S3CR"]
-        {
+        for arguments in [
+            "https://h/S3CR",
+            "https://h?to=S3CR@S3CR&key=S3CR",
+            "redis://:S3CR@h",
+            "--token S3CR",
+            "PGPASSWORD=S3CR",
+            "Bearer S3CR",
+        ] {
             let shown = shown_command(&["/bin/key".into(), "one".into(), arguments.into(), "two".into()]);
             assert_eq!(shown, format!("/bin/key one {} two", arguments.replace("S3CR", HIDDEN)));
         }
