@@ -101,6 +101,8 @@ fn virtual_router_needs_one_backup_that_is_not_in_standby() {
     assert_eq!(status(&world, 1).vips[0].next_owner.as_deref(), Some("n2"));
     standby(&mut world, 2);
     all_show(&world, &["backup_in_standby"]);
+    let refusal = command(&mut world, 0, NodeCommand::Standby { on: true, force: false }).unwrap_err();
+    assert!(refusal.starts_with("no other node can own router1"), "{refusal}");
 }
 
 #[test]

@@ -49,11 +49,11 @@ impl Engine {
         }
         let has_no_rival =
             |vip: &&Vip| vip.held_term().is_some() && !has_successor(vip, true, &self.view(now));
-        match self.vips.iter().find(has_no_rival).filter(|_| !force) {
-            Some(vip) => Err(format!(
+        let stuck = self.vips.iter().find(has_no_rival).map(Vip::name);
+        match stuck.or_else(|| self.router_without_successor(&self.view(now))).filter(|_| !force) {
+            Some(name) => Err(format!(
                 "no other node can own {name} now; run `haclusterd status` or `haclusterd explain {name}` to see why, and repair \
-                 another node first, or use --force to leave {name} without an owner",
-                name = vip.name()
+                 another node first, or use --force to leave {name} without an owner"
             )),
             None => Ok(format!(
                 "{0} is in standby and hands over its VIPs; to undo: haclusterd unstandby {0}",
@@ -73,6 +73,7 @@ impl Engine {
                 && !(view.admits_new_owners() && has_successor(vip, true, view))
         };
         self.vips.iter().any(|vip| vip.held_term().is_some() && must_wait(vip))
+            || is_any_starting && self.router_without_successor(view).is_some()
     }
 
     /// Begins or ends standby. With `force`, there is no trial.

@@ -114,6 +114,14 @@ impl Engine {
         names
     }
 
+    /// The name of a virtual router of which this node is the master, and none of whose known backups could take over.
+    pub(crate) fn router_without_successor(&self, view: &View) -> Option<&str> {
+        let outlook = Outlook::present(view);
+        let mut led = self.routers.iter().filter(|router| router.leads());
+        led.find(|router| outlook.next(Served::Router(router)) == Server::Nobody)
+            .map(|router| router.local.name())
+    }
+
     /// Whether each voter is needed for a majority, although the members and the configuration would allow better.
     pub(crate) fn lacks_voters(&self) -> bool {
         let Some(set) = self.election.voters.set() else { return false };
