@@ -73,7 +73,11 @@ impl Snapshot {
     /// The summary in which `reported` stands for the [own problems](Snapshot::own_problems) of all nodes.
     #[must_use]
     pub fn summary_with(&self, reported: Vec<Problem>) -> Summary {
-        let mut problems: Vec<Problem> = self.vips.iter().filter_map(|vip| self.vip_problem(vip)).collect();
+        let mut problems: Vec<Problem> = self
+            .vips
+            .iter()
+            .filter_map(|vip| self.vip_problem(vip).or_else(|| reported_conflict(vip, &reported)))
+            .collect();
         let served = self.vips.len() - problems.len();
         // A removed node that recovered would be a second owner.
         let removed = Problem::from(ProblemKind::Removed).code;
@@ -345,6 +349,13 @@ impl Snapshot {
         };
         Some(Problem { age_ms: Some(member.unchanged_ms), ..kind.into() })
     }
+}
+
+/// The conflict of a virtual router, on a backup. Only its masters can find it.
+fn reported_conflict(vip: &Vip, reported: &[Problem]) -> Option<Problem> {
+    let conflict = Problem::from(ProblemKind::TwoMasters { vip: &vip.name, why: "" });
+    let is_reported = reported.iter().any(|it| it.code == conflict.code && it.instance == conflict.instance);
+    is_reported.then(|| ProblemKind::RouterOnTwoHosts { vip: &vip.name, why: "two masters" }.into())
 }
 
 /// Why these checks fail. Each reason begins with the check's name. `None`: there are no checks.

@@ -528,6 +528,14 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
     }
 
     #[test]
+    fn backup_shows_the_conflict_that_masters_report() {
+        for (vip, state) in [("web", State::Down), ("other", State::Degraded)] {
+            let conflict = haclusterd_proto::problem::ProblemKind::TwoMasters { vip, why: "adverts" };
+            assert_eq!(sample::three_nodes().summary_with(vec![conflict.into()]).state, state);
+        }
+    }
+
+    #[test]
     fn remedy_names_the_service_that_runs() {
         let mut snapshot = Snapshot { health: None, ..sample::lb3_failed() };
         snapshot.cluster.as_keepalived = true;
