@@ -219,6 +219,7 @@ impl Snapshot {
             VipState::Unowned => ProblemKind::Unowned {
                 vip: name,
                 why: reason,
+                needs_other_nodes: !vip.only.is_empty() && !vip.only.iter().any(|node| self.is_alive(node)),
                 has_majority: !self.lacks_majority(),
                 in_standby,
             },
@@ -283,10 +284,15 @@ impl Snapshot {
         let failed = self.members.iter().filter(|member| member.voter && is_missing(member)).count();
         let (alive, absent): (Vec<String>, Vec<String>) =
             cluster.voters.iter().cloned().partition(|name| self.is_alive(name));
-        let recover = if alive.len() < cluster.quorum {
-            self.on_manager(&recover_command(&alive, &self.node))
-        } else {
-            None
+        let heir = self
+            .members
+            .iter()
+            .find(|member| member.state == MemberState::Alive && member.role == crate::Role::Member);
+        let recover = match heir {
+            Some(heir) if alive.len() < cluster.quorum => {
+                self.on_manager(&recover_command(&alive, &heir.name))
+            }
+            _ => None,
         };
         let (quorum, absent, start) = (cluster.quorum, &absent[..], self.start_command());
         let kind = if cluster.mode == Mode::Joining {

@@ -78,13 +78,16 @@ fn outage(name: &str, forecast: &Forecast) -> Option<String> {
         "no other node could take over".into()
     };
     Some(format!(
-        "WARNING: DO NOT STOP {name}: without it, {vips} would have no owner, because {why}; first repair what \
-         `haclusterd status` shows, until `haclusterd simulate --down {name}` exits with 0"
+        "WARNING: DO NOT STOP {name}: without it, {vips} would have no owner, because {why}; see \
+         `haclusterd status` and `haclusterd explain {first}`"
     ))
 }
 
 fn render(down: &[String], forecast: &Forecast, color: bool) -> String {
     let Forecast { voters, needed, vips, safe_to_stop } = forecast;
+    if vips.is_empty() {
+        return "no forecast: there is no VIP, and VRRP does not show backups outside the cluster\n".into();
+    }
     let down = if down.is_empty() { "none".to_owned() } else { down.join(", ") };
     let result = if voters >= needed { "" } else { " (too few, so no VIP has an owner)" };
     let note = match *safe_to_stop && voters < needed {

@@ -242,3 +242,12 @@ fn member_of_an_earlier_release_may_be_the_backup_of_a_virtual_router() {
     standby(&mut world, 1);
     all_show(&world, &[]);
 }
+
+#[test]
+fn witness_alone_offers_no_recovery() {
+    let mut world = started(3, |world| world.hosts[2].is_witness = true);
+    (0..2).for_each(|at| world.power_off(at));
+    pass(&mut world, 3);
+    let advice = format!("{:?}", status(&world, 2).summary());
+    assert!(advice.contains("start all hosts") && !advice.contains("recover"), "{advice}");
+}

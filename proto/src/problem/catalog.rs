@@ -80,11 +80,16 @@ catalog! {
         each: why;
         text: "{vip} has no known owner: {why}";
     }
-    Unowned { vip: &'a str, why: &'a str, has_majority: bool, in_standby: Option<&'a str> } = "vip_unowned", Everywhere {
+    /// `needs_other_nodes`: none of the nodes in its `only` is alive.
+    Unowned { vip: &'a str, why: &'a str, has_majority: bool, needs_other_nodes: bool, in_standby: Option<&'a str> }
+        = "vip_unowned", Everywhere {
         subject: vip;
         each: why;
         text: "{vip} has no owner: {why}";
-        fix: has_majority.then(|| find_candidate(vip, in_standby));
+        fix: has_majority.then(|| match needs_other_nodes {
+            true => format!("if other nodes can serve it: haclusterd vip set {vip} --clear only"),
+            false => find_candidate(vip, in_standby),
+        });
     }
     /// `is_alone`: this node is the only member.
     OnTwoHosts { vip: &'a str, why: &'a str, interface: &'a str, address: &'a str, is_alone: bool }

@@ -11,6 +11,13 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     let mut problems: Vec<String> = unreachable
         .map(|vip| ProblemKind::OwnerUnreachable { vip: &vip.name, why: &vip.reason }.text())
         .collect();
+    for problem in snapshot.summary().problems {
+        if let ("no_majority" | "no_backup" | "too_few_voters", Some(fix)) =
+            (problem.code.as_str(), &problem.fix)
+        {
+            problems.push(format!("{}; {fix}", problem.text));
+        }
+    }
     problems.extend(snapshot.warnings.iter().cloned());
     let unhealthy = status::members_with_problems(snapshot);
     problems.extend(unhealthy.map(|member| format!("{}: {}", member.name, member.reason)));

@@ -113,8 +113,14 @@ impl Engine {
             let voters = set.voters.iter().filter(|node| self.election.is_alive(**node, now) == is_alive);
             voters.map(|node| self.election.name_of(*node)).collect::<Vec<_>>()
         };
-        let (absent, command) =
-            (names(false).join(", "), recover_command(&names(true), &self.node.config.record.name));
+        let absent = names(false).join(", ");
+        let nodes = self.election.active_peers(now).map(|(node, _)| node).chain([self.me()]);
+        // Witnesses alone would serve nothing.
+        let heirs = nodes.filter(|node| !self.election.is_witness(*node));
+        let Some(heir) = heirs.map(|node| self.election.name_of(node)).min() else {
+            return format!("start {absent}");
+        };
+        let command = recover_command(&names(true), &heir);
         format!("start {absent}; or check that these hosts are off, and run `{command}`")
     }
 

@@ -85,6 +85,9 @@ impl Engine {
                 "a VIP never has two owners, and has none without the only voter; start the other hosts"
                     .into()
             }
+            Mode::Single if self.election.names.len() > 2 => {
+                "one voter: if it fails, no other node takes over".into()
+            }
             Mode::Single => {
                 "one voter: if it fails, no other node takes over; add two more members or witnesses".into()
             }
