@@ -32,7 +32,7 @@ pub(super) async fn rotate(node: &Handles, status: &Status) -> CommandResult {
     // A voter that has missed the change could undo it by a recovery.
     if cluster.voters_in_contact < cluster.voters.len() {
         return Err(format!(
-            "only {} of {} voters are in contact; start or remove the others first",
+            "only {} of {} voters are in contact; first do what `haclusterd status` advises",
             cluster.voters_in_contact,
             cluster.voters.len()
         ));
