@@ -273,7 +273,7 @@ impl Engine {
         };
         let granting =
             set.voters.iter().copied().filter(|node| {
-                can_grant(node) && !is_missed(node) && !self.election.abstaining.contains(node)
+                !is_missed(node) && can_grant(node) && !self.election.abstaining.contains(node)
             });
         if self.count_alive(granting, now) >= set.quorum() && set.voters.len() != 2 {
             return Err("a majority of the voters is alive, so there is nothing to recover".into());
