@@ -109,6 +109,7 @@ fn settings_can_only_be_replaced_if_based_on_the_current_version() {
         lab.until("lb2 rejects the new settings", |lab| {
             lab.nodes[1].must(&["events"]).contains("does not fit this node")
         });
+        lab.until("lb1 uses the new settings", |lab| known(lab, 1).1 == 3);
         ends(&lab, 1, "members", 0, "2 differs");
         assert!(add.try_wait().unwrap().is_none(), "the command must wait for lb2");
         lab.nodes[1].set_config(odd.split("[[vrrp]]").next().unwrap());

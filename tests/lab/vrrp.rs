@@ -246,13 +246,14 @@ fn without_preemption_a_higher_priority_does_not_take_over() {
     });
 }
 
-/// haclusterd must report this before it becomes the master. After that, keepalived drops its adverts, but postpones its
-/// own ones each time, and may stay silent forever.
 #[test]
 fn wrong_password_and_different_addresses_are_reported() {
     in_parallel(|| {
         let pair = Pair::form(keepalived, AdvertFormat { password: Some("other"), ..V2 }, 100, 150);
         pair.until_on(OTHER);
+        // haclusterd soon becomes a master too. keepalived would reject its adverts, but postpone its own ones each time,
+        // and might stay silent forever.
+        pair.net.nft(OTHER, two_masters::FIREWALL);
         let wrong =
             pair.haclusterd.config().replace("'other'", "'wrong'").replace("10.0.0.100", "10.0.0.101");
         pair.reload(&wrong);

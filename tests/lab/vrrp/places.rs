@@ -145,9 +145,9 @@ fn labels_interfaces_routes_and_rules_move_as_with_keepalived() {
 
         pair.haclusterd.kill();
         pair.haclusterd.start();
+        pair.until_logged("this node keeps its VIPs");
         sleep(SECOND);
         pair.until_everything_is_on(HACLUSTERD);
-        assert!(pair.haclusterd.log().contains("this node keeps its VIPs"), "{}", pair.haclusterd.log());
 
         pair.haclusterd.kill();
         pair.until_on(OTHER);
@@ -234,6 +234,11 @@ fn with_a_virtual_mac_each_address_is_on_its_configured_interface() {
         let mut pair = Pair::form_with(start_with_virtual_mac, V3, &config, 100);
         let installed_on = |pair: &Pair, host| {
             pair.until_on(host);
+            // keepalived adds and removes its IPv6 address later than the first one.
+            let count = if host == OTHER { of_keepalived.len() } else { 0 };
+            timing::until("keepalived has changed all its entries", || {
+                installed_of(&of_keepalived, pair.net, OTHER).len() == count
+            });
             sleep(SECOND / 2);
             [
                 installed_of(&of_haclusterd, pair.net, HACLUSTERD),

@@ -5,7 +5,7 @@ use super::way::{AdvertFormat, V2, V3, V3_IPV6};
 use super::{VIRTUAL_MAC, for_each_format, stdout};
 use crate::{in_parallel, timing};
 
-const FIREWALL: &str = "add table inet fw; add chain inet fw input { type filter hook input priority 0; }; \
+pub const FIREWALL: &str = "add table inet fw; add chain inet fw input { type filter hook input priority 0; }; \
                         add rule inet fw input meta l4proto 112 drop";
 
 /// haclusterd has the lower priority and gets no adverts, so only its probes can find keepalived.
