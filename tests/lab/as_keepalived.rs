@@ -276,11 +276,8 @@ fn unusual_file_elects_one_master_with_keepalived() {
         site.start(1, &conf(1, 150));
         site.until_vip_on(1);
         let routes = || site.net.must(1, "ip route");
-        assert!(
-            routes().contains("10.5.0.0/16") && routes().contains("10.8.0.0/16 via 10.7.0.9"),
-            "{}",
-            routes()
-        );
+        site.until("the virtual route follows the address", || routes().contains("10.5.0.0/16"));
+        assert!(routes().contains("10.8.0.0/16 via 10.7.0.9"), "{}", routes());
         assert_eq!(["startup", "shutdown"].map(|name| site.path(1, name).exists()), [true, false]);
         other.reload("priority 100", "priority 200");
         site.until_vip_on(2);

@@ -31,6 +31,8 @@ fn assert_overlap_until_address_expires(seen: &Observation) {
 fn three_nodes_form_a_quorum_of_three_voters() {
     in_parallel(|| {
         let lab = Lab::form(THREE, VIP);
+        // The other nodes learn of the owner later than lb1.
+        lab.until_ok(1..=3);
         for node in &lab.nodes {
             let answer = node.ask("members").unwrap();
             let members = answer["members"].as_array().unwrap();

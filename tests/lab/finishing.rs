@@ -572,7 +572,8 @@ fn download_survives_a_path_with_a_lower_mtu() {
             lab.net.nft(host, rules);
         }
         let web = SocketAddr::new(lab.vip[0], 80);
-        let client = net::run_in_namespace("far", move || request(web, "/slow/2000/100", TIMEOUT));
+        let stream = net::run_in_namespace("far", move || connect(web, TIMEOUT)).join().unwrap().unwrap();
+        let client = spawn(move || post(stream, "/slow/2000/100", 0));
         sleep(SHORT);
         lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
         sleep(SHORT);

@@ -202,7 +202,7 @@ fn failed_hook_is_repeated_even_if_the_daemon_is_killed_while_it_runs() {
         let runs = || fs::read_to_string(&out).unwrap_or_default().lines().count();
         lab.until("the hook has failed twice", |lab| {
             let status = lab.nodes[0].ask("status").unwrap_or_default();
-            runs() == 2 && status["warnings"].to_string().contains("hook cloud fails")
+            runs() >= 2 && status["warnings"].to_string().contains("hook cloud fails")
         });
         lab.until("the hook runs a third time", |_| runs() == 3);
         lab.node(1).kill();

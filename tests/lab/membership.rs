@@ -86,7 +86,10 @@ fn two_operators_can_change_the_cluster_at_the_same_time() {
                         .all(|name| vips(lab, host).contains(&(*name).to_owned()))
             })
         });
-        assert_eq!(lab.nodes[1].must(&["token", "list"]).matches("ready").count(), 3);
+        // `token create` only waits until its own node has stored the token.
+        lab.until("lb2 has all tokens", |lab| {
+            lab.nodes[1].must(&["token", "list"]).matches("ready").count() == 3
+        });
         // The second one is told that it has already been made.
         ends(&lab, 1, "vip add 10.0.0.111/24 --name api1 --force", 1, "api1");
         for host in 1..=3 {

@@ -204,6 +204,7 @@ fn two_keepalived_hosts_become_a_cluster_with_imported_files() {
             hosts.import(2, "both", &[]);
             hosts.nodes[1].must(&["init", "--use-config"]);
             hosts.start_node(2);
+            timing::until("lb2 has heard the master", || hosts.nodes[1].run(&["status"]).status.success());
             sleep(SECOND);
         });
         assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[1][..], 0), "{seen:?}");

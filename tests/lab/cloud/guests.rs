@@ -44,6 +44,8 @@ fn vip_on_a_second_interface_answers_through_it() {
                     .contains(&format!("via {gateway} dev eth0"))
             });
         }
+        // It keeps its rules and routes while it finishes connections, and removes the address last.
+        lab.until("lb2 has finished", |_| !Net.must(2, "ip -o address").contains(PRIVATE));
         assert_eq!(Net.must(2, "ip rule"), rules);
         assert!(!Net.must(2, "ip route show table all").contains("table 1"));
         lab.node(3).stop();
