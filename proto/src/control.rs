@@ -763,6 +763,23 @@ pub struct Vip {
     pub unfit_backups: Vec<String>,
 }
 
+impl Vip {
+    /// Whether its `only` lets the member own it.
+    #[must_use]
+    pub fn allows(&self, member: &Member) -> bool {
+        self.only.is_empty() || self.only.contains(&member.name)
+    }
+
+    /// Whether the check counts for it, apart from its role. `roles`: the checks that are roles of any VIP.
+    #[must_use]
+    pub fn counts(&self, check: &CheckState, roles: &[String]) -> bool {
+        match &self.checks {
+            Some(names) => names.contains(&check.name),
+            None => self.role.is_none() && !roles.contains(&check.name),
+        }
+    }
+}
+
 /// A node without which a VIP would not be served.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Need {

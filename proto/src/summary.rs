@@ -174,11 +174,8 @@ impl Snapshot {
 
     /// The member's failed checks that count for the VIP, including its role.
     fn failures<'a>(&self, vip: &Vip, member: &'a Member) -> impl Iterator<Item = &'a CheckState> {
-        failed_checks(member).filter(|check| match &vip.checks {
-            _ if vip.role.as_ref() == Some(&check.name) => true,
-            Some(names) => names.contains(&check.name),
-            None => vip.role.is_none() && !self.cluster.roles.contains(&check.name),
-        })
+        failed_checks(member)
+            .filter(|check| vip.role.as_ref() == Some(&check.name) || vip.counts(check, &self.cluster.roles))
     }
 
     fn lacks_majority(&self) -> bool {
@@ -193,7 +190,7 @@ impl Snapshot {
             member.standby
                 && member.state == MemberState::Alive
                 && member.role == crate::Role::Member
-                && (vip.only.is_empty() || vip.only.contains(&member.name))
+                && vip.allows(member)
                 && self.failures(vip, member).next().is_none()
         });
         let in_standby = in_standby.map(|member| member.name.as_str());

@@ -77,7 +77,7 @@ fn json(vip: &Vip, members: &[Member]) -> String {
         vip: &'a Vip,
         members: Vec<&'a Member>,
     }
-    let members = members.iter().filter(|member| could_own(member) && is_allowed(vip, member)).collect();
+    let members = members.iter().filter(|member| could_own(member) && vip.allows(member)).collect();
     print::json(&old_names::json(&Explanation { vip, members }))
 }
 
@@ -108,7 +108,7 @@ pub(super) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> String {
     }
     let mut rows = vec![HEADER.iter().map(Cell::from).collect()];
     let (candidates, others): (Vec<_>, Vec<_>) =
-        members.iter().partition(|member| could_own(member) && is_allowed(vip, member));
+        members.iter().partition(|member| could_own(member) && vip.allows(member));
     for member in candidates {
         rows.extend(calculation(vip, member, &snapshot.cluster.roles));
     }
@@ -152,11 +152,6 @@ fn takeover_condition(vip: &Vip, next: &str, members: &[Member]) -> String {
     }
 }
 
-/// Whether the VIP's `only` lets the node own it.
-fn is_allowed(vip: &Vip, member: &Member) -> bool {
-    vip.only.is_empty() || vip.only.contains(&member.name)
-}
-
 /// The node's effective priority for the VIP. `None`: it is not a candidate.
 fn priority(vip: &Vip, member: &Member) -> Option<u8> {
     vip.priorities.iter().find(|own| own.node == member.name).map_or(member.priority, |own| own.priority)
@@ -173,11 +168,7 @@ fn calculation(vip: &Vip, member: &Member, roles: &[String]) -> Vec<Vec<Cell>> {
     let base = member.base_priority;
     let mut rows =
         vec![row(&marked(&member.name, member.is_self), "base priority", &base.to_string(), None, "")];
-    let counts = |check: &&CheckState| match &vip.checks {
-        Some(names) => names.contains(&check.name),
-        None => vip.role.is_none() && !roles.contains(&check.name),
-    };
-    let checks: Vec<&CheckState> = member.checks.iter().filter(counts).collect();
+    let checks: Vec<&CheckState> = member.checks.iter().filter(|check| vip.counts(check, roles)).collect();
     let mut sum = Some(i32::from(base));
     for check in &checks {
         let value = check.priority_change.map_or("out".to_owned(), |change| format!("{change:+}"));
