@@ -114,7 +114,9 @@ pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
     out += &releases(snapshot, wide);
     out +=
         &if wide || snapshot.vips.is_empty() { vips(snapshot, true, color) } else { owners(snapshot, color) };
-    out.extend(survival::lines(snapshot).iter().map(|line| printable(line) + "\n"));
+    if health.state != State::Down {
+        out.extend(survival::lines(snapshot).iter().map(|line| printable(line) + "\n"));
+    }
     out.extend(snapshot.cluster.differences.iter().map(|text| format!("note: {}\n", printable(text))));
     out.extend(unverified(snapshot));
     for vip in &snapshot.vips {

@@ -1,7 +1,6 @@
 //! Says which failures the cluster would survive now.
 
 use haclusterd_proto::control::{Mode, Need, Snapshot, Vip};
-use haclusterd_proto::summary::State;
 use std::collections::BTreeMap;
 
 /// One sentence for each group of VIPs that need the same nodes. Nothing is said of a VIP for which that is not known.
@@ -13,9 +12,6 @@ pub(super) fn lines(snapshot: &Snapshot) -> Vec<String> {
         }
     }
     let mut lines = Vec::new();
-    if snapshot.summary().state == State::Down {
-        return lines;
-    }
     for ((needs, follows_role), vips) in &groups {
         let subject = match vips[..] {
             _ if vips.len() == snapshot.vips.len() => "the cluster".into(),
