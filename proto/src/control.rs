@@ -50,6 +50,8 @@ pub enum Request {
     Settings(SettingsRequest),
     /// Check a change of the cluster settings, and show their new text without applying it.
     DryRun(SettingsRequest),
+    /// A reload, a change of the cluster settings or its dry run, even if a VIP would lose its owner.
+    Forced(Box<Request>),
     /// List the last versions of the cluster settings.
     History,
     /// List the changes of the VIPs' owners.
@@ -78,7 +80,19 @@ impl Request {
     /// Whether only root and the daemon's user may send the request. A node's file may have secrets in any value.
     #[must_use]
     pub fn needs_root(&self) -> bool {
-        self.command().is_some() || *self == Request::Config
+        match self {
+            Request::On { request, .. } | Request::Forced(request) => request.needs_root(),
+            _ => self.command().is_some() || *self == Request::Config,
+        }
+    }
+
+    /// The request without [`Request::Forced`].
+    #[must_use]
+    pub fn unforced(&self) -> &Request {
+        match self {
+            Request::Forced(request) => request.unforced(),
+            request => request,
+        }
     }
 
     /// The command that an operator runs for this, for example `remove lb3`. `None` for a request that changes
@@ -96,6 +110,7 @@ impl Request {
                 return None;
             }
             Request::DryRun(request) => Request::Settings(request.clone()).command()? + " --dry-run",
+            Request::Forced(request) => request.command()? + " --force",
             Request::Priority(priority) => format!("priority set {priority}"),
             Request::On { node, request } => match **request {
                 Request::Priority(priority) => format!("priority set {} {priority}", quoted(node)),
@@ -541,7 +556,7 @@ pub struct Cluster {
     /// Names of the checks that fail on all nodes, so that no move would help.
     #[serde(default)]
     pub shared_failures: Vec<String>,
-    /// A sentence for each check, hook or mail in which the nodes' own files differ. That may be intended.
+    /// A sentence for each difference between the nodes' files, waiting edit, and unused part. These may be intended.
     #[serde(default)]
     pub differences: Vec<String>,
 }
@@ -761,6 +776,12 @@ pub struct Vip {
     /// Names of the other nodes that its configuration allows, if none of them could take it over.
     #[serde(default)]
     pub unfit_backups: Vec<String>,
+    /// Names of the alive nodes that its configuration allows, but that could not serve it.
+    #[serde(default)]
+    pub unfit_nodes: Vec<String>,
+    /// The interfaces that its addresses name with `dev`, on the node that answers.
+    #[serde(default)]
+    pub other_interfaces: Vec<String>,
 }
 
 impl Vip {

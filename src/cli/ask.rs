@@ -26,7 +26,7 @@ pub(super) fn request<T>(
     timeout: Duration,
     pick: impl FnOnce(Response) -> Option<T>,
 ) -> Result<T, u8> {
-    let what = match request {
+    let what = match request.unforced() {
         Request::On { node, .. } => &format!("for {node}"),
         Request::Settings(_) | Request::Tokens(_) | Request::Reload => "for a majority of the voters",
         Request::TestAlert => "for the receivers",

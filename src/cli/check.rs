@@ -2,11 +2,12 @@
 //! also runs the health checks once.
 
 pub(super) mod programs;
+mod reload;
 
 use super::table::{self, Cell, Tone};
 use super::{FAILED, Paths, SourceArgs, fail, human, print, running};
+use crate::config::Config;
 use crate::config::edit::Merged;
-use crate::config::{Config, Kind};
 use crate::daemon::start::{Configured, Files};
 use crate::daemon::{DaemonError, Options};
 use crate::engine::health::Outcome;
@@ -14,10 +15,8 @@ use crate::io::checks::{self, First};
 use crate::io::cluster::identity::{Identity, IdentityError, StoreError};
 use crate::io::cluster::state;
 use crate::io::fence;
-use crate::io::sys::{local, netlink};
+use crate::io::sys::local;
 use haclusterd_proto::Role;
-use haclusterd_proto::problem::ProblemKind;
-use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -31,14 +30,14 @@ const CHECK_FAILED: u8 = 2;
 #[derive(Debug, Default, clap::Args)]
 #[command(after_help = "\
 Missing programs, users, interfaces and addresses are warnings, because they may
-be added later.
+be added later. If the daemon runs, the file is also tried as a reload tries it.
 
 Example: haclusterd check --run
 
 Exit codes:
   0  the files are valid
   1  a file has mistakes, belongs to a later release, or has an edit that the
-     cluster settings contradict
+     cluster settings contradict, or with which a VIP would lose its owner
   2  with --run: a health check fails that is not the role of a VIP")]
 pub struct Args {
     /// Also run each health check once; this never moves a VIP
@@ -74,7 +73,11 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
             return fail(&format!("{error}{}", note.unwrap_or_default()));
         }
     };
-    let refusal = configured.refusal_of_cluster(&options.state_dir);
+    let mut refusal = configured.refusal_of_cluster(&options.state_dir);
+    match reload::try_on_daemon(&configured, &options.socket) {
+        Ok(found) => warnings.extend(found),
+        Err(why) => refusal = refusal.or(Some(why)),
+    }
     let Configured { mut config, mut advice, edited, file, settings, reader, .. } = configured;
     let mut notes = Vec::new();
     match refusal.map(Err).or(edited) {
@@ -95,6 +98,7 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
         }
         None => notes.extend(settings.iter().flat_map(|settings| reader.differences(&file, &settings.text))),
     }
+    notes.extend(config.unused_parts(&file));
     let known: Vec<&str> = config.checks.iter().map(|check| check.name.as_str()).collect();
     if let Some(name) = args.names.iter().find(|name| !known.contains(&name.as_str())) {
         return fail(&format!("there is no check {name}; the checks are: {}", known.join(", ")));
@@ -110,9 +114,14 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     let (vips, checks, name) = (config.all_vips().count(), config.checks.len(), &config.node.name);
     let path = options.config.path().display();
     print::text(&format!("{path} is valid: node {name}, {vips} VIPs, {checks} checks\n"));
-    let of_host =
-        [config.lacks.clone(), missing_on_host(&config), kernel_lacks(&config), programs::problems(&config)]
-            .concat();
+    let of_host = [
+        config.lacks.clone(),
+        local::missing_interfaces(&config),
+        local::missing_addresses(&config.node),
+        kernel_lacks(&config),
+        programs::problems(&config),
+    ]
+    .concat();
     for warning in advice.iter().chain(&warnings).chain(&of_host) {
         print::text(&format!("warning: {warning}\n"));
     }
@@ -125,20 +134,6 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
 /// Warnings about features that the kernel lacks. A witness needs none of them.
 pub(super) fn kernel_lacks(config: &Config) -> Vec<String> {
     if config.node.role == Role::Member { fence::missing_features() } else { Vec::new() }
-}
-
-/// Warnings about addresses and interfaces that this host does not have.
-fn missing_on_host(config: &Config) -> Vec<String> {
-    let of_vips = config.all_vips().flat_map(|vip| vip.all().filter_map(|address| vip.link_of(address)));
-    let of_checks = config.checks.iter().filter_map(|check| match &check.kind {
-        Kind::Interface(name) => Some(name.as_str()),
-        _ => None,
-    });
-    let names: BTreeSet<&str> =
-        of_vips.chain(of_checks).filter(|_| config.node.role == Role::Member).collect();
-    let missing = names.into_iter().filter(|name| netlink::index_of(name).is_none());
-    let missing = missing.map(|name| ProblemKind::InterfaceMissing { name }.text());
-    missing.chain(local::missing_addresses(&config.node)).collect()
 }
 
 /// Returns the configuration, and the warnings about the state directory. Unless `needs_state` is set, a state that is

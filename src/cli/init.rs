@@ -1,7 +1,6 @@
 //! `haclusterd init`: creates a cluster, with this host as its first node.
 
 use super::{NodeArgs, Paths, bgp, fail, new_node, new_vip, one_writer, print};
-use crate::config::edit::Shared;
 use crate::config::file::write_config;
 use crate::config::{self, Announce, Config, NewNode, Vip};
 use crate::io::cloud;
@@ -131,7 +130,7 @@ pub(super) fn init(
 
 /// Notes the file of a new node, so that only later edits are proposed to the cluster.
 pub(super) fn note_applied(file: &str, dir: &Path) -> Result<(), String> {
-    let applied = Applied { shared: Shared::extract(file), ..Applied::default() };
+    let applied = Applied::default().after(file);
     applied::store(dir, &applied).map_err(|error| format!("the node was created, but {error}"))
 }
 

@@ -266,6 +266,7 @@ Exit codes:
 What has changed in [cluster] and [[vip]] since the last reload is changed on all
 nodes. That needs a majority of the voters, and is refused if the cluster settings
 were changed to another value meanwhile. All other tables apply to this node only.
+A file with which a VIP would lose its owner is refused.
 
 Example: haclusterd check && haclusterd reload
 
@@ -273,7 +274,7 @@ Exit codes:
   0  applied
   1  refused, and nothing has changed
   3  the daemon does not answer")]
-    Reload,
+    Reload(settings::Force),
     /// Print metrics for Prometheus, as `web.listen` serves them.
     #[command(after_help = "\
 Example: haclusterd metrics > /var/lib/node_exporter/haclusterd.prom
@@ -405,7 +406,7 @@ pub fn main() -> u8 {
         Command::Move(args) => orders::move_vip(&args, &paths.socket),
         Command::ClearFailures(node) => node.send(NodeCommand::ClearFailures, &paths.socket),
         Command::Priority(command) => priority::run(&command, &paths),
-        Command::Reload => orders::reload(&paths.socket),
+        Command::Reload(force) => orders::reload(force, &paths.socket),
         Command::Metrics => metrics(&paths),
         Command::PrepareNginx => prepare_nginx(&paths),
         Command::Completions(args) => packaging::completions(&args),

@@ -197,17 +197,24 @@ fn wait_for_connections(socket: &Path, node: Option<&str>) -> Result<(), u8> {
     }
 }
 
-pub(super) fn reload(socket: &Path) -> u8 {
-    let version = |snapshot: &Snapshot| snapshot.cluster.settings_version;
+pub(super) fn reload(force: settings::Force, socket: &Path) -> u8 {
     let before = match ask::snapshot(socket, None) {
-        Ok(snapshot) => version(&snapshot),
+        Ok(snapshot) => snapshot,
         Err(code) => return code,
     };
-    let code = ask::request_and_print(socket, &Request::Reload, ask::CHANGE_TIMEOUT);
+    let code = ask::request_and_print(socket, &force.wrap(Request::Reload, socket), ask::CHANGE_TIMEOUT);
     // A node whose file must change too follows later, so this is no reason to fail.
     let deadline = Instant::now() + ANSWER_TIMEOUT;
-    let is_spreading = |now: Snapshot| version(&now) != before && !settings::is_used_by_all(&now);
-    while Instant::now() < deadline && control::snapshot(socket, ANSWER_TIMEOUT).is_ok_and(is_spreading) {
+    while Instant::now() < deadline
+        && let Ok(now) = control::snapshot(socket, ANSWER_TIMEOUT)
+        && now.cluster.settings_version != before.cluster.settings_version
+    {
+        if settings::is_used_by_all(&now) {
+            for warning in now.warnings.iter().filter(|warning| !before.warnings.contains(warning)) {
+                print::error(&format!("warning: {}", super::table::printable(warning)));
+            }
+            break;
+        }
         std::thread::sleep(ask::POLL_INTERVAL);
     }
     code

@@ -76,6 +76,8 @@ pub fn three_nodes() -> Snapshot {
             owner_answers: false,
             needs: Some(vec![]),
             unfit_backups: vec![],
+            unfit_nodes: vec![],
+            other_interfaces: vec![],
         }],
         warnings: vec![],
         events: vec![],

@@ -9,12 +9,33 @@ use super::{ANSWER_TIMEOUT, ask, fail, human};
 use crate::config;
 use crate::io::api::control;
 use clap::Subcommand;
+use haclusterd_proto::Level;
 use haclusterd_proto::control::{MemberState, Request, Response, SettingsRequest, SettingsVersion, Snapshot};
 use haclusterd_proto::settings::MAX_TEXT;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+
+/// The option of commands whose change is tried first.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub(super) struct Force {
+    /// Continue even if a VIP would lose its owner
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl Force {
+    /// The request to send. Daemons of earlier releases try no change, and do not know the option.
+    pub fn wrap(self, request: Request, socket: &Path) -> Request {
+        let knows_option =
+            |now: Snapshot| now.members.iter().any(|it| it.is_self && it.level >= Some(Level::FORECASTS));
+        if self.force && control::snapshot(socket, ANSWER_TIMEOUT).is_ok_and(knows_option) {
+            return Request::Forced(Box::new(request));
+        }
+        request
+    }
+}
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -37,7 +58,12 @@ Exit codes:
   0  all alive members use the new settings, or nothing was changed
   1  refused, canceled, or not done within 30 s
   3  the daemon does not answer")]
-    Edit(Confirmation),
+    Edit {
+        #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
+        force: Force,
+    },
     /// Replace the cluster settings on all nodes.
     #[command(after_help = "\
 The file can have [cluster], [[vip]], [[check]], [[hook]] and [mail]. It replaces
@@ -55,6 +81,8 @@ Exit codes:
         /// Only check the change, and show it
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        force: Force,
     },
     /// List the last versions of the cluster settings.
     #[command(after_help = "\
@@ -85,6 +113,8 @@ Exit codes:
         to: Option<u64>,
         #[command(flatten)]
         confirmation: Confirmation,
+        #[command(flatten)]
+        force: Force,
     },
 }
 
@@ -93,24 +123,42 @@ pub(super) fn run(command: &Command, socket: &Path) -> u8 {
         Command::Show => {
             ask::request_and_print(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)
         }
-        Command::Edit(confirmation) => editor::edit(confirmation, socket).unwrap_or_else(|code| code),
+        Command::Edit { confirmation, force } => {
+            editor::edit(confirmation, *force, socket).unwrap_or_else(|code| code)
+        }
         Command::History { output } => {
             ask::print_or_fail(history(socket).map(|all| render_history(&all, *output)))
         }
-        Command::Undo { to, confirmation } => undo(*to, confirmation, socket).unwrap_or_else(|code| code),
-        Command::Apply { file, dry_run } => match read(file) {
-            Ok(text) if *dry_run => ask::print_or_fail(try_change(SettingsRequest::Apply { text }, socket)),
-            Ok(text) => change(SettingsRequest::Apply { text }, socket),
+        Command::Undo { to, confirmation, force } => {
+            undo(*to, confirmation, *force, socket).unwrap_or_else(|code| code)
+        }
+        Command::Apply { file, dry_run, force } => match read(file) {
+            Ok(text) if *dry_run => {
+                ask::print_or_fail(try_change(SettingsRequest::Apply { text }, *force, socket))
+            }
+            Ok(text) => change(SettingsRequest::Apply { text }, *force, socket),
             Err(error) => fail(&format!("{}: {error}", file.display())),
         },
     }
 }
 
 /// Has the daemon check a change. Returns the lines that would change.
-pub(super) fn try_change(request: SettingsRequest, socket: &Path) -> Result<String, u8> {
+pub(super) fn try_change(request: SettingsRequest, force: Force, socket: &Path) -> Result<String, u8> {
     let old = ask::request_change(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)?;
-    let new = ask::request_change(socket, &Request::DryRun(request), ANSWER_TIMEOUT)?;
+    let new = dry_run(request, force, socket)?;
     Ok(difference(&old, &new) + "dry run: the change is valid on this node, and was not made\n")
+}
+
+/// Prints the warnings that a change would cause, and returns the settings after it.
+fn dry_run(request: SettingsRequest, force: Force, socket: &Path) -> Result<String, u8> {
+    let answer = ask::request_change(socket, &force.wrap(Request::DryRun(request), socket), ANSWER_TIMEOUT)?;
+    let mut text = answer.as_str();
+    while let Some((warning, rest)) = text.strip_prefix("# warning: ").and_then(|text| text.split_once('\n'))
+    {
+        print::error(&format!("warning: {}", printable(warning)));
+        text = rest;
+    }
+    Ok(text.into())
 }
 
 /// The changed lines, as `diff -u` shows them.
@@ -155,7 +203,7 @@ fn render_history(all: &[SettingsVersion], output: Output) -> String {
     text
 }
 
-fn undo(to: Option<u64>, confirmation: &Confirmation, socket: &Path) -> Result<u8, u8> {
+fn undo(to: Option<u64>, confirmation: &Confirmation, force: Force, socket: &Path) -> Result<u8, u8> {
     let all = history(socket)?;
     let present = all.last().ok_or_else(|| fail(&"the cluster settings were never changed"))?;
     // Scripts of earlier releases call the settings of `init` version 0.
@@ -171,7 +219,7 @@ fn undo(to: Option<u64>, confirmation: &Confirmation, socket: &Path) -> Result<u
     })?;
     print::text(&difference(&present.text, &earlier.text));
     Ok(confirmation.then(&format!("Go back to version {to} on all nodes?"), || {
-        change(SettingsRequest::Undo { from: present.version, to, text: earlier.text.clone() }, socket)
+        change(SettingsRequest::Undo { from: present.version, to, text: earlier.text.clone() }, force, socket)
     }))
 }
 
@@ -189,11 +237,15 @@ fn read(file: &Path) -> std::io::Result<String> {
 }
 
 /// Requests a change of the cluster settings, waits until all alive members use the new version, and returns the exit code.
-pub(super) fn change(request: SettingsRequest, socket: &Path) -> u8 {
+pub(super) fn change(request: SettingsRequest, force: Force, socket: &Path) -> u8 {
     let before =
         control::snapshot(socket, ANSWER_TIMEOUT).map(|snapshot| remarks(&snapshot)).unwrap_or_default();
     let checks_before = shared_checks(socket);
-    let text = match ask::request_change(socket, &Request::Settings(request), ask::CHANGE_TIMEOUT) {
+    let text = match ask::request_change(
+        socket,
+        &force.wrap(Request::Settings(request), socket),
+        ask::CHANGE_TIMEOUT,
+    ) {
         Ok(text) => text,
         Err(code) => return code,
     };

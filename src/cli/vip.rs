@@ -3,7 +3,7 @@
 use super::one_writer::{self, NginxChecks};
 use super::print::{self, Output};
 use super::prompt::Confirmation;
-use super::settings::{change, try_change};
+use super::settings::{Force, change, try_change};
 use super::{ANSWER_TIMEOUT, Paths, ask, complete, config_parser, fail, new_vip, placement, status};
 use crate::config::{self, Announce, Placement, key, vip_section};
 use crate::io::api::control;
@@ -120,7 +120,7 @@ Exit codes:
             key::vip::CHECKS.name(), key::vip::ROLE.name(), key::vip::PREFER.name(), key::vip::ONLY.name(), INTERFACE
         ])]
         clear: Vec<String>,
-        /// Continue even if no member has a check
+        /// Continue even if no member has a check, or the VIP would lose its owner
         #[arg(long)]
         force: bool,
         /// Only check the change, and show it
@@ -227,7 +227,7 @@ pub(super) fn run(command: &Command, paths: &Paths) -> u8 {
         }
         Command::Remove { name, confirmation } => confirmation
             .then(&format!("Remove {name} from all nodes, and reset its connections?"), || {
-                change(SettingsRequest::Remove { name: name.clone() }, socket)
+                change(SettingsRequest::Remove { name: name.clone() }, Force::default(), socket)
             }),
     }
 }
@@ -243,9 +243,9 @@ fn place(
         return code;
     }
     if dry_run {
-        return ask::print_or_fail(try_change(request, socket));
+        return ask::print_or_fail(try_change(request, Force { force }, socket));
     }
-    let code = change(request, socket);
+    let code = change(request, Force { force }, socket);
     if code == 0 {
         placement::note_other_vips(placement, socket);
     }

@@ -26,8 +26,6 @@ const MAX_LINES: usize = 10;
 pub struct Edit {
     old: Shared,
     new: Shared,
-    /// [`Merged::borrowed`] of the last edit.
-    borrowed: Vec<VipId>,
     /// The edited file, for the lines of conflicts.
     path: PathBuf,
     text: String,
@@ -42,8 +40,6 @@ pub struct Merged {
     pub changes: Vec<String>,
     /// Warnings about parts that were removed from the file, but stay in force.
     pub kept: Vec<String>,
-    /// The VIPs for which the file only sets keys of this host, and which it has not brought into the cluster.
-    pub borrowed: Vec<VipId>,
 }
 
 /// A merge that is under way.
@@ -68,15 +64,18 @@ enum Place {
 }
 
 impl Edit {
-    /// `before`: what [`Shared::extract`] has returned for the file before the edit. `path` only appears in messages.
+    /// `before` and `only_for_host`: what [`Shared`] has returned for the file before the edit. `path` only appears in messages.
     ///
     /// # Errors
     /// If the shared tables have mistakes.
-    pub fn new(before: &str, borrowed: &[VipId], file: &str, path: &Path) -> Result<Edit, ConfigError> {
+    pub fn new(before: &str, only_for_host: &[VipId], file: &str, path: &Path) -> Result<Edit, ConfigError> {
         let new = Shared::of_file(file, path)?;
         // What a later release has stored may have keys that this one lacks.
-        let old = Shared::of_settings(before).unwrap_or_else(|_| new.clone());
-        Ok(Edit { old, new, borrowed: borrowed.into(), path: path.into(), text: file.into() })
+        let mut old = Shared::of_settings(before).unwrap_or_else(|_| new.clone());
+        for vip in &mut old.vips {
+            vip.is_only_for_host |= only_for_host.contains(&vip.id);
+        }
+        Ok(Edit { old, new, path: path.into(), text: file.into() })
     }
 
     /// `FILE:LINE: ` and the text of the conflict.
@@ -106,7 +105,7 @@ impl Edit {
     /// A line for each conflict, with both values, and the remedy.
     pub fn merge(&self, settings: &str) -> Result<Merged, String> {
         if self.old == self.new || self.old.is_empty() && self.new.is_empty() {
-            return Ok(Merged { borrowed: self.borrowed.clone(), ..Merged::default() });
+            return Ok(Merged::default());
         }
         if self.new.is_empty() && !self.old.vips.iter().any(|old| self.new.has_router_for(old)) {
             let kept = "the file no longer has [cluster] or [[vip]], so the cluster settings stay as they are; to remove \
@@ -133,10 +132,9 @@ impl Edit {
             let lines = merger.conflicts.iter().map(|conflict| self.describe(conflict, root.get_ref()));
             return Err(shortened(lines.collect()).join("\n"));
         }
-        let Merged { changes, kept, mut borrowed, .. } = merger.merged;
-        borrowed.extend(self.borrowed.iter().filter(|id| self.new.vips.iter().any(|vip| vip.id == **id)));
+        let Merged { changes, kept, .. } = merger.merged;
         let text = (!changes.is_empty()).then(|| document.to_string() + &added);
-        Ok(Merged { text, changes: shortened(changes), kept: shortened(kept), borrowed })
+        Ok(Merged { text, changes: shortened(changes), kept: shortened(kept) })
     }
 
     /// Changes and removes VIPs in `document`. Returns the text of the new ones.
@@ -160,7 +158,25 @@ impl Edit {
             let in_force = old.and_then(|old| present.find(old)).or_else(|| present.find(new));
             let is_replaced = |at: &usize| self.old.find(&present.vips[*at]).is_some();
             let Some(at) = in_force.or_else(|| present.named(new).filter(|at| !is_replaced(at))) else {
-                if old.is_some() {
+                if new.is_only_for_host && !new.table.has(key::vip::NAME.name()) {
+                    let text = format!(
+                        "{label} is not added, because its table only has keys of this host; give it a `name`, or run \
+                         `haclusterd vip add`"
+                    );
+                    // If the table replaces another one, half of the edit would be applied.
+                    if self
+                        .old
+                        .vips
+                        .iter()
+                        .any(|old| self.new.find(old).is_none() && present.find(old).is_some())
+                    {
+                        merger.conflicts.push(Conflict { table: place, key: String::new(), text });
+                    } else {
+                        merger.merged.kept.push(text);
+                    }
+                    continue;
+                }
+                if old.is_some_and(|old| !old.is_only_for_host) {
                     let text = format!(
                         "{label}: this file changes it, but the cluster settings do not have it; remove it from the file, \
                          or first run `haclusterd vip add`"
@@ -184,9 +200,6 @@ impl Edit {
                 merger.merged.changes.push(format!("{label}: added"));
                 continue;
             };
-            if old.is_none() && new.is_only_for_host {
-                merger.merged.borrowed.push(new.id);
-            }
             let old = old.map_or_else(|| new.defaults(), |old| old.table.clone());
             let changes = merger.compare((place, &label), &old, &new.table, &present.vips[at].table);
             let table = document.get_mut("vip").and_then(|all| all.get_mut(at)?.as_table_like_mut());
@@ -194,7 +207,7 @@ impl Edit {
         }
         let mut gone = Vec::new();
         for old in removed.into_iter().flatten() {
-            match present.find(old).filter(|_| !self.borrowed.contains(&old.id)) {
+            match present.find(old).filter(|_| !old.is_only_for_host || self.new.has_router_for(old)) {
                 Some(at) => gone.push(at),
                 None => merger.merged.kept.extend(present.find(old).or_else(|| present.named(old)).map(|at| {
                     let name = &present.vips[at].name;
@@ -323,7 +336,8 @@ pub(crate) fn compare(
     lines
 }
 
-fn shortened(mut lines: Vec<String>) -> Vec<String> {
+/// The first lines, and the number of the others.
+pub(crate) fn shortened(mut lines: Vec<String>) -> Vec<String> {
     if lines.len() > MAX_LINES {
         let more = lines.split_off(MAX_LINES - 1).len();
         lines.push(format!("and {more} more"));

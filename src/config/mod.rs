@@ -6,6 +6,7 @@
 mod announce;
 mod check;
 mod cluster;
+mod detached;
 mod digest;
 pub mod edit;
 mod error;
@@ -160,18 +161,7 @@ impl Config {
         let mail =
             self.mail.iter().filter(|mail| mail.login.is_some() && mail.security == hooks::Security::None);
         let mail = mail.map(|_| "mail: the password is sent unencrypted; remove tls = \"none\"".to_owned());
-        warnings.chain(mail).chain(self.unused_notifications()).chain(self.unknown_vips_of_hooks()).collect()
-    }
-
-    /// Warnings about hooks that name a VIP which does not exist. The cluster settings may add it later.
-    fn unknown_vips_of_hooks(&self) -> Vec<String> {
-        let known: Vec<String> = self.all_vips().map(|vip| vip.name.clone()).collect();
-        let named = self.hooks.iter().flat_map(|hook| hook.vips.iter().flatten().map(move |vip| (hook, vip)));
-        let warning = |(hook, vip): (&Hook, &String)| {
-            let fault = parse::hooks::known_vip(vip, &known).err()?;
-            Some(format!("hook {}: vips: {fault}", hook.name))
-        };
-        named.filter_map(warning).collect()
+        warnings.chain(mail).chain(self.unused_notifications()).chain(self.detached_hooks()).collect()
     }
 
     /// Warnings about checks that connect to a VIP.

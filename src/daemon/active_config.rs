@@ -16,6 +16,7 @@ use crate::io::hooks::alert::Receiver;
 use crate::io::hooks::setup;
 use crate::io::sys::command;
 use crate::io::{cloud, locked};
+use haclusterd_proto::Role;
 use haclusterd_proto::problem::ProblemKind;
 use haclusterd_proto::settings::Settings;
 use std::sync::{Arc, Mutex};
@@ -32,6 +33,8 @@ pub(super) struct ActiveConfig {
     refused_settings: Option<Settings>,
     /// Why the edit that the daemon has found at its start is not in force. `None`: there is none, or no result yet.
     refused_edit: Option<String>,
+    /// A note about the file on the disk. `None`: a reload would change nothing.
+    waiting_edit: Option<String>,
     /// What a joining node gets for its file.
     offer: Arc<Mutex<String>>,
     workers: Workers,
@@ -56,6 +59,7 @@ impl ActiveConfig {
             config,
             refused_settings: None,
             refused_edit: None,
+            waiting_edit: None,
             offer: Arc::default(),
             workers,
             reports,
@@ -96,9 +100,14 @@ impl ActiveConfig {
     }
 
     pub fn checker(&self) -> Checker {
+        self.checker_for(&self.file)
+    }
+
+    /// Like [`ActiveConfig::checker`], for a file that is not applied yet.
+    pub fn checker_for(&self, file: &str) -> Checker {
         Checker {
             reader: self.reader.clone(),
-            file: self.file.clone(),
+            file: file.into(),
             members: self.node.directory.addresses().iter().map(std::net::SocketAddr::ip).collect(),
         }
     }
@@ -169,7 +178,7 @@ impl ActiveConfig {
     /// Applies a file that has passed all checks, with the newest settings if they fit. Returns the previous file.
     pub fn apply_file(&mut self, file: String) -> String {
         let previous = std::mem::replace(&mut self.file, file);
-        (self.refused_edit, self.refused_settings) = (None, None);
+        (self.refused_edit, self.waiting_edit, self.refused_settings) = (None, None, None);
         if !self.apply_settings()
             && let Ok((config, _)) = self.reader.parse(&self.file, self.settings.as_ref())
         {
@@ -193,6 +202,13 @@ impl ActiveConfig {
         if self.refused_edit.as_ref() != Some(&text) {
             tracing::warn!("{text}");
             self.refused_edit = Some(text);
+            self.update_report();
+        }
+    }
+
+    pub fn note_waiting_edit(&mut self, note: Option<String>) {
+        if note != self.waiting_edit {
+            self.waiting_edit = note;
             self.update_report();
         }
     }
@@ -227,7 +243,12 @@ impl ActiveConfig {
     }
 
     fn update_report(&self) {
-        let problems = self.refused_edit.iter().chain(&self.config.lacks).cloned().collect();
-        self.reports.set_file(&self.sources(), problems);
+        let mut problems: Vec<String> = self.refused_edit.iter().chain(&self.config.lacks).cloned().collect();
+        let mut notes = Vec::from_iter(self.waiting_edit.clone());
+        if !self.file.is_empty() && self.config.node.role == Role::Member {
+            problems.extend(self.config.detached_hooks());
+            notes.extend(self.config.unused_parts(&self.file));
+        }
+        self.reports.set_file(&self.sources(), problems, notes);
     }
 }

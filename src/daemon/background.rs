@@ -49,7 +49,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-/// Interval at which the daemon reads nginx's sockets, and retries the parts of the settings that the host lacks.
+/// Interval at which the daemon reads its file and nginx's sockets, and retries the parts of the settings that the host lacks.
 const SOCKETS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a daemon with a keepalived.conf takes the next step of `haclusterd migrate`.
 const MIGRATION_INTERVAL: Duration = Duration::from_secs(1);
@@ -302,7 +302,8 @@ impl Background {
                     self.node.core.send(ToCore::Input(Input::Abstaining(abstaining.borrow().clone())));
                 }
                 _ = sockets_tick.tick() => {
-                    self.reloader.propose_found_edit(&mut self.active);
+                    self.reloader.watch_file(&mut self.active);
+                    self.reloader.propose_found_edit(&mut self.active).await;
                     self.active.retry_missing_parts();
                     let endpoints = self.active.workers().checks().nginx_endpoints();
                     let now = local::sockets(self.active.config(), &endpoints);
@@ -317,8 +318,8 @@ impl Background {
                     break;
                 }
                 signal = signals.next() => self.handle(signal).await,
-                Some(decision) = self.reloader.decision() => self.reloader.finish(&mut self.active, decision),
-                Some((change, answer)) = self.changes.recv() => self.change(change, answer),
+                Some(decision) = self.reloader.decision() => self.reloader.finish(&mut self.active, decision).await,
+                Some((change, answer)) = self.changes.recv() => self.change(change, answer).await,
             }
         }
         let end = self.end();
@@ -342,9 +343,9 @@ impl Background {
         Ok(end)
     }
 
-    fn change(&mut self, change: Change, answer: oneshot::Sender<CommandResult>) {
+    async fn change(&mut self, change: Change, answer: oneshot::Sender<CommandResult>) {
         let result = match change {
-            Change::Reload => return self.reloader.reload(&mut self.active, answer),
+            Change::Reload(caution) => return self.reloader.reload(&mut self.active, caution, answer).await,
             Change::ShowConfig(_) if self.active.file().is_empty() => {
                 Err("this node runs a keepalived.conf; to see its values, run `haclusterd import`".into())
             }
@@ -355,16 +356,20 @@ impl Background {
                 Ok(String::new())
             }
             Change::ShowSettings => requests::show(&self.node, &self.active.checker()),
-            Change::Priority(priority) => self.reloader.set_priority(&mut self.active, Priority(priority)),
-            Change::DryRun(request) => requests::dry_run(&self.node, &self.active.checker(), &request),
-            Change::EditSettings(_) if self.active.file().is_empty() => {
+            Change::Priority(priority) => {
+                self.reloader.set_priority(&mut self.active, Priority(priority)).await
+            }
+            Change::DryRun(request, caution) => {
+                requests::dry_run(&self.node, &self.active.checker(), &request, caution).await
+            }
+            Change::EditSettings(..) if self.active.file().is_empty() => {
                 Err("this node runs a keepalived.conf, and uses no cluster settings; change that file".into())
             }
-            Change::EditSettings(request) => {
-                let decision = requests::change(self.node.document.clone(), self.active.checker(), request);
+            Change::EditSettings(request, caution) => {
+                let (node, checker) = (self.node.clone(), self.active.checker());
                 let changes = self.change_sender.clone();
                 tokio::spawn(async move {
-                    match decision.await {
+                    match requests::change(&node, checker, request, caution).await {
                         Ok(()) => drop(changes.send((Change::ApplySettings, answer)).await),
                         Err(error) => drop(answer.send(Err(error))),
                     }
@@ -412,7 +417,7 @@ impl Background {
     async fn handle(&mut self, signal: DaemonSignal) {
         let is_keepalived = AS_KEEPALIVED.get().is_some();
         match signal {
-            DaemonSignal::Reload => self.reloader.reload_and_log(&mut self.active),
+            DaemonSignal::Reload => self.reloader.reload_and_log(&mut self.active).await,
             // systemd sends it both to stop and to restart the daemon. Scripts restart keepalived to cause a failover.
             DaemonSignal::Terminate if !is_keepalived && systemd::restarts().await => self.restart(),
             DaemonSignal::Terminate | DaemonSignal::Stop => self.stop(),
@@ -528,6 +533,7 @@ impl Background {
             super::history::record(dir, &newest.document, of_file.clone())
         });
         if !self.reloader.is_proposing() {
+            self.reloader.watch_file(&mut self.active);
             self.active.apply_settings();
         }
         self.add_waiting_tokens();

@@ -5,6 +5,7 @@ use super::handles::Handles;
 use super::owners::Owners;
 use super::queues::{CommandResult, NO_ANSWER, ToCore};
 use super::remote::{self, Remote};
+use super::settings::Caution;
 use super::status::Status;
 use super::{history, new_key, node_commands, tokens};
 use haclusterd_proto::NodeId;
@@ -32,14 +33,14 @@ pub(super) struct ControlApi {
 
 /// A change of the configuration. The background thread applies one after the other.
 pub(super) enum Change {
-    Reload,
+    Reload(Caution),
     ShowConfig(oneshot::Sender<Vec<ConfigTable>>),
     ShowSettings,
     /// Make the checks forget the failures that they keep.
     ClearFailures,
     Priority(u8),
-    EditSettings(SettingsRequest),
-    DryRun(SettingsRequest),
+    EditSettings(SettingsRequest, Caution),
+    DryRun(SettingsRequest, Caution),
     /// Apply the cluster settings that were just decided.
     ApplySettings,
 }
@@ -58,9 +59,10 @@ impl ControlApi {
 
     /// Carries out a request. Returns once it is done or refused.
     pub async fn answer(&self, request: Request) -> Response {
-        let request = match request {
-            Request::On { node, request } if node == self.node.name => *request,
-            request => request,
+        let (request, caution) = match request {
+            Request::On { node, request } if node == self.node.name => (*request, Caution::Usual),
+            Request::Forced(request) => (*request, Caution::Forced),
+            request => (request, Caution::Usual),
         };
         let changes_cluster = match &request {
             Request::Voters(_) | Request::DryRun(_) => true,
@@ -88,7 +90,7 @@ impl ControlApi {
                 let forecast = self.node.core.ask_for_result(|answer| ToCore::Forecast(down, answer)).await;
                 forecast.map_or_else(Response::Error, Response::Forecast)
             }
-            Request::Reload => self.change(Change::Reload).await,
+            Request::Reload => self.change(Change::Reload(caution)).await,
             Request::Config => {
                 let (sender, tables) = oneshot::channel();
                 let refusal = self.change(Change::ShowConfig(sender)).await;
@@ -98,8 +100,9 @@ impl ControlApi {
                 new_key::rotate(&self.node, &self.status).await.map_or_else(Response::Error, Response::Done)
             }
             Request::Settings(SettingsRequest::Show) => self.change(Change::ShowSettings).await,
-            Request::Settings(request) => self.change(Change::EditSettings(request)).await,
-            Request::DryRun(request) => self.change(Change::DryRun(request)).await,
+            Request::Settings(request) => self.change(Change::EditSettings(request, caution)).await,
+            Request::DryRun(request) => self.change(Change::DryRun(request, caution)).await,
+            Request::Forced(_) => Response::Error("this request cannot be forced".into()),
             Request::History => Response::History(history::completed(&self.node, &self.remote).await),
             Request::Owners => Response::Owners(self.owners.history().last(usize::MAX)),
             Request::TestAlert => {

@@ -513,6 +513,8 @@ impl Core {
             let Some(config) = configs.get(&vip.id) else { continue };
             vip.addresses = config.all().map(|address| address.net.to_string()).collect();
             vip.interface = config.address_interface().unwrap_or_default().to_owned();
+            vip.other_interfaces = config.all().filter_map(|address| address.interface.clone()).collect();
+            vip.other_interfaces.dedup();
             if let Some(result) = self.executor.acknowledged(config.id) {
                 vip.neighbors_asked = Some(result.asked);
                 vip.neighbors_acked = Some(result.acked);

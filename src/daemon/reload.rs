@@ -1,19 +1,21 @@
 //! Loads the node's file again. What has changed in its shared tables is first proposed to the cluster, and all of the file
-//! takes effect only once that is decided. An edit that the daemon finds at its start takes the same way.
+//! takes effect only once that is decided. An edit that the daemon finds at its start takes the same way, unless the
+//! cluster settings have changed after it.
 
 use super::active_config::ActiveConfig;
 use super::handles::Handles;
 use super::queues::CommandResult;
 use super::releases;
-use super::settings::Edited;
-use super::start::Start;
+use super::settings::{Caution, Edited, requests};
+use super::start::{Start, check_member};
 use crate::config::edit::{Edit, Merged, Shared};
 use crate::config::show::Sources;
-use crate::config::{Source, file, level};
+use crate::config::{Config, Source, file, level};
 use crate::io::cluster::state;
 use crate::io::cluster::state::applied::Applied;
 use haclusterd_proto::Priority;
 use haclusterd_proto::document::Document;
+use haclusterd_proto::settings::Settings;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -21,6 +23,7 @@ use tokio::sync::oneshot;
 /// Maximum number of reloads that wait for an earlier one.
 const MAX_WAITING: usize = 8;
 const NOT_RELOADED: &str = "configuration not reloaded";
+const OVERTAKEN: &str = "the cluster settings were changed after it";
 
 type Answer = oneshot::Sender<CommandResult>;
 
@@ -34,7 +37,9 @@ pub(super) struct Reloader {
     /// Gets the decision about the edit that is proposed. `None`: no edit is proposed.
     proposal: Option<oneshot::Receiver<Proposed>>,
     /// The reloads that wait for this decision.
-    waiting: VecDeque<Answer>,
+    waiting: VecDeque<(Caution, Answer)>,
+    /// The file on the disk and the cluster settings, as [`Reloader::watch_file`] has last seen them.
+    seen: (String, Settings),
 }
 
 /// A file that has passed all checks on this node.
@@ -43,6 +48,7 @@ pub(super) struct Checked {
     /// `None`: the cluster settings stay as they are.
     edit: Option<Edit>,
     merged: Merged,
+    config: Config,
     advice: Vec<String>,
 }
 
@@ -61,6 +67,7 @@ impl Reloader {
             has_edit: start.has_edit,
             proposal: None,
             waiting: VecDeque::new(),
+            seen: (start.file.clone(), start.settings.clone().unwrap_or_default()),
         }
     }
 
@@ -77,12 +84,12 @@ impl Reloader {
     }
 
     /// Reads the file again and applies all of it, or nothing.
-    pub fn reload(&mut self, active: &mut ActiveConfig, answer: Answer) {
+    pub async fn reload(&mut self, active: &mut ActiveConfig, caution: Caution, answer: Answer) {
         if !self.is_proposing() {
             let file = active.reader().source.text().map_err(|error| error.to_string());
-            self.load(active, file, Some(answer));
+            self.load(active, file, caution, Some(answer)).await;
         } else if self.waiting.len() < MAX_WAITING {
-            self.waiting.push_back(answer);
+            self.waiting.push_back((caution, answer));
         } else {
             let _ =
                 answer.send(Err(format!("{NOT_RELOADED}: too many reloads wait for the voters; try again")));
@@ -90,9 +97,9 @@ impl Reloader {
     }
 
     /// Reloads for a signal, and logs the result.
-    pub fn reload_and_log(&mut self, active: &mut ActiveConfig) {
+    pub async fn reload_and_log(&mut self, active: &mut ActiveConfig) {
         let (answer, result) = oneshot::channel();
-        self.reload(active, answer);
+        self.reload(active, Caution::Usual, answer).await;
         let events = self.node.events.clone();
         tokio::spawn(async move {
             match result.await {
@@ -110,16 +117,106 @@ impl Reloader {
         });
     }
 
-    /// Proposes the edit that the daemon has found at its start, unless that is done.
-    pub fn propose_found_edit(&mut self, active: &mut ActiveConfig) {
-        if self.has_edit && !self.is_proposing() {
-            let file = active.file().to_owned();
-            self.load(active, Ok(file), None);
+    /// Reports an edit that waits in the file, and records if new cluster settings overtake it.
+    pub fn watch_file(&mut self, active: &mut ActiveConfig) {
+        let Ok(file) = active.reader().source.text() else { return };
+        let newest = self.node.document.newest();
+        let are_settings_new = newest.document.settings != self.seen.1;
+        if file == self.seen.0 && !are_settings_new || self.is_proposing() {
+            return;
+        }
+        self.seen = (file.clone(), newest.document.settings.clone());
+        let is_overtaken =
+            (self.applied.is_overtaken || are_settings_new) && Shared::extract(&file) != self.applied.shared;
+        self.store(Applied { is_overtaken, ..self.applied.clone() });
+        let note = if file == active.file() { None } else { self.describe_edit(active, file) };
+        active.note_waiting_edit(note);
+    }
+
+    /// `None`: a reload would change nothing.
+    fn describe_edit(&self, active: &ActiveConfig, file: String) -> Option<String> {
+        // The mistakes could quote a password.
+        let Ok(Checked { merged, config, .. }) = self.check_file(active, file) else {
+            return Some(
+                "the file has an edit that a reload would refuse; to see why, run `haclusterd check` there"
+                    .into(),
+            );
+        };
+        let step = if active.config().needs_restart(&config).is_some() {
+            "a restart"
+        } else {
+            "`haclusterd reload`"
+        };
+        let text = format!("an edit of the file waits for {step}");
+        if !merged.changes.is_empty() {
+            return Some(format!("{text}: {}", merged.changes.join("; ")));
+        }
+        let settings = Some(&self.seen.1).filter(|settings| settings.version > 0);
+        let unedited = active.reader().parse(active.file(), settings).ok();
+        unedited.is_none_or(|(unedited, _)| unedited.after(active.config()) != config).then_some(text)
+    }
+
+    fn store(&mut self, applied: Applied) {
+        if applied != self.applied {
+            self.applied = applied.clone();
+            self.node.writer.store("the applied file", move |dir| state::applied::store(dir, &applied));
         }
     }
 
-    fn load(&mut self, active: &mut ActiveConfig, file: Result<String, String>, answer: Option<Answer>) {
-        let mut checked = match file.and_then(|file| self.check_file(active, file)) {
+    /// Proposes the edit that the daemon has found at its start, unless that is done, or the file has changed again.
+    pub async fn propose_found_edit(&mut self, active: &mut ActiveConfig) {
+        if self.has_edit && !self.is_proposing() && self.seen.0 == active.file() {
+            let file = active.file().to_owned();
+            self.load(active, Ok(file), Caution::AtStart, None).await;
+        }
+    }
+
+    /// Checks a file, and what it would do to the VIPs.
+    async fn try_file(
+        &mut self,
+        active: &mut ActiveConfig,
+        file: Result<String, String>,
+        caution: Caution,
+    ) -> Result<Checked, String> {
+        let mut checked = self.check_file(active, file?)?;
+        if caution == Caution::AtStart && self.applied.is_overtaken && checked.edit.is_some() {
+            return Err(format!(
+                "{OVERTAKEN}; take it out of the file if it is not wanted, and run `haclusterd reload`: {}",
+                checked.merged.changes.join("; ")
+            ));
+        }
+        // A keepalived.conf is reloaded as keepalived does it.
+        if !checked.file.is_empty() {
+            let document = &self.node.document.newest().document;
+            let present = &document.settings.text;
+            let trial = requests::trial(&self.node, caution).await?;
+            let verdict =
+                trial.judge(&checked.config, [present, checked.merged.text.as_ref().unwrap_or(present)]);
+            if let (Err(_), Some(edit)) = (&verdict, &checked.edit) {
+                // This refusal comes first, because `--force` would not help.
+                active.checker_for(&checked.file).change_by_file(document, edit)?;
+            }
+            checked.advice.extend(verdict?);
+        }
+        if let Some(key) = active.config().needs_restart(&checked.config) {
+            // The operator has asked for this edit, so the restart must propose it.
+            self.store(Applied { is_overtaken: false, ..self.applied.clone() });
+            return Err(format!(
+                "{}: {key} can only change when the daemon restarts",
+                active.reader().source.path().display()
+            ));
+        }
+        Ok(checked)
+    }
+
+    async fn load(
+        &mut self,
+        active: &mut ActiveConfig,
+        file: Result<String, String>,
+        caution: Caution,
+        answer: Option<Answer>,
+    ) {
+        let mut checked = match self.try_file(active, file, caution).await {
             Ok(checked) => checked,
             Err(why) => return refuse(active, &why, answer),
         };
@@ -127,10 +224,13 @@ impl Reloader {
             let text = self.use_file(active, checked);
             return drop(answer.map(|answer| answer.send(Ok(text))));
         };
-        let mut checker = active.checker();
-        checker.file.clone_from(&checked.file);
+        let (checker, known) = (active.checker_for(&checked.file), self.seen.1.clone());
         let text = format!("edited the file: {}", checked.merged.changes.join("; "));
-        let change = Box::new(move |document: &Document| checker.change_by_file(document, &edit));
+        let change = Box::new(move |document: &Document| match checker.change_by_file(document, &edit)? {
+            // A node that was down learns of later settings only now.
+            Some(_) if caution == Caution::AtStart && document.settings != known => Err(OVERTAKEN.into()),
+            next => Ok(next),
+        });
         let (document, (sender, decision)) = (self.node.document.clone(), oneshot::channel());
         self.proposal = Some(decision);
         tokio::spawn(async move {
@@ -143,7 +243,11 @@ impl Reloader {
     }
 
     /// Finishes a reload whose edit the cluster has decided or refused.
-    pub fn finish(&mut self, active: &mut ActiveConfig, Proposed { checked, result, answer }: Proposed) {
+    pub async fn finish(
+        &mut self,
+        active: &mut ActiveConfig,
+        Proposed { checked, result, answer }: Proposed,
+    ) {
         match result {
             Ok(()) => {
                 let (text, writer) = (self.use_file(active, checked), self.node.writer.clone());
@@ -155,13 +259,14 @@ impl Reloader {
             Err(why) => {
                 let path = active.reader().source.path().display().to_string();
                 refuse(active, &format!("{path} changes the cluster settings: {why}"), answer);
+                self.watch_file(active);
                 active.apply_settings();
             }
         }
         while !self.is_proposing()
-            && let Some(answer) = self.waiting.pop_front()
+            && let Some((caution, answer)) = self.waiting.pop_front()
         {
-            self.reload(active, answer);
+            self.reload(active, caution, answer).await;
         }
     }
 
@@ -187,8 +292,9 @@ impl Reloader {
         } else {
             config.after(active.config())
         };
-        if let Some(key) = active.config().needs_restart(&config) {
-            return Err(format!("{path}: {key} can only change when the daemon restarts"));
+        if let Source::Toml(path) = &active.reader().source {
+            let member = newest.document.member(self.node.identity.node);
+            check_member(&config.node, member, path).map_err(|error| error.to_string())?;
         }
         if settings.is_none() {
             let [present, next] =
@@ -201,7 +307,7 @@ impl Reloader {
             )
             .map_err(|why| format!("{path}: {why}"))?;
         }
-        Ok(Checked { file, edit: edit.filter(|_| merged.text.is_some()), merged, advice })
+        Ok(Checked { file, edit: edit.filter(|_| merged.text.is_some()), merged, config, advice })
     }
 
     /// Applies a file whose edit is in the cluster settings. Returns the answer for the operator.
@@ -210,13 +316,8 @@ impl Reloader {
         active: &mut ActiveConfig,
         Checked { file, merged, advice, .. }: Checked,
     ) -> String {
-        let shared = Shared::extract(&file);
-        if shared != self.applied.shared {
-            self.applied.shared = shared;
-            self.applied.borrowed = merged.borrowed;
-            let applied = self.applied.clone();
-            self.node.writer.store("the applied file", move |dir| state::applied::store(dir, &applied));
-        }
+        self.store(self.applied.after(&file));
+        self.seen = (file.clone(), self.node.document.newest().document.settings.clone());
         self.has_edit = false;
         let old_file = active.apply_file(file);
         let mut lines = vec![format!("configuration reloaded: {}", active.reader().source.path().display())];
@@ -246,19 +347,24 @@ impl Reloader {
                     .map(|line| format!("note: {line}")),
             );
         }
+        lines.extend(active.config().unused_parts(active.file()).iter().map(|line| format!("note: {line}")));
         lines.join("\n")
     }
 
     /// Changes the configuration file for an operator on another node.
-    pub fn set_priority(&mut self, active: &mut ActiveConfig, priority: Priority) -> CommandResult {
+    pub async fn set_priority(&mut self, active: &mut ActiveConfig, priority: Priority) -> CommandResult {
         let name = active.config().node.name.clone();
         let Source::Toml(path) = active.reader().source.clone() else {
             return Err(format!("{name} runs a keepalived.conf; change that file"));
         };
+        let trial = requests::trial(&self.node, Caution::Usual).await?;
         let mut reload = || {
             let checked = self.check_file(active, active.reader().source.text().ok()?).ok()?;
             // That operator knows nothing of other edits in this file.
-            (checked.edit.is_none() && !self.is_proposing()).then(|| self.use_file(active, checked))
+            trial.judge(&checked.config, ["", ""]).ok()?;
+            let needs_restart = active.config().needs_restart(&checked.config).is_some();
+            (checked.edit.is_none() && !needs_restart && !self.is_proposing())
+                .then(|| self.use_file(active, checked))
         };
         let reloaded = file::set_priority(&path, priority, || reload().ok_or(()));
         let reloaded = reloaded.map_err(|error| format!("{error}; run the command on {name}"))?;

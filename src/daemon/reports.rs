@@ -39,6 +39,8 @@ pub(crate) struct Report {
     pub overrides: Vec<String>,
     /// What the node's file or host lacks, each with its remedy.
     pub problems: Vec<String>,
+    /// What may be intended in the node's file, such as an edit that waits.
+    pub notes: Vec<String>,
     /// The node's [own problems](Snapshot::own_problems).
     pub warnings: Vec<Problem>,
     /// The [`Problem::instance`] of each warning. Only filled in while the report is encoded.
@@ -69,6 +71,7 @@ impl Report {
             digests: digests.collect(),
             overrides: bound(self.overrides, MAX_LABEL),
             problems: bound(self.problems, MAX_PROBLEM),
+            notes: bound(self.notes, MAX_PROBLEM),
             warnings: self.warnings.into_iter().take(MAX_ENTRIES).map(warning).collect(),
             instances: Vec::new(),
             aged_at: Some(Instant::now()),
@@ -87,7 +90,7 @@ impl Report {
     /// All that the other nodes must learn of at once if it changes.
     fn news(&self) -> impl PartialEq + use<'_> {
         let warnings: Vec<String> = self.warnings.iter().map(Problem::id).collect();
-        (&self.digests, &self.overrides, &self.problems, warnings, &self.alerts)
+        (&self.digests, &self.overrides, &self.problems, &self.notes, warnings, &self.alerts)
     }
 
     pub fn encode(&self) -> Option<Vec<u8>> {
@@ -138,11 +141,12 @@ impl Reports {
     }
 
     /// Reports this node's file, and the parts of its configuration that are not in force.
-    pub fn set_file(&self, sources: &Sources<'_>, problems: Vec<String>) {
+    pub fn set_file(&self, sources: &Sources<'_>, problems: Vec<String>, notes: Vec<String>) {
         self.change(|report| {
             report.digests = sources.digests();
             report.overrides = sources.overrides();
             report.problems = problems;
+            report.notes = notes;
         });
     }
 
@@ -246,8 +250,12 @@ impl Reports {
                 .map(|(why, nodes)| ProblemKind::NotInForce { nodes: &nodes, why }.into()),
         );
         let owners = all.iter().filter(|(member, _)| member.role == Role::Member);
-        snapshot.cluster.differences =
+        let mut lines =
             differences(&owners.map(|(member, report)| (&*member.name, *report)).collect::<Vec<_>>());
+        let notes =
+            all.iter().flat_map(|(member, report)| report.notes.iter().map(|text| (text, &*member.name)));
+        lines.extend(grouped(notes).iter().map(|(text, nodes)| format!("{nodes}: {text}")));
+        snapshot.cluster.differences = lines;
         merged
     }
 }

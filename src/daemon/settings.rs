@@ -4,6 +4,8 @@ mod checker;
 pub(super) mod earlier;
 mod reader;
 pub(super) mod requests;
+mod trial;
 
 pub(super) use checker::Checker;
 pub use reader::{Edited, Reader};
+pub use trial::{Caution, Trial};

@@ -3,8 +3,9 @@
 use super::engine_config::engine_config;
 use super::error::DaemonError;
 use super::options::Options;
-use super::settings::{Checker, Edited, Reader, earlier};
-use crate::config::{self, Config, ConfigError, Source};
+use super::settings::{Checker, Edited, Reader, Trial, earlier};
+use crate::config::edit::Shared;
+use crate::config::{self, Config, ConfigError, Node, Source};
 use crate::engine::restart::SavedState;
 use crate::engine::{self, terms};
 use crate::io::cluster::identity::store::StateDir;
@@ -17,6 +18,7 @@ use crate::io::cluster::state::{self, StateError, StoredCluster};
 use crate::io::cluster::unreadable::Unreadable;
 use crate::io::sys::{clock, netlink};
 use haclusterd_proto::Incarnation;
+use haclusterd_proto::document::Member;
 use haclusterd_proto::settings::Settings;
 use std::path::Path;
 use std::sync::Arc;
@@ -88,7 +90,11 @@ impl Configured {
         // Without settings, all of the file is in force.
         let known = stored.clone().filter(|_| settings.is_some());
         let used_before = settings.as_ref().filter(|_| state::applied::has_earlier_release_run(state_dir));
-        let applied = known.unwrap_or_else(|| earlier::as_found(&file, used_before));
+        let applied = match known {
+            Some(known) if known.shared == Shared::extract(&file) => known.after(&file),
+            Some(known) => known,
+            None => earlier::as_found(&file, used_before),
+        };
         let reader = Reader::new(source.clone(), &applied);
         let mut parsed = reader.parse(&file, settings.as_ref());
         if let Err(error) = &parsed
@@ -108,7 +114,9 @@ impl Configured {
             settings.as_ref().and_then(|settings| reader.edited(&applied, &file, settings).transpose());
         let (config, advice) = match (parsed, &edited) {
             // The rest waits for the cluster. Timers cannot, because they only change at a start.
-            (Ok((mut config, advice)), Some(Ok(edited))) if edited.edit.changes_timers() => {
+            (Ok((mut config, advice)), Some(Ok(edited)))
+                if edited.edit.changes_timers() && !applied.is_overtaken =>
+            {
                 config.cluster.timers = edited.config.cluster.timers;
                 (config, advice)
             }
@@ -121,6 +129,20 @@ impl Configured {
         };
         let is_stored = stored.as_ref() == Some(&applied);
         Ok(Configured { config, advice, file, settings, reader, edited, applied, is_stored })
+    }
+
+    /// Judges the file as a reload does.
+    ///
+    /// # Errors
+    /// If a VIP would lose its owner.
+    pub fn judge(&self, trial: &Trial) -> Result<(), String> {
+        let present = self.settings.as_ref().map_or("", |settings| &settings.text);
+        let (config, next) = match &self.edited {
+            Some(Ok(edited)) => (&edited.config, edited.merged.text.as_deref().unwrap_or(present)),
+            None if !self.file.is_empty() => (&self.config, present),
+            _ => return Ok(()),
+        };
+        trial.judge(config, [present, next]).map(drop)
     }
 
     /// Why the cluster would refuse the edit of the file, judged by the stored cluster document.
@@ -164,21 +186,7 @@ impl Files {
         // Only now, because a state directory that cannot be read would make the configuration look wrong.
         let configured = configured?;
         let Config { node, cluster: shared, .. } = &configured.config;
-        // A removed node starts too, and says that it was removed.
-        if let Some(member) = cluster.newest.document.member(identity.node) {
-            let keys =
-                [("name", &*node.name, &*member.name), ("role", node.role.as_str(), member.role.as_str())];
-            if let Some((key, file, document)) = keys.into_iter().find(|(_, file, document)| file != document)
-            {
-                let path = options.config.path().to_owned();
-                return Err(DaemonError::OtherNode {
-                    path,
-                    key,
-                    file: file.into(),
-                    document: document.into(),
-                });
-            }
-        }
+        check_member(node, cluster.newest.document.member(identity.node), options.config.path())?;
         if migration.is_some() || state::earlier_lease(dir) < shared.timers.lease {
             // The start must write to the directory.
             StateDir::owner(dir).and_then(|_| StateDir::check_writable(dir)).map_err(StateError::from)?;
@@ -255,6 +263,24 @@ impl Start {
             unreadable: Arc::default(),
         })
     }
+}
+
+/// Fails if the file has another name or role than the member. A removed node passes, so that it can say that it was removed.
+pub(super) fn check_member(node: &Node, member: Option<&Member>, path: &Path) -> Result<(), DaemonError> {
+    let Some(member) = member else { return Ok(()) };
+    for (key, file, document) in
+        [("name", &*node.name, &*member.name), ("role", node.role.as_str(), member.role.as_str())]
+    {
+        if file != document {
+            return Err(DaemonError::OtherNode {
+                path: path.into(),
+                key,
+                file: file.into(),
+                document: document.into(),
+            });
+        }
+    }
+    Ok(())
 }
 
 fn cannot_resume(error: &StateError) -> String {

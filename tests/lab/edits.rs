@@ -1,5 +1,8 @@
 //! One configuration for the cluster: edits of files, shared checks and hooks, and what is in force.
 
+mod random;
+mod tried;
+
 use crate::in_parallel;
 use crate::lab::{JOINS_LATER, Lab};
 use crate::orders::ends;
@@ -92,6 +95,9 @@ fn edit_counts_after_a_signal_and_after_a_restart() {
         lab.until("the settings have the key", |lab| settings(lab).contains("preempt = false"));
 
         lab.nodes[0].edit("lease = \"4s\"", "lease = \"5s\"");
+        ends(&lab, 1, "check", 0, "cluster.lease can only change when the daemon restarts");
+        // This overtakes the edit, but the reload asks for it again.
+        ends(&lab, 1, "vip set 10.0.0.100 --prefer lb1", 0, "in force");
         ends(&lab, 1, "reload", 1, "cluster.lease can only change when the daemon restarts");
         for host in 1..=3 {
             lab.node(host).restart();

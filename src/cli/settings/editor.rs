@@ -1,6 +1,6 @@
 //! `haclusterd settings edit`.
 
-use super::{change, difference, read};
+use super::{Force, change, difference, dry_run, read};
 use crate::cli::prompt::{self, Confirmation};
 use crate::cli::{ANSWER_TIMEOUT, FAILED, ask, fail, print};
 use crate::io::cluster::identity::random;
@@ -15,7 +15,7 @@ use std::path::Path;
 const EDITORS: [&str; 3] = ["editor", "nano", "vi"];
 
 /// Returns the exit code.
-pub(super) fn edit(confirmation: &Confirmation, socket: &Path) -> Result<u8, u8> {
+pub(super) fn edit(confirmation: &Confirmation, force: Force, socket: &Path) -> Result<u8, u8> {
     let old = ask::request_change(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)?;
     let path =
         std::env::temp_dir().join(format!("haclusterd-settings-{:08x}.toml", u32::from_le_bytes(random())));
@@ -24,7 +24,7 @@ pub(super) fn edit(confirmation: &Confirmation, socket: &Path) -> Result<u8, u8>
     written.map_err(|error| {
         fail(&format!("cannot write {}: {error}; set TMPDIR to another directory", path.display()))
     })?;
-    let code = edit_file(&path, &old, confirmation, socket).unwrap_or_else(|code| code);
+    let code = edit_file(&path, &old, confirmation, force, socket).unwrap_or_else(|code| code);
     if code == 0 || read(&path).is_ok_and(|text| text == old) {
         let _ = fs::remove_file(&path);
     } else {
@@ -36,7 +36,13 @@ pub(super) fn edit(confirmation: &Confirmation, socket: &Path) -> Result<u8, u8>
     Ok(code)
 }
 
-fn edit_file(path: &Path, old: &str, confirmation: &Confirmation, socket: &Path) -> Result<u8, u8> {
+fn edit_file(
+    path: &Path,
+    old: &str,
+    confirmation: &Confirmation,
+    force: Force,
+    socket: &Path,
+) -> Result<u8, u8> {
     loop {
         run_editor(path).map_err(|error| fail(&error))?;
         let text = read(path).map_err(|error| fail(&format!("{}: {error}", path.display())))?;
@@ -44,10 +50,10 @@ fn edit_file(path: &Path, old: &str, confirmation: &Confirmation, socket: &Path)
             return Ok(ask::succeed("nothing was changed"));
         }
         let request = SettingsRequest::Apply { text: text.clone() };
-        match ask::request_change(socket, &Request::DryRun(request.clone()), ANSWER_TIMEOUT) {
+        match dry_run(request.clone(), force, socket) {
             Ok(_) => {
                 print::text(&difference(old, &text));
-                return Ok(confirmation.then("Apply this on all nodes?", || change(request, socket)));
+                return Ok(confirmation.then("Apply this on all nodes?", || change(request, force, socket)));
             }
             Err(FAILED) if prompt::ask("Edit the text again?") == Some(true) => {}
             Err(code) => return Err(code),

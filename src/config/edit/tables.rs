@@ -3,7 +3,7 @@
 use crate::config::key::{self, Flag, KeySpec, Scope};
 use crate::config::parse::settled::cluster_and_vips;
 use crate::config::write::shared_vip;
-use crate::config::{Cluster, ConfigError, Vip, place};
+use crate::config::{Address, Cluster, ConfigError, Vip, place};
 use haclusterd_proto::VipId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -66,7 +66,8 @@ impl Shared {
                         !key::find(&[key::vip::ALL], key).is_some_and(|key| key.is(Flag::Identifies))
                     })
                     .peekable();
-                others.peek().is_some() && others.all(|key| is_host_key(key))
+                (others.peek().is_some() || vip.addresses.iter().any(Address::is_placed))
+                    && others.all(|key| is_host_key(key))
             }),
             table: Table::of_vip(vip, Some(written)),
             text: shared_vip(vip),
@@ -98,6 +99,12 @@ impl Shared {
             vip.retain(|key, _| !is_host_key(key));
         }
         file.to_string()
+    }
+
+    /// The VIPs whose tables only have keys of one host. [`Shared::extract`] leaves these keys out.
+    #[must_use]
+    pub fn only_for_host(&self) -> Vec<VipId> {
+        self.vips.iter().filter(|vip| vip.is_only_for_host).map(|vip| vip.id).collect()
     }
 
     /// Whether the text has neither `[cluster]` nor `[[vip]]`.

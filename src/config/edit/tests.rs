@@ -9,7 +9,9 @@ fn shared(text: &str) -> Shared {
 
 /// The old file goes through the form in which a node stores it.
 fn merge(old: &str, new: &str, settings: &str) -> Result<Merged, String> {
-    Edit::new(&Shared::extract(old), &[], new, Path::new("h.toml")).unwrap().merge(settings)
+    Edit::new(&Shared::extract(old), &shared(old).only_for_host(), new, Path::new("h.toml"))
+        .unwrap()
+        .merge(settings)
 }
 
 /// Asserts that the edit gives settings with the values of `expected`.
@@ -117,13 +119,18 @@ fn cleaning_up_the_file_removes_no_vip() {
 }
 
 #[test]
-fn removing_keys_of_one_host_keeps_a_vip_that_the_file_has_not_added() {
-    let (both, own) = (format!("{WEB}{API}"), format!("{WEB}{API}priority = 9\n"));
-    let borrowed = merge(WEB, &own, &both).unwrap().borrowed;
-    let merged =
-        Edit::new(&Shared::extract(&own), &borrowed, WEB, Path::new("h.toml")).unwrap().merge(&both).unwrap();
-    assert_eq!((merged.text, merged.kept.len()), (None, 1));
-    assert_eq!(merge(WEB, &own, WEB).unwrap().borrowed, []);
+fn table_with_only_keys_of_one_host_neither_adds_nor_removes_a_vip() {
+    let both = format!("{WEB}{API}");
+    for rest in ["']\npriority = 9", "']\nlabel = 'eth0:a'", "']\ninterface = 'eth1'", " dev eth1']"] {
+        let own = format!("{WEB}[[vip]]\naddresses = ['10.0.0.101/24{rest}\n");
+        let named = format!("{own}name = 'api'");
+        for merged in [merge(&own, WEB, &both), merge(&named, WEB, &both), merge(WEB, &own, WEB)] {
+            let merged = merged.unwrap();
+            assert_eq!((merged.text, merged.kept.len()), (None, 1), "{rest}");
+        }
+        assert_eq!(merge(&own, &named, WEB).unwrap().changes, ["vip api: added"]);
+        assert!(merge(&both, &own.replace("101", "102"), &both).unwrap_err().contains("is not added"));
+    }
 }
 
 #[test]

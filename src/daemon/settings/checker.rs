@@ -2,10 +2,12 @@
 
 use super::earlier;
 use super::reader::Reader;
+use super::trial::Trial;
 use crate::config::edit::Edit;
 use crate::config::{Address, Config, Vip, key, settle};
 use crate::daemon::cluster_document::messages::is_short_enough;
 use crate::engine::membership;
+use crate::io::sys::local;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::SettingsRequest;
 use haclusterd_proto::document::Document;
@@ -36,8 +38,13 @@ impl Checker {
         }
     }
 
-    /// The document with changed settings.
-    pub fn change(&self, document: &Document, request: &SettingsRequest) -> Result<Document, String> {
+    /// The document with changed settings, and the warnings that the change causes.
+    pub fn change(
+        &self,
+        document: &Document,
+        request: &SettingsRequest,
+        trial: &Trial,
+    ) -> Result<(Document, Vec<String>), String> {
         let version = document.settings.version;
         let base = self.base_text(document)?;
         let present = self.present(document);
@@ -68,7 +75,7 @@ impl Checker {
         if !matches!(request, SettingsRequest::Undo { .. }) {
             check_node_names(&new, present.as_ref().ok(), document)?;
         }
-        let had_no_vip = present.is_ok_and(|config| config.vips.is_empty());
+        let had_no_vip = present.as_ref().is_ok_and(|config| config.vips.is_empty());
         if matches!(request, SettingsRequest::Apply { .. }) && new.vips.is_empty() && !had_no_vip {
             return Err(
                 "settings without any [[vip]] would remove every VIP; if you want that, run `haclusterd vip \
@@ -76,7 +83,21 @@ impl Checker {
                     .into(),
             );
         }
-        Ok(next)
+        let mut warnings = trial.judge(&new, [&document.settings.text, &next.settings.text])?;
+        let known = present.map(|config| self.remarks(&config)).unwrap_or_default();
+        warnings.extend(self.remarks(&new).into_iter().filter(|remark| !known.contains(remark)));
+        Ok((next, warnings))
+    }
+
+    /// What `haclusterd check` says about a valid configuration.
+    fn remarks(&self, config: &Config) -> Vec<String> {
+        [
+            config.advice(),
+            config.lacks.clone(),
+            config.unused_parts(&self.file),
+            local::missing_interfaces(config),
+        ]
+        .concat()
     }
 
     /// The document after an edit of this node's file. `None`: it already has the edit.

@@ -6,7 +6,6 @@
 //! - A `[[vip]]` in a file has replaced the interfaces of the settings, even if it names none. That stays for those VIPs.
 //! - Their scripts expect version 0 of the settings after `init`, and `[[vip]]` in the file after `join`.
 
-use crate::config::edit::Shared;
 use crate::config::hooks::Notify;
 use crate::config::{self, Address, Config, Vip};
 use crate::io::cluster::state::applied::Applied;
@@ -21,7 +20,7 @@ pub(in crate::daemon) fn as_found(file: &str, settings: Option<&Settings>) -> Ap
     let is_read_differently = |vip: &Vip| programs(vip).is_some() || is_placed(vip);
     let inherited = settings.filter(|settings| vips_of(&settings.text).iter().any(is_read_differently));
     let inherited = inherited.map(|settings| settings.text.clone()).unwrap_or_default();
-    Applied { shared: Shared::extract(file), borrowed: Vec::new(), inherited }
+    Applied { inherited, ..Applied::default() }.after(file)
 }
 
 /// The VIPs of a file or of cluster settings. Empty if they have mistakes.

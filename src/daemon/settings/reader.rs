@@ -63,8 +63,8 @@ impl Reader {
             return Ok(None);
         }
         let path = self.source.path();
-        let edit =
-            Edit::new(&applied.shared, &applied.borrowed, file, path).map_err(|error| error.to_string())?;
+        let edit = Edit::new(&applied.shared, &applied.only_for_host, file, path)
+            .map_err(|error| error.to_string())?;
         let merged = edit.merge(&settings.text)?;
         let next = merged.text.clone().map(|text| Settings { version: settings.version + 1, text });
         let (config, advice) =

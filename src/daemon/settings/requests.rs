@@ -1,10 +1,10 @@
 //! Operators' requests to show, try and change the cluster settings.
 
 use super::checker::Checker;
+use super::trial::{Caution, Trial};
 use crate::config::{level, settle};
-use crate::daemon::cluster_document::ClusterDocument;
 use crate::daemon::handles::Handles;
-use crate::daemon::queues::CommandResult;
+use crate::daemon::queues::{CommandResult, NO_ANSWER, ToCore};
 use crate::daemon::releases;
 use haclusterd_proto::control::SettingsRequest;
 use haclusterd_proto::settings::Settings;
@@ -16,11 +16,18 @@ pub(in crate::daemon) fn show(node: &Handles, checker: &Checker) -> CommandResul
     settle::with_version(&text, document.document.settings.version).map_err(|error| error.to_string())
 }
 
+/// The cluster as it is, to judge a change.
+pub(in crate::daemon) async fn trial(node: &Handles, caution: Caution) -> Result<Trial, String> {
+    let (snapshot, _) = node.core.ask(ToCore::Snapshot).await.ok_or(NO_ANSWER)?;
+    Ok(Trial::new(snapshot, caution))
+}
+
 /// Returns once the voters have decided the change.
 pub(in crate::daemon) async fn change(
-    document: ClusterDocument,
+    node: &Handles,
     checker: Checker,
     request: SettingsRequest,
+    caution: Caution,
 ) -> Result<(), String> {
     let text = match &request {
         SettingsRequest::Show | SettingsRequest::Apply { .. } => "new cluster settings".into(),
@@ -29,21 +36,28 @@ pub(in crate::daemon) async fn change(
         SettingsRequest::Set { name, .. } => format!("VIP changed: {name}"),
         SettingsRequest::Remove { name } => format!("VIP removed: {name}"),
     };
-    document
-        .change_settings(text, Box::new(move |document| checker.change(document, &request).map(Some)))
+    let trial = trial(node, caution).await?;
+    node.document
+        .change_settings(
+            text,
+            Box::new(move |document| Ok(Some(checker.change(document, &request, &trial)?.0))),
+        )
         .await
 }
 
-/// Like [`show`], as if this change was made.
-pub(in crate::daemon) fn dry_run(
+/// Like [`show`], as if this change was made. A comment for each warning comes first.
+pub(in crate::daemon) async fn dry_run(
     node: &Handles,
     checker: &Checker,
     request: &SettingsRequest,
+    caution: Caution,
 ) -> CommandResult {
+    let trial = trial(node, caution).await?;
     let present = &node.document.newest().document;
-    let next = checker.change(present, request)?;
+    let (next, warnings) = checker.change(present, request, &trial)?;
     let levels = (&node.document.required_level(present), &level::of_document(&next));
     releases::check_change(levels, &next, node.identity.node, &node.transport)?;
     let Settings { version, text } = next.settings;
-    settle::with_version(&text, version).map_err(|error| error.to_string())
+    let comments: String = warnings.iter().map(|text| format!("# warning: {text}\n")).collect();
+    Ok(comments + &settle::with_version(&text, version).map_err(|error| error.to_string())?)
 }

@@ -56,6 +56,15 @@ impl Engine {
                 row.next_owner = present.next(served).name(view);
                 continue;
             };
+            if let Served::Vip(vip) = served {
+                let fit: Vec<NodeId> = present.candidates(vip, false).chain([owner]).collect();
+                for node in nodes.iter().copied().filter(|node| !fit.contains(node)) {
+                    if view.is_alive(node) && vip.allows(node, view) && !self.is_changing(node, view) {
+                        row.unfit_nodes.push(view.name_of(node));
+                    }
+                }
+                row.unfit_nodes.sort_unstable();
+            }
             let next = outlooks.get(&owner).map_or(&present, |[crash, _]| crash).next(served);
             row.next_owner = next.name(view);
             row.owner_answers =
@@ -88,15 +97,6 @@ impl Engine {
 
     /// The names of the backups. Empty if one of them could take over in a switchover, now or in a moment.
     fn unfit(&self, backups: Vec<NodeId>, served: Served, view: &View) -> Vec<String> {
-        let is_passing = |node: &NodeId| {
-            let Some(peer) = self.election.alive_peer(*node, view.now) else {
-                return *node == self.me() && !self.node.standby && view.is_getting_ready(*node);
-            };
-            peer.record().is_none_or(|record| {
-                !record.standby
-                    && (view.is_getting_ready(*node) || peer.is_stopping() || self.config_differs(record))
-            })
-        };
         let has_successor = match served {
             Served::Vip(vip) => {
                 let is_unchecked =
@@ -106,12 +106,23 @@ impl Engine {
             }
             Served::Router(_) => false,
         };
-        if has_successor || backups.iter().any(is_passing) {
+        if has_successor || backups.iter().any(|node| self.is_changing(*node, view)) {
             return Vec::new();
         }
         let mut names: Vec<String> = backups.into_iter().map(|node| view.name_of(node)).collect();
         names.sort_unstable();
         names
+    }
+
+    /// Whether the node is starting, stopping or getting new settings, so that its bids say nothing lasting.
+    fn is_changing(&self, node: NodeId, view: &View) -> bool {
+        let Some(peer) = self.election.alive_peer(node, view.now) else {
+            return node == self.me() && !self.node.standby && view.is_getting_ready(node);
+        };
+        peer.record().is_none_or(|record| {
+            !record.standby
+                && (view.is_getting_ready(node) || peer.is_stopping() || self.config_differs(record))
+        })
     }
 
     /// The name of a virtual router of which this node is the master, and none of whose known backups could take over.

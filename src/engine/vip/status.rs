@@ -60,6 +60,8 @@ impl Vip {
             next_owner: None,
             needs: None,
             unfit_backups: Vec::new(),
+            unfit_nodes: Vec::new(),
+            other_interfaces: Vec::new(),
             owner_answers: false,
             reason: self.owner_reason(view).to_string(),
             checks: self

@@ -210,6 +210,8 @@ impl VirtualRouters {
             next_owner: None,
             needs: None,
             unfit_backups: Vec::new(),
+            unfit_nodes: Vec::new(),
+            other_interfaces: Vec::new(),
             owner_answers: false,
             checks: None,
             role: None,

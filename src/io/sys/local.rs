@@ -1,11 +1,14 @@
 //! Finds out which addresses this host has, and on which of them its programs listen.
 
+use super::netlink;
 use super::sockets::Listener;
 use crate::config::{self, Config, Kind, Node, Vip};
+use haclusterd_proto::Role;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use ipnet::IpNet;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::sys::socket::SockaddrStorage;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -160,6 +163,20 @@ fn socket(line: &str) -> Option<Listener> {
         v6 => IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(v6.concat()).ok()?)),
     };
     Some(Listener { address: SocketAddr::new(addr, u16::from_str_radix(port, 16).ok()?), inode, waiting })
+}
+
+/// Warnings about interfaces that this host does not have.
+#[must_use]
+pub fn missing_interfaces(config: &Config) -> Vec<String> {
+    let of_vips = config.all_vips().flat_map(|vip| vip.all().filter_map(|address| vip.link_of(address)));
+    let of_checks = config.checks.iter().filter_map(|check| match &check.kind {
+        Kind::Interface(name) => Some(name.as_str()),
+        _ => None,
+    });
+    let names: BTreeSet<&str> =
+        of_vips.chain(of_checks).filter(|_| config.node.role == Role::Member).collect();
+    let missing = names.into_iter().filter(|name| netlink::index_of(name).is_none());
+    missing.map(|name| ProblemKind::InterfaceMissing { name }.text()).collect()
 }
 
 #[cfg(test)]

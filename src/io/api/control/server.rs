@@ -155,7 +155,7 @@ async fn serve(
     slot.set_busy(true);
     let request = parse(&line);
     let command = request.as_ref().ok().and_then(Request::command);
-    let reads_file = request == Ok(Request::Reload) && caller.may_act();
+    let reads_file = request.as_ref().map(Request::unforced) == Ok(&Request::Reload) && caller.may_act();
     let response = match request {
         Err(why) => Response::Error(why),
         Ok(request) if request.needs_root() && !caller.may_act() => Response::Error(FORBIDDEN.into()),

@@ -2,6 +2,7 @@
 
 use super::format::{self, json};
 use super::{APPLIED, GENERATION, OWN_MARK, StateError, side_files};
+use crate::config::edit::Shared;
 use crate::io::cluster::identity::store::{StateDir, read_private};
 use haclusterd_proto::VipId;
 use serde::{Deserialize, Serialize};
@@ -12,9 +13,26 @@ pub struct Applied {
     /// The shared keys of the file, in TOML.
     pub shared: String,
     /// The VIPs for which the file only sets keys of this host.
-    pub borrowed: Vec<VipId>,
+    #[serde(rename = "borrowed")]
+    pub only_for_host: Vec<VipId>,
+    /// The cluster settings have changed since the file was edited. They may have undone that edit, so no start proposes it.
+    #[serde(default)]
+    pub is_overtaken: bool,
     /// The cluster settings that an earlier release has used, if it has read them differently. Otherwise empty.
     pub inherited: String,
+}
+
+impl Applied {
+    /// The record after this file was applied.
+    #[must_use]
+    pub fn after(&self, file: &str) -> Applied {
+        Applied {
+            shared: Shared::extract(file),
+            only_for_host: Shared::of_settings(file).map(|file| file.only_for_host()).unwrap_or_default(),
+            is_overtaken: false,
+            inherited: self.inherited.clone(),
+        }
+    }
 }
 
 /// `None`: there is no such record, or it is out of date, because an earlier release has run since.

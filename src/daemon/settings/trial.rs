@@ -1,0 +1,223 @@
+//! Judges a change of the configuration before it counts: would a VIP that is served now lose its owner?
+//!
+//! The evidence is a snapshot, with its forecasts, and this host's interfaces. What only other nodes can know, such as the
+//! result of a new check, counts in favor of the change.
+
+use crate::config::{self, Config, Vip};
+use crate::io::sys::netlink;
+use haclusterd_proto::Role;
+use haclusterd_proto::control::{self, Health, Member, MemberState, Snapshot};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How a change is judged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Caution {
+    Usual,
+    /// `--force`: an outage is only a warning.
+    Forced,
+    /// The edit was found at the daemon's start. Owners and results of checks may not be known yet, so this node counts as
+    /// the owner of each VIP.
+    AtStart,
+}
+
+/// The cluster before a change.
+#[derive(Debug, Clone)]
+pub struct Trial {
+    snapshot: Snapshot,
+    caution: Caution,
+}
+
+/// A change that is being judged.
+struct Change<'a> {
+    trial: &'a Trial,
+    /// This node's configuration after the change.
+    next: &'a Config,
+    /// The checks of the cluster settings by name, before and after the change.
+    shared_checks: [BTreeMap<String, toml::Value>; 2],
+    /// It sets `all_failed = "release"`.
+    begins_releasing: bool,
+}
+
+impl Trial {
+    #[must_use]
+    pub fn new(snapshot: Snapshot, caution: Caution) -> Trial {
+        Trial { snapshot, caution }
+    }
+
+    /// Returns warnings. `next`: this node's configuration after the change. `settings`: the text of the cluster settings
+    /// before and after it.
+    ///
+    /// # Errors
+    /// A line for each VIP that would lose its owner, and the remedy.
+    pub fn judge(&self, next: &Config, settings: [&str; 2]) -> Result<Vec<String>, String> {
+        let begins_releasing = next.cluster.release_if_all_failed
+            && settings[0] != settings[1]
+            && config::cluster_and_vips(settings[0], "".as_ref())
+                .is_ok_and(|(cluster, _)| !cluster.release_if_all_failed);
+        let change =
+            Change { trial: self, next, shared_checks: settings.map(checks_by_name), begins_releasing };
+        let rows = &self.snapshot.vips;
+        // In reverse, so that a VIP replaces a virtual router with its addresses.
+        let by_address: BTreeMap<&str, &control::Vip> = rows
+            .iter()
+            .rev()
+            .flat_map(|row| row.addresses.iter().filter_map(move |net| Some((net.split('/').next()?, row))))
+            .collect();
+        let mut outages = Vec::new();
+        for (at, vip) in next.all_vips().enumerate() {
+            let row = vip.all().find_map(|address| by_address.get(&*address.ip().to_string()).copied());
+            let Some(row) = row.or_else(|| rows.iter().find(|row| row.name == vip.name)) else { continue };
+            if row.owner.is_none() && self.caution != Caution::AtStart {
+                continue;
+            }
+            let mut outage = change.missing_interface(vip, row);
+            if at < next.vips.len() {
+                outage =
+                    outage.or_else(|| change.no_owner(vip, row)).or_else(|| change.missing_check(vip, row));
+            }
+            outages.extend(outage);
+        }
+        let outages = config::edit::shortened(outages);
+        if outages.is_empty() || self.caution == Caution::Forced {
+            return Ok(outages);
+        }
+        Err(format!("{}\ncorrect that, or make the change anyway with --force", outages.join("\n")))
+    }
+}
+
+impl Change<'_> {
+    /// An interface that the VIP newly needs, and that this host lacks. Other hosts probably lack it too.
+    fn missing_interface(&self, vip: &Vip, row: &control::Vip) -> Option<String> {
+        let me = self.allowed(vip).find(|member| member.is_self)?;
+        // With a virtual MAC address, the snapshot names the interface that the daemon has made.
+        let is_used = |name: &str| match &vip.virtual_mac {
+            Some(_) if vip.interface.as_deref() == Some(name) => netlink::index_of(&row.interface).is_none(),
+            _ => row.interface == name || row.other_interfaces.iter().any(|other| other == name),
+        };
+        let mut links = vip.all().filter_map(|address| vip.link_of(address));
+        let name = links.find(|name| !is_used(name) && netlink::index_of(name).is_none())?;
+        Some(format!("{} could no longer own {}: it has no interface {name}", me.name, vip.name))
+    }
+
+    /// A check that the VIP would newly lack on this node as its owner, or on all nodes.
+    fn missing_check(&self, vip: &Vip, row: &control::Vip) -> Option<String> {
+        let is_owner = row.owned_here || self.trial.caution == Caution::AtStart;
+        for name in vip.placement.named_checks() {
+            let mut losers = self.allowed(vip).filter(|member| self.newly_lacks(member, name, row));
+            let Some(first) = losers.clone().next() else { continue };
+            let me = losers.find(|member| member.is_self);
+            let is_known = self.allowed(vip).any(|member| {
+                self.health(member, name).is_some() && (me.is_none() || reported(member, name).is_some())
+            });
+            if !is_known || is_owner && me.is_some() {
+                return Some(format!(
+                    "{} would fail on {}: it has no check {name}",
+                    vip.name,
+                    me.unwrap_or(first).name
+                ));
+            }
+        }
+        None
+    }
+
+    /// Why no node could serve the VIP, if the change is the cause.
+    fn no_owner(&self, vip: &Vip, row: &control::Vip) -> Option<String> {
+        let placement = &vip.placement;
+        let names: Option<BTreeSet<String>> =
+            self.next.checks_of(vip).map(|all| all.into_iter().map(|track| track.check).collect());
+        let keeps_checks = placement.role == row.role && names == row.checks.clone().map(BTreeSet::from_iter);
+        if keeps_checks && placement.only == row.only && !self.begins_releasing {
+            return None;
+        }
+        let is_forecast_valid = keeps_checks && self.shared_checks[0] == self.shared_checks[1];
+        let mut obstacles = Vec::new();
+        for member in self.allowed(vip) {
+            let obstacle = match self.obstacle(member, vip) {
+                None if is_forecast_valid && row.unfit_nodes.contains(&member.name) => {
+                    format!("cannot serve it (see `haclusterd explain {}`)", row.name)
+                }
+                obstacle => obstacle?,
+            };
+            obstacles.push(format!("{} {obstacle}", member.name));
+        }
+        if obstacles.is_empty() {
+            obstacles.push("no known member may own it".into());
+        }
+        Some(format!("{} would have no owner: {}", vip.name, obstacles.join(", ")))
+    }
+
+    /// What would keep a member from owning the VIP, as the rest of a sentence.
+    fn obstacle(&self, member: &Member, vip: &Vip) -> Option<String> {
+        let is_start = self.trial.caution == Caution::AtStart;
+        if member.state == MemberState::Failed || is_start && member.state != MemberState::Alive {
+            return Some("is not alive".into());
+        }
+        if member.standby {
+            return Some("is in standby".into());
+        }
+        let mut required: Vec<&String> = vip.placement.role.iter().collect();
+        if self.next.cluster.release_if_all_failed {
+            let is_weighted =
+                |name: &String| {
+                    vip.placement.checks.iter().flatten().any(|track| {
+                        track.check == *name && (track.weight.is_some() || track.reverse.is_some())
+                    })
+                };
+            let fatal = member.checks.iter().filter(|check| check.priority_change.is_none());
+            required.extend(fatal.map(|check| &check.name).filter(|name| {
+                vip.placement.counts(name)
+                    && !self.next.is_role(name)
+                    && !is_weighted(name)
+                    && self.health(member, name).is_some()
+            }));
+        }
+        required.into_iter().find_map(|name| match self.health(member, name) {
+            None => Some(format!("has no check {name}")),
+            Some(Health::Failed) => Some(format!("fails the check {name}")),
+            Some(Health::Unknown) if is_start => Some(format!("has no result of the check {name} yet")),
+            Some(_) => None,
+        })
+    }
+
+    /// The members that the new configuration would let own the VIP.
+    fn allowed(&self, vip: &Vip) -> impl Iterator<Item = &Member> + Clone {
+        let Snapshot { members, cluster, .. } = &self.trial.snapshot;
+        members.iter().filter(|member| {
+            member.role == Role::Member
+                && member.state != MemberState::Left
+                && !cluster.witnesses.contains(&member.name)
+                && vip.placement.allows(&member.name)
+        })
+    }
+
+    /// Whether the member would lack a check that has not counted against the VIP so far.
+    fn newly_lacks(&self, member: &Member, check: &str, row: &control::Vip) -> bool {
+        let was_named = row.checks.iter().flatten().chain(&row.role).any(|name| name == check);
+        // A check that is already missing is reported as failed.
+        let has_worked = reported(member, check).is_some_and(|health| health != Health::Failed);
+        self.health(member, check).is_none() && (!was_named || has_worked)
+    }
+
+    /// The result of a check on a member after the change. `None`: the member would lack the check.
+    fn health(&self, member: &Member, check: &str) -> Option<Health> {
+        let is_here = self.next.checks.iter().any(|own| own.name == check);
+        let [before, after] = self.shared_checks.each_ref().map(|all| all.get(check));
+        if !is_here && (member.is_self || before.is_some() && after.is_none()) {
+            None
+        } else if before != after {
+            Some(Health::Unknown)
+        } else {
+            reported(member, check).or(member.is_self.then_some(Health::Unknown))
+        }
+    }
+}
+
+fn reported(member: &Member, check: &str) -> Option<Health> {
+    member.checks.iter().find(|state| state.name == check).map(|state| state.health)
+}
+
+fn checks_by_name(settings: &str) -> BTreeMap<String, toml::Value> {
+    let mut tables: toml::Table = settings.parse().unwrap_or_default();
+    let Some(toml::Value::Array(checks)) = tables.remove("check") else { return BTreeMap::new() };
+    config::checks_of(settings).into_iter().map(|(name, _)| name).zip(checks).collect()
+}
