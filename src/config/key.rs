@@ -63,8 +63,8 @@ pub enum Flag {
     SecretQuery,
     /// Decides where or how a secret is sent. A table with a secret does not inherit it from the cluster settings.
     RoutesSecret,
-    /// A table has only one such key. If a node's table has one, it inherits none from the cluster settings.
-    Alternative,
+    /// Says what a check tests, or what a hook runs or calls. It makes a table of a node's file that host's own.
+    Subject,
     /// The cluster settings refuse this `Host` key before they are parsed, so other mistakes are not listed with it.
     RefusedFirst,
     /// The cluster settings store the value without surrounding spaces, which earlier releases refuse.

@@ -178,7 +178,7 @@ keys! {
             default("'undecided'");
 
         // http, and nginx with a URL
-        URL("url", OwnAddressOnly, SecretQuery): Url = text(url), example(r#""http://127.0.0.1/""#);
+        URL("url", OwnAddressOnly, Subject, SecretQuery): Url = text(url), example(r#""http://127.0.0.1/""#);
         MD5("md5", HostOverrides): [u8; 16] = text(md5);
         ALLOW_EXPIRED("allow_expired", HostOverrides): bool = boolean, default("false");
         STATUS("status", HostOverrides): StatusSet = text(status), default("'200-399'");
@@ -203,21 +203,21 @@ keys! {
         NONLOCAL_BIND("nonlocal_bind", HostOverrides, Switch): bool = boolean, default("true");
 
         // tcp and udp
-        ADDRESS("address", OwnAddressOnly): SocketAddr = text(socket_address), example(r#""127.0.0.1:80""#);
+        ADDRESS("address", OwnAddressOnly, Subject): SocketAddr = text(socket_address), example(r#""127.0.0.1:80""#);
         SEND("send", HostOverrides): Vec<u8> = text(hex);
         EXPECT("expect", HostOverrides): Vec<u8> = text(hex);
 
         // script and process; nginx has `command` too
-        COMMAND("command", ProgramNameOnly, Alternative): Words = command_line,
+        COMMAND("command", ProgramNameOnly, Subject): Words = command_line,
             example(r#"["/usr/local/bin/check-app", "--fast"]"#), keepalived("script");
         USER("user", Host, RefusedFirst): String = text(short_text), default("'nobody'");
-        PROGRAM("program", HostOverrides, Alternative): String = text(short_text);
+        PROGRAM("program", HostOverrides, Subject): String = text(short_text);
         QUORUM("quorum", HostOverrides): u32 = count(0..=1_000_000), default("1");
         QUORUM_MAX("quorum_max", HostOverrides): u32 = count(0..=1_000_000);
 
         // file, interface, gateway and ping
         PATH("path", Host): PathBuf = text(absolute), example(r#""/etc/haclusterd/weight""#);
-        INTERFACE("interface", HostOverrides, Trimmed, MayDiffer): String = text(interface),
+        INTERFACE("interface", HostOverrides, Subject, Trimmed, MayDiffer): String = text(interface),
             example(r#""eth1""#);
         IP_ADDRESS("address", Host): IpAddr = text(ip), example(r#""10.0.0.1""#);
         METHOD("method", Host): Method = word(&[("arp", Method::Arp), ("icmp", Method::Icmp)]), default("'arp'");
@@ -225,8 +225,8 @@ keys! {
 
     hook "hook." {
         NAME("name", HostOverrides, Trimmed, MayDiffer): String = text(vip_name), example(r#""cloud""#);
-        COMMAND("command", ProgramNameOnly, Alternative): Words = program, keepalived("script");
-        WEBHOOK("webhook", HostOverrides, Alternative, SecretUrl): Webhook = text(webhook);
+        COMMAND("command", ProgramNameOnly, Subject): Words = program, keepalived("script");
+        WEBHOOK("webhook", HostOverrides, Subject, SecretUrl): Webhook = text(webhook);
         VIPS("vips", HostOverrides);
         USER("user", Host, RefusedFirst): String = text(short_text);
         TIMEOUT("timeout", HostOverrides): Duration = time(MS * 100..=MINUTE * 10), default("'30s'");

@@ -129,7 +129,7 @@ pub fn checks_of(settings: &str) -> Vec<(String, String)> {
 
 /// The checks, hooks and mail that are in force on a node, and a warning for each one that it cannot run.
 ///
-/// A table of the file overrides the keys of the one with its name in the cluster settings.
+/// A table of the file overrides the one with its name in the cluster settings: see [`inherited_keys`].
 pub(super) fn merge<'t>(
     file: &DeTable<'t>,
     settings: &DeTable<'t>,
@@ -152,7 +152,7 @@ pub(super) fn merge<'t>(
                 list.iter().position(|own| own.get_ref().as_table().map(name_of).as_ref() == Some(&name));
             let own = at.and_then(|at| list[at].get_ref().as_table());
             let needs_shared = own.is_none_or(|own| {
-                word(own, "kind") == word(shared, "kind") && !has_key_with(own, Flag::Alternative)
+                word(own, "kind") == word(shared, "kind") && !has_key_with(own, Flag::Subject)
             });
             match (lack(kind, &name, shared).filter(|_| needs_shared), at) {
                 // A table that cannot run is left out, because a failed check would move VIPs.
@@ -191,23 +191,38 @@ fn inherit<'t>(own: &mut Spanned<DeValue<'t>>, shared: &DeTable<'t>) {
 
 /// The keys that a node's table inherits from the table with its name in the cluster settings.
 ///
-/// A check of another kind or host inherits none. Otherwise, a member could choose what the file's command means, or what
-/// the check sends to that host.
+/// A host's own table inherits none, nor does a check of another kind or host. Otherwise, a member could choose when the
+/// file's command runs, what its result means, or what the check sends to that host.
 pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>) -> Vec<String> {
     let addresses = key::all().filter(|key| key.scope() == Scope::OwnAddressOnly);
     let mut targets = addresses.filter_map(|key| target(own.get(key.name())?.get_ref().as_str()?));
-    if word(own, "kind") != word(shared, "kind") || targets.any(|ip| !ip.is_loopback()) {
+    if is_hosts_own(own) || word(own, "kind") != word(shared, "kind") || targets.any(|ip| !ip.is_loopback()) {
         return Vec::new();
     }
     let mut inherited = Vec::new();
     for key in shared.keys().filter_map(|name| key::of_merged_tables(name.get_ref())) {
-        let is_replaced = key.is(Flag::Alternative) && has_key_with(own, Flag::Alternative);
+        let is_replaced = key.is(Flag::Subject) && own.contains_key(key::hook::WEBHOOK.name());
         let could_leak = key.is(Flag::RoutesSecret) && has_key_with(own, Flag::Secret);
         if !own.contains_key(key.name()) && !is_replaced && !could_leak {
             inherited.push(key.name().to_owned());
         }
     }
     inherited
+}
+
+/// Whether a table of a node's file is a whole check, hook or mail, and not an addition to a shared one.
+fn is_hosts_own(table: &DeTable<'_>) -> bool {
+    const SECRET_URL: [&str; 3] =
+        [key::hook::NAME.name(), key::hook::WEBHOOK.name(), key::hook::FORMAT.name()];
+    const WHOLE_MAIL: [&str; 3] = [key::mail::SERVER.name(), key::mail::FROM.name(), key::mail::TO.name()];
+    // Like `pid_file`, the `command` of nginx only says where this host has it.
+    if word(table, "kind") == "nginx" {
+        return table.contains_key(key::check::URL.name());
+    }
+    if table.keys().all(|key| SECRET_URL.contains(&key.get_ref().as_ref())) {
+        return false;
+    }
+    has_key_with(table, Flag::Subject) || WHOLE_MAIL.iter().all(|key| table.contains_key(*key))
 }
 
 fn has_key_with(table: &DeTable<'_>, flag: Flag) -> bool {
@@ -356,6 +371,47 @@ mod tests {
         let udp = |address: &str| format!("[[check]]\nkind = 'udp'\naddress = '{address}:53'\n");
         let config = parse(&udp("10.9.9.9"), &(udp("127.0.0.1") + "send = 'ff'")).unwrap();
         assert!(matches!(&config.checks[0].kind, Kind::Udp(udp) if udp.send.is_empty()));
+    }
+
+    #[test]
+    fn settings_change_no_table_that_is_a_hosts_own() {
+        let hook = "[[hook]]\nname = 'a'";
+        let check = |kind: &str| format!("[[check]]\nkind = '{kind}'");
+        let url = "url = 'http://127.0.0.1/'";
+        for (both, own, shared) in [
+            (hook.to_owned(), "command = '/a'", "reconcile = '1s'\nvips = 'none'\ntimeout = '100ms'"),
+            (hook.to_owned(), "command = '/a'", "alerts = true\nformat = 'ntfy'"),
+            (hook.to_owned(), "webhook = 'https://a/'\nalerts = false", "reconcile = '1s'"),
+            (hook.to_owned(), "webhook = 'https://a/'\nalerts = true", "vips = 'none'"),
+            (check("script"), "command = '/a'\nuser = 'root'", "command = 'a'\ninterval = '10ms'"),
+            (check("process"), "program = 'a'", "program = 'a'\nquorum = 0"),
+            (check("interface"), "interface = 'a'", "interface = 'a'\nreverse = true"),
+            (check("udp"), "address = '[::1]:53'", "address = '[::1]:53'\nsend = 'ff'"),
+            (format!("{}\n{url}", check("http")), "", "body = 'a'"),
+            (format!("{}\n{url}", check("nginx")), "", "host = 'a'"),
+            ("[mail]\nserver = 'a:25'\nfrom = 'a@b'\nto = 'c@d'".into(), "", "tls = 'none'\nalerts = false"),
+        ] {
+            let (file, shared) = (format!("{both}\n{own}"), format!("{both}\n{shared}"));
+            let [alone, merged] = ["", &shared].map(|shared| parse(&file, shared).unwrap());
+            assert_eq!(
+                (merged.checks, merged.hooks, merged.mail, merged.lacks),
+                (alone.checks, alone.hooks, alone.mail, alone.lacks)
+            );
+        }
+    }
+
+    #[test]
+    fn file_adds_paths_and_secret_urls_to_shared_tables() {
+        for (both, own, shared) in [
+            ("[[hook]]\nname = 'a'", "webhook = 'https://a/secret'", "alerts = true\nformat = 'slack'"),
+            ("[[hook]]\nname = 'a'", "webhook = 'https://a/secret'\nformat = 'ntfy'", "alerts = true"),
+            ("[[check]]\nkind = 'nginx'", "pid_file = '/a'\ncommand = '/b'", "url = 'http://127.0.0.1/'"),
+            ("[[check]]\nkind = 'http'", "ca = '/a'", "url = 'https://127.0.0.1/'"),
+        ] {
+            let merged = parse(&format!("{both}\n{own}"), &format!("{both}\n{shared}")).unwrap();
+            let whole = parse(&format!("{both}\n{own}\n{shared}"), "").unwrap();
+            assert_eq!((merged.checks, merged.hooks), (whole.checks, whole.hooks));
+        }
     }
 
     #[test]
