@@ -237,7 +237,7 @@ impl Printer<'_> {
     fn is_selected(&self, text: &str, vip: Option<VipId>) -> bool {
         let matches = |name: &String| match vip {
             Some(vip) => *name == self.names.vip(vip),
-            None => text.contains(name.as_str()),
+            None => has_name(text, name),
         };
         self.args.vip.is_empty() || self.args.vip.iter().any(matches)
     }
@@ -290,6 +290,12 @@ fn json(decided: &Decided, started: Instant) -> String {
     let Decided { line, at, input, actions, same } = decided;
     let since_us = at.since(started).as_micros();
     print::json_line(&Entry { line: *line, since_us, input, actions, same: *same })
+}
+
+/// Whether the text has this name of a VIP, and not only a longer one.
+fn has_name(text: &str, name: &str) -> bool {
+    text.split(|c: char| !c.is_alphanumeric() && !"-_.:".contains(c))
+        .any(|word| word == name || word.strip_suffix(':') == Some(name))
 }
 
 #[cfg(test)]
@@ -400,5 +406,11 @@ mod tests {
             assert_eq!(parse_time(text), Ok(Duration::from_micros(micros)));
         }
         assert!(parse_time("soon").is_err());
+    }
+
+    #[test]
+    fn part_of_a_name_selects_no_vip() {
+        assert!(has_name("10.0.0.11: taken over", "10.0.0.11") && has_name("[fd00::1, web]", "fd00::1"));
+        assert!(!has_name("10.0.0.110: taken over", "10.0.0.11") && !has_name("web-2", "web"));
     }
 }

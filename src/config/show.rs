@@ -9,6 +9,7 @@ use super::{Config, Vip, cluster_and_vips, counterparts};
 use haclusterd_proto::control::{ConfigTable, ConfigValue, Origin};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
+use std::net::IpAddr;
 use toml::Value;
 use toml::de::DeTable;
 
@@ -86,7 +87,7 @@ impl Sources<'_> {
     pub fn digests(&self) -> BTreeMap<String, u64> {
         let digest = |text: String| {
             let mut hasher = siphasher::sip::SipHasher13::new();
-            hasher.write(self.without_own_address(&text).as_bytes());
+            hasher.write(text.as_bytes());
             hasher.finish()
         };
         let mut digests = BTreeMap::new();
@@ -95,10 +96,12 @@ impl Sources<'_> {
             let is_compared = |key: &str| !has_flag(key, Flag::MayDiffer) && !has_flag(key, Flag::Secret);
             let compared = values.0.iter().filter(|(key, _)| is_compared(key));
             let compared = compared.filter(|(_, (_, origin))| *origin != Origin::Default);
-            digests.insert(
-                label,
-                digest(compared.map(|(key, (value, _))| format!("{key}={value}\n")).collect()),
-            );
+            let shared = find(&self.settings, &label);
+            let lines = compared.map(|(key, (value, _))| {
+                format!("{key}={}\n", self.comparable(value, shared.and_then(|table| table.get(key))))
+            });
+            let text = lines.collect();
+            digests.insert(label, digest(text));
         }
         let notify = |vip: &Value| {
             let keys = vip.as_table().into_iter().flatten().filter(|(key, _)| is_notify(key));
@@ -107,7 +110,8 @@ impl Sources<'_> {
         let programs: BTreeSet<String> =
             list(&self.file, "vip").map(notify).filter(|text| !text.is_empty()).collect();
         if !programs.is_empty() {
-            digests.insert("notify programs".into(), digest(programs.into_iter().collect()));
+            let text: String = programs.into_iter().collect();
+            digests.insert("notify programs".into(), digest(self.without_own_address(&text)));
         }
         digests
     }
@@ -122,7 +126,7 @@ impl Sources<'_> {
                 if values
                     .0
                     .get(key)
-                    .is_none_or(|(own, _)| self.without_own_address(&own.to_string()) != shared.to_string())
+                    .is_none_or(|(own, _)| self.comparable(own, Some(shared)) != shared.to_string())
                 {
                     keys.push(format!("{key} of {label}"));
                 }
@@ -150,9 +154,22 @@ impl Sources<'_> {
         keys
     }
 
+    /// The text by which nodes compare a value. An address in the `shared` value means the same host on all nodes.
+    fn comparable(&self, value: &Value, shared: Option<&Value>) -> String {
+        if shared == Some(value) { value.to_string() } else { self.without_own_address(&value.to_string()) }
+    }
+
+    /// Replaces each whole address that is this node's by [`NODE`].
     fn without_own_address(&self, text: &str) -> String {
-        let own = self.config.node.listen.ip().to_string();
-        text.replace(&format!("[{own}]"), NODE).replace(&own, NODE)
+        let own = self.config.node.listen.ip();
+        let is_separator = |c: char| !(c.is_ascii_hexdigit() || c == '.' || c == ':' && own.is_ipv6());
+        let mut replaced = String::new();
+        for piece in text.split_inclusive(is_separator) {
+            let word = piece.trim_end_matches(is_separator);
+            replaced += if word.parse::<IpAddr>() == Ok(own) { NODE } else { word };
+            replaced += &piece[word.len()..];
+        }
+        replaced.replace(&format!("[{NODE}]"), NODE)
     }
 
     /// The text that has `[cluster]` and `[[vip]]`.
@@ -362,6 +379,31 @@ mod tests {
         }
         assert!(!text.contains("T0KEN"), "{text}");
         assert_eq!(with(11, file, |sources| sources.overrides()), ["fall of check nginx"]);
+    }
+
+    /// The digests and overrides of the node with this address.
+    fn report(listen: &str, file: &str, shared: &str) -> (BTreeMap<String, u64>, Vec<String>) {
+        let file = format!("[node]\nname = 'lb1'\nlisten = '{listen}:7946'\ninterface = 'eth0'\n{file}");
+        let settings = Settings { version: 3, text: shared.into() };
+        let config = Config::parse_with(&file, "h.toml".as_ref(), Some(&settings)).unwrap();
+        let sources = Sources::new(&config, &file, shared);
+        (sources.digests(), sources.overrides())
+    }
+
+    #[test]
+    fn only_a_whole_address_in_the_file_is_the_nodes_own() {
+        let mail = |host: &str| format!("[mail]\nserver = '{host}:25'\nfrom = 'a@b'\nto = 'c@d'");
+        for (one, two, similar) in [
+            ("10.0.0.11", "10.0.0.12", "10.0.0.110"),
+            ("10.0.0.11", "10.0.0.12", "110.0.0.11"),
+            ("[fd00::1]", "[fd00::2]", "[fd00::1:a]"),
+        ] {
+            let (similar, own) = (mail(similar), mail(one));
+            for (file, shared) in [("", &*similar), (&*similar, ""), ("", &*own), (&*own, &*own)] {
+                assert_eq!(report(one, file, shared), report(two, file, shared), "{file}{shared}");
+            }
+            assert_eq!(report(one, &own, ""), report(two, &mail(two), ""));
+        }
     }
 
     #[test]
