@@ -159,6 +159,16 @@ fn read_from(name: &str, source: impl Read) -> Result<String, String> {
     config::decode(bytes).map_err(|_| format!("{name} is not a text with a join token; {WHERE_FROM}"))
 }
 
+/// `[cluster]` and `[[vip]]` for the new node's file. With routes or rules there, it would ignore later changes of them.
+fn copy_for_file(config: &Config) -> String {
+    let mut config = config.clone();
+    for vip in &mut config.vips {
+        vip.routes.clear();
+        vip.rules.clear();
+    }
+    config.shared_toml()
+}
+
 /// Writes the configuration file, checks it, and prints the result.
 fn finish(
     args: &Args,
@@ -175,7 +185,7 @@ fn finish(
             let draft = Config::parse_with(&draft.to_toml(Some(&joined.settings)), &paths.config, settings);
             // With cluster settings, the offer only says whether the operator works with files.
             let copy = draft.as_ref().ok().filter(|_| settings.is_some() && !joined.settings.is_empty());
-            let shared = copy.map_or_else(|| joined.settings.clone(), Config::shared_toml);
+            let shared = copy.map_or_else(|| joined.settings.clone(), copy_for_file);
             let vips: Vec<_> = draft.iter().flat_map(|config| &config.vips).flat_map(Vip::ips).collect();
             let second_listen = args.node.second_for(&vips, new_node.listen);
             let interface = args.node.interface_for(vips, new_node.listen);

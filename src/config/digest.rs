@@ -71,6 +71,8 @@ fn canonical_vip(vip: &Vip) -> String {
         rules: _,
         interface: _,
         has_own_interface: _,
+        has_own_routes: _,
+        has_own_rules: _,
         find_interface: _,
         announce_refresh: _,
         notify: _,

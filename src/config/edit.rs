@@ -248,6 +248,7 @@ impl Merger {
             let is_edited = before != wanted || new.has(&key) && !old.has(&key);
             if !is_edited
                 || wanted == now
+                || key::file_wins(&key) && new.has(&key) && before != now
                 || key == key::vip::ADDRESSES.name() && new.only_places_addresses_of(present, old)
             {
                 continue;
@@ -324,6 +325,7 @@ pub(crate) fn compare(
         };
         for key in Table::keys_of(&[own, theirs]) {
             if own.has(&key)
+                && !key::file_wins(&key)
                 && own.get(&key) != theirs.get(&key)
                 && (key != key::vip::ADDRESSES.name() || own.nets() != theirs.nets())
             {

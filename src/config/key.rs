@@ -65,6 +65,8 @@ pub enum Flag {
     RoutesSecret,
     /// Says what a check tests, or what a hook runs or calls. It makes a table of a node's file that host's own.
     Subject,
+    /// A node uses its file's value of this `Cluster` key, so that value never conflicts with the cluster settings.
+    FileWins,
     /// The cluster settings refuse this `Host` key before they are parsed, so other mistakes are not listed with it.
     RefusedFirst,
     /// The cluster settings store the value without surrounding spaces, which earlier releases refuse.
@@ -99,6 +101,11 @@ pub fn of_merged_tables(name: &str) -> Option<&'static KeySpec> {
 /// The scope of the key with this name. `None`: the table has no such key.
 pub fn scope_in(table: &[&'static KeySpec], name: &str) -> Option<Scope> {
     find(&[table], name).map(KeySpec::scope)
+}
+
+/// Whether this key of a `[[vip]]` has [`Flag::FileWins`].
+pub fn file_wins(name: &str) -> bool {
+    find(&[vip::ALL], name).is_some_and(|key| key.is(Flag::FileWins))
 }
 
 /// The names of the keys that have the flag, in any table.

@@ -132,6 +132,25 @@ impl Sources<'_> {
                 }
             }
         }
+        keys.extend(self.overridden_routing());
+        keys
+    }
+
+    /// The routes and rules that are not those of the cluster settings, such as `routes of vip web`.
+    fn overridden_routing(&self) -> Vec<String> {
+        let mut keys = Vec::new();
+        if !self.config.vips.iter().any(|vip| vip.has_own_routes || vip.has_own_rules) {
+            return keys;
+        }
+        let Ok((_, shared)) = cluster_and_vips(&self.settings.to_string(), "".as_ref()) else { return keys };
+        for (vip, shared) in self.config.vips.iter().zip(shared) {
+            if vip.routes != shared.routes {
+                keys.push(format!("routes of vip {}", vip.name));
+            }
+            if vip.rules != shared.rules {
+                keys.push(format!("rules of vip {}", vip.name));
+            }
+        }
         keys
     }
 
@@ -196,7 +215,7 @@ impl Sources<'_> {
         let mut values = self.shared(&Table::of_vip(vip, Some(written)));
         for (table, origin) in [(Some(written), self.shared_origin()), (own, Origin::File)] {
             let is_used = |name: &str| match key::scope_in(key::vip::ALL, name) {
-                None | Some(Scope::Cluster) => false,
+                None | Some(Scope::Cluster) => key::file_wins(name),
                 Some(Scope::Withheld) => own.is_none() || origin == Origin::File,
                 _ if name == key::vip::SMTP_ALERT.name() => {
                     table.and_then(|table| table[name].as_bool()) == Some(vip.notify.alert)

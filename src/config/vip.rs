@@ -28,6 +28,9 @@ pub struct Vip {
     /// Routes are added after the addresses and removed before them.
     pub routes: Vec<Route>,
     pub rules: Vec<Rule>,
+    /// The node's file has the key `routes` for this VIP, even if the list is empty.
+    pub has_own_routes: bool,
+    pub has_own_rules: bool,
     /// Interface of the addresses that name none themselves. `None` only on a witness, which owns no VIP.
     pub interface: Option<String>,
     /// The node's file names the interface in the VIP's own table.
@@ -207,6 +210,8 @@ pub(super) fn read_common(
         excluded,
         routes: Vec::new(),
         rules: Vec::new(),
+        has_own_routes: section.has(key::vip::ROUTES),
+        has_own_rules: section.has(key::vip::RULES),
         interface,
         has_own_interface: section.has(key::vip::INTERFACE),
         find_interface: false,
@@ -281,6 +286,14 @@ pub(super) fn keep_local_keys(vip: &mut Vip, own: &Vip) {
             }
         }
     }
+    if own.has_own_routes {
+        vip.routes.clone_from(&own.routes);
+        vip.has_own_routes = true;
+    }
+    if own.has_own_rules {
+        vip.rules.clone_from(&own.rules);
+        vip.has_own_rules = true;
+    }
     vip.priority = own.priority;
     vip.notify = Notify { alert: vip.notify.alert || own.notify.alert, ..own.notify.clone() };
 }
@@ -302,6 +315,8 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         find_interface,
         // Each host has its own: see `keep_local_keys`.
         has_own_interface: _,
+        has_own_routes: _,
+        has_own_rules: _,
         priority: _,
         interface: _,
         notify: _,

@@ -1,5 +1,7 @@
 //! Cluster settings, which are changed on one node and apply to all.
 
+mod routes;
+
 use crate::in_parallel;
 use crate::lab::{Lab, answering_host};
 use crate::orders::ends;

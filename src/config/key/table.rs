@@ -133,8 +133,8 @@ keys! {
             example(r#"["10.0.0.100/24"]"#), keepalived("virtual_ipaddress");
         INTERFACE("interface", HostOverrides, Trimmed): String = text(interface);
         LABEL("label", HostOverrides): String = text(place::checked_label);
-        ROUTES("routes", Cluster), keepalived("virtual_routes");
-        RULES("rules", Cluster), keepalived("virtual_rules");
+        ROUTES("routes", Cluster, FileWins), keepalived("virtual_routes");
+        RULES("rules", Cluster, FileWins), keepalived("virtual_rules");
         PREEMPT("preempt", Cluster, Switch, AlwaysShown): bool = boolean, default("true");
         PREEMPT_DELAY("preempt_delay", Cluster, Caseless, AlwaysShown): Duration = time(ZERO..=SECOND * 1000),
             default("'0s'");

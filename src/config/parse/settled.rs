@@ -1,6 +1,6 @@
 //! Reads the cluster settings for one node.
 
-use super::{Problems, Section, Seen, check, document, hooks, shared, vips};
+use super::{Problems, Section, Seen, check, document, hooks, routing, shared, vips};
 use crate::config::hooks::Notify;
 use crate::config::node::any_node;
 use crate::config::vip::keep_local_keys;
@@ -21,8 +21,8 @@ pub(super) struct ClusterSettings<'t> {
     pub withheld: Vec<(VipId, Notify)>,
 }
 
-/// Parses the cluster settings for this node. `own` are the VIPs of its file: they set the interfaces, labels, priorities
-/// and notifications on this host. `programs`: the directory of the programs that the settings may name.
+/// Parses the cluster settings for this node. `own` are the VIPs of its file: they set the interfaces, labels, priorities,
+/// routes, rules and notifications on this host. `programs`: the directory of the programs that the settings may name.
 pub(super) fn read<'t>(
     settings: &'t Settings,
     node: &Node,
@@ -54,13 +54,14 @@ pub(super) fn read<'t>(
     for (at, vip) in counterparts(&vips, own).into_iter().zip(&mut vips) {
         let alert = Notify { alert: vip.notify.alert, ..Notify::default() };
         let notify = Notify { alert: false, ..std::mem::replace(&mut vip.notify, alert) };
-        vip.has_own_interface = false;
+        (vip.has_own_interface, vip.has_own_routes, vip.has_own_rules) = (false, false, false);
         match at {
             Some(at) => keep_local_keys(vip, &own[at]),
             None if notify != Notify::default() => withheld.push((vip.id, notify)),
             None => {}
         }
     }
+    routing::keep_unique(&mut vips, &mut seen);
     seen.vips.clone_from(&vips);
     seen.with_interface.clear();
     problems.into_result(cluster.map(|cluster| ClusterSettings { cluster, vips, seen, tables, withheld }))
@@ -147,6 +148,24 @@ mod tests {
             let vip = &parse(file, &format!("[[vip]]\n{keys}")).unwrap().vips[0];
             assert_eq!((vip.interface.as_deref(), vip.priority), (Some("eth1"), Some(Priority(7))));
         }
+    }
+
+    #[test]
+    fn routes_and_rules_of_the_file_replace_the_shared_ones() {
+        let vip = "[[vip]]\naddresses = '10.0.0.9'\n";
+        let (route, rule) = ("default dev eth0", "fwmark 1 table 1");
+        let shared = format!("{vip}routes = '{route}'\nrules = '{rule}'");
+        for (keys, expected) in [
+            ("", vec![route, rule]),
+            ("routes = 'default dev eth1'", vec!["default dev eth1", rule]),
+            ("routes = []\nrules = 'fwmark 2 table 1'", vec!["fwmark 2 table 1"]),
+        ] {
+            let Vip { routes, rules, .. } = &parse(&format!("{vip}{keys}"), &shared).unwrap().vips[0];
+            let texts = routes.iter().map(|route| &*route.text).chain(rules.iter().map(|rule| &*rule.text));
+            assert_eq!(texts.collect::<Vec<_>>(), expected);
+        }
+        let moved = format!("{vip}{}", shared.replace("0.9", "0.8"));
+        assert_eq!(parse(&shared, &moved).unwrap().vips.iter().flat_map(|vip| &vip.routes).count(), 1);
     }
 
     #[test]
