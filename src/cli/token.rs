@@ -162,7 +162,17 @@ fn create(args: &Create, paths: &Paths) -> Result<String, u8> {
     // The new node gets the checks of the cluster settings anyway.
     let shared = state::load_settings(&paths.state_dir)
         .is_some_and(|settings| config::checks_of(&settings.text).iter().any(|(_, kind)| kind == "nginx"));
-    Ok(instructions(args, &token, config.node.listen, nginx && !shared))
+    Ok(instructions(args, &token, config.node.listen, nginx && !shared)
+        + advice(*role, &config.cluster.managed_from))
+}
+
+/// A witness often runs on a host that is trusted less than the members.
+fn advice(role: Role, managed_from: &[String]) -> &'static str {
+    if role != Role::Witness || !managed_from.is_empty() {
+        return "";
+    }
+    "\nA witness can change the VIPs, routes and checks of all nodes. To limit that, list the\n\
+     trusted nodes as managed_from in [cluster]: haclusterd settings edit\n"
 }
 
 /// The role of a member. A voter is also known if this daemon has never been in contact with it.
@@ -212,4 +222,15 @@ fn list(tokens: &[TokenSummary], output: print::Output) -> String {
         rows.push(cells.map(Cell::from).to_vec());
     }
     table::render(&rows, false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_for_a_witness_advises_managed_from_until_it_is_set() {
+        assert!(advice(Role::Witness, &[]).contains("managed_from"));
+        assert_eq!([advice(Role::Witness, &["lb1".into()]), advice(Role::Member, &[])], ["", ""]);
+    }
 }
