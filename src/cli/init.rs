@@ -88,7 +88,7 @@ pub(super) fn init(
         new.by_subnet.retain(|_| !announce.is_routed());
         NewNode { balance: balance.into(), announce, ..new }
     });
-    let text = match &new {
+    let mut text = match &new {
         Some(new) => new.to_toml(None),
         None => config::read(&paths.config).map_err(|error| error.to_string())?,
     };
@@ -96,13 +96,15 @@ pub(super) fn init(
     config.find_interfaces(&local::networks().unwrap_or_default());
     new_node::refuse_used_host(paths, new.is_some())?;
     let settings = config.first_settings(&new.as_ref().map(NewNode::shared_check).unwrap_or_default());
-    if new.is_some() {
+    // Longer ones cannot be sent. Each node then uses its file.
+    let settings = (settings.len() <= MAX_TEXT).then_some(settings);
+    if let Some(new) = &new {
+        text = new.to_toml_beside(None, settings.as_deref().unwrap_or_default());
         write_config(&paths.config, &text)?;
     }
     let Config { node, cluster, .. } = &config;
     let created = create_cluster(&paths.state_dir, &node.name, node.role, |document| {
-        // Longer ones cannot be sent. Each node then uses its file.
-        if settings.len() <= MAX_TEXT {
+        if let Some(settings) = settings {
             document.settings = Settings { version: 1, text: settings };
             document.changes[0].id = Change::settings_id(0);
         }

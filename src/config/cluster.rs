@@ -107,6 +107,19 @@ fn timers(
     timers
 }
 
+fn timer_lines(Timers { advert, lease }: Timers) -> String {
+    text_line(key::cluster::ADVERT_INTERVAL, show(advert)) + &text_line(key::cluster::LEASE, show(lease))
+}
+
+/// Replaces the timers that [`Cluster::to_toml`] has written by their profile, if they have one.
+pub(super) fn with_profile(text: &str) -> String {
+    let mut text = text.to_owned();
+    for (name, timers) in super::profiles() {
+        text = text.replace(&timer_lines(timers), &text_line(key::cluster::PROFILE, name));
+    }
+    text
+}
+
 impl Cluster {
     /// The table `[cluster]`.
     pub(super) fn to_toml(&self) -> String {
@@ -114,7 +127,7 @@ impl Cluster {
             voters_max,
             strict_pair,
             pair_fallback,
-            timers: Timers { advert, lease },
+            timers,
             gateway,
             strict_health,
             release_if_all_failed,
@@ -122,8 +135,7 @@ impl Cluster {
             level,
         } = self;
         let mut text = String::from("[cluster]\n") + &line(key::cluster::VOTERS_MAX, voters_max);
-        text += &text_line(key::cluster::ADVERT_INTERVAL, show(*advert));
-        text += &text_line(key::cluster::LEASE, show(*lease));
+        text += &timer_lines(*timers);
         if *strict_pair {
             text += &text_line(key::cluster::ON_MINORITY, "release");
         }

@@ -4,7 +4,7 @@ use super::key::{self, KeySpec};
 use super::parse::shared::NODE;
 use super::parse::values::{as_typed, show};
 pub(super) use super::vip::shared_vip;
-use super::{Announce, Config};
+use super::{Announce, Cluster, Config, cluster};
 use haclusterd_proto::{Level, Priority, Role};
 use ipnet::IpNet;
 use std::fmt::{Display, Write};
@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(super) const VIP: &str = "\n[[vip]]\n";
 /// The line of a `[[vip]]` whose connections end with a move.
 pub const NO_FINISH: &str = "finish = \"0s\"\n";
-/// Begins the cluster settings that `init` makes.
+/// Begins the cluster settings that `init` makes. Stored settings and operators' files are recognized by this wording.
 pub const SETTINGS_HEADER: &str = "# The settings of all nodes. To change them: haclusterd settings edit\n";
 /// Comments in a new node's file, with and without the shared tables.
 const WITH_SHARED: &str = "
@@ -57,6 +57,21 @@ impl NewNode {
     /// after it has joined.
     #[must_use]
     pub fn to_toml(&self, shared: Option<&str>) -> String {
+        self.without_check(shared) + &self.nginx()
+    }
+
+    /// Like [`NewNode::to_toml`], but without a check that only repeats the one in the cluster `settings`. Such a copy would
+    /// stay in force when the check is removed there.
+    #[must_use]
+    pub fn to_toml_beside(&self, shared: Option<&str>, settings: &str) -> String {
+        let has_own_keys =
+            self.nginx_pid.is_some() || self.nginx_url.is_some() && self.shared_url().is_none();
+        let in_settings = check_tables(settings);
+        let is_shared = check_tables(&self.shared_check()).iter().all(|check| in_settings.contains(check));
+        if is_shared && !has_own_keys { self.without_check(shared) } else { self.to_toml(shared) }
+    }
+
+    fn without_check(&self, shared: Option<&str>) -> String {
         let mut text = String::from(
             "# Configuration of haclusterd. After a change: haclusterd check && haclusterd reload\n\n[node]\n",
         );
@@ -81,7 +96,7 @@ impl NewNode {
         }
         match shared {
             Some("") => text.push_str(WITHOUT_SHARED),
-            Some(shared) => text = text + WITH_SHARED + shared,
+            Some(shared) => text = text + WITH_SHARED + &cluster::with_profile(shared),
             None => {
                 text.push_str(WITH_SHARED);
                 text += "[cluster]\n";
@@ -103,7 +118,6 @@ impl NewNode {
                 }
             }
         }
-        text.push_str(&self.nginx());
         text
     }
 
@@ -120,16 +134,17 @@ impl NewNode {
         if !self.nginx {
             return String::new();
         }
-        let url = self.nginx_url.as_deref().and_then(|url| as_typed(url, super::url).ok()).and_then(|url| {
-            let (ip, text) = (url.address.ip(), url.text.expose());
-            let host = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
-            let own = (ip == self.listen.ip()).then(|| text.replacen(&host, NODE, 1));
-            if ip.is_loopback() { Some(text.to_owned()) } else { own.filter(|text| text.contains(NODE)) }
-        });
-        format!(
-            "\n[[check]]\nkind = \"nginx\"\n{}",
-            url.map(|url| text_line(key::check::URL, url)).unwrap_or_default()
-        )
+        let url = self.shared_url().map(|url| text_line(key::check::URL, url));
+        format!("\n[[check]]\nkind = \"nginx\"\n{}", url.unwrap_or_default())
+    }
+
+    /// The URL of the check as all nodes can use it. `None`: there is none, or it only applies to this host.
+    fn shared_url(&self) -> Option<String> {
+        let url = as_typed(self.nginx_url.as_deref()?, super::url).ok()?;
+        let (ip, text) = (url.address.ip(), url.text.expose());
+        let host = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
+        let own = (ip == self.listen.ip()).then(|| text.replacen(&host, NODE, 1));
+        if ip.is_loopback() { Some(text.to_owned()) } else { own.filter(|text| text.contains(NODE)) }
     }
 
     /// The `[[check]]` for nginx, or an empty text if it is not wanted.
@@ -152,6 +167,11 @@ impl NewNode {
     }
 }
 
+fn check_tables(text: &str) -> Vec<toml::Value> {
+    let tables: toml::Table = text.parse().unwrap_or_default();
+    tables.get("check").and_then(toml::Value::as_array).cloned().unwrap_or_default()
+}
+
 impl Config {
     /// The text of `[cluster]` and `[[vip]]`, which a joining node gets because they must be the same on every node.
     #[must_use]
@@ -162,7 +182,8 @@ impl Config {
     /// The first cluster settings of a cluster that this node creates. `checks`: further tables.
     #[must_use]
     pub fn first_settings(&self, checks: &str) -> String {
-        let mut text = SETTINGS_HEADER.to_owned() + &self.cluster.to_toml();
+        let cluster = Cluster { level: self.cluster.level.max(Level::RECOVERIES), ..self.cluster.clone() };
+        let mut text = SETTINGS_HEADER.to_owned() + &cluster.to_toml();
         for vip in &self.vips {
             text += &shared_vip(vip);
             // For nodes that do not find the subnet.
@@ -271,6 +292,34 @@ mod tests {
         let first = parse(&new_node().to_toml(None));
         let joined = parse(&NewNode { name: "lb2".into(), ..new_node() }.to_toml(Some(&first.shared_toml())));
         assert_eq!((joined.vips, joined.cluster), (first.vips.clone(), first.cluster.clone()));
+    }
+
+    #[test]
+    fn file_only_has_the_check_if_the_settings_lack_a_part_of_it() {
+        for (pid, url, is_in_file) in [
+            (None, None, false),
+            (None, Some("http://127.0.0.1/up"), false),
+            (None, Some("http://10.0.0.11/up"), false),
+            (None, Some("http://172.17.0.2/up"), true),
+            (Some("/run/n.pid"), None, true),
+        ] {
+            let new =
+                NewNode { nginx_pid: pid.map(Into::into), nginx_url: url.map(Into::into), ..new_node() };
+            assert_eq!(new.to_toml_beside(None, &new.shared_check()).contains("[[check]]"), is_in_file);
+            assert!(new.to_toml_beside(None, "").contains("[[check]]"));
+        }
+    }
+
+    #[test]
+    fn first_settings_have_the_level_although_the_file_lacks_it() {
+        let config = parse("[node]\nname = 'lb1'\nlisten = '10.0.0.11'");
+        assert!(config.first_settings("").contains("level = 2\n"));
+    }
+
+    #[test]
+    fn profile_can_be_changed_in_the_file_of_a_joined_node() {
+        let joined = new_node().to_toml(Some(&parse(&new_node().to_toml(None)).shared_toml()));
+        assert_eq!(parse(&joined.replace("\"lan\"", "\"fast\"")).cluster.timers.lease.as_millis(), 150);
     }
 
     #[test]

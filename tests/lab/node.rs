@@ -217,9 +217,12 @@ impl Node {
     /// Applies `config_changes` and appends `extra_config`.
     fn apply_config_changes(&self) {
         let replaced = |text: String, (old, new): &(&str, String)| text.replace(old, new);
+        let mut config = self.config();
+        if self.finds_nginx && !self.only_votes && !config.contains("[[check]]") {
+            config += "\n[[check]]\nkind = \"nginx\"\n";
+        }
         self.set_config(
-            &(self.config_changes.iter().fold(with_long_check(&self.config()), replaced)
-                + &self.extra_config),
+            &(self.config_changes.iter().fold(with_long_check(&config), replaced) + &self.extra_config),
         );
     }
 
