@@ -67,7 +67,8 @@ Exit codes:
     /// Replace the cluster settings on all nodes.
     #[command(after_help = "\
 The file can have [cluster], [[vip]], [[check]], [[hook]] and [mail]. It replaces
-all of them. New timers take effect when a node restarts.
+all of them. But a file with only [cluster] and [[vip]] keeps the others, unless it
+has the first comment of `settings show`. New timers take effect at a restart.
 
 Example: haclusterd settings apply settings.toml
 
@@ -132,13 +133,15 @@ pub(super) fn run(command: &Command, socket: &Path) -> u8 {
         Command::Undo { to, confirmation, force } => {
             undo(*to, confirmation, *force, socket).unwrap_or_else(|code| code)
         }
-        Command::Apply { file, dry_run, force } => match read(file) {
-            Ok(text) if *dry_run => {
-                ask::print_or_fail(try_change(SettingsRequest::Apply { text }, *force, socket))
+        Command::Apply { file, dry_run, force } => {
+            match read(file).inspect(|text| note_kept_tables(text, socket)) {
+                Ok(text) if *dry_run => {
+                    ask::print_or_fail(try_change(SettingsRequest::Apply { text }, *force, socket))
+                }
+                Ok(text) => change(SettingsRequest::Apply { text }, *force, socket),
+                Err(error) => fail(&format!("{}: {error}", file.display())),
             }
-            Ok(text) => change(SettingsRequest::Apply { text }, *force, socket),
-            Err(error) => fail(&format!("{}: {error}", file.display())),
-        },
+        }
     }
 }
 
@@ -281,6 +284,17 @@ pub(super) fn change(request: SettingsRequest, force: Force, socket: &Path) -> u
 pub(super) fn is_used_by_all(snapshot: &Snapshot) -> bool {
     let mut alive = snapshot.members.iter().filter(|member| member.state == MemberState::Alive);
     alive.all(|member| member.settings_version == snapshot.cluster.settings_version)
+}
+
+fn note_kept_tables(text: &str, socket: &Path) {
+    if let Ok(Response::Done(present)) =
+        control::ask(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)
+        && config::settle::keeps_tables(&present, text)
+    {
+        print::error(
+            "note: checks, hooks and mail stay, because the file has none; to remove them: haclusterd settings edit",
+        );
+    }
 }
 
 /// The names of the checks in the cluster settings.

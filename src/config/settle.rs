@@ -1,6 +1,11 @@
 //! Edits the text of the cluster settings. Comments and formatting are kept.
 
+mod replacement;
+mod summary;
+
 use super::key::{self, Flag};
+pub use replacement::{keeps_tables, with_kept_tables, without_replaced_timers};
+pub use summary::summary;
 use toml_edit::visit_mut::{VisitMut, visit_table_like_kv_mut};
 use toml_edit::{DocumentMut, Item, KeyMut, TomlError, Value, value};
 
@@ -17,7 +22,8 @@ pub fn parse(text: &str) -> Result<DocumentMut, String> {
 
 /// Adds the version at the top, so that the text an operator edits names the version it was made from.
 pub fn with_version(text: &str, version: u64) -> Result<String, TomlError> {
-    let mut document: DocumentMut = format!("{VERSION} = 0\n\n{}", text.trim_start()).parse()?;
+    let text = replacement::with_header(text.trim_start());
+    let mut document: DocumentMut = format!("{VERSION} = 0\n\n{text}").parse()?;
     document[VERSION] = value(i64::try_from(version).unwrap_or(i64::MAX));
     Ok(document.to_string())
 }
@@ -26,9 +32,15 @@ pub fn with_version(text: &str, version: u64) -> Result<String, TomlError> {
 pub fn without_version(text: &str) -> Result<(Option<u64>, String), String> {
     let mut document = parse(text)?;
     let version = document.remove(VERSION).and_then(|version| version.as_integer());
-    let rest = document.to_string();
-    let removed_lines = text.lines().count().saturating_sub(rest.lines().count());
-    Ok((version.and_then(|version| version.try_into().ok()), "\n".repeat(removed_lines) + &rest))
+    Ok((
+        version.and_then(|version| version.try_into().ok()),
+        keeping_line_numbers(text, &document.to_string()),
+    ))
+}
+
+/// Begins `rest` with an empty line for each line that was removed from `text`, so that messages name the right lines.
+fn keeping_line_numbers(text: &str, rest: &str) -> String {
+    "\n".repeat(text.lines().count().saturating_sub(rest.lines().count())) + rest
 }
 
 /// Removes a `[[vip]]`. `index` is its position in the text, from 0.

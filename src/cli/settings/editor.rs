@@ -3,6 +3,7 @@
 use super::{Force, change, difference, dry_run, read};
 use crate::cli::prompt::{self, Confirmation};
 use crate::cli::{ANSWER_TIMEOUT, FAILED, ask, fail, print};
+use crate::config::{SETTINGS_HEADER, settle};
 use crate::io::cluster::identity::random;
 use crate::io::sys::command;
 use haclusterd_proto::control::{Request, SettingsRequest};
@@ -49,7 +50,9 @@ fn edit_file(
         if text.trim() == old.trim() {
             return Ok(ask::succeed("nothing was changed"));
         }
-        let request = SettingsRequest::Apply { text: text.clone() };
+        // Tables that were deleted in the editor are removed, even if the header was deleted too.
+        let header = if settle::keeps_tables(old, &text) { SETTINGS_HEADER } else { "" };
+        let request = SettingsRequest::Apply { text: format!("{header}{text}") };
         match dry_run(request.clone(), force, socket) {
             Ok(_) => {
                 print::text(&difference(old, &text));

@@ -55,7 +55,7 @@ impl Checker {
             }
             SettingsRequest::Undo { text, .. } => text.clone(),
             SettingsRequest::Apply { text } => settle::in_plain_spelling(&checked_text(
-                text,
+                &settle::without_replaced_timers(&base, &settle::with_kept_tables(&base, text)),
                 version,
                 earlier::is_made_by_init(&document.settings),
             )?),

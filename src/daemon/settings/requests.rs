@@ -29,20 +29,34 @@ pub(in crate::daemon) async fn change(
     request: SettingsRequest,
     caution: Caution,
 ) -> Result<(), String> {
+    let trial = trial(node, caution).await?;
+    // a03b87d recognizes these texts by their first words.
     let text = match &request {
-        SettingsRequest::Show | SettingsRequest::Apply { .. } => "new cluster settings".into(),
+        SettingsRequest::Show | SettingsRequest::Apply { .. } => format!(
+            "new cluster settings: {}",
+            summary(node, &checker, &request, &trial).unwrap_or("replaced".into())
+        ),
         SettingsRequest::Undo { to, .. } => format!("new cluster settings, as in version {to}"),
         SettingsRequest::Add { .. } => format!("VIP added: {}", request.added_addresses().join(", ")),
-        SettingsRequest::Set { name, .. } => format!("VIP changed: {name}"),
+        SettingsRequest::Set { name, .. } => {
+            let summary = summary(node, &checker, &request, &trial).unwrap_or_default();
+            format!("VIP changed: {}", summary.strip_prefix("vip ").unwrap_or(name))
+        }
         SettingsRequest::Remove { name } => format!("VIP removed: {name}"),
     };
-    let trial = trial(node, caution).await?;
     node.document
         .change_settings(
             text,
             Box::new(move |document| Ok(Some(checker.change(document, &request, &trial)?.0))),
         )
         .await
+}
+
+/// What the request changes in the newest settings that this node has. `None`: it does not fit them.
+fn summary(node: &Handles, checker: &Checker, request: &SettingsRequest, trial: &Trial) -> Option<String> {
+    let present = &node.document.newest().document;
+    let (next, _) = checker.change(present, request, trial).ok()?;
+    Some(settle::summary(&checker.base_text(present).ok()?, &next.settings.text))
 }
 
 /// Like [`show`], as if this change was made. A comment for each warning comes first.
