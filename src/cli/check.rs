@@ -5,9 +5,9 @@ pub(super) mod programs;
 mod reload;
 
 use super::table::{self, Cell, Tone};
-use super::{FAILED, Paths, SourceArgs, fail, human, print, running};
-use crate::config::Config;
+use super::{DEFAULT_CONFIG, FAILED, Paths, SourceArgs, fail, human, print, running};
 use crate::config::edit::Merged;
+use crate::config::{Config, Kind};
 use crate::daemon::start::{Configured, Files};
 use crate::daemon::{DaemonError, Options};
 use crate::engine::health::Outcome;
@@ -153,9 +153,50 @@ fn read(options: &Options, needs_state: bool) -> Result<(Configured, Vec<String>
     if let Some(warnings) = warnings {
         return Ok((Configured::read(&options.config, dir)?, warnings));
     }
-    let files = Files::read(options)?;
-    let warnings = files.warnings();
+    let files = match Files::read(options) {
+        Err(error) if !needs_state => return read_for_other_node(options, error),
+        files => files?,
+    };
+    let mut warnings = files.warnings();
+    if state::applied::has_earlier_release_run(dir) {
+        warnings.extend(changed_since_a03b87d(&files.configured.config));
+    }
     Ok((files.configured, warnings))
+}
+
+/// Reads a file with the name and address of another node. For any other file, returns the `error` of a start on this host.
+fn read_for_other_node(
+    options: &Options,
+    error: DaemonError,
+) -> Result<(Configured, Vec<String>), DaemonError> {
+    let DaemonError::OtherNode { key: "name", path, file: other, document: own } = &error else {
+        return Err(error);
+    };
+    let mut configured = Configured::read(&options.config, &options.state_dir)?;
+    let ip = configured.config.node.listen.ip();
+    if path.as_os_str() == DEFAULT_CONFIG || local::has_address(ip) && !ip.is_loopback() {
+        return Err(error);
+    }
+    // Its differences from this node's file are not an edit.
+    configured.edited = None;
+    let warning =
+        format!("the file is for {other}, but this host is {own}: the daemon would not start with it here");
+    Ok((configured, vec![warning]))
+}
+
+/// Warnings about checks that notice less than they did in a03b87d.
+fn changed_since_a03b87d(config: &Config) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for check in &config.checks {
+        if matches!(&check.kind, Kind::Nginx(nginx) if nginx.request.is_none()) {
+            warnings.push(format!(
+                "check {}: after this upgrade it requests no page, so it no longer notices a hung application behind \
+                 nginx; to keep that, add a line such as url = \"http://127.0.0.1/\" to the check",
+                check.name
+            ));
+        }
+    }
+    warnings
 }
 
 fn run_checks(config: Config) -> u8 {

@@ -99,7 +99,7 @@ pub struct Cli {
 pub struct Paths {
     /// Config file
     #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL_OPTIONS)]
-    #[arg(env = "HACLUSTERD_CONFIG", hide_env = true, default_value = "/etc/haclusterd/haclusterd.toml")]
+    #[arg(env = "HACLUSTERD_CONFIG", hide_env = true, default_value = DEFAULT_CONFIG)]
     config: PathBuf,
     /// This node's key and the cluster document
     #[arg(long, global = true, value_name = "DIR", help_heading = GLOBAL_OPTIONS)]
@@ -110,6 +110,8 @@ pub struct Paths {
     #[arg(env = "HACLUSTERD_SOCKET", hide_env = true, default_value = "/run/haclusterd/haclusterd.sock")]
     socket: PathBuf,
 }
+
+const DEFAULT_CONFIG: &str = "/etc/haclusterd/haclusterd.toml";
 
 impl Paths {
     /// Loads the configuration as a reload would: with the cluster settings, if there are any. A user who cannot read
