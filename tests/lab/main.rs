@@ -52,6 +52,7 @@ mod proxy;
 mod releases;
 mod rival;
 mod routers;
+mod scripts;
 mod secrets;
 mod secure;
 mod services;
