@@ -189,7 +189,8 @@ fn finish(
             let vips: Vec<_> = draft.iter().flat_map(|config| &config.vips).flat_map(Vip::ips).collect();
             let second_listen = args.node.second_for(&vips, new_node.listen);
             let interface = args.node.interface_for(vips, new_node.listen);
-            let text = NewNode { seeds, interface, second_listen, ..new_node }.to_toml(Some(&shared));
+            let text = NewNode { seeds, interface, second_listen, ..new_node }
+                .to_toml_beside(Some(&shared), &joined.document.settings.text);
             let written = write_config(&paths.config, &text);
             (text, written)
         }

@@ -158,7 +158,8 @@ impl Edit {
             let in_force = old.and_then(|old| present.find(old)).or_else(|| present.find(new));
             let is_replaced = |at: &usize| self.old.find(&present.vips[*at]).is_some();
             let Some(at) = in_force.or_else(|| present.named(new).filter(|at| !is_replaced(at))) else {
-                if new.is_only_for_host && !new.table.has(key::vip::NAME.name()) {
+                let declares = [key::vip::NAME.name(), key::vip::ROUTES.name(), key::vip::RULES.name()];
+                if new.is_only_for_host && !declares.iter().any(|key| new.table.has(key)) {
                     let text = format!(
                         "{label} is not added, because its table only has keys of this host; give it a `name`, or run \
                          `haclusterd vip add`"
@@ -200,7 +201,10 @@ impl Edit {
                 merger.merged.changes.push(format!("{label}: added"));
                 continue;
             };
-            let old = old.map_or_else(|| new.defaults(), |old| old.table.clone());
+            let mut old = old.map_or_else(|| new.defaults(), |old| old.table.clone());
+            if new.has_own_source {
+                old = old.with_key_of(&new.table, key::vip::ROUTES.name());
+            }
             let changes = merger.compare((place, &label), &old, &new.table, &present.vips[at].table);
             let table = document.get_mut("vip").and_then(|all| all.get_mut(at)?.as_table_like_mut());
             set_keys(table.ok_or("[[vip]] is not a table")?, &changes);

@@ -31,6 +31,8 @@ pub(super) struct SharedVip {
     pub interface: Option<String>,
     /// The table has keys of one host, and otherwise only says which VIP they are for.
     pub is_only_for_host: bool,
+    /// A route has a `src` that is not a VIP, so other hosts could not use it.
+    pub has_own_source: bool,
     pub table: Table,
     text: String,
 }
@@ -67,8 +69,15 @@ impl Shared {
                     })
                     .peekable();
                 (others.peek().is_some() || vip.addresses.iter().any(Address::is_placed))
-                    && others.all(|key| is_host_key(key))
+                    && others.all(|key| {
+                        is_host_key(key) || key::file_wins(key) && !table.contains_key(key::vip::NAME.name())
+                    })
             }),
+            has_own_source: vip
+                .routes
+                .iter()
+                .filter_map(|route| route.source)
+                .any(|ip| !vips.iter().flat_map(Vip::ips).any(|own| own == ip)),
             table: Table::of_vip(vip, Some(written)),
             text: shared_vip(vip),
         };
@@ -194,6 +203,13 @@ impl Table {
     /// The keys that such a table can have.
     pub fn rows(&self) -> &'static [&'static KeySpec] {
         if self.is_vip { key::vip::ALL } else { key::cluster::ALL }
+    }
+
+    /// The table with the value that `other` has for one key.
+    pub fn with_key_of(mut self, other: &Table, key: &str) -> Table {
+        self.values.extend(other.get(key).map(|value| (key.to_owned(), value.clone())));
+        self.written.insert(key.into());
+        self
     }
 
     /// Whether the text has the key.

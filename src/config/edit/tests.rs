@@ -164,3 +164,14 @@ fn differences_name_only_what_the_file_says() {
     ];
     assert_eq!(lines, expected);
 }
+
+#[test]
+fn route_from_a_hosts_own_address_stays_on_that_host() {
+    let both = format!("{WEB}{API}");
+    let own = format!(
+        "{WEB}[[vip]]\naddresses = ['10.0.0.101/24']\nroutes = ['10.9.0.0/24 via 10.0.0.1 src 10.0.0.11']"
+    );
+    assert_eq!(merge(WEB, &own, &both).unwrap().text, None);
+    assert_eq!(merge(&own, WEB, &both).unwrap().text, None);
+    assert!(merge(WEB, &own.replace("src 10.0.0.11", "src 10.0.0.101"), &both).unwrap().text.is_some());
+}

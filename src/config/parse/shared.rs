@@ -196,14 +196,19 @@ fn inherit<'t>(own: &mut Spanned<DeValue<'t>>, shared: &DeTable<'t>) {
 pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>) -> Vec<String> {
     let addresses = key::all().filter(|key| key.scope() == Scope::OwnAddressOnly);
     let mut targets = addresses.filter_map(|key| target(own.get(key.name())?.get_ref().as_str()?));
-    if is_hosts_own(own) || word(own, "kind") != word(shared, "kind") || targets.any(|ip| !ip.is_loopback()) {
+    // A file only supplies a URL that the shared hook lacks.
+    let replaces_hook = own.contains_key(key::hook::WEBHOOK.name()) && has_key_with(shared, Flag::Subject);
+    if is_hosts_own(own)
+        || replaces_hook
+        || word(own, "kind") != word(shared, "kind")
+        || targets.any(|ip| !ip.is_loopback())
+    {
         return Vec::new();
     }
     let mut inherited = Vec::new();
     for key in shared.keys().filter_map(|name| key::of_merged_tables(name.get_ref())) {
-        let is_replaced = key.is(Flag::Subject) && own.contains_key(key::hook::WEBHOOK.name());
         let could_leak = key.is(Flag::RoutesSecret) && has_key_with(own, Flag::Secret);
-        if !own.contains_key(key.name()) && !is_replaced && !could_leak {
+        if !own.contains_key(key.name()) && !could_leak {
             inherited.push(key.name().to_owned());
         }
     }
