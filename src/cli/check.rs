@@ -7,6 +7,7 @@ mod reload;
 use super::table::{self, Cell, Tone};
 use super::{DEFAULT_CONFIG, FAILED, Paths, SourceArgs, fail, human, print, running};
 use crate::config::edit::Merged;
+use crate::config::show::Sources;
 use crate::config::{Config, Kind};
 use crate::daemon::start::{Configured, Files};
 use crate::daemon::{DaemonError, Options};
@@ -73,6 +74,9 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
             return fail(&format!("{error}{}", note.unwrap_or_default()));
         }
     };
+    if let Some(why) = args.daemon.and_then(|_| reload::harm_of_restart(&configured, &options.socket)) {
+        return fail(&why);
+    }
     let mut refusal = configured.refusal_of_cluster(&options.state_dir);
     match reload::try_on_daemon(&configured, &options.socket) {
         Ok(found) => warnings.extend(found),
@@ -80,6 +84,7 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     }
     let Configured { mut config, mut advice, edited, file, settings, reader, .. } = configured;
     let mut notes = Vec::new();
+    let mut in_force = settings.as_ref().map(|settings| settings.text.clone()).unwrap_or_default();
     match refusal.map(Err).or(edited) {
         // The daemon would start, but without the edit.
         Some(Err(refusal)) if args.daemon.is_some() || args.run || !args.names.is_empty() => {
@@ -91,13 +96,15 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
             notes.extend(
                 changes.iter().map(|change| format!("a reload changes this for all nodes: {change}")),
             );
-            let next = text.or(settings.map(|settings| settings.text)).unwrap_or_default();
-            notes.extend(reader.differences(&file, &next));
+            in_force = text.unwrap_or(in_force);
+            notes.extend(reader.differences(&file, &in_force));
             warnings.extend(kept);
             (config, advice) = (edited.config, edited.advice);
         }
         None => notes.extend(settings.iter().flat_map(|settings| reader.differences(&file, &settings.text))),
     }
+    let overrides = Sources::new(&config, &file, &in_force).overrides();
+    notes.extend(overrides.iter().map(|key| format!("{key}: the file overrides the cluster settings")));
     notes.extend(config.unused_parts(&file));
     let known: Vec<&str> = config.checks.iter().map(|check| check.name.as_str()).collect();
     if let Some(name) = args.names.iter().find(|name| !known.contains(&name.as_str())) {

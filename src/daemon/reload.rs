@@ -13,6 +13,7 @@ use crate::config::show::Sources;
 use crate::config::{Config, Source, file, level};
 use crate::io::cluster::state;
 use crate::io::cluster::state::applied::Applied;
+use crate::io::sys::local;
 use haclusterd_proto::Priority;
 use haclusterd_proto::document::Document;
 use haclusterd_proto::settings::Settings;
@@ -23,7 +24,7 @@ use tokio::sync::oneshot;
 /// Maximum number of reloads that wait for an earlier one.
 const MAX_WAITING: usize = 8;
 const NOT_RELOADED: &str = "configuration not reloaded";
-const OVERTAKEN: &str = "the cluster settings were changed after it";
+const OVERTAKEN: &str = "the cluster settings have changed meanwhile";
 
 type Answer = oneshot::Sender<CommandResult>;
 
@@ -196,15 +197,20 @@ impl Reloader {
                 // This refusal comes first, because `--force` would not help.
                 active.checker_for(&checked.file).change_by_file(document, edit)?;
             }
-            checked.advice.extend(verdict?);
+            checked.advice.extend(verdict?.into_iter().chain(local::missing_interfaces(&checked.config)));
         }
         if let Some(key) = active.config().needs_restart(&checked.config) {
-            // The operator has asked for this edit, so the restart must propose it.
-            self.store(Applied { is_overtaken: false, ..self.applied.clone() });
-            return Err(format!(
-                "{}: {key} can only change when the daemon restarts",
-                active.reader().source.path().display()
-            ));
+            let path = active.reader().source.path().display();
+            let mut text = format!("{path}: {key} can only change when the daemon restarts");
+            // No reload could apply this edit, so the restart must.
+            if checked.edit.as_ref().is_some_and(Edit::changes_timers) {
+                self.store(Applied { is_overtaken: false, ..self.applied.clone() });
+                text += &format!(
+                    "\nthe restart changes this for all nodes: {}",
+                    checked.merged.changes.join("; ")
+                );
+            }
+            return Err(text);
         }
         Ok(checked)
     }

@@ -136,13 +136,21 @@ impl Configured {
     /// # Errors
     /// If a VIP would lose its owner.
     pub fn judge(&self, trial: &Trial) -> Result<(), String> {
-        let present = self.settings.as_ref().map_or("", |settings| &settings.text);
-        let (config, next) = match &self.edited {
-            Some(Ok(edited)) => (&edited.config, edited.merged.text.as_deref().unwrap_or(present)),
-            None if !self.file.is_empty() => (&self.config, present),
-            _ => return Ok(()),
+        let (Some(Ok(edited)), Some(present)) = (&self.edited, &self.settings) else {
+            return self.judge_host_keys(trial);
         };
-        trial.judge(config, [present, next]).map(drop)
+        trial
+            .judge(&edited.config, [&present.text, edited.merged.text.as_ref().unwrap_or(&present.text)])
+            .map(drop)
+    }
+
+    /// Like [`Configured::judge`], for the keys that a start applies without asking the cluster.
+    ///
+    /// # Errors
+    /// If a VIP would lose its owner.
+    pub fn judge_host_keys(&self, trial: &Trial) -> Result<(), String> {
+        let present = self.settings.as_ref().map_or("", |settings| &settings.text);
+        if self.file.is_empty() { Ok(()) } else { trial.judge(&self.config, [present; 2]).map(drop) }
     }
 
     /// Why the cluster would refuse the edit of the file, judged by the stored cluster document.

@@ -47,3 +47,10 @@ fn node_and_cluster(socket: &Path) -> Option<Config> {
     }
     Config::parse(&text, socket).ok()
 }
+
+/// Why a VIP would lose its owner if the daemon restarted now.
+pub(super) fn harm_of_restart(configured: &Configured, socket: &Path) -> Option<String> {
+    let trial = Trial::new(control::snapshot(socket, ANSWER_TIMEOUT).ok()?, Caution::Usual);
+    let why = configured.judge(&trial).or_else(|_| configured.judge_host_keys(&trial)).err()?;
+    Some(format!("a restart would apply an edit that `haclusterd reload` refuses:\n{why}"))
+}

@@ -70,7 +70,11 @@ impl Trial {
             if row.owner.is_none() && self.caution != Caution::AtStart {
                 continue;
             }
-            let mut outage = change.missing_interface(vip, row);
+            // A backup's own file takes the VIP from nobody.
+            let mut outage = None;
+            if row.owned_here || settings[0] != settings[1] {
+                outage = change.missing_interface(vip, row);
+            }
             if at < next.vips.len() {
                 outage =
                     outage.or_else(|| change.no_owner(vip, row)).or_else(|| change.missing_check(vip, row));
@@ -126,10 +130,11 @@ impl Change<'_> {
         let names: Option<BTreeSet<String>> =
             self.next.checks_of(vip).map(|all| all.into_iter().map(|track| track.check).collect());
         let keeps_checks = placement.role == row.role && names == row.checks.clone().map(BTreeSet::from_iter);
-        if keeps_checks && placement.only == row.only && !self.begins_releasing {
+        let keeps_shared_checks = self.shared_checks[0] == self.shared_checks[1];
+        if keeps_checks && keeps_shared_checks && placement.only == row.only && !self.begins_releasing {
             return None;
         }
-        let is_forecast_valid = keeps_checks && self.shared_checks[0] == self.shared_checks[1];
+        let is_forecast_valid = keeps_checks && keeps_shared_checks;
         let mut obstacles = Vec::new();
         for member in self.allowed(vip) {
             let obstacle = match self.obstacle(member, vip) {
@@ -204,7 +209,10 @@ impl Change<'_> {
         let [before, after] = self.shared_checks.each_ref().map(|all| all.get(check));
         if !is_here && (member.is_self || before.is_some() && after.is_none()) {
             None
-        } else if before != after {
+        } else if after.is_none() && before.is_some() && !member.is_self {
+            // That node's file may have the check, as this one's does, but its role must not depend on a guess.
+            reported(member, check).filter(|_| !self.next.is_role(check))
+        } else if after.is_some() && before != after {
             Some(Health::Unknown)
         } else {
             reported(member, check).or(member.is_self.then_some(Health::Unknown))

@@ -34,6 +34,10 @@ fn change_that_would_cause_an_outage_is_refused_on_every_way() {
                 ends(&lab, host, &command, 1, why);
                 ends(&lab, host, &format!("{command} --dry-run"), 1, why);
                 ends(&lab, host, &format!("{command} --dry-run --force"), 0, why);
+                // In a backup's file, this key takes the VIP from nobody.
+                if host == 2 && line.starts_with("interface") {
+                    continue;
+                }
                 add_key(&lab, host, line);
                 ends(&lab, host, "check", 1, why);
                 ends(&lab, host, "reload", 1, why);
@@ -59,9 +63,9 @@ fn trial_uses_what_other_nodes_report() {
     in_parallel(|| {
         let lab = Lab::form(THREE, VIP);
         add_key(&lab, 3, "interface = 'later0'");
-        ends(&lab, 3, "reload --force", 0, "it has no interface later0");
+        ends(&lab, 3, "reload", 0, "interface later0 does not exist");
         // What was already missing does not hinder other changes.
-        ends(&lab, 3, "reload", 0, "reloaded");
+        ends(&lab, 3, "vip set 10.0.0.100 --no-preempt", 0, "in force");
         lab.until("lb3 is unfit", |lab| lab.vip_status(1)["unfit_nodes"] == serde_json::json!(["lb3"]));
         ends(&lab, 1, "vip set 10.0.0.100 --only lb3", 1, "lb3 cannot serve it");
 
