@@ -92,9 +92,10 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
         }
         Some(Err(refusal)) => return fail(&refusal),
         Some(Ok(edited)) => {
+            let step = if edited.edit.changes_timers() { "restart" } else { "reload" };
             let Merged { text, changes, kept, .. } = edited.merged;
             notes.extend(
-                changes.iter().map(|change| format!("a reload changes this for all nodes: {change}")),
+                changes.iter().map(|change| format!("a {step} changes this for all nodes: {change}")),
             );
             in_force = text.unwrap_or(in_force);
             notes.extend(reader.differences(&file, &in_force));

@@ -250,6 +250,9 @@ impl Core {
     /// Runs until the engine has ended.
     async fn run(mut self, mut inbox: QueueReceiver<ToCore>) -> Core {
         self.process_initial_kernel_events().await;
+        if let Some(input) = self.executor.missing_interfaces() {
+            self.process(ToCore::Input(input)).await;
+        }
         // Only now, because resumed leases could end while the start waits for the disk.
         if self.resident {
             realtime::load_program();

@@ -170,6 +170,11 @@ impl Executor {
         inputs
     }
 
+    /// See [`Interfaces::missing_states`].
+    pub fn missing_interfaces(&self) -> Option<Input> {
+        self.interfaces.missing_states()
+    }
+
     /// Completes what [`Executor::perform`] has begun and other nodes need not wait for. Returns the engine's inputs that result.
     pub async fn complete(&mut self) -> Vec<Input> {
         let Executor { interfaces, installer, finisher, real_server, .. } = self;

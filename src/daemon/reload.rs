@@ -150,7 +150,13 @@ impl Reloader {
         };
         let text = format!("an edit of the file waits for {step}");
         if !merged.changes.is_empty() {
-            return Some(format!("{text}: {}", merged.changes.join("; ")));
+            let doubt = match self.applied.is_overtaken {
+                true => {
+                    "; the cluster settings have changed since, so take it out of the file if it was undone"
+                }
+                false => "",
+            };
+            return Some(format!("{text}: {}{doubt}", merged.changes.join("; ")));
         }
         let settings = Some(&self.seen.1).filter(|settings| settings.version > 0);
         let unedited = active.reader().parse(active.file(), settings).ok();

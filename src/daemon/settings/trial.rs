@@ -4,7 +4,7 @@
 //! result of a new check, counts in favor of the change.
 
 use crate::config::{self, Config, Vip};
-use crate::io::sys::netlink;
+use crate::io::sys::{local, netlink};
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{self, Health, Member, MemberState, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +85,10 @@ impl Trial {
         if outages.is_empty() || self.caution == Caution::Forced {
             return Ok(outages);
         }
-        Err(format!("{}\ncorrect that, or make the change anyway with --force", outages.join("\n")))
+        Err(format!(
+            "{}\ncorrect that, or add --force to the command that makes the change",
+            outages.join("\n")
+        ))
     }
 }
 
@@ -98,9 +101,14 @@ impl Change<'_> {
             Some(_) if vip.interface.as_deref() == Some(name) => netlink::index_of(&row.interface).is_none(),
             _ => row.interface == name || row.other_interfaces.iter().any(|other| other == name),
         };
-        let mut links = vip.all().filter_map(|address| vip.link_of(address));
-        let name = links.find(|name| !is_used(name) && netlink::index_of(name).is_none())?;
-        Some(format!("{} could no longer own {}: it has no interface {name}", me.name, vip.name))
+        let mut links = vip.all().filter_map(|address| vip.link_of(address)).filter(|name| !is_used(name));
+        let why = links.find_map(|name| match netlink::index_of(name) {
+            None => Some(format!("it has no interface {name}")),
+            Some(_) => {
+                (row.owned_here && local::is_down(name)).then(|| format!("its interface {name} is down"))
+            }
+        })?;
+        Some(format!("{} could no longer own {}: {why}", me.name, vip.name))
     }
 
     /// A check that the VIP would newly lack on this node as its owner, or on all nodes.

@@ -10,7 +10,7 @@ use crate::io::Inputs;
 use crate::io::fence::FenceEntry;
 use crate::io::fence::thread::FenceThread;
 use crate::io::sys::neighbor::Neighbor;
-use crate::io::sys::netlink::LOOPBACK;
+use crate::io::sys::netlink::{LOOPBACK, index_of};
 use crate::io::vrrp::adverts::Adverts;
 use crate::io::vrrp::no_accept;
 use crate::io::vrrp::virtual_mac::VirtualMacInterfaces;
@@ -301,6 +301,14 @@ impl Interfaces {
             self.vip_and_link(router.vip.id).is_some_and(|(_, link)| indexes.contains(&link.index))
         };
         self.routers.iter().filter(there).map(|router| self.source_input(router)).collect()
+    }
+
+    /// Reports the VIPs' interfaces that the host lacks. The kernel sends no event about them.
+    pub fn missing_states(&self) -> Option<Input> {
+        let is_missing = |name: &String| !self.links.contains_key(name) && index_of(name).is_none();
+        let vips = self.vips.iter().filter(|vip| vip.interface.as_ref().is_some_and(is_missing));
+        let states: Vec<_> = vips.map(|vip| self.state_for(vip)).collect();
+        (!states.is_empty()).then_some(Input::Interfaces(states))
     }
 
     /// Reports the state of one interface to the VIPs on it.

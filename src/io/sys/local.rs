@@ -7,6 +7,7 @@ use haclusterd_proto::Role;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use ipnet::IpNet;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -38,6 +39,13 @@ pub(crate) fn networks() -> nix::Result<Vec<(String, IpNet)>> {
         Some((name, IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?))
     };
     Ok(getifaddrs()?.filter_map(network).collect())
+}
+
+/// Whether an interface is known to be down, or to have no carrier.
+#[must_use]
+pub fn is_down(name: &str) -> bool {
+    let entry = getifaddrs().ok().and_then(|mut all| all.find(|entry| entry.interface_name == name));
+    entry.is_some_and(|entry| !entry.flags.contains(InterfaceFlags::IFF_RUNNING))
 }
 
 /// The network interface of this host whose subnet contains the address.

@@ -61,7 +61,9 @@ fn change_that_would_cause_an_outage_is_refused_on_every_way() {
 #[test]
 fn trial_uses_what_other_nodes_report() {
     in_parallel(|| {
-        let lab = Lab::form(THREE, VIP);
+        let mut lab = Lab::form(THREE, VIP);
+        lab.net.ip(1, "link add unplugged type veth peer name other");
+        ends(&lab, 1, "vip set 10.0.0.100 --interface unplugged", 1, "its interface unplugged is down");
         add_key(&lab, 3, "interface = 'later0'");
         ends(&lab, 3, "reload", 0, "interface later0 does not exist");
         // What was already missing does not hinder other changes.
@@ -83,6 +85,9 @@ fn trial_uses_what_other_nodes_report() {
         ends(&lab, 1, "vip set 10.0.0.100 --role db", 1, "lb2 fails the check db");
         ends(&lab, 1, "vip set 10.0.0.100 --only lb2", 0, "in force");
         lab.until_owned_by(2);
+        ends(&lab, 1, "vip set 10.0.0.100 --clear only", 0, "in force");
+        lab.node(3).restart();
+        until_status_has(&lab, 3, "interface later0 does not exist");
     });
 }
 
