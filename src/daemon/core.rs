@@ -536,8 +536,11 @@ impl Core {
         if self.config.later.is_some() {
             problems.push(ProblemKind::TimersWait.into());
         }
-        if self.engine.mode() != Mode::TwoNode && self.config.later.is_none() {
-            problems.extend(self.stalls.warning(&self.config.cluster.timers, clock::now()));
+        // Virtual routers have no lease.
+        if self.engine.mode() != Mode::TwoNode && self.config.later.is_none() && !self.config.vips.is_empty()
+        {
+            let is_migrated = self.config.program_rules != crate::config::ProgramRules::Strict;
+            problems.extend(self.stalls.warning(&self.config.cluster.timers, is_migrated, clock::now()));
         }
         let late = self.lateness.p999().unwrap_or_default();
         let limit = self.config.cluster.timers.lateness();

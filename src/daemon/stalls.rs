@@ -46,8 +46,8 @@ impl Stalls {
         (length > timers.lateness()).then_some(Input::Stalled { length, is_busy })
     }
 
-    /// The warning if stalls repeat.
-    pub fn warning(&self, timers: &Timers, now: Instant) -> Option<Problem> {
+    /// The warning if stalls repeat. `is_migrated`: the node runs a keepalived.conf in a cluster.
+    pub fn warning(&self, timers: &Timers, is_migrated: bool, now: Instant) -> Option<Problem> {
         let recent =
             || self.long.iter().filter(|(end, _)| now.since(*end) < MEMORY).map(|(_, length)| *length);
         // A stall can begin one interval before the thread is due.
@@ -56,12 +56,18 @@ impl Stalls {
             Some((name, _)) => format!("profile = \"{name}\""),
             None => format!("lease = \"{}s\"", ((longest * 2).as_secs() + 1).min(MAX_LEASE.as_secs())),
         };
+        let remedy = match is_migrated {
+            true => "VRRP waits longer: run `haclusterd migrate --undo` on each host".to_owned(),
+            false => {
+                format!("run `haclusterd settings edit`, and replace the timers in [cluster] by {setting}")
+            }
+        };
         (count > 1).then(|| {
             ProblemKind::Paused {
                 count,
                 minutes: MEMORY.as_secs() / 60,
                 longest_ms: longest.as_millis(),
-                setting: &setting,
+                remedy: &remedy,
             }
             .into()
         })
@@ -82,11 +88,12 @@ mod tests {
         assert!(stalls.after_wait(Some(at(2000)), &LAN, at(1000)).is_none());
         let pause = stalls.after_wait(Some(at(2000)), &LAN, at(2600));
         assert!(matches!(pause, Some(Input::Stalled { length, is_busy: false }) if length == MS * 600));
-        assert_eq!(stalls.warning(&LAN, at(2600)), None);
+        assert_eq!(stalls.warning(&LAN, false, at(2600)), None);
         assert!(matches!(stalls.after_work(&LAN, at(3000)), Some(Input::Stalled { is_busy: true, .. })));
-        assert!(stalls.warning(&LAN, at(3000)).unwrap().text.ends_with("profile = \"wan\""));
+        assert!(stalls.warning(&LAN, false, at(3000)).unwrap().text.ends_with("profile = \"wan\""));
+        assert!(stalls.warning(&LAN, true, at(3000)).unwrap().text.contains("migrate --undo"));
         stalls.after_wait(Some(at(4000)), &LAN, at(6000));
-        assert!(stalls.warning(&LAN, at(6000)).unwrap().text.ends_with("lease = \"5s\""));
-        assert_eq!(stalls.warning(&LAN, at(3000) + MEMORY), None);
+        assert!(stalls.warning(&LAN, false, at(6000)).unwrap().text.ends_with("lease = \"5s\""));
+        assert_eq!(stalls.warning(&LAN, false, at(3000) + MEMORY), None);
     }
 }

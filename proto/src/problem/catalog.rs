@@ -410,11 +410,9 @@ catalog! {
         each: error;
         text: "{node} cannot store its state, so it cannot vote on changes of the cluster: {error}";
     }
-    /// `setting`: timers that would have outlasted the pauses.
-    Paused { count: usize, minutes: u64, longest_ms: u128, setting: &'a str } = "host_paused", Reporter {
-        each: setting;
-        text: "this host paused {count} times in {minutes} minutes, for up to {longest_ms} ms, which ends a lease; run \
-               `haclusterd settings edit`, and replace the timers in [cluster] by {setting}";
+    Paused { count: usize, minutes: u64, longest_ms: u128, remedy: &'a str } = "host_paused", Reporter {
+        each: remedy;
+        text: "this host paused {count} times in {minutes} minutes, for up to {longest_ms} ms, which ends a lease; {remedy}";
     }
     Overloaded { why: &'a str } = "host_overloaded", Reporter {
         each: why;
