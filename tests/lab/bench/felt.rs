@@ -2,6 +2,7 @@
 //!
 //! Each round has new hosts. The systems run at the same time, each in a process of its own.
 
+use super::clients::{Client, Protocol, Request};
 use super::system::{HOSTS, SYSTEMS, System, SystemKind};
 use super::{PART_VARIABLE, results_directory};
 use crate::lab::answering_host;
@@ -9,10 +10,9 @@ use crate::net::CLIENT;
 use crate::rival::VIP;
 use crate::{PID_NAMESPACE, netns};
 use rustix::process::Signal;
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::Stdio;
-use std::thread::{sleep, spawn};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const TEST_NAME: &str = "bench::felt::clients";
@@ -119,70 +119,23 @@ fn round(kind: &SystemKind, (_, clients, inject): Fault, number: u32) -> Round {
     let name = answering_host(net, VIP).unwrap();
     let owner = (1..=HOSTS).find(|host| name == format!("lb{host}")).unwrap();
     let (fault_at, end) = (Instant::now() + BEFORE, Instant::now() + BEFORE + AFTER);
-    let new = net.inside(clients, move || new_connections(end));
-    let keep_alive = net.inside(clients, move || keep_alive(end));
-    let idle = net.inside(clients, move || idle(end));
+    let client =
+        move || Client { server: SocketAddr::new(VIP, 80), protocol: Protocol::Http, pause: PAUSE, end };
+    let new = net.inside(clients, move || slowest(&client().new_connections()));
+    let keep_alive = net.inside(clients, move || client().keep_alive());
+    let idle = net.inside(clients, move || client().idle());
     sleep(fault_at - Instant::now());
     inject(system.as_mut(), owner);
     // Most faults are made by a program, whose start takes longer than its end.
     let injected_at = Instant::now();
-    let (keep_alive, was_reset) = keep_alive.join().unwrap();
+    let requests = keep_alive.join().unwrap();
+    let was_reset = requests.iter().any(|request| request.was_repeated && request.host.is_some());
     let idle = idle.join().unwrap().map(|at| at.saturating_duration_since(injected_at));
-    Round { new: new.join().unwrap(), keep_alive, was_reset, idle }
+    Round { new: new.join().unwrap(), keep_alive: slowest(&requests), was_reset, idle }
 }
 
-fn left(end: Instant) -> Duration {
-    end.saturating_duration_since(Instant::now()).max(PAUSE)
-}
-
-/// Sends a request and reads its answer. Connects first if there is no connection.
-fn ask(stream: Option<TcpStream>, end: Instant) -> io::Result<TcpStream> {
-    let mut stream =
-        stream.map_or_else(|| TcpStream::connect_timeout(&SocketAddr::new(VIP, 80), left(end)), Ok)?;
-    stream.set_read_timeout(Some(left(end)))?;
-    stream.write_all(b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n")?;
-    if stream.read(&mut [0; 1000])? == 0 { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(stream) }
-}
-
-/// Repeats a request until it is answered. Returns the time, and the connection.
-fn insist(mut stream: Option<TcpStream>, end: Instant) -> Option<(Duration, TcpStream)> {
-    let began = Instant::now();
-    while Instant::now() < end {
-        match ask(stream.take(), end) {
-            Ok(stream) => return Some((began.elapsed(), stream)),
-            Err(_) => sleep(PAUSE),
-        }
-    }
-    None
-}
-
-/// The last requests must have time for an answer.
-fn is_time_left(end: Instant) -> bool {
-    left(end) > Duration::from_secs(1)
-}
-
-fn new_connections(end: Instant) -> Option<Duration> {
-    let mut all = Vec::new();
-    while is_time_left(end) {
-        all.push(spawn(move || Some(insist(None, end)?.0)));
-        sleep(PAUSE);
-    }
-    let times: Vec<_> = all.into_iter().map(|request| request.join().unwrap()).collect();
-    times.into_iter().try_fold(Duration::ZERO, |slowest, time| Some(slowest.max(time?)))
-}
-
-fn keep_alive(end: Instant) -> (Option<Duration>, bool) {
-    let mut stream = ask(None, end).unwrap();
-    let (first, mut slowest) = (stream.local_addr().unwrap(), Duration::ZERO);
-    while is_time_left(end) {
-        let Some((time, next)) = insist(Some(stream), end) else { return (None, false) };
-        (slowest, stream) = (slowest.max(time), next);
-        sleep(PAUSE);
-    }
-    (Some(slowest), stream.local_addr().unwrap() != first)
-}
-
-fn idle(end: Instant) -> Option<Instant> {
-    let outcome = ask(None, end).unwrap().read(&mut [0]);
-    (!outcome.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)).then(Instant::now)
+fn slowest(requests: &[Request]) -> Option<Duration> {
+    requests
+        .iter()
+        .try_fold(Duration::ZERO, |slowest, request| request.host.map(|_| slowest.max(request.wait())))
 }

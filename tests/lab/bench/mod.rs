@@ -8,6 +8,7 @@
 //! 5 ms, the switch asks all hosts who has the VIP, also those that are cut off.
 
 mod busy;
+pub mod clients;
 mod cost;
 mod course;
 mod fault;
