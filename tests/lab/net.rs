@@ -177,6 +177,15 @@ impl Net {
         run_in(&self.host(host), Command::new("ip").args(command.split(' ')))
     }
 
+    /// Runs several iproute2 commands on the host.
+    pub fn batch(self, host: usize, commands: impl Iterator<Item = String>) {
+        ip_batch(&["-n", &self.host(host)], commands);
+    }
+
+    pub fn switch_batch(self, commands: impl Iterator<Item = String>) {
+        ip_batch(&["-n", SWITCH], commands);
+    }
+
     /// Runs a program that must succeed on the host. Returns its output.
     pub fn must(self, host: usize, line: &str) -> String {
         let mut words = line.split(' ');

@@ -3,6 +3,7 @@
 use crate::net::Net;
 use crate::nginx::{Nginx, Options};
 use rustix::process::{Pid, Signal, kill_process_group};
+use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::PermissionsExt;
@@ -37,6 +38,9 @@ pub struct Keepalived {
     host: usize,
     dir: PathBuf,
     child: Option<Child>,
+    /// keepalived, or haclusterd under that name.
+    pub program: PathBuf,
+    pub variables: Vec<(&'static str, OsString)>,
 }
 
 impl KeepalivedCluster {
@@ -89,11 +93,18 @@ impl Keepalived {
     pub fn new(net: Net, dir: PathBuf, host: usize, config: &str) -> Keepalived {
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join("keepalived.conf"), config).unwrap();
-        Keepalived { net, host, dir, child: None }
+        Keepalived {
+            net,
+            host,
+            dir,
+            child: None,
+            program: "/usr/sbin/keepalived".into(),
+            variables: Vec::new(),
+        }
     }
 
     pub fn start_again(&mut self) {
-        self.child = Some(keepalived(self.net, &self.dir, self.host));
+        self.child = Some(keepalived(self));
     }
 
     /// Stops keepalived as an administrator would.
@@ -167,10 +178,11 @@ fn config(host: usize, script: &Path) -> String {
     )
 }
 
-fn keepalived(net: Net, dir: &Path, host: usize) -> Child {
+fn keepalived(Keepalived { net, host, dir, program, variables, .. }: &Keepalived) -> Child {
     let log = File::options().create(true).append(true).open(dir.join("log")).unwrap();
-    let mut command = net.command(host, "/usr/sbin/keepalived");
+    let mut command = net.command(*host, program.to_str().unwrap());
     command
+        .envs(variables.clone())
         .args(["--dont-fork", "--log-console", "--no-syslog", "--log-detail", "-c"])
         .arg(dir.join("checkers.pid"))
         .arg("-f")

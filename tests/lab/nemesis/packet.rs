@@ -134,8 +134,13 @@ fn filter(kinds: &[Vec<Condition>]) -> Vec<SockFilter> {
 
 /// Returns a socket that sends frames on this interface.
 pub fn sender(ifindex: u32) -> Socket {
+    bound(ifindex, 0)
+}
+
+/// A socket that sends frames on an interface, and receives those of one type.
+pub fn bound(ifindex: u32, ethertype: u16) -> Socket {
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(0))).unwrap();
-    socket.bind(&address(ifindex, 0)).unwrap();
+    socket.bind(&address(ifindex, ethertype)).unwrap();
     socket
 }
 

@@ -8,6 +8,7 @@ mod remedy;
 mod round;
 mod seen;
 mod site;
+mod versus;
 
 use crate::{in_parallel, with_ipvs};
 use round::{Outcome, Round};
@@ -77,20 +78,25 @@ fn rounds_of_make_test_have_a_short_past() {
     }
 }
 
-/// The seeds from `NEMESIS_SEED` on until `NEMESIS_SECONDS` have passed, but at least one. Without that variable: `fixed`.
 fn chosen_seeds_or(fixed: &'static [u64], may_balance: bool) -> Box<dyn Iterator<Item = u64>> {
+    match chosen_seeds(move |seed| Round::draw(seed, may_balance).to_string()) {
+        Some(seeds) => Box::new(seeds),
+        None => Box::new(fixed.iter().copied()),
+    }
+}
+
+/// The seeds from `NEMESIS_SEED` on until `NEMESIS_SECONDS` have passed, but at least one. `None`: that variable is not set.
+fn chosen_seeds(describe: impl Fn(u64) -> String) -> Option<impl Iterator<Item = u64>> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
-    let Some(first) = number("NEMESIS_SEED") else {
-        return Box::new(fixed.iter().copied());
-    };
+    let first = number("NEMESIS_SEED")?;
     let end = Instant::now() + Duration::from_secs(number("NEMESIS_SECONDS").unwrap_or(0));
     let texts = std::env::var("NEMESIS_FAULTS").unwrap_or_default();
     let mut seeds = (first..).take(MAX_SEEDS).filter(move |seed| {
-        let round = Round::draw(*seed, may_balance).to_string();
+        let round = describe(*seed);
         texts.split(',').any(|text| round.contains(text))
     });
     let first = seeds.next().expect("NEMESIS_FAULTS matches a site, a past or a fault");
-    Box::new([first].into_iter().chain(seeds.take_while(move |_| Instant::now() < end)))
+    Some([first].into_iter().chain(seeds.take_while(move |_| Instant::now() < end)))
 }
 
 /// Runs a round for each seed, also after a failure.

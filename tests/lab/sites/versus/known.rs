@@ -1,0 +1,57 @@
+//! The losses that the manual names, in its table "Where keepalived does better".
+
+use super::event::Event;
+use super::hosts::System;
+use super::plan::Plan;
+
+struct Loss {
+    /// The first words of its row.
+    situation: &'static str,
+    /// The measures that may be worse.
+    measures: &'static [&'static str],
+    applies: fn(&Plan, System) -> bool,
+}
+
+const ALL: [Loss; 3] = [
+    Loss {
+        situation: "the daemon hangs",
+        measures: &["failed", "wait ms"],
+        applies: |plan, _| matches!(plan.event, Event::DaemonPause(time) if time.as_secs() >= 3),
+    },
+    Loss {
+        situation: "in a cluster, the owner pauses",
+        measures: &["failed", "broken", "wait ms"],
+        applies: |plan, system| match plan.event {
+            Event::HostPause(time) | Event::DaemonPause(time) => {
+                system == System::Migrated && (300..3000).contains(&time.as_millis())
+            }
+            _ => false,
+        },
+    },
+    Loss {
+        situation: "in a cluster, two of three hosts crash",
+        measures: &["unserved", "failed", "broken", "wait ms"],
+        applies: |plan, system| {
+            system == System::Migrated && plan.hosts == 3 && matches!(plan.event, Event::SecondHostDown(_))
+        },
+    },
+];
+
+/// Those of the `worse` measures that no known loss explains. Prints the others.
+pub fn unexcused(plan: &Plan, system: System, mut worse: Vec<&'static str>) -> Vec<&'static str> {
+    for loss in ALL.iter().filter(|loss| (loss.applies)(plan, system)) {
+        let excused: Vec<_> = worse.extract_if(.., |name| loss.measures.contains(name)).collect();
+        if !excused.is_empty() {
+            println!("  known loss of {system:?}: {}: {}", loss.situation, excused.join(", "));
+        }
+    }
+    worse
+}
+
+#[test]
+fn manual_names_each_one() {
+    let manual = include_str!("../../../../docs/keepalived.md");
+    for Loss { situation, .. } in ALL {
+        assert!(manual.contains(&format!("\n| {situation}")), "{situation}");
+    }
+}
