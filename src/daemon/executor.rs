@@ -223,6 +223,8 @@ impl Executor {
     pub fn kernel_events(&mut self, events: Vec<netlink::Event>) -> Vec<Input> {
         let mut inputs: Vec<Input> = events.into_iter().flat_map(|event| self.kernel_event(event)).collect();
         inputs.extend(self.network_changes());
+        // Otherwise, a virtual router could start without its further links.
+        inputs.sort_by_key(|input| !matches!(input, Input::LinksDown(_)));
         inputs
     }
 

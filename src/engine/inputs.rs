@@ -66,6 +66,9 @@ impl Engine {
             }
             Input::LinksDown(all) => {
                 let mut all: BTreeMap<VipId, String> = all.into_iter().collect();
+                for router in self.routers.iter_mut() {
+                    router.set_link_down(all.get(&router.id()).cloned());
+                }
                 for vip in self.vips.change_all() {
                     vip.set_link_down(all.remove(&vip.id()), &mut self.outbox, now);
                 }

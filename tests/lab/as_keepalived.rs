@@ -315,6 +315,32 @@ fn link_local_address_is_served_on_two_links_and_outlasts_a_carrier() {
 }
 
 #[test]
+fn sync_group_follows_the_link_of_an_address() {
+    in_parallel(|| {
+        let site = Site::new(2);
+        for (host, priority) in [(1, 150), (2, 100)] {
+            site.net.must(host, "ip link add a0 up type veth peer name b0");
+            site.net.must(host, "ip link set b0 up");
+            let conf = format!(
+                "vrrp_sync_group G {{\n group {{\n A\n B\n}}\n}}\n{}{}",
+                instance("A", 51, priority, "10.0.0.100/24", ""),
+                instance("B", 52, priority, "10.5.0.1/24 dev a0", "dont_track_primary"),
+            );
+            site.start(host, &conf);
+        }
+        site.until_vip_on(1);
+        site.net.must(1, "ip link set b0 down");
+        site.until_vip_on(2);
+        site.until("status names the link", || {
+            let status = site.nodes[0].run(&["status"]);
+            !status.status.success() && String::from_utf8_lossy(&status.stdout).contains("interface a0")
+        });
+        site.net.must(1, "ip link set b0 up");
+        site.until_vip_on(1);
+    });
+}
+
+#[test]
 fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
     // The master must start again within three advert intervals.
     in_parallel(|| {

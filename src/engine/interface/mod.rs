@@ -227,7 +227,7 @@ pub enum Input {
     },
     /// What has happened lately at the VIPs of [`Action::WatchClients`].
     Traffic(Vec<(VipId, Traffic)>),
-    /// All VIPs of which an address or a route is on a further interface that cannot be used, each with the reason.
+    /// All VIPs and virtual routers that need a further interface that cannot be used, each with the reason.
     LinksDown(Vec<(VipId, String)>),
     /// Another host answered an ARP probe for the VIP or announced it.
     AddressAnswered {

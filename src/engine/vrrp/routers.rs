@@ -45,6 +45,9 @@ pub(crate) struct RouterState {
     /// The interface's hardware address, or why the interface cannot be used.
     #[serde(skip)] // the model has no virtual router
     interface: Result<MacAddr, Ineligible>,
+    /// Why a further interface that it needs cannot be used. `None`: all can.
+    #[serde(skip)] // the model has no virtual router
+    link_down: Option<Ineligible>,
     /// The address from which adverts are sent. `None`: the interface has none.
     primary: Option<IpAddr>,
     /// Whether `primary` was reported yet.
@@ -339,6 +342,7 @@ impl RouterState {
             router: Router::new(config.settings.clone()),
             local: Local::new(&config.name, config.announce_refresh),
             interface: Err(Ineligible::UnknownInterface),
+            link_down: None,
             primary: None,
             knows_primary: false,
             adopts: None,
@@ -374,8 +378,18 @@ impl RouterState {
     pub fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, now: Instant) {
         if state.is_ok() && self.interface.is_err() {
             self.local.addresses.announce_again(now);
+            self.local.forget_refusal();
         }
         self.interface = state;
+    }
+
+    /// Handles [`Input::LinksDown`](crate::Input::LinksDown). Unlike a VIP, the router is then ineligible: a low priority
+    /// would not move it to a backup that does not preempt.
+    pub fn set_link_down(&mut self, why: Option<String>) {
+        if why.is_none() && self.link_down.is_some() {
+            self.local.forget_refusal();
+        }
+        self.link_down = why.map(Ineligible::Reported);
     }
 
     /// Handles [`Input::AddressAnswered`](crate::Input::AddressAnswered).
@@ -452,7 +466,8 @@ impl RouterState {
     fn fault(&self, now: Instant) -> Option<Ineligible> {
         let why = if self.knows_primary { Ineligible::NoSourceAddress } else { Ineligible::UnknownInterface };
         let no_address = self.primary.is_none().then_some(why);
-        self.interface.clone().err().or(no_address).or_else(|| self.local.recent_failure(now))
+        let of_own_link = self.interface.clone().err().or(no_address);
+        of_own_link.or_else(|| self.link_down.clone()).or_else(|| self.local.recent_failure(now))
     }
 
     /// The router's priority, without its group. Checks do not change the priority 255, but can make the router

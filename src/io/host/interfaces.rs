@@ -2,6 +2,7 @@
 //! Turns changes into inputs for the engine.
 
 use super::own_addresses::OwnAddresses;
+use super::tracked_links::further_links;
 use super::verify::{Listener, Responses};
 use crate::config::{Address, Config, Vip, Vrrp, is_link_local};
 use crate::engine::Input;
@@ -329,16 +330,19 @@ impl Interfaces {
     /// Reports the states of all interfaces, for a new configuration.
     pub fn all_states(&mut self, fence: &FenceThread) -> Vec<Input> {
         let macs = self.update_macs(fence);
-        let changes = self.update_subnets().into_iter().chain(self.update_links());
+        // First, so that no new virtual router starts without its links.
+        self.update_links();
+        let links = Input::LinksDown(self.reported_links.clone());
+        let subnets = self.update_subnets();
         let interfaces = self.vips.iter().map(|vip| self.state_for(vip)).collect();
         let routers = self.routers.iter().map(|router| self.source_input(router));
         let unmanaged = self.vips.iter().map(|vip| self.unmanaged_address_input(vip));
-        [Input::Interfaces(interfaces)]
+        [links, Input::Interfaces(interfaces)]
             .into_iter()
             .chain(routers)
             .chain(unmanaged)
             .chain(macs)
-            .chain(changes)
+            .chain(subnets)
             .collect()
     }
 
@@ -366,17 +370,15 @@ impl Interfaces {
         })
     }
 
-    /// Reports the VIPs of which an address or a route has a further interface that is down. `None`: no change.
+    /// Reports the VIPs and virtual routers that need a further interface that is down. `None`: no change.
     pub fn update_links(&mut self) -> Option<Input> {
         let link_down = |vip: &Vip| {
-            let main = vip.interface.as_deref()?;
-            let of_routes = vip.routes.iter().flat_map(|route| &route.hops).map(|hop| hop.dev.as_deref());
-            let names = vip.all().map(|address| address.interface.as_deref()).chain(of_routes).flatten();
-            let is_down = |name: &&str| *name != main && self.links.get(*name).is_none_or(|link| !link.up);
-            let name = names.into_iter().find(is_down)?;
+            vip.interface.as_ref()?;
+            let is_down = |name: &&str| self.links.get(*name).is_none_or(|link| !link.up);
+            let name = further_links(vip, &self.routers).into_iter().find(is_down)?;
             Some((vip.id, format!("interface {name} is missing, is down or has no carrier")))
         };
-        let links: Vec<_> = self.cluster_vips().iter().filter_map(link_down).collect();
+        let links: Vec<_> = self.positions.values().map(|at| &self.vips[*at]).filter_map(link_down).collect();
         (links != self.reported_links).then(|| {
             self.reported_links.clone_from(&links);
             Input::LinksDown(links)

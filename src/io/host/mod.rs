@@ -13,6 +13,7 @@ pub(crate) mod reach;
 mod routing;
 mod source_rules;
 mod subnets;
+mod tracked_links;
 pub(crate) mod verify;
 
 pub use routing::routing_entries_of;
