@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// Maximum length of the reason in bytes. `members` shows it in one line.
 pub const MAX_REASON: usize = 256;
-/// Maximum number of MAC addresses. Even one interface for each VIP is unusual.
+/// Maximum number of MAC addresses in a record. A node with more sends all in its [`Readiness`](crate::readiness::Readiness).
 pub const MAX_MACS: usize = 16;
 /// Maximum number of nginx sockets that other nodes learn.
 pub const MAX_SOCKETS: usize = 8;

@@ -1,9 +1,9 @@
-//! What a forecast must know of a node besides its adverts.
+//! What other nodes must know of a node besides its adverts and its record, mostly for forecasts.
 //!
-//! A node sends this with its adverts to all members, unless it is empty. No election depends on it.
+//! A node sends this with its adverts to all members, unless it is empty. No grant depends on it.
 
-use crate::cluster::MAX_VIPS;
-use crate::units::VipId;
+use crate::cluster::{MAX_ADDRESSES, MAX_VIPS};
+use crate::units::{MacAddr, VipId};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
@@ -16,6 +16,8 @@ pub struct Readiness {
     pub answers: Vec<VipId>,
     /// Its virtual routers, ordered by ID. VRRP itself does not show backups.
     pub routers: Vec<(VipId, RouterRank)>,
+    /// All its MAC addresses, in ascending order. Empty: its record has room for them.
+    pub macs: Vec<MacAddr>,
 }
 
 /// The greatest one becomes the master.
@@ -31,7 +33,7 @@ impl Readiness {
     /// Returns true if the message keeps all limits. An honest node sends no other.
     #[must_use]
     pub fn is_sound(&self) -> bool {
-        self.answers.len().max(self.routers.len()) <= MAX_VIPS
+        self.answers.len().max(self.routers.len()) <= MAX_VIPS && self.macs.len() <= MAX_ADDRESSES + MAX_VIPS
     }
 
     /// `None`: the sender has no such virtual router.

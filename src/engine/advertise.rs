@@ -5,8 +5,9 @@ use crate::pace::Pace;
 use crate::reason;
 use crate::time::Instant;
 use haclusterd_proto::cluster::{Advert, Message};
-use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::member::{MAX_MACS, MemberRecord};
 use haclusterd_proto::{MacAddr, NodeId};
+use std::collections::BTreeSet;
 
 impl Engine {
     /// Sends an advert to all voters, and to all other members if there is news or their regular advert is due. Also sends the delayed answers.
@@ -93,13 +94,19 @@ impl Engine {
         }
     }
 
+    /// The MAC addresses from which this node may answer for a VIP, the most important first.
+    pub(crate) fn own_macs(&self) -> Vec<MacAddr> {
+        let of_vips = self.vips.iter().filter_map(|vip| vip.interface().ok());
+        let mut distinct = BTreeSet::new();
+        of_vips.chain(self.node.host.macs.iter().copied()).filter(|mac| distinct.insert(*mac)).collect()
+    }
+
     /// Publishes this node's member record if it has changed.
     pub(crate) fn publish(&mut self, now: Instant) {
         let (view, node) = (self.view(now), &self.node);
-        let vip_macs = self.vips.iter().filter_map(|vip| vip.interface().ok());
-        let mut macs: Vec<MacAddr> = vip_macs.chain(node.host.macs.iter().copied()).collect();
+        let mut macs = self.own_macs();
+        macs.truncate(MAX_MACS);
         macs.sort_unstable();
-        macs.dedup();
         let is_candidate =
             self.vips.iter().any(|vip| vip.is_owned_here() || vip.advertised_priority(&view).is_some());
         self.outbox.publish(MemberRecord {

@@ -13,7 +13,7 @@ use crate::vrrp::routers::VirtualRouters;
 use crate::{Action, Config, Engine, Input, Parts};
 use haclusterd_proto::cluster::{Advert, Answer, MAX_VIPS, Message, Release, Takeover, is_same};
 use haclusterd_proto::control::Mode;
-use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::member::{MAX_MACS, MemberRecord};
 use haclusterd_proto::{MacAddr, NodeId, VipId};
 use std::collections::BTreeMap;
 
@@ -118,7 +118,12 @@ impl Engine {
                     }
                 }
             }
-            Input::Macs(macs) => self.node.host.macs = macs,
+            Input::Macs(macs) => {
+                self.node.host.macs = macs;
+                if self.own_macs().len() > MAX_MACS {
+                    self.outbox.due.members_must_know_soon();
+                }
+            }
             Input::RealServers(all) => self.node.host.real_servers = all,
             Input::Sockets(sockets) => self.node.host.sockets = sockets,
             Input::Primary { vip, address } => {
@@ -174,7 +179,11 @@ impl Engine {
             }
             Message::Findings(findings) => self.receive_findings(from, findings, now),
             Message::Reach(reach) => self.receive_reach(from, reach, now),
-            Message::Readiness(readiness) => self.election.peers.set_readiness(from, readiness, now),
+            Message::Readiness(readiness) => {
+                if self.election.peers.set_readiness(from, readiness, now) {
+                    self.vips.mark_all();
+                }
+            }
             Message::Release(release) => self.receive_release(from, &release),
             Message::Silent(silent) => self.election.receive_silent(from, &silent),
         }

@@ -231,6 +231,7 @@ pub mod seeds {
             }),
             Message::Readiness(Readiness {
                 misses_gateway: true,
+                macs: vec![haclusterd_proto::MacAddr([2; 6])],
                 answers: vec![VipId(1)],
                 routers: vec![(
                     VipId(2),

@@ -21,6 +21,7 @@ mod edges;
 mod firewalls;
 mod hostile;
 mod liveness;
+mod many_links;
 mod many_vips;
 mod pace;
 mod pairs;

@@ -147,8 +147,7 @@ impl Election {
     /// The other member that has this MAC address, or had it until 10 s ago (C1). A host that has joined again has
     /// several records, of which that of its present node counts.
     pub fn member_of(&self, mac: MacAddr, now: Instant) -> Option<NodeId> {
-        let has = |peer: &Peer| peer.record().is_some_and(|record| record.macs.contains(&mac));
-        let best = self.peers.iter().filter(|(_, peer)| has(peer)).min_by_key(|(node, peer)| {
+        let best = self.peers.iter().filter(|(_, peer)| peer.has_mac(mac)).min_by_key(|(node, peer)| {
             (peer.left(), !peer.is_present(&self.timers, now), !self.voters.is_voter(*node))
         });
         let member = best.map(|(node, _)| node);

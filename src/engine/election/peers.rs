@@ -19,8 +19,8 @@ use std::time::Duration;
 /// Maximum number of other nodes.
 pub const MAX_PEERS: usize = 128;
 
-/// Maximum number of former hardware addresses: two for each node.
-const MAX_FORMER_MACS: usize = 2 * MAX_PEERS;
+/// Maximum number of former hardware addresses: all of two nodes with an interface for each VIP.
+const MAX_FORMER_MACS: usize = 4096;
 
 /// Time for which a node that has left is still listed.
 pub const LEFT_RETENTION: Duration = Duration::from_secs(3600);
@@ -67,7 +67,7 @@ pub struct Peer {
     #[serde(skip)] // only the order of candidates depends on it
     reach: Option<(Arc<Reach>, Instant)>,
     /// What it could serve, and when that arrived.
-    #[serde(skip)] // only forecasts depend on it
+    #[serde(skip)] // the model has neither forecasts nor many MAC addresses
     readiness: Option<(Arc<Readiness>, Instant)>,
     /// When this node first learned of it.
     since: Instant,
@@ -213,13 +213,20 @@ impl Peers {
         }
     }
 
-    /// Notes what a known node could serve.
-    pub(crate) fn set_readiness(&mut self, node: NodeId, readiness: Readiness, now: Instant) {
-        if let Some(peer) = self.peers.get_mut(&node)
-            && readiness.is_sound()
-        {
-            peer.readiness = Some((Arc::new(readiness), now));
+    /// Notes what a known node could serve. Returns true if its hardware addresses have changed.
+    pub(crate) fn set_readiness(&mut self, node: NodeId, readiness: Readiness, now: Instant) -> bool {
+        let Some(peer) = self.peers.get_mut(&node) else { return false };
+        if !readiness.is_sound() {
+            return false;
         }
+        let has_changed = peer.sent_macs() != readiness.macs;
+        let mut gone = peer.sent_macs().to_vec();
+        gone.retain(|mac| readiness.macs.binary_search(mac).is_err());
+        peer.readiness = Some((Arc::new(readiness), now));
+        for mac in gone {
+            self.keep_former_mac(mac, node, now);
+        }
+        has_changed
     }
 
     /// The node's role, if possible by the cluster document. `None`: the node is not known.
@@ -324,11 +331,10 @@ impl Peers {
     /// Forgets nodes that were removed from the cluster, but keeps their hardware addresses for a while.
     pub fn remove(&mut self, nodes: &[NodeId], now: Instant) {
         for node in nodes {
-            let record = self.peers.remove(node).and_then(|peer| peer.record);
-            record
-                .iter()
-                .flat_map(|record| &record.macs)
-                .for_each(|mac| self.keep_former_mac(*mac, *node, now));
+            let Some(peer) = self.peers.remove(node) else { continue };
+            for mac in peer.record.iter().flat_map(|record| &record.macs).chain(peer.sent_macs()) {
+                self.keep_former_mac(*mac, *node, now);
+            }
         }
     }
 
@@ -518,6 +524,17 @@ impl Peer {
     /// What it could serve, and when that arrived.
     pub(crate) fn readiness(&self) -> Option<(&Readiness, Instant)> {
         self.readiness.as_ref().map(|(readiness, at)| (&**readiness, *at))
+    }
+
+    /// See [`Readiness::macs`]. Like those in the record, they stay valid when the node fails.
+    fn sent_macs(&self) -> &[MacAddr] {
+        self.readiness.as_ref().map_or(&[], |(readiness, _)| &readiness.macs)
+    }
+
+    /// Whether the node may answer for a VIP from this hardware address.
+    pub(crate) fn has_mac(&self, mac: MacAddr) -> bool {
+        self.record().is_some_and(|record| record.macs.contains(&mac))
+            || self.sent_macs().binary_search(&mac).is_ok()
     }
 
     /// Time for which it remains in hold-down, by its last advert.

@@ -11,6 +11,7 @@ use crate::view::View;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::{self, Degree, Forecast, Need, VipForecast};
+use haclusterd_proto::member::MAX_MACS;
 use haclusterd_proto::readiness::Readiness;
 use outlook::{Loss, Served, Server};
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,11 +186,14 @@ impl Engine {
         let answering = self.vips.iter().filter(|vip| {
             checks.failure(vip.tracks()) == Some(Degree::Down) && checks.shows_answers(vip.tracks())
         });
+        let macs = self.own_macs();
         let mut readiness = Readiness {
             misses_gateway: self.node.host.misses_gateway(),
             answers: answering.map(|vip| vip.id()).collect(),
             routers: self.routers.iter().map(|router| (router.id(), router.rank())).collect(),
+            macs: if macs.len() > MAX_MACS { macs } else { Vec::new() },
         };
+        readiness.macs.sort_unstable();
         readiness.answers.sort_unstable();
         readiness.routers.sort_unstable();
         if readiness != Readiness::default() || readiness != self.node.readiness {

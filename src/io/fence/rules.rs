@@ -101,6 +101,7 @@ const NF_DROP: i32 = 0;
 const NF_ACCEPT: i32 = 1;
 const NFT_JUMP: i32 = -3;
 const NFT_GOTO: i32 = -4;
+const NFT_RETURN: i32 = -5;
 
 const NFT_REG_VERDICT: u32 = 0;
 /// The register that all expressions use unless they name another one. It has the value that was loaded last.
@@ -431,6 +432,11 @@ pub fn pass_packet(list: &mut Bytes) {
 
 pub fn jump(list: &mut Bytes, chain: &str) {
     set_verdict(list, NFT_JUMP, Some(chain));
+}
+
+/// Continues after the last [`jump`].
+pub fn leave_chain(list: &mut Bytes) {
+    set_verdict(list, NFT_RETURN, None);
 }
 
 /// Like [`jump`], but the packet does not return.

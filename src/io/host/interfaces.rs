@@ -25,8 +25,8 @@ use std::sync::{Arc, Mutex};
 
 /// Why a VIP cannot be installed.
 pub(crate) const INTERFACE_GONE: &str = "its interface is gone";
-/// Maximum number of interfaces that the fence covers, and whose MAC addresses other members learn.
-const MAX_INTERFACES: usize = 16;
+/// Maximum number of interfaces without a VIP that the fence covers, and whose MAC addresses other members learn.
+const MAX_OTHER_INTERFACES: usize = 16;
 
 /// An interface of this host.
 pub(crate) struct Link {
@@ -76,7 +76,7 @@ pub(crate) struct Interfaces {
     /// Indexes of the interfaces that the fence covers.
     fenced_interfaces: BTreeSet<u32>,
     /// Their MAC addresses.
-    fenced_macs: Vec<MacAddr>,
+    fenced_macs: BTreeSet<MacAddr>,
     /// Where the packet sockets record what neighbors answer and ask.
     responses: Arc<Mutex<Responses>>,
     inputs: Inputs,
@@ -124,7 +124,7 @@ impl Interfaces {
             reported_subnets: Vec::new(),
             reported_links: Vec::new(),
             fenced_interfaces: BTreeSet::new(),
-            fenced_macs: Vec::new(),
+            fenced_macs: BTreeSet::new(),
             responses,
             inputs,
         }
@@ -409,18 +409,20 @@ impl Interfaces {
         links.retain(|(name, link)| of_vips.contains(name) || has_own(link.index) || !link.enslaved);
         // Network cards usually have lower indexes than the interfaces of containers, which come and go.
         links.sort_by_cached_key(|(name, link)| (!of_vips.contains(name), !has_own(link.index), link.index));
-        links.truncate(MAX_INTERFACES);
+        let with_vips = links.partition_point(|(name, _)| of_vips.contains(name));
+        links.truncate(with_vips + MAX_OTHER_INTERFACES);
         let interfaces: BTreeSet<u32> = links.iter().map(|(_, link)| link.index).collect();
         let mut macs: Vec<MacAddr> = links.iter().filter_map(|(_, link)| link.mac).collect();
-        macs.sort_unstable();
-        macs.dedup();
+        // The order stays, because nodes of earlier releases only learn the first ones.
+        let mut distinct = BTreeSet::new();
+        macs.retain(|mac| distinct.insert(*mac));
         if interfaces != self.fenced_interfaces {
             fence.set_extra_interfaces(interfaces.clone());
             self.fenced_interfaces = interfaces;
         }
-        if macs != self.fenced_macs {
-            fence.set_macs(macs.clone());
-            self.fenced_macs.clone_from(&macs);
+        if distinct != self.fenced_macs {
+            fence.set_macs(distinct.iter().copied().collect());
+            self.fenced_macs = distinct;
         }
         // An answer that arrives from a router's virtual MAC comes from another master.
         let routers = self.routers.iter().filter(|router| self.is_only_router(router.vip.id));

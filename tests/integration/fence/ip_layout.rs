@@ -87,7 +87,8 @@ fn bridge_passes_the_frames_of_guests_and_fences_its_own() {
         }
         let br0 = index("br0");
         let mut fence = start(&fence_entries(br0, clock::now()), &[]).unwrap();
-        fence.set_macs(vec![BRIDGE]).unwrap();
+        let of_vlans = (0..200).map(|n| MacAddr([2, 9, 9, 9, 9, n]));
+        fence.set_macs(of_vlans.chain([BRIDGE]).collect()).unwrap();
         for vip in [V4, V6] {
             assert!(pings("guest", vip, 5), "{vip}");
         }

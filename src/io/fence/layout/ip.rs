@@ -28,6 +28,9 @@ const ARP_INPUT: Hook = Hook { name: "input", number: 0, priority: renewal::PRIO
 const POSTROUTING: Hook = Hook { name: "postrouting", number: 4, priority: 1000, step: IP_STEP };
 const ARP_OUTPUT: Hook = Hook { name: "output", number: 1, priority: 1000, step: IP_STEP };
 
+/// The chain for incoming frames of a bridge.
+const BRIDGED: &str = "bridged";
+
 /// How the MAC addresses of virtual routers begin (RFC 9568, 7.3).
 const VIRTUAL_MAC_PREFIX: [u8; 4] = [0, 0, 0x5e, 0];
 
@@ -141,6 +144,7 @@ fn add_arp_chains(batch: &mut Batch, features: Features, host: &Host) {
 }
 
 fn add_ip_chains(batch: &mut Batch, family: Family, features: Features, host: &Host) {
+    new_bridged_chain(batch, &host.macs);
     for kind in [Kind::In(family), Kind::Out(family)] {
         new_dropping_chain(batch, kind.decision_chain(), kind, &host.macs);
         kind.fill_decision_chain(batch, features, &host.balanced);
@@ -167,7 +171,10 @@ fn new_dropping_chain(batch: &mut Batch, chain: &str, kind: Kind, macs: &[MacAdd
     if let Kind::Out(_) = kind {
         rules::add_rule(batch, NAME, chain, pass_bridged_frame);
     } else if !macs.is_empty() {
-        rules::add_rule(batch, NAME, chain, |list| pass_frame_for_other_host(list, macs));
+        rules::add_rule(batch, NAME, chain, |list| {
+            rules::require_text(list, NFT_META_IIFKIND, "bridge");
+            rules::jump(list, BRIDGED);
+        });
     }
 }
 
@@ -179,13 +186,21 @@ fn require_not_routed(list: &mut Bytes) {
 
 /// Lets a bridged frame pass if its destination MAC is not this host's. The frame's type does not show that, because
 /// br_netfilter marks each frame as one for this host.
-fn pass_frame_for_other_host(list: &mut Bytes, own: &[MacAddr]) {
-    rules::require_text(list, NFT_META_IIFKIND, "bridge");
-    for start in own.iter().map(|mac| &mac.0[..]).chain([&VIRTUAL_MAC_PREFIX[..]]) {
-        rules::load_payload(list, NFT_REG_1, NFT_PAYLOAD_LL_HEADER, 0, start.len() as u32);
-        rules::require_different(list, start);
+fn new_bridged_chain(batch: &mut Batch, own: &[MacAddr]) {
+    table::new_plain_chain(batch, BRIDGED);
+    // A single rule has only room for about 60 addresses.
+    for mac in own {
+        rules::add_rule(batch, NAME, BRIDGED, |list| {
+            rules::load_payload(list, NFT_REG_1, NFT_PAYLOAD_LL_HEADER, 0, mac.0.len() as u32);
+            rules::require_equal(list, &mac.0);
+            rules::leave_chain(list);
+        });
     }
-    rules::pass_packet(list);
+    rules::add_rule(batch, NAME, BRIDGED, |list| {
+        rules::load_payload(list, NFT_REG_1, NFT_PAYLOAD_LL_HEADER, 0, VIRTUAL_MAC_PREFIX.len() as u32);
+        rules::require_different(list, &VIRTUAL_MAC_PREFIX);
+        rules::pass_packet(list);
+    });
 }
 
 /// Lets a bridged frame pass in postrouting. The host's own packets have no Ethernet header yet.
