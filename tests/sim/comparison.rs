@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 /// What a step of all VIPs would decide now, but the schedule would not, or the other way round. `None`: they agree.
 pub fn difference(engine: &Engine, now: Instant) -> Option<String> {
     let (voters, scheduled) = decisions(engine.clone(), Input::Deadline, now);
-    // Simulated hosts report no MAC addresses, so this changes nothing. But it concerns all VIPs.
-    let (voters_after_all, all) = decisions(engine.clone(), Input::Macs(Vec::new()), now);
+    // This input changes nothing, but it concerns all VIPs.
+    let (voters_after_all, all) = decisions(engine.clone(), Input::Displaced(Vec::new()), now);
     // A node also reviews the voters with a step of all VIPs, and otherwise only with its next advert.
     if voters != voters_after_all || scheduled == all {
         return None;
