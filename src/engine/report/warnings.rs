@@ -78,6 +78,9 @@ impl Engine {
         warnings.extend(self.port_warnings(view));
         warnings.extend(self.vips.iter().flat_map(|vip| vip.warnings(view)));
         warnings.extend(self.routers.iter().filter_map(|router| router.conflict(now)));
+        for router in self.routers.iter().filter(|router| self.vips.get(router.id()).is_none()) {
+            warnings.extend(router.host_warning(view));
+        }
         for why in self.routers.iter().flat_map(|router| router.troubles(now)) {
             warnings.push(ProblemKind::VrrpMismatch { why }.into());
         }

@@ -406,6 +406,17 @@ impl RouterState {
         Some(ProblemKind::TwoMasters { vip: &self.config.name, why: &why }.into())
     }
 
+    /// The warning that an interface or the kernel keeps this host from being the master. `None`: neither does.
+    pub fn host_warning(&self, view: &View) -> Option<Problem> {
+        let (node, vip) = (&view.node.config.record.name, &self.config.name);
+        let own = self.interface.as_ref().err().filter(|why| **why != Ineligible::UnknownInterface);
+        if let Some(why) = own.or(self.link_down.as_ref()) {
+            return Some(ProblemKind::InterfaceUnusable { vip, why: &why.to_string() }.into());
+        }
+        let why = self.local.recent_failure(view.now)?.to_string();
+        Some(ProblemKind::AddressRefused { node, vip, why: &why }.into())
+    }
+
     fn log_conflict(&self, outbox: &mut Outbox, now: Instant) {
         if let Some(conflict) = self.conflict(now) {
             outbox.warn_once(Notice::Misconfigured(conflict.text), now);
