@@ -22,7 +22,7 @@ use crate::level::Level;
 use crate::reach::Reach;
 use crate::readiness::Readiness;
 use crate::service::Protocol;
-use crate::units::{AddrId, ClusterId, Incarnation, NodeId, Priority, Term, VipId};
+use crate::units::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Priority, Term, VipId};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -73,6 +73,8 @@ pub enum Message {
     Release(Release),
     /// What the sender could serve.
     Readiness(Readiness),
+    /// An operator has decided that the answers of this host for the VIP are no conflict.
+    Overrule(VipId, MacAddr),
 }
 
 impl Message {
@@ -84,6 +86,7 @@ impl Message {
             Message::Findings(_) => Level::DEGREES,
             Message::Reach(_) | Message::Release(_) => Level::TRUTH,
             Message::Readiness(_) => Level::FORECASTS,
+            Message::Overrule(..) => Level::OVERRULING,
             _ => Level::FIRST,
         }
     }

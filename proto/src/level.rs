@@ -35,6 +35,8 @@ impl Level {
     pub const PAIR_FALLBACK: Level = Level(3);
     /// Adds the message about what a node could serve.
     pub const FORECASTS: Level = Level(3);
+    /// Adds the message about a host that an operator has overruled.
+    pub const OVERRULING: Level = Level(3);
     /// The level of this release.
     pub const NEWEST: Level = Level::PAIR_FALLBACK;
 

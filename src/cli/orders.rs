@@ -65,6 +65,9 @@ it is healthy, until the move ends: after the time in --for, or with the next
 move. A move outlasts restarts and upgrades. It ranks before the VIP's `prefer`,
 but not before its `only` or `role`.
 
+With --force, all nodes also ignore the hosts outside the cluster that answer for
+the VIP now, even after the move has ended. Use that only for an ARP proxy.
+
 Example: haclusterd move 10.0.0.100 lb2 --for 1h
 
 Exit codes:

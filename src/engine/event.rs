@@ -142,6 +142,8 @@ pub(crate) enum VipNotice {
     Moved { to: String, sender: String },
     #[error("an operator ended its move (command on {0})")]
     MoveEnded(String),
+    #[error("an operator has overruled {0}; its answers are ignored")]
+    Overruled(haclusterd_proto::MacAddr),
 
     #[error("{0}")]
     Problem(Ineligible),

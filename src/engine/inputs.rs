@@ -84,7 +84,10 @@ impl Engine {
             }
             // The answer came from another interface of this host.
             Input::AddressAnswered { mac, .. } if self.node.host.macs.contains(&mac) => {}
-            Input::AddressAnswered { vip, mac } => {
+            Input::ProxyAnswered { vip, mac } if self.election.member_of(mac, now).is_none() => {
+                self.change_vip(vip, now, |vip, _, _| vip.conflicts.forget(mac));
+            }
+            Input::AddressAnswered { vip, mac } | Input::ProxyAnswered { vip, mac } => {
                 if let Some(router) = self.routers.get_mut(vip) {
                     router.address_answered(mac, &mut self.outbox, now);
                 }
@@ -153,6 +156,7 @@ impl Engine {
             Message::Advert(advert) => self.receive_advert(from, &advert, now),
             Message::Answer(answer) => self.receive_answer(from, &answer, now),
             Message::Freed(freed) => self.note_freed(from, &freed.vips),
+            Message::Overrule(vip, mac) => self.overrule(vip, mac, now),
             Message::Move(command) => {
                 self.relay_move(from, command, now);
                 self.move_vip(&command, from, now);
@@ -465,6 +469,7 @@ fn is_frequent(input: &Input) -> bool {
             | Input::PortsTested { .. }
             | Input::Traffic(_)
             | Input::AddressAnswered { .. }
+            | Input::ProxyAnswered { .. }
             | Input::GatewayAnswered
             | Input::Vrrp(_)
     )

@@ -141,7 +141,7 @@ pub struct Engine {
     has_sent_findings: bool,
     /// The moves that the daemon has stored.
     #[serde(skip)] // follows from the VIPs
-    stored_moves: Vec<(haclusterd_proto::VipId, vip::pin::Pin)>,
+    stored_moves: Vec<(haclusterd_proto::VipId, vip::pin::Pin, Vec<haclusterd_proto::MacAddr>)>,
     /// How often adverts are due.
     #[serde(skip)] // the model loses adverts anyway
     pacing: pace::Pacing,

@@ -35,7 +35,10 @@ pub enum Ineligible {
     Group { router: String, fault: Box<Ineligible> },
     #[error("this host has {0}, which haclusterd did not add; run `ip address del {0}`")]
     Unmanaged(String),
-    #[error("conflict: {0}, outside the cluster, answers for it; find that host and remove the address")]
+    #[error(
+        "conflict: {0}, outside the cluster, answers for it; find that host and remove the address, or \
+         overrule an ARP proxy with `haclusterd move --force VIP NODE`"
+    )]
     Stranger(MacAddr),
     #[error(
         "conflict: {0} ({1}), which does not own it, answers for it; find that host and remove the address"
@@ -177,7 +180,7 @@ pub(crate) enum OwnerReason {
          it does not take over {vip}; repair its network"
     )]
     NoGateway { other: String, vip: String },
-    #[error("no node is a candidate; on this node: {}", text(.0))]
+    #[error("no node is a candidate{}", .0.as_ref().map(|why| format!("; on this node: {why}")).unwrap_or_default())]
     NoCandidate(Option<Ineligible>),
     #[error("a node is about to take it over")]
     AboutToMove,

@@ -49,6 +49,7 @@ mod orders;
 mod page;
 mod placement;
 mod proxy;
+mod proxy_arp;
 mod releases;
 mod rival;
 mod routers;

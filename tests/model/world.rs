@@ -883,6 +883,7 @@ impl Packet {
                 format!("answer to {} ({:?} {:?})", answer.seq, answer.refusal, verdict)
             }
             Message::Freed(_) => "freed".into(),
+            Message::Overrule(..) => "overrule".into(),
             Message::Move(_) => "move".into(),
             Message::Silent(_) => "silent".into(),
             Message::Observation(_) => "observation".into(),

@@ -185,6 +185,7 @@ fn add_packets(examples: &mut Examples) {
             Message::Advert(_) => "advert",
             Message::Answer(_) => "answer",
             Message::Freed(_) => "freed",
+            Message::Overrule(..) => "overrule",
             Message::Move(_) => "move",
             Message::Silent(_) => "silent",
             Message::Observation(_) => "observation",

@@ -149,6 +149,9 @@ impl Names {
             }
             Input::LinksDown(all) => format!("{} VIPs have a further interface that is down", all.len()),
             Input::AddressAnswered { vip, mac } => format!("{mac} answers for {}", self.vip(*vip)),
+            Input::ProxyAnswered { vip, mac } => {
+                format!("the ARP proxy {mac} answers for {}", self.vip(*vip))
+            }
             Input::Vrrp(advert) => {
                 let (vip, source) = (self.vip(advert.vip), advert.source);
                 format!("{vip}: VRRP advert from {source}, priority {}", advert.priority)
@@ -349,6 +352,7 @@ fn message_kind(message: &Message) -> &'static str {
         Message::Advert(_) => "advert",
         Message::Answer(_) => "answer",
         Message::Freed(_) => "freed",
+        Message::Overrule(..) => "overrule",
         Message::Move(_) => "move",
         Message::Silent(_) => "silent",
         Message::Observation(_) => "observation",

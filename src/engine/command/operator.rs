@@ -2,14 +2,15 @@
 
 use crate::forecast::Outlook;
 use crate::node::ports::{RETRY_INTERVAL, TRY_INTERVAL};
+use crate::reason::Ineligible;
 use crate::time::{Instant, SPARE_SESSION};
 use crate::view::View;
 use crate::vip::Vip;
 use crate::vip::pin::Pin;
-use crate::{Action, Engine, reason};
-use haclusterd_proto::NodeId;
+use crate::{Action, Engine};
 use haclusterd_proto::cluster::{Message, Move};
 use haclusterd_proto::control::{Degree, NodeCommand};
+use haclusterd_proto::{MacAddr, NodeId, VipId};
 use std::time::Duration;
 
 impl Engine {
@@ -99,7 +100,12 @@ impl Engine {
         // If the page fails on the owner too, the move makes nothing worse.
         let of_owner = vip.owner_and_term(&view).and_then(|(owner, _)| vip.failure(owner, &view));
         let is_fit = vip.standing(node, &view).failure <= of_owner.min(Some(Degree::Page));
-        let could_own = is_fit && vip.ranking(true, &view).contains(&node);
+        let hosts = vip.blocking_hosts(&view);
+        let overrules = force && !hosts.is_empty();
+        // No node is a candidate while such a host answers.
+        let would_be_candidate =
+            overrules && !self.election.is_witness(node) && exclusion(vip, node, &view).is_none();
+        let could_own = is_fit && (would_be_candidate || vip.ranking(true, &view).contains(&node));
         if !could_own && self.election.is_witness(node) {
             return Err(format!("{to} is a witness, which never owns a VIP"));
         }
@@ -124,6 +130,13 @@ impl Engine {
             }
             return Err(format!("the cloud would not move {name} to {to}: {obstacle}"));
         }
+        if overrules {
+            let hosts: Vec<String> = hosts.iter().map(MacAddr::to_string).collect();
+            return Ok(format!(
+                "{name} moves to {to}; from now on, answers of {} for it are ignored",
+                hosts.join(", ")
+            ));
+        }
         Ok(format!("{name} moves to {to}"))
     }
 
@@ -139,7 +152,10 @@ impl Engine {
             }
             NodeCommand::Standby { on, force } => self.set_standby(*on, *force, now),
             NodeCommand::Move { vip, to, for_s } => self.order_move(vip, to.as_deref(), *for_s, now),
-            NodeCommand::ForcedMove { vip, to, for_s } => self.order_move(vip, Some(to), *for_s, now),
+            NodeCommand::ForcedMove { vip, to, for_s } => {
+                self.order_move(vip, Some(to), *for_s, now);
+                self.overrule_blocking_hosts(vip, now);
+            }
         }
     }
 
@@ -148,6 +164,20 @@ impl Engine {
         let command = Move { vip, to: to.and_then(|name| self.election.node_named(name).ok()), for_s };
         self.outbox.send_to_all(self.election.listeners(), &Message::Move(command));
         self.move_vip(&command, self.me(), now);
+    }
+
+    fn overrule_blocking_hosts(&mut self, vip: &str, now: Instant) {
+        let Ok(vip) = self.vips.named(vip) else { return };
+        let (id, hosts) = (vip.id(), vip.blocking_hosts(&self.view(now)));
+        for mac in hosts {
+            self.outbox.send_to_all(self.election.listeners(), &Message::Overrule(id, mac));
+            self.overrule(id, mac, now);
+        }
+    }
+
+    /// Ignores the answers of a host outside the cluster for the VIP.
+    pub(crate) fn overrule(&mut self, vip: VipId, mac: MacAddr, now: Instant) {
+        self.change_vip(vip, now, |vip, view, outbox| vip.overrule(mac, view, outbox));
     }
 
     /// Begins or ends a move. `sender`: the node on which the operator gave the command.
@@ -160,56 +190,76 @@ impl Engine {
     pub(crate) fn resume_moves(&mut self, now: Instant) {
         for stored in &self.node.config.moves {
             let pin = Pin::resume(stored, self.me(), now);
-            self.stored_moves.push((stored.vip, pin.clone()));
+            self.stored_moves.push((stored.vip, pin.clone(), stored.overruled.clone()));
             if let Some(vip) = self.vips.change(stored.vip) {
                 vip.pin = pin;
+                for mac in &stored.overruled {
+                    vip.conflicts.overruled.add(*mac, now);
+                }
             }
         }
     }
 
     /// Has the daemon store the moves, if they have changed.
     pub(crate) fn store_moves(&mut self, now: Instant) {
-        let moved = self.vips.iter().filter(|vip| vip.pin.must_be_stored(now));
-        let moves: Vec<_> = moved.map(|vip| (vip.id(), vip.pin.clone())).collect();
+        let mut moves = Vec::new();
+        for vip in self.vips.iter() {
+            let overruled: Vec<MacAddr> = vip.conflicts.overruled.macs(now).collect();
+            if vip.pin.must_be_stored(now) || !overruled.is_empty() {
+                moves.push((vip.id(), vip.pin.clone(), overruled));
+            }
+        }
         if moves != self.stored_moves {
-            self.outbox
-                .push(Action::StoreMoves(moves.iter().map(|(vip, pin)| pin.stored(*vip, now)).collect()));
+            self.outbox.push(Action::StoreMoves(
+                moves.iter().map(|(vip, pin, overruled)| pin.stored(*vip, overruled.clone(), now)).collect(),
+            ));
             self.stored_moves = moves;
         }
     }
 }
 
-/// Why the node could not own the VIP now.
-fn obstacle(vip: &Vip, node: NodeId, view: &View) -> String {
+/// Why the node could not own the VIP, whatever its checks and hosts outside the cluster do. `None`: no cause is known.
+fn exclusion(vip: &Vip, node: NodeId, view: &View) -> Option<String> {
     if node == view.me() {
-        return reason::text(&vip.obstacle(view));
+        return vip.exclusion(view).map(|why| why.to_string());
     }
     let name = view.name_of(node);
     let Some(peer) = view.election.present_peer(node, view.now) else {
-        return format!("no adverts are received from {name}");
+        return Some(format!("no adverts are received from {name}"));
     };
-    let record = peer.record();
-    if record.is_some_and(|record| record.standby) {
-        return format!("{name} is in standby; to undo: haclusterd unstandby {name}");
+    if peer.record().is_some_and(|record| record.standby) {
+        return Some(format!("{name} is in standby; to undo: haclusterd unstandby {name}"));
     }
     if view.is_third(node) {
-        return format!(
+        return Some(format!(
             "while there are only two voters, only they own VIPs; wait until {name} votes, or run `haclusterd voter add {name}`"
-        );
+        ));
     }
     if let Some(obstacle) = vip.placement_obstacle(node, view) {
-        return obstacle;
+        return Some(obstacle);
     }
-    let reason = record.map(|record| record.reason.clone()).filter(|reason| !reason.is_empty());
-    match (reason, vip.bid_of(peer, view)) {
-        (_, None) => format!("{name} has no such VIP in its configuration"),
-        (Some(reason), _) => reason,
-        (None, Some(bid)) if bid.priority.is_none() => {
-            format!("{name} is not a candidate; run `haclusterd status` there to see why")
-        }
-        (None, Some(_)) => vip.cloud.obstacle(node, view).map_or_else(
-            || format!("{name} reaches too few voters, or has just handed it over or failed to serve it"),
-            str::to_owned,
-        ),
+    vip.bid_of(peer, view).is_none().then(|| format!("{name} has no such VIP in its configuration"))
+}
+
+/// Why the node could not own the VIP now. Never empty.
+fn obstacle(vip: &Vip, node: NodeId, view: &View) -> String {
+    let (name, peer) = (view.name_of(node), view.election.peers.get(node));
+    let reason = if node == view.me() {
+        vip.obstacle(view).map(|why| why.to_string())
+    } else {
+        exclusion(vip, node, view).or_else(|| Some(peer?.record()?.reason.clone()))
+    };
+    if let Some(reason) = reason.filter(|reason| !reason.is_empty()) {
+        return reason;
     }
+    if let Some(mac) = vip.blocking_hosts(view).first() {
+        return Ineligible::Stranger(*mac).to_string();
+    }
+    if peer.and_then(|peer| vip.bid_of(peer, view)).is_some_and(|bid| bid.priority.is_none()) {
+        return format!("{name} is not a candidate; run `haclusterd status` there to see why");
+    }
+    vip.cloud.obstacle(node, view).map_or_else(
+        || format!("{name} reaches too few voters, or has just handed it over or failed to serve it"),
+        str::to_owned,
+    )
 }

@@ -236,6 +236,13 @@ pub enum Input {
         /// The hardware address of that host.
         mac: MacAddr,
     },
+    /// Like [`Input::AddressAnswered`], but the host answers for any address. That also holds for its earlier answers.
+    ProxyAnswered {
+        /// The VIP for which it answered.
+        vip: VipId,
+        /// The hardware address of that host.
+        mac: MacAddr,
+    },
     /// The gateway answered [`Action::ProbeGateway`].
     GatewayAnswered,
     /// `true`: the kernel has not renewed the fence for half a lease. `false`: it renews the fence again.
@@ -281,7 +288,7 @@ pub enum Input {
     },
 }
 
-/// An operator's last `move` of a VIP, if it has named this node or other nodes may have missed it.
+/// An operator's last `move` of a VIP, if it has named this node, has overruled hosts, or other nodes may have missed it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredMove {
     /// The VIP.
@@ -292,6 +299,9 @@ pub struct StoredMove {
     pub rest: Option<Duration>,
     /// The members that may have missed the command.
     pub unaware: Vec<NodeId>,
+    /// The hosts that a forced move has overruled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overruled: Vec<MacAddr>,
 }
 
 /// What the daemon must do. [`Engine`] lists the actions that have a result.

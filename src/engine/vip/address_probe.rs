@@ -85,6 +85,11 @@ impl AddressProber {
             .insert(0, Responder { mac, since: known.map_or(now, |known| known.since), last: now });
     }
 
+    /// Forgets the answers of this host.
+    pub fn forget(&mut self, mac: MacAddr) {
+        self.responders.retain(|host| host.mac != mac);
+    }
+
     /// A host outside the cluster that answers for the VIP. A new member may be reported as well, until its record
     /// arrives.
     #[must_use]

@@ -2,6 +2,7 @@
 
 use super::address_probe::{self, AddressProber, Need};
 use super::facts::Facts;
+use super::overruled::Overruled;
 use super::ownership::Ownership;
 use crate::event::VipNotice;
 use crate::interface::Action;
@@ -25,6 +26,7 @@ const PEERS_PER_PROBE_INTERVAL: usize = 10;
 #[derive(Clone, Default, Serialize)]
 pub(crate) struct Conflicts {
     prober: AddressProber,
+    pub overruled: Overruled,
     /// When a conflict was last reported.
     reported_at: Option<Instant>,
     /// The `place` of the last [`Input::UnmanagedAddress`](crate::Input::UnmanagedAddress).
@@ -77,6 +79,16 @@ impl Conflicts {
     /// Notes that the host with this MAC address has answered for the VIP.
     pub(super) fn answered(&mut self, mac: MacAddr, now: Instant) {
         self.prober.heard(mac, now);
+    }
+
+    /// Forgets the answers of a host that does not have the VIP.
+    pub fn forget(&mut self, mac: MacAddr) {
+        self.prober.forget(mac);
+    }
+
+    /// The hosts outside the cluster that answer for the VIP.
+    pub(super) fn strangers(&self, view: &View) -> Vec<MacAddr> {
+        self.prober.macs(view.now).filter(|mac| view.election.member_of(*mac, view.now).is_none()).collect()
     }
 
     /// Logs a lasting conflict, at most once in [`WARNING_INTERVAL`]. Returns true if it did. `name`: that of the VIP.

@@ -63,7 +63,7 @@ impl Vip {
     // This node.
 
     /// Why this node can neither take nor keep the VIP, whatever its checks say. `None`: it can.
-    pub(super) fn exclusion(&self, view: &View) -> Option<Ineligible> {
+    pub fn exclusion(&self, view: &View) -> Option<Ineligible> {
         if view.is_witness() {
             return Some(Ineligible::Witness);
         }

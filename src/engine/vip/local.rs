@@ -247,6 +247,11 @@ impl Vip {
 
     /// Handles [`Input::AddressAnswered`](crate::Input::AddressAnswered).
     pub fn address_answered(&mut self, mac: MacAddr, view: &View, outbox: &mut Outbox) {
+        if self.conflicts.overruled.contains(mac, view.now)
+            && view.election.member_of(mac, view.now).is_none()
+        {
+            return self.overruled_host_answered(mac, view, outbox);
+        }
         self.conflicts.answered(mac, view.now);
         if self.local.addresses.is_held() {
             self.second_owner.answered(view.election.member_of(mac, view.now), view);

@@ -22,6 +22,7 @@ mod list;
 mod local;
 mod moves;
 mod notify;
+mod overruled;
 mod ownership;
 pub(crate) mod pin;
 pub mod reachability;

@@ -12,7 +12,7 @@ use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::cluster::{Bid, Message, Move};
-use haclusterd_proto::{NodeId, VipId};
+use haclusterd_proto::{MacAddr, NodeId, VipId};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,10 +52,10 @@ impl Pin {
         self.is_here(now) || !self.unaware.is_empty()
     }
 
-    pub fn stored(&self, vip: VipId, now: Instant) -> StoredMove {
+    pub fn stored(&self, vip: VipId, overruled: Vec<MacAddr>, now: Instant) -> StoredMove {
         let (rest, unaware) =
             (self.until.map(|until| until.since(now)), self.unaware.iter().copied().collect());
-        StoredMove { vip, to: self.target, rest, unaware }
+        StoredMove { vip, to: self.target, rest, unaware, overruled }
     }
 
     /// Whether a move to this node is in force.
@@ -122,6 +122,29 @@ impl Vip {
         self.pin.unaware =
             members.filter(|node| *node != view.me() && Some(*node) != command.to).filter(may_miss).collect();
         outbox.due.members_must_know();
+    }
+
+    /// The hosts outside the cluster that keep nodes from taking the VIP over.
+    pub fn blocking_hosts(&self, view: &View) -> Vec<MacAddr> {
+        if self.has_router() { Vec::new() } else { self.conflicts.strangers(view) }
+    }
+
+    /// Ignores the answers of this host from now on, unless it is a member.
+    pub fn overrule(&mut self, mac: MacAddr, view: &View, outbox: &mut Outbox) {
+        if view.election.member_of(mac, view.now).is_none() && self.conflicts.overruled.add(mac, view.now) {
+            self.conflicts.forget(mac);
+            outbox.info(VipNotice::Overruled(mac).of(self.name()), view.now);
+            outbox.due.state_changed();
+        }
+    }
+
+    /// Keeps the host overruled, also on members that have missed the command. Only the owner sends it, if there is one.
+    pub(super) fn overruled_host_answered(&mut self, mac: MacAddr, view: &View, outbox: &mut Outbox) {
+        let is_sender =
+            self.ownership.node().is_none_or(|owner| owner == view.me()) || self.pin.is_fresh(view.now);
+        if self.conflicts.overruled.answered(mac, view.now) && is_sender {
+            outbox.send_to_all(view.election.listeners(), &Message::Overrule(self.id(), mac));
+        }
     }
 
     /// Repeats the last command to members that still advertise an earlier move.

@@ -281,7 +281,9 @@ impl Vip {
         if !no_candidate {
             return OwnerReason::AboutToMove;
         }
-        OwnerReason::NoCandidate(self.exclusion(view).or_else(|| self.problem(view)))
+        OwnerReason::NoCandidate(
+            self.exclusion(view).or_else(|| self.problem(view)).or_else(|| self.conflicts.stranger(view)),
+        )
     }
 }
 

@@ -96,14 +96,16 @@ pub async fn answering_hosts(
         let Ok((index, mac)) = links.interface_for(*addr, None) else { continue };
         if let Entry::Vacant(place) = sockets.entry(index) {
             let socket = neighbor::Neighbor::open(index, mac, addrs.clone(), ears.clone());
-            place.insert(socket.map_err(|error| error.to_string())?);
+            place
+                .insert(socket.map_err(|error| error.to_string())?)
+                .recognize_proxies(links.state.borrow().nets_of(index));
         }
         sockets[&index].probe(*addr).map_err(|error| error.to_string())?;
         found.insert(*addr, BTreeSet::new());
     }
     tokio::time::sleep(time).await;
-    for claim in claims.try_iter().filter(|claim| claim.kind != neighbor::ClaimKind::Probe) {
-        found.entry(claim.addr).or_default().insert(claim.mac);
+    for (addr, mac) in holders(claims.try_iter()) {
+        found.entry(addr).or_default().insert(mac);
     }
     Ok(found)
 }
@@ -117,6 +119,7 @@ pub async fn in_use(addrs: BTreeSet<IpAddr>, interface: &str) -> Result<BTreeSet
     let ears = Arc::new(move |claim: neighbor::Claim| _ = sender.send(claim));
     let socket =
         neighbor::Neighbor::open(index, mac, addrs.clone(), ears).map_err(|error| error.to_string())?;
+    socket.recognize_proxies(links.state.borrow().nets_of(index));
     // Several probes, because packets can get lost.
     for _ in 0..PROBES {
         for addr in &addrs {
@@ -124,13 +127,31 @@ pub async fn in_use(addrs: BTreeSet<IpAddr>, interface: &str) -> Result<BTreeSet
         }
         tokio::time::sleep(ANSWER_TIMEOUT).await;
     }
-    let others =
-        claims.try_iter().filter(|claim| claim.kind != neighbor::ClaimKind::Probe).map(|claim| claim.addr);
+    let others = holders(claims.try_iter()).into_iter().map(|(addr, _)| addr);
     let own: Vec<IpAddr> = links.state.borrow().nets.iter().map(|(_, net)| net.addr()).collect();
     Ok(others.chain(own).filter(|addr| addrs.contains(addr)).collect())
 }
 
+/// Each address with the hosts that have it, according to these claims.
+fn holders(claims: impl Iterator<Item = neighbor::Claim>) -> BTreeSet<(IpAddr, MacAddr)> {
+    let mut holders = BTreeSet::new();
+    for neighbor::Claim { addr, mac, kind, .. } in claims {
+        match kind {
+            neighbor::ClaimKind::Answer | neighbor::ClaimKind::Announcement => {
+                _ = holders.insert((addr, mac))
+            }
+            neighbor::ClaimKind::Proxy => _ = holders.remove(&(addr, mac)),
+            neighbor::ClaimKind::Probe => {}
+        }
+    }
+    holders
+}
+
 impl State {
+    fn nets_of(&self, index: u32) -> impl Iterator<Item = IpNet> {
+        self.nets.iter().filter(move |(at, _)| *at == index).map(|(_, net)| *net)
+    }
+
     fn apply(&mut self, event: Event) {
         match event {
             Event::Link { index, name, up, mac, .. } => {

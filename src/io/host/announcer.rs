@@ -24,6 +24,12 @@ impl Announcer {
 
     /// Asks whether another host has one of the VIP's addresses.
     pub fn probe(&mut self, vip: &Vip, interfaces: &Interfaces) {
+        for link in vip.all().filter_map(|address| interfaces.link_of(vip, address)) {
+            if let Some(neighbor) = &link.neighbor {
+                let own = interfaces.host_addresses.iter().filter(|(at, _)| *at == link.index);
+                neighbor.recognize_proxies(own.map(|(_, net)| *net));
+            }
+        }
         if interfaces.is_only_router(vip.id) {
             self.probe_router(vip, interfaces);
         } else {

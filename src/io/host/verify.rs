@@ -92,6 +92,9 @@ impl Ears for Listener {
             _ if claim.kind == ClaimKind::Probe => {}
             Some(Some(vip))
                 if self.routers.contains(vip) && !locked(&self.responses).may_be_master(&claim) => {}
+            Some(Some(vip)) if claim.kind == ClaimKind::Proxy => {
+                (self.inputs)(Input::ProxyAnswered { vip: *vip, mac: claim.mac });
+            }
             Some(Some(vip)) => (self.inputs)(Input::AddressAnswered { vip: *vip, mac: claim.mac }),
             Some(None) => (self.inputs)(Input::GatewayAnswered),
             None => {}

@@ -6,6 +6,8 @@
 //! Each call sends once. The caller repeats it as needed. While the interface is down, calls fail, but the sockets stay
 //! open and work again afterwards. If the interface is deleted, they stop working for good.
 
+mod proxies;
+
 use super::{netlink, sysctl};
 use crate::engine::acks::Question;
 use crate::io::{locked, watch_descriptor};
@@ -13,6 +15,8 @@ use haclusterd_proto::MacAddr;
 use haclusterd_proto::arp::{self, Operation};
 use haclusterd_proto::ethernet::{BadFrame, Header};
 use haclusterd_proto::ndp::{self, Kind as NdpKind};
+use ipnet::IpNet;
+use proxies::Proxies;
 use rustix::io::Errno;
 use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, sendmmsg};
 use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
@@ -55,6 +59,8 @@ pub enum ClaimKind {
     Announcement,
     /// The other host does not have the address, but may be about to use it.
     Probe,
+    /// The other host answers for any address. This also corrects its earlier claims. See [`Neighbor::recognize_proxies`].
+    Proxy,
 }
 
 /// Receives what other hosts say about watched addresses. It is called by a reader task, so no method may block.
@@ -93,6 +99,8 @@ pub struct Neighbor {
     arp: Arc<AsyncFd<Socket>>,
     ndp: Arc<AsyncFd<Socket>>,
     malformed: Arc<AtomicU64>,
+    watched: Arc<BTreeSet<IpAddr>>,
+    proxies: Arc<Mutex<Proxies>>,
     readers: JoinSet<()>,
     /// The last result of [`Neighbor::is_router`], and its time.
     is_router: Mutex<Option<(bool, Instant)>>,
@@ -117,6 +125,8 @@ impl Neighbor {
             arp: Arc::new(arp),
             ndp: Arc::new(ndp),
             malformed: Arc::default(),
+            watched: watched.clone(),
+            proxies: Arc::default(),
             readers: JoinSet::new(),
             is_router: Mutex::default(),
         };
@@ -130,11 +140,22 @@ impl Neighbor {
                 decode,
                 watched: watched.clone(),
                 malformed: neighbor.malformed.clone(),
+                proxies: neighbor.proxies.clone(),
                 ears: ears.clone(),
             };
             neighbor.readers.spawn(reader.run());
         }
         Ok(neighbor)
+    }
+
+    /// From now on, finds out whether hosts that claim a watched address answer for any address. `own`: the addresses
+    /// of this interface.
+    pub fn recognize_proxies(&self, mut own: impl Iterator<Item = IpNet>) {
+        let own = own.find_map(|net| match net {
+            IpNet::V4(own) if own.prefix_len() < 32 && !self.watched.contains(&net.addr()) => Some(own),
+            _ => None,
+        });
+        locked(&self.proxies).enable(own, &self.watched);
     }
 
     /// Copies of the sockets.
@@ -212,15 +233,8 @@ impl Neighbor {
 
     /// Like [`Neighbor::probe`], but asks only the host `to`.
     pub fn probe_host(&self, addr: IpAddr, to: MacAddr) -> Result<(), NeighborError> {
-        let ethernet = Header { to, from: self.mac };
-        match addr {
-            IpAddr::V4(addr) => {
-                self.send(&self.arp, &arp::Repr { ethernet, ..arp::Repr::probe(self.mac, addr) }.emit())
-            }
-            IpAddr::V6(addr) => {
-                self.send(&self.ndp, &ndp::Repr { ethernet, ..ndp::Repr::probe(self.mac, addr) }.emit())
-            }
-        }
+        let socket = if addr.is_ipv4() { &self.arp } else { &self.ndp };
+        self.send(socket, &unicast_probe(self.mac, to, addr))
     }
 
     fn send(&self, socket: &AsyncFd<Socket>, frame: &[u8]) -> Result<(), NeighborError> {
@@ -297,6 +311,7 @@ struct Reader {
     decode: Decoder,
     watched: Arc<BTreeSet<IpAddr>>,
     malformed: Arc<AtomicU64>,
+    proxies: Arc<Mutex<Proxies>>,
     ears: Arc<dyn Ears>,
 }
 
@@ -315,6 +330,15 @@ impl Reader {
         }
     }
 
+    /// Tests the host that has claimed `addr`, if that is due. Returns true if earlier tests have shown it to be a proxy.
+    fn test_for_proxy(&self, mac: MacAddr, addr: IpAddr) -> bool {
+        let mut proxies = locked(&self.proxies);
+        let addresses = proxies.claimed(mac, addr, Instant::now());
+        let probes: Vec<_> = addresses.into_iter().map(|addr| unicast_probe(self.mac, mac, addr)).collect();
+        send_all(&self.socket, &probes);
+        proxies.contains(mac, addr)
+    }
+
     /// Reports what the frame says about watched addresses, unless this interface has sent it.
     fn report(&self, frame: &[u8]) {
         let Ok(Statement { addr, mac, kind, second }) = (self.decode)(frame) else {
@@ -326,7 +350,19 @@ impl Reader {
         }
         let watched = &self.watched;
         if watched.contains(&addr) {
+            let is_proxy = kind != ClaimKind::Probe && self.test_for_proxy(mac, addr);
+            let kind = if is_proxy { ClaimKind::Proxy } else { kind };
             self.ears.claim(Claim { addr, mac, ifindex: self.ifindex, kind });
+        } else if kind != ClaimKind::Probe && !matches!(second, SecondAddress::AsksFor(_)) {
+            let claimed = locked(&self.proxies).answered(mac, addr);
+            if let Some(first) = claimed.first() {
+                tracing::info!(
+                    "{mac} answers for {first}, but also for addresses that it cannot have; treating it as an ARP proxy"
+                );
+            }
+            for addr in claimed {
+                self.ears.claim(Claim { addr, mac, ifindex: self.ifindex, kind: ClaimKind::Proxy });
+            }
         }
         match second {
             SecondAddress::Answers(asker, to) if to == self.mac && watched.contains(&asker) => {
@@ -337,6 +373,14 @@ impl Reader {
             }
             _ => {}
         }
+    }
+}
+
+fn unicast_probe(from: MacAddr, to: MacAddr, addr: IpAddr) -> Vec<u8> {
+    let ethernet = Header { to, from };
+    match addr {
+        IpAddr::V4(addr) => arp::Repr { ethernet, ..arp::Repr::probe(from, addr) }.emit().to_vec(),
+        IpAddr::V6(addr) => ndp::Repr { ethernet, ..ndp::Repr::probe(from, addr) }.emit(),
     }
 }
 
@@ -434,7 +478,9 @@ fn filter(ifindex: u32, ethertype: u16, watched: &BTreeSet<IpAddr>) -> Vec<SockF
             ]);
         }
     }
-    program.push(instruction(libc::BPF_RET, 0, 0));
+    // The answer to a probe, which may reveal a proxy.
+    program.extend(require(libc::BPF_W, ARP_ADDRESSES_AT[1], &[0]));
+    program.push(accept());
     program
 }
 

@@ -3,7 +3,7 @@
 use super::{MOVES, StateError, format, json, side_files};
 use crate::io::cluster::identity::store::StateDir;
 use haclusterd_engine::StoredMove;
-use haclusterd_proto::{NodeId, VipId};
+use haclusterd_proto::{MacAddr, NodeId, VipId};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
@@ -13,6 +13,8 @@ pub(super) struct Stored {
     vip: VipId,
     to: Option<NodeId>,
     unaware: Vec<NodeId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    overruled: Vec<MacAddr>,
     /// Seconds that were left at the time `unix_s`.
     for_s: Option<u64>,
     unix_s: i64,
@@ -20,9 +22,9 @@ pub(super) struct Stored {
 
 /// `wall`: seconds since 1970.
 pub fn store(dir: &Path, moves: &[StoredMove], wall: i64) -> Result<(), StateError> {
-    let stored = |StoredMove { vip, to, rest, unaware }| {
+    let stored = |StoredMove { vip, to, rest, unaware, overruled }| {
         let for_s = rest.map(|rest| rest.as_secs() + u64::from(rest.subsec_nanos() > 0));
-        Stored { vip, to, unaware, for_s, unix_s: wall }
+        Stored { vip, to, unaware, overruled, for_s, unix_s: wall }
     };
     let stored: Vec<Stored> = moves.iter().cloned().map(stored).collect();
     side_files::replace(&StateDir::lock(dir)?, MOVES, &json(&stored))
@@ -32,10 +34,10 @@ pub fn store(dir: &Path, moves: &[StoredMove], wall: i64) -> Result<(), StateErr
 #[must_use]
 pub fn load(dir: &Path, wall: i64) -> Vec<StoredMove> {
     let stored: Vec<Stored> = format::load(&dir.join(MOVES)).ok().flatten().unwrap_or_default();
-    let resume = |Stored { vip, to, unaware, for_s, unix_s }| {
+    let resume = |Stored { vip, to, unaware, overruled, for_s, unix_s }| {
         let passed = wall.saturating_sub(unix_s).max(0).unsigned_abs();
         let rest = for_s.map(|seconds| Duration::from_secs(seconds.saturating_sub(passed)));
-        StoredMove { vip, to, rest, unaware }
+        StoredMove { vip, to, rest, unaware, overruled }
     };
     stored.into_iter().map(resume).collect()
 }
@@ -49,7 +51,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = &dir.path().join("state");
         let moves = |ms| {
-            let lasting = StoredMove { vip: VipId(1), to: None, rest: None, unaware: Vec::new() };
+            let lasting = StoredMove {
+                vip: VipId(1),
+                to: None,
+                rest: None,
+                unaware: Vec::new(),
+                overruled: vec![MacAddr([2; 6])],
+            };
             [StoredMove { vip: VipId(2), rest: Some(Duration::from_millis(ms)), ..lasting.clone() }, lasting]
         };
         store(dir, &moves(59_999), 1000).unwrap();
