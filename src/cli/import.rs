@@ -9,7 +9,7 @@ use crate::config::{self, ProgramRules, Source};
 use crate::daemon::Options;
 use crate::daemon::keepalived::{INSTEAD_OF_STOPPING, STOPS_KEEPALIVED, migration, stops_keepalived};
 use crate::io::cluster::identity;
-use crate::io::sys::command::{Account, check, first_line_fault};
+use crate::io::sys::command::{Account, check, first_line_fault, missing_first_line};
 use crate::io::sys::local::interface_with;
 use haclusterd_proto::Role;
 use std::fs::File;
@@ -127,6 +127,9 @@ fn check_programs(read: &mut Read) {
         let Some(program) = command.words.first().filter(|program| program.starts_with('/')) else {
             continue;
         };
+        if let Some(fault) = missing_first_line(program) {
+            read.findings.add(Kind::Differs, &command.at, fault.what, fault.detail);
+        }
         let user = command.user.as_deref().unwrap_or_default();
         if let Some(refusal) =
             check(&command.words, user, ProgramRules::Strict).err().or_else(|| first_line_fault(program))

@@ -21,7 +21,10 @@ pub(super) struct Checker {
 impl Checker {
     pub fn new(check: &Check, script: Script) -> Checker {
         let timeout = check.timeout;
-        let worker = BlockingWorker::new(&check.name, move |(), result| run(&script, timeout, result));
+        let mut has_passed = false;
+        let worker = BlockingWorker::new(&check.name, move |(), result| {
+            run(&script, timeout, &mut has_passed, result)
+        });
         Checker { worker, timeout }
     }
 }
@@ -34,7 +37,7 @@ impl super::Checker for Checker {
     }
 }
 
-fn run(script: &Script, timeout: Duration, result: &UnboundedSender<Outcome>) {
+fn run(script: &Script, timeout: Duration, has_passed: &mut bool, result: &UnboundedSender<Outcome>) {
     let account = match Account::find(&script.user) {
         Ok(account) => account,
         Err(refusal) => return drop(result.send(Outcome::Fail(refusal.into()))),
@@ -44,7 +47,10 @@ fn run(script: &Script, timeout: Duration, result: &UnboundedSender<Outcome>) {
     let invocation =
         Invocation { read_output: is_strict, ..Invocation::new(&script.command, Some(account), timeout) };
     let (reason, program) = match command::run(&invocation) {
-        RunResult::Exited { status, .. } if status.success() => return drop(result.send(Outcome::Pass)),
+        RunResult::Exited { status, .. } if status.success() => {
+            *has_passed = true;
+            return drop(result.send(Outcome::Pass));
+        }
         RunResult::Exited { status, .. } if script.sets_weight && status.code() >= Some(WEIGHT_OFFSET) => {
             return drop(result.send(Outcome::Number(status.code().unwrap_or_default() - WEIGHT_OFFSET)));
         }
@@ -62,8 +68,17 @@ fn run(script: &Script, timeout: Duration, result: &UnboundedSender<Outcome>) {
             (format!("did not exit within {}", humantime::format_duration(timeout)), Some(program))
         }
     };
+    // keepalived counts such a script as passed without running it, so it may never have worked.
+    let outcome = if !is_strict && !*has_passed && command::missing_first_line(&script.command[0]).is_some() {
+        Outcome::Warn(format!(
+            "{reason}, but passes as in keepalived: {} does not begin with #!",
+            script.command[0]
+        ))
+    } else {
+        Outcome::Fail(reason)
+    };
     // Report the failure first, because ending the program can take forever.
-    let _ = result.send(Outcome::Fail(reason));
+    let _ = result.send(outcome);
     if let Some(program) = program {
         program.terminate();
     }

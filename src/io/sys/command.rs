@@ -185,13 +185,29 @@ pub fn first_line_fault(script: &str) -> Option<Refusal> {
     ))
 }
 
+/// Reports a script that does not begin with `#!`. The daemon runs it anyway.
+#[must_use]
+pub fn missing_first_line(script: &str) -> Option<Refusal> {
+    let interpreter = program::fallback_interpreter(std::path::Path::new(script))?.join(" ");
+    Some(Refusal::new(
+        format!("{script} does not begin with #!, so keepalived 2.2 does not run it, but haclusterd does"),
+        format!("test it, and make #!{interpreter} its first bytes"),
+    ))
+}
+
 /// Checks a program and returns a command for it, which the caller must start at once. All programs that the daemon starts pass
 /// through this function.
 ///
 /// # Errors
 /// If the program is missing, or users other than root, the daemon's and `account` can change it.
 pub fn command(words: &[String], account: Account) -> Result<Command, String> {
-    let mut command = Command::new(program::find_by(words, account, rules())?);
+    let path = program::find_by(words, account, rules())?;
+    if let Some(interpreter) = program::fallback_interpreter(&path) {
+        let mut command = Command::new(program::find_by(&interpreter, account, rules())?);
+        command.args(&interpreter[1..]).arg(path).args(&words[1..]);
+        return Ok(command);
+    }
+    let mut command = Command::new(path);
     command.arg0(&words[0]).args(&words[1..]);
     Ok(command)
 }

@@ -306,11 +306,39 @@ impl Found {
 
 /// See [`Found::interpreter`].
 pub(super) fn interpreter_of(script: &Path) -> Option<String> {
+    let start = start_of(script)?;
+    let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    Some(String::from_utf8_lossy(line).into_owned())
+}
+
+fn start_of(script: &Path) -> Option<Vec<u8>> {
     let script = std::fs::File::open(script.is_file().then_some(script)?).ok()?;
     let mut start = Vec::new();
     script.take(FIRST_LINE).read_to_end(&mut start).ok()?;
-    let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
-    Some(String::from_utf8_lossy(line).into_owned())
+    Some(start)
+}
+
+/// The interpreter of an executable script that does not begin with `#!`: that of a `#!` line above its first command, or
+/// `/bin/sh`. `None`: it is not such a script.
+pub(super) fn fallback_interpreter(script: &Path) -> Option<Vec<String>> {
+    let start = start_of(script)?;
+    if start.starts_with(b"#!") || start.contains(&0) || !is_program(script) {
+        return None;
+    }
+    let text = String::from_utf8_lossy(&start);
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let mut head = lines.take_while(|line| line.is_empty() || line.starts_with('#'));
+    let named = head.find_map(|line| line.strip_prefix("#!")).unwrap_or_default();
+    // Options such as `-e` are left out, because they have no effect when a shell starts the script.
+    let words: Vec<String> =
+        named.split_whitespace().take_while(|word| !word.starts_with('-')).map(str::to_owned).collect();
+    match words.as_slice() {
+        [env, _] if env.ends_with("/env") => Some(words),
+        [path, ..] if path.starts_with('/') && !path.ends_with("/env") && is_program(Path::new(path)) => {
+            Some(vec![path.clone()])
+        }
+        _ => Some(vec!["/bin/sh".into()]),
+    }
 }
 
 impl Runner {

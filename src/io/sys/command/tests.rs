@@ -294,3 +294,23 @@ fn link_swapped_during_the_check_cannot_start_another_users_program() {
     });
     assert!(!marker.exists());
 }
+
+#[test]
+fn script_runs_with_the_interpreter_of_a_misplaced_first_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("script");
+    let words = [path.display().to_string(), "7".into()];
+    for head in [
+        "\n#!/bin/bash\n[[ -d / ]]",
+        "\u{feff}#!/bin/bash -e\n[[ -d / ]]",
+        "# a\n #!/usr/bin/env bash\n[[ -d / ]]",
+        "true",
+    ] {
+        std::fs::write(&path, format!("{head} && exit $1\n")).unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        assert!(missing_first_line(&words[0]).is_some());
+        let result = run(&Invocation::new(&words, None, SECOND * 10));
+        assert!(matches!(result, RunResult::Exited { status, .. } if status.code() == Some(7)), "{head}");
+    }
+    assert_eq!(missing_first_line("/bin/sh"), None);
+}
