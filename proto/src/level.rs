@@ -31,6 +31,8 @@ impl Level {
     pub const NEW_KEYS: Level = Level(2);
     /// Adds the messages about port tests, the cause of a handover, the history of owners, and alerts.
     pub const TRUTH: Level = Level(2);
+    /// Adds `vip.real_prefix`.
+    pub const REAL_PREFIX: Level = Level(3);
     /// Adds `cluster.pair_fallback`.
     pub const PAIR_FALLBACK: Level = Level(3);
     /// Adds the message about what a node could serve.

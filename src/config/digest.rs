@@ -74,6 +74,7 @@ fn canonical_vip(vip: &Vip) -> String {
         has_own_routes: _,
         has_own_rules: _,
         find_interface: _,
+        real_prefix: _,
         announce_refresh: _,
         notify: _,
         // No key of a `[[vip]]` sets these.

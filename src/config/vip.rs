@@ -37,6 +37,8 @@ pub struct Vip {
     pub has_own_interface: bool,
     /// `[[vip]]` only: each node uses its interface with the VIP's subnet, unless its file names one for the VIP.
     pub find_interface: bool,
+    /// The kernel gets the addresses with their configured prefix lengths, as with keepalived.
+    pub real_prefix: bool,
     /// Interface with the virtual MAC on top of `interface`, if the addresses are on one.
     pub virtual_mac: Option<VirtualMac>,
     pub preempt: bool,
@@ -164,6 +166,7 @@ pub(super) fn read_common(
         let result = all.map_or(Ok(()), |all| place::set_labels(all, label.as_ref()));
         result.unwrap_or_else(|fault| section.report(problems, key, fault));
     }
+    let real_prefix = section.get(problems, key::vip::REAL_PREFIX);
     let preempt = section.get(problems, key::vip::PREEMPT);
     let preempt_delay = section.get(problems, key::vip::PREEMPT_DELAY);
     let refresh_key = if is_router { key::vrrp::ANNOUNCE_REFRESH } else { key::vip::ANNOUNCE_REFRESH };
@@ -215,6 +218,7 @@ pub(super) fn read_common(
         interface,
         has_own_interface: section.has(key::vip::INTERFACE),
         find_interface: false,
+        real_prefix,
         virtual_mac: None,
         preempt,
         preempt_delay,
@@ -313,6 +317,7 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         announce,
         placement,
         find_interface,
+        real_prefix,
         // Each host has its own: see `keep_local_keys`.
         has_own_interface: _,
         has_own_routes: _,
@@ -342,6 +347,7 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         balanced(balance),
         announce.to_toml(),
         placement.to_toml(),
+        if *real_prefix { line(key::vip::REAL_PREFIX, true) } else { String::new() },
         if *find_interface { line(key::vip::FIND_INTERFACE, true) } else { String::new() },
     ]
     .concat()

@@ -176,7 +176,13 @@ impl Config {
     /// The text of `[cluster]` and `[[vip]]`, which a joining node gets because they must be the same on every node.
     #[must_use]
     pub fn shared_toml(&self) -> String {
-        self.cluster.to_toml() + &self.vips.iter().map(shared_vip).collect::<String>()
+        // Each host takes `real_prefix` from its own keepalived.conf, so hosts with an earlier release can still join.
+        let is_toml = self.program_rules == super::ProgramRules::Strict;
+        let mut text = self.cluster.to_toml();
+        for vip in &self.vips {
+            text += &shared_vip(&super::Vip { real_prefix: vip.real_prefix && is_toml, ..vip.clone() });
+        }
+        text
     }
 
     /// The first cluster settings of a cluster that this node creates. `checks`: further tables.

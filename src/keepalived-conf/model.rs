@@ -239,6 +239,8 @@ pub struct Address {
     pub interface: Option<String>,
     /// `label`.
     pub label: Option<String>,
+    /// An IPv6 address whose `preferred_lft` ends: the host must not send from it.
+    pub is_deprecated: bool,
 }
 
 /// A route or rule in the words of iproute2.

@@ -130,6 +130,55 @@ impl Drop for Site {
 }
 
 #[test]
+fn addresses_have_their_prefix_length_and_the_host_keeps_its_own() {
+    in_parallel(|| {
+        let site = Site::new(1);
+        let conf = |v4: u8, v6: u8| {
+            let excluded = format!("virtual_ipaddress_excluded {{\n fd00::100/{v6}\n}}");
+            instance("V", 51, 100, &format!("{VIP}/{v4}"), &excluded)
+        };
+        let has = |parts: &[&str]| {
+            let all = site.net.must(1, "ip -o address show dev eth0");
+            all.lines().any(|line| parts.iter().all(|part| line.contains(part)))
+        };
+        let is_secondary = || has(&[&format!("{VIP}/24"), "secondary"]) && !has(&["/32"]);
+        site.start(1, &conf(32, 128));
+        site.until("the address is deprecated", || has(&["fd00::100/128", "deprecated"]));
+        site.write(1, "conf", 0o644, &conf(24, 64));
+        site.signal(1, "RELOAD");
+        site.until("both have their length", || {
+            is_secondary() && has(&["fd00::100/64", "preferred_lft forever"])
+        });
+        site.net.must(1, "ip address del 10.0.0.11/24 dev eth0");
+        site.net.must(1, "ip address add 10.0.0.11/24 dev eth0");
+        site.net.must(1, "ip route add 192.0.2.0/24 via 10.0.0.10");
+        site.until("the VIP is behind the host's address", is_secondary);
+        site.signal(1, "STOP");
+        site.until("both are gone", || !has(&[&format!("{VIP}/")]) && !has(&["fd00::100/"]));
+        let routes = site.net.must(1, "ip route show table all");
+        for route in
+            ["192.0.2.0/24 via", "10.0.0.0/24 dev eth0 proto kernel", "fd00::/64 dev eth0 proto kernel"]
+        {
+            assert!(routes.contains(route), "{routes}");
+        }
+    });
+}
+
+#[test]
+fn check_without_a_first_line_only_fails_after_it_has_passed() {
+    in_parallel(|| {
+        let site = Site::new(1);
+        let ok = site.path(1, "ok").display().to_string();
+        let script = site.write(1, "check", 0o755, &format!("rm {ok}\n"));
+        let instance = instance("V", 51, 100, &VIP.to_string(), "track_script {\n c\n}");
+        site.start(1, &format!("vrrp_script c {{\n script {script}\n user root\n timeout 5\n}}\n{instance}"));
+        site.until_vip_on(1);
+        fs::write(ok, "").unwrap();
+        site.until("the VIP is gone", || !site.net.has_address_alone(1, 1, VIP));
+    });
+}
+
+#[test]
 fn command_line_signals_and_dumps_are_those_of_keepalived() {
     in_parallel(|| {
         let site = Site::new(1);

@@ -133,6 +133,7 @@ keys! {
             example(r#"["10.0.0.100/24"]"#), keepalived("virtual_ipaddress");
         INTERFACE("interface", HostOverrides, Trimmed): String = text(interface);
         LABEL("label", HostOverrides): String = text(place::checked_label);
+        REAL_PREFIX("real_prefix", Cluster): bool = boolean, default("false"), since(Level::REAL_PREFIX);
         ROUTES("routes", Cluster, FileWins), keepalived("virtual_routes");
         RULES("rules", Cluster, FileWins), keepalived("virtual_rules");
         PREEMPT("preempt", Cluster, Switch, AlwaysShown): bool = boolean, default("true");

@@ -154,6 +154,7 @@ fn join_vip(
     router.part_of = Some(vip.id);
     let own = &mut router.vip;
     own.excluded.clear();
+    own.real_prefix = vip.real_prefix;
     (own.addresses, own.routes, own.rules) = Default::default();
     if is_first {
         (own.id, own.addresses, own.routes, own.rules) =

@@ -10,7 +10,7 @@ use crate::engine::time::Instant;
 use crate::io::fence::FenceEntry;
 use crate::io::fence::thread::FenceThread;
 use crate::io::sys::clock;
-use crate::io::sys::netlink::{Address, AddressRequest, Kernel, LOOPBACK};
+use crate::io::sys::netlink::{Address, AddressRequest, FOREVER, Kernel, LOOPBACK};
 use haclusterd_proto::{Term, VipId};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +36,8 @@ pub(crate) struct InstallRequest {
 const LOOPBACK_LIFETIME: u32 = 3;
 /// Minimum lifetime of an address that the fence guards. It outlasts a renewal that waits for the kernel's RTNL lock.
 const FENCED_LIFETIME: Duration = Duration::from_secs(3);
+/// Metric of the kernel's route to the subnet of an IPv4 address with `real_prefix`. The host's own routes are preferred.
+const SUBNET_METRIC: u32 = u32::MAX - 1;
 
 /// The addresses of a VIP that are on this host.
 pub(crate) struct InstalledVip {
@@ -492,11 +494,13 @@ impl Installer {
             let real_server =
                 interfaces.operator_copies.contains(&address.ip()) || vip.announce.cloud().is_some();
             let metric = vip.bgp_metric(term);
-            Some(Address {
+            let mut added = Address {
                 ifindex,
                 // A routing daemon would announce a shorter prefix.
                 net: if metric.is_some() {
                     address.ip().into()
+                } else if vip.real_prefix {
+                    self.prefixes.choose_real(ifindex, address.net)
                 } else {
                     self.prefixes.choose(ifindex, address.net)
                 },
@@ -505,7 +509,19 @@ impl Installer {
                 only,
                 real_server,
                 metric,
-            })
+            };
+            if vip.real_prefix && added.net == address.net && added.net != address.ip().into() {
+                if address.ip().is_ipv4() {
+                    added.metric = Some(SUBNET_METRIC);
+                } else if !address.is_link_local() {
+                    // dnsmasq ignores a deprecated address, and passes the lifetime on to its clients.
+                    added.only = true;
+                    if self.fence.missing().is_none() && is_fenced(&interfaces.routers, address) {
+                        added.valid_for = FOREVER;
+                    }
+                }
+            }
+            Some(added)
         });
         let addresses: Vec<Address> = addresses.collect();
         let installed = self.installed_vips.get(&id).filter(|vip| vip.places == places(&addresses));

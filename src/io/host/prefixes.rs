@@ -7,6 +7,9 @@
 //!   source for that subnet and its gateways, also for masquerading.
 //! - If the host's own address was added later, the VIP is the interface's first address. The kernel cannot sort them. So the
 //!   VIP becomes a /31 until the next renewal, which adds the /32 again, at the end. It is never missing meanwhile.
+//!
+//! With `real_prefix`, an address has its configured length. If the host's own IPv4 address in that subnet was added later,
+//! the VIP gets behind it in the same way, as a /32.
 
 use crate::io::sys::netlink::{self, LOOPBACK};
 use crate::io::sys::sysctl;
@@ -70,6 +73,30 @@ impl Prefixes {
         if is_first && self.promotes(ifindex) { IpNet::new_assert(single.addr(), 31) } else { single }
     }
 
+    /// Like [`Prefixes::choose`], for a VIP with `real_prefix`.
+    pub fn choose_real(&mut self, ifindex: u32, configured: IpNet) -> IpNet {
+        let single = IpNet::from(configured.addr());
+        // The kernel refuses two scopes in one subnet, and the host's address in 169.254.0.0/16 has the scope link.
+        let is_link_local = matches!(single.addr(), IpAddr::V4(addr) if addr.is_link_local());
+        if configured == single || configured.prefix_len() == 0 || ifindex == LOOPBACK || is_link_local {
+            return self.choose(ifindex, configured);
+        }
+        if single.addr().is_ipv6() {
+            return configured;
+        }
+        let promotes = self.promotes(ifindex);
+        let in_subnet = self
+            .others
+            .range(of_interface(ifindex))
+            .filter(|((_, own), _)| own.trunc() == configured.trunc());
+        let first_own = in_subnet.map(|(_, number)| number).min();
+        match (self.ours.get(&(ifindex, configured)), first_own) {
+            (Some(vip), Some(own)) if vip < own => single,
+            (_, None) if !promotes => single,
+            _ => configured,
+        }
+    }
+
     /// Whether the kernel has reported this address as the daemon's.
     pub fn is_ours(&self, place: Place) -> bool {
         self.ours.contains_key(&place)
@@ -80,9 +107,10 @@ impl Prefixes {
         self.ours.keys().map(|(_, net)| net.addr()).collect()
     }
 
-    /// The places at which the daemon has this IPv4 address on an interface, with any length.
+    /// The places at which the daemon has this address on an interface, with any length.
     pub fn present(&self, ifindex: u32, addr: IpAddr) -> impl Iterator<Item = Place> {
-        let all = (0..=32).filter_map(move |length| Some((ifindex, IpNet::new(addr, length).ok()?)));
+        let all = (0..=IpNet::from(addr).max_prefix_len())
+            .filter_map(move |length| Some((ifindex, IpNet::new(addr, length).ok()?)));
         all.filter(|place| self.ours.contains_key(place))
     }
 

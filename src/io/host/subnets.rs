@@ -1,6 +1,6 @@
 //! Adds routes to the subnets of the VIPs on this host.
 //!
-//! The kernel adds no route to the subnet of a VIP. If the host has another address
+//! The kernel usually adds no route to the subnet of a VIP. If the host has another address
 //! in that subnet, it has such a route anyway. Otherwise, haclusterd adds one with the highest possible metric, so that
 //! every other route to the same subnet is preferred.
 
@@ -83,7 +83,9 @@ fn wanted_routes(
             let subnet = address.net.trunc();
             let at = installed.places.iter().find(|(_, net)| net.addr() == address.ip());
             // While the VIP has the subnet's length, a later address of the host is secondary, and gets no route.
-            if has_address_in(subnet) && at.is_none_or(|(_, net)| net.trunc() != subnet) {
+            // With `real_prefix`, the kernel adds that route.
+            if has_address_in(subnet) && (vip.real_prefix || at.is_none_or(|(_, net)| net.trunc() != subnet))
+            {
                 continue;
             }
             let link =

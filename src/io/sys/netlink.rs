@@ -5,6 +5,7 @@
 //! - They are marked with [`IFA_PROTO`], so that the daemon never changes an address that somebody else has added. Before
 //!   Linux 5.18, the kernel drops that mark, and [`looks_like_ours`] decides.
 //! - They have a short lifetime, so that the kernel removes them if the daemon no longer renews them.
+//!   The exception is an IPv6 address with `real_prefix` that the fence guards.
 //!
 //! Each command opens a new socket, which takes about 30 µs. So no command has to reconnect, none gets another one's
 //! answer, and no flood of events can displace an answer. Only adding and renewing addresses, which is frequent and must be quick, has a
@@ -49,6 +50,10 @@ use upkeep::Upkeep;
 pub const IFA_PROTO: u8 = 112;
 /// Index of the loopback interface.
 pub const LOOPBACK: u32 = 1;
+/// The lifetime of an IPv6 address that does not expire.
+pub const FOREVER: u32 = u32::MAX;
+/// Marks an IPv6 address with a subnet, also before Linux 5.18. The address has no route, so its metric has no effect.
+const SUBNET_MARK: AddressAttribute = AddressAttribute::RoutePriority(IFA_PROTO as u32);
 
 /// The kernel answers within the call. An answer that has not arrived by then was lost.
 pub(in crate::io) const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
@@ -66,11 +71,11 @@ pub struct Address {
     pub label: Option<String>,
     /// Seconds until the kernel removes the address, unless it is renewed. At least 1. The kernel can take 0.6 s more.
     pub valid_for: u32,
-    /// Only for IPv6: the host has no other address for this purpose, so the kernel may choose this one as a source.
+    /// Only for IPv6: the address is not deprecated, so the kernel may choose it as a source.
     pub only: bool,
     /// Another interface may have a copy of the address, for example because this host is a real server.
     pub real_server: bool,
-    /// A BGP daemon must export the address with this metric.
+    /// Metric of the kernel's route to `net`, which a BGP daemon exports. `None`: no such route.
     pub metric: Option<u32>,
 }
 
@@ -248,6 +253,13 @@ impl Kernel {
                 request.addresses.iter().map(move |address| (at, (address, is_present(request, address))))
             })
             .unzip();
+        let resized: Vec<_> =
+            additions.iter().filter_map(|(address, _)| host_addresses.with_other_length(address)).collect();
+        if !resized.is_empty() {
+            self.await_renewals().await;
+            // If this fails, the kernel refuses the addition.
+            let _ = remove(&self.connect(), &resized).await;
+        }
         let outcomes = adder::add(&mut locked(&self.adder), &additions);
         let mut added = Vec::new();
         for ((at, (address, present)), outcome) in positions.into_iter().zip(additions).zip(outcomes) {
@@ -382,6 +394,12 @@ impl HostAddresses {
         self.at(address).iter().any(|other| (other.ifindex, other.net) == (address.ifindex, address.net))
     }
 
+    /// The daemon's IPv6 address that is in the way: the kernel neither changes its length, nor adds it a second time.
+    fn with_other_length(&self, address: &Address) -> Option<(u32, IpNet)> {
+        let old = self.at(address).iter().find(|old| old.ours && old.ifindex == address.ifindex)?;
+        (old.net.addr().is_ipv6() && old.net != address.net).then_some((old.ifindex, old.net))
+    }
+
     /// Returns an error if another program has added one of the addresses.
     fn allow(&self, request: &AddressRequest) -> Result<(), KernelError> {
         for address in request.addresses.iter().filter(|_| !request.present) {
@@ -440,6 +458,11 @@ fn looks_like_ours(message: &AddressMessage) -> bool {
             AddressAttribute::RoutePriority(_) => has_metric = true,
             _ => {}
         }
+    }
+    if flags.contains(AddressFlags::Nodad | AddressFlags::Noprefixroute)
+        && message.attributes.contains(&SUBNET_MARK)
+    {
+        return true;
     }
     let Some(lifetime) = lifetime.filter(|times| times.ifa_valid <= MAX_LIFETIME) else { return false };
     let is_typical = match message.header.family {
@@ -522,6 +545,9 @@ fn new_address_message(address: &Address) -> AddressMessage {
         // Without this flag, the address could not be used for a second, while the kernel looks for duplicates. The
         // daemon has done that already.
         IpAddr::V6(_) => flags |= AddressFlags::Nodad,
+    }
+    if address.net.addr().is_ipv6() && address.net.prefix_len() < 128 {
+        message.attributes.push(SUBNET_MARK);
     }
     let mut lifetime = CacheInfo::default();
     lifetime.ifa_valid = address.valid_for;

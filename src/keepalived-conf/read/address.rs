@@ -16,7 +16,8 @@ pub fn read(statement: &Statement, findings: &mut Findings) -> Option<Address> {
         return None;
     };
     let net = net(findings, statement, ip, length);
-    let mut address = Address { at: statement.at.clone(), net, interface: None, label: None };
+    let mut address =
+        Address { at: statement.at.clone(), net, interface: None, label: None, is_deprecated: false };
     let mut words = statement.args.iter().map(|word| word.text.as_str());
     while let Some(word) = words.next() {
         attribute(&mut address, word, &mut words, statement, findings);
@@ -34,6 +35,7 @@ fn attribute<'w>(
 ) {
     let mut differs = |what: String, remedy: &str| findings.add(Kind::Differs, &statement.at, what, remedy);
     let ip = address.net.addr();
+    let has_ipv6_subnet = ip.is_ipv6() && address.net.prefix_len() < 128;
     let has_value = matches!(
         word,
         "dev" | "label" | "brd" | "broadcast" | "scope" | "peer" | "preferred_lft" | "track_group"
@@ -68,6 +70,16 @@ fn attribute<'w>(
             format!("{ip}: peer has no equivalent"),
             "write the address without a peer",
         ),
+        ("preferred_lft", Some("forever")) if has_ipv6_subnet => {}
+        ("preferred_lft", Some(_)) if has_ipv6_subnet => {
+            address.is_deprecated = true;
+            differs(
+                format!(
+                    "{ip}: with preferred_lft, it and the addresses that move with it are added as /128 or /32"
+                ),
+                "if a program such as radvd reads their prefix length, remove preferred_lft",
+            );
+        }
         ("preferred_lft", Some(_)) => differs(
             format!("{ip}: the kernel never chooses this source address by itself"),
             "bind to it, or write src in a route",

@@ -262,6 +262,7 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: Option<bool>) -> bool {
     doc.key("name", name);
     doc.key(key::vip::ADDRESSES.name(), addresses);
     doc.key("interface", interface.unwrap_or_default());
+    doc.real_prefix(&vip.instances);
     // With keepalived, a move ends old connections. A database relies on that.
     doc.time(key::vip::FINISH.name(), Duration::ZERO);
     if vip.instances.iter().any(|instance| instance.nopreempt.is_some() && !instance.is_master()) {

@@ -11,7 +11,7 @@ mod vrrp;
 use crate::config::parse::values::show;
 use crate::config::{Config, key, place, routing};
 use ipnet::IpNet;
-use keepalived_conf::model::{Address, Command, Model, RoutingEntry};
+use keepalived_conf::model::{Address, Command, Instance, Model, RoutingEntry};
 use keepalived_conf::{At, Findings, Kind};
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -202,6 +202,17 @@ impl Doc<'_> {
             false => self.add(Kind::Missing, &address.at, what, remedy),
         }
         None
+    }
+
+    /// Writes `real_prefix` for the addresses of these instances, if it has an effect. It lets the host send from an IPv6
+    /// address, which `preferred_lft` forbids.
+    fn real_prefix(&mut self, instances: &[&Instance]) {
+        let mut all =
+            instances.iter().flat_map(|instance| instance.addresses.iter().chain(&instance.excluded));
+        let has_subnet = all.clone().any(|address| address.net.prefix_len() < address.net.max_prefix_len());
+        if has_subnet && !all.any(|address| address.is_deprecated) {
+            self.key(key::vip::REAL_PREFIX.name(), true);
+        }
     }
 
     /// The label, if it is valid in haclusterd. Otherwise, it is reported.

@@ -176,6 +176,7 @@ fn router(
     }
     doc.key(key::vip::ADDRESSES.name(), addresses);
     doc.texts("excluded", excluded);
+    doc.real_prefix(&[i]);
     match &i.auth_hmac {
         Some(auth) => hmac(doc, i, auth),
         None => authentication(doc, i, configured_version, strict),
