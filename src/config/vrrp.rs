@@ -43,6 +43,8 @@ pub struct Vrrp {
     pub startup_delay: Duration,
     /// The router is in fault while its interface is down.
     pub tracks_link: bool,
+    /// Further interfaces of its addresses, routes and rules that may be down.
+    pub untracked: Vec<String>,
     /// Source address of this node's adverts. `None`: the first address of the interface.
     pub source: Option<IpAddr>,
     /// Version 3 with IPv4: the checksum includes the pseudo-header, as in keepalived.

@@ -241,6 +241,8 @@ pub struct Address {
     pub label: Option<String>,
     /// An IPv6 address whose `preferred_lft` ends: the host must not send from it.
     pub is_deprecated: bool,
+    /// It lacks `no_track`.
+    pub is_tracked: bool,
 }
 
 /// A route or rule in the words of iproute2.
@@ -250,6 +252,8 @@ pub struct RoutingEntry {
     pub at: At,
     /// For example `10.1.0.0/16 via 10.0.0.1`.
     pub text: String,
+    /// It lacks `no_track`.
+    pub is_tracked: bool,
 }
 
 /// One line of `unicast_peer`.
@@ -530,6 +534,27 @@ impl Group {
 }
 
 impl Instance {
+    /// The further interfaces that only addresses, routes and rules with `no_track` name.
+    #[must_use]
+    pub fn untracked_interfaces(&self) -> Vec<String> {
+        let mut uses = Vec::new();
+        for address in self.addresses.iter().chain(&self.excluded) {
+            uses.extend(address.interface.as_deref().map(|name| (name, address.is_tracked)));
+        }
+        for entry in self.routes.iter().chain(&self.rules) {
+            let words = entry.text.split(' ').take_while(|word| *word != "nexthop");
+            let name = words.skip_while(|word| !matches!(*word, "dev" | "iif")).nth(1);
+            uses.extend(name.map(|name| (name, entry.is_tracked)));
+        }
+        uses.extend(self.interface.as_deref().map(|name| (name, true)));
+        uses.sort_unstable();
+        uses.dedup();
+        uses.iter()
+            .filter(|(name, _)| !uses.contains(&(*name, true)))
+            .map(|(name, _)| (*name).to_owned())
+            .collect()
+    }
+
     /// Whether the file says `state MASTER`.
     #[must_use]
     pub fn is_master(&self) -> bool {

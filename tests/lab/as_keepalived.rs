@@ -370,9 +370,10 @@ fn sync_group_follows_the_link_of_an_address() {
         for (host, priority) in [(1, 150), (2, 100)] {
             site.net.must(host, "ip link add a0 up type veth peer name b0");
             site.net.must(host, "ip link set b0 up");
+            site.net.must(host, "ip link add idle up type veth");
             let conf = format!(
                 "vrrp_sync_group G {{\n group {{\n A\n B\n}}\n}}\n{}{}",
-                instance("A", 51, priority, "10.0.0.100/24", ""),
+                instance("A", 51, priority, "10.0.0.100/24\n10.6.0.1/24 dev idle no_track", ""),
                 instance("B", 52, priority, "10.5.0.1/24 dev a0", "dont_track_primary"),
             );
             site.start(host, &conf);

@@ -281,6 +281,7 @@ keys! {
         MULTICAST_GROUP("multicast_group", Host): IpAddr = text(ip);
         STARTUP_DELAY("startup_delay", Host): Duration = time(ZERO..=SECOND * 4294), default("'0s'");
         TRACK_LINK("track_link", Host): bool = boolean, default("true");
+        UNTRACKED_INTERFACES("untracked_interfaces", Host): Vec<String> = texts(interface);
         CHECKSUM_PSEUDO_HEADER("checksum_pseudo_header", Host): bool = boolean, default("true");
         ACCEPT("accept", Host, Switch): bool = boolean, default("true");
         GROUP("group", Host): String = text(vip_name);

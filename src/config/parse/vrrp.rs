@@ -205,6 +205,7 @@ fn router(
     let multicast_group = s.read(problems, key::vrrp::MULTICAST_GROUP);
     let startup_delay = s.get(problems, key::vrrp::STARTUP_DELAY);
     let tracks_link = s.get(problems, key::vrrp::TRACK_LINK);
+    let untracked = s.read(problems, key::vrrp::UNTRACKED_INTERFACES).unwrap_or_default();
     let pseudo_header = s.get(problems, key::vrrp::CHECKSUM_PSEUDO_HEADER);
     let accept = s.get(problems, key::vrrp::ACCEPT);
     let group = s.read(problems, key::vrrp::GROUP);
@@ -247,6 +248,7 @@ fn router(
         multicast_group,
         startup_delay,
         tracks_link,
+        untracked,
         vrid,
         version,
         priority,

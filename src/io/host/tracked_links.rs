@@ -14,6 +14,9 @@ pub(super) fn further_links<'a>(vip: &'a Vip, routers: &[Vrrp]) -> Vec<&'a str> 
     }
     names.retain(|name| Some(*name) != vip.interface.as_deref());
     for router in routers {
+        if router.vip.id == vip.id || router.part_of == Some(vip.id) {
+            names.retain(|name| !router.untracked.iter().any(|other| other == name));
+        }
         // An interface with a virtual MAC only exists on the master.
         if let Some(own) = &router.vip.virtual_mac {
             names.retain(|name| *name != own.interface);
@@ -32,6 +35,7 @@ mod tests {
     fn virtual_router_needs_the_links_that_keepalived_tracks() {
         for (keys, expected) in [
             ("", "a"),
+            ("untracked_interfaces = ['a']", ""),
             ("track_link = false\nexcluded = ['10.2.0.9 dev b', '10.3.0.9 dev eth0']", "a b"),
             ("routes = ['10.5.0.0/16 dev b', '10.6.0.0/16 via 10.0.0.2']", "a b"),
             ("routes = ['10.5.0.0/16 nexthop via 10.2.0.2 dev b nexthop via 10.3.0.2 dev c']", "a"),

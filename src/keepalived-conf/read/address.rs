@@ -16,8 +16,14 @@ pub fn read(statement: &Statement, findings: &mut Findings) -> Option<Address> {
         return None;
     };
     let net = net(findings, statement, ip, length);
-    let mut address =
-        Address { at: statement.at.clone(), net, interface: None, label: None, is_deprecated: false };
+    let mut address = Address {
+        at: statement.at.clone(),
+        net,
+        interface: None,
+        label: None,
+        is_deprecated: false,
+        is_tracked: true,
+    };
     let mut words = statement.args.iter().map(|word| word.text.as_str());
     while let Some(word) = words.next() {
         attribute(&mut address, word, &mut words, statement, findings);
@@ -86,10 +92,13 @@ fn attribute<'w>(
         ),
         // These are always so in haclusterd, or have no meaning for addresses that move.
         ("noprefixroute" | "nodad" | "-nodad" | "home" | "mngtmpaddr" | "autojoin", None) => {}
-        ("no_track", None) => differs(
-            format!("{ip} is added again if something removes it"),
-            "remove no_track; it has no effect",
-        ),
+        ("no_track", None) => {
+            address.is_tracked = false;
+            differs(
+                format!("{ip} is added again if something removes it"),
+                "to remove it, edit the file and reload",
+            );
+        }
         ("use_vmac", None) => findings.add(
             Kind::Missing,
             &statement.at,

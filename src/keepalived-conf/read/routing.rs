@@ -141,7 +141,12 @@ impl<'s> Line<'s> {
 
     /// `None`: the line was rejected.
     fn finish(self, words: Vec<String>) -> Option<RoutingEntry> {
-        (!self.rejected).then(|| RoutingEntry { at: self.statement.at.clone(), text: words.join(" ") })
+        let is_tracked = self.statement.args.iter().all(|word| word.text != "no_track");
+        (!self.rejected).then(|| RoutingEntry {
+            at: self.statement.at.clone(),
+            text: words.join(" "),
+            is_tracked,
+        })
     }
 }
 

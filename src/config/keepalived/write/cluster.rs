@@ -153,6 +153,9 @@ fn node_keys(doc: &mut Doc<'_>, instances: &[&Instance]) {
                 "remove dont_track_primary",
             );
         }
+        if !instance.untracked_interfaces().is_empty() {
+            report(Kind::Differs, "a VIP of a cluster prefers a host with all its links", "remove no_track");
+        }
         if instance.accept == Some(false) {
             let remedy = "reject the packets in the firewall";
             report(Kind::Missing, "a VIP of a cluster always accepts packets", remedy);

@@ -189,6 +189,7 @@ fn router(
     if i.ignores_link {
         doc.key("track_link", false);
     }
+    doc.texts("untracked_interfaces", i.untracked_interfaces());
     if !i.accept.unwrap_or(!strict) && priority != 255 {
         doc.key("accept", false);
         if strict && i.accept.is_none() {
