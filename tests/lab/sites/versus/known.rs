@@ -1,6 +1,7 @@
 //! The losses that the manual names, in its table "Where keepalived does better".
 
 use super::event::Event;
+use super::harm::Harm;
 use super::hosts::System;
 use super::plan::Plan;
 
@@ -9,6 +10,8 @@ struct Loss {
     situation: &'static str,
     /// The measures that may be worse.
     measures: &'static [&'static str],
+    /// The longest wait that it explains, in milliseconds.
+    max_wait: u64,
     applies: fn(&Plan, System) -> bool,
 }
 
@@ -16,11 +19,13 @@ const ALL: [Loss; 3] = [
     Loss {
         situation: "the daemon hangs",
         measures: &["failed", "wait ms"],
+        max_wait: 2200,
         applies: |plan, _| matches!(plan.event, Event::DaemonPause(time) if time.as_secs() >= 3),
     },
     Loss {
         situation: "in a cluster, the owner pauses",
         measures: &["failed", "broken", "wait ms"],
+        max_wait: 2200,
         applies: |plan, system| match plan.event {
             Event::HostPause(time) | Event::DaemonPause(time) => {
                 system == System::Migrated && (300..3000).contains(&time.as_millis())
@@ -31,6 +36,7 @@ const ALL: [Loss; 3] = [
     Loss {
         situation: "in a cluster, two of three hosts crash",
         measures: &["unserved", "failed", "broken", "wait ms"],
+        max_wait: u64::MAX,
         applies: |plan, system| {
             system == System::Migrated && plan.hosts == 3 && matches!(plan.event, Event::SecondHostDown(_))
         },
@@ -38,8 +44,9 @@ const ALL: [Loss; 3] = [
 ];
 
 /// Those of the `worse` measures that no known loss explains. Prints the others.
-pub fn unexcused(plan: &Plan, system: System, mut worse: Vec<&'static str>) -> Vec<&'static str> {
-    for loss in ALL.iter().filter(|loss| (loss.applies)(plan, system)) {
+pub fn unexcused(plan: &Plan, system: System, harm: Harm, mut worse: Vec<&'static str>) -> Vec<&'static str> {
+    let Harm([.., wait, _, _]) = harm;
+    for loss in ALL.iter().filter(|loss| (loss.applies)(plan, system) && wait <= loss.max_wait) {
         let excused: Vec<_> = worse.extract_if(.., |name| loss.measures.contains(name)).collect();
         if !excused.is_empty() {
             println!("  known loss of {system:?}: {}: {}", loss.situation, excused.join(", "));

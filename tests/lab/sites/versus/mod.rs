@@ -81,7 +81,7 @@ fn compare(plan: &Plan) -> Vec<String> {
         for (system, (harm, _)) in systems.clone().into_iter().zip(run(plan, &systems, number, false)) {
             let Some(harm) = harm else { return vec![format!("LOSS {plan}: {system:?} has no result")] };
             runs[system as usize].push(harm);
-            let measures = known::unexcused(plan, system, worse(&runs[system as usize], &runs[0]));
+            let measures = known::unexcused(plan, system, harm, worse(&runs[system as usize], &runs[0]));
             if !measures.is_empty() {
                 losses.push(format!("LOSS {plan}: {system:?}: {}", measures.join(", ")));
             } else if system != System::Keepalived {
