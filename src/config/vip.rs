@@ -71,6 +71,15 @@ impl Vip {
         address.interface.as_deref().or(self.interface.as_deref())
     }
 
+    /// Whether programs may advertise the prefix of this IPv6 address, with its lifetime.
+    #[must_use]
+    pub fn shows_ipv6_prefix(&self, address: &Address) -> bool {
+        self.real_prefix
+            && address.ip().is_ipv6()
+            && address.net.prefix_len() < 128
+            && !address.is_link_local()
+    }
+
     /// All addresses that move together, including the excluded ones.
     pub fn all(&self) -> impl Iterator<Item = &Address> {
         self.addresses.iter().chain(&self.excluded)

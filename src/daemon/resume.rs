@@ -83,6 +83,7 @@ pub(super) async fn find(
             addr,
             until,
             follows_router,
+            is_lasting: vip.all().any(|address| address.ip() == addr && vip.shows_ipv6_prefix(address)),
         }));
     }
     for router in &config.routers {

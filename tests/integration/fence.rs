@@ -64,7 +64,7 @@ fn number(line: &str) -> u32 {
 }
 
 fn fence_entries(ifindex: u32, until: Instant) -> [FenceEntry; 2] {
-    vips().map(|addr| FenceEntry { ifindex, addr, until, follows_router: false })
+    vips().map(|addr| FenceEntry { ifindex, addr, until, follows_router: false, is_lasting: false })
 }
 
 /// The addresses that the kernel lets pass, sorted.
@@ -274,6 +274,7 @@ fn many_addresses_pass_until_their_lease_ends() {
             addr: Ipv4Addr::from_bits(addr).into(),
             until,
             follows_router: false,
+            is_lasting: false,
         });
         let entries: Vec<_> = fence_entries(v0, until).into_iter().chain(others).collect();
         // A busy machine may be too slow for some of the others.
@@ -450,8 +451,13 @@ fn restarted_fence_continues_with_the_kept_entries() {
             for (_, left) in &left {
                 assert!(*left <= until && *left + 2 * EARLY > until, "{:.1} ms", after(*left, until));
             }
-            let keep =
-                left.iter().map(|&(addr, _)| FenceEntry { ifindex: v0, addr, until, follows_router: false });
+            let keep = left.iter().map(|&(addr, _)| FenceEntry {
+                ifindex: v0,
+                addr,
+                until,
+                follows_router: false,
+                is_lasting: false,
+            });
             fence = Fence::start(&keep.collect::<Vec<_>>(), &[]).unwrap();
             sleep(Duration::from_millis(20));
         }
@@ -516,6 +522,7 @@ fn deleted_interface_only_closes_its_own_entries() {
             addr: ip("10.8.0.100"),
             until: clock::now() + LONG,
             follows_router: false,
+            is_lasting: false,
         };
         let other = || {
             run("ip link add w0 type veth peer name w1 netns peer");
@@ -558,6 +565,7 @@ fn failed_commands_are_counted_once() {
             addr: Ipv4Addr::from_bits(addr).into(),
             until,
             follows_router: false,
+            is_lasting: false,
         };
         let too_many = || (0..5000).map(entry).collect();
         fence.extend(too_many());
@@ -578,6 +586,7 @@ fn deleted_table_is_noticed_after_a_change_of_many_addresses() {
             addr: Ipv4Addr::from_bits(addr).into(),
             until,
             follows_router: false,
+            is_lasting: false,
         };
         // A busy machine may be too slow for some of these entries.
         let _ = fence.open((1..=100).map(entry).collect()).await;

@@ -500,7 +500,13 @@ fn fence_on_the_parent_also_guards_virtual_interfaces() {
         add_virtual_addresses().await;
         let (far, past) = (clock::now() + 20 * SOON, clock::now());
         let fence_entries = |until| {
-            VIPS.map(|(addr, _)| FenceEntry { ifindex: v0(), addr: ip(addr), until, follows_router: true })
+            VIPS.map(|(addr, _)| FenceEntry {
+                ifindex: v0(),
+                addr: ip(addr),
+                until,
+                follows_router: true,
+                is_lasting: false,
+            })
         };
         let mut fence = Fence::start(&fence_entries(past), &[]).unwrap();
         assert!(ping("10.9.0.1") && !ping(VIPS[0].0) && !ping(VIPS[1].0));

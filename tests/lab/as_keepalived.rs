@@ -147,7 +147,10 @@ fn addresses_have_their_prefix_length_and_the_host_keeps_its_own() {
         site.write(1, "conf", 0o644, &conf(24, 64));
         site.signal(1, "RELOAD");
         site.until("both have their length", || {
-            is_secondary() && has(&["fd00::100/64", "preferred_lft forever"])
+            is_secondary() && has(&["fd00::100/64", "preferred_lft 172"])
+        });
+        site.until("the guard outlasts that lifetime", || {
+            site.net.nft(1, "list ruleset").contains("fd00::100 timeout 2d30s")
         });
         site.net.must(1, "ip address del 10.0.0.11/24 dev eth0");
         site.net.must(1, "ip address add 10.0.0.11/24 dev eth0");

@@ -68,6 +68,8 @@ use writer::Writer;
 /// How long an address stays guarded after its last renewal. By then, the kernel has long removed the address, whose
 /// lifetime is some seconds. Afterwards, an operator can add the address by hand and use it.
 const GUARD_TTL: Duration = Duration::from_secs(30);
+/// The lifetime of an IPv6 address whose prefix is advertised. radvd and dnsmasq pass it on, up to their default of a day.
+pub const LONG_LIFETIME: Duration = Duration::from_secs(2 * 86_400);
 /// How long an address takes no new connections before it is removed, at most. The engine removes it much earlier. If
 /// it does not remove it at all, the address works normally again after this time.
 const QUIET_TTL: Duration = Duration::from_millis(100);
@@ -93,6 +95,8 @@ pub struct FenceEntry {
     /// The address follows a virtual router, and the node also has VIPs of a cluster, whose lease ends at another
     /// time. It never has the common end.
     pub follows_router: bool,
+    /// The address has a lifetime of [`LONG_LIFETIME`], which its guard must outlast.
+    pub is_lasting: bool,
 }
 
 /// The fence of this host. Calls usually return within some microseconds, and after `ANSWER_TIMEOUT` if the

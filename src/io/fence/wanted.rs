@@ -2,7 +2,7 @@
 
 use super::layout::Host;
 use super::renewal::Renewal;
-use super::{AWAIT_TTL, FenceEntry, FenceError, GUARD_TTL, MAX_GUARDED, remaining};
+use super::{AWAIT_TTL, FenceEntry, FenceError, GUARD_TTL, LONG_LIFETIME, MAX_GUARDED, remaining};
 use crate::engine::time::Instant;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -44,6 +44,8 @@ struct Guarded {
     access: Access,
     /// See [`FenceEntry::follows_router`].
     follows_router: bool,
+    /// This host may have the address with a long lifetime. That holds until it is released.
+    is_lasting: bool,
     /// When the address's elements were sent. `None`: they must be sent, because the kernel's elements may differ.
     sent_at: Option<Instant>,
     /// When the daemon last opened, closed or guarded this address.
@@ -123,6 +125,9 @@ impl Wanted {
             guarded.request(access, now);
             guarded.ifindex = entry.ifindex;
             guarded.follows_router = entry.follows_router;
+            if entry.is_lasting && !guarded.is_lasting && guarded.until().is_some() {
+                (guarded.is_lasting, guarded.sent_at) = (true, None);
+            }
         }
         if request == Request::Finish {
             self.finish_end = entries.iter().map(|entry| entry.until).min();
@@ -180,8 +185,9 @@ impl Wanted {
     /// Forgets addresses that nobody has guarded for [`GUARD_TTL`]. They are no longer VIPs, so an operator may use
     /// them.
     pub fn forget_expired(&mut self, now: Instant) {
-        self.guarded
-            .retain(|_, guarded| guarded.until().is_some() || now.since(guarded.requested_at) < GUARD_TTL);
+        self.guarded.retain(|_, guarded| {
+            guarded.is_lasting || guarded.until().is_some() || now.since(guarded.requested_at) < GUARD_TTL
+        });
     }
 
     /// Expects lists of connections for these addresses. Returns those that may be in the kernel's set already.
@@ -203,6 +209,12 @@ impl Wanted {
     /// The addresses for which lists of connections are expected, each with the remaining time.
     pub fn awaited(&self, now: Instant) -> Vec<(IpAddr, Duration)> {
         self.awaited.iter().filter_map(|(addr, end)| Some((*addr, remaining(Some(*end), now)?))).collect()
+    }
+
+    /// How long the kernel must guard the address if the daemon does nothing more.
+    pub fn guard_time(&self, addr: &IpAddr) -> Duration {
+        let is_lasting = self.guarded.get(addr).is_some_and(|guarded| guarded.is_lasting);
+        if is_lasting { LONG_LIFETIME + GUARD_TTL } else { GUARD_TTL }
     }
 
     /// All guarded addresses.
@@ -293,7 +305,7 @@ mod tests {
     }
 
     fn entry(addr: IpAddr, until: u64) -> FenceEntry {
-        FenceEntry { ifindex: 2, addr, until: at(until), follows_router: false }
+        FenceEntry { ifindex: 2, addr, until: at(until), follows_router: false, is_lasting: false }
     }
 
     /// The state after a request at time 0 was sent.

@@ -7,7 +7,7 @@ use super::socket::{Refusal, Socket};
 use super::table::{self, Family, LEASED, NAME, Set};
 use super::wanted::{Access, Wanted};
 use super::wire::Batch;
-use super::{AWAIT_TTL, FenceError, GUARD_TTL, MAX_ATTEMPTS, elements, present, remaining};
+use super::{AWAIT_TTL, FenceError, MAX_ATTEMPTS, elements, present, remaining};
 use crate::engine::time::Instant;
 use crate::io::sys::clock;
 use crate::io::sys::netlink::LOOPBACK;
@@ -287,7 +287,7 @@ fn add_elements(batch: &mut Batch, socket: &Socket, wanted: &Wanted, addrs: &[Ip
             Access::Common(_) => common.push(*addr),
         }
     }
-    let guards: Vec<_> = addrs.iter().map(|addr| (*addr, GUARD_TTL)).collect();
+    let guards: Vec<_> = addrs.iter().map(|addr| (*addr, wanted.guard_time(addr))).collect();
     elements::add_for(batch, Set::Guard, &guards);
     if !own.is_empty() {
         let last = remaining(wanted.last_end(), now);

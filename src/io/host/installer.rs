@@ -7,10 +7,10 @@ use super::routing::RoutingEntries;
 use super::subnets::Subnets;
 use crate::engine::Input;
 use crate::engine::time::Instant;
-use crate::io::fence::FenceEntry;
 use crate::io::fence::thread::FenceThread;
+use crate::io::fence::{FenceEntry, LONG_LIFETIME};
 use crate::io::sys::clock;
-use crate::io::sys::netlink::{Address, AddressRequest, FOREVER, Kernel, LOOPBACK};
+use crate::io::sys::netlink::{Address, AddressRequest, Kernel, LOOPBACK};
 use haclusterd_proto::{Term, VipId};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -513,11 +513,11 @@ impl Installer {
             if vip.real_prefix && added.net == address.net && added.net != address.ip().into() {
                 if address.ip().is_ipv4() {
                     added.metric = Some(SUBNET_METRIC);
-                } else if !address.is_link_local() {
+                } else if vip.shows_ipv6_prefix(address) {
                     // dnsmasq ignores a deprecated address, and passes the lifetime on to its clients.
                     added.only = true;
                     if self.fence.missing().is_none() && is_fenced(&interfaces.routers, address) {
-                        added.valid_for = FOREVER;
+                        added.valid_for = LONG_LIFETIME.as_secs() as u32;
                     }
                 }
             }

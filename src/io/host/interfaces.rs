@@ -206,7 +206,13 @@ impl Interfaces {
         let follows_router = has_leases && self.routers.iter().any(|router| router.vip.id == vip.id);
         let entry = |address: &Address| {
             let ifindex = self.link_of(vip, address)?.index;
-            Some(FenceEntry { ifindex, addr: address.ip(), until, follows_router })
+            Some(FenceEntry {
+                ifindex,
+                addr: address.ip(),
+                until,
+                follows_router,
+                is_lasting: vip.shows_ipv6_prefix(address),
+            })
         };
         vip.all().filter(|address| is_fenced(&self.routers, address)).filter_map(entry).collect()
     }

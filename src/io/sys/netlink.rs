@@ -50,8 +50,6 @@ use upkeep::Upkeep;
 pub const IFA_PROTO: u8 = 112;
 /// Index of the loopback interface.
 pub const LOOPBACK: u32 = 1;
-/// The lifetime of an IPv6 address that does not expire.
-pub const FOREVER: u32 = u32::MAX;
 /// Marks an IPv6 address with a subnet, also before Linux 5.18. The address has no route, so its metric has no effect.
 const SUBNET_MARK: AddressAttribute = AddressAttribute::RoutePriority(IFA_PROTO as u32);
 

@@ -176,7 +176,7 @@ impl Trial {
         let follows_router = self.routers.contains(&addr);
         self.guarded.insert(addr, Guarded { state, requested_at, follows_router, is_flushed: false });
         let until = if let State::Open(lease) = state { lease.until } else { requested_at };
-        FenceEntry { ifindex: self.ifindex, addr, until, follows_router }
+        FenceEntry { ifindex: self.ifindex, addr, until, follows_router, is_lasting: false }
     }
 
     fn open(&mut self, addrs: &[IpAddr], lease: Lease) -> Result<(), FenceError> {

@@ -141,6 +141,7 @@ fn flushed_sets_are_filled_by_the_next_renewal() {
             addr: ip(THIRD),
             until: clock::now() + LONG * 2,
             follows_router: false,
+            is_lasting: false,
         }]);
         let mut open = || fence.open(&fence_entries(v0, clock::now() + LONG)).unwrap();
         let _ = open();

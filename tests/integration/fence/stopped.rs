@@ -182,7 +182,13 @@ fn measure_cost() {
                 let until = clock::now() + LEASE;
                 addrs
                     .iter()
-                    .map(|addr| FenceEntry { ifindex: v0, addr: *addr, until, follows_router: false })
+                    .map(|addr| FenceEntry {
+                        ifindex: v0,
+                        addr: *addr,
+                        until,
+                        follows_router: false,
+                        is_lasting: false,
+                    })
                     .collect::<Vec<_>>()
             };
             let timed = |work: &mut dyn FnMut()| {
