@@ -255,7 +255,7 @@ impl Reports {
         let notes =
             all.iter().flat_map(|(member, report)| report.notes.iter().map(|text| (text, &*member.name)));
         lines.extend(grouped(notes).iter().map(|(text, nodes)| format!("{nodes}: {text}")));
-        snapshot.cluster.differences = lines;
+        snapshot.cluster.differences.extend(lines);
         merged
     }
 }

@@ -98,6 +98,7 @@ fn forced_move_overrules_a_host_for_absent_nodes_and_after_restarts() {
             });
         }
         lab.nodes[2].must(&["move", "--force", "10.0.0.100", "lb2"]);
+        assert!(String::from_utf8_lossy(&lab.nodes[2].run(&["status"]).stdout).contains("are ignored"));
         lab.node(1).start();
         lab.until("lb1 ignores the host too", |lab| lab.nodes[0].log().contains("overruled"));
         lab.until_ok(1..=3);

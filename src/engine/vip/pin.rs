@@ -129,6 +129,12 @@ impl Vip {
         if self.has_router() { Vec::new() } else { self.conflicts.strangers(view) }
     }
 
+    /// A note for each overruled host, because it may really have the VIP.
+    pub fn overruled_notes(&self, now: Instant) -> impl Iterator<Item = String> {
+        let macs = self.conflicts.overruled.macs(now);
+        macs.map(|mac| format!("{}: answers of {mac} are ignored, because of `move --force`", self.name()))
+    }
+
     /// Ignores the answers of this host from now on, unless it is a member.
     pub fn overrule(&mut self, mac: MacAddr, view: &View, outbox: &mut Outbox) {
         if view.election.member_of(mac, view.now).is_none() && self.conflicts.overruled.add(mac, view.now) {
