@@ -75,10 +75,11 @@ pub fn has_address(addr: IpAddr) -> bool {
     interface_with(addr).is_some()
 }
 
-/// Returns true if this host's route to `target` uses the address `own`.
+/// Returns true if this host's route to `target` uses the interface with the address `own`.
 #[must_use]
 pub fn is_source_to(own: IpAddr, target: IpAddr) -> bool {
-    source_to(target) == Some(own)
+    // The source may be a VIP with `real_prefix`.
+    source_to(target).is_some_and(|source| source == own || interface_with(source) == interface_with(own))
 }
 
 /// A warning for each address of the node that is not assigned to this host.

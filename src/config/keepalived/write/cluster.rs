@@ -265,7 +265,12 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: Option<bool>) -> bool {
     doc.key("name", name);
     doc.key(key::vip::ADDRESSES.name(), addresses);
     doc.key("interface", interface.unwrap_or_default());
-    doc.real_prefix(&vip.instances);
+    // The key needs level 3, so a cluster without virtual routers only gets it where router adverts may depend on it.
+    let mut all =
+        vip.instances.iter().flat_map(|instance| instance.addresses.iter().chain(&instance.excluded));
+    if alert.is_none() || all.any(|address| address.net.addr().is_ipv6()) {
+        doc.real_prefix(&vip.instances);
+    }
     // With keepalived, a move ends old connections. A database relies on that.
     doc.time(key::vip::FINISH.name(), Duration::ZERO);
     if vip.instances.iter().any(|instance| instance.nopreempt.is_some() && !instance.is_master()) {
