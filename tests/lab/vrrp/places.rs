@@ -140,7 +140,7 @@ fn labels_interfaces_routes_and_rules_move_as_with_keepalived() {
         pair.haclusterd.start();
         pair.until_everything_is_on(HACLUSTERD);
         check_announcement_on_eth1(&pair);
-        check_link_of_eth1_is_ignored(&pair);
+        check_link_of_eth1_counts(&pair);
         check_reload_of_routes(&pair);
 
         pair.haclusterd.kill();
@@ -284,11 +284,10 @@ fn check_announcement_on_eth1(pair: &Pair) {
     assert!(known.contains("lladdr") && !known.contains(STALE_MAC), "{known}");
 }
 
-/// Checks that only the virtual router's own interface counts: eth1 may go down.
-fn check_link_of_eth1_is_ignored(pair: &Pair) {
+/// Checks that the interface of an address counts, as with keepalived.
+fn check_link_of_eth1_counts(pair: &Pair) {
     pair.net.ip(HACLUSTERD, "link set eth1 down");
-    sleep(SECOND / 2);
-    pair.until_on(HACLUSTERD);
+    pair.until_on(OTHER);
     pair.net.ip(HACLUSTERD, "link set eth1 up");
     pair.until_everything_is_on(HACLUSTERD);
 }

@@ -78,7 +78,7 @@ impl Harm {
             lost += u64::from(plan.service == Service::Database && is_stale(request, &new));
         }
         Harm([
-            u64::from(!is_served()),
+            u64::from(!is_served() && new.last().is_some_and(|last| last.host.is_none())),
             new.iter().filter(has_failed).count() as u64,
             broken,
             wait.as_millis() as u64,

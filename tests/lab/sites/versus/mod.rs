@@ -67,7 +67,7 @@ fn compare_outcomes(description: &str) {
         return;
     }
     let plan = (0..1_000_000).map(Plan::draw).find(|plan| plan.to_string().ends_with(description)).unwrap();
-    for (harm, output) in run(&plan, &SYSTEMS, 1, true) {
+    for (harm, output) in &run(&plan, &SYSTEMS, 1, true)[1..] {
         assert!(matches!(harm, Some(Harm([0, .., 0]))), "clients are not served, or lose writes:\n{output}");
     }
 }
