@@ -13,7 +13,7 @@ deploy/release/package-version.sh "$("$binary" --version | cut -d ' ' -f 2)" >"$
 cat >"$packaging/changelog" <<TEXT
 haclusterd ($(cat "$packaging/version")) unstable; urgency=medium
 
-  * CHANGELOG.md beside this file says what has changed.
+  * /usr/share/doc/haclusterd/CHANGELOG.md says what has changed.
 
  -- The haclusterd authors <maintainers@haclusterd.invalid>  $(date -uR -d "@$(deploy/release/commit-time.sh)")
 TEXT
