@@ -212,12 +212,17 @@ release:
 	deploy/release/sign.sh
 
 # On hosts with systemd, while a client sends requests: upgrades from the package of a03b87d and rolls back, follows README,
-# and removes the packages.
+# and removes the packages. Also tests the drop-ins of docs/install.md, and replaces keepalived.
+TEST_PACKAGE = tests/package.sh $(TARGET)/release target/dist target/released/a03b87d/haclusterd.deb
 test-package: release
+	bash -c '. tests/need.sh lintian:lintian'
+	lintian --allow-root --fail-on error target/dist/*.deb
 	$(CARGO) build --release --locked -p vipclient
 	tests/released/build.sh --deb a03b87d
-	tests/package.sh $(TARGET)/release target/dist target/released/a03b87d/haclusterd.deb
-	PACKAGE_CASE=keepalived tests/package.sh $(TARGET)/release target/dist target/released/a03b87d/haclusterd.deb
+	$(TEST_PACKAGE)
+	PACKAGE_CASE=drop-ins $(TEST_PACKAGE)
+	PACKAGE_CASE=keepalived $(TEST_PACKAGE)
+	for case in '' drop-ins keepalived; do PACKAGE_SUITE=trixie PACKAGE_CASE=$$case $(TEST_PACKAGE) || exit; done
 
 # Validates the Grafana dashboard. Needs PyPI.
 test-dashboard:

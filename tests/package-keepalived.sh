@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by package.sh. Two hosts with Debian 11 run its keepalived, nginx, and a check script that stops the service. Under a
+# Sourced by package.sh. Two hosts with Debian run its keepalived, nginx, and a check script that stops the service. Under a
 # client, they get haclusterd-keepalived, lose nginx, move to a cluster, and go back.
 
 # configure HOST PRIORITY

@@ -3,7 +3,8 @@
 # network manager. They run the lines of README, with a local web server. A client sends a request to the VIP every 5 ms while hosts fail,
 # and while the package is restarted, killed, reinstalled, stopped, removed and purged. Before that, they upgrade from OLD.deb
 # (released/upgrade.sh). DIRECTORY contains vipclient. `make test-package` builds everything.
-# With PACKAGE_CASE=keepalived, it runs package-keepalived.sh instead.
+# With PACKAGE_CASE=keepalived, it runs package-keepalived.sh instead, and with PACKAGE_CASE=drop-ins, package-drop-ins.sh.
+# PACKAGE_SUITE chooses another release of Debian, such as trixie.
 #
 # Needs root, 1 GB of disk space below target/ and, for the first run, a Debian mirror. Changes nothing else on this machine.
 set -euo pipefail
@@ -17,7 +18,8 @@ bin=$(realpath "${1:?usage: package.sh DIRECTORY RELEASE OLD.deb}")
 release=$(realpath "$2") old=$(realpath "$3") tests=$(dirname "$(realpath "$0")")
 suite=bookworm packages=network-manager,ifupdown,rpm
 [ "${PACKAGE_CASE-}" != keepalived ] || suite=bullseye packages=keepalived,psmisc,procps
-base=$(dirname "$bin")/package-test/$suite
+suite=${PACKAGE_SUITE:-$suite}
+base=$(dirname "$bin")/package-test/$suite-${packages%%,*}
 
 . "$(dirname "$0")/need.sh" systemd-nspawn:systemd-container mmdebstrap:mmdebstrap ip:iproute2 pgrep:procps \
     python3:python3 qemu-aarch64-static:qemu-user-static
@@ -110,8 +112,8 @@ observe() {
 }
 is_healthy() { for node in lb1 lb2 lb3; do quietly_at $node haclusterd status -o wide | sed -n "1p;/mode quorum/p" | tr -d "\n" | grep "^OK.*quorum" || return; done; } >/dev/null 2>&1
 
-if [ "${PACKAGE_CASE-}" = keepalived ]; then
-    . "$tests/package-keepalived.sh"
+if [ -n "${PACKAGE_CASE-}" ]; then
+    . "$tests/package-$PACKAGE_CASE.sh"
     exit
 fi
 
