@@ -51,6 +51,13 @@ pub(super) fn load_as_member(
     for vip in &mut config.vips {
         vip.finish = super::key::vip::FINISH.default_value();
     }
+    // The translation only writes this key for IPv6.
+    for vip in config.vips.iter_mut().filter(|vip| !vip.is_ipv6()) {
+        vip.real_prefix = true;
+        for router in config.routers.iter_mut().filter(|router| router.part_of == Some(vip.id)) {
+            router.vip.real_prefix = true;
+        }
+    }
     config.let_cluster_decide(membership.is_complete);
     Ok((config, warnings))
 }

@@ -265,10 +265,10 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: Option<bool>) -> bool {
     doc.key("name", name);
     doc.key(key::vip::ADDRESSES.name(), addresses);
     doc.key("interface", interface.unwrap_or_default());
-    // The key needs level 3, so a cluster without virtual routers only gets it where router adverts may depend on it.
+    // The key needs level 3, so it is only written where router adverts may depend on it.
     let mut all =
         vip.instances.iter().flat_map(|instance| instance.addresses.iter().chain(&instance.excluded));
-    if alert.is_none() || all.any(|address| address.net.addr().is_ipv6()) {
+    if all.any(|address| address.net.addr().is_ipv6()) {
         doc.real_prefix(&vip.instances);
     }
     // With keepalived, a move ends old connections. A database relies on that.

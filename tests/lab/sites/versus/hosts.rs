@@ -56,6 +56,8 @@ impl Hosts {
             hosts.migrate();
         }
         timing::until("only lb1 has the VIP", || Net.has_address_alone(plan.hosts, 1, vip));
+        let net = plan.addresses().pop().unwrap().1.pop().unwrap();
+        timing::until("it has its prefix length", || Net.must(1, "ip address show dev eth0").contains(&net));
         hosts
     }
 
