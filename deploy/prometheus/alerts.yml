@@ -2,29 +2,40 @@
 groups:
   - name: haclusterd
     rules:
+      # One series per node, with the ID of its cluster: the names of VIPs and members are only unique within a cluster.
+      # If a target has its own label "cluster", Prometheus renames that of the metric to "exported_cluster".
+      # The last line keeps the alerts working if haclusterd_build_info is dropped.
+      - record: instance:haclusterd_cluster:info
+        expr: |
+          topk by (job, instance) (1, group by (job, instance, cluster_id) (
+            label_replace(label_replace(haclusterd_build_info, "cluster_id", "$1", "cluster", "(.+)"), "cluster_id", "$1", "exported_cluster", "(.+)")
+          ))
+          or on (job, instance) group by (job, instance) ({__name__=~"haclusterd_(vip|member)_.+"})
       - alert: HaclusterdVipUnowned
-        expr: max by (vip) (haclusterd_vip_has_owner) == 0
+        expr: max by (cluster, cluster_id, vip) (haclusterd_vip_has_owner * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) == 0
         for: 5s
         labels: { severity: critical }
         annotations:
           summary: "The VIP {{ $labels.vip }} has no owner"
           description: "Run `haclusterd status` on any node. It says whether no node is healthy or has the VIP's role, or too few voters are in contact."
       - alert: HaclusterdVipTwoOwners
-        expr: sum by (vip) (haclusterd_vip_owned_here) > 1 or max by (vip) (haclusterd_vip_conflict) == 1
+        expr: |
+          sum by (cluster, cluster_id, vip) (haclusterd_vip_owned_here * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) > 1
+          or max by (cluster, cluster_id, vip) (haclusterd_vip_conflict * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) == 1
         for: 5s
         labels: { severity: critical }
         annotations:
           summary: "Two hosts answer for the VIP {{ $labels.vip }}"
           description: "`haclusterd status` shows the other host or its MAC address. Remove the VIP there. If there are only two voters, repair the network between them."
       - alert: HaclusterdVipUnreachable
-        expr: max by (vip) (haclusterd_vip_unreachable) == 1
+        expr: max by (cluster, cluster_id, vip) (haclusterd_vip_unreachable * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) == 1
         for: 15s
         labels: { severity: critical }
         annotations:
           summary: "Other nodes cannot connect to the VIP {{ $labels.vip }}"
           description: "`haclusterd status` shows which nodes. Check the firewall and the VLAN of the VIP's owner."
       - alert: HaclusterdMemberDown
-        expr: min by (member) (haclusterd_member_alive) == 0 and on (member) max by (member) (haclusterd_member_alive) == 0
+        expr: max by (cluster, cluster_id, member) (haclusterd_member_alive * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) == 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -39,7 +50,7 @@ groups:
           description: "If another voter fails, VIPs can lose their owner. Repair the missing voters, or add others with `haclusterd voter add`."
       # A node that only lacks the role of a VIP, such as a database's replica, counts as healthy.
       - alert: HaclusterdUnhealthy
-        expr: max by (member) (haclusterd_member_healthy) == 0
+        expr: max by (cluster, cluster_id, member) (haclusterd_member_healthy * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) == 0
         for: 30s
         labels: { severity: warning }
         annotations:
@@ -59,7 +70,7 @@ groups:
           summary: "{{ $labels.instance }} runs haclusterd's timers late"
           description: "Long delays cause a failover. Reduce the load of the host. If node.realtime is false or the daemon lacks CAP_SYS_NICE, change that first."
       - alert: HaclusterdConfigDiffers
-        expr: max by (member) (haclusterd_member_config_differs) == 1
+        expr: max by (cluster, cluster_id, member) (haclusterd_member_config_differs * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) == 1
         for: 10m
         labels: { severity: warning }
         annotations:
