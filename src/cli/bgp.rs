@@ -8,17 +8,26 @@ use std::net::IpAddr;
 /// Returns the configurations with which a node in the autonomous system `own_as` exports these VIPs to these routers.
 ///
 /// # Errors
-/// There is no router for the family of one of the VIPs.
-pub(super) fn configurations(vips: &[IpAddr], routers: &[IpAddr], own_as: u32) -> Result<String, String> {
+/// There is no router for the family of one of the VIPs, or `bfd` is set and a router is in another subnet.
+pub(super) fn configurations(
+    vips: &[IpAddr],
+    routers: &[IpAddr],
+    own_as: u32,
+    bfd: bool,
+) -> Result<String, String> {
     if let Some(vip) = vips.iter().find(|vip| routers.iter().all(|router| router.is_ipv4() != vip.is_ipv4()))
     {
         return Err(format!(
             "--bgp: {vip} needs a router of the same address family; repeat --bgp with such an address"
         ));
     }
-    let (frr, bird) = (frr(vips, routers, own_as), bird(routers, own_as));
+    if bfd && let Some(router) = routers.iter().find(|router| interface_near(**router).is_none()) {
+        return Err(format!("--bgp-bfd: {router} is not in a subnet of this host; remove --bgp-bfd"));
+    }
+    let (frr, bird) = (frr(vips, routers, own_as, bfd), bird(routers, own_as, bfd));
+    let daemons = if bfd { "bgpd=yes and bfdd=yes" } else { "bgpd=yes" };
     Ok(format!(
-        "# FRR: /etc/frr/frr.conf on each node. Also set bgpd=yes and bfdd=yes in /etc/frr/daemons.\n{frr}\n\
+        "# FRR: /etc/frr/frr.conf on each node. Also set {daemons} in /etc/frr/daemons.\n{frr}\n\
          # BIRD 2: /etc/bird/bird.conf on each node.\n{bird}"
     ))
 }
@@ -27,7 +36,7 @@ fn family(ip: &IpAddr) -> &'static str {
     if ip.is_ipv4() { "ipv4" } else { "ipv6" }
 }
 
-fn frr(vips: &[IpAddr], routers: &[IpAddr], own_as: u32) -> String {
+fn frr(vips: &[IpAddr], routers: &[IpAddr], own_as: u32, bfd: bool) -> String {
     let mut text = String::new();
     for (name, word) in [("ipv4", "ip"), ("ipv6", "ipv6")] {
         for (number, vip) in (1..).zip(vips.iter().filter(|vip| family(vip) == name)) {
@@ -41,14 +50,17 @@ fn frr(vips: &[IpAddr], routers: &[IpAddr], own_as: u32) -> String {
     text += &format!("route-map nothing deny 10\nexit\nrouter bgp {own_as}\n no bgp default ipv4-unicast\n");
     for router in routers {
         let family = family(router);
-        let distance = if interface_near(*router).is_some() { "bfd" } else { "ebgp-multihop" };
+        let option = match interface_near(*router) {
+            None => format!(" neighbor {router} ebgp-multihop\n"),
+            Some(_) if bfd => format!(" neighbor {router} bfd\n"),
+            Some(_) => String::new(),
+        };
         text += &format!(
             " neighbor {router} remote-as external
  neighbor {router} timers 3 9
  neighbor {router} timers connect 2
  neighbor {router} advertisement-interval 0
- neighbor {router} {distance}
- address-family {family} unicast
+{option} address-family {family} unicast
   redistribute connected route-map vips-{family}
   neighbor {router} activate
   neighbor {router} route-map nothing in
@@ -60,11 +72,11 @@ fn frr(vips: &[IpAddr], routers: &[IpAddr], own_as: u32) -> String {
     text + "exit\n"
 }
 
-fn bird(routers: &[IpAddr], own_as: u32) -> String {
+fn bird(routers: &[IpAddr], own_as: u32, bfd: bool) -> String {
+    let bfd_protocol = if bfd { "protocol bfd { }\n" } else { "" };
     let mut text = format!(
         "protocol device {{ }}
-protocol bfd {{ }}
-filter vips {{
+{bfd_protocol}filter vips {{
   # haclusterd adds a route to each VIP that this node owns.
   if krt_source != {PROTOCOL} || krt_prefsrc != net.ip then reject;
   bgp_med = krt_metric;
@@ -81,7 +93,11 @@ filter vips {{
     }
     for router in routers {
         let family = family(router);
-        let distance = if interface_near(*router).is_some() { "bfd on" } else { "multihop" };
+        let option = match interface_near(*router) {
+            None => "  multihop;\n",
+            Some(_) if bfd => "  bfd on;\n",
+            Some(_) => "",
+        };
         text += &format!(
             "protocol bgp {{
   local as {own_as};
@@ -90,8 +106,7 @@ filter vips {{
   connect delay time 1;
   connect retry time 2;
   error wait time 1, 10;
-  {distance};
-  {family} {{ import none; export filter vips; }};
+{option}  {family} {{ import none; export filter vips; }};
 }}
 "
         );

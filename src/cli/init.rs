@@ -35,6 +35,9 @@ pub(super) struct Args {
     /// With --bgp: the autonomous system of all nodes
     #[arg(long, value_name = "N", default_value_t = 65001, requires = "bgp")]
     bgp_as: u32,
+    /// With --bgp: also use BFD, which the routers must have enabled
+    #[arg(long, requires = "bgp")]
+    bgp_bfd: bool,
 }
 
 pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
@@ -70,7 +73,7 @@ fn init_with_bgp(args: &Args, paths: &Paths) -> Result<String, String> {
     if vips.is_empty() {
         return Err("--bgp needs --vip, or a configured [[vip]] with announce = \"bgp\"".into());
     }
-    let configurations = bgp::configurations(&vips, &args.bgp, args.bgp_as)?;
+    let configurations = bgp::configurations(&vips, &args.bgp, args.bgp_as, args.bgp_bfd)?;
     if args.node.vip.is_empty() && !args.node.use_config {
         return Ok(configurations);
     }

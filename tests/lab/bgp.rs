@@ -6,6 +6,7 @@ use crate::net::{CLIENT, Net};
 use crate::{frr, in_parallel};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Child;
@@ -31,7 +32,10 @@ impl Network {
         let lab = Lab::form_with(&["member", "member", "witness"], vip, |node| {
             node.init_options = vec!["--bgp", router].leak()
         });
-        let printed = lab.nodes[0].must(&["init", "--bgp", router]);
+        let mut command = vec!["init", "--bgp", router];
+        command.extend(bfd.then_some("--bgp-bfd"));
+        let printed = lab.nodes[0].must(&command);
+        assert_eq!(printed.contains("bfd"), bfd, "{printed}");
         let (frr, bird) = printed.split_at(printed.find("# BIRD").unwrap());
         let mut of_router = "router bgp 65000\n no bgp ebgp-requires-policy\n".to_owned();
         for host in [1, 2] {
@@ -147,4 +151,46 @@ fn bird_exports_the_vip_until_it_hangs() {
 #[test]
 fn bird_exports_an_ipv6_vip() {
     in_parallel(|| router_follows_the_owner(Speaker::Bird, true, Signal::KILL));
+}
+
+fn bfd_comes_up(speaker: Speaker) {
+    let network = Network::form(speaker, false, true);
+    network.lab.until("BFD is up", |_| network.show("bfd peers brief").matches(" up").count() == 2);
+}
+
+#[test]
+fn frr_uses_bfd_if_asked() {
+    in_parallel(|| bfd_comes_up(Speaker::Frr));
+}
+
+#[test]
+fn bird_uses_bfd_if_asked() {
+    in_parallel(|| bfd_comes_up(Speaker::Bird));
+}
+
+#[test]
+fn status_names_the_state_of_the_session() {
+    in_parallel(|| {
+        let lab =
+            Lab::form_with(&["member"], "10.99.0.1", |node| node.init_options = &["--bgp", "10.0.0.10"]);
+        let until_status_has = |text: &str| {
+            lab.until(text, |lab| {
+                String::from_utf8_lossy(&lab.nodes[0].run(&["status"]).stdout).contains(text)
+            });
+        };
+        let listen = |host| Net.inside(host, || TcpListener::bind("0.0.0.0:179").unwrap()).join().unwrap();
+        until_status_has("start FRR or BIRD");
+        let (_daemon, router) = (listen(1), listen(CLIENT));
+        until_status_has("the BGP daemon runs");
+        Net.nft(
+            CLIENT,
+            "table ip wall { chain in { type filter hook input priority 0; tcp dport 179 drop; }; }",
+        );
+        let connecting = Net.inside(1, || TcpStream::connect("10.0.0.10:179").unwrap());
+        until_status_has("10.0.0.10 does not answer");
+        Net.nft(CLIENT, "delete table ip wall");
+        let _session = connecting.join().unwrap();
+        drop(router.accept().unwrap());
+        until_status_has("10.0.0.10 has closed it");
+    });
 }

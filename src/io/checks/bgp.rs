@@ -2,7 +2,7 @@
 //! if no router accepts it. The kernel knows this, so the check works with every BGP daemon.
 
 use crate::engine::health::Outcome;
-use crate::io::sys::sockets::SocketId;
+use crate::io::sys::sockets::{self, Progress, SocketId};
 use haclusterd_proto::cluster::Connection;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use tokio::time::Interval;
 
 /// RFC 4271 2.
 const PORT: u16 = 179;
+const NO_SESSION: &str = "no BGP session";
 /// Interval between two searches among all connections of this host, of which there can be very many.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,13 +39,24 @@ impl super::Checker for Checker {
             (server.port() == PORT || client.port() == PORT && server.port() >= 1024)
                 && !vips.contains(&server.ip())
         };
-        let found = tokio::task::spawn_blocking(move || SocketId::find(is_bgp)).await;
+        let found = tokio::task::spawn_blocking(move || sockets::progress(is_bgp)).await;
         let reason = match found.unwrap_or_else(|error| Err(error.into())) {
-            Ok(Some(session)) => {
+            Ok(Some(Progress::Established(session))) => {
                 self.session = Some(session);
                 return Outcome::Pass;
             }
-            Ok(None) => "no BGP session with a router; start FRR or BIRD, or see its log".into(),
+            Ok(Some(Progress::HalfClosed(router))) => {
+                format!("{NO_SESSION}: {router} has closed it, and the BGP daemon does not react; restart it")
+            }
+            Ok(Some(Progress::Connecting(router))) => {
+                format!("{NO_SESSION}: {router} does not answer on port {PORT}; check address and firewalls")
+            }
+            Ok(Some(Progress::Listening)) => {
+                format!("{NO_SESSION}: the BGP daemon runs; compare addresses, AS and BFD with the router's")
+            }
+            Ok(None) => {
+                format!("{NO_SESSION}: nothing listens on port {PORT}; configure and start FRR or BIRD")
+            }
             Err(error) => format!("cannot list this host's connections: {error}"),
         };
         schedule.reset_after(SEARCH_INTERVAL.max(schedule.period()));

@@ -7,6 +7,7 @@ use netlink_packet_core::{Emitable, Parseable};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, StateFlags};
 use netlink_packet_sock_diag::{
     IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_FIN_WAIT2,
+    TCP_LISTEN, TCP_SYN_SENT,
 };
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -204,8 +205,43 @@ fn dump_with(
     })
 }
 
+/// The state of a socket, with the address of the other end. A later variant is closer to a working connection.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::io) enum Progress {
+    Listening,
+    Connecting(IpAddr),
+    /// The other end has closed the connection, but the program has not.
+    HalfClosed(IpAddr),
+    Established(SocketId),
+}
+
+/// The highest progress among the sockets that a program has open, and for which `is_wanted` returns true. Their `server` is
+/// this host's end.
+pub(in crate::io) fn progress(is_wanted: impl Fn(&Connection) -> bool) -> io::Result<Option<Progress>> {
+    let mut best = None;
+    let states = StateFlags::LISTEN | StateFlags::SYN_SENT | StateFlags::CLOSE_WAIT | StateFlags::ESTABLISHED;
+    dump(states, |answer| {
+        if answer.inode != 0
+            && let Some(connection) = connection(answer).filter(&is_wanted)
+        {
+            let progress = match answer.state {
+                TCP_LISTEN => Progress::Listening,
+                TCP_SYN_SENT => Progress::Connecting(connection.client.ip()),
+                TCP_ESTABLISHED => Progress::Established(SocketId::of(answer)),
+                _ => Progress::HalfClosed(connection.client.ip()),
+            };
+            best = Ord::max(best.take(), Some(progress));
+        }
+        match best {
+            Some(Progress::Established(_)) => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        }
+    })?;
+    Ok(best)
+}
+
 /// Names one socket in requests to the kernel (`inet_diag_req_v2`).
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SocketId(Vec<u8>);
 
 impl SocketId {
@@ -220,19 +256,6 @@ impl SocketId {
         let mut bytes = vec![0; request.buffer_len()];
         request.emit(&mut bytes);
         SocketId(bytes)
-    }
-
-    /// Finds an established connection that a program has open, and for which `is_wanted` returns true. Its `server` is this host's end.
-    pub fn find(is_wanted: impl Fn(&Connection) -> bool) -> io::Result<Option<SocketId>> {
-        let mut found = None;
-        dump(StateFlags::ESTABLISHED, |answer| {
-            if connection(answer).is_some_and(|connection| is_wanted(&connection)) && answer.inode != 0 {
-                found = Some(SocketId::of(answer));
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        })?;
-        Ok(found)
     }
 
     /// Whether the connection is still established. This takes microseconds, however many connections the host has.
