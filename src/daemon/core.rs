@@ -366,7 +366,7 @@ impl Core {
                 for input in inputs {
                     self.decide(input).await;
                 }
-                self.executor.route_subnets().await;
+                self.executor.update_routing().await;
             }
             ToCore::InterfaceResult(result) => {
                 if let Some(input) = self.executor.mac_interface_ready(result).await {

@@ -166,7 +166,7 @@ impl Executor {
             inputs.push(self.install(&batch.installs).await);
         }
         self.finisher.forget_ended(&self.installer);
-        self.route_subnets().await;
+        self.update_routing().await;
         inputs
     }
 
@@ -219,7 +219,7 @@ impl Executor {
     }
 
     /// Handles a burst of the kernel's events. Returns the engine's inputs that result from them. Afterwards, the caller
-    /// must call [`Executor::route_subnets`].
+    /// must call [`Executor::update_routing`].
     pub fn kernel_events(&mut self, events: Vec<netlink::Event>) -> Vec<Input> {
         let mut inputs: Vec<Input> = events.into_iter().flat_map(|event| self.kernel_event(event)).collect();
         inputs.extend(self.network_changes());
@@ -254,6 +254,11 @@ impl Executor {
                 self.host_address_changed((index, net), false);
                 self.installer.address_lost((index, net)).into_iter().map(Input::AddressLost).collect()
             }
+            netlink::Event::RoutingGone(removed) => {
+                installer.subnets.note_removed(&removed);
+                installer.routing.note_removed(&removed);
+                Vec::new()
+            }
             netlink::Event::AddressAdded { index, net, ours, tentative } => {
                 installer.address_added((index, net), ours);
                 self.host_address_changed((index, net), !ours && !tentative);
@@ -277,9 +282,11 @@ impl Executor {
         inputs
     }
 
-    /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns.
-    pub async fn route_subnets(&mut self) {
+    /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns. Then restores
+    /// the lost routes and rules of VIPs, whose gateways may be in those subnets.
+    pub async fn update_routing(&mut self) {
         self.installer.route_subnets(&self.interfaces).await;
+        self.installer.restore_routing(&self.interfaces);
     }
 
     /// Asks the neighbors that the engine wants to ask now whether they know this node as the owner of a VIP.
@@ -519,6 +526,9 @@ impl Executor {
     fn host_address_changed(&mut self, (index, net): (u32, IpNet), there: bool) {
         if self.interfaces.host_addresses.set((index, net), there) {
             self.installer.subnets.changed = true;
+            if there {
+                self.installer.routing.note_address(net);
+            }
             self.real_server.host_changed();
             self.changed_addresses.push((index, net.addr()));
             self.interfaces.has_changed = true;

@@ -522,3 +522,20 @@ fn interface_that_is_down_causes_errors_and_no_busy_loop() {
         assert!(down(Neighbor::open(4711, OURS, BTreeSet::new(), Arc::new(|_| ())).map(drop)));
     });
 }
+
+#[test]
+fn routes_of_other_programs_displace_no_events() {
+    isolated(&[], || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let batch = tempfile::NamedTempFile::new().unwrap();
+        let lines = "route add blackhole 10.8.0.0/16\nroute del 10.8.0.0/16\n".repeat(10_000);
+        std::fs::write(&batch, lines + "route add blackhole 10.7.0.0/16 proto 112\nroute del 10.7.0.0/16\n")
+            .unwrap();
+        runtime.block_on(async {
+            let (kernel, mut events) = kernel().await;
+            run(&format!("ip -batch {}", batch.path().display()));
+            events.within(EVENT_TIMEOUT, |event| matches!(event, Event::RoutingGone(_))).await;
+            assert_eq!(kernel.resyncs(), 0);
+        });
+    });
+}

@@ -180,3 +180,46 @@ fn connections_through_a_gateway_outlast_a_power_failure() {
         streams.iter().for_each(|stream| ask(stream).unwrap());
     });
 }
+
+/// The periodic repair would take 5 s for each round, and does not include the route to the subnet.
+#[test]
+fn removed_routes_and_rules_return_at_once() {
+    crate::in_parallel(|| {
+        let lab = Lab::form(&["member"], VIPS);
+        for command in [
+            "link add side up type veth peer name far",
+            "link set far up",
+            "address add 10.7.0.1/24 dev side",
+        ] {
+            lab.net.ip(1, command);
+        }
+        let vip = "[[vip]]\nname = 'routed'\ninterface = 'eth0'\naddresses = ['10.5.0.1/24']\n\
+            routes = ['default via 10.5.0.9 table 7', 'fd07::/64 dev eth0', '10.8.0.0/16 via 10.7.0.9']\n\
+            rules = ['from 10.5.0.1 lookup 7', 'to fd07::/64 lookup 7']\n";
+        lab.nodes[0].set_config(&format!("{}\n{vip}", lab.nodes[0].config()));
+        lab.nodes[0].must(&["reload"]);
+        let is_complete = |lab: &Lab| {
+            let lists = ["ip route show table all", "ip -d rule", "ip -d -6 rule"];
+            lists.map(|list| lab.net.must(1, list).matches("proto 112").count()) == [4, 1, 1]
+        };
+        lab.until("all are added", is_complete);
+        let faults: [&[&str]; 6] = [
+            &["rule del lookup 7"],
+            &["-6 rule del lookup 7"],
+            &["route del default table 7"],
+            &["route del fd07::/64"],
+            &["route del 10.5.0.0/24", "route del default table 7"],
+            &["address del 10.7.0.1/24 dev side", "address add 10.7.0.1/24 dev side"],
+        ];
+        for commands in faults {
+            let began = Instant::now();
+            for _ in 0..3 {
+                for command in commands {
+                    lab.net.ip(1, command);
+                }
+                lab.until("all are back", is_complete);
+            }
+            assert!(began.elapsed() < Duration::from_secs(8), "{commands:?}: {:?}", began.elapsed());
+        }
+    });
+}

@@ -178,7 +178,7 @@ fn monitor(
                     macvlan.store(index, Ordering::Relaxed);
                     (addresses[0].into(), up)
                 }
-                Event::Link { .. } | Event::LinkGone { .. } => return,
+                Event::Link { .. } | Event::LinkGone { .. } | Event::RoutingGone(_) => return,
             };
             if addresses.contains(&address.addr()) {
                 if has {

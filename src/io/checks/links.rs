@@ -164,6 +164,7 @@ impl State {
             }
             Event::AddressAdded { index, net, .. } => drop(self.nets.insert((index, net))),
             Event::AddressGone { index, net } => drop(self.nets.remove(&(index, net))),
+            Event::RoutingGone(_) => {}
         }
     }
 }

@@ -424,6 +424,13 @@ impl Installer {
         self.subnets.sync(&self.kernel, &self.installed_vips, interfaces).await;
     }
 
+    /// Adds lost routes and rules again. A VIP that has also lost an address gets them together with that address.
+    pub fn restore_routing(&mut self, interfaces: &Interfaces) {
+        let lacks_address =
+            |id: VipId| self.installed_vips.get(&id).is_none_or(|vip| vip.is_served && !vip.complete);
+        self.routing.restore(&self.kernel, interfaces, lacks_address);
+    }
+
     /// The addresses of the VIP that are on this host.
     pub fn addresses_of(&self, id: VipId) -> Vec<IpAddr> {
         let places = self.installed_vips.get(&id).map(|vip| vip.places.as_slice()).unwrap_or_default();

@@ -7,14 +7,15 @@ use crate::config::Vip;
 use crate::engine::time::Instant;
 use crate::io::sys::clock;
 use crate::io::sys::netlink::Kernel;
-use crate::io::sys::netlink::routing::{PendingRouting, RoutingEntry, RoutingError};
+use crate::io::sys::netlink::routing::{PendingRouting, RemovedRouting, RoutingEntry, RoutingError};
 use futures::FutureExt;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::{Term, VipId};
-use std::collections::BTreeMap;
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Interval at which routes and rules are added again, in case another program has removed them.
+/// Interval at which routes and rules are added again, in case the kernel has refused or silently removed them.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The routing table that all connections use, unless a rule names another one.
@@ -24,6 +25,10 @@ pub(crate) const MAIN_TABLE: u32 = 254;
 #[derive(Default)]
 pub(crate) struct RoutingEntries {
     vips: BTreeMap<VipId, VipRouting>,
+    /// The VIPs for the next [`RoutingEntries::restore`].
+    damaged: BTreeSet<VipId>,
+    /// The host's addresses that are new since the last one.
+    new_addresses: BTreeSet<IpNet>,
 }
 
 /// The routes and rules of one VIP.
@@ -33,6 +38,9 @@ struct VipRouting {
     source_rules: Vec<RoutingEntry>,
     /// When they were last added.
     synced: Instant,
+    /// Until then, each renewal tries refused entries again: a program that has removed them may also have removed the
+    /// route to their gateway for a moment.
+    retry_until: Instant,
     /// The VIP's name, and the results for `entries` that have not been recorded yet.
     pending: Option<(String, PendingRouting)>,
 }
@@ -74,7 +82,13 @@ impl RoutingEntries {
         let (now, mut is_new) = (clock::now(), addresses_are_new);
         let current = self.vips.entry(vip.id).or_insert_with(|| {
             is_new = true;
-            VipRouting { entries: Vec::new(), source_rules: Vec::new(), synced: now, pending: None }
+            VipRouting {
+                entries: Vec::new(),
+                source_rules: Vec::new(),
+                synced: now,
+                retry_until: now,
+                pending: None,
+            }
         });
         if is_new {
             current.record_pending().await;
@@ -101,8 +115,46 @@ impl RoutingEntries {
             current.add_all(kernel, &vip.name).await;
         } else if due {
             current.synced = now;
-            let all = current.entries.iter().map(|tracked| (tracked.entry.clone(), tracked.added));
-            current.pending = Some((vip.name.clone(), kernel.put_later(all.collect())));
+            current.add_all_later(kernel, &vip.name);
+        } else if now < current.retry_until
+            && current.pending.is_none()
+            && current.entries.iter().any(|tracked| tracked.refused.is_some())
+        {
+            current.add_all_later(kernel, &vip.name);
+        }
+    }
+
+    /// Records which VIPs have lost routes or rules.
+    pub fn note_removed(&mut self, removed: &RemovedRouting) {
+        for (id, vip) in &self.vips {
+            if vip.entries.iter().any(|tracked| removed.may_include(&tracked.entry)) {
+                self.damaged.insert(*id);
+            }
+        }
+    }
+
+    /// Records a new address of the host. If it was gone, the kernel has removed IPv4 routes without a message.
+    pub fn note_address(&mut self, net: IpNet) {
+        self.new_addresses.insert(net);
+    }
+
+    /// Adds the routes and rules that may be lost, except those of VIPs for which `must_wait` is true. Does not wait for
+    /// the kernel.
+    pub fn restore(&mut self, kernel: &Kernel, interfaces: &Interfaces, must_wait: impl Fn(VipId) -> bool) {
+        let (damaged, addresses) =
+            (std::mem::take(&mut self.damaged), std::mem::take(&mut self.new_addresses));
+        if damaged.is_empty() && addresses.is_empty() {
+            return;
+        }
+        let subnets: BTreeSet<IpNet> = addresses.iter().map(IpNet::trunc).collect();
+        for (id, current) in self.vips.iter_mut().filter(|(id, _)| !must_wait(**id)) {
+            current.record_pending().now_or_never();
+            // A flood of addresses must not fill the queue of the renewals.
+            let is_due = damaged.contains(id) || current.pending.is_none() && current.depends_on(&subnets);
+            if is_due && let Some(vip) = interfaces.vip(*id) {
+                current.retry_until = clock::now() + SYNC_INTERVAL;
+                current.add_all_later(kernel, &vip.name);
+            }
         }
     }
 
@@ -158,6 +210,21 @@ impl VipRouting {
             self.entries.push(existing.unwrap_or(TrackedEntry { entry, added: false, refused: None }));
         }
         remove_added(kernel, old).await;
+    }
+
+    /// Whether the gateway or the source of a route is in one of these subnets.
+    fn depends_on(&self, subnets: &BTreeSet<IpNet>) -> bool {
+        self.entries.iter().any(|tracked| {
+            let RoutingEntry::Route(route) = &tracked.entry else { return false };
+            let mut addrs = route.hops.iter().filter_map(|hop| hop.via).chain(route.source);
+            addrs.any(|addr| subnets.iter().any(|subnet| subnet.contains(&addr)))
+        })
+    }
+
+    /// Like [`VipRouting::add_all`], but does not wait. Its results replace any pending ones.
+    fn add_all_later(&mut self, kernel: &Kernel, vip: &str) {
+        let all = self.entries.iter().map(|tracked| (tracked.entry.clone(), tracked.added));
+        self.pending = Some((vip.to_owned(), kernel.put_later(all.collect())));
     }
 
     /// Adds all routes and rules that are missing.

@@ -10,7 +10,7 @@ use super::prefixes::overlap;
 use super::routing::MAIN_TABLE;
 use crate::config::{Hop, Route, RouteKind};
 use crate::io::sys::netlink::Kernel;
-use crate::io::sys::netlink::routing::RoutingEntry;
+use crate::io::sys::netlink::routing::{RemovedRouting, RoutingEntry};
 use haclusterd_proto::VipId;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -28,6 +28,11 @@ pub(crate) struct Subnets {
 }
 
 impl Subnets {
+    /// Has the next [`Subnets::sync`] add the removed routes again.
+    pub fn note_removed(&mut self, removed: &RemovedRouting) {
+        self.changed |= self.there.values().any(|entry| removed.may_include(entry));
+    }
+
     /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns.
     pub async fn sync(
         &mut self,

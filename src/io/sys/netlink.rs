@@ -119,6 +119,8 @@ pub enum Event {
         index: u32,
         net: IpNet,
     },
+    /// Routes or rules of the daemon were removed a moment ago.
+    RoutingGone(routing::RemovedRouting),
 }
 
 /// Receives all events in order. It is called by the monitor's task, so it must not block.

@@ -1,9 +1,10 @@
-//! Reports changes of interfaces and addresses.
+//! Reports changes of interfaces and addresses, and the removal of the daemon's routes and rules.
 //!
 //! The kernel also sends a message for each renewal of an address. And if the daemon reads too slowly, the kernel drops
 //! messages. So the monitor remembers what it has reported, and only reports differences. After a loss, it reads a new
 //! list and reports how that differs. Its memory is as large as the host's own tables.
 
+use super::routing::RemovedRouting;
 use super::{Event, Events, HostAddress, KernelError, Upkeep, list_all};
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::{StreamExt, TryStreamExt};
@@ -20,10 +21,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 /// Time between a loss of messages and the new list. Until then, the daemon knows of no changes, so it must be short.
 /// But if the kernel sends too many messages, the daemon must not read lists all the time.
 const RESYNC_DELAY: Duration = Duration::from_millis(100);
+/// Delay before removed routes and rules are reported. `ip route flush` only ends when it finds none, and a program that
+/// removes them again and again must not keep the daemon busy.
+const ROUTING_DELAY: Duration = Duration::from_millis(20);
 /// Size of the receive buffer in bytes, which the kernel doubles. It must have room for the messages about 2,048 new addresses, because
 /// nothing is read while the daemon adds them.
 const RECEIVE_BUFFER_SIZE: usize = 1024 * 1024;
@@ -76,14 +81,26 @@ impl Monitor {
                     }
                 }
             };
+            (self.events)(Event::RoutingGone(RemovedRouting::unknown()));
         }
     }
 
     /// Subscribes to changes, then reads the lists, so that no change is missed.
     async fn open(&mut self) -> Result<Messages, KernelError> {
-        let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
+        let groups = [
+            MulticastGroup::Link,
+            MulticastGroup::Ipv4Ifaddr,
+            MulticastGroup::Ipv6Ifaddr,
+            MulticastGroup::Ipv4Route,
+            MulticastGroup::Ipv6Route,
+            MulticastGroup::Ipv4Rule,
+            MulticastGroup::Ipv6Rule,
+        ];
         let (mut connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
         let socket = connection.socket_mut().socket_ref();
+        if let Err(error) = socket2::SockRef::from(socket).attach_filter(&RemovedRouting::filter()) {
+            tracing::debug!(%error, "cannot filter the kernel's messages about routes");
+        }
         // If neither is allowed, a large takeover is followed by a new list.
         let _ = set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER_SIZE)
             .or_else(|_| set_socket_recv_buffer_size(socket, RECEIVE_BUFFER_SIZE));
@@ -117,8 +134,24 @@ impl Monitor {
 
     /// Reports changes until messages are lost.
     async fn report_changes(&mut self, messages: &mut Messages) {
-        while let Some((message, _)) = messages.next().await {
+        let (mut removed, mut report_at) = (RemovedRouting::default(), Instant::now());
+        loop {
+            let next = tokio::select! {
+                next = messages.next() => next,
+                () = sleep_until(report_at), if !removed.is_empty() => {
+                    (self.events)(Event::RoutingGone(std::mem::take(&mut removed)));
+                    continue;
+                }
+            };
+            let Some((message, _)) = next else { return };
+            if removed.is_empty() {
+                report_at = Instant::now() + ROUTING_DELAY;
+            }
             match message.payload {
+                NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelRoute(route)) => {
+                    removed.add_route(&route)
+                }
+                NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelRule(rule)) => removed.add_rule(&rule),
                 NetlinkPayload::InnerMessage(message) => self.handle_message(&message),
                 NetlinkPayload::Overrun(_) => return,
                 _ => {}

@@ -3,6 +3,9 @@
 //! has left.
 
 mod message;
+mod removed;
+
+pub use removed::RemovedRouting;
 
 use super::{Errno, IFA_PROTO, Kernel, KernelError, errno};
 use crate::config::{Route, Rule};
