@@ -224,8 +224,10 @@ test-package: release
 	PACKAGE_CASE=keepalived $(TEST_PACKAGE)
 	for case in '' drop-ins keepalived; do PACKAGE_SUITE=trixie PACKAGE_CASE=$$case $(TEST_PACKAGE) || exit; done
 
-# Validates the Grafana dashboard. Needs PyPI.
+# Validates the Grafana dashboard, and tests its queries and the alerts with two clusters. Needs PyPI.
 test-dashboard:
 	python3 -m venv target/test-dashboard
 	target/test-dashboard/bin/pip install --quiet --disable-pip-version-check 'grafana-foundation-sdk==1769699379!11.6.0' promql-parser
 	target/test-dashboard/bin/python tests/dashboard.py
+	bash -c '. tests/need.sh promtool:prometheus'
+	python3 tests/prometheus.py

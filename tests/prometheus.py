@@ -68,7 +68,7 @@ def cases(scrape):
         places = ['instance="b1"', 'instance="b2"'] if alert in ALERTS_OF_NODES else ['cluster_id="b"']
         yield case(scrape, [metric], firing, {f'{{alertname="Haclusterd{alert}",{place}}}': 1 for place in places if alert})
     for panel in DASHBOARD["panels"]:
-        for cluster, total in zip("ab", PANELS[panel["id"]]):
+        for cluster, total in zip("ab", PANELS[panel["id"]], strict=True):
             query = panel["targets"][0]["expr"].replace("$cluster", cluster)
             yield case(scrape, [row[0] for row in METRICS], f"round(sum({query})) or vector(0)", {"{}": total})
     choices = DASHBOARD["templating"]["list"][1]["query"].removeprefix("query_result")

@@ -2,7 +2,7 @@
 # Checks the Python files below with ruff, and installs it from PyPI into target/. Add each new file to the list.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-files=(tests/cloud/{models,samples,test_models}.py tests/cloud/vendors/*.py)
+files=(tests/cloud/{models,samples,test_models}.py tests/cloud/vendors/*.py tests/prometheus.py)
 version=0.17.8
 venv=target/ruff-$version
 
