@@ -95,7 +95,7 @@ pub enum Deed {
     Webhook(Webhook),
 }
 
-/// URL of a webhook. Its host can be a name, unlike that of a check.
+/// Where and how a webhook is sent. Its host can be a name, unlike that of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Webhook {
     pub tls: bool,
@@ -105,6 +105,30 @@ pub struct Webhook {
     pub authority: String,
     /// Path and query. At least `/`.
     pub path: Secret,
+    /// `USER:PASSWORD` as written in the URL.
+    pub login: Option<Secret>,
+    pub headers: Headers,
+    pub proxy: Proxy,
+}
+
+/// Names of HTTP headers in lower case, with their values.
+pub type Headers = Vec<(String, Secret)>;
+
+/// The HTTP proxy of a webhook.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Proxy {
+    /// The daemon's `https_proxy`, `http_proxy` and `no_proxy` decide.
+    FromEnvironment,
+    None,
+    Url(Secret),
+}
+
+impl Proxy {
+    /// Returns `None` if the text is not a valid value of the key `proxy`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Proxy> {
+        super::parse::webhook::proxy(text).ok()
+    }
 }
 
 /// `[mail]`: the server and the addresses for alerts and `smtp_alert`.
@@ -116,7 +140,7 @@ pub struct Mail {
     pub from: String,
     /// Never empty.
     pub to: Vec<String>,
-    /// Name of this host in the SMTP greeting. `None`: the node's name.
+    /// Name of this host in the SMTP greeting. `None`: the host's full name, or else the node's name.
     pub hello: Option<String>,
     /// In brackets before the subject. `None`: the node's name.
     pub router_id: Option<String>,

@@ -40,6 +40,13 @@ pub(super) fn without_query(url: &str) -> String {
     url.split_once('?').map_or_else(|| url.to_owned(), |(page, _)| format!("{page}?{HIDDEN}"))
 }
 
+/// The URL without `USER:PASSWORD@`.
+pub(super) fn without_login(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let authority = rest.split(['/', '?']).next().unwrap_or(rest);
+    format!("{scheme}://{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])
+}
+
 /// Whether the text has a URL, or a login such as `user:password@host`.
 pub(super) fn has_url_or_login(text: &str) -> bool {
     text.contains("://") || text.rsplit_once('@').is_some_and(|(login, _)| login.contains(':'))
@@ -185,7 +192,11 @@ mod tests {
         const HOOK: &str = "[[hook]]\nname = 'a'";
         const CHECK: &str = "[[check]]\nkind = 'nginx'";
         for (table, line) in [
-            (HOOK, "webhook = 'http://ops:S3CR@h/'"),
+            (HOOK, "webhook = 'http://ops:S3CR@h:0/'"),
+            (HOOK, "proxy = 'socks5://ops:S3CR@h'"),
+            (HOOK, "headers = 'Authorization: S3CR'"),
+            (HOOK, "headers = { 'Bearer S3CR' = '' }"),
+            (HOOK, "headers = { a = 'S3CRü' }"),
             (HOOK, "webhook = 'h/S3CR'"),
             (HOOK, "webhook = 'https://h/S3CR"),
             (HOOK, "webhook = https://h/S3CR"),
@@ -210,7 +221,7 @@ mod tests {
     #[test]
     fn valid_configuration_is_printed_without_secrets() {
         let tables = "[[hook]]\nname = 'a'\nwebhook = 'https://h/S3CR'\n\
-                      [[hook]]\nname = 'b'\nwebhook = 'https://h?S3CR'\n\
+                      [[hook]]\nname = 'b'\nwebhook = 'https://S3CR:S3CR@h?S3CR'\nheaders = { a = 'S3CR' }\nproxy = 'u:S3CR@p:1'\n\
                       [[check]]\nkind = 'nginx'\nurl = 'http://[::1]/up?S3CR'\nstub_status = 'http://[::1]?k=S3CR'\n\
                       [mail]\nserver = 'h:25'\nfrom = 'a@b'\nto = 'c@d'\nusername = 'u'\npassword = 'S3CR'\n\
                       [[service]]\nname = 's'\naddresses = ['10.0.0.9:80']\nmethod = 'dr'\n[[service.server]]\naddress = '10.0.0.7:80'\n\

@@ -4,7 +4,7 @@ use super::edit::{TIMERS, Table};
 use super::key::{self, Flag, KeySpec, Scope};
 use super::parse::shared::{NODE, inherited_keys};
 use super::parse::values::show;
-use super::secret::{HIDDEN, without_query};
+use super::secret::{HIDDEN, without_login, without_query};
 use super::{Config, Vip, cluster_and_vips, counterparts};
 use haclusterd_proto::control::{ConfigTable, ConfigValue, Origin};
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,6 +98,10 @@ impl Sources<'_> {
             let compared = compared.filter(|(_, (_, origin))| *origin != Origin::Default);
             let shared = find(&self.settings, &label);
             let lines = compared.map(|(key, (value, _))| {
+                let value = &match value {
+                    Value::String(url) if has_flag(key, Flag::SecretUrl) => without_login(url).into(),
+                    other => other.clone(),
+                };
                 format!("{key}={}\n", self.comparable(value, shared.and_then(|table| table.get(key))))
             });
             let text = lines.collect();
@@ -316,7 +320,8 @@ fn hide_secrets(key: &str, value: &mut Value) {
     match value {
         _ if has_flag(key, Flag::Secret) => *value = HIDDEN.into(),
         Value::String(url) if has_flag(key, Flag::SecretUrl) => {
-            let server: Vec<&str> = url.split(['/', '?']).take(3).collect();
+            let public = without_login(url);
+            let server: Vec<&str> = public.split(['/', '?']).take(3).collect();
             *url = format!("{}/{HIDDEN}", server.join("/"));
         }
         Value::String(url) if has_flag(key, Flag::SecretQuery) => *url = without_query(url),

@@ -48,3 +48,9 @@ fn watch_for<T: StableDescriptor>(descriptor: T, interest: Interest) -> Result<A
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+/// The algorithms of all TLS and QUIC connections.
+#[allow(deprecated, reason = "rustls deprecates ring because it has no post-quantum algorithms")]
+fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    rustls::crypto::ring::default_provider().into()
+}

@@ -18,7 +18,7 @@ fn secrets_stay_in_the_file_after_refusals_and_failures() {
 
         node.set_config(&format!("{hook}format = '{SECRET}'\n"));
         refused(&["reload"]);
-        node.set_config(&format!("{hook}webhook = 'http://ops:{SECRET}@127.0.0.1/'\n"));
+        node.set_config(&format!("{hook}webhook = 'http://ops:{SECRET}@127.0.0.1:0/'\n"));
         refused(&["reload"]);
         node.signal(Signal::HUP);
         lab.until("the signal's reload is refused", |_| node.must(&["events"]).contains("after SIGHUP"));

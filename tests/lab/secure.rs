@@ -26,6 +26,7 @@ fn certified(dir: &Path) -> Arc<ServerConfig> {
     fs::write(dir.join("ca.pem"), ca.pem()).unwrap();
     let key = KeyPair::generate().unwrap();
     let own = CertificateParams::new([HOST.to_owned()]).unwrap().signed_by(&key, &ca).unwrap();
+    #[allow(deprecated, reason = "the daemon uses ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder =
         ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();

@@ -8,10 +8,10 @@
 //! reader of the table.
 
 use super::{Flag, Key, KeySpec, Parser, Scope};
-use crate::config::hooks::{AlertFormat, Program, Security, Webhook, Words};
+use crate::config::hooks::{AlertFormat, Headers, Program, Proxy, Security, Webhook, Words};
 use crate::config::parse::types::*;
 use crate::config::parse::values::*;
-use crate::config::parse::{hmac, track};
+use crate::config::parse::{hmac, track, webhook};
 use crate::config::secret;
 use crate::config::service::Scheduling;
 use crate::config::{Address, Announce, Method, StatusSet, Url, place};
@@ -227,7 +227,9 @@ keys! {
     hook "hook." {
         NAME("name", HostOverrides, Trimmed, MayDiffer): String = text(vip_name), example(r#""cloud""#);
         COMMAND("command", ProgramNameOnly, Subject): Words = program, keepalived("script");
-        WEBHOOK("webhook", HostOverrides, Subject, SecretUrl): Webhook = text(webhook);
+        WEBHOOK("webhook", HostOverrides, Subject, SecretUrl, RoutesSecret): Webhook = text(webhook::url);
+        HEADERS("headers", Host, RefusedFirst, Secret): Headers = webhook::headers;
+        PROXY("proxy", Host, RefusedFirst, Secret): Proxy = text(webhook::proxy);
         VIPS("vips", HostOverrides);
         USER("user", Host, RefusedFirst): String = text(short_text);
         TIMEOUT("timeout", HostOverrides): Duration = time(MS * 100..=MINUTE * 10), default("'30s'");

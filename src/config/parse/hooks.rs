@@ -4,7 +4,9 @@ use super::section::Section;
 use super::types::texts;
 use super::values::vip_name;
 use crate::config::error::{Fault, Problems};
-use crate::config::hooks::{AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Setup};
+use crate::config::hooks::{
+    AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Proxy, Setup, Webhook,
+};
 use crate::config::key::{self, KeySpec};
 
 /// Maximum number of hooks of a node. Each of them can run for every VIP at the same time.
@@ -115,7 +117,7 @@ fn hook(
     known: Option<&[String]>,
 ) -> Option<Hook> {
     let command = s.read(problems, key::hook::COMMAND);
-    let webhook = s.read(problems, key::hook::WEBHOOK);
+    let webhook = webhook(s, problems);
     let vips = s.read_with(
         problems,
         key::hook::VIPS,
@@ -131,6 +133,26 @@ fn hook(
     let alerts = alerts(s, problems);
     let deed = command.map(Deed::Command).or(webhook.map(Deed::Webhook))?;
     Some(Hook { name: name?, deed, vips, user, timeout, reconcile, alerts })
+}
+
+/// The keys `webhook`, `headers` and `proxy` of a hook.
+fn webhook(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Webhook> {
+    let url = s.read(problems, key::hook::WEBHOOK);
+    let headers = s.read(problems, key::hook::HEADERS).unwrap_or_default();
+    let proxy = s.read(problems, key::hook::PROXY).unwrap_or(Proxy::FromEnvironment);
+    for key in [key::hook::HEADERS as &KeySpec, key::hook::PROXY] {
+        if s.has(key) && !s.has(key::hook::WEBHOOK) {
+            let fault =
+                Fault::new("requires webhook in the same table", "add webhook = \"https://…\", or remove it");
+            s.report(problems, key, fault);
+        }
+    }
+    let url = url?;
+    if url.login.is_some() && headers.iter().any(|(name, _)| name == "authorization") {
+        let fault = Fault::new("Authorization conflicts with the login in the URL", "remove one of them");
+        s.report(problems, key::hook::HEADERS, fault);
+    }
+    Some(Webhook { headers, proxy, ..url })
 }
 
 /// The keys `alerts` and `format` of a hook.

@@ -15,6 +15,7 @@ mod typed_tests;
 pub mod types;
 pub mod values;
 pub mod vrrp;
+pub(super) mod webhook;
 
 use super::error::{ConfigError, Fault, Problems};
 use super::key::{self, Scope};

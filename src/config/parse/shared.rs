@@ -37,6 +37,7 @@ pub(super) fn restrict(
                 let Some(row) = key::find(&[rows, key::check::ALL], key) else { continue };
                 let result = match row.scope() {
                     _ if key == key::check::KIND.name() => allow_kind(&kind),
+                    _ if row.is(Flag::SecretUrl) => refuse_login(value.get_ref()),
                     Scope::OwnAddressOnly => keep_on_node(value.get_mut(), own),
                     Scope::ProgramNameOnly if name == "hook" || kind == "script" => {
                         find_program(value.get_mut(), programs)
@@ -65,6 +66,14 @@ fn refuse_first(table: &DeTable<'_>, rows: &[&KeySpec], problems: &mut Problems<
 fn of_one_host(table: &str) -> Fault {
     let remedy = format!("write it into a [[{table}]] of the same name in each node's file");
     Fault::new("belongs to one host", remedy)
+}
+
+fn refuse_login(url: &DeValue<'_>) -> Result<(), Fault> {
+    if key::hook::WEBHOOK.parser()(url).is_ok_and(|url| url.login.is_some()) {
+        let remedy = "write a URL with a login into a [[hook]] of the same name in each node's file";
+        return Err(Fault::new("the cluster settings keep no secrets", remedy));
+    }
+    Ok(())
 }
 
 fn allow_kind(kind: &str) -> Result<(), Fault> {
@@ -196,8 +205,10 @@ fn inherit<'t>(own: &mut Spanned<DeValue<'t>>, shared: &DeTable<'t>) {
 pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>) -> Vec<String> {
     let addresses = key::all().filter(|key| key.scope() == Scope::OwnAddressOnly);
     let mut targets = addresses.filter_map(|key| target(own.get(key.name())?.get_ref().as_str()?));
-    // A file only supplies a URL that the shared hook lacks.
-    let replaces_hook = own.contains_key(key::hook::WEBHOOK.name()) && has_key_with(shared, Flag::Subject);
+    // A file only supplies a URL that the shared hook lacks, or repeats its URL to add a login.
+    let replaces_hook = own.contains_key(key::hook::WEBHOOK.name())
+        && has_key_with(shared, Flag::Subject)
+        && !adds_login(own, shared);
     if is_hosts_own(own)
         || replaces_hook
         || word(own, "kind") != word(shared, "kind")
@@ -205,9 +216,12 @@ pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>)
     {
         return Vec::new();
     }
+    // The login of a proxy only goes to that proxy, whatever the URL is.
+    let has_secret =
+        key::names_with(Flag::Secret).any(|name| name != key::hook::PROXY.name() && own.contains_key(name));
     let mut inherited = Vec::new();
     for key in shared.keys().filter_map(|name| key::of_merged_tables(name.get_ref())) {
-        let could_leak = key.is(Flag::RoutesSecret) && has_key_with(own, Flag::Secret);
+        let could_leak = key.is(Flag::RoutesSecret) && has_secret;
         if !own.contains_key(key.name()) && !could_leak {
             inherited.push(key.name().to_owned());
         }
@@ -215,10 +229,25 @@ pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>)
     inherited
 }
 
+/// Whether a node's hook has the URL of the shared one, and a login or headers for it.
+fn adds_login(own: &DeTable<'_>, shared: &DeTable<'_>) -> bool {
+    let url_of = |table: &DeTable<'_>| {
+        key::hook::WEBHOOK.parser()(table.get(key::hook::WEBHOOK.name())?.get_ref()).ok()
+    };
+    let Some(mut url) = url_of(own) else { return false };
+    let has_login = url.login.take().is_some() || own.contains_key(key::hook::HEADERS.name());
+    has_login && Some(url) == url_of(shared)
+}
+
 /// Whether a table of a node's file is a whole check, hook or mail, and not an addition to a shared one.
 fn is_hosts_own(table: &DeTable<'_>) -> bool {
-    const SECRET_URL: [&str; 3] =
-        [key::hook::NAME.name(), key::hook::WEBHOOK.name(), key::hook::FORMAT.name()];
+    const SECRET_URL: [&str; 5] = [
+        key::hook::NAME.name(),
+        key::hook::WEBHOOK.name(),
+        key::hook::FORMAT.name(),
+        key::hook::HEADERS.name(),
+        key::hook::PROXY.name(),
+    ];
     const WHOLE_MAIL: [&str; 3] = [key::mail::SERVER.name(), key::mail::FROM.name(), key::mail::TO.name()];
     // Like `pid_file`, the `command` of nginx only says where this host has it.
     if word(table, "kind") == "nginx" {
@@ -448,5 +477,21 @@ mod tests {
     fn witness_runs_no_shared_check() {
         let config = parse("role = 'witness'", "[[check]]\nkind = 'nginx'").unwrap();
         assert_eq!(config.checks, []);
+    }
+
+    #[test]
+    fn settings_cannot_have_or_redirect_the_login_of_a_webhook() {
+        let (hook, headers) = ("[[hook]]\nname = 'a'\n", "headers = { X-Key = 'S3CR' }");
+        for line in [headers, "webhook = ' https://u:S3CR@a/'", "proxy = 'http://u:S3CR@p:1'"] {
+            let error = parse("", &format!("{hook}{line}")).unwrap_err();
+            assert!(error.contains("each node's file") && !error.contains("S3CR"), "{error}");
+        }
+        let shared = format!("{hook}alerts = true\nwebhook = 'https://a/'");
+        assert!(parse(&format!("{hook}{headers}"), &shared).unwrap_err().contains("requires webhook"));
+        for own in
+            ["proxy = 'p:1'", "webhook = 'https://u:p@a/'", &format!("webhook = 'https://a/'\n{headers}")]
+        {
+            assert!(parse(&format!("{hook}{own}"), &shared).unwrap().hooks[0].alerts.is_some(), "{own}");
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! Parsers of single values: each returns a valid value or a [`Fault`]. The command line uses them too.
 
 use crate::config::error::Fault;
-use crate::config::hooks::Webhook;
 use crate::config::{DEFAULT_PORT, StatusSet, Url};
 use crate::engine::routers::UnicastPeer;
 use crate::engine::time::Timers;
@@ -39,7 +38,7 @@ pub fn as_typed<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Resul
 }
 
 /// Whether a URL has the scheme `https`, and the text after `://`. `None`: it has neither `http` nor `https`.
-fn split_scheme(text: &str) -> Option<(bool, &str)> {
+pub(super) fn split_scheme(text: &str) -> Option<(bool, &str)> {
     let (scheme, rest) = text.split_once("://")?;
     let tls = scheme.eq_ignore_ascii_case("https");
     (tls || scheme.eq_ignore_ascii_case("http")).then_some((tls, rest))
@@ -277,33 +276,6 @@ pub fn bytes(text: &str) -> Result<u64, Fault> {
     size.ok_or_else(|| Fault::expected("a size such as \"64MiB\" (KiB, MiB or GiB)", text))
 }
 
-/// `http://` or `https://`, with a host name or IP address. No message quotes the URL.
-pub fn webhook(text: &str) -> Result<Webhook, Fault> {
-    let fault = || {
-        Fault::new(
-            "expected a URL such as https://HOST[:PORT]/PATH",
-            "write at most 1024 ASCII characters, without spaces and #",
-        )
-    };
-    let (tls, rest) = split_scheme(text).ok_or_else(fault)?;
-    let at = rest.find(['/', '?']).unwrap_or(rest.len());
-    let (authority, path) = rest.split_at(at);
-    refuse_login(authority)?;
-    let (host, port) = split_port(authority).unwrap_or((authority, if tls { 443 } else { 80 }));
-    let printable = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
-    if !is_host(without_brackets(host)) || !printable(path) || text.len() > 1024 {
-        return Err(fault());
-    }
-    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-    Ok(Webhook {
-        tls,
-        host: without_brackets(host).into(),
-        port,
-        authority: authority.into(),
-        path: path.into(),
-    })
-}
-
 /// Host and port of the mail server.
 pub fn mail_server(text: &str) -> Result<(String, u16), Fault> {
     let parts = split_port(text).filter(|(host, _)| is_host(without_brackets(host)));
@@ -319,11 +291,11 @@ fn split_port(text: &str) -> Option<(&str, u16)> {
 }
 
 /// An IPv6 address without its brackets. Other texts are not changed.
-fn without_brackets(host: &str) -> &str {
+pub(super) fn without_brackets(host: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-fn is_host(host: &str) -> bool {
+pub(super) fn is_host(host: &str) -> bool {
     let name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     host.parse::<std::net::IpAddr>().is_ok() || ((1..=253).contains(&host.len()) && host.bytes().all(name))
 }

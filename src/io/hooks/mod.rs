@@ -8,16 +8,19 @@
 //! * `message`: the contents of all kinds of messages.
 //! * `ledger`: stores which hooks must still run, so that they do after a crash.
 //! * `fifo`, `mail`, `webhook`: the ways to send a message.
+//! * `host_name`, `proxy`: what mails and webhooks take from the host.
 //!
 //! Nothing here blocks the background thread: slow work has its own threads, and the queues are limited.
 
 pub mod alert;
 mod dispatcher;
 mod fifo;
+mod host_name;
 mod instances;
 mod ledger;
 mod mail;
 mod message;
+mod proxy;
 mod run;
 pub mod setup;
 #[cfg(test)]

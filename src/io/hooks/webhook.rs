@@ -1,20 +1,21 @@
 //! Sends a message to a webhook by HTTP POST. Any status 2xx is a success.
 
+use super::proxy;
 use crate::config::hooks::Webhook;
 use crate::config::secret::Filter;
 use crate::io::sys::http;
-use bytes::Bytes;
+use data_encoding::BASE64;
 use haclusterd_proto::member::line;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper::{Request, Response};
-use rustls::pki_types::ServerName;
-use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use percent_encoding::percent_decode_str;
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::time::{Duration, SystemTime};
+use ureq::http::{Method, Request, Response};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::{Agent, AsSendBody, Body, Proxy, ProxyProtocol};
 
 /// Maximum length in bytes of a response that is read to explain a failure.
-const MAX_BODY: usize = 4096;
+const MAX_BODY: u64 = 4096;
 /// Maximum length in bytes of the part of it that is shown.
 const MAX_ANSWER: usize = 200;
 
@@ -41,80 +42,167 @@ pub(super) fn for_chat(text: &str) -> String {
 /// # Errors
 /// If there is no response before the timeout, or its status is not 2xx.
 pub(super) fn post(webhook: &Webhook, body: Post, timeout: Duration) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| error.to_string())?;
-    let result = runtime.block_on(async { tokio::time::timeout(timeout, send(webhook, body)).await });
-    // Does not wait for a name server that has not answered yet.
-    runtime.shutdown_background();
-    let timed_out = |_| Err(format!("no answer within {}", humantime::format_duration(timeout)));
-    // The path may be a secret, and other nodes can read the error.
-    let url = format!("{}://{}", if webhook.tls { "https" } else { "http" }, webhook.authority);
-    result.unwrap_or_else(timed_out).map_err(|reason| format!("{url}: {reason}"))
-}
-
-async fn send(webhook: &Webhook, body: Post) -> Result<(), String> {
-    let stream = TcpStream::connect((webhook.host.as_str(), webhook.port)).await;
-    let stream = stream.map_err(|error| error.to_string())?;
-    if !webhook.tls {
-        return exchange(webhook, stream, body).await;
+    let client = Client::new(webhook, timeout)?;
+    let Post { content_type, mut headers, body } = body;
+    headers.push(("content-type", content_type.into()));
+    let response = client.send(Method::POST, headers, body.as_slice())?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(());
     }
-    let name = ServerName::try_from(webhook.host.clone()).map_err(|error| error.to_string())?;
-    let stream = tokio_rustls::TlsConnector::from(http::tls()?).connect(name, stream).await;
-    exchange(webhook, stream.map_err(|error| format!("TLS: {error}"))?, body).await
+    let mut answer = Vec::new();
+    let _ = response.into_body().into_reader().take(MAX_BODY).read_to_end(&mut answer);
+    let text = client.filter().apply(&String::from_utf8_lossy(&answer));
+    let text = line(text.lines().next().unwrap_or_default().trim(), MAX_ANSWER);
+    Err(client.failure(&format!("answered {status}: {text}")))
 }
 
-async fn exchange(
-    webhook: &Webhook,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    Post { content_type, headers, body }: Post,
-) -> Result<(), String> {
-    let request = headers
-        .into_iter()
-        .fold(Request::post(webhook.path.expose()), |request, (name, value)| request.header(name, value))
-        .header("host", &webhook.authority)
-        .header("user-agent", concat!("haclusterd/", env!("CARGO_PKG_VERSION")))
-        .header("content-type", content_type)
-        .header("connection", "close")
-        .body(Full::new(Bytes::from(body)))
-        .map_err(|error| error.to_string())?;
-    let check_status = async |response: Response<Incoming>| {
-        let status = response.status();
-        if status.is_success() {
-            return Ok(());
+/// Returns the server's time in whole seconds, from the `Date` of any answer to HEAD. `None`: there is none. Blocks.
+pub(super) fn server_time(webhook: &Webhook, timeout: Duration) -> Option<SystemTime> {
+    let response = Client::new(webhook, timeout).ok()?.send(Method::HEAD, Vec::new(), ()).ok()?;
+    httpdate::parse_http_date(response.headers().get("date")?.to_str().ok()?).ok()
+}
+
+/// Sends requests to one webhook. Its errors have no secrets, because other nodes can read them.
+struct Client<'a> {
+    webhook: &'a Webhook,
+    proxy: Option<Proxy>,
+    timeout: Duration,
+}
+
+impl Client<'_> {
+    fn new(webhook: &Webhook, timeout: Duration) -> Result<Client<'_>, String> {
+        let proxy = proxy::choose(webhook, |name| std::env::var(name).ok())?;
+        Ok(Client { webhook, proxy, timeout })
+    }
+
+    fn send(
+        &self,
+        method: Method,
+        headers: Vec<(&'static str, String)>,
+        body: impl AsSendBody,
+    ) -> Result<Response<Body>, String> {
+        let mut headers: BTreeMap<&str, String> = headers.into_iter().collect();
+        headers.insert("connection", "close".into());
+        if let Some(login) = self.login() {
+            headers.insert("authorization", format!("Basic {}", BASE64.encode(&login)));
         }
-        let body = Limited::new(response.into_body(), MAX_BODY).collect().await;
-        let body = body.map(|body| body.to_bytes()).unwrap_or_default();
+        for (name, value) in &self.webhook.headers {
+            headers.insert(name, value.expose().into());
+        }
+        let mut request = Request::builder().method(method).uri(self.server() + self.webhook.path.expose());
+        let host = headers.remove("host").unwrap_or_else(|| self.webhook.authority.clone());
+        request = request.header("host", host);
+        for (name, value) in headers {
+            request = request.header(name, value);
+        }
+        let request = request.body(body).map_err(|error| self.failure(&error.to_string()))?;
+        let agent = self.agent().map_err(|reason| self.failure(&reason))?;
+        agent.run(request).map_err(|error| self.failure(&self.describe(&error)))
+    }
+
+    fn agent(&self) -> Result<Agent, String> {
+        let mut config = Agent::config_builder()
+            .proxy(self.proxy.clone())
+            .timeout_global(Some(self.timeout))
+            .max_redirects(0)
+            .http_status_as_error(false)
+            .user_agent(concat!("haclusterd/", env!("CARGO_PKG_VERSION")));
+        if self.webhook.tls
+            || self.proxy.as_ref().is_some_and(|proxy| proxy.protocol() == ProxyProtocol::Https)
+        {
+            let cas: Vec<_> =
+                http::trusted_cas()?.iter().map(|ca| Certificate::from_der(ca).to_owned()).collect();
+            let tls = TlsConfig::builder()
+                .root_certs(RootCerts::new_with_certs(&cas))
+                .unversioned_rustls_crypto_provider(crate::io::crypto_provider());
+            config = config.tls_config(tls.build());
+        }
+        Ok(config.build().new_agent())
+    }
+
+    /// The decoded `USER:PASSWORD` of the URL.
+    fn login(&self) -> Option<Vec<u8>> {
+        let login = self.webhook.login.as_ref()?.expose();
+        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        Some(percent_decode_str(&format!("{user}:{password}")).collect())
+    }
+
+    fn server(&self) -> String {
+        format!("{}://{}", if self.webhook.tls { "https" } else { "http" }, self.webhook.authority)
+    }
+
+    fn failure(&self, reason: &str) -> String {
+        let way = if self.proxy.is_some() { " through the proxy" } else { "" };
+        format!("{}{way}: {reason}", self.server())
+    }
+
+    fn describe(&self, error: &ureq::Error) -> String {
+        match error {
+            ureq::Error::Timeout(_) => {
+                format!("no answer within {}", humantime::format_duration(self.timeout))
+            }
+            ureq::Error::Rustls(error) => format!("TLS: {error}"),
+            ureq::Error::Io(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => {
+                format!("TLS: {error}")
+            }
+            ureq::Error::Io(error) => error.to_string(),
+            other => line(&self.filter().apply(&other.to_string()), MAX_ANSWER),
+        }
+    }
+
+    /// Hides all secrets of a request.
+    fn filter(&self) -> Filter {
         let mut filter = Filter::default();
-        filter.add_path(webhook.path.expose());
-        let text = filter.apply(&String::from_utf8_lossy(&body));
-        Err(format!(
-            "answered {status}: {}",
-            line(text.lines().next().unwrap_or_default().trim(), MAX_ANSWER)
-        ))
-    };
-    http::exchange(stream, request, |error| error.to_string(), check_status).await
+        filter.add_path(self.webhook.path.expose());
+        let mut logins = Vec::from_iter(self.login());
+        for (_, value) in &self.webhook.headers {
+            filter.add(value.expose());
+            if let Some(encoded) = value.expose().strip_prefix("Basic ") {
+                logins.extend(BASE64.decode(encoded.as_bytes()).ok());
+            }
+        }
+        if let Some(proxy) = &self.proxy
+            && let Some(user) = proxy.username()
+        {
+            logins.push(format!("{user}:{}", proxy.password().unwrap_or_default()).into());
+        }
+        for login in logins {
+            filter.add(&String::from_utf8_lossy(&login));
+            filter.add(&BASE64.encode(&login));
+        }
+        filter
+    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
-    use std::io::{Read, Write};
+    use crate::config::Config;
+    use crate::config::hooks::Deed;
+    use std::io::Write;
     use std::net::TcpListener;
 
     const SECOND: Duration = Duration::from_secs(1);
 
     fn webhook(port: u16) -> Webhook {
-        Webhook {
-            tls: false,
-            host: "localhost".into(),
-            port,
-            authority: format!("localhost:{port}"),
-            path: "/x?key=secret".into(),
-        }
+        webhook_with(&format!("http://localhost:{port}/x?key=secret"), "")
+    }
+
+    pub fn webhook_with(url: &str, keys: &str) -> Webhook {
+        let node = "[node]\nname = 'n'\nlisten = '10.0.0.1'\ninterface = 'eth0'";
+        let text = format!("{node}\n[[hook]]\nname = 'a'\nwebhook = '{url}'\n{keys}");
+        let mut config = Config::parse(&text, "t".as_ref()).unwrap();
+        let Deed::Webhook(webhook) = config.hooks.remove(0).deed else { panic!() };
+        webhook
     }
 
     /// Sends a message to a server that gives this answer. Returns the request and the result.
     fn post_to_server(answer: &'static str) -> (String, Result<(), String>) {
+        post_to(webhook, answer)
+    }
+
+    fn post_to(webhook: fn(u16) -> Webhook, answer: &'static str) -> (String, Result<(), String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let server = std::thread::spawn(move || {
@@ -136,7 +224,8 @@ mod tests {
     fn every_2xx_is_a_success() {
         let (text, result) = post_to_server("HTTP/1.1 204 No Content\r\n\r\n");
         assert_eq!(result, Ok(()));
-        assert!(text.starts_with("POST /x?key=secret HTTP/1.1\r\nhost: localhost:"), "{text}");
+        assert!(text.starts_with("POST /x?key=secret HTTP/1.1\r\n"), "{text}");
+        assert!(text.contains("\r\nhost: localhost:"), "{text}");
         assert!(text.contains("content-type: application/json\r\n"), "{text}");
     }
 
@@ -165,5 +254,26 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let reason = post(&webhook(port), Post::json(b"{}\n".into()), SECOND / 10).unwrap_err();
         assert!(reason.ends_with("no answer within 100ms"), "{reason}");
+    }
+
+    #[test]
+    fn redirect_is_a_failure() {
+        let (_, result) = post_to_server("HTTP/1.1 302 Found\r\nlocation: /y\r\ncontent-length: 0\r\n\r\n");
+        assert!(result.unwrap_err().contains("answered 302 Found"));
+    }
+
+    #[test]
+    fn logins_and_headers_are_sent_but_never_shown() {
+        let webhook = |port| {
+            let keys = format!("headers = {{ X-Key = 'T0KEN' }}\nproxy = 'http://v:q@127.0.0.1:{port}'");
+            webhook_with("http://u:%70@localhost:1/x", &keys)
+        };
+        let (text, result) = post_to(webhook, "HTTP/1.1 401 Unauthorized\r\n\r\np q dTpw djpx T0KEN");
+        assert!(text.starts_with("POST http://localhost:1/x "), "{text}");
+        for header in ["authorization: Basic dTpw", "proxy-authorization: Basic djpx", "x-key: T0KEN"] {
+            assert!(text.lines().any(|line| line == header), "{text}");
+        }
+        let start = "http://localhost:1 through the proxy: answered 401 Unauthorized:";
+        assert_eq!(result, Err(start.to_owned() + &" (hidden)".repeat(5)));
     }
 }

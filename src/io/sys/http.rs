@@ -3,6 +3,7 @@
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -29,16 +30,21 @@ where
     }
 }
 
-/// Returns a TLS configuration that trusts the CAs of this host. They are read each time, because they can change.
-pub(in crate::io) fn tls() -> Result<Arc<ClientConfig>, String> {
+/// Returns the CAs that this host trusts. They are read each time, because they can change.
+pub(in crate::io) fn trusted_cas() -> Result<Vec<CertificateDer<'static>>, String> {
     let found = rustls_native_certs::load_native_certs();
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    if roots.is_empty() {
+    if found.certs.is_empty() {
         let reason = found.errors.first().map(ToString::to_string).unwrap_or_default();
         return Err(format!("found no CA certificates on this host: install ca-certificates; {reason}"));
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(found.certs)
+}
+
+/// Returns a TLS configuration that trusts the CAs of this host.
+pub(in crate::io) fn tls() -> Result<Arc<ClientConfig>, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(trusted_cas()?);
+    let provider = crate::io::crypto_provider();
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?;
     Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))

@@ -120,7 +120,7 @@ pub fn peer_of(connection: &quinn::Connection, members: &Members) -> Option<Node
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    crate::io::crypto_provider()
 }
 
 /// Which keys a handshake accepts.
@@ -162,7 +162,7 @@ macro_rules! handshake_signatures {
             key: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+            let algorithms = crate::io::crypto_provider().signature_verification_algorithms;
             let key = SubjectPublicKeyInfoDer::from(key.as_ref());
             verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms)
         }

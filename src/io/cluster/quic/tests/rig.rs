@@ -101,7 +101,7 @@ impl Credentials {
     }
 
     fn server(&self) -> quinn::ServerConfig {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::io::crypto_provider();
         let clients = WebPkiClientVerifier::builder_with_provider(self.roots(), provider.clone());
         let builder = rustls::ServerConfig::builder_with_provider(provider);
         let (chain, key) = self.chain_and_key();
@@ -116,7 +116,7 @@ impl Credentials {
     }
 
     pub fn client(&self, alpn: &[u8], with_certificate: bool) -> quinn::ClientConfig {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::io::crypto_provider();
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
