@@ -32,7 +32,9 @@ const REPEATING_NODES: u32 = 3;
 /// Shorter than the time in which the control socket must answer.
 const TEST_TIMEOUT: Duration = Duration::from_secs(25);
 
-type Delivery = oneshot::Receiver<Result<(), String>>;
+/// The result of [`Receiver::send`].
+type Outcome = Result<Option<String>, String>;
+type Delivery = oneshot::Receiver<Outcome>;
 
 /// The alerts of this node.
 pub(super) struct Alerts {
@@ -143,11 +145,18 @@ impl Channel {
         };
         let draft = self.delivery.take().and_then(|(_, draft)| draft);
         match (result, draft) {
-            (Ok(()), Some(draft)) => {
+            (Ok(refusals), Some(draft)) => {
                 events.note(false, &format!("alert {:016x} was sent to {label}", draft.told.id));
+                // As a problem, a deleted mailbox would keep the all-clear from the other recipients.
+                if let Some(refusals) = refusals {
+                    let text =
+                        format!("alert {:016x} has not reached all recipients: {refusals}", draft.told.id);
+                    tracing::warn!("{text}");
+                    events.note(true, &text);
+                }
                 self.alerter.delivered(draft, now);
             }
-            (Ok(()), None) => {}
+            (Ok(_), None) => {}
             (Err(error), _) => {
                 let text = format!("cannot send an alert to {label}: {error}");
                 tracing::warn!("{text}");
@@ -225,11 +234,12 @@ impl Receivers {
             }
         }))
         .await;
-        let line = |(receiver, result): (&Receiver, &Result<(), String>)| match result {
-            Ok(()) => format!("{}: sent", receiver.label()),
+        let line = |(receiver, result): (&Receiver, &Outcome)| match result {
+            Ok(None) => format!("{}: sent", receiver.label()),
+            Ok(Some(refusals)) => format!("{}: sent only to some recipients: {refusals}", receiver.label()),
             Err(error) => format!("{}: failed: {error}", receiver.label()),
         };
         let text = receivers.iter().zip(&results).map(line).collect::<Vec<_>>().join("\n");
-        if results.iter().all(Result::is_ok) { Ok(text) } else { Err(text) }
+        if results.iter().all(|result| *result == Ok(None)) { Ok(text) } else { Err(text) }
     }
 }

@@ -23,6 +23,12 @@ const MAX_TEXT: usize = 3900;
 const NEW_MS: u64 = 35_000;
 /// Alertmanager ends an alert that is not repeated within this time.
 const ALERTMANAGER_TIME: Duration = Duration::from_secs(300);
+/// Maximum time to wait for Alertmanager's clock.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Times are sent this much earlier, because the clock that was read may be that of a reverse proxy.
+const CLOCK_MARGIN: Duration = Duration::from_secs(5);
+/// The same margin if Alertmanager's clock is unknown.
+const UNKNOWN_CLOCK_MARGIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Where alerts go.
 #[derive(Debug, Clone)]
@@ -167,15 +173,17 @@ impl Alert {
     }
 
     /// Alertmanager knows alerts by their labels, and ends one whose end has passed. So this also names those that are over.
-    fn for_alertmanager(&self, now: SystemTime) -> Value {
+    fn for_alertmanager(&self, its_time: Option<SystemTime>) -> Value {
         let alert = |name: &str, severity: &str, is_firing: bool| {
-            let end = humantime::format_rfc3339_millis(if is_firing { now + ALERTMANAGER_TIME } else { now });
-            json!({
+            let mut alert = json!({
                 "labels": { "alertname": name, "cluster": self.cluster, "severity": severity },
                 "annotations": { "summary": self.title(), "description": self.details().join("\n"), "id": self.id() },
-                "startsAt": humantime::format_rfc3339_millis(now).to_string(),
-                "endsAt": end.to_string(),
-            })
+            });
+            if let Some((start, end)) = alertmanager_period(its_time, is_firing) {
+                alert["startsAt"] = rfc3339(start).into();
+                alert["endsAt"] = rfc3339(end).into();
+            }
+            alert
         };
         let once = |name| {
             let mut alert = alert(name, "info", true);
@@ -197,6 +205,23 @@ impl Alert {
         all.extend((!self.moves.is_empty()).then(|| once("HaclusterdVipMoved")));
         all.into()
     }
+}
+
+/// Start and end of an alert by Alertmanager's clock. `None`: Alertmanager sets both.
+///
+/// An end in its future makes an alert fire. An end in the distant past is only the last resort, because newer versions
+/// ignore one that lies before the alert's start.
+fn alertmanager_period(its_time: Option<SystemTime>, is_firing: bool) -> Option<(SystemTime, SystemTime)> {
+    let start = match its_time {
+        Some(now) => now - CLOCK_MARGIN,
+        None if is_firing => return None,
+        None => SystemTime::now() - UNKNOWN_CLOCK_MARGIN,
+    };
+    Some((start, if is_firing { start + CLOCK_MARGIN + ALERTMANAGER_TIME } else { start }))
+}
+
+fn rfc3339(time: SystemTime) -> String {
+    format!("{:.3}", jiff::Timestamp::try_from(time).unwrap_or_default())
 }
 
 fn describe(OwnerChange { vip, from, to, cause, .. }: &OwnerChange) -> String {
@@ -230,10 +255,11 @@ impl Receiver {
     }
 
     /// Makes one attempt. Blocks, so call this in a separate thread.
+    /// If a mail has reached only some recipients, returns why the others were refused.
     ///
     /// # Errors
     /// Says why the receiver has not accepted the alert.
-    pub fn send(&self, alert: &Alert) -> Result<(), String> {
+    pub fn send(&self, alert: &Alert) -> Result<Option<String>, String> {
         let hook = match self {
             Receiver::Hook(hook) => hook,
             Receiver::Mail(settings) => {
@@ -254,17 +280,19 @@ impl Receiver {
                     ("HACLUSTERD_TITLE", alert.title()),
                 ];
                 let input = format!("{}\n", alert.json(&hook.name, &alert.text())).into();
-                return run::run_command(hook, words, environment, input, &|_| ());
+                return run::run_command(hook, words, environment, input, &|_| ()).map(|()| None);
             }
         };
         let text = webhook::for_chat(&alert.text());
         let json = match hook.alerts.unwrap_or(AlertFormat::Json) {
-            AlertFormat::Ntfy => return webhook::post(url, alert.for_ntfy(), hook.timeout),
+            AlertFormat::Ntfy => return webhook::post(url, alert.for_ntfy(), hook.timeout).map(|()| None),
             AlertFormat::Json => alert.json(&hook.name, &text),
             AlertFormat::Slack => json!({ "text": text }),
-            AlertFormat::Alertmanager => alert.for_alertmanager(SystemTime::now()),
+            AlertFormat::Alertmanager => {
+                alert.for_alertmanager(webhook::server_time(url, hook.timeout.min(CLOCK_TIMEOUT)))
+            }
         };
-        webhook::post(url, Post::json(format!("{json}\n").into()), hook.timeout)
+        webhook::post(url, Post::json(format!("{json}\n").into()), hook.timeout).map(|()| None)
     }
 }
 
@@ -304,7 +332,7 @@ mod tests {
     #[test]
     fn alertmanager_learns_which_alerts_are_over() {
         let firing = |alert: Alert| {
-            let all = alert.for_alertmanager(SystemTime::now());
+            let all = alert.for_alertmanager(Some(SystemTime::now()));
             let state = |it: &Value| (it["labels"]["alertname"].to_string(), it["endsAt"] != it["startsAt"]);
             all.as_array()
                 .unwrap()
@@ -321,5 +349,21 @@ mod tests {
         let mut cut_off = alert(State::Down, Vec::new());
         cut_off.summary.cut_off = true;
         assert_eq!(firing(cut_off), ["NodeCutOff true"]);
+    }
+
+    #[test]
+    fn times_follow_the_clock_of_alertmanager() {
+        let down = alert(State::Down, Vec::new());
+        for year in [2001, 2201] {
+            let all =
+                down.for_alertmanager(humantime::parse_rfc3339(&format!("{year}-01-01T00:00:10Z")).ok());
+            assert_eq!(all[0]["endsAt"], format!("{year}-01-01T00:00:05.000Z"));
+            assert_eq!(all[1]["startsAt"], all[0]["endsAt"]);
+            assert_eq!(all[1]["endsAt"], format!("{year}-01-01T00:05:10.000Z"));
+        }
+        let all = down.for_alertmanager(None);
+        let end = humantime::parse_rfc3339(all[0]["endsAt"].as_str().unwrap()).unwrap();
+        assert!(end.elapsed().unwrap() > Duration::from_secs(3600));
+        assert_eq!((all[1].get("startsAt"), all[1].get("endsAt")), (None, None));
     }
 }

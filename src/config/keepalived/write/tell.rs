@@ -44,7 +44,8 @@ impl Doc<'_> {
         self.key("server", server);
         // keepalived does not encrypt mail.
         self.key("tls", "none");
-        let from = mail.from.clone().unwrap_or_else(|| format!("keepalived@{}", self.node.name));
+        // The node's name becomes the host's full name when a mail is sent, so no start waits for a name server.
+        let from = mail.from.clone().unwrap_or_else(|| format!("root@{}", self.node.name));
         self.key("from", mailbox(&from));
         self.texts("to", to);
         if let Some(hello) = &mail.hello {
