@@ -184,6 +184,7 @@ impl Fake {
         Net.ip(STRANGER, "address add 169.254.169.254 dev lo");
         let own = rcgen::generate_simple_self_signed(["10.0.0.19".to_owned()]).unwrap();
         std::fs::write(CA_FILE, own.cert.pem()).unwrap();
+        #[allow(deprecated, reason = "ring is the only provider")]
         let tls = rustls::ServerConfig::builder().with_no_client_auth();
         let key = own.signing_key.serialize_der().try_into().unwrap();
         let tls = Arc::new(tls.with_single_cert(vec![own.cert.der().clone()], key).unwrap());

@@ -90,7 +90,9 @@ fn certificate(dir: &Path) -> Arc<rustls::ClientConfig> {
     fs::write(dir.join("vip.pem"), made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
+    #[allow(deprecated, reason = "ring is the only provider")]
+    let builder = rustls::ClientConfig::builder();
+    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
 impl Server {
