@@ -175,7 +175,7 @@ test-ansible:
 	$(CARGO) build --release --locked --bin haclusterd
 	tests/ansible/run.sh target/test-ansible $(TARGET)/release/haclusterd
 
-# Tests a recipe of docs/recipes.md with the real programs, which it downloads to target/. Needs root. Kubernetes needs micromamba.
+# Tests a recipe of docs/guide/recipes.md with the real programs, which it downloads to target/. Needs root. Kubernetes needs micromamba.
 test-patroni test-kubernetes:
 	$(CARGO) build --locked --bin haclusterd
 	tests/recipes/$(@:test-%=%).sh target/$@ $(TARGET)/debug/haclusterd
@@ -212,7 +212,7 @@ release:
 	deploy/release/sign.sh
 
 # On hosts with systemd, while a client sends requests: upgrades from the package of a03b87d and rolls back, follows README,
-# and removes the packages. Also tests the drop-ins of docs/install.md, and replaces keepalived.
+# and removes the packages. Also tests the drop-ins of docs/guide/install.md, and replaces keepalived.
 TEST_PACKAGE = tests/package.sh $(TARGET)/release target/dist target/released/a03b87d/haclusterd.deb
 test-package: release
 	bash -c '. tests/need.sh lintian:lintian'

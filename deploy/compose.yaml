@@ -1,4 +1,4 @@
-# Two nodes with nginx and a witness, each on a host of its own: docs/container.md.
+# Two nodes with nginx and a witness, each on a host of its own: docs/reference/container.md.
 #
 # The same file on each host, beside it a file `.env`:
 #

@@ -9,7 +9,7 @@ needs() { command -v "$1" >/dev/null || lacks "$1: $2"; }
 needs "${CARGO:-cargo}" 'install Rust from https://rustup.rs; if only sudo lacks it, run "make deb" without sudo'
 needs cc 'apt-get install gcc'
 needs python3 'apt-get install python3'
-needs dpkg-deb 'this is not Debian or Ubuntu; see "Other distributions" in docs/install.md'
+needs dpkg-deb 'this is not Debian or Ubuntu; see "Other distributions" in docs/guide/install.md'
 if command -v cc >/dev/null && ! echo '#include <stdio.h>' | cc -E - >/dev/null 2>&1; then
     lacks 'the headers of the C library: apt-get install libc6-dev'
 fi

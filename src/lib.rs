@@ -15,7 +15,7 @@
 //! | 1 | modules of the engine such as `voter`, `lease` and `candidacy` | make one decision each |
 //! | 0 | `time`, `rank` and `owner` of the engine, `haclusterd-proto`, [`release`] | define basic types and formats |
 //!
-//! `docs/architecture.md` explains how the parts work together, and `docs/protocol.md` why a VIP never has two owners.
+//! `docs/development/architecture.md` explains how the parts work together, and `docs/development/protocol.md` why a VIP never has two owners.
 
 pub mod cli;
 pub mod config;

@@ -1,4 +1,4 @@
-//! Names of earlier releases, which work beside the present ones. docs/old-names.md lists them.
+//! Names of earlier releases, which work beside the present ones. docs/reference/old-names.md lists them.
 //!
 //! The rest of the program only knows the present names. This module translates the command line before it is parsed,
 //! and adds to JSON and metrics just before they are printed. So help, man pages and completions show no old name.
@@ -332,7 +332,7 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_each_old_name_beside_the_present_one() {
-        let docs = include_str!("../docs/old-names.md");
+        let docs = include_str!("../docs/reference/old-names.md");
         let fields = FIELDS.map(|(_, present, old)| (present, old));
         for (present, old) in fields.into_iter().chain(COUNTERS).chain(GAUGES) {
             let has_both = |row: &str| row.contains(&format!("{old}` |")) && row.contains(present);

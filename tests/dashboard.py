@@ -41,7 +41,7 @@ def validate(written, parsed, path):
 register_default_plugins()
 dashboard = json.loads(pathlib.Path("deploy/grafana/haclusterd.json").read_text())
 validate(dashboard, Dashboard.from_json(dashboard), "dashboard")
-metrics = re.findall(r"haclusterd_\w+", pathlib.Path("docs/metrics.md").read_text())
+metrics = re.findall(r"haclusterd_\w+", pathlib.Path("docs/reference/metrics.md").read_text())
 for query in (target["expr"] for panel in dashboard["panels"] for target in panel["targets"]):
     promql_parser.parse(query)
     for name in re.findall(r"haclusterd_\w+", query):

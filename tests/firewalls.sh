@@ -79,7 +79,7 @@ firewalld_steps() {
 ufw_setup() { at "$1" ufw allow 80/tcp; at "$1" ufw enable; }
 ufw_reload() { at "$1" ufw reload; }
 ufw_steps() {
-    at "$1" sh -c "$(grep '^    iptables -I INPUT' "$tests/../docs/host.md")"
+    at "$1" sh -c "$(grep '^    iptables -I INPUT' "$tests/../docs/reference/host.md")"
     for step in reload disable enable; do undisturbed at "$1" ufw $step; done
 }
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by package.sh. One host gets each drop-in of docs/install.md, copied from the installed manual.
+# Sourced by package.sh. One host gets each drop-in of docs/guide/install.md, copied from the installed manual.
 
 manual=lb1/root/usr/share/doc/haclusterd/install.md
 override=/etc/systemd/system/haclusterd.service.d/override.conf

@@ -1,5 +1,5 @@
 # Creates, configures and upgrades a cluster: ansible-playbook -i inventory.yml site.yml
-# See docs/automation.md.
+# See docs/guide/ansible.md.
 - name: Install, configure and upgrade haclusterd
   hosts: haclusterd
   become: true

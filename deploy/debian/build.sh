@@ -21,7 +21,7 @@ put_as usr/share/bash-completion/completions/haclusterd $made/haclusterd.bash
 put_in usr/share/fish/vendor_completions.d $made/haclusterd.fish
 put_as usr/share/zsh/vendor-completions/_haclusterd $made/haclusterd.zsh
 put_as usr/share/lintian/overrides/haclusterd deploy/debian/lintian
-put_in $doc deploy/debian/copyright $made/THIRD-PARTY-NOTICES.txt docs/*.md ./*.md
+put_in $doc deploy/debian/copyright $made/THIRD-PARTY-NOTICES.txt docs/*/*.md ./*.md
 put_in $doc/examples deploy/{haclusterd.toml,own-user.conf} deploy/{prometheus,grafana,cloud}/*
 put_as $doc/changelog.Debian $made/changelog
 gzip -9n "$root/$doc/changelog.Debian" "$root"/usr/share/man/man1/*

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. Scrape every node under the job name "haclusterd": docs/metrics.md.
+# Alerts for Prometheus. Scrape every node under the job name "haclusterd": docs/reference/metrics.md.
 groups:
   - name: haclusterd
     rules:

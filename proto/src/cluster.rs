@@ -389,7 +389,7 @@ pub struct VoterSet {
     /// Two voters need a majority, which is both: neither owns a VIP without the other.
     pub strict: bool,
     /// Nodes that were removed from the cluster. No node accepts messages from them. The list also holds the
-    /// marks of members, under IDs that no node has (docs/protocol.md).
+    /// marks of members, under IDs that no node has (docs/development/protocol.md).
     pub removed: Vec<NodeId>,
     /// The longest lease that a voter of the previous versions may have granted, in microseconds. 0: the configured
     /// one.

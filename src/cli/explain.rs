@@ -70,7 +70,7 @@ pub(super) fn find<'a>(snapshot: &'a Snapshot, wanted: Option<&str>) -> Result<&
     found.ok_or_else(|| format!("there is no VIP {wanted}; this node knows: {}", names()))
 }
 
-/// `docs/json.md` describes this output.
+/// `docs/reference/json.md` describes this output.
 fn json(vip: &Vip, members: &[Member]) -> String {
     #[derive(Serialize)]
     struct Explanation<'a> {

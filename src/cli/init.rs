@@ -56,7 +56,7 @@ fn init_without_bgp(args: &Args, paths: &Paths) -> Result<String, String> {
     let detected = if needs_cloud && args.cloud.is_none() { cloud::detect() } else { None };
     let note = detected.map(|cloud| {
         format!(
-            "this host runs on {cloud}, whose API will move the VIPs; docs/cloud.md lists the permissions\n"
+            "this host runs on {cloud}, whose API will move the VIPs; docs/reference/cloud.md lists the permissions\n"
         )
     });
     let announce = args.cloud.or(detected.map(Announce::Cloud)).unwrap_or_default();

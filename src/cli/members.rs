@@ -90,7 +90,7 @@ pub fn exit_code(snapshot: &Snapshot) -> u8 {
     if snapshot.members.is_empty() { NO_MATCH } else { OK }
 }
 
-/// `docs/json.md` describes this output.
+/// `docs/reference/json.md` describes this output.
 pub fn json(snapshot: &Snapshot) -> String {
     #[derive(Serialize)]
     struct Members<'a> {

@@ -498,7 +498,7 @@ mod tests {
     use serde_json::Value;
     use std::collections::BTreeSet;
 
-    const JSON_DOCS: &str = include_str!("../../docs/json.md");
+    const JSON_DOCS: &str = include_str!("../../docs/reference/json.md");
 
     #[test]
     fn the_command_line_is_consistent() {
@@ -541,7 +541,7 @@ mod tests {
         }
     }
 
-    /// The fields in the tables of docs/json.md.
+    /// The fields in the tables of docs/reference/json.md.
     fn documented_fields() -> BTreeSet<String> {
         let first_cell = |line: &str| Some(line.strip_prefix("| `")?.split_once('`')?.0.to_owned());
         // Rows for lists themselves say how they are sorted.
@@ -574,7 +574,7 @@ mod tests {
     #[test]
     fn each_documented_metric_exists() {
         let metrics = web::metrics::text(&sample::lb3_failed()) + &web::metrics::text(&sample::own_checks());
-        let rows = include_str!("../../docs/metrics.md").lines();
+        let rows = include_str!("../../docs/reference/metrics.md").lines();
         let names = rows.filter_map(|row| Some(row.strip_prefix("| `haclusterd_")?.split_once('`')?.0));
         let missing: Vec<&str> =
             names.filter(|name| !metrics.contains(&format!("# TYPE haclusterd_{name} "))).collect();

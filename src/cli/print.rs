@@ -15,7 +15,7 @@ pub enum Output {
     Table,
     /// A table with more columns.
     Wide,
-    /// For scripts. `docs/json.md` describes it.
+    /// For scripts. `docs/reference/json.md` describes it.
     Json,
 }
 

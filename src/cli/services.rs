@@ -90,6 +90,6 @@ mod tests {
     fn documentation_shows_the_real_output() {
         let text = render(&crate::cli::sample::lb3_failed().services, false);
         let indented: String = text.lines().map(|line| format!("    {line}\n")).collect();
-        assert!(include_str!("../../docs/balancing.md").contains(&indented), "{text}");
+        assert!(include_str!("../../docs/reference/balancing.md").contains(&indented), "{text}");
     }
 }

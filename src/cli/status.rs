@@ -88,7 +88,7 @@ fn has_problem(member: &Member) -> bool {
     member.state == MemberState::Alive && is_reported
 }
 
-/// `docs/json.md` describes this output.
+/// `docs/reference/json.md` describes this output.
 pub fn json(snapshot: &Snapshot) -> String {
     #[derive(Serialize)]
     struct Status<'a> {

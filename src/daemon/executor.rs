@@ -392,7 +392,7 @@ impl Executor {
         self.announcer.verifier.acks.summary(vip)
     }
 
-    /// Counters since the start, by name (see docs/json.md). Those of dropped VRRP packets do not include what the
+    /// Counters since the start, by name (see docs/reference/json.md). Those of dropped VRRP packets do not include what the
     /// engine has rejected.
     #[must_use]
     pub fn counters(&self) -> BTreeMap<String, u64> {

@@ -28,7 +28,7 @@ pub struct Level {
 }
 
 const NO_EFFECT: &str = "it has no effect in keepalived either";
-const LVS: Reason = NoEquivalent("virtual servers run without it; see docs/balancing.md");
+const LVS: Reason = NoEquivalent("virtual servers run without it; see docs/reference/balancing.md");
 const LINK: Reason = NotNeeded("the kernel reports changes of a link at once");
 const PROCESS: Reason = NotNeeded("haclusterd is one process, and sends adverts from a real-time thread");
 const BUFFER: Reason = NotNeeded("haclusterd does not need larger socket buffers");

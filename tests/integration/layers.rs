@@ -1,4 +1,4 @@
-//! Checks the structure of the source (docs/architecture.md):
+//! Checks the structure of the source (docs/development/architecture.md):
 //!
 //! - A file only imports from its own layer and the layers below it.
 //! - The folders of `src/io` and of the engine, and the files of the daemon, import each other without circles.

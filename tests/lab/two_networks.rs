@@ -178,7 +178,7 @@ fn init_and_join_propose_a_second_address_on_the_network_of_the_vip() {
     });
 }
 
-/// The steps of "Change the addresses of nodes" in docs/operations.md.
+/// The steps of "Change the addresses of nodes" in docs/reference/operations.md.
 #[test]
 fn nodes_that_all_get_new_addresses_find_each_other_by_seeds() {
     in_parallel(|| {

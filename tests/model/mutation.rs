@@ -8,7 +8,7 @@ use haclusterd_proto::Term;
 use haclusterd_proto::cluster::{Advert, Answer, Grant, Message, Step, VoterSet};
 use std::sync::Arc;
 
-/// What happens without a rule. The rules have their names from docs/protocol.md.
+/// What happens without a rule. The rules have their names from docs/development/protocol.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
     /// H1: a grant counts from the receipt of the answer, not from the sending of the advert.

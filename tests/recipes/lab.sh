@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the commands of docs/recipes.md on three hosts, lb1 to lb3, with a client. Sourced by the scripts in this directory.
+# Runs the commands of docs/guide/recipes.md on three hosts, lb1 to lb3, with a client. Sourced by the scripts in this directory.
 # They take two arguments: a directory for the programs that they download, and the binary of haclusterd.
 PATH=$PATH:/usr/sbin:/sbin
 if [ "$(id -u)" -ne 0 ]; then
@@ -9,7 +9,7 @@ fi
 programs=$(realpath -m "${1:?usage: $0 DIRECTORY HACLUSTERD}")
 binary=$(realpath "${2:?usage: $0 DIRECTORY HACLUSTERD}")
 tests=$(realpath "$(dirname "$0")/..")
-recipes=$(cat "$tests/../docs/recipes.md")
+recipes=$(cat "$tests/../docs/guide/recipes.md")
 hosts=(lb1 lb2 lb3)
 # shellcheck source=/dev/null
 . "$tests/need.sh" ip:iproute2 pgrep:procps jq:jq
@@ -78,14 +78,14 @@ start() { quietly_at "$1" setsid --fork "${@:3}" >>"$1/log/$2" 2>&1 </dev/null; 
 # signal HOST SIGNAL PATTERN: sends a signal to the oldest process of that host whose command line matches.
 signal() { at "$1" kill "-$2" "$(quietly_at "$1" pgrep --oldest --full "$3")"; }
 
-# block HEADING N: prints the Nth block of shell commands below that heading of docs/recipes.md.
+# block HEADING N: prints the Nth block of shell commands below that heading of docs/guide/recipes.md.
 block() {
     awk -v heading="## $1" -v wanted="$2" '
         /^## / { is_below = $0 == heading }
         /^```$/ { is_inside = 0 }
         is_inside { print; found = 1 }
         is_below && /^```sh$/ { is_inside = ++count == wanted }
-        END { exit !found }' <<<"$recipes" || fail "docs/recipes.md has no block $2 below \"$1\""
+        END { exit !found }' <<<"$recipes" || fail "docs/guide/recipes.md has no block $2 below \"$1\""
 }
 
 # follow HOST HEADING N: runs that block on a host.

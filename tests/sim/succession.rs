@@ -205,7 +205,7 @@ fn hosts_that_stopped_earlier_wait_for_the_last_voter_or_a_recovery() {
     calm(&mut world, 1);
 }
 
-/// The limit that docs/protocol.md states: such hosts must start where they reach the cluster.
+/// The limit that docs/development/protocol.md states: such hosts must start where they reach the cluster.
 #[test]
 fn old_majority_from_backups_ends_when_it_reaches_the_last_voter() {
     let mut world = cluster(1, 3);

@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn every_variable_is_documented() {
-        const DOCS: &str = include_str!("../../../docs/container.md");
+        const DOCS: &str = include_str!("../../../docs/reference/container.md");
         for name in CLUSTER.into_iter().chain(VRRP).chain(BOTH) {
             assert!(DOCS.contains(&format!("`{name}`")), "{name}");
         }

@@ -35,7 +35,7 @@ const LAST_VIPS: &str = "container-vips.json";
 #[command(after_help = "\
 The container images run this command. At its first start, the node creates a
 cluster or joins one. SIGTERM hands over all VIPs, lets nginx finish its requests,
-and stops both. docs/container.md describes the environment variables.
+and stops both. docs/reference/container.md describes the environment variables.
 
 Example: haclusterd container --healthy
 

@@ -1,4 +1,4 @@
-//! All keys of the configuration. docs/configuration.md says what they mean. A row is:
+//! All keys of the configuration. docs/reference/configuration.md says what they mean. A row is:
 //!
 //! ```text
 //! CONSTANT("name", Scope, Flag, …): Type = parser, column(…), …;

@@ -1,6 +1,6 @@
 //! The candidate's half of the lease protocol: which grants this node has, and until when they count.
 //!
-//! Its rules (docs/protocol.md has the proof):
+//! Its rules (docs/development/protocol.md has the proof):
 //! - H1: a grant counts from the moment its advert was sent.
 //! - H2: this node may serve a VIP as long as the grants of a majority last.
 //! - H3: its lease ends with the oldest grant of that majority.

@@ -1,6 +1,6 @@
 //! The voters follow the living: which voter set comes next, as a pure function of the present one and the members' states.
 //!
-//! Each step adds or removes one voter, and the present voters decide it. docs/protocol.md has the rules F1 to F6.
+//! Each step adds or removes one voter, and the present voters decide it. docs/development/protocol.md has the rules F1 to F6.
 
 use super::marks::{self, Mark};
 use haclusterd_proto::NodeId;

@@ -1,6 +1,6 @@
 //! The voter's half of the lease protocol: sessions and grants, kept in memory only.
 //!
-//! Its rules, as proved in docs/protocol.md:
+//! Its rules, as proved in docs/development/protocol.md:
 //! - V0: after its start, a voter grants nothing for a lease.
 //! - V1: only a new advert of the live session counts.
 //! - V2: an accepted advert renews the session.

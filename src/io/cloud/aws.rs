@@ -298,8 +298,8 @@ impl Api for Aws {
         }
         let metadata = Metadata::open(&self.metadata).await?;
         let role = metadata.find("iam/security-credentials/").await?;
-        let role =
-            role.ok_or("the instance has no role; attach one with the permissions in docs/cloud.md")?;
+        let role = role
+            .ok_or("the instance has no role; attach one with the permissions in docs/reference/cloud.md")?;
         let json = parse(&metadata.get(&format!("iam/security-credentials/{role}")).await?)?;
         self.credentials = Credentials {
             key_id: text_at(&json, "/AccessKeyId")?,

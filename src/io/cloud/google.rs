@@ -13,8 +13,7 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-const NEEDS: &str =
-    "the service account needs the permissions in docs/cloud.md, and the access scope cloud-platform";
+const NEEDS: &str = "the service account needs the permissions in docs/reference/cloud.md, and the access scope cloud-platform";
 /// The permissions that a move needs, but `locate` does not.
 const PERMISSIONS: [&str; 4] = [
     "compute.routes.create",

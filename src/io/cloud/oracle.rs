@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-const NEEDS: &str = "the instance's dynamic group needs the policy in docs/cloud.md";
+const NEEDS: &str = "the instance's dynamic group needs the policy in docs/reference/cloud.md";
 
 pub(super) struct Oracle {
     ip: IpAddr,

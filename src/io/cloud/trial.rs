@@ -82,9 +82,10 @@ async fn try_address(settings: &Settings, ip: IpAddr, host: &Arc<Host>, steps: &
         Location::Elsewhere => "the address is on another host, or on none".into(),
     };
     let advise = |error: Error| match error.cause {
-        Cause::Unavailable => {
-            Error { text: format!("{}; docs/cloud.md lists the ways to the API", error.text), ..error }
-        }
+        Cause::Unavailable => Error {
+            text: format!("{}; docs/reference/cloud.md lists the ways to the API", error.text),
+            ..error
+        },
         _ => error,
     };
     steps.run("API", api.locate().map_err(advise), describe).await?;

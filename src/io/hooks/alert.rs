@@ -1,4 +1,4 @@
-//! The contents of an alert about the cluster, and how each kind of receiver gets it. docs/alerts.md describes them.
+//! The contents of an alert about the cluster, and how each kind of receiver gets it. docs/reference/alerts.md describes them.
 
 use super::webhook::{self, Post};
 use super::{mail, run};

@@ -10,7 +10,7 @@ const SCHEMA: u32 = 1;
 /// Maximum length in bytes of a line in the FIFO, for programs that read it for keepalived.
 const MAX_LINE: usize = 1024;
 
-/// What a hook receives: as JSON on its standard input, and in environment variables. docs/hooks.md describes the fields.
+/// What a hook receives: as JSON on its standard input, and in environment variables. docs/reference/hooks.md describes the fields.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Message<'a> {
     schema: u32,

@@ -118,7 +118,7 @@ fn our_instance(router: &Vrrp) -> String {
     text
 }
 
-/// Removes what docs/keepalived.md lists as different: with priority 255, the first state, and excluded addresses that are given twice.
+/// Removes what docs/reference/keepalived.md lists as different: with priority 255, the first state, and excluded addresses that are given twice.
 fn comparable(instance: &str) -> String {
     let mut lines: Vec<&str> = Vec::new();
     for line in instance.lines() {

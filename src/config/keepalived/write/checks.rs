@@ -195,8 +195,7 @@ impl Doc<'_> {
         }
         if command.words.iter().any(|word| word.contains("nginx")) {
             let what = format!("{} checks nginx", tracker.name);
-            let remedy =
-                "haclusterd's own check of nginx notices more failures, and sooner; see docs/keepalived.md";
+            let remedy = "haclusterd's own check of nginx notices more failures, and sooner; see docs/reference/keepalived.md";
             self.add(Kind::Note, &tracker.at, what, remedy);
         }
     }

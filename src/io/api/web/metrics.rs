@@ -1,4 +1,4 @@
-//! Metrics in the format of Prometheus, for `/metrics` and `haclusterd metrics`. docs/metrics.md lists them.
+//! Metrics in the format of Prometheus, for `/metrics` and `haclusterd metrics`. docs/reference/metrics.md lists them.
 
 use crate::old_names;
 use haclusterd_proto::control::{Health, Member, MemberState, Snapshot, Vip, VipState};

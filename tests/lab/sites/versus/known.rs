@@ -57,7 +57,7 @@ pub fn unexcused(plan: &Plan, system: System, harm: Harm, mut worse: Vec<&'stati
 
 #[test]
 fn manual_names_each_one() {
-    let manual = include_str!("../../../../docs/keepalived.md");
+    let manual = include_str!("../../../../docs/reference/keepalived.md");
     for Loss { situation, .. } in ALL {
         assert!(manual.contains(&format!("\n| {situation}")), "{situation}");
     }
