@@ -80,7 +80,7 @@ impl Kernel {
         let mut outcomes = join_all(routing.iter().map(|(entry, _)| add(&handle, entry))).await;
         for (outcome, (entry, known)) in outcomes.iter_mut().zip(routing) {
             if matches!(outcome, Err(Failure::Errno(Errno::EXIST))) {
-                *outcome = if *known { Ok(()) } else { replace(&handle, entry).await };
+                *outcome = if *known { Ok(()) } else { replace(&handle, entry, routing).await };
             }
         }
         let to_error = |(outcome, (entry, _)): (Result<(), Failure>, &(&RoutingEntry, bool))| {
@@ -250,7 +250,21 @@ async fn remove(handle: &Handle, entry: &RoutingEntry) -> Result<bool, Failure> 
 
 /// Replaces an entry that an earlier incarnation has left in the same place. Returns `EXIST` if it is another
 /// program's.
-async fn replace(handle: &Handle, entry: &RoutingEntry) -> Result<(), Failure> {
+async fn replace(
+    handle: &Handle,
+    entry: &RoutingEntry,
+    all: &[(&RoutingEntry, bool)],
+) -> Result<(), Failure> {
+    // In a removal, the metric 0 matches any metric, so it could hit another one of these routes.
+    if let RoutingEntry::Route(route) = entry
+        && route.metric == 0
+        && all.iter().any(|(other, _)| matches!(other, RoutingEntry::Route(other) if other.to == route.to && other.metric > 0))
+    {
+        let own = own_routes(handle).await.map_err(|_| Failure::NoAnswer)?;
+        if !own.iter().any(|own| RouteKey::of(own) == Some(RouteKey::from(route))) {
+            return Err(Failure::Errno(Errno::EXIST));
+        }
+    }
     match remove(handle, entry).await? {
         true => add(handle, entry).await,
         false => Err(Failure::Errno(Errno::EXIST)),
