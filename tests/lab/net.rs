@@ -239,7 +239,7 @@ impl Net {
 
     pub fn command(self, host: usize, program: &str) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.host(host), program]).stdin(Stdio::null());
+        command.args(["netns", "exec", &self.host(host), program]).env("no_proxy", "*").stdin(Stdio::null());
         command
     }
 

@@ -209,11 +209,7 @@ pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>)
     let replaces_hook = own.contains_key(key::hook::WEBHOOK.name())
         && has_key_with(shared, Flag::Subject)
         && !adds_login(own, shared);
-    if is_hosts_own(own)
-        || replaces_hook
-        || word(own, "kind") != word(shared, "kind")
-        || targets.any(|ip| !ip.is_loopback())
-    {
+    if is_hosts_own(own) || word(own, "kind") != word(shared, "kind") || targets.any(|ip| !ip.is_loopback()) {
         return Vec::new();
     }
     // The login of a proxy only goes to that proxy, whatever the URL is.
@@ -222,7 +218,10 @@ pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>)
     let mut inherited = Vec::new();
     for key in shared.keys().filter_map(|name| key::of_merged_tables(name.get_ref())) {
         let could_leak = key.is(Flag::RoutesSecret) && has_secret;
-        if !own.contains_key(key.name()) && !could_leak {
+        // With another URL, a hook for alerts must not become one for changes of state.
+        let is_replaced =
+            replaces_hook && ![key::hook::ALERTS.name(), key::hook::FORMAT.name()].contains(&key.name());
+        if !own.contains_key(key.name()) && !could_leak && !is_replaced {
             inherited.push(key.name().to_owned());
         }
     }

@@ -34,5 +34,5 @@ fn canonical(name: &str) -> Option<String> {
 }
 
 fn is_full(name: &str) -> bool {
-    name.contains('.') && lettre::Address::new("root", name).is_ok()
+    name.contains('.') && !name.starts_with("localhost.") && lettre::Address::new("root", name).is_ok()
 }

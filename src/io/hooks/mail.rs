@@ -129,6 +129,7 @@ impl Outgoing {
             settings.from.parse().map_err(|error| format!("{}: {error}", settings.from))?;
         let id = format!("<{:016x}.haclusterd@{}>", letter.id, from.email.domain());
         if from.email.domain() == node
+            && !node.contains('.')
             && let Some(name) = &full_name
         {
             from.email = Address::new(from.email.user(), name).map_err(|error| format!("{name}: {error}"))?;
