@@ -24,6 +24,7 @@ mod everyday;
 mod finishing;
 mod first_day;
 mod frr;
+mod guide;
 mod handover;
 mod health;
 mod hooks;
