@@ -88,12 +88,14 @@ pub struct Server {
 struct SocketFile {
     path: PathBuf,
     /// Only one daemon can hold this lock. So no daemon removes the socket of another one that runs.
-    _lock: File,
+    lock: File,
 }
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
+        // A script that is just being started has a copy of the descriptor, and would keep the next daemon out.
+        let _ = flock(&self.lock, FlockOperation::Unlock);
     }
 }
 
@@ -270,10 +272,24 @@ fn listen(path: &Path, lock: File) -> Result<(UnixListener, SocketFile), Control
     // moment.
     fchmod(&socket, Mode::from_raw_mode(MODE)).map_err(|error| failed(error.into()))?;
     SockAddr::unix(path).and_then(|address| socket.bind(&address)).map_err(&failed)?;
-    let file = SocketFile { path: path.into(), _lock: lock };
+    let file = SocketFile { path: path.into(), lock };
     fs::set_permissions(path, Permissions::from_mode(MODE)).map_err(&failed)?;
     give_to_group(path);
     socket.listen(BACKLOG).map_err(&failed)?;
     let listener = UnixListener::from_std(socket.into()).map_err(&failed)?;
     Ok((listener, file))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn copy_of_the_lock_does_not_outlast_the_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Server::bind(&dir.path().join("socket")).unwrap();
+        let _inherited = server._file.lock.try_clone().unwrap();
+        drop(server);
+        Server::bind(&dir.path().join("socket")).unwrap();
+    }
 }
