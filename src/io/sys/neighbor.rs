@@ -6,6 +6,7 @@
 //! Each call sends once. The caller repeats it as needed. While the interface is down, calls fail, but the sockets stay
 //! open and work again afterwards. If the interface is deleted, they stop working for good.
 
+mod packet_socket;
 mod proxies;
 
 use super::{netlink, sysctl};
@@ -16,6 +17,7 @@ use haclusterd_proto::arp::{self, Operation};
 use haclusterd_proto::ethernet::{BadFrame, Header};
 use haclusterd_proto::ndp::{self, Kind as NdpKind};
 use ipnet::IpNet;
+use packet_socket::PacketSocket;
 use proxies::Proxies;
 use rustix::io::Errno;
 use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, sendmmsg};
@@ -96,8 +98,8 @@ pub enum NeighborError {
 pub struct Neighbor {
     ifindex: u32,
     mac: MacAddr,
-    arp: Arc<AsyncFd<Socket>>,
-    ndp: Arc<AsyncFd<Socket>>,
+    arp: Arc<PacketSocket>,
+    ndp: Arc<PacketSocket>,
     malformed: Arc<AtomicU64>,
     watched: Arc<BTreeSet<IpAddr>>,
     proxies: Arc<Mutex<Proxies>>,
@@ -122,8 +124,8 @@ impl Neighbor {
         let mut neighbor = Neighbor {
             ifindex,
             mac,
-            arp: Arc::new(arp),
-            ndp: Arc::new(ndp),
+            arp: Arc::new(PacketSocket::new(arp)),
+            ndp: Arc::new(PacketSocket::new(ndp)),
             malformed: Arc::default(),
             watched: watched.clone(),
             proxies: Arc::default(),
@@ -307,7 +309,7 @@ enum SecondAddress {
 struct Reader {
     ifindex: u32,
     mac: MacAddr,
-    socket: Arc<AsyncFd<Socket>>,
+    socket: Arc<PacketSocket>,
     decode: Decoder,
     watched: Arc<BTreeSet<IpAddr>>,
     malformed: Arc<AtomicU64>,
