@@ -56,7 +56,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
     let result = ask::snapshot(&paths.socket, None).and_then(|before| {
         let running = Running::load(&paths.socket).ok_or_else(|| {
-            fail(&"the daemon runs no keepalived.conf: install haclusterd-keepalived, or see docs/reference/keepalived.md")
+            fail(&"the daemon runs no keepalived.conf: install haclusterd-keepalived, or see docs/guide/from-keepalived.md")
         })?;
         match (args.undo, running.state_dir == migration::directory(&running.state_dir)) {
             (true, true) => undo(&running, &before, &paths.socket),

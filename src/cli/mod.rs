@@ -77,7 +77,7 @@ const FAILED: u8 = 1;
 
 const GLOBAL_OPTIONS: &str = "Global options";
 
-/// Keep each virtual IP address (VIP) on exactly one node of a cluster.
+/// Keep each virtual IP address (VIP) on one node of a cluster.
 #[derive(Debug, Parser)]
 #[command(
     name = "haclusterd",
