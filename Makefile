@@ -27,6 +27,9 @@ test-long: sim model ## Run repetitions, large sizes and long random runs (root)
 	$(if $(VM_KERNEL),,test -x "$$(tests/vm/build.sh -p)" || tests/vm/build.sh)
 	tests/run.sh --long --vm
 
+reference: ## Rewrite the generated pages of docs/reference
+	WRITE_REFERENCE=1 $(CARGO) test --workspace --exclude haclusterd-benches --locked --lib ::reference::
+
 fmt:
 	$(CARGO) fmt --all --check
 
@@ -211,7 +214,7 @@ release:
 	deploy/release/build.sh
 	deploy/release/sign.sh
 
-# On hosts with systemd, while a client sends requests: upgrades from the package of a03b87d and rolls back, follows README,
+# On hosts with systemd, while a client sends requests: upgrades from the package of a03b87d and rolls back, installs from APT,
 # and removes the packages. Also tests the drop-ins of docs/guide/install.md, and replaces keepalived.
 TEST_PACKAGE = tests/package.sh $(TARGET)/release target/dist target/released/a03b87d/haclusterd.deb
 test-package: release

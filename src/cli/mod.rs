@@ -47,6 +47,8 @@ mod voter;
 mod when;
 
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod sample;
 
 use crate::config::{Config, ConfigError, Source};
@@ -557,28 +559,6 @@ mod tests {
         let mut found = BTreeSet::new();
         add_fields(&serde_json::to_value(sample::lb3_failed()).unwrap(), "", &mut found);
         assert_eq!(found, documented_fields());
-    }
-
-    #[test]
-    fn the_documentation_has_exactly_the_codes_of_problems() {
-        use haclusterd_proto::problem::{ProblemKind, Scope};
-        let section =
-            JSON_DOCS.split("\n## ").find(|section| section.starts_with("Codes of problems")).unwrap();
-        let documented: BTreeSet<&str> =
-            section.split_once("\n- ").unwrap().1.split('`').skip(1).step_by(2).collect();
-        let shown = ProblemKind::CLASSES.iter().filter(|class| class.scope != Scope::Command);
-        assert_eq!(documented, shown.map(|class| class.code).collect());
-    }
-
-    /// Some metrics only exist in a cloud, where tests/released/names.sh cannot record them.
-    #[test]
-    fn each_documented_metric_exists() {
-        let metrics = web::metrics::text(&sample::lb3_failed()) + &web::metrics::text(&sample::own_checks());
-        let rows = include_str!("../../docs/reference/metrics.md").lines();
-        let names = rows.filter_map(|row| Some(row.strip_prefix("| `haclusterd_")?.split_once('`')?.0));
-        let missing: Vec<&str> =
-            names.filter(|name| !metrics.contains(&format!("# TYPE haclusterd_{name} "))).collect();
-        assert_eq!(missing, ["…_total"], "only the row for all counters is not a name");
     }
 
     #[test]

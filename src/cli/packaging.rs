@@ -1,6 +1,7 @@
 //! Hidden commands that build the completions and man pages of packages.
 
 use super::{Cli, complete, fail, print};
+use crate::config::key::manual;
 use clap::{Args, CommandFactory};
 use clap_complete::env::Shells;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ pub(super) struct Completions {
     shell: String,
 }
 
-/// Write a man page for each command into a directory.
+/// Write a man page for each command and for the configuration into a directory.
 #[derive(Debug, Args)]
 pub(super) struct Man {
     directory: PathBuf,
@@ -33,7 +34,9 @@ pub(super) fn completions(args: &Completions) -> u8 {
 }
 
 pub(super) fn man(args: &Man) -> u8 {
-    match clap_mangen::generate_to(Cli::command(), &args.directory) {
+    let written = clap_mangen::generate_to(Cli::command(), &args.directory)
+        .and_then(|()| std::fs::write(args.directory.join("haclusterd.toml.5"), manual::man_page()));
+    match written {
         Ok(()) => 0,
         Err(error) => fail(&format!("{}: {error}", args.directory.display())),
     }

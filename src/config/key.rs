@@ -1,5 +1,6 @@
 //! What the program knows about a key of the configuration. `key/table.rs` has a row for each key.
 
+pub mod manual;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ pub struct Key<P = ()> {
 pub struct KeySpec {
     name: &'static str,
     path: &'static str,
+    doc: &'static str,
     scope: Scope,
     level: Level,
     default: Option<&'static str>,
@@ -142,10 +144,11 @@ impl<P> Deref for Key<P> {
 }
 
 impl KeySpec {
-    const fn new(name: &'static str, path: &'static str, scope: Scope) -> KeySpec {
+    const fn new(name: &'static str, path: &'static str, scope: Scope, doc: &'static str) -> KeySpec {
         KeySpec {
             name,
             path,
+            doc,
             scope,
             level: Level::FIRST,
             default: None,

@@ -44,6 +44,16 @@ macro_rules! catalog {
             }
         }
 
+        /// Each kind with placeholders as its data. The bits of `choices` decide its flags and options.
+        #[cfg(test)]
+        pub(super) fn samples(choices: u8) -> Vec<ProblemKind<'static>> {
+            use super::reference::Placeholder;
+            vec![$({
+                let _choices = &mut { choices };
+                ProblemKind::$kind $({ $($field: Placeholder::named(stringify!($field), _choices)),+ })?
+            }),+]
+        }
+
         impl From<ProblemKind<'_>> for Problem {
             fn from(kind: ProblemKind<'_>) -> Problem {
                 match kind {

@@ -117,18 +117,3 @@ fn shared_keys_with_the_same_name_have_the_same_flags() {
         }
     }
 }
-
-#[test]
-fn documentation_names_each_key_and_each_restart() {
-    let docs = concat!(
-        include_str!("../../../docs/reference/configuration.md"),
-        include_str!("../../../docs/reference/balancing.md")
-    );
-    let restarts = docs.split("Some keys need more than a reload:\n\n").nth(1).unwrap();
-    let restarts = restarts.split("\n\n").next().unwrap();
-    for KeySpec { name, path, restart, .. } in all() {
-        let forms = [format!("`{name}`"), format!("`{name} = "), format!("[{path}]")];
-        assert!(forms.iter().any(|form| docs.contains(form)), "{path}");
-        assert!(restart.is_none() || restarts.contains(&format!("{name}`")), "{path}");
-    }
-}

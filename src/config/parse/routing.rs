@@ -57,7 +57,7 @@ pub(super) fn keep_unique(vips: &mut [Vip], seen: &mut Seen) {
 fn fault(text: &str, problem: &str, command: &str) -> Fault {
     Fault::new(
         format!("{text:?}: {problem}"),
-        format!("write it as for `ip {command} add`; docs/reference/configuration.md lists the words"),
+        format!("write it as for `ip {command} add`; docs/reference/vips.md lists the words"),
     )
 }
 

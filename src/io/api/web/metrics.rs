@@ -150,9 +150,14 @@ fn members(registry: &mut Registry, members: &[Member]) {
         ("member_alive", "1: its adverts arrive", None, |member| {
             Some(flag(member.state == MemberState::Alive))
         }),
-        ("member_healthy", "0: a check is failed, unknown or saturated", None, |member| {
-            Some(flag(!matches!(member.health, Health::Failed | Health::Unknown | Health::Saturated)))
-        }),
+        (
+            "member_healthy",
+            "0: a check is failed, unknown or saturated; roles do not count",
+            None,
+            |member| {
+                Some(flag(!matches!(member.health, Health::Failed | Health::Unknown | Health::Saturated)))
+            },
+        ),
         ("member_priority", "Effective priority; 0: not a candidate", None, |member| {
             Some(f64::from(member.priority.unwrap_or(0)))
         }),
