@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Sourced by package.sh. One host gets each drop-in of docs/guide/install.md, copied from the installed manual.
 
-manual=lb1/root/usr/share/doc/haclusterd/install.md
+manual=lb1/root/usr/share/doc/haclusterd/docs/guide/install.md
 override=/etc/systemd/system/haclusterd.service.d/override.conf
 
 # Does what `systemctl edit` does, with the text on standard input, and restarts the daemon.

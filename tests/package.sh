@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # package.sh DIRECTORY RELEASE OLD.deb: tests a release in containers with systemd. lb1, lb2 and lb3 have nginx, and each has another
-# network manager. They run the lines of README, with a local web server. A client sends a request to the VIP every 5 ms while hosts fail,
+# network manager. They install the release from a local web server. A client sends a request to the VIP every 5 ms while hosts fail,
 # and while the package is restarted, killed, reinstalled, stopped, removed and purged. Before that, they upgrade from OLD.deb
 # (released/upgrade.sh). DIRECTORY contains vipclient. `make test-package` builds everything.
 # With PACKAGE_CASE=keepalived, it runs package-keepalived.sh instead, and with PACKAGE_CASE=drop-ins, package-drop-ins.sh.
@@ -125,19 +125,23 @@ boot lb2 10.0.0.12 NetworkManager
 boot lb3 10.0.0.13 networking
 boot w1 10.0.0.14 networking
 url=http://10.0.0.10:8000
-# readme PATTERN: the line of README that begins with PATTERN, and the next two.
-readme() { grep -m 1 -A 2 "^ *$1" "$release/README.md" | sed "s/^ *//; s|^url=[^;]*|url=$url|"; }
+install_from_apt="curl -fsSL $url/key.asc -o /usr/share/keyrings/haclusterd.asc
+echo 'deb [signed-by=/usr/share/keyrings/haclusterd.asc] $url/apt stable main' >/etc/apt/sources.list.d/haclusterd.list
+apt-get update && apt-get install -y haclusterd"
+create_cluster="haclusterd init --vip 10.0.0.100/24 --nginx
+systemctl start haclusterd
+haclusterd token create --uses 2"
 
 . "$tests/released/upgrade.sh"
 
-say "Following README"
+say "Installing from APT, and creating a cluster"
 SECONDS=0
-for host in lb1 lb2 lb3; do at "$host" bash -ec "$(readme url=)" >"$host/apt" 2>&1 || { cat "$host/apt"; fail "installation"; }; done
+for host in lb1 lb2 lb3; do at "$host" bash -ec "$install_from_apt" >"$host/apt" 2>&1 || { cat "$host/apt"; fail "installation"; }; done
 grep -A2 'does not run yet' lb1/apt
 [ "$(quietly_at lb1 systemctl is-enabled haclusterd)" = enabled ] || fail "the service must start at boot"
 quietly_at lb1 systemctl start haclusterd 2>/dev/null && fail "the service must not start without an identity"
 [ -z "$(quietly_at lb1 systemctl --failed --quiet)" ] || fail "systemd must not list a failed unit"
-at lb1 env -u SUDO_USER bash -ec "$(readme 'haclusterd init')" | tee printed
+at lb1 env -u SUDO_USER bash -ec "$create_cluster" | tee printed
 for host in lb2 lb3; do at "$host" bash -ec "$(grep ^echo printed)"; done
 wait_for is_healthy
 at lb3 haclusterd status

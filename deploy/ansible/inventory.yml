@@ -13,7 +13,7 @@ haclusterd:
     haclusterd_package: haclusterd # A package name or a local .deb. Or set haclusterd_binary to a local program.
     haclusterd_listen: "{{ ansible_host }}"
     haclusterd_interface: eth0
-    # The configuration without [node]: docs/reference/configuration.md.
+    # The configuration without [node]: docs/reference/keys.md.
     haclusterd_config: |
       [[vip]]
       name = "web"

@@ -16,15 +16,18 @@ install -D "$binary" "$root/usr/sbin/haclusterd"
 put_in usr/lib/systemd/system deploy/haclusterd{,-nginx}.service
 put_as usr/lib/systemd/system/nginx.service.d/haclusterd.conf deploy/nginx-wants-haclusterd.conf
 put_as usr/lib/sysusers.d/haclusterd.conf deploy/haclusterd.sysusers
-put_in usr/share/man/man1 $made/man/*
+put_in usr/share/man/man1 $made/man/*.1
+put_in usr/share/man/man5 $made/man/*.5
 put_as usr/share/bash-completion/completions/haclusterd $made/haclusterd.bash
 put_in usr/share/fish/vendor_completions.d $made/haclusterd.fish
 put_as usr/share/zsh/vendor-completions/_haclusterd $made/haclusterd.zsh
 put_as usr/share/lintian/overrides/haclusterd deploy/debian/lintian
-put_in $doc deploy/debian/copyright $made/THIRD-PARTY-NOTICES.txt docs/*/*.md ./*.md
+put_in $doc deploy/debian/copyright $made/THIRD-PARTY-NOTICES.txt
+mapfile -t manual < <(grep '^[^#]' deploy/manual.txt)
+find "${manual[@]}" -type f | while read -r path; do put_as "$doc/$path" "$path"; done
 put_in $doc/examples deploy/{haclusterd.toml,own-user.conf} deploy/{prometheus,grafana,cloud}/*
 put_as $doc/changelog.Debian $made/changelog
-gzip -9n "$root/$doc/changelog.Debian" "$root"/usr/share/man/man1/*
+gzip -9n "$root/$doc/changelog.Debian" "$root"/usr/share/man/man?/*
 
 # The newest version of a symbol that the program uses. Unlike dpkg-shlibdeps, this also works for another architecture.
 glibc=$(LC_ALL=C grep -aoE 'GLIBC_2\.[0-9]+' "$binary" | cut -d_ -f2 | sort -V | tail -n 1)

@@ -1,14 +1,12 @@
 #!/usr/bin/env bash
 # Builds a release in target/dist. sign.sh completes it. `make release` runs this on Debian 12 for amd64.
 #
-#   RELEASE_URL    where it will be published [default: `url` in README.md]
 #   RELEASE_ARCHS  [default: amd64 arm64]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export CARGO_TARGET_DIR=$PWD/target
 dist=$PWD/target/dist work=$PWD/target/release-work
 archs=${RELEASE_ARCHS:-amd64 arm64}
-url=${RELEASE_URL:-$(sed -n 's/^ *url=\([^;]*\);.*/\1/p' README.md)}
 SOURCE_DATE_EPOCH=$(deploy/release/commit-time.sh)
 export SOURCE_DATE_EPOCH
 # The smallest program, however long it takes to build.
@@ -64,4 +62,3 @@ deploy/keepalived/build.sh "$package_version" "$dist"
 ln "$dist"/haclusterd-keepalived_*.deb "$dist/apt/pool/"
 
 cp target/packaging/{THIRD-PARTY-NOTICES.txt,sbom.cdx.json} "$dist"
-sed "s|^\( *url=\)[^;]*;|\1$url;|" README.md >"$dist/README.md"

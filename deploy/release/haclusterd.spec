@@ -7,7 +7,6 @@ Version: %{version}
 Release: %{release}
 Summary: Virtual IP addresses for nginx hosts, each with exactly one owner
 License: MIT OR Apache-2.0
-URL: https://github.com/haclusterd/haclusterd
 Requires(post): systemd
 Requires(preun): systemd
 Recommends: ca-certificates
@@ -50,4 +49,5 @@ fi
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
 /usr/share/man/man1/*
+/usr/share/man/man5/*
 /usr/share/doc/haclusterd

@@ -12,6 +12,7 @@ mod journals;
 mod keepalived;
 mod kernel;
 mod layers;
+mod links;
 #[path = "../netns/mod.rs"]
 #[allow(dead_code, reason = "the lab uses the rest")]
 mod netns;
