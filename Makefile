@@ -92,6 +92,8 @@ lab-compare: ## Compare what clients suffer with keepalived, on random sites, fo
 # Compares haclusterd with keepalived when nginx or its host fails. Takes some minutes. Needs keepalived and curl.
 COMPARISON = compare::nginx_faults_compared_with_keepalived
 lab-nginx:
+	$(CARGO) build --release --locked --bin haclusterd
+	LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
 	$(CARGO) test --locked --test lab -- --exact $(COMPARISON) --ignored --nocapture
 
 # Compares virtual routers with those of keepalived: takeover times, jitter of adverts (for VRRP_MINUTES, 1), and 255 virtual routers.
