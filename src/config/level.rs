@@ -36,11 +36,8 @@ pub fn of_settings(text: &str) -> Need {
 pub fn of_document(document: &Document) -> Need {
     let of_settings = of_settings(&document.settings.text);
     if document.level() > of_settings.level {
-        let feature = if document.has_replaced_keys() {
-            "a replaced key"
-        } else {
-            "the unfinished upgrade from 7d0ca8e"
-        };
+        let feature =
+            if document.has_replaced_keys() { "a replaced key" } else { "the unfinished upgrade from 0.1.0" };
         return Need { level: document.level(), feature: feature.into() };
     }
     of_settings

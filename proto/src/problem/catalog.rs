@@ -404,7 +404,7 @@ catalog! {
     }
     NotUpgraded { node: &'a str, ip: Option<IpAddr> } = "release_too_old", Reporter {
         each: node;
-        text: "node {node}{} has not arrived since the upgrade from haclusterd 7d0ca8e, which cannot talk to this \
+        text: "node {node}{} has not arrived since the upgrade from haclusterd 0.1.0, which cannot talk to this \
                release: upgrade and start it; if it is lost for good, run `haclusterd remove {node}`",
             ip.map(|ip| format!(" at {ip}")).unwrap_or_default();
     }

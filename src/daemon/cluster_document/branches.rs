@@ -30,7 +30,7 @@ impl fmt::Display for LostChange<'_> {
                  if it is still needed: {by}: {text}"
             ),
             LostChange::Upgrade { node, what } => {
-                write!(f, "{node} and this node differ after the upgrade from 7d0ca8e: {what}")
+                write!(f, "{node} and this node differ after the upgrade from 0.1.0: {what}")
             }
         }
     }

@@ -64,7 +64,7 @@ impl Keeper {
             return Vec::new();
         }
         let decide = |document: &Document| Ok(document.is_draft().then(|| document.clone()));
-        self.request_for(self.identity.node, "the cluster was upgraded from 7d0ca8e".into(), decide)
+        self.request_for(self.identity.node, "the cluster was upgraded from 0.1.0".into(), decide)
     }
 
     /// Adds a node of the old cluster to a decided document. `theirs`: the document that it has sent.
@@ -72,7 +72,7 @@ impl Keeper {
         self.report_lost(from, &theirs);
         match membership::add_upgraded(&self.newest.document, &theirs, from) {
             Ok(Some(_)) => {
-                let text = format!("{} was upgraded from 7d0ca8e", theirs.name_of(from));
+                let text = format!("{} was upgraded from 0.1.0", theirs.name_of(from));
                 self.request_for(from, text, move |document| {
                     membership::add_upgraded(document, &theirs, from)
                 })
@@ -123,6 +123,6 @@ impl Keeper {
 }
 
 fn refuse(why: &str) -> Vec<Output<Document>> {
-    tracing::warn!("a node that was upgraded from 7d0ca8e cannot become a member: {why}");
+    tracing::warn!("a node that was upgraded from 0.1.0 cannot become a member: {why}");
     Vec::new()
 }

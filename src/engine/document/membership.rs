@@ -268,9 +268,8 @@ fn lost_voters(decided: &Document, draft: &Document) -> Option<String> {
     if !back.is_empty() {
         parts.push(format!("these nodes were removed: {}", names(&back)));
     }
-    (!parts.is_empty()).then(|| {
-        format!("in 7d0ca8e, {}; make that change again if it is still needed", parts.join(", and "))
-    })
+    (!parts.is_empty())
+        .then(|| format!("in 0.1.0, {}; make that change again if it is still needed", parts.join(", and ")))
 }
 
 /// Replaces the voter set by the next version, and removes the members that it names as removed.
@@ -399,7 +398,7 @@ mod tests {
         assert!(lost_voters(&decided, &draft).unwrap().contains("the voters were lb2"));
         draft.voters.removed = decided.voters.voters.clone();
         decided.voters.version = 4;
-        assert!(lost_voters(&decided, &draft).unwrap().contains("7d0ca8e, these nodes were removed: lb1"));
+        assert!(lost_voters(&decided, &draft).unwrap().contains("0.1.0, these nodes were removed: lb1"));
         assert_eq!(lost_voters(&decided, &decided), None);
     }
 

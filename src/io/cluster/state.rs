@@ -112,7 +112,7 @@ pub enum StateError {
     )]
     LaterRelease { path: PathBuf, needs: String },
     #[error(
-        "{} is missing, so this node of haclusterd 7d0ca8e has never run in its cluster; start it once with that release \
+        "{} is missing, so this node of haclusterd 0.1.0 has never run in its cluster; start it once with that release \
          before the cluster is upgraded, or run `haclusterd reset` and join again",
         .0.display()
     )]

@@ -98,7 +98,7 @@ impl Migration {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.draft.is_some() {
-            let mut text = "the state directory is from haclusterd 7d0ca8e: the start migrates it, and keeps the old files".to_owned();
+            let mut text = "the state directory is from haclusterd 0.1.0: the start migrates it, and keeps the old files".to_owned();
             if !self.others.is_empty() {
                 text += "; nodes of that release cannot talk to later ones, so upgrade all nodes together";
             }
@@ -113,7 +113,7 @@ impl Migration {
         }
         if self.is_repeated {
             warnings.push(
-                "7d0ca8e has changed the cluster since an earlier upgrade, and a node that has not run 7d0ca8e since then \
+                "0.1.0 has changed the cluster since an earlier upgrade, and a node that has not run 0.1.0 since then \
                  can undo these changes: keep such a node stopped, run `haclusterd reset` on it, and join it again"
                     .into(),
             );
