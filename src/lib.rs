@@ -1,4 +1,4 @@
-//! haclusterd keeps each virtual IP address (VIP) on exactly one node of a cluster.
+//! haclusterd keeps each virtual IP address (VIP) on one node of a cluster.
 //!
 //! This crate is the program. The crate `haclusterd-engine` makes all decisions, and is re-exported here as [`engine`].
 //! The crate `haclusterd-proto` defines what nodes and commands send to each other.

@@ -44,10 +44,10 @@ Installed-Size: $(du -sk --apparent-size "$root/usr" | cut -f1)
 Depends: libc6 (>= $glibc)
 Recommends: ca-certificates
 Suggests: nginx
-Description: Virtual IP addresses for nginx hosts, each with exactly one owner
- Keeps a virtual IP address on exactly one of several nginx hosts, and moves it
+Description: Failover of virtual IP addresses for nginx hosts
+ Keeps a virtual IP address on one of several nginx hosts, and moves it
  when that host, its link, its nginx or its daemon fails. It does what people
- use keepalived for, by unicast alone, and runs a keepalived.conf as it is.
+ use keepalived for, by unicast alone, and can run a keepalived.conf.
 TEXT
 dpkg-deb --root-owner-group -Zxz --build "$root" "$file" >/dev/null
 echo "$file: for $architecture with glibc $glibc or newer"

@@ -5,14 +5,14 @@
 Name: haclusterd
 Version: %{version}
 Release: %{release}
-Summary: Virtual IP addresses for nginx hosts, each with exactly one owner
+Summary: Failover of virtual IP addresses for nginx hosts
 License: MIT OR Apache-2.0
 Requires(post): systemd
 Requires(preun): systemd
 Recommends: ca-certificates
 
 %description
-Keeps a virtual IP address on exactly one of several nginx hosts, and moves it
+Keeps a virtual IP address on one of several nginx hosts, and moves it
 when that host, its link, its nginx or its daemon fails.
 
 %install

@@ -1,6 +1,6 @@
 galaxy_info:
   author: haclusterd
-  description: Sets up haclusterd, which keeps a virtual IP address on exactly one of several hosts
+  description: Sets up haclusterd, which keeps a virtual IP address on one of several hosts
   license: Apache-2.0 OR MIT
   min_ansible_version: "2.15"
   platforms:
