@@ -228,8 +228,13 @@ fn releases(snapshot: &Snapshot, wide: bool) -> String {
     format!("releases {}{level}\n", printable(&all.join(", ")))
 }
 
+/// How many voters a node must reach to own a VIP.
+pub(super) fn voters_needed(cluster: &Cluster) -> usize {
+    if cluster.mode == Mode::TwoNode { 1 } else { cluster.quorum }
+}
+
 fn voters(cluster: &Cluster, color: bool) -> String {
-    let (contact, voters, need) = (cluster.voters_in_contact, cluster.voters.len(), cluster.quorum);
+    let (contact, voters, need) = (cluster.voters_in_contact, cluster.voters.len(), voters_needed(cluster));
     if cluster.mode == Mode::Joining {
         return "voters not known yet".into();
     }
@@ -464,6 +469,16 @@ voters 3/3 in contact (need 2)
 VIP                                                                     OWNER  STATE     ADDRESSES         SINCE  NEXT
 vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      conflict  10.0.0.100/24 +1  -      -
 ");
+    }
+
+    #[test]
+    fn survivor_of_a_pair_needs_no_second_voter() {
+        let mut cluster = sample::three_nodes().cluster;
+        cluster.voters.pop();
+        cluster.voters_in_contact = 1;
+        assert_eq!(voters(&cluster, false), "voters 1/2 in contact (need 2)");
+        cluster.mode = Mode::TwoNode;
+        assert_eq!(voters(&cluster, false), "voters 1/2 in contact (need 1)");
     }
 
     #[test]

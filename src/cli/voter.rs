@@ -222,7 +222,7 @@ fn describe(cluster: &Cluster) -> String {
         voters.join(", "),
         cluster.voters_version,
         cluster.voters_in_contact,
-        cluster.quorum,
+        super::status::voters_needed(cluster),
         cluster.protection
     );
     if let Some(change) = &cluster.voters_change {
