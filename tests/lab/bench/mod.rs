@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 use system::{HOSTS, SYSTEMS, System, SystemKind};
 
 const TEST_NAME: &str = "bench::failover";
-/// Environment variable that tells a child process its system and its number of rounds.
+/// Environment variable that tells a child process its system and its share of the rounds.
 const PART_VARIABLE: &str = "BENCH_PART";
 const ROUNDS: u32 = 20;
 const RESULT_PREFIX: &str = "RUN ";
@@ -84,18 +84,25 @@ struct Run {
 fn failover() {
     if netns::is_inside() {
         let part = std::env::var(PART_VARIABLE).unwrap();
-        let [kind, rounds] = part.split(' ').map(|text| text.parse().unwrap()).collect::<Vec<u32>>()[..]
+        let [kind, first, step, rounds] =
+            part.split(' ').map(|text| text.parse().unwrap()).collect::<Vec<u32>>()[..]
         else {
             panic!("{PART_VARIABLE}={part}");
         };
-        return measure(&SYSTEMS[kind as usize], rounds);
+        return measure(
+            &SYSTEMS[kind as usize],
+            &Vec::from_iter((first..rounds).step_by(step as usize)),
+            rounds,
+        );
     }
     let rounds = std::env::var("BENCH_ROUNDS").map_or(ROUNDS, |rounds| rounds.parse().unwrap());
     let mut runs = Vec::new();
     for (kind, index) in SYSTEMS.iter().zip(0..).filter(|(kind, _)| is_selected("BENCH_SYSTEM", kind.name)) {
         let processes =
             if kind.advert_interval < Duration::from_secs(1) { 1 } else { MAX_PROCESSES.min(rounds) };
-        let parts: Vec<Child> = (0..processes).map(|_| start_part(index, rounds / processes)).collect();
+        let parts: Vec<Child> = (0..processes)
+            .map(|first| start_part(&format!("{index} {first} {processes} {rounds}")))
+            .collect();
         parts.into_iter().for_each(|part| runs.extend(finish_part(part)));
         println!("{}: done", kind.name);
     }
@@ -112,9 +119,9 @@ fn faults() -> Vec<&'static Fault> {
     control.into_iter().chain(&FAULTS).filter(|fault| is_selected("BENCH_FAULT", fault.name)).collect()
 }
 
-fn start_part(kind: u32, rounds: u32) -> Child {
+fn start_part(part: &str) -> Child {
     let mut command = netns::test_command(TEST_NAME, &PID_NAMESPACE);
-    command.env(PART_VARIABLE, format!("{kind} {rounds}")).stdout(Stdio::piped());
+    command.env(PART_VARIABLE, part).stdout(Stdio::piped());
     command.spawn().expect("unshare (util-linux) runs")
 }
 
@@ -131,8 +138,8 @@ fn finish_part(mut part: Child) -> Vec<Run> {
     runs
 }
 
-/// Injects all faults into one system.
-fn measure(kind: &SystemKind, rounds: u32) {
+/// Injects all faults into one system, in this `share` of all rounds.
+fn measure(kind: &SystemKind, share: &[u32], rounds: u32) {
     println!();
     for two_paths in [false, true] {
         let faults: Vec<_> = faults().into_iter().filter(|fault| fault.two_paths == two_paths).collect();
@@ -145,7 +152,7 @@ fn measure(kind: &SystemKind, rounds: u32) {
         let probe = OwnerProbe::new(system.net(), HOSTS, vip);
         let mut measurements = Vec::new();
         for fault in faults {
-            for round in 0..rounds {
+            for &round in share {
                 let owner = wait_for_one_owner(system.as_ref(), &probe);
                 sleep(kind.advert_interval * round / rounds);
                 measurements.push((fault, inject(kind, fault, system.as_mut(), &probe, owner)));
