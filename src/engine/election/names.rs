@@ -41,6 +41,11 @@ impl Election {
 
     /// Finds a node by its name or its node ID. A node that has left is found too if no other one has the name.
     pub fn node_named(&self, name: &str) -> Result<NodeId, String> {
+        let id: Option<NodeId> = name.parse().ok();
+        // Each snapshot asks for every absent member, so this must not search.
+        if let Some(node) = id.filter(|node| self.names.contains_key(node)) {
+            return Ok(node);
+        }
         let known = self.peers.iter().filter(|(_, peer)| peer.record().is_some());
         let (left, members): (Vec<_>, Vec<_>) = known.partition(|(_, peer)| peer.left());
         // Some nodes may have been off since before this one started.
@@ -48,9 +53,8 @@ impl Election {
         let others = self.names.keys().chain(voters).copied();
         let members = members.into_iter().map(|(node, _)| node);
         let nodes: BTreeSet<NodeId> = members.chain(others).chain([self.me]).collect();
-        let is_named = |node: &NodeId| {
-            node.to_string() == name || (self.name_of(*node) == name && !self.is_replaced(*node))
-        };
+        let is_named =
+            |node: &NodeId| id == Some(*node) || (self.name_of(*node) == name && !self.is_replaced(*node));
         let mut found: Vec<NodeId> = nodes.iter().copied().filter(is_named).collect();
         if found.is_empty() {
             found = left.into_iter().map(|(node, _)| node).filter(is_named).collect();

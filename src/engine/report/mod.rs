@@ -50,7 +50,7 @@ impl Engine {
             vips: self
                 .vips
                 .iter()
-                .map(|vip| self.routers.with_master(vip.status(&view), &view, &self.vips))
+                .map(|vip| self.routers.with_master(vip.id(), vip.status(&view), &view, &self.vips))
                 .chain(self.routers.status(&view, &self.vips))
                 .collect(),
             warnings: Vec::new(),

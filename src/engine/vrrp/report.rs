@@ -66,11 +66,11 @@ impl VirtualRouters {
     }
 
     /// Shows a VIP without an owner as served if its virtual router has a master, which may be outside the cluster.
-    pub fn with_master(&self, vip: Vip, view: &View, vips: &Vips) -> Vip {
+    pub fn with_master(&self, id: VipId, vip: Vip, view: &View, vips: &Vips) -> Vip {
         if vip.state != VipState::Unowned {
             return vip;
         }
-        let at = self.iter().position(|router| router.id().to_string() == vip.id);
+        let at = self.iter().position(|router| router.id() == id);
         match at.map(|at| self.status_of(at, view, vips)).filter(|router| router.owner.is_some()) {
             Some(router) => Vip { name: vip.name, ..router },
             None => vip,
