@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# docker.sh DIRECTORY: builds the container images and tests them as in docs/reference/container.md, with two nodes, a witness and a client that
+# docker.sh DIRECTORY: builds the container images and tests them as in docs/guide/container.md, with two nodes, a witness and a client that
 # sends requests to the VIP all the time. They have their own docker network. DIRECTORY is cargo's target directory with the release
 # build (make test-docker).
 set -euo pipefail

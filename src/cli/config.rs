@@ -16,7 +16,8 @@ const COMMENT_COLUMN: usize = 44;
 pub(super) enum Command {
     /// Print what is in force on this node, and where each value comes from.
     #[command(after_help = "\
-Secrets are hidden. If the daemon does not run, this prints what it would use.
+Secrets are hidden, except in command lines. If the daemon does not run, this
+prints what it would use.
 
 Example: haclusterd config show
 

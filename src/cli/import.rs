@@ -33,7 +33,7 @@ Modes:
 
 Prints on standard error what differs from keepalived, each with file, line and
 what to do:
-  error    keepalived would not start with this file either
+  error    a mistake, or a feature that haclusterd cannot run
   warning  left out, different, or a mistake that keepalived ignores
   note     nothing to do
 

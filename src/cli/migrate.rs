@@ -24,7 +24,7 @@ const TOKEN_TTL: Duration = Duration::from_secs(3600);
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Run it on one host first. It prints the command for the others. VRRP decides until
-all have joined. The keepalived.conf stays the configuration, and no VIP moves.
+all have joined. The keepalived.conf stays the configuration.
 
 Example: haclusterd migrate
 

@@ -42,7 +42,7 @@ voters, releases, leases, reasons and recent events.
 Example: haclusterd status --watch 5
 
 Exit codes:
-  0  OK: every VIP is served and could fail over, and nothing needs attention
+  0  OK: every VIP is served, and nothing needs attention
   1  DEGRADED: a node or a voter is missing, a health check does not pass, or
      any node has a warning
   2  DOWN: a VIP is unowned, moving, unreachable, in conflict, or on a node

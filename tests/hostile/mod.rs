@@ -21,8 +21,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const VIP: &str = "10.0.0.100/24";
 /// Packets per second.
 const PER_SECOND: u64 = 50_000;
-/// Maximum growth of the daemon's memory. Without an attack, the unoptimized program of the tests uses 38 MB, and the
-/// released one 12 MB.
+/// Maximum growth of the daemon's memory.
 const MAX_MORE_MEMORY_MB: f64 = 8.0;
 const MAX_DESCRIPTORS: usize = 200;
 /// Time for a restarted member to be connected again.

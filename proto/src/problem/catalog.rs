@@ -524,7 +524,7 @@ catalog! {
                unit or add CAP_IPC_LOCK, or ignore this if node.realtime = false is intended";
     }
     OtherVersion { daemon: &'a str, command: &'a str } = "other_version", Command {
-        text: "the daemon has version {daemon}, but this command {command}: restart the daemon (no VIP moves)";
+        text: "the daemon has version {daemon}, but this command {command}: restart the daemon";
     }
     DirectoryUnwritable { dir: &'a Path, error: &'a str } = "directory_unwritable", Command {
         text: "{} cannot be written to ({error}): free space there, or mount it read-write", dir.display();

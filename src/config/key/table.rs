@@ -129,11 +129,11 @@ keys! {
         /// Rank nodes with a failed check last.
         /// Values: `true`, `false`.
         STRICT_HEALTH("strict_health", Cluster, Switch, AlwaysShown): bool = boolean, default("true");
-        /// Only these nodes may [change the cluster](security.md#a-member), also by a reload.
+        /// All other nodes refuse to [change the cluster](security.md#a-member), also by a reload.
         /// Values: list of node names. Default: all nodes.
         MANAGED_FROM("managed_from", Cluster, Caseless): Vec<String> = texts(name);
-        /// All members need this [level](../guide/upgrade.md#formats); a
-        /// [recovery](../guide/recovery.md#recover-without-a-majority) then lasts. `init` writes it.
+        /// With 2, nodes of [release 0.1.1](../guide/upgrade.md#formats) cannot be members, and old voters that return cannot undo a
+        /// [recovery](../guide/recovery.md#recover-without-a-majority). `init` writes it.
         /// Values: 2. Default: none: level 1.
         LEVEL("level", Cluster): Level = number(level), since(Level::RECOVERIES);
     }
@@ -508,7 +508,7 @@ keys! {
         /// Number of the group; unique on the link.
         /// Values: 1 to 255. Default: required.
         VRID("vrid", Host): u8 = count(1..=255), example("51"), keepalived("virtual_router_id");
-        /// 255: this host always has the addresses.
+        /// 255: this host has the addresses whenever its virtual router runs.
         /// Values: 1 to 255. Default: `node.priority`.
         PRIORITY("priority", Host): u8 = count(1..=255);
         /// Version of VRRP; keepalived's default for IPv4 is 2.
@@ -548,7 +548,7 @@ keys! {
         /// Where adverts are sent without `unicast_peers`.
         /// Values: multicast address. Default: 224.0.0.18, ff02::12.
         MULTICAST_GROUP("multicast_group", Host): IpAddr = text(ip);
-        /// Stay backup for so much longer after the daemon's start.
+        /// Additional time for which the virtual router stays backup after the daemon's start.
         /// Values: 0 s to 4294 s.
         STARTUP_DELAY("startup_delay", Host): Duration = time(ZERO..=SECOND * 4294), default("'0s'");
         /// `false`: no fault while the interface is down.

@@ -108,7 +108,7 @@ fn vips(registry: &mut Registry, vips: &[Vip]) {
         ("vip_conflict", "1: another host answers for the VIP, or it has two owners", None, |vip| {
             Some(flag(vip.state == VipState::Conflict))
         }),
-        ("vip_unreachable", "1: other nodes cannot connect to the VIP", None, |vip| {
+        ("vip_unreachable", "1: the owner is healthy, but serves no clients", None, |vip| {
             Some(flag(vip.state == VipState::Unreachable))
         }),
         (
