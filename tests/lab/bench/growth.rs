@@ -88,7 +88,7 @@ fn plot(all: &[Figures], file: &Path) -> Result<(), Box<dyn std::error::Error>> 
         ("owner, voter", BLUE, points(all, |of| of.nodes, owner_by_nodes)),
         ("member", RED, points(all, |of| of.nodes, member_by_nodes)),
     ];
-    draw(&left, "CPU, % of a core, by nodes (1 VIP)", 3.0..100.0, &by_nodes)?;
+    draw(&left, "CPU, % of a core, by nodes (1 VIP)", 3.0..30.0, &by_nodes)?;
     draw(&right, "CPU, % of a core, by VIPs (3 nodes)", 1.0..1000.0, &by_vips)?;
     root.present()?;
     Ok(())

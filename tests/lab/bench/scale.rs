@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 const TEST_NAME: &str = "bench::scale::growth";
 const PART_VARIABLE: &str = "SCALE_PART";
 const RESULT_PREFIX: &str = "SCALE ";
-/// Numbers of nodes and VIPs.
-const SIZES: [(usize, usize); 8] = [(3, 1), (3, 10), (3, 100), (3, 1000), (5, 1), (10, 1), (30, 1), (100, 1)];
+/// Numbers of nodes and VIPs. All nodes share the processors, and 50 that start together overload two.
+const SIZES: [(usize, usize); 7] = [(3, 1), (3, 10), (3, 100), (3, 1000), (5, 1), (10, 1), (30, 1)];
 /// Duration of the measurement at rest.
 const MEASURED_TIME: Duration = Duration::from_secs(20);
 /// Time for the cluster to settle before a measurement.
