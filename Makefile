@@ -15,7 +15,7 @@ demo: ## Start three hosts, and break them (root)
 	$(CARGO) build --profile demo -p haclusterd -p vipclient
 	tests/demo.sh $(TARGET)/demo
 
-test: ## Test every feature and every rule of the protocol (root)
+test: ## Test the features and the rules of the protocol (root)
 	tests/run.sh
 
 test-vm: ## Count milliseconds in virtual time, and test IPVS and VRF; builds a kernel once (root)
@@ -149,7 +149,11 @@ bench-hot:
 
 # Measures how soon neighbors learn the new owner while frames are lost, with and without a request to each neighbor.
 bench-announce:
-	$(CARGO) test --locked --test integration kernel::announce::time_until_neighbor_caches_are_correct -- --exact --ignored --nocapture
+	$(CARGO) test --release --locked --test integration kernel::announce::time_until_neighbor_caches_are_correct -- --exact --ignored --nocapture
+
+# Measures how long before the end of its lease a stopped process stops answering.
+bench-fence:
+	$(CARGO) test --release --locked --test integration fence::stopped::measure_precision -- --exact --ignored --nocapture
 
 # Breaks one rule of the ownership protocol after the other. The tests must notice each one. RULE: only rules whose name matches.
 mutants:
