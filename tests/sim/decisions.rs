@@ -217,6 +217,21 @@ fn command_right_after_a_switchover_is_not_refused() {
     }
 }
 
+/// A node learns of a new VIP's interface just after the VIP itself. The others must not take it for unfit meanwhile.
+#[test]
+fn command_right_after_a_new_vip_is_not_refused() {
+    for seed in 0..20 {
+        let mut world = running(one_vip(seed, 3), 3);
+        world.plan.vips = 2;
+        (0..3).for_each(|at| world.reload(at));
+        world.run_until(world.now + 10 * MS);
+        let command = NodeCommand::Move { vip: "vip1001".into(), to: Some("n2".into()), for_s: None };
+        order(&mut world, 0, &command);
+        world.run_until(world.now + SECOND);
+        assert_eq!(world.holders(world.vips()[1]), [2], "seed {seed}");
+    }
+}
+
 #[test]
 fn command_for_a_failed_node_is_refused_at_once() {
     let mut world = running(Plan { witness: true, ..one_vip(1, 3) }, 3);

@@ -216,6 +216,10 @@ impl Vip {
             self.local.addresses.announce_again(view.now);
         }
         self.local.forget_failures();
+        // The first advert with a new VIP has just told the members that this node is no candidate.
+        if self.advertised_priority(view).is_some() {
+            outbox.due.members_must_know();
+        }
         if view.node.config.record.role == Role::Member {
             outbox.info(notice.of(self.name()), view.now);
         }
