@@ -434,6 +434,18 @@ fn vip_has_an_owner_even_if_every_nginx_dies() {
     }
 }
 
+/// With some seeds, the first owner's last verdict overtakes the advert with its release.
+#[test]
+fn next_owner_knows_that_the_vip_was_unreachable() {
+    for seed in 0..20 {
+        let mut world = running(one_vip(seed, 5), 5);
+        world.hosts[0].firewall = Firewall::Closed;
+        assert_eq!(watch(&mut world, 15 * SECOND).moves, 1, "seed {seed}");
+        world.hosts.iter_mut().for_each(|host| host.firewall = Firewall::Closed);
+        assert_eq!(watch(&mut world, 15 * SECOND).moves, 0, "seed {seed}: {}", world.log.join("\n"));
+    }
+}
+
 #[test]
 fn unreachable_vip_moves_at_most_once_in_ten_minutes() {
     for seed in 0..3 {

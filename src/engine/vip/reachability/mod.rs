@@ -56,6 +56,8 @@ pub(crate) struct Reachability {
     verdict: Option<Serving>,
     /// Since when the owner does not serve clients.
     unreachable_since: Option<Instant>,
+    /// When that last ended, without a change of the owner.
+    recovered_at: Option<Instant>,
     /// When an owner last handed the VIP over because it was unreachable.
     handed_over_at: Option<Instant>,
 }
@@ -101,14 +103,16 @@ impl Reachability {
     pub(super) fn note_new_owner(&mut self, position: usize, now: Instant) {
         self.observer.restart(position, now);
         self.reports = Reports::default();
-        if self.unreachable_since.take().is_some() {
+        // An owner withdraws its verdict when it hands the VIP over, and that can arrive before its advert.
+        let has_just_recovered = self.recovered_at.take().is_some_and(|at| now.since(at) < VERDICT_TIME);
+        if self.unreachable_since.take().is_some() || has_just_recovered {
             self.handed_over_at = Some(now);
         }
     }
 
     /// Allows the owner to hand an unreachable VIP over again, even if [`HANDOVER_INTERVAL`] has not passed.
     pub(super) fn forgive(&mut self) {
-        self.handed_over_at = None;
+        (self.recovered_at, self.handed_over_at) = (None, None);
     }
 
     // Steps.
@@ -165,6 +169,7 @@ impl Reachability {
             return false;
         }
         self.unreachable_since = is_unreachable.then_some(now);
+        self.recovered_at = (!is_unreachable).then_some(now);
         match self.unreachable(view) {
             Some(problem) => {
                 outbox.counters.unreachable += 1;
