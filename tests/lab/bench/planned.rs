@@ -198,7 +198,7 @@ fn slow_pages_lost_in_planned_switchovers() {
         let commands: [Case<Lab>; 2] = [
             [
                 ("an operator moves it", |lab| drop(lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]))),
-                ("an operator moves it back", |lab| drop(lab.nodes[0].must(&["move", "10.0.0.100", "lb1"]))),
+                ("an operator moves it back", |lab| drop(lab.nodes[0].must(&["move", "10.0.0.100", "auto"]))),
             ],
             [
                 ("standby", |lab| drop(lab.nodes[0].must(&["standby"]))),
