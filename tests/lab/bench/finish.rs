@@ -1,6 +1,7 @@
 //! Measures connections that outlast a switchover: `make bench-finish`.
 //!
-//! FINISH_CONNECTIONS (8000): number of idle connections that the previous owner finishes.
+//! FINISH_CONNECTIONS (8000): number of idle connections that the previous owner finishes. More than 64,000 take minutes
+//! to open, because Linux is slow to find a free port once half of them are in use.
 
 use crate::lab::Lab;
 use crate::net::{CLIENT, Net};
