@@ -79,7 +79,8 @@ fn their_instances(dump: &str) -> Vec<String> {
 /// The same values of a virtual router of haclusterd, in the same form.
 fn our_instance(router: &Vrrp) -> String {
     let vip = &router.vip;
-    let group: IpAddr = if router.is_ipv6() { GROUP_V6.into() } else { GROUP_V4.into() };
+    let standard: IpAddr = if router.is_ipv6() { GROUP_V6.into() } else { GROUP_V4.into() };
+    let group = router.multicast_group.unwrap_or(standard);
     let mut text = format!(
         "version {}{}{} vrid {} priority {} every {} ms{}{}{}",
         router.version.number(),
@@ -118,10 +119,18 @@ fn our_instance(router: &Vrrp) -> String {
     text
 }
 
-/// Removes what docs/reference/keepalived.md lists as different: with priority 255, the first state, and excluded addresses that are given twice.
+/// The address and the interface in a line of `virtual_ipaddress`.
+fn place(line: &str) -> Option<(&str, &str)> {
+    let (net, rest) = line.strip_prefix("  Virtual IP: ")?.split_once(" dev ")?;
+    net.split('/').next().zip(rest.split(' ').next())
+}
+
+/// Removes what docs/reference/keepalived.md lists as different: with priority 255, the first state, and addresses that are given twice.
 fn comparable(instance: &str) -> String {
     let mut lines: Vec<&str> = Vec::new();
     for line in instance.lines() {
+        let is_same = |earlier: &&str| place(line).is_some() && place(earlier) == place(line);
+        let line = lines.iter().copied().find(is_same).unwrap_or(line);
         if !line.starts_with("  Virtual IP Excluded") || !lines.contains(&line) {
             lines.push(line);
         }
