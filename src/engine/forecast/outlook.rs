@@ -103,7 +103,9 @@ impl<'a> Outlook<'a> {
         match served {
             Served::Vip(vip) => {
                 let mut next = self.successor(vip, true);
-                if next.is_none() && view.now.since(vip.owned_since()) < JUST_MOVED {
+                // Only its next regular advert says that a node is ready again.
+                let just_moved = JUST_MOVED.max(view.election.timers.steady_advert() * 2);
+                if next.is_none() && view.now.since(vip.owned_since()) < just_moved {
                     next = self.successor(vip, false);
                 }
                 next.map_or(Server::Nobody, Server::Node)
