@@ -52,6 +52,7 @@ impl Engine {
                     && vip.conflicts.set_unmanaged(place, &vip.facts(&view), outbox, now)
                 {
                     vips.guard_again(); // the fence must know of this address at once
+                    outbox.due.members_must_know();
                 }
             }
             Input::CloudAnswered { vip, number, result } => {
