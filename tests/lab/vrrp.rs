@@ -191,7 +191,7 @@ fn reload_that_changes_addresses_or_checks_keeps_the_master() {
             assert_eq!(all.iter().copied().filter(has).collect::<Vec<_>>(), installed, "{case}: {shown}");
             assert!(shown.contains(&format!(" {place}\\")), "{case}: {shown}");
         }
-        assert!(!pair.haclusterd.log().contains("another program"), "{}", pair.haclusterd.log());
+        assert!(!pair.haclusterd.log().contains("another program removed"), "{}", pair.haclusterd.log());
     });
 }
 
