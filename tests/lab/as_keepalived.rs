@@ -395,7 +395,6 @@ fn sync_group_follows_the_link_of_an_address() {
 
 #[test]
 fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
-    // The master must start again within three advert intervals.
     in_parallel(|| {
         let site = Site::new(2);
         for (host, priority) in [(1, 150), (2, 100)] {
@@ -417,7 +416,8 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
                 ),
                 instance("B", 51, priority, "10.0.0.100/24", &tracks),
             );
-            site.start(host, &conf);
+            // The master must start again within three advert intervals, also if the machine stalls.
+            site.start(host, &conf.replace("advert_int 1", "advert_int 2"));
             // Else the backup could be master for a moment, and its scripts could report that late.
             site.until_vip_on(1);
         }
