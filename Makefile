@@ -18,14 +18,16 @@ demo: ## Start three hosts, and break them (root)
 test: ## Test the features and the rules of the protocol (root)
 	tests/run.sh
 
-test-vm: ## Count milliseconds in virtual time, and test IPVS and VRF; builds a kernel once (root)
-	$(if $(VM_KERNEL),,test -x "$$(tests/vm/build.sh -p)" || tests/vm/build.sh)
+test-vm: vm-kernel ## Count milliseconds in virtual time, and test IPVS and VRF; builds a kernel once (root)
 	tests/run.sh --vm
 
-test-long: sim model ## Run repetitions, large sizes and long random runs (root)
+test-long: sim model vm-kernel ## Run repetitions, large sizes and long random runs (root)
 	tests/run.sh --long
-	$(if $(VM_KERNEL),,test -x "$$(tests/vm/build.sh -p)" || tests/vm/build.sh)
 	tests/run.sh --long --vm
+
+# Takes hours, and continues where it was interrupted. TARGETS: only these, even if they have a result.
+check-release: ## Run all tests and benchmarks that this machine can run (root)
+	@exec tests/check-release.sh $(TARGETS)
 
 reference: ## Rewrite the generated pages of docs/reference
 	WRITE_REFERENCE=1 $(CARGO) test --workspace --exclude haclusterd-benches --locked --lib ::reference::
@@ -68,9 +70,9 @@ CASES = hosts:: cases::killed_daemon cases::paused_daemon cases::isolated_owner 
 lab-old-kernel:
 	$(CARGO) test --locked --config 'target."cfg(all())".runner = "tests/vm/old-kernel.sh"' --test lab -- --test-threads 1 $(CASES)
 
-# Builds the kernel for tests in virtual time, once. Takes 15 minutes on two cores.
+# Builds the kernel for tests in virtual time, once. Takes 15 minutes on two cores. VM_KERNEL: use this one instead.
 vm-kernel:
-	tests/vm/build.sh
+	$(if $(VM_KERNEL),,tests/vm/build.sh)
 
 # Injects random faults for longer than `make lab`. NEMESIS_SECONDS (600), NEMESIS_SEED, NEMESIS_NODES (2 to 5).
 # NEMESIS_QUIET=loss5, loss20 or load: packet loss or busy processors instead of faults.
@@ -109,13 +111,13 @@ test-docker:
 	tests/docker.sh $(TARGET)
 
 # Compares haclusterd with keepalived for each fault, in about 25 minutes, and writes the results to docs/development/benchmarks.
-# `bench-quick` runs one round, and writes to the target directory. BENCH_ROUNDS (20). BENCH_SYSTEM, BENCH_FAULT: part of a name.
+# BENCH_ROUNDS (20). BENCH_SYSTEM, BENCH_FAULT: part of a name.
 # Uses the release build. Run it on an idle machine. Needs keepalived.
-bench bench-quick:
+bench:
 	$(CARGO) build --release --locked --bin haclusterd
-	$(if $(filter bench-quick,$@),BENCH_ROUNDS=1 )LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
+	LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
 	$(CARGO) test --locked --test lab bench::failover -- --exact --ignored --nocapture
-	$(if $(filter bench,$@),$(MAKE) bench-clients bench-cost)
+	$(if $(BENCH_ROUNDS)$(BENCH_SYSTEM)$(BENCH_FAULT),,$(MAKE) bench-clients bench-cost)
 
 # The other parts of `make bench`. bench-clients: how long ordinary clients wait, in about 6 minutes. bench-cost: the processor time
 # for each packet and connection.
@@ -127,18 +129,19 @@ bench-clients bench-cost:
 # bench-course: how long each step of a failover takes.
 # bench-scale: the cost of more nodes and VIPs. SCALE='NODES VIPS': only this size.
 # bench-busy: whether a busy owner keeps its VIP, compared with keepalived.
-# bench-load: that, and how late adverts are while the processors and the disk are busy, for LOAD_MINUTES (10). Needs wrk.
+# bench-load: that, and how late adverts are while the processors and the disk are busy, for LOAD_MINUTES (10).
 # bench-finish: the cost of connections that outlast a switchover. FINISH_CONNECTIONS (8000).
 # bench-planned: slow pages lost in planned switchovers, compared with keepalived.
 # bench-routed: how soon clouds and BGP routers follow a new owner.
 bench-load: bench-busy
 bench-course bench-scale bench-busy bench-load bench-finish bench-planned bench-routed:
+	$(if $(filter bench-load,$@),bash -c '. tests/need.sh wrk:wrk')
 	$(CARGO) build --release --locked --bin haclusterd
 	LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
 	$(CARGO) test --locked --test lab $(subst -,::,$@) -- --ignored --nocapture
 
-# Compares load balancing with keepalived, in a virtual machine that runs in real time. Needs `make vm-kernel`, or VM_KERNEL.
-bench-services:
+# Compares load balancing with keepalived, in a virtual machine that runs in real time.
+bench-services: vm-kernel
 	$(CARGO) build --release --locked --bin haclusterd
 	LAB_HACLUSTERD=$(TARGET)/release/haclusterd VM_KERNEL=$${VM_KERNEL:-$$(tests/vm/build.sh -p)} \
 	$(CARGO) test --locked --config 'target."cfg(all())".runner = "tests/vm/run.sh"' --test lab bench::services -- --ignored --nocapture
@@ -179,8 +182,9 @@ test-cloud:
 	CLOUD_REQUESTS=$$PWD/target/cloud-requests.jsonl tests/run.sh '^lab cloud::'
 	CLOUD_REQUESTS=$$PWD/target/cloud-requests.jsonl tests/cloud/run.sh target/test-cloud $(TARGET)/debug/haclusterd
 
-# Tests the Ansible role on three containers with systemd. Needs docker, mmdebstrap and PyPI.
+# Tests the Ansible role on three containers with systemd. Needs docker and PyPI.
 test-ansible:
+	bash -c '. tests/need.sh mmdebstrap:mmdebstrap ssh-keygen:openssh-client python3:python3-venv'
 	$(CARGO) build --release --locked --bin haclusterd
 	tests/ansible/run.sh target/test-ansible $(TARGET)/release/haclusterd
 
@@ -194,7 +198,7 @@ test-firewalls:
 	$(CARGO) build --locked --bin haclusterd
 	tests/firewalls.sh target/$@ $(TARGET)/debug/haclusterd $(FIREWALLS)
 
-# Checks the licenses, vulnerabilities and sources of the dependencies.
+# Checks the licenses and sources of the dependencies, and their advisories if GitHub can be reached.
 deny:
 	tests/deny.sh
 
