@@ -10,3 +10,4 @@ haclusterd_config: ""
 haclusterd_issuer: "{{ groups['haclusterd'] | first }}"
 haclusterd_first: "{{ haclusterd_issuer }}"
 haclusterd_force_leave: false
+haclusterd_safe_to_stop_retries: 30

@@ -30,3 +30,6 @@ argument_specs:
       haclusterd_force_leave:
         description: Lets a node leave although a VIP would then have no owner
         type: bool
+      haclusterd_safe_to_stop_retries:
+        description: How often a node asks again for `safe_to_stop` before its restart, with pauses of one second
+        type: int

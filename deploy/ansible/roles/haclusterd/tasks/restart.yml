@@ -9,7 +9,8 @@
   changed_when: false
 
 - name: Wait until the cluster can spare this node
-  ansible.builtin.include_tasks: wait.yml
+  ansible.builtin.include_tasks: spare.yml
+  when: not ansible_check_mode
 
 - name: Restart the daemon without moving its VIPs
   ansible.builtin.systemd_service:
