@@ -95,6 +95,12 @@ impl Problem {
         self.class().is_none_or(|class| self.age_ms.unwrap_or(0) >= class.visible_after_ms)
     }
 
+    /// Whether this is [`ProblemKind::Removed`].
+    #[must_use]
+    pub fn is_removal(&self) -> bool {
+        self.code == Problem::from(ProblemKind::Removed).code
+    }
+
     fn class(&self) -> Option<&'static Class> {
         ProblemKind::CLASSES.iter().find(|class| class.code == self.code)
     }

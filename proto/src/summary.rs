@@ -46,6 +46,12 @@ impl Summary {
     pub fn word(&self) -> String {
         if self.cut_off { "UNKNOWN".into() } else { self.state.to_string() }
     }
+
+    /// Whether the node that has made this summary was removed from the cluster.
+    #[must_use]
+    pub fn is_of_removed_node(&self) -> bool {
+        self.problems.iter().any(Problem::is_removal)
+    }
 }
 
 /// A member that has sent no advert counts as failed once it has been known for this long.
@@ -79,9 +85,7 @@ impl Snapshot {
             .filter_map(|vip| self.vip_problem(vip).or_else(|| reported_conflict(vip, &reported)))
             .collect();
         let served = self.vips.len() - problems.len();
-        // A removed node that recovered would be a second owner.
-        let removed = Problem::from(ProblemKind::Removed).code;
-        if self.is_stranded() && !reported.iter().any(|problem| problem.code == removed) {
+        if self.is_stranded() {
             problems.extend(self.voters_problem());
         }
         problems.extend(self.cluster.shared_failures.iter().filter_map(|check| self.shared_problem(check)));
@@ -102,6 +106,12 @@ impl Snapshot {
             () if problems.is_empty() => State::Ok,
             () => State::Degraded,
         };
+
+        // A removed node takes the members for strangers, so its other remedies would harm the cluster.
+        if problems.iter().any(Problem::is_removal) {
+            problems.retain(Problem::is_removal);
+        }
+
         let nodes = self.members.iter().filter(|member| member.state != MemberState::Left).count();
         let cut_off = self.is_cut_off();
         let vips = if cut_off {

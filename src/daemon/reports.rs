@@ -217,10 +217,14 @@ impl Reports {
 
     /// Handles a message that begins with [`REPORT`].
     pub fn receive(&self, from: NodeId, bytes: &[u8]) {
-        let Some(report) = Report::decode(bytes) else { return };
+        let Some(mut report) = Report::decode(bytes) else { return };
         if report.asks {
             self.send(from, false);
         }
+
+        // Only this node's own removal may end its alerts.
+        report.warnings.retain(|problem| !problem.is_removal());
+
         let (document, me) = (&self.node.document.newest().document, self.node.identity.node);
         let mut reports = locked(&self.by_node);
         reports.retain(|node, _| *node == me || document.member(*node).is_some());

@@ -13,7 +13,7 @@ use crate::release::VERSION;
 use haclusterd_proto::control::Snapshot;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Makes the snapshots for commands, the web server and alerts.
 pub(super) struct Status {
@@ -22,6 +22,8 @@ pub(super) struct Status {
     hooks: Arc<hooks::Counters>,
     commands: Arc<CommandLog>,
     unreadable: Arc<Unreadable>,
+    /// Number of expulsions after which a majority has still accepted this node.
+    disproved_expulsions: AtomicU64,
 }
 
 impl Status {
@@ -32,7 +34,7 @@ impl Status {
         commands: Arc<CommandLog>,
         unreadable: Arc<Unreadable>,
     ) -> Status {
-        Status { node, reports, hooks, commands, unreadable }
+        Status { node, reports, hooks, commands, unreadable, disproved_expulsions: AtomicU64::new(0) }
     }
 
     /// `None`: the core thread does not answer.
@@ -69,10 +71,8 @@ impl Status {
         );
         self.add_releases(&mut snapshot, &mut problems);
         paths::add(&self.node, &mut snapshot, &mut problems);
-        let is_stray = self.node.document.is_stray();
         // If the engine knows of the removal, it has added the warning.
-        if (transport.expelled > 0 || is_stray)
-            && snapshot.cluster.voters_in_contact < snapshot.cluster.quorum
+        if self.is_shut_out(transport.expelled, &snapshot)
             && !self.node.directory.removed.load(Ordering::Relaxed)
         {
             problems.insert(0, ProblemKind::Removed.into());
@@ -81,6 +81,16 @@ impl Status {
         own.extend(self.hooks.problems().into_iter().chain(self.reports.found_by(Finder::Alerts)));
         self.reports.summarize(own, &mut snapshot);
         Some(snapshot)
+    }
+
+    /// Whether other nodes treat this one as removed. `expulsions`: how many connections they have refused for that reason.
+    fn is_shut_out(&self, expulsions: u64, snapshot: &Snapshot) -> bool {
+        if snapshot.cluster.voters_in_contact >= snapshot.cluster.quorum {
+            self.disproved_expulsions.store(expulsions, Ordering::Relaxed);
+            return false;
+        }
+
+        expulsions > self.disproved_expulsions.load(Ordering::Relaxed) || self.node.document.is_stray()
     }
 
     /// Adds the levels, and a warning for each node with which this one cannot work.

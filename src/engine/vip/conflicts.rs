@@ -117,6 +117,11 @@ impl Conflicts {
 
     /// A host that does not own the VIP and has answered for it for 2 s. `None`: there is no such host.
     pub(super) fn lasting(&self, ownership: &Ownership, view: &View) -> Option<Ineligible> {
+        // A removed node no longer learns which host is the rightful owner.
+        if view.election.voters.is_removed(view.me()) {
+            return None;
+        }
+
         let member_of = |mac| view.election.member_of(mac, view.now);
         if let Some(mac) = self.prober.conflict(|mac| member_of(mac).is_some(), Instant::default(), view.now)
         {
