@@ -643,6 +643,9 @@ pub struct Member {
     /// How `haclusterd remove` can remove it now. `None`: it is alive, or the voters would refuse.
     #[serde(default)]
     pub removal: Option<Removal>,
+    /// It is alive, but may have a problem that no test has found yet, for example after a restart. Only the daemon knows it.
+    #[serde(skip)]
+    pub awaits_results: bool,
 }
 
 /// How a failed member can be removed.

@@ -255,6 +255,7 @@ fn member(number: u8, base_priority: u8) -> Member {
         unreadable: false,
         second_address: None,
         silent_address: None,
+        awaits_results: false,
     }
 }
 

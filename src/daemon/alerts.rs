@@ -83,6 +83,10 @@ impl Alerts {
 
     /// Sends what is due. `changes`: the new owners since the last call. Returns true if something waits.
     pub fn step(&mut self, snapshot: &Snapshot, changes: &[OwnerChange]) -> bool {
+        if snapshot.summary().is_of_removed_node() {
+            return false;
+        }
+
         let now = clock::now();
         let receivers = self.receivers.0.load_full();
         self.channels.retain(|label, _| receivers.iter().any(|receiver| receiver.label() == *label));
@@ -105,6 +109,10 @@ impl Alerts {
                 &moves.unplanned,
                 now,
             );
+            if channel.alerter.await_results(snapshot, now) {
+                continue;
+            }
+
             if channel.delivery.is_none() && now.since(self.started) >= start_delay {
                 channel.send(receiver, self.reports.rank(&label, snapshot), snapshot, &self.owners, now);
             }

@@ -8,6 +8,7 @@ pub mod maintenance;
 
 use crate::time::Instant;
 use haclusterd_proto::ClusterId;
+use haclusterd_proto::control::{Health, Snapshot};
 use haclusterd_proto::summary::State;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -70,7 +71,28 @@ impl Situation {
     fn is_news_after(&self, told: &Situation) -> bool {
         self.state != told.state
             || self.subjects.len() != told.subjects.len()
-            || self.subjects.iter().any(|(key, weight)| told.subjects.get(key) < Some(weight))
+            || self.has_worse_subject_than(told)
+    }
+
+    /// Whether a node or VIP has a problem that `told` lacks, or a worse one.
+    fn has_worse_subject_than(&self, told: &Situation) -> bool {
+        self.subjects.iter().any(|(key, weight)| told.subjects.get(key) < Some(weight))
+    }
+
+    /// Whether this may only be better than `told` because results are missing.
+    fn is_unproven_after(&self, told: &Situation, snapshot: &Snapshot) -> bool {
+        let mut waiting = snapshot.members.iter().filter(|member| member.awaits_results);
+
+        // The end of an outage only depends on the owners, and on what this node knows of them.
+        if told.state == State::Down && self.state == State::Degraded {
+            return waiting.any(|member| member.is_self || !member.vips.is_empty());
+        }
+
+        let is_better = self.subjects.len() < told.subjects.len()
+            && !self.has_worse_subject_than(told)
+            && (self.state == told.state || self.state == State::Ok);
+        let mut servers = snapshot.services.iter().flat_map(|service| &service.servers);
+        is_better && (waiting.next().is_some() || servers.any(|server| server.health == Health::Unknown))
     }
 }
 
@@ -173,6 +195,21 @@ impl Alerter {
             self.changes = 0;
             self.retry = None;
         }
+    }
+
+    /// Holds an all-clear back until good results support it. Returns true if the receiver must get nothing now, not even a
+    /// repetition. Call [`Alerter::observe`] before.
+    pub fn await_results(&mut self, snapshot: &Snapshot, now: Instant) -> bool {
+        if !self.situation.is_unproven_after(&self.told.situation, snapshot) {
+            return false;
+        }
+
+        // The delays begin with the last result. Otherwise, all nodes would then send at once.
+        self.changed_at = now;
+        if self.news_since.is_some() {
+            self.news_since = Some(now);
+        }
+        true
     }
 
     /// Drops moves that have turned out to be planned. Call [`Alerter::observe`] afterwards.

@@ -115,3 +115,21 @@ fn alertmanager_has_an_alert_while_a_backup_is_down() {
         server.wait().unwrap();
     });
 }
+
+#[test]
+fn removed_node_sends_no_alert_and_blames_no_owner() {
+    in_virtual_time(|| {
+        let mut lab = Lab::form(THREE, VIP);
+        let dir = tempfile::tempdir().unwrap();
+        let alerts = record_alerts(&lab, dir.path());
+
+        lab.node(3).kill();
+        lab.until("lb3 is removed", |lab| lab.nodes[0].run(&["remove", "lb3"]).status.success());
+        lab.node(3).start();
+        sleep(SILENCE * 2);
+
+        assert!(alerts().iter().all(|alert| alert["node"] != "lb3"), "{:#?}", alerts());
+        let status = String::from_utf8(lab.nodes[2].run(&["status"]).stdout).unwrap();
+        assert!(status.contains("was removed") && !status.contains("remove the address"), "{status}");
+    });
+}

@@ -12,6 +12,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod alerts;
 mod clocks;
 mod cloud_moves;
 mod copies;

@@ -1,5 +1,6 @@
 //! The members, as `haclusterd members` shows them.
 
+use super::results::awaits_results;
 use crate::Engine;
 use crate::election::peers::Peer;
 use crate::time::{Instant, ms};
@@ -30,6 +31,7 @@ impl Engine {
         Member {
             vips: vips.map(|v| v.name().to_owned()).collect(),
             state,
+            awaits_results: state == MemberState::Alive && awaits_results(node, &self.vips, &self.view(now)),
             stopped: peer.is_stopping() && matches!(state, MemberState::Suspect | MemberState::Failed),
             removal: if matches!(state, MemberState::Failed | MemberState::Joining) {
                 self.removal(node, now)
@@ -91,6 +93,7 @@ impl Engine {
         let locals = self.vips.iter().map(Vip::local).chain(self.routers.iter().map(|router| &router.local));
         Member {
             is_self: true,
+            awaits_results: awaits_results(self.me(), &self.vips, &self.view(now)),
             failure: self.node.health.checks.failure(None),
             vips: locals
                 .filter(|local| local.addresses.is_held())
@@ -120,6 +123,7 @@ impl Engine {
             priority: record.priority,
             hold_down_ms: None,
             failure: None,
+            awaits_results: false,
             unchanged_ms: 0,
             checks: record.checks.clone(),
             vips: Vec::new(),

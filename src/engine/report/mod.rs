@@ -1,6 +1,7 @@
 //! What the engine knows, for commands, metrics and tests: the [`Snapshot`], with the reason for each VIP's owner and all warnings.
 
 mod members;
+mod results;
 mod warnings;
 
 use crate::Engine;

@@ -78,6 +78,11 @@ impl Vip {
         (!is_forced).then_some(blockage)
     }
 
+    /// Whether the node does not own the VIP, and its port tests have no results yet.
+    pub fn is_untested_backup(&self, node: NodeId, view: &View) -> bool {
+        VipPorts::new(&self.config, view).is_untested(node) && !self.is_claimed_by(node, view)
+    }
+
     /// How badly the node would serve the VIP, by its checks, its ports and its links. `None`: it is healthy.
     pub fn failure(&self, node: NodeId, view: &View) -> Option<Degree> {
         let degree = |blockage| if blockage == Blockage::Link { Degree::Page } else { Degree::Down };
