@@ -150,6 +150,27 @@ pub struct Mail {
     pub timeout: Duration,
 }
 
+impl Mail {
+    /// The first line of `hello` that is not empty. A further line would be an SMTP command.
+    pub(crate) fn hello_line(&self) -> Option<&str> {
+        self.hello.as_ref()?.split(char::is_control).find(|line| !line.is_empty())
+    }
+
+    /// Warnings, each with a remedy.
+    pub(super) fn advice(&self) -> Vec<String> {
+        let mut advice = Vec::new();
+        if self.login.is_some() && self.security == Security::None {
+            advice.push("mail: the password is sent unencrypted; remove tls = \"none\"".into());
+        }
+        if self.hello_line() != self.hello.as_deref() {
+            advice.push(
+                "mail.hello: is cut at a line break or control character; write only a host name".into(),
+            );
+        }
+        advice
+    }
+}
+
 /// Encryption of the connection to the mail server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Security {

@@ -158,9 +158,7 @@ impl Config {
         };
         let warnings =
             unencrypted.map(password).chain(self.checks_of_vips()).chain(self.named_checks_advice());
-        let mail =
-            self.mail.iter().filter(|mail| mail.login.is_some() && mail.security == hooks::Security::None);
-        let mail = mail.map(|_| "mail: the password is sent unencrypted; remove tls = \"none\"".to_owned());
+        let mail = self.mail.iter().flat_map(hooks::Mail::advice);
         warnings.chain(mail).chain(self.unused_notifications()).chain(self.detached_hooks()).collect()
     }
 

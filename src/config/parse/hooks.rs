@@ -323,4 +323,29 @@ mod tests {
         assert!(advice[0].starts_with("G: no [[vrrp]] has group = \"G\""), "{advice:?}");
         assert!(advice[1].starts_with("web: smtp_alert needs a [mail] table"), "{advice:?}");
     }
+
+    #[test]
+    fn line_break_in_a_value_for_a_server_is_reported() {
+        for table in [
+            "[mail]\nserver = \"a|b:25\"\nfrom = 'a@b'\nto = 'c@d'",
+            "[mail]\nserver = 'a:25'\nfrom = \"a@b|c\"\nto = 'c@d'",
+            "[mail]\nserver = 'a:25'\nfrom = 'a@b'\nto = \"c@d|e\"",
+            "[[hook]]\nname = 'a'\nwebhook = \"http://h/a|b\"",
+            "[[hook]]\nname = 'a'\nwebhook = 'http://h/'\nheaders = { a = \"b|c\" }",
+            "[[hook]]\nname = 'a'\nwebhook = 'http://h/'\nheaders = { \"a|b\" = 'c' }",
+            "[[hook]]\nname = 'a'\nwebhook = 'http://h/'\nproxy = \"http://u|v:p@h:1\"",
+            "[[check]]\nkind = 'http'\nurl = \"http://127.0.0.1/a|b\"",
+            "[[check]]\nkind = 'http'\nurl = 'http://127.0.0.1/'\nhost = \"a|b\"",
+            "[[group]]\nname = \"a|b\"",
+        ] {
+            parse(&table.replace('|', "")).unwrap();
+            for end in ["\\r", "\\n", "\\u0000"] {
+                assert!(parse(&table.replace('|', end)).is_err(), "{table}");
+            }
+        }
+
+        let config =
+            parse("[mail]\nserver = 'a:25'\nfrom = 'a@b'\nto = 'c@d'\nhello = \"a\\nRSET\"").unwrap();
+        assert!(config.advice()[0].starts_with("mail.hello: is cut "));
+    }
 }

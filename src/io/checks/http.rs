@@ -3,8 +3,8 @@
 use super::tls;
 use crate::config::{Check, Http};
 use crate::engine::health::Outcome;
-use crate::io::sys::clock;
 use crate::io::sys::http::exchange;
+use crate::io::sys::{clock, trust};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use http_body_util::{BodyExt, Empty};
@@ -113,7 +113,7 @@ impl Client {
         let config = self.tls.clone().map_err(failure)?;
         let name = tls::server_name(&self.http).map_err(failure)?;
         let stream = tokio_rustls::TlsConnector::from(config).connect(name, stream).await;
-        let stream = stream.map_err(|error| Failure::new(kind_of(&error), format!("TLS: {error}")))?;
+        let stream = stream.map_err(|error| Failure::new(kind_of(&error), trust::describe(&error)))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
         let warning = match certificate {
             Some(der) => tls::check_dates(&der, clock::wall(), self.http.certificate_warning),
@@ -233,4 +233,61 @@ pub(super) fn connect_error(error: &io::Error) -> String {
 /// Says that there was no `expected` (such as "answer") before the timeout.
 pub(super) fn timeout_reason(expected: &str, timeout: Duration) -> String {
     format!("no {expected} within {}", humantime::format_duration(timeout))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Config, Kind};
+    use crate::io::sys::test_servers::*;
+    use std::net::SocketAddr;
+
+    fn client(scheme: &str, server: SocketAddr, keys: &str) -> Client {
+        let node = "[node]\nname = 'n'\nlisten = '127.0.0.1'";
+        let text = format!("{node}\n[[check]]\nkind = 'http'\nurl = '{scheme}://{server}/'\n{keys}");
+        let mut config = Config::parse(&text, "t".as_ref()).unwrap();
+        let Kind::Http(http) = config.checks.remove(0).kind else { panic!() };
+        Client::new(http)
+    }
+
+    #[tokio::test]
+    async fn endless_answer_ends_at_a_size_limit() {
+        for reply in LARGE_HEADS {
+            let failure = client("http", reply.server(), "").ask(LONG).await.err().unwrap();
+            assert!(failure.text.ends_with("too large"), "{reply:?}: {failure:?}");
+        }
+
+        let answer = client("http", ENDLESS_BODY.server(), "status = '500'").ask(LONG).await.unwrap();
+        assert_eq!(answer.body.len(), MAX_BODY);
+    }
+
+    #[tokio::test]
+    async fn incomplete_answer_ends_with_the_timeout() {
+        let mut clients = vec![
+            client("https", SLOW_HANDSHAKE.server(), ""),
+            client("http", ENDLESS_BODY.server(), &format!("md5 = '{}'", "0".repeat(32))),
+        ];
+        for reply in LATE_HEADS.into_iter().chain([SLOW_BODY, ENDLESS_INTERIM]) {
+            clients.push(client("http", reply.server(), ""));
+        }
+
+        for client in clients {
+            let failure = client.ask(SHORT).await.err().unwrap();
+            assert_eq!(failure.kind, FailureKind::TimedOut, "{failure:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn self_signed_certificate_can_be_the_ca() {
+        let tls = SelfSigned::new();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let encoded = data_encoding::BASE64.encode(&tls.certificate);
+        std::fs::write(&file, format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n"))
+            .unwrap();
+        let server =
+            serve(move |stream| converse(tls.accept(stream), &[("\r\n\r\n", "HTTP/1.1 204 OK\r\n\r\n")]));
+
+        let client = client("https", server, &format!("ca = '{}'", file.path().display()));
+        assert_eq!(client.ask(LONG).await.unwrap().outcome, Outcome::Pass);
+    }
 }

@@ -2,7 +2,7 @@
 //! checks usually connect to a loopback address, which is not in the certificate.
 
 use crate::config::Http;
-use rustls::client::WebPkiServerVerifier;
+use crate::io::sys::trust;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -12,36 +12,33 @@ use std::sync::Arc;
 use std::time::Duration;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Returns the TLS configuration of a check. `ca`: file with the CA that must have issued the certificate.
+/// Returns the TLS configuration of a check. `ca`: file with the server's certificate, or with its CA.
 pub(super) fn config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
-    let provider = crate::io::crypto_provider();
-    let builder = ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
     let mut config = match ca {
-        Some(path) => {
-            let verifier =
-                WebPkiServerVerifier::builder_with_provider(Arc::new(roots(path)?), provider).build();
-            builder.with_webpki_verifier(verifier.map_err(|error| format!("{}: {error}", path.display()))?)
-        }
-        None => builder.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAll)),
-    }
-    .with_no_client_auth();
+        Some(path) => trusting(path).map_err(|error| format!("{}: {error}", path.display()))?,
+        None => ClientConfig::builder_with_provider(crate::io::crypto_provider())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AcceptAll))
+            .with_no_client_auth(),
+    };
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     // Each request must be like that of a new client.
     config.resumption = rustls::client::Resumption::disabled();
     Ok(Arc::new(config))
 }
 
-fn roots(path: &Path) -> Result<RootCertStore, String> {
-    let shown = path.display();
+fn trusting(path: &Path) -> Result<ClientConfig, String> {
     let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let certificates = certificates.map_err(|error| format!("{shown}: {error}"))?;
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates {
-        roots.add(certificate).map_err(|error| format!("{shown}: {error}"))?;
+    let certificates = certificates.map_err(|error| error.to_string())?;
+
+    // A damaged certificate would otherwise be skipped.
+    for certificate in &certificates {
+        RootCertStore::empty().add(certificate.clone()).map_err(|error| error.to_string())?;
     }
-    Ok(roots)
+
+    trust::config(certificates, "add it to the file in `ca`")
 }
 
 /// Returns the name that the server gets (SNI) and that the certificate must have.

@@ -4,8 +4,8 @@ mod metadata;
 mod partitions;
 mod sign;
 
-use super::client::{Client, Clients, MAX_PAGES, form};
-use super::response::{Response, parse, text_at};
+use super::client::{Client, Clients, ListSize, MAX_PAGES, form};
+use super::response::{Response, parse, secret_at, text_at};
 use super::{Api, Cause, Error, Location, Result, all, here_if};
 use crate::config::is_public_ipv4;
 use crate::config::secret::Secret;
@@ -138,10 +138,12 @@ impl Aws {
     /// Lists the resources that match a filter. Returns the XML of each page.
     async fn describe(&self, action: &str, filter: &str, value: &str) -> Result<Vec<String>> {
         let (mut pages, mut token) = (Vec::new(), None::<String>);
+        let mut size = ListSize::default();
         while pages.len() < MAX_PAGES {
             let mut parameters = vec![("Filter.1.Name", filter), ("Filter.1.Value.1", value)];
             parameters.extend(token.as_deref().map(|token| ("NextToken", token)));
             let page = self.read(action, &parameters).await?;
+            size.add(&page)?;
             token = texts(xml(&page)?.root(), "nextToken").next().map(str::to_owned);
             pages.push(page);
             if token.is_none() {
@@ -303,8 +305,8 @@ impl Api for Aws {
         let json = parse(&metadata.get(&format!("iam/security-credentials/{role}")).await?)?;
         self.credentials = Credentials {
             key_id: text_at(&json, "/AccessKeyId")?,
-            secret: text_at(&json, "/SecretAccessKey")?.into(),
-            token: text_at(&json, "/Token").ok().map(Secret::from),
+            secret: secret_at(&json, "/SecretAccessKey")?,
+            token: secret_at(&json, "/Token").ok(),
         };
         Ok(())
     }

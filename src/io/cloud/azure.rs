@@ -2,8 +2,8 @@
 
 mod instance;
 
-use super::client::{Client, MAX_PAGES, form};
-use super::response::{items, parse, text_at};
+use super::client::{Client, ListSize, MAX_PAGES, form};
+use super::response::{items, parse, secret_at};
 use super::{Api, Cause, Error, Host, Location, Result, all, if_allowed};
 use crate::engine::time::Instant;
 use crate::io::locked;
@@ -79,8 +79,11 @@ impl Azure {
     /// The items on all pages of a list.
     async fn list(&self, mut path: String) -> Result<Vec<Value>> {
         let mut found = Vec::new();
+        let mut size = ListSize::default();
         for _ in 0..MAX_PAGES {
-            let page = self.api.get_json(&path).await?.json(NEEDS)?;
+            let response = self.api.get_json(&path).await?;
+            size.add(&response.text)?;
+            let page = response.json(NEEDS)?;
             found.extend(items(&page["value"]).cloned());
             let next = page["nextLink"]
                 .as_str()
@@ -169,7 +172,7 @@ impl Api for Azure {
         let path = format!("/metadata/identity/oauth2/token?{query}");
         let answer = self.host.clients.metadata()?.text(&path, METADATA_HEADERS).await;
         let answer = answer.map_err(|error| error.remedy("the virtual machine needs a managed identity"))?;
-        text_at(&parse(&answer)?, "/access_token").map(|token| self.api.set_token(token))
+        secret_at(&parse(&answer)?, "/access_token").map(|token| self.api.set_token(token))
     }
 
     async fn locate(&mut self) -> Result<Location> {

@@ -8,11 +8,12 @@ use super::{Error, Result};
 use crate::config::secret::{HIDDEN, Secret};
 use crate::engine::cloud_calls::{Call, Cause};
 use crate::io::locked;
-use crate::io::sys::{clock, http};
+use crate::io::sys::{clock, trust};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Request, Uri};
 use hyper_util::rt::TokioIo;
@@ -20,7 +21,8 @@ use rustls::pki_types::ServerName;
 use serde_json::Value;
 use socket2::{SockRef, Socket};
 use std::collections::BTreeMap;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -45,6 +47,10 @@ const USER_TIMEOUT_DELAY: Duration = Duration::from_millis(420);
 const MAX_RESPONSE: usize = 4 << 20;
 /// Maximum number of pages of a list.
 pub(super) const MAX_PAGES: usize = 50;
+/// Maximum length in bytes of all pages of a list that is kept in memory.
+const MAX_LIST: usize = 16 << 20;
+/// Maximum length of a token's file in bytes.
+const MAX_TOKEN: usize = 8192;
 /// The budget is low if an API allows fewer further requests than this. A failover of 64 addresses needs about half.
 const RESERVE: u32 = 600;
 
@@ -142,8 +148,8 @@ struct Connection {
 }
 
 impl Client {
-    pub fn set_token(&self, token: String) {
-        *locked(&self.token) = token.into();
+    pub fn set_token(&self, token: Secret) {
+        *locked(&self.token) = token;
     }
 
     /// The value of the header `host`.
@@ -270,8 +276,7 @@ impl Client {
         let mut response = Box::pin(async {
             sender.ready().await.map_err(io::Error::other)?;
             let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
-            let body = Limited::new(body, MAX_RESPONSE).collect().await.map_err(io::Error::other)?;
-            let text = String::from_utf8_lossy(&body.to_bytes()).trim().to_owned();
+            let text = read_body(body).await?;
             Ok::<_, io::Error>(Response { status: head.status, headers: head.headers, text })
         });
         let result = tokio::select! {
@@ -308,18 +313,53 @@ impl Client {
             return handshake(stream, socket).await;
         }
         let tls = TLS
-            .get_or_try_init(|| async { http::tls().map(TlsConnector::from) })
+            .get_or_try_init(|| async { trust::of_host().map(TlsConnector::from) })
             .await
             .map_err(io::Error::other)?;
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-        handshake(tls.connect(name, stream).await?, socket).await
+        let stream =
+            tls.connect(name, stream).await.map_err(|error| io::Error::other(trust::describe(&error)))?;
+        handshake(stream, socket).await
+    }
+}
+
+/// Copies each chunk, because a list of many tiny ones would take much more memory than their content.
+async fn read_body(mut body: Incoming) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let Ok(chunk) = frame.map_err(io::Error::other)?.into_data() else { continue };
+        if bytes.len() + chunk.len() > MAX_RESPONSE {
+            return Err(io::Error::other(format!("the answer is larger than {} MiB", MAX_RESPONSE >> 20)));
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+}
+
+/// Counts the bytes in the pages of a list.
+#[derive(Default)]
+pub(super) struct ListSize(usize);
+
+impl ListSize {
+    /// Fails if the list is too large with this page.
+    pub fn add(&mut self, page: &str) -> Result<()> {
+        self.0 += page.len();
+        if self.0 > MAX_LIST {
+            let text = format!("the API's list is larger than {} MiB", MAX_LIST >> 20);
+            return Err(Error::new(Cause::Unavailable, text));
+        }
+        Ok(())
     }
 }
 
 /// Hides the tokens of a request in its answer. Only whole tokens are replaced, because the answer is yet to be parsed.
 fn hide_tokens(answer: &mut String, headers: &[(&str, &str)]) {
     for (name, value) in headers {
-        let token = value.trim_start_matches("Bearer ");
+        // Oracle Cloud's token is a part of the signature.
+        let token = match value.split_once("keyId=\"ST$") {
+            Some((_, rest)) => rest.split('"').next().unwrap_or(rest),
+            None => value.trim_start_matches("Bearer "),
+        };
         if (*name == "authorization" || name.ends_with("-token")) && !token.is_empty() {
             *answer = answer.replace(token, HIDDEN);
         }
@@ -354,7 +394,7 @@ pub(super) fn form(fields: &[(&str, &str)]) -> String {
 }
 
 /// Reads an API token from a file that only its owner can read.
-pub(super) fn read_token(file: &Path) -> Result<String> {
+pub(super) fn read_token(file: &Path) -> Result<Secret> {
     let name = file.display();
     let failed = |error| format!("cannot read {name}: {error}; store the API token there");
     if file.metadata().map_err(failed)?.permissions().mode() & 0o077 != 0 {
@@ -362,16 +402,27 @@ pub(super) fn read_token(file: &Path) -> Result<String> {
             format!("other users can read {name}; run `chmod 600 {name}`, and replace the token").into()
         );
     }
-    let token = std::fs::read_to_string(file).map_err(failed)?.trim().to_owned();
+
+    let mut text = String::new();
+    File::open(file).map_err(failed)?.take(MAX_TOKEN as u64 + 1).read_to_string(&mut text).map_err(failed)?;
+    let token = text.trim();
+    if text.len() > MAX_TOKEN || token.contains(char::is_control) {
+        return Err(format!(
+            "{name} must have one line of up to {MAX_TOKEN} bytes; store only the API token there"
+        )
+        .into());
+    }
     if token.is_empty() {
         return Err(format!("{name} is empty; store the API token there").into());
     }
-    Ok(token)
+    Ok(token.into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::cloud_calls::Purpose;
+    use crate::io::sys::test_servers::*;
 
     #[test]
     fn answer_that_repeats_a_token_is_filtered() {
@@ -381,5 +432,61 @@ mod tests {
             &[("host", "api"), ("authorization", "Bearer T1"), ("x-amz-security-token", "T2")],
         );
         assert_eq!(answer, "api refuses (hidden) and (hidden)");
+
+        let mut answer = "T3 has expired".to_owned();
+        hide_tokens(
+            &mut answer,
+            &[("authorization", r#"Signature version="1",keyId="ST$T3",headers="date""#)],
+        );
+        assert_eq!(answer, "(hidden) has expired");
+    }
+
+    async fn failure(reply: Reply) -> String {
+        let client = Clients::default().of(&format!("http://{}", reply.server())).unwrap();
+        let call = Call { number: 1, purpose: Purpose::Locate, until: clock::now() + LONG };
+        let (_sender, calls) = watch::channel(Some(call));
+
+        let error = during(1, calls, client.get_json("/")).await.unwrap().err().unwrap();
+        assert_eq!(error.cause, Cause::Unavailable);
+        error.text
+    }
+
+    #[tokio::test]
+    async fn endless_answer_ends_at_a_size_limit() {
+        for reply in LARGE_HEADS {
+            let text = failure(reply).await;
+            assert!(text.ends_with("too large"), "{reply:?}: {text}");
+        }
+
+        let text = failure(ENDLESS_BODY).await;
+        assert!(text.ends_with("larger than 4 MiB"), "{text}");
+    }
+
+    #[tokio::test]
+    async fn late_answer_ends_with_the_timeout() {
+        let requests = LATE_HEADS.into_iter().chain([SLOW_BODY]).map(failure);
+        for text in futures::future::join_all(requests).await {
+            assert!(text.ends_with("no answer within 8 s"), "{text}");
+        }
+    }
+
+    #[test]
+    fn pages_of_a_list_share_a_limit() {
+        let page = "x".repeat(MAX_RESPONSE);
+        let mut size = ListSize::default();
+        assert_eq!((0..MAX_PAGES).position(|_| size.add(&page).is_err()), Some(4));
+    }
+
+    #[test]
+    fn token_file_has_one_short_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "S3CR\r\n").unwrap();
+        assert_eq!(read_token(file.path()).unwrap().expose(), "S3CR");
+
+        for content in ["S3CR\r\nx-more: 1".to_owned(), "S3CR".repeat(MAX_TOKEN)] {
+            std::fs::write(&file, content).unwrap();
+            let text = read_token(file.path()).unwrap_err().text;
+            assert!(text.contains("must have one line") && !text.contains("S3CR"), "{text}");
+        }
     }
 }

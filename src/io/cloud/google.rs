@@ -1,8 +1,8 @@
 //! Google Compute Engine: a route leads to this instance. A route cannot be changed, so the owner adds its own and deletes those of other
 //! instances.
 
-use super::client::{Client, Clients, MAX_PAGES, form};
-use super::response::{self, items, parse, text_at};
+use super::client::{Client, Clients, ListSize, MAX_PAGES, form};
+use super::response::{self, items, parse, secret_at, text_at};
 use super::{Api, Cause, Error, Location, Result, here_if, if_allowed};
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -93,6 +93,7 @@ impl Google {
         let filter = format!("destRange=\"{}\"", self.destination);
         let ends_with = |value: &Value, end: &str| value.as_str().is_some_and(|text| text.ends_with(end));
         let (mut own, mut others, mut token) = (Vec::new(), Vec::new(), None::<String>);
+        let mut size = ListSize::default();
         for _ in 0..MAX_PAGES {
             let mut query = vec![("filter", &*filter)];
             query.extend(token.as_deref().map(|token| ("pageToken", token)));
@@ -105,7 +106,9 @@ impl Google {
                 {
                     let is_own = ends_with(&route["nextHopInstance"], &self.instance)
                         || (hop.is_some() && hop == self.next_hop);
-                    if is_own { &mut own } else { &mut others }.push(text_at(route, "/name")?);
+                    let name = text_at(route, "/name")?;
+                    size.add(&name)?;
+                    if is_own { &mut own } else { &mut others }.push(name);
                 }
             }
             token = text_at(&page, "/nextPageToken").ok();
@@ -177,7 +180,7 @@ impl Api for Google {
     async fn authorize(&mut self) -> Result<()> {
         let answer = metadata(&self.metadata, "instance/service-accounts/default/token").await;
         let answer = answer.map_err(|error| error.remedy("the instance needs a service account"))?;
-        let token = text_at(&parse(&answer)?, "/access_token")?;
+        let token = secret_at(&parse(&answer)?, "/access_token")?;
         self.resource_manager.set_token(token.clone());
         self.api.set_token(token);
         Ok(())

@@ -1,11 +1,15 @@
 //! The responses of the APIs, and what their errors mean.
 
 use super::{Error, Result};
+use crate::config::secret::Secret;
 use crate::engine::cloud_calls::Cause;
+use haclusterd_proto::member::line;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::Value;
 use std::time::{Duration, SystemTime};
 
+/// Maximum length in bytes of an error that quotes a response.
+const MAX_ERROR: usize = 2048;
 /// Parts of the codes and messages with which an API says that another operation must end first.
 const BUSY: [&str; 9] = [
     // Azure
@@ -60,6 +64,7 @@ impl Response {
             Err(_) => httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).ok(),
         };
         let retry_after = self.header("retry-after").and_then(wait).unwrap_or_default();
+        let text = line(&text, MAX_ERROR);
         let text = match retry_after.as_secs() {
             0 => text,
             seconds => format!("{text} (retry after {seconds} s)"),
@@ -108,6 +113,11 @@ pub(super) fn parse(json: &str) -> Result<Value> {
 pub(super) fn text_at(json: &Value, pointer: &str) -> Result<String> {
     let text = json.pointer(pointer).and_then(Value::as_str);
     Ok(text.ok_or_else(|| format!("the cloud's answer has no {pointer}"))?.to_owned())
+}
+
+/// Like [`text_at`], for a token or key.
+pub(super) fn secret_at(json: &Value, pointer: &str) -> Result<Secret> {
+    text_at(json, pointer).map(Secret::from)
 }
 
 /// The items of a JSON list. There are none if it is missing.

@@ -1,18 +1,23 @@
 //! Sends mails about state changes, one after the other. A separate thread does it, because a mail server can be slow.
 
+mod connection;
+
 use super::Counters;
 use super::{host_name, message};
 use crate::config::hooks::{Mail, Security};
 use crate::config::secret::Filter;
 use crate::engine::hooks::StateChange;
+use crate::io::sys::trust;
+use connection::Error;
 use data_encoding::BASE64;
+use haclusterd_proto::member::line;
 use lettre::message::{Mailbox, SinglePart};
-use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
-use lettre::transport::smtp::client::{SmtpConnection, TlsParameters};
+use lettre::transport::smtp::client::AsyncSmtpConnection;
 use lettre::transport::smtp::commands;
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{Address, Message};
+use rustls::ClientConfig;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -28,6 +33,8 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs
 const DEFERRED_DELAYS: [u64; 7] = [1, 5, 15, 40, 120, 240, 480];
 /// Maximum number of mails with deferred recipients. Each has a thread.
 const MAX_DEFERRED: usize = 16;
+/// Maximum length in bytes of an error, which may quote a reply.
+const MAX_ERROR: usize = 512;
 
 static DEFERRED: AtomicUsize = AtomicUsize::new(0);
 
@@ -108,6 +115,8 @@ pub(super) fn send_once(settings: &Mail, node: &str, letter: &Letter) -> Result<
 /// A mail, and the state of its recipients.
 struct Outgoing {
     settings: Mail,
+    /// `None`: the mail is sent unencrypted.
+    tls: Option<Arc<ClientConfig>>,
     hello: ClientId,
     from: Address,
     /// Headers and text, encoded as ASCII.
@@ -134,7 +143,8 @@ impl Outgoing {
         {
             from.email = Address::new(from.email.user(), name).map_err(|error| format!("{name}: {error}"))?;
         }
-        let mut message = Message::builder().from(from.clone()).message_id(Some(id)).subject(&letter.subject);
+        let subject = letter.subject.replace(char::is_control, " ");
+        let mut message = Message::builder().from(from.clone()).message_id(Some(id)).subject(subject);
         let (mut pending, mut refusals) = (Vec::new(), BTreeMap::new());
         for to in &settings.to {
             match to.parse::<Mailbox>() {
@@ -152,8 +162,11 @@ impl Outgoing {
         }
         let message = message.singlepart(SinglePart::plain(letter.text.clone()));
         let content = message.map_err(|error| error.to_string())?.formatted();
-        let hello = ClientId::Domain(settings.hello.clone().or(full_name).unwrap_or_else(|| node.to_owned()));
-        Ok(Outgoing { settings: settings.clone(), hello, from: from.email, content, pending, refusals })
+
+        let hello = settings.hello_line().or(full_name.as_deref()).unwrap_or(node);
+        let hello = ClientId::Domain(hello.to_owned());
+        let tls = if settings.security == Security::None { None } else { Some(trust::of_host()?) };
+        Ok(Outgoing { settings: settings.clone(), tls, hello, from: from.email, content, pending, refusals })
     }
 
     /// Tries again after each delay until a recipient has the mail. Returns the refusals of the others.
@@ -200,16 +213,17 @@ impl Outgoing {
 
     /// Fails if none of the pending recipients gets the mail.
     fn attempt(&mut self) -> Result<(), String> {
-        let result = self.connect().and_then(|mut connection| {
-            let result = self.transfer(&mut connection);
-            connection.abort(); // sends QUIT
-            result
-        });
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| error.to_string())?;
+        let result = runtime.block_on(self.session());
+        // Dropping the runtime would wait for a name server that hangs.
+        runtime.shutdown_background();
+
         match result {
             Ok(0) => Err(list(&self.refusals)),
             Ok(_) => Ok(()),
             Err(error) => {
-                if error.is_permanent() {
+                if matches!(&error, Error::Smtp(error) if error.is_permanent()) {
                     self.pending.clear();
                 }
                 Err(without_password(&self.settings, &error))
@@ -217,27 +231,25 @@ impl Outgoing {
         }
     }
 
-    fn connect(&self) -> Result<SmtpConnection, SmtpError> {
-        let Mail { host, port, security, login, timeout, .. } = &self.settings;
-        let tls = if *security == Security::Tls { Some(TlsParameters::new(host.clone())?) } else { None };
-        let mut connection =
-            SmtpConnection::connect((host.as_str(), *port), Some(*timeout), &self.hello, tls.as_ref(), None)?;
-        if *security == Security::Starttls {
-            connection.starttls(&TlsParameters::new(host.clone())?, &self.hello)?;
-        }
-        if let Some(login) = login {
+    /// Returns the number of recipients that got the mail.
+    async fn session(&mut self) -> Result<usize, Error> {
+        let mut connection = connection::open(&self.settings, self.tls.clone(), &self.hello).await?;
+        if let Some(login) = &self.settings.login {
             let credentials = Credentials::new(login.username.clone(), login.password.expose().to_owned());
-            connection.auth(DEFAULT_MECHANISMS, &credentials)?;
+            connection.auth(DEFAULT_MECHANISMS, &credentials).await?;
         }
-        Ok(connection)
+
+        let result = self.transfer(&mut connection).await;
+        connection.abort().await; // sends QUIT
+        result
     }
 
     /// Returns the number of recipients that got the mail. lettre's own `send` would stop at the first refusal.
-    fn transfer(&mut self, connection: &mut SmtpConnection) -> Result<usize, SmtpError> {
-        connection.command(commands::Mail::new(Some(self.from.clone()), Vec::new()))?;
+    async fn transfer(&mut self, connection: &mut AsyncSmtpConnection) -> Result<usize, Error> {
+        connection.command(commands::Mail::new(Some(self.from.clone()), Vec::new())).await?;
         let mut accepted = Vec::new();
         for to in self.pending.clone() {
-            match connection.command(commands::Rcpt::new(to.clone(), Vec::new())) {
+            match connection.command(commands::Rcpt::new(to.clone(), Vec::new())).await {
                 Ok(_) => accepted.push(to),
                 Err(error) if error.status().is_some() => {
                     self.refusals.insert(to.to_string(), without_password(&self.settings, &error));
@@ -245,12 +257,16 @@ impl Outgoing {
                         self.pending.retain(|other| *other != to);
                     }
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
         if !accepted.is_empty() {
-            connection.command(commands::Data)?;
-            connection.message(&self.content)?;
+            // After any other reply, the server would take the lines of the mail for commands.
+            let reply = connection.command(commands::Data).await?;
+            if !reply.has_code(354) {
+                return Err(Error::NoData(reply.code()));
+            }
+            connection.message(&self.content).await?;
         }
         for to in &accepted {
             self.pending.retain(|other| other != to);
@@ -273,7 +289,7 @@ fn without_password(settings: &Mail, error: &dyn std::error::Error) -> String {
         filter.add(&BASE64.encode(password.as_bytes()));
         filter.add(&BASE64.encode(format!("\0{}\0{password}", login.username).as_bytes()));
     }
-    filter.apply(&with_causes(error))
+    line(&filter.apply(&with_causes(error)), MAX_ERROR)
 }
 
 /// Returns the texts of an error and its causes, separated by colons.
@@ -281,7 +297,7 @@ fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let mut texts: Vec<String> = causes.map(ToString::to_string).collect();
     texts.dedup_by(|cause, error| error.ends_with(cause.as_str()));
-    texts.join(": ").replace(char::is_control, " ")
+    texts.join(": ")
 }
 
 #[cfg(test)]
@@ -289,7 +305,8 @@ mod tests {
     use super::*;
     use crate::config::hooks::Login;
     use crate::engine::hooks::{HookState, Kind};
-    use std::io::{BufRead, BufReader, Write};
+    use crate::io::sys::test_servers::{LONG, Reply, SHORT, SLOW_HANDSHAKE, SelfSigned, converse};
+    use std::io::{self, BufRead, BufReader, Write};
     use std::net::{TcpListener, TcpStream};
 
     /// Answers the first `refuse` attempts with a temporary failure, and returns the first mail that it accepts.
@@ -420,11 +437,129 @@ mod tests {
         for (hello, from, full_name, expected) in [
             (None, "root@lb1", Some("lb1.test"), "lb1.test root@lb1.test"),
             (Some("own"), "a@b", Some("lb1.test"), "own a@b"),
+            (Some("own\r\nRSET"), "a@b", None, "own a@b"),
+            (Some("\n"), "a@b", None, "lb1 a@b"),
             (None, "root@lb1", None, "lb1 root@lb1"),
         ] {
             let settings = Mail { hello: hello.map(String::from), from: from.into(), ..settings.clone() };
             let mail = Outgoing::new(&settings, "lb1", full_name.map(String::from), &letter).unwrap();
             assert_eq!(format!("{} {}", mail.hello, mail.from), expected);
         }
+    }
+
+    /// The ends of a client's commands, each with its reply.
+    const DIALOG: [(&str, &str); 8] = [
+        ("", "220 test\r\n"),
+        ("EHLO lb1\r\n", "250-test\r\n250 AUTH PLAIN\r\n"),
+        ("AUTH PLAIN AHUAcA==\r\n", "235 ok\r\n"),
+        ("<ha@example.com>\r\n", "250 ok\r\n"),
+        ("<a@example.com>\r\n", "250 ok\r\n"),
+        ("<b@example.com>\r\n", "250 ok\r\n"),
+        ("DATA\r\n", "354 ok\r\n"),
+        ("\r\n.\r\n", "250 ok\r\n"),
+    ];
+    /// The line after the last reply must not count as an encrypted one.
+    const STARTTLS: [(&str, &str); 3] = [
+        DIALOG[0],
+        ("EHLO lb1\r\n", "250-test\r\n250 STARTTLS\r\n"),
+        ("STARTTLS\r\n", "220 ok\r\n554 no\r\n"),
+    ];
+
+    /// Makes one attempt. The server gets a certificate that the client trusts.
+    fn attempt(
+        security: Security,
+        timeout: Duration,
+        server: impl FnOnce(TcpStream, SelfSigned) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), String> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let tls = SelfSigned::new();
+        let letter = Letter { id: 1, subject: "s".into(), text: "t".into() };
+        let mut mail = Outgoing::new(&settings(&listener, "p"), "lb1", None, &letter).unwrap();
+        mail.settings.security = security;
+        mail.settings.timeout = timeout;
+        mail.tls = (security != Security::None).then(|| tls.client());
+
+        std::thread::spawn(move || server(listener.accept()?.0, tls));
+        mail.attempt()
+    }
+
+    #[test]
+    fn incomplete_reply_ends_the_attempt_at_each_step() {
+        for (reply, timeout, expected) in [
+            (Reply::Missing, SHORT, "no answer within 200ms"),
+            (Reply::Dripping("250 "), SHORT, "no answer within 200ms"),
+            (Reply::Endless("250 ", "x"), LONG, "too large"),
+            (Reply::Endless("", "250-more\r\n"), LONG, "too large"),
+        ] {
+            for step in 0..DIALOG.len() {
+                let result = attempt(Security::None, timeout, move |stream, _| {
+                    converse(&stream, &DIALOG[..step])?;
+                    reply.send(stream)
+                });
+                assert!(result.as_ref().unwrap_err().ends_with(expected), "{reply:?} {step}: {result:?}");
+            }
+
+            let result = attempt(Security::Tls, timeout, move |stream, tls| reply.send(tls.accept(stream)));
+            assert!(result.as_ref().unwrap_err().ends_with(expected), "{reply:?}: {result:?}");
+        }
+    }
+
+    #[test]
+    fn slow_handshake_ends_with_the_timeout() {
+        for (security, before) in [(Security::Tls, &[][..]), (Security::Starttls, &STARTTLS[..])] {
+            let result = attempt(security, SHORT, move |stream, _| {
+                converse(&stream, before)?;
+                stream.peek(&mut [0])?;
+                SLOW_HANDSHAKE.send(stream)
+            });
+            assert!(result.as_ref().unwrap_err().ends_with("no answer within 200ms"), "{result:?}");
+        }
+    }
+
+    #[test]
+    fn trusted_self_signed_server_gets_the_mail() {
+        assert_eq!(attempt(Security::Tls, LONG, |stream, tls| converse(tls.accept(stream), &DIALOG)), Ok(()));
+
+        let result = attempt(Security::Starttls, LONG, |stream, tls| {
+            converse(&stream, &STARTTLS)?;
+            converse(tls.accept(stream), &DIALOG[1..])
+        });
+        assert_eq!(result, Ok(()));
+    }
+
+    #[test]
+    fn starttls_needs_a_server_with_a_trusted_certificate() {
+        let result = attempt(Security::Starttls, LONG, |stream, _| converse(stream, &DIALOG));
+        assert_eq!(result.unwrap_err(), "STARTTLS is not supported on this server");
+
+        let result = attempt(Security::Starttls, LONG, |stream, _| {
+            converse(&stream, &STARTTLS)?;
+            converse(SelfSigned::new().accept(stream), &DIALOG[1..])
+        });
+        assert!(result.as_ref().unwrap_err().ends_with("not trusted; add it"), "{result:?}");
+    }
+
+    #[test]
+    fn long_refusal_is_cut() {
+        let refusal = format!("554 {}\r\n", "x".repeat(50_000));
+        let result = attempt(Security::None, LONG, move |stream, _| converse(stream, &[("", &refusal)]));
+        assert_eq!(result.unwrap_err().len(), MAX_ERROR);
+    }
+
+    #[test]
+    fn text_of_a_mail_becomes_neither_header_nor_command() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let settings = settings(&listener, "p");
+        let server = std::thread::spawn(move || serve(&listener, 0));
+        let letter = Letter { id: 1, subject: "a\r\nBcc: b".into(), text: "c\r\n.\r\nRSET".into() };
+        send_once(&settings, "lb1", &letter).unwrap();
+        let text = server.join().unwrap();
+        assert!(text.contains("Subject: a  Bcc: b\n") && text.contains("c\n..\nRSET"), "{text}");
+
+        let result = attempt(Security::None, LONG, |stream, _| {
+            converse(&stream, &DIALOG[..6])?;
+            converse(&stream, &[("DATA\r\n", "250 ok\r\n")])
+        });
+        assert_eq!(result.unwrap_err(), "expected the reply 354 to DATA, got 250");
     }
 }

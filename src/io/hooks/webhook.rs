@@ -1,17 +1,20 @@
 //! Sends a message to a webhook by HTTP POST. Any status 2xx is a success.
 
+mod tls;
+
 use super::proxy;
 use crate::config::hooks::Webhook;
 use crate::config::secret::Filter;
-use crate::io::sys::http;
+use crate::io::sys::trust;
 use data_encoding::BASE64;
 use haclusterd_proto::member::line;
 use percent_encoding::percent_decode_str;
+use rustls::ClientConfig;
 use std::collections::BTreeMap;
 use std::io::Read;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use ureq::http::{Method, Request, Response};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, AsSendBody, Body, Proxy, ProxyProtocol};
 
 /// Maximum length in bytes of a response that is read to explain a failure.
@@ -67,13 +70,21 @@ pub(super) fn server_time(webhook: &Webhook, timeout: Duration) -> Option<System
 struct Client<'a> {
     webhook: &'a Webhook,
     proxy: Option<Proxy>,
+    /// `None`: neither the server nor the proxy uses TLS.
+    tls: Option<Arc<ClientConfig>>,
     timeout: Duration,
 }
 
 impl Client<'_> {
     fn new(webhook: &Webhook, timeout: Duration) -> Result<Client<'_>, String> {
         let proxy = proxy::choose(webhook, |name| std::env::var(name).ok())?;
-        Ok(Client { webhook, proxy, timeout })
+        let has_tls_proxy = proxy.as_ref().is_some_and(|proxy| proxy.protocol() == ProxyProtocol::Https);
+
+        let mut client = Client { webhook, proxy, tls: None, timeout };
+        if webhook.tls || has_tls_proxy {
+            client.tls = Some(trust::of_host().map_err(|reason| client.failure(&reason))?);
+        }
+        Ok(client)
     }
 
     fn send(
@@ -97,28 +108,22 @@ impl Client<'_> {
             request = request.header(name, value);
         }
         let request = request.body(body).map_err(|error| self.failure(&error.to_string()))?;
-        let agent = self.agent().map_err(|reason| self.failure(&reason))?;
-        agent.run(request).map_err(|error| self.failure(&self.describe(&error)))
+        self.agent().run(request).map_err(|error| self.failure(&self.describe(&error)))
     }
 
-    fn agent(&self) -> Result<Agent, String> {
-        let mut config = Agent::config_builder()
+    fn agent(&self) -> Agent {
+        let config = Agent::config_builder()
             .proxy(self.proxy.clone())
             .timeout_global(Some(self.timeout))
             .max_redirects(0)
             .http_status_as_error(false)
-            .user_agent(concat!("haclusterd/", env!("CARGO_PKG_VERSION")));
-        if self.webhook.tls
-            || self.proxy.as_ref().is_some_and(|proxy| proxy.protocol() == ProxyProtocol::Https)
-        {
-            let cas: Vec<_> =
-                http::trusted_cas()?.iter().map(|ca| Certificate::from_der(ca).to_owned()).collect();
-            let tls = TlsConfig::builder()
-                .root_certs(RootCerts::new_with_certs(&cas))
-                .unversioned_rustls_crypto_provider(crate::io::crypto_provider());
-            config = config.tls_config(tls.build());
+            .user_agent(concat!("haclusterd/", env!("CARGO_PKG_VERSION")))
+            .build();
+
+        match &self.tls {
+            Some(trusted) => tls::agent(config, trusted.clone()),
+            None => config.new_agent(),
         }
-        Ok(config.build().new_agent())
     }
 
     /// The decoded `USER:PASSWORD` of the URL.
@@ -144,7 +149,7 @@ impl Client<'_> {
             }
             ureq::Error::Rustls(error) => format!("TLS: {error}"),
             ureq::Error::Io(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => {
-                format!("TLS: {error}")
+                trust::describe(error)
             }
             ureq::Error::Io(error) => error.to_string(),
             other => line(&self.filter().apply(&other.to_string()), MAX_ANSWER),
@@ -180,6 +185,7 @@ pub(super) mod tests {
     use super::*;
     use crate::config::Config;
     use crate::config::hooks::Deed;
+    use crate::io::sys::test_servers::*;
     use std::io::Write;
     use std::net::TcpListener;
 
@@ -248,12 +254,87 @@ pub(super) mod tests {
         assert!(reason.ends_with("404 Not Found: no /(hidden)?key=(hidden)"), "{reason}");
     }
 
+    /// Sends a request as a client that trusts only `tls`.
+    fn status(url: &str, proxy: Option<String>, tls: &SelfSigned, timeout: Duration) -> Result<u16, String> {
+        let webhook = &webhook_with(url, "");
+        let proxy = proxy.map(|url| Proxy::new(&url).unwrap());
+        let client = Client { webhook, proxy, tls: Some(tls.client()), timeout };
+        Ok(client.send(Method::HEAD, Vec::new(), ())?.status().as_u16())
+    }
+
+    /// The failures if a server or a proxy gives this reply, with and without TLS.
+    fn failures(reply: Reply, timeout: Duration) -> [String; 5] {
+        let tls = SelfSigned::new();
+        let plain = || format!("http://{}", reply.server());
+        let secure = || {
+            let tls = tls.clone();
+            format!("https://{}", serve(move |stream| reply.send(tls.accept(stream))))
+        };
+
+        let ways = [
+            (plain(), None),
+            (secure(), None),
+            (plain(), Some(plain())),
+            (secure(), Some(plain())),
+            (secure(), Some(secure())),
+        ];
+        ways.map(|(url, proxy)| status(&url, proxy, &tls, timeout).unwrap_err())
+    }
+
     #[test]
-    fn missing_answer_ends_with_the_timeout() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let reason = post(&webhook(port), Post::json(b"{}\n".into()), SECOND / 10).unwrap_err();
-        assert!(reason.ends_with("no answer within 100ms"), "{reason}");
+    fn late_answer_ends_with_the_timeout() {
+        let mut reasons = LATE_HEADS.map(|reply| failures(reply, SHORT)).concat();
+        let url = format!("https://{}", SLOW_HANDSHAKE.server());
+        reasons.push(status(&url, None, &SelfSigned::new(), SHORT).unwrap_err());
+
+        for reason in reasons {
+            assert!(reason.ends_with("no answer within 200ms"), "{reason}");
+        }
+    }
+
+    #[test]
+    fn endless_head_ends_at_a_size_limit() {
+        for reason in LARGE_HEADS.map(|reply| failures(reply, LONG)).concat() {
+            assert!(reason.contains("header") || reason.contains("CONNECT proxy failed"), "{reason}");
+        }
+    }
+
+    /// Which limit comes first depends on how many responses arrive together.
+    #[test]
+    fn endless_interim_responses_end_at_a_limit() {
+        let url = format!("http://{}", ENDLESS_INTERIM.server());
+        let reason = status(&url, None, &SelfSigned::new(), SHORT).unwrap_err();
+        assert!(reason.contains("header is too big") || reason.ends_with("within 200ms"), "{reason}");
+    }
+
+    #[test]
+    fn incomplete_body_is_cut() {
+        for (reply, timeout) in [(ENDLESS_BODY, LONG), (SLOW_BODY, SHORT)] {
+            let webhook = webhook_with(&format!("http://{}", reply.server()), "");
+            let started = std::time::Instant::now();
+            let reason = post(&webhook, Post::json(Vec::new()), timeout).unwrap_err();
+            assert!(reason.len() < 2 * MAX_ANSWER && started.elapsed() < LONG, "{reason}");
+        }
+    }
+
+    #[test]
+    fn server_behind_a_tls_proxy_needs_a_trusted_certificate_of_its_own() {
+        const OK: [(&str, &str); 1] = [("\r\n\r\n", "HTTP/1.1 200 OK\r\n\r\n")];
+        let trusted = SelfSigned::new();
+        let ask = |server: SelfSigned| {
+            let proxy = trusted.clone();
+            let address = serve(move |stream| {
+                let mut tunnel = proxy.accept(stream);
+                converse(&mut tunnel, &OK)?;
+                converse(server.accept(tunnel), &OK)
+            });
+            let url = format!("https://{address}");
+            status(&url, Some(url.clone()), &trusted, LONG)
+        };
+
+        assert_eq!(ask(trusted.clone()), Ok(200));
+        let reason = ask(SelfSigned::new()).unwrap_err();
+        assert!(reason.contains("TLS: invalid peer certificate: it is self-signed"), "{reason}");
     }
 
     #[test]

@@ -17,3 +17,6 @@ pub mod signals;
 pub mod sockets;
 pub mod sysctl;
 pub mod systemd;
+#[cfg(test)]
+pub(super) mod test_servers;
+pub(super) mod trust;

@@ -373,4 +373,14 @@ mod tests {
         overloaded.workers[0].writes = Some(9);
         assert!(!lasts(&overloaded));
     }
+
+    #[tokio::test]
+    async fn server_that_never_stops_sending_times_out() {
+        use crate::io::sys::test_servers::{Reply, SHORT, serve};
+
+        for reply in [Reply::Endless("", "x"), Reply::Dripping("")] {
+            let failure = connect(serve(move |stream| reply.send(stream)), SHORT).await.unwrap_err();
+            assert_eq!(failure.kind, FailureKind::TimedOut, "{reply:?}");
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! What AWS's metadata service says about this instance.
 
+use crate::config::secret::Secret;
 use crate::io::cloud::Result;
 use crate::io::cloud::client::Client;
 use crate::io::cloud::response::Response;
@@ -9,7 +10,7 @@ use std::net::IpAddr;
 /// A session with the metadata service (IMDSv2).
 pub(super) struct Metadata<'a> {
     service: &'a Client,
-    token: String,
+    token: Secret,
 }
 
 impl Metadata<'_> {
@@ -19,12 +20,12 @@ impl Metadata<'_> {
         if !status.is_success() {
             return Err(format!("the metadata service answered {status}; enable it for this instance").into());
         }
-        Ok(Metadata { service, token: text })
+        Ok(Metadata { service, token: text.into() })
     }
 
     /// `None`: the instance has no such value.
     pub async fn find(&self, path: &str) -> Result<Option<String>> {
-        let headers = [("x-aws-ec2-metadata-token", self.token.as_str())];
+        let headers = [("x-aws-ec2-metadata-token", self.token.expose())];
         let response = self.service.ask("GET", &format!("/latest/meta-data/{path}"), &headers).await?;
         match response.status.as_u16() {
             200 => Ok(Some(response.text)),

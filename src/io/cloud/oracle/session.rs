@@ -2,11 +2,12 @@
 //! That key signs each request.
 
 use super::metadata;
+use crate::config::secret::Secret;
 use crate::engine::time::Instant;
 use crate::io::cloud::Result;
 use crate::io::cloud::client::Client;
 use crate::io::cloud::recent::Recent;
-use crate::io::cloud::response::{Response, text_at};
+use crate::io::cloud::response::{Response, secret_at};
 use crate::io::locked;
 use crate::io::sys::clock;
 use data_encoding::BASE64;
@@ -39,7 +40,8 @@ pub(in crate::io::cloud) struct Sessions {
 type NewKey = tokio::task::JoinHandle<Option<(Box<dyn Signer>, Vec<u8>)>>;
 
 pub(super) struct Key {
-    id: String,
+    /// Contains the token of a session.
+    id: Secret,
     signer: Box<dyn Signer>,
 }
 
@@ -72,7 +74,7 @@ impl Key {
             .map_err(|error| format!("cannot sign a request: {error}"))?;
         let authorization = format!(
             r#"Signature version="1",keyId="{}",algorithm="rsa-sha256",headers="{}",signature="{}""#,
-            self.id,
+            self.id.expose(),
             names.join(" "),
             BASE64.encode(&signature)
         );
@@ -121,7 +123,7 @@ impl Sessions {
         let tenancy = tenancy.ok_or("the instance's certificate names no tenancy")?;
         let fingerprint: Vec<String> =
             digest(&SHA256, &leaf).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        let key = Key { id: format!("{tenancy}/fed-x509-sha256/{}", fingerprint.join(":")), signer };
+        let key = Key { id: format!("{tenancy}/fed-x509-sha256/{}", fingerprint.join(":")).into(), signer };
         let made = next.get_or_insert_with(new_key).await;
         *next = Some(new_key());
         let (signer, public) = made.ok().flatten().ok_or("cannot make a session key")?;
@@ -132,8 +134,9 @@ impl Sessions {
             "fingerprintAlgorithm": "SHA256",
         });
         let answer = key.send(auth, "POST", TOKEN_PATH, &[], request).await?;
-        let token = text_at(&answer.json("this host's clock must be right")?, "/token")?;
-        *locked(&self.current) = Some((Arc::new(Key { id: format!("ST${token}"), signer }), clock::now()));
+        let token = secret_at(&answer.json("this host's clock must be right")?, "/token")?;
+        let id = format!("ST${}", token.expose()).into();
+        *locked(&self.current) = Some((Arc::new(Key { id, signer }), clock::now()));
         Ok(())
     }
 }

@@ -20,6 +20,15 @@ fn output_is_limited_to_its_first_line() {
 }
 
 #[test]
+fn endless_output_does_not_extend_the_timeout() {
+    for script in ["exec cat /dev/zero", "while :; do printf x; sleep 0.01; done"] {
+        let invocation = Invocation { timeout: SECOND / 5, ..shell(script) };
+        let RunResult::TimedOut(program) = run(&invocation) else { panic!("{script}") };
+        program.terminate();
+    }
+}
+
+#[test]
 fn program_that_times_out_is_killed_with_its_children() {
     let started = Instant::now();
     let RunResult::TimedOut(program) =
