@@ -15,6 +15,17 @@ static struct {
     char values[16384];
 } known;
 
+/* The host only accepts a whole set of registers, but an unchanged Linux 6.1 has no room for those of AMX. They keep their values. */
+static long set_first_registers(pid_t process, void *set, const struct iovec *first) {
+    static char values[sizeof known.values];
+    struct iovec all = {values, sizeof values};
+    if (syscall(SYS_ptrace, PTRACE_GETREGSET, process, set, &all) < 0 || all.iov_len <= first->iov_len)
+        return -1;
+
+    memcpy(values, first->iov_base, first->iov_len);
+    return syscall(SYS_ptrace, PTRACE_SETREGSET, process, set, &all);
+}
+
 long ptrace(int request, pid_t process, void *address, void *data) {
     struct iovec *registers = data;
     long word;
@@ -27,6 +38,8 @@ long ptrace(int request, pid_t process, void *address, void *data) {
         return 0;
 
     long result = syscall(SYS_ptrace, request, process, address, data);
+    if (request == PTRACE_SETREGSET && result < 0 && errno == EFAULT)
+        result = set_first_registers(process, address, registers);
     if (request == PTRACE_GETREGSET && result == 0 && registers->iov_len <= sizeof known.values) {
         known.process = process;
         known.set = address;
