@@ -3,6 +3,7 @@
 use super::executor::Work;
 use crate::config::Config;
 use crate::engine;
+use crate::io::patience;
 use crate::io::sys::netlink;
 use crate::io::vrrp::virtual_macs::InterfaceResult;
 use bytes::Bytes;
@@ -139,7 +140,7 @@ impl QueueSender<ToCore> {
     pub async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> ToCore) -> Option<T> {
         let (answer_sender, answer) = oneshot::channel();
         self.send(question(answer_sender));
-        tokio::time::timeout(CORE_ANSWER_TIMEOUT, answer).await.ok()?.ok()
+        patience::timeout(CORE_ANSWER_TIMEOUT, answer).await.ok()?.ok()
     }
 
     /// Asks the core thread a question that it can refuse to answer.

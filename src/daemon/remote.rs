@@ -8,6 +8,7 @@ use super::packed;
 use crate::engine::time::Instant;
 use crate::io::cluster::identity::random;
 use crate::io::locked;
+use crate::io::patience;
 use crate::io::sys::clock;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::{Request, Response};
@@ -91,7 +92,7 @@ impl Remote {
             }
         };
         let Ok(Some(Message::Response { unix_ms, mut response, .. })) =
-            tokio::time::timeout(TIMEOUT, exchanges).await
+            patience::timeout(TIMEOUT, exchanges).await
         else {
             let doubt = if was_sent { ", but may have carried out the command" } else { "" };
             return Response::Error(format!("{name} does not answer{doubt}; see `haclusterd members`"));

@@ -2,6 +2,7 @@
 //! handler.
 
 use super::{ControlError, MAX_REQUEST, io_error};
+use crate::io::patience;
 use crate::io::sys::connection_limit::{ConnectionLimit, Limits, Slot};
 use futures::future::BoxFuture;
 use haclusterd_proto::control::{Request, Response};
@@ -147,7 +148,7 @@ async fn serve(
     let read = tokio::select! {
         biased;
         () = slot.displaced() => return refuse(&stream),
-        read = timeout(REQUEST_TIMEOUT, read_line(&mut stream)) => read,
+        read = patience::timeout(REQUEST_TIMEOUT, read_line(&mut stream)) => read,
     };
     let line = match read {
         Ok(Ok(line)) if !line.is_empty() => line,

@@ -2,6 +2,7 @@
 
 use super::{BROKEN, BUSY, DONE, exporter};
 use crate::io::cluster::identity::{random, tls};
+use crate::io::patience::timeout;
 use crate::io::sys::connection_limit::{ConnectionLimit, Limits, Slot, source_of};
 use futures::future::BoxFuture;
 use haclusterd_proto::document::{Member, ProvenDocument};
@@ -14,7 +15,6 @@ use haclusterd_proto::{Level, codec};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// Time for a client to send its request after the handshake. Requests are one small message.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
