@@ -3,15 +3,17 @@
 
 pub(super) mod programs;
 mod reload;
+mod stored;
 
 use super::table::{self, Cell, Tone};
-use super::{DEFAULT_CONFIG, FAILED, Paths, SourceArgs, fail, human, print, running};
+use super::{ANSWER_TIMEOUT, DEFAULT_CONFIG, FAILED, Paths, SourceArgs, fail, human, print, running};
 use crate::config::edit::Merged;
 use crate::config::show::Sources;
 use crate::config::{Config, Kind};
 use crate::daemon::start::{Configured, Files};
 use crate::daemon::{DaemonError, Options};
 use crate::engine::health::Outcome;
+use crate::io::api::control;
 use crate::io::checks::{self, First};
 use crate::io::cluster::identity::{Identity, IdentityError, StoreError};
 use crate::io::cluster::state;
@@ -65,6 +67,14 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
         Ok(options) => options,
         Err(error) => return fail(&error),
     };
+
+    let snapshot = control::snapshot(&options.socket, ANSWER_TIMEOUT).ok();
+    if let Some(snapshot) = &snapshot
+        && let Some(warning) = stored::wait_for_settings(snapshot, &options.state_dir)
+    {
+        print::error(&format!("warning: {warning}"));
+    }
+
     let (configured, mut warnings) = match read(&options, args.daemon.is_some()) {
         Ok(found) => found,
         Err(error) => {
@@ -74,11 +84,11 @@ pub(super) fn run(args: &Args, paths: &Paths) -> u8 {
             return fail(&format!("{error}{}", note.unwrap_or_default()));
         }
     };
-    if let Some(why) = args.daemon.and_then(|_| reload::harm_of_restart(&configured, &options.socket)) {
+    if let Some(why) = args.daemon.and_then(|_| reload::harm_of_restart(&configured, snapshot.clone()?)) {
         return fail(&why);
     }
     let mut refusal = configured.refusal_of_cluster(&options.state_dir);
-    match reload::try_on_daemon(&configured, &options.socket) {
+    match reload::try_on_daemon(&configured, snapshot, &options.socket) {
         Ok(found) => warnings.extend(found),
         Err(why) => refusal = refusal.or(Some(why)),
     }

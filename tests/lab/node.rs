@@ -1,5 +1,6 @@
 //! One host with a real nginx and the daemon under test.
 
+use crate::nemesis::clocks;
 use crate::net::Net;
 use crate::nginx::Nginx;
 use crate::timing;
@@ -229,6 +230,27 @@ impl Node {
     /// The node's state directory.
     pub fn state(&self) -> PathBuf {
         self.dir.join("state")
+    }
+
+    /// From the daemon's next start, each of its syncs takes this many milliseconds.
+    pub fn slow_down_disk(&mut self, ms: u32) {
+        let library = self.dir.join("slow_sync.so");
+        clocks::compile(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab/slow_sync.c"), &library);
+        self.wrapper =
+            vec!["env".into(), format!("LD_PRELOAD={}", library.display()), format!("SYNC_MS={ms}")];
+    }
+
+    /// Lets this thread of the daemon wake late, as if its processor stood still, until the returned process is killed.
+    pub fn delay_thread(&self, name: &str, delay: Duration) -> Child {
+        let read = |thread: &Path, file| fs::read_to_string(thread.join(file)).unwrap_or_default();
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid().as_raw_nonzero())).unwrap();
+        let thread = threads.flatten().find(|thread| read(&thread.path(), "comm").trim() == name).unwrap();
+
+        let fault = format!("inject=futex:delay_exit={}", delay.as_micros());
+        let options = ["-q", "-o", "/dev/null", "-e", &fault, "-p"];
+        let tracer = Command::new("strace").args(options).arg(thread.file_name()).spawn().unwrap();
+        timing::until("strace is attached", || !read(&thread.path(), "status").contains("TracerPid:\t0"));
+        tracer
     }
 
     pub fn start(&mut self) {

@@ -133,11 +133,8 @@ fn vip_moves_across_a_broken_path() {
 fn slow_disks_cost_no_lease_when_the_voters_change() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
-        let library = lab.nodes[0].log_file().with_file_name("slow_sync.so");
-        clocks::compile(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab/slow_sync.c"), &library);
         for (host, ms) in [(2, 300), (1, 1000)] {
-            lab.node(host).wrapper =
-                vec!["env".into(), format!("LD_PRELOAD={}", library.display()), format!("SYNC_MS={ms}")];
+            lab.node(host).slow_down_disk(ms);
             lab.node(host).stop();
             lab.node(host).start();
             lab.until_ok(1..=3);

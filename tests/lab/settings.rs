@@ -120,3 +120,18 @@ fn settings_can_only_be_replaced_if_based_on_the_current_version() {
         assert_eq!(known(&lab, 2).1, 3);
     });
 }
+
+#[test]
+fn check_sees_new_settings_on_a_node_with_a_slow_disk() {
+    in_parallel(|| {
+        let lab = Lab::form_with(THREE, VIP, |node| {
+            if node.host == 3 {
+                node.slow_down_disk(300);
+            }
+        });
+        ends(&lab, 1, "vip add 10.0.0.101/24", 0, "");
+        ends(&lab, 3, "check", 0, "2 VIPs");
+        ends(&lab, 1, "settings undo", 0, "");
+        ends(&lab, 3, "check", 0, "1 VIPs");
+    });
+}

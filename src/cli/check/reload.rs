@@ -5,16 +5,20 @@ use crate::config::Config;
 use crate::daemon::settings::{Caution, Trial};
 use crate::daemon::start::Configured;
 use crate::io::api::control;
-use haclusterd_proto::control::{Request, Response};
+use haclusterd_proto::control::{Request, Response, Snapshot};
 use std::path::Path;
 
 /// Returns a warning if the file needs a restart. Finds nothing unless the daemon of the file's node answers.
 ///
 /// # Errors
 /// If a VIP would lose its owner.
-pub(super) fn try_on_daemon(configured: &Configured, socket: &Path) -> Result<Option<String>, String> {
-    let snapshot = match control::snapshot(socket, ANSWER_TIMEOUT) {
-        Ok(snapshot) if snapshot.node == configured.config.node.name => snapshot,
+pub(super) fn try_on_daemon(
+    configured: &Configured,
+    snapshot: Option<Snapshot>,
+    socket: &Path,
+) -> Result<Option<String>, String> {
+    let snapshot = match snapshot {
+        Some(snapshot) if snapshot.node == configured.config.node.name => snapshot,
         _ => return Ok(None),
     };
     // Otherwise, the daemon's state directory was not read.
@@ -49,8 +53,8 @@ fn node_and_cluster(socket: &Path) -> Option<Config> {
 }
 
 /// Why a VIP would lose its owner if the daemon restarted now.
-pub(super) fn harm_of_restart(configured: &Configured, socket: &Path) -> Option<String> {
-    let trial = Trial::new(control::snapshot(socket, ANSWER_TIMEOUT).ok()?, Caution::Usual);
+pub(super) fn harm_of_restart(configured: &Configured, snapshot: Snapshot) -> Option<String> {
+    let trial = Trial::new(snapshot, Caution::Usual);
     let why = configured.judge(&trial).or_else(|_| configured.judge_host_keys(&trial)).err()?;
     Some(format!("a restart would apply an edit that `haclusterd reload` refuses:\n{why}"))
 }
