@@ -258,7 +258,10 @@ impl Engine {
                     || answer.session != advert.session
                     || last_verdicts.is_none_or(|last| !is_same(&last, &answer.verdicts));
                 // Otherwise, the answer waits for this node's next advert, which saves packets.
-                match requests_vip || has_news || !self.election.voters.is_voter(from) {
+                // A late answer would shorten the pause that the node's connections survive.
+                let has_clients =
+                    requests_vip || self.vips.iter().any(|vip| vip.leftovers.is_forwarding_to(from));
+                match has_clients || has_news || !self.election.voters.is_voter(from) {
                     true => self.outbox.answer(from, answer),
                     false => self.outbox.answer_later(from, answer, now),
                 }

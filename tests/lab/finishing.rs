@@ -1,11 +1,11 @@
 //! Connections that take time must survive every planned switchover: slow pages, downloads, uploads, and connections on
 //! which a client mostly waits.
 
-use crate::in_parallel;
 use crate::lab::{Lab, answering_host};
 use crate::net::{self, CLIENT, Net, STRANGER};
 use crate::nginx::Options;
 use crate::node::{Node, OLD_NFTABLES};
+use crate::{in_parallel, in_virtual_time, timing};
 use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use std::fs;
@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread::{JoinHandle, sleep, spawn};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const VIPS: &str = "10.0.0.100/24,fd00::100/64";
 const THREE: &[&str] = &["member"; 3];
@@ -43,6 +43,12 @@ pub fn start_backend(net: Net, host: usize) {
     .unwrap();
 }
 
+/// Spreads steps evenly over `span`. A late step does not delay the next ones, so stalls do not add up.
+fn paced(steps: u32, span: Duration) -> impl Iterator<Item = u32> {
+    let began = Instant::now();
+    (1..=steps).inspect(move |step| sleep((span * *step / steps).saturating_sub(began.elapsed())))
+}
+
 fn answer_slowly(client: TcpStream, host: usize) -> std::io::Result<()> {
     let mut lines = BufReader::new(client.try_clone()?).lines().map_while(Result::ok);
     let request = lines.next().unwrap_or_default();
@@ -65,8 +71,7 @@ fn answer_slowly(client: TcpStream, host: usize) -> std::io::Result<()> {
     let parts = numbers.get(1).copied().unwrap_or(1);
     let mut client = client;
     client.write_all(b"HTTP/1.0 200 OK\r\n\r\n")?;
-    for _ in 0..parts {
-        sleep(duration / parts);
+    for _ in paced(parts, duration) {
         client.write_all(&[b'.'; 10_000])?;
     }
     client.write_all(format!("lb{host}").as_bytes())
@@ -93,8 +98,7 @@ fn post(mut stream: TcpStream, path: &str, lines: u32) -> Answer {
     let mut exchange = || {
         let length = lines * 10_000;
         write!(stream, "POST {path} HTTP/1.0\r\nLines: {lines}\r\nContent-Length: {length}\r\n\r\n")?;
-        for _ in 0..lines {
-            sleep(LONG / lines);
+        for _ in paced(lines, LONG) {
             stream.write_all(&[&[b'.'; 9_999][..], b"\n"].concat())?;
         }
         let mut answer = String::new();
@@ -137,8 +141,7 @@ fn converse(stream: TcpStream) -> Answer {
     const LINES: u32 = 20;
     let exchange = || {
         let (mut socket, mut answer) = (WebSocket::upgrade(stream)?, String::new());
-        for _ in 0..LINES {
-            sleep(LONG / LINES);
+        for _ in paced(LINES, LONG) {
             answer = socket.ask()?;
         }
         Ok(answer)
@@ -305,12 +308,45 @@ fn connections_survive_if_the_processors_are_busy() {
     in_parallel(|| {
         let lab = form();
         let clients = start(&lab, &LONG_CONNECTIONS);
-        let end = std::time::Instant::now() + LONG;
+        let end = Instant::now() + LONG;
         for _ in 0..48 * std::thread::available_parallelism().unwrap().get() {
-            spawn(move || while std::time::Instant::now() < end {});
+            spawn(move || while Instant::now() < end {});
         }
         lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
         assert_eq!(lost(clients, 1), []);
+    });
+}
+
+#[test]
+fn connections_survive_if_the_fence_is_late() {
+    in_parallel(|| {
+        let mut lab = form();
+        let mut tracer = lab.nodes[0].delay_thread("fence", Duration::from_millis(60));
+        switch_over(&mut lab, "standby with a late fence", 1, |lab| drop(lab.nodes[0].must(&["standby"])));
+        tracer.kill().unwrap();
+        tracer.wait().unwrap();
+    });
+}
+
+/// The pauses begin at different times between two reports, and between two renewals of the address.
+#[test]
+fn connections_survive_pauses_of_the_previous_owner_that_its_lease_outlasts() {
+    in_virtual_time(|| {
+        let lab = Lab::form_with(THREE, VIPS, |node| node.variables.push(timing::FORCE_LONG_TIMERS));
+        start_backend(lab.net, 1);
+        lab.until_settled();
+        let web = SocketAddr::new(lab.vip[0], 80);
+        let mut socket = lab.net.inside(CLIENT, move || WebSocket::connect(web)).join().unwrap().unwrap();
+
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        for millis in (1000..3000).step_by(200) {
+            sleep(Duration::from_millis(millis));
+            lab.nodes[0].signal(Signal::STOP);
+            sleep(Duration::from_millis(2300));
+            assert!(lab.net.must(1, "ip address show dev lo").contains("10.0.0.100"), "after {millis} ms");
+            lab.nodes[0].signal(Signal::CONT);
+            assert_eq!(socket.ask().map_err(|error| error.kind()), Ok("lb1".into()), "after {millis} ms");
+        }
     });
 }
 

@@ -47,7 +47,8 @@ const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 /// A previous owner gets copies of packets for this long after its release. Only its fence keeps it from routing them, and
 /// a daemon that stops removes its fence after 200 ms at the earliest.
 const COPY_TIME: Duration = Duration::from_millis(180);
-/// An owner forwards no packets to a node whose last report is older than this. Reports come every second.
+/// An owner forwards no packets to a node whose last report is older than this, and than a lease: a shorter pause
+/// of that node must cost no connection. Reports come every second.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of candidates that get an owner's connections. With all members, its traffic would grow with the cluster.
 const MAX_SUCCESSORS: usize = 4;
@@ -104,8 +105,11 @@ struct Forwarding {
 
 impl Forwarding {
     /// When this node stops forwarding packets, unless another report arrives.
-    fn ends_at(&self) -> Instant {
-        self.reported_at + REPORT_TIMEOUT
+    fn ends_at(&self, view: &View) -> Instant {
+        if self.remaining == 0 {
+            return self.reported_at + REPORT_TIMEOUT;
+        }
+        self.reported_at + REPORT_TIMEOUT.max(view.election.timers.lease)
     }
 }
 
@@ -129,6 +133,11 @@ impl Leftovers {
         self.finishing.is_some()
     }
 
+    /// Whether this node forwards packets to connections that the other one finishes.
+    pub fn is_forwarding_to(&self, node: NodeId) -> bool {
+        self.forwarding.get(&node).is_some_and(|forwarding| forwarding.remaining > 0)
+    }
+
     /// Begins to finish this node's connections. Returns false if the configuration or the host does not allow that.
     pub(super) fn begin_finishing(&mut self, is_healthy: bool, facts: &Facts, view: &View) -> bool {
         let limit = if is_healthy { facts.config.finish } else { facts.config.finish.min(UNHEALTHY_LIMIT) };
@@ -148,9 +157,9 @@ impl Leftovers {
     }
 
     /// Stops forwarding packets to nodes whose reports no longer arrive.
-    pub(super) fn expire_forwarding(&mut self, vip: VipId, outbox: &mut Outbox, now: Instant) {
+    pub(super) fn expire_forwarding(&mut self, vip: VipId, view: &View, outbox: &mut Outbox) {
         self.forwarding.retain(|to, forwarding| {
-            let continues = forwarding.ends_at() > now;
+            let continues = forwarding.ends_at(view) > view.now;
             if !continues {
                 outbox.push(Action::StopForwarding { vip, to: *to });
             }
@@ -269,7 +278,8 @@ impl Leftovers {
             Some(at) => finishing.renew_at.min(at + RESET_TIMEOUT),
             None => finishing.renew_at.min(finishing.ends_at(view)),
         });
-        Next::urgent(self.forwarding.values().map(Forwarding::ends_at).chain(finishing).min(), view.now)
+        let forwarding = self.forwarding.values().map(|forwarding| forwarding.ends_at(view));
+        Next::urgent(forwarding.chain(finishing).min(), view.now)
     }
 
     /// Called when the addresses have been added to this host. If the previous owner does not finish its connections,

@@ -138,7 +138,7 @@ impl Vip {
 
     /// Takes the next step with the connections that this node forwards, shares and finishes.
     fn step_leftovers(&mut self, view: &View, outbox: &mut Outbox) {
-        self.leftovers.expire_forwarding(self.id(), outbox, view.now);
+        self.leftovers.expire_forwarding(self.id(), view, outbox);
         if !self.is_owned_here() {
             self.leftovers.stop_sharing();
         } else if self.leftovers.is_sharing() {

@@ -13,9 +13,9 @@ use super::extras::Extras;
 use super::layout::Features;
 use super::{EventSocket, Fence, FenceEntry, FenceError, GUARD_TTL};
 use crate::engine::time::Instant;
-use crate::io::locked;
 use crate::io::sys::sockets::Ports;
 use crate::io::sys::{clock, realtime};
+use crate::io::{locked, patience};
 use haclusterd_proto::MacAddr;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -34,6 +34,8 @@ const MAX_QUEUED_COMMANDS: usize = 1280;
 const OPEN_TIMEOUT: Duration = Duration::from_millis(20);
 /// Additional time for each entry that is opened at the same time.
 const OPEN_TIMEOUT_PER_ENTRY: Duration = Duration::from_micros(100);
+/// Maximum time to wait for the fence at a handover, if the lease allows that. Giving up resets all connections.
+const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The fence's thread, or the reason why there is no fence.
 #[derive(Debug)]
@@ -152,7 +154,7 @@ impl FenceThread {
         {
             return Ok(true);
         }
-        if let Ok(Ok(outcome)) = tokio::time::timeout(max_wait, answer).await {
+        if let Ok(Ok(outcome)) = patience::timeout(max_wait, answer).await {
             return outcome.map(|()| true).map_err(|error| error.to_string());
         }
         self.counters.failures.fetch_add(1, Ordering::Relaxed);
@@ -201,9 +203,29 @@ impl FenceThread {
     /// Returns true if the fence does that now.
     pub async fn finish(&self, fence_entries: Vec<FenceEntry>) -> bool {
         let (sender, answer) = oneshot::channel();
-        let max_wait = timeout_for(&fence_entries);
-        self.queue(Some(sender), move |fence| fence.finish(&fence_entries))
-            && matches!(tokio::time::timeout(max_wait, answer).await, Ok(Ok(Ok(()))))
+        let max_wait = self.finish_timeout(&fence_entries);
+        if !self.queue(Some(sender), move |fence| fence.finish(&fence_entries)) {
+            return false;
+        }
+
+        let Ok(outcome) = patience::timeout(max_wait, answer).await else {
+            self.counters.failures.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(
+                "connections are reset instead of finished: the fence was not updated within {} ms",
+                max_wait.as_millis()
+            );
+            return false;
+        };
+        matches!(outcome, Ok(Ok(())))
+    }
+
+    /// The core thread sends no adverts while it waits. So it spends at most a quarter of the remaining lease, and does
+    /// not spend that again on a thread that is still stuck.
+    fn finish_timeout(&self, fence_entries: &[FenceEntry]) -> Duration {
+        let now = clock::now();
+        let remaining = fence_entries.iter().map(|entry| entry.until.since(now)).min().unwrap_or_default();
+        let affordable = FINISH_TIMEOUT.min(remaining / 4).saturating_sub(self.busy_for(now));
+        affordable.max(timeout_for(fence_entries))
     }
 
     /// See [`Fence::extend_finish`]. Does not wait.
@@ -262,7 +284,7 @@ impl FenceThread {
     pub async fn silence(&self, addrs: Vec<IpAddr>) -> bool {
         let (sender, answer) = oneshot::channel();
         self.queue(Some(sender), move |fence| fence.close(&addrs))
-            && matches!(tokio::time::timeout(OPEN_TIMEOUT, answer).await, Ok(Ok(Ok(()))))
+            && matches!(patience::timeout(OPEN_TIMEOUT, answer).await, Ok(Ok(Ok(()))))
     }
 
     /// See [`Fence::release`].

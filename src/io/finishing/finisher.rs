@@ -30,6 +30,8 @@ pub(crate) struct Finisher {
     to_move: BTreeMap<VipId, Vec<IpAddr>>,
     /// VIPs whose addresses are on the loopback interface, and when they were last renewed.
     moved: BTreeMap<VipId, Instant>,
+    /// Until when the fence lets their connections pass.
+    until: Instant,
     /// VIPs whose many connections are being reset, and since when.
     resetting: BTreeMap<VipId, Instant>,
     /// The addresses that were ever removed. The daemon can end before the thread has reset their connections.
@@ -43,6 +45,7 @@ impl Finisher {
             loopback_arp: LoopbackArp::default(),
             to_move: BTreeMap::new(),
             moved: BTreeMap::new(),
+            until: Instant::default(),
             resetting: BTreeMap::new(),
             removed: BTreeSet::new(),
         }
@@ -143,6 +146,7 @@ impl Finisher {
                 && let Some(vip) = interfaces.vip(*id)
                 && let Some(next_hops) = interfaces.next_hops(vip)
             {
+                self.until = *until;
                 finished.push((*id, interfaces.fence_entries_of(vip, *until), next_hops));
             } else {
                 others.push(*id);
@@ -195,7 +199,7 @@ impl Finisher {
         self.loopback_arp.silence(interfaces.fenced_links());
         let now = clock::now();
         self.moved.extend(to_move.keys().map(|id| (*id, now)));
-        let failed = installer.move_to_loopback(to_move, interfaces).await;
+        let failed = installer.move_to_loopback(to_move, self.until, interfaces).await;
         if failed.is_empty() {
             return Vec::new();
         }
@@ -223,6 +227,7 @@ impl Finisher {
 
     /// Lets this host finish connections until then.
     pub async fn extend(&mut self, until: Instant, installer: &Installer, interfaces: &Interfaces) {
+        self.until = until;
         installer.fence.extend_finish(until);
         let now = clock::now();
         let mut due = Vec::new();
@@ -232,7 +237,7 @@ impl Finisher {
                 due.push(*id);
             }
         }
-        installer.renew_on_loopback(&due, interfaces).await;
+        installer.renew_on_loopback(&due, until, interfaces).await;
     }
 
     /// This node owns the VIP, so its addresses must not move to the loopback interface.

@@ -34,6 +34,8 @@ pub(crate) struct InstallRequest {
 
 /// Lifetime in seconds of addresses on the loopback interface, with which this host finishes connections or is a real server.
 const LOOPBACK_LIFETIME: u32 = 3;
+/// Maximum time that a long lease adds to that. The fence's guard must outlast the address.
+const MAX_EXTRA_LIFETIME: Duration = Duration::from_secs(7);
 /// Minimum lifetime of an address that the fence guards. It outlasts a renewal that waits for the kernel's RTNL lock.
 const FENCED_LIFETIME: Duration = Duration::from_secs(3);
 /// Metric of the kernel's route to the subnet of an IPv4 address with `real_prefix`. The host's own routes are preferred.
@@ -264,14 +266,19 @@ impl Installer {
     }
 
     /// Moves these VIPs' addresses to the loopback interface, where they stay while [`Installer::renew_on_loopback`]
-    /// is called. Returns the VIPs for which that has failed.
+    /// is called. `until`: when the fence ends their connections. Returns the VIPs for which that has failed.
     pub async fn move_to_loopback(
         &mut self,
         vips: BTreeMap<VipId, Vec<IpAddr>>,
+        until: Instant,
         interfaces: &Interfaces,
     ) -> Vec<VipId> {
         let request = |addrs: &Vec<IpAddr>| AddressRequest {
-            addresses: loopback_addresses(addrs.iter().copied(), &interfaces.operator_copies),
+            addresses: loopback_addresses(
+                addrs.iter().copied(),
+                &interfaces.operator_copies,
+                finishing_lifetime(until),
+            ),
             present: false,
         };
         let requests: Vec<AddressRequest> = vips.values().map(request).collect();
@@ -304,9 +311,13 @@ impl Installer {
     }
 
     /// Renews the addresses of those of these VIPs that are on the loopback interface.
-    pub async fn renew_on_loopback(&self, ids: &[VipId], interfaces: &Interfaces) {
+    pub async fn renew_on_loopback(&self, ids: &[VipId], until: Instant, interfaces: &Interfaces) {
         let request = |id: &VipId| AddressRequest {
-            addresses: loopback_addresses(self.addresses_of(*id).into_iter(), &interfaces.operator_copies),
+            addresses: loopback_addresses(
+                self.addresses_of(*id).into_iter(),
+                &interfaces.operator_copies,
+                finishing_lifetime(until),
+            ),
             present: true,
         };
         let requests: Vec<_> = ids.iter().filter(|id| self.is_on_loopback(**id)).map(request).collect();
@@ -335,7 +346,7 @@ impl Installer {
         if self.copies.is_empty() {
             return Ok(());
         }
-        let addresses = loopback_addresses(self.copies.iter().copied(), &BTreeSet::new());
+        let addresses = loopback_addresses(self.copies.iter().copied(), &BTreeSet::new(), LOOPBACK_LIFETIME);
         let present = addresses.iter().all(|address| self.prefixes.is_ours((LOOPBACK, address.net)));
         let results = self.kernel.keep(&[AddressRequest { addresses, present }]).await;
         results.and_then(|all| all.into_iter().collect()).map_err(|error| error.to_string())
@@ -545,13 +556,22 @@ impl Installer {
     }
 }
 
+/// Lifetime in seconds of an address whose connections the fence lets pass until then, even if the daemon pauses.
+fn finishing_lifetime(until: Instant) -> u32 {
+    LOOPBACK_LIFETIME + until.since(clock::now()).min(MAX_EXTRA_LIFETIME).as_secs() as u32
+}
+
 /// Addresses for the loopback interface, except those that an operator has added there.
-fn loopback_addresses(addrs: impl Iterator<Item = IpAddr>, except: &BTreeSet<IpAddr>) -> Vec<Address> {
+fn loopback_addresses(
+    addrs: impl Iterator<Item = IpAddr>,
+    except: &BTreeSet<IpAddr>,
+    valid_for: u32,
+) -> Vec<Address> {
     let address = |addr: IpAddr| Address {
         ifindex: LOOPBACK,
         net: addr.into(),
         label: None,
-        valid_for: LOOPBACK_LIFETIME,
+        valid_for,
         only: false,
         real_server: false,
         metric: None,
