@@ -261,6 +261,13 @@ impl VipAddresses {
         self.shortened = true;
     }
 
+    /// Makes the next renewal of the addresses due.
+    pub(crate) fn renew_now(&mut self, now: Instant) {
+        if let State::Held { refresh_at, .. } = &mut self.state {
+            *refresh_at = now;
+        }
+    }
+
     /// Processes the kernel's answer to [`AddressAction::Install`]. Returns true if the addresses have just been
     /// added.
     pub fn installed(&mut self, ok: bool, renew: Duration, now: Instant) -> bool {

@@ -4,7 +4,7 @@ use crate::lab::{self, Observation};
 use crate::net::Net;
 use crate::node::{Node, own_program};
 use crate::rival::{Keepalived, VIP};
-use crate::{in_parallel, timing};
+use crate::{in_parallel, timed, timing};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
@@ -395,7 +395,7 @@ fn sync_group_follows_the_link_of_an_address() {
 
 #[test]
 fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
-    in_parallel(|| {
+    timed(|| {
         let site = Site::new(2);
         for (host, priority) in [(1, 150), (2, 100)] {
             let [told, fail] = ["told", "fail"].map(|name| site.path(host, name).display().to_string());
@@ -417,7 +417,8 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
                 instance("B", 51, priority, "10.0.0.100/24", &tracks),
             );
             // The master must start again within three advert intervals, also if the machine stalls.
-            site.start(host, &conf.replace("advert_int 1", "advert_int 2"));
+            let interval = if timing::is_patient() { "advert_int 2" } else { "advert_int 1" };
+            site.start(host, &conf.replace("advert_int 1", interval));
             // Else the backup could be master for a moment, and its scripts could report that late.
             site.until_vip_on(1);
         }

@@ -159,6 +159,26 @@ fn restart_keeps_the_master_without_a_failed_request() {
     });
 }
 
+#[test]
+fn restart_may_take_three_intervals_also_if_an_advert_is_nearly_due() {
+    in_virtual_time(|| {
+        let mut pair = Pair::form(keepalived, V2, 150, 100);
+        pair.until_on(HACLUSTERD);
+        let seen = pair.observe("slow restarts", SECOND, |pair| {
+            // Each start begins an interval.
+            for tenths in [1, 4, 9] {
+                sleep(V2.interval() + V2.interval() * tenths / 10);
+                pair.haclusterd.signal(Signal::USR2);
+                sleep(V2.interval() * 27 / 10);
+                pair.haclusterd.reap();
+                pair.haclusterd.start();
+            }
+        });
+        assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[HACLUSTERD][..], 0), "{seen:?}");
+        assert!(seen.gap() < SECOND / 10 && seen.holding.unowned.is_zero(), "{seen:?}");
+    });
+}
+
 /// The other router is stopped, because it would ignore adverts with other addresses.
 #[test]
 fn reload_that_changes_addresses_or_checks_keeps_the_master() {
@@ -191,7 +211,12 @@ fn reload_that_changes_addresses_or_checks_keeps_the_master() {
             assert_eq!(all.iter().copied().filter(has).collect::<Vec<_>>(), installed, "{case}: {shown}");
             assert!(shown.contains(&format!(" {place}\\")), "{case}: {shown}");
         }
-        assert!(!pair.haclusterd.log().contains("another program removed"), "{}", pair.haclusterd.log());
+
+        let log = pair.haclusterd.log();
+        for line in log.lines().filter(|line| line.contains("another program")) {
+            // These warnings count milliseconds.
+            assert!(timing::is_patient() && line.contains("ruleset locked"), "{log}");
+        }
     });
 }
 

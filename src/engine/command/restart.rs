@@ -9,7 +9,7 @@ pub use crate::interface::SavedState;
 
 use crate::event::Notice;
 use crate::time::Instant;
-use crate::{Action, Engine};
+use crate::{Action, Engine, Parts};
 use haclusterd_proto::control::Mode;
 use haclusterd_proto::{Term, VipId};
 use serde::{Deserialize, Serialize};
@@ -86,6 +86,8 @@ impl Engine {
         for vip in self.vips.change_all() {
             vip.leftovers.abort_finishing(vip.id(), &mut self.outbox);
         }
+        let Parts { view, vips, routers, outbox } = self.parts(now);
+        routers.prepare_restart(&view, vips, outbox);
         self.outbox.push(Action::Exit);
     }
 

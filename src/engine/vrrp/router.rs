@@ -224,6 +224,11 @@ impl Router {
         }
     }
 
+    /// Lets a master send its next advert now, unless another router may have taken over already.
+    pub(super) fn advertise_early(&mut self, now: Instant) -> Option<Send> {
+        (now < self.until()?).then(|| self.advertise(now))
+    }
+
     fn advertise(&mut self, now: Instant) -> Send {
         self.advertised_at = now;
         self.timer = Some(now + self.settings.interval);

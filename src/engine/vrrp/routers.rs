@@ -259,6 +259,24 @@ impl VirtualRouters {
         self.probe(vips, outbox, now);
     }
 
+    /// Lets each master send a last advert and renew its addresses, so that the next incarnation has three whole intervals.
+    pub fn prepare_restart(&mut self, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
+        for router in &mut self.list {
+            if !router.used(vips).addresses.is_held() {
+                continue;
+            }
+            let Some(advert) = router.router.advertise_early(view.now) else { continue };
+            router.send(Some(advert), outbox);
+
+            let Some(until) = router.router.until() else { continue };
+            let interval = router.renewal_interval(view);
+            let addresses = &mut router.used_mut(vips).addresses;
+            addresses.renew_now(view.now);
+            let actions = addresses.follow(Target::Held(until), interval, view.now);
+            outbox.change_addresses(router.id(), Term::default(), Duration::ZERO, actions);
+        }
+    }
+
     /// Lets each master ask whether another host has its addresses. The regular adverts wake this node often enough for that.
     fn probe(&mut self, vips: &Vips, outbox: &mut Outbox, now: Instant) {
         let longest = PROBE_INTERVAL * u32::try_from(self.list.len()).unwrap_or(u32::MAX);
