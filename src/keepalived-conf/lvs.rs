@@ -19,6 +19,8 @@ pub enum Form {
     /// A time between these two, in seconds. In a `bfd_instance`, in milliseconds.
     Time(f64, f64),
     Boolean,
+    /// Exactly one word.
+    Word,
     /// At least one word.
     Words,
     /// Any number of words.
@@ -78,7 +80,7 @@ const SERVER: Table = &[
     ("ha_suspend", OptionalWords),
     ("smtp_alert", Boolean),
     ("virtualhost", Words),
-    ("snmp_name", Words),
+    ("snmp_name", Form::Word),
     ("omega", OptionalWords),
     ("quorum", Number(1, i32::MAX as i64)),
     ("hysteresis", INT),
@@ -103,7 +105,7 @@ const REAL: Table = &[
     ("lthreshold", INT),
     ("smtp_alert", Boolean),
     ("virtualhost", Words),
-    ("snmp_name", Words),
+    ("snmp_name", Form::Word),
     ("inhibit_on_failure", Boolean),
 ];
 
@@ -177,6 +179,12 @@ pub fn server(s: &Statement, findings: &mut Findings) -> Option<VirtualServer> {
     let mut server =
         VirtualServer { at: s.at.clone(), target, settings: Settings::new(), real_servers: Vec::new() };
     for inner in s.inner() {
+        let needs_sorry_server = matches!(&*inner.key, "sorry_server_inhibit" | "sorry_server_lvs_method");
+        if needs_sorry_server && !server.settings.contains_key("sorry_server") {
+            let what = format!("{} has no sorry_server above it", inner.key);
+            invalid(findings, inner, what, "move it below one, or remove it; keepalived ignores it here");
+        }
+
         match inner.key.as_str() {
             "real_server" if check_block(inner, true, findings) => {
                 server.real_servers.extend(real(inner, findings))
@@ -205,9 +213,6 @@ fn report_missing(server: &VirtualServer, s: &Statement, findings: &mut Findings
     }
     if !has(&["lvs_sched"]) {
         report("lvs_sched", "write it; keepalived uses wlc");
-    }
-    if !has(&["sorry_server"]) && has(&["sorry_server_inhibit", "sorry_server_lvs_method"]) {
-        report("sorry_server", "add it, or remove the other sorry_server keywords");
     }
     match server.target {
         Target::Address(_, port) => check_ports(server, port, findings),
@@ -389,7 +394,12 @@ fn value(form: Form, s: &Statement, findings: &mut Findings) -> Option<Value> {
         Number(min, max) => number(findings, s, min..=max).map(Value::Number),
         Time(min, max) => seconds(findings, s, min..=max).map(Value::Time),
         Boolean => boolean(findings, s).map(Value::Boolean),
-        OptionalWords => Some(words()),
+        Form::Word if s.args.len() != 1 => {
+            let what = format!("{}: expected one word, got {}", s.key, s.args.len());
+            invalid(findings, s, what, "write one, or put several in quotes");
+            None
+        }
+        Form::Word | OptionalWords => Some(words()),
         Words => text(findings, s).map(|_| words()),
         OneOf(known) => {
             let word = text(findings, s)?;

@@ -72,6 +72,7 @@ pub fn model(mut statements: Vec<Statement>, findings: &mut Findings) -> Model {
             _ => tracking::tracker(&mut model, statement, findings),
         }
     }
+    check_track_groups(&statements, findings);
     check_references(&mut model, findings);
     model
 }
@@ -103,6 +104,36 @@ fn single_name<'s>(statement: &'s Statement, findings: &mut Findings) -> Option<
         return None;
     }
     name(statement, findings)
+}
+
+/// Checks that each `track_group` has a name, and that static addresses, routes and rules only name one above them.
+fn check_track_groups(statements: &[Statement], findings: &mut Findings) {
+    let mut names = BTreeSet::new();
+    for statement in statements {
+        match (statement.key.as_str(), statement.arg(0)) {
+            ("track_group", Some(name)) => _ = names.insert(name),
+            ("track_group", None) => {
+                invalid(
+                    findings,
+                    statement,
+                    "track_group has no name",
+                    "write one after it, or remove the block",
+                );
+            }
+            ("static_ipaddress" | "static_routes" | "static_rules", _) => {
+                for line in statement.inner() {
+                    if let Some(at) = line.args.iter().position(|word| word.text == "track_group")
+                        && let Some(name) = line.arg(at + 1)
+                        && !names.contains(name)
+                    {
+                        let what = format!("track_group {name} is not defined above");
+                        invalid(findings, line, what, "correct the name, or remove both words");
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
 }
 
 /// Checks names that refer to other blocks, and removes invalid members from sync groups.

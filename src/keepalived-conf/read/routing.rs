@@ -139,6 +139,18 @@ impl<'s> Line<'s> {
         Some(net.to_string())
     }
 
+    /// Rejects the line if the value is not an address.
+    fn check_address(&mut self, word: &str, value: &str) {
+        if self.net(value).is_none() {
+            self.reject(format!("expected an IP address after {word}, got {value}"));
+        } else if value.contains('/') {
+            self.report(
+                format!("{word} {value} has a prefix length"),
+                "remove it; keepalived ignores the line",
+            );
+        }
+    }
+
     /// `None`: the line was rejected.
     fn finish(self, words: Vec<String>) -> Option<RoutingEntry> {
         let is_tracked = self.statement.args.iter().all(|word| word.text != "no_track");
@@ -176,6 +188,7 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
                 line.report(what, "write via, or a nexthop for each gateway");
                 let gateway = line.value(word);
                 if word == "gw" {
+                    line.check_address(word, gateway);
                     rest.extend(["via".to_owned(), gateway.to_owned()]);
                 } else {
                     let what = format!("the second gateway {gateway} is left out");
@@ -194,7 +207,7 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
                 if value == "inet" || value == "inet6" {
                     value = line.value(word);
                 }
-                line.net(value);
+                line.check_address(word, value);
                 rest.extend([word.to_owned(), value.to_owned()]);
             }
             _ => match ROUTE.iter().find(|(keyword, ..)| *keyword == word) {
@@ -207,6 +220,9 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
                     }
                     if *is_number {
                         line.check_number(word, value);
+                    }
+                    if word == "src" {
+                        line.check_address(word, value);
                     }
                     has_dev |= *translated == "dev" && !after_nexthop;
                     value = value.trim();

@@ -307,3 +307,36 @@ fn addresses_beyond_the_limits_are_left_out() {
     let text = format!("{INSTANCE} virtual_ipaddress_excluded {{\n{} }}\n}}\n", addresses(1, 70));
     check(&text, Mode::Vrrp, &["10.0.0.65 and those after it are left out"], &["10.0.0.64/32"]);
 }
+
+#[test]
+fn static_route_with_an_invalid_address_is_left_out() {
+    for word in ["via", "gw", "src"] {
+        let text = format!("static_routes {{\n 10.8.0.0/16 dev eth0 {word} -1\n}}\n{INSTANCE}}}");
+        let (findings, toml) = translate(&text, Mode::Vrrp);
+
+        assert!(findings.contains(&format!("k.conf:2: expected an IP address after {word}")), "{findings}");
+        assert!(toml.contains("192.0.2.100") && !toml.contains("10.8.0.0"), "{toml}");
+    }
+}
+
+#[test]
+fn track_group_needs_a_name_and_a_definition() {
+    let text = format!(
+        "track_group {{\n}}\nstatic_routes {{\n 10.8.0.0/16 dev eth0 track_group G\n}}\n{INSTANCE}}}"
+    );
+    let findings = ["k.conf:1: track_group has no name", "k.conf:4: track_group G is not defined above"];
+    check(&text, Mode::Vrrp, &findings, &["10.8.0.0/16"]);
+}
+
+#[test]
+fn lines_of_a_virtual_server_that_keepalived_ignores_are_reported() {
+    for (line, finding) in [
+        ("snmp_name a b", "k.conf:2: snmp_name: expected one word, got 2"),
+        ("sorry_server_inhibit", "k.conf:2: sorry_server_inhibit has no sorry_server above it"),
+        ("sorry_server_lvs_method DR", "k.conf:2: sorry_server_lvs_method has no sorry_server above it"),
+    ] {
+        let servers = "sorry_server 10.0.0.9 80\n real_server 10.0.0.1 80 {\n }";
+        let text = format!("virtual_server 192.0.2.100 80 {{\n {line}\n {servers}\n}}\n{INSTANCE}}}");
+        check(&text, Mode::Vrrp, &[finding], &["10.0.0.9"]);
+    }
+}
