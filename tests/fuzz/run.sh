@@ -8,6 +8,8 @@ cargo fuzz --version >/dev/null 2>&1 || cargo install --locked cargo-fuzz
 # Allows the unstable compiler options that cargo-fuzz needs, also with a stable compiler.
 export RUSTC_BOOTSTRAP=1
 found=$PWD/target/fuzz
+# The same versions of the crates as in the program. Cargo adds those of the fuzzer.
+cp Cargo.lock tests/fuzz/Cargo.lock
 cargo fuzz build --fuzz-dir tests/fuzz --target-dir "$found/build" guided
 program=$(find "$found/build" -path '*/release/guided' -type f)
 
