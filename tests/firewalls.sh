@@ -33,7 +33,7 @@ if [ -z "${RECIPE_INSIDE-}" ]; then
     done
     exit $faults
 fi
-firewall=$3 ports=(80) client_port=20000
+firewall=$3 ports=(80) client_port=20000 reused_port=none
 mount -t overlay -o "lowerdir=$programs/usr:/usr" overlay /usr
 enter_lab
 # This client's neighbor entry for the VIP never changes by itself.
@@ -55,7 +55,7 @@ prepare() {
     rm -rf "$1"/etc/{firewalld,ufw,docker}
     cp -a /run/programs/etc/{firewalld,ufw,default} "$1/etc"
     echo "$1" >"$1/var/www/index.html"
-    truncate -s 4M "$1/var/www/slow"
+    for seconds in 4 12; do truncate -s ${seconds}M "$1/var/www/slow-$seconds"; done
     echo 'pid /run/nginx.pid; events {} http { server { listen 80; root /var/lib/www; limit_rate 1m; } }' >"$1/etc/nginx/nginx.conf"
     quietly_at "$1" nginx
 }
@@ -162,18 +162,20 @@ settle() {
 # A node to which the VIP was moved takes it back after a failure.
 status_names_the_holder() { status_has lb1 ".vips[0] | .owner == \"$(holders $vip)\" and .owner == (.moved_to // .owner)"; }
 
-# Starts ten downloads of 4 s each. Their ports begin at `client_port`, and no earlier download has used them.
+# start_downloads SECONDS: starts ten downloads. Their ports begin at `client_port`, and no earlier download has used them.
 start_downloads() {
     rm -f download-*
-    ip netns exec client curl -s --parallel --parallel-immediate --max-time 10 -o 'download-#1' -w '%{exitcode}\n' \
-        --local-port $client_port-$((client_port + 99)) "$vip/slow?[0-9]" >downloaded 2>/dev/null &
+    ip netns exec client curl -s --parallel --parallel-immediate --max-time $(($1 + 6)) -o 'download-#1' -w '%{exitcode} %{local_port}\n' \
+        --local-port $client_port-$((client_port + 99)) "$vip/slow-$1?[0-9]" >downloaded 2>/dev/null &
     downloads=$! client_port=$((client_port + 100))
     for i in {0..9}; do wait_for test -s "download-$i"; done
 }
+all_downloads_exceed() { [ -z "$(find download-* ! -size "+$1")" ]; }
 # downloads_end_with EXIT_CODE STEP. For curl, 56 is a reset and 28 a timeout.
 downloads_end_with() {
     wait $downloads || true
-    [ "$(sort -u downloaded)" = "$1" ] || fault "$2: curl's exit codes are $(xargs <downloaded), expected $1"
+    [ "$(grep -vx "28 $reused_port" downloaded | cut -d ' ' -f 1 | sort -u)" = "$1" ] ||
+        fault "$2: curl's exit codes and ports are $(xargs <downloaded), expected $1"
 }
 
 # failover SIGNAL: the owner's daemon gets the signal. Its host must fall silent while it still has the address.
@@ -182,7 +184,9 @@ failover() {
     old=$(holders $vip)
     ip -n stale neighbor replace $vip dev eth0 lladdr "$(ip -n "$old" -j link show eth0 | jq -r '.[0].address')"
     for port in "${ports[@]}"; do wait_for answers stale "$port" "$old"; done
-    start_downloads
+    start_downloads 12
+    # The next owner only knows connections that are 3 s old. nginx sends 1 MB at the start of each second.
+    wait_for all_downloads_exceed 4M
     signal "$old" "$1" '^haclusterd run'
     # The address must outlast the lease, so that only the fence can silence the host.
     ip -n "$old" address change $vip/32 dev eth0 valid_lft 4 preferred_lft 4
@@ -233,7 +237,7 @@ for host in "$owner" $(running_hosts | grep -vx "$owner"); do "${firewall}_steps
 say "$firewall: planned moves with open downloads"
 for _ in 1 2 3; do
     next=$(other_than "$(holders $vip)")
-    start_downloads
+    start_downloads 4
     requests $vip
     at lb1 haclusterd move $vip "$next"
     downloads_end_with 0 "move to $next"
@@ -248,6 +252,8 @@ failover STOP
 failover KILL
 
 say "$firewall: a failover to a host that has just closed a connection from the same client port"
+# That one client may get no reset (docs/reference/vips.md). All others must.
+reused_port=$client_port
 for host in lb1 lb2; do
     # A host that has just handed the VIP over refuses it for a moment.
     within 5 at lb1 haclusterd move $vip $host
