@@ -22,6 +22,8 @@ use haclusterd_proto::join::{self, JoinRefusal, JoinReply, JoinRequest, Welcome}
 use haclusterd_proto::key::PublicKey;
 use haclusterd_proto::member::{CheckState, MemberRecord, SignedRecord};
 use haclusterd_proto::packet::{Entry, Have, List, Packet};
+use haclusterd_proto::reach::{Access, PortTest, Reach, Serving};
+use haclusterd_proto::readiness::{Readiness, RouterRank};
 use haclusterd_proto::service::Protocol;
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::token::{Token, TokenId, TokenRecord};
@@ -129,6 +131,33 @@ fn answers() -> impl Iterator<Item = Message> {
     })
 }
 
+fn reports() -> [Message; 4] {
+    let vip = VipId(1);
+    let socket = address("10.0.0.11:443");
+    let mac = MacAddr([2, 3, 4, 5, 6, 7]);
+    let accesses = [Access::Silent, Access::Dropped, Access::Refused, Access::NotListening, Access::Accepted];
+    let servings = [Serving::Watching, Serving::Yes, Serving::Doubtful, Serving::No];
+
+    [
+        Message::Reach(Reach {
+            incarnation: Incarnation(2),
+            addresses: vec![(socket.ip(), 24)],
+            tests: accesses.map(|access| PortTest { node: A, socket, access }).into(),
+            vips: servings.map(|serving| (vip, serving)).into(),
+            links_down: vec![VipId(3)],
+            is_fenced: true,
+        }),
+        Message::Release(Release { vips: vec![(vip, Term(2))], cause: "standby".into(), is_outranked: true }),
+        Message::Readiness(Readiness {
+            misses_gateway: true,
+            answers: vec![vip],
+            routers: vec![(VipId(2), RouterRank { priority: Some(150), address: Some(socket.ip()) })],
+            macs: vec![mac],
+        }),
+        Message::Overrule(vip, mac),
+    ]
+}
+
 fn add_packets(examples: &mut Examples) {
     let (vip, client, server) = (VipId(1), address("192.0.2.1:50000"), address("10.0.0.100:443"));
     let balanced = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(|protocol| Connection {
@@ -180,7 +209,7 @@ fn add_packets(examples: &mut Examples) {
         }),
         Message::RelayedMove(B, Move { vip, to: Some(A), for_s: Some(2) }),
     ];
-    for message in messages.into_iter().chain(answers()) {
+    for message in messages.into_iter().chain(answers()).chain(reports()) {
         let name = match message {
             Message::Advert(_) => "advert",
             Message::Answer(_) => "answer",

@@ -36,7 +36,7 @@ wait_for() {
 }
 start() { at "$1" run "${@:2}" >>"/run/lb$1.log" 2>&1 & }
 is_stopped() { [ -z "$(ip netns pids "lb$1")" ]; }
-stop() { ip netns pids "lb$1" | xargs -r kill; wait_for is_stopped "$1"; }
+stop() { ip netns pids "lb$1" | xargs -r kill "-${2:-TERM}"; wait_for is_stopped "$1"; }
 shows() { { at "$1" status -o json || true; } | tr -d ' \n' | grep "$2"; }
 
 create() {
@@ -55,9 +55,10 @@ join() {
     wait_for shows "$1" "\"voters_in_contact\":$3"
     wait_for at 1 status
 }
+# finish [SIGNAL]
 finish() {
     at 1 status -o json >"$out/$cluster/status.json" || true
-    for n in 4 3 2 1; do stop $n; done
+    for n in 4 3 2 1; do stop $n "$@"; done
     date +%s >"$out/$cluster/time"
 }
 
@@ -83,7 +84,9 @@ at 1 token revoke "$(at 1 token create --quiet | rev | cut -d. -f2 | rev)" >/dev
 stop 2
 wait_for shows 1 '"members_alive":3'
 at 1 vip add 10.0.0.102/24 --name db >/dev/null
-finish
+for n in 1 3 4; do wait_for grep -F 10.0.0.102 "$out/four/lb$n/state/settings.json"; done
+# In a clean stop, voters would yield their votes, and the files would no longer match status.json.
+finish KILL
 
 cluster=keepalived
 mkdir -p "$out/keepalived/lb1"

@@ -13,6 +13,7 @@ use std::time::Duration;
 /// Where `tests/released/build.sh` keeps them, whatever cargo's target directory is.
 const A03B87D: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/a03b87d/haclusterd");
 const C6F502C: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/c6f502c/haclusterd");
+const OF_1D7C95E: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/1d7c95e/haclusterd");
 const SECOND: Duration = Duration::from_secs(1);
 /// A failover of one release takes at most the lease of 500 ms.
 const MAX_GAP: Duration = Duration::from_millis(600);
@@ -122,6 +123,7 @@ macro_rules! cases_of_each_release {
 cases_of_each_release! {
     a03b87d: A03B87D, "0.1.0";
     c6f502c: C6F502C, "0.1.0+c6f502c";
+    of_1d7c95e: OF_1D7C95E, "0.2.0+1d7c95e";
 }
 
 #[test]
