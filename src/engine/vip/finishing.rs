@@ -42,6 +42,8 @@ const SHUTDOWN_LIMIT: Duration = Duration::from_secs(5);
 const IDLE_TIME: Duration = Duration::from_millis(600);
 /// The time for finishing connections is extended at least this often.
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time that the fence gets to open again after a pause of this node. Until then, it may drop resets.
+const REOPEN_TIME: Duration = Duration::from_millis(50);
 /// Maximum time that the kernel gets to reset the connections that are left.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 /// A previous owner gets copies of packets for this long after its release. Only its fence keeps it from routing them, and
@@ -88,6 +90,9 @@ struct Finishing {
     reported_to: Option<(NodeId, Term, Incarnation)>,
     /// When the connections that were left were reset.
     reset_at: Option<Instant>,
+    /// No connection is reset before this time. No rule of the ownership protocol depends on it.
+    #[serde(skip)]
+    reopened_at: Instant,
     /// The last [`Action::ResetStale`]. No decision depends on it.
     #[serde(skip)]
     stale: Option<Stale>,
@@ -116,7 +121,7 @@ impl Forwarding {
 impl Finishing {
     /// When the connections that are left are reset.
     fn ends_at(&self, view: &View) -> Instant {
-        idle_reset_at(view).map_or(self.ends_at, |at| self.ends_at.min(at + IDLE_TIME))
+        idle_reset_at(view).map_or(self.ends_at, |at| self.ends_at.min(at + IDLE_TIME)).max(self.reopened_at)
     }
 }
 
@@ -151,6 +156,7 @@ impl Leftovers {
             remaining: None,
             reported_to: None,
             reset_at: None,
+            reopened_at: view.now,
             stale: None,
         });
         true
@@ -189,9 +195,17 @@ impl Leftovers {
         let (Some(until), false) = (conditions.contact_until, is_done || is_reset) else {
             return self.end_finishing(&finishing, facts, outbox, now);
         };
+
+        let interval = (view.election.renewal_timers().lease / 4).min(MAX_RENEWAL_INTERVAL);
+        if now > finishing.renew_at + interval {
+            finishing.reopened_at = now + REOPEN_TIME.min(interval);
+        }
+        let is_open = finishing.reopened_at <= now;
+
         let is_late = idle_reset_at(view).is_some_and(|at| at <= now);
         let stale = is_late.then_some(Stale::Idle).or(conditions.is_down.then_some(Stale::Unread));
-        if let Some(which) = stale.filter(|which| finishing.stale.replace(*which) != Some(*which)) {
+        if let Some(which) = stale.filter(|which| is_open && finishing.stale.replace(*which) != Some(*which))
+        {
             outbox.push(Action::ResetStale { vip, which });
         }
         if finishing.ends_at(view) <= now && finishing.reset_at.is_none() {
@@ -199,7 +213,7 @@ impl Leftovers {
             outbox.push(Action::ResetConnections { vip, until: None });
         }
         if finishing.renew_at <= now {
-            finishing.renew_at = now + (view.election.renewal_timers().lease / 4).min(MAX_RENEWAL_INTERVAL);
+            finishing.renew_at = if is_open { now + interval } else { finishing.reopened_at };
             outbox.push(Action::ExtendFinish(until));
         }
         if let Some((owner, term)) = facts.owning_peer(view)

@@ -216,7 +216,8 @@ impl FenceThread {
             );
             return false;
         };
-        matches!(outcome, Ok(Ok(())))
+        // `Late`: the addresses take no new connections, and their old ones continue with the next renewal.
+        matches!(outcome, Ok(Ok(()) | Err(FenceError::Late { .. })))
     }
 
     /// The core thread sends no adverts while it waits. So it spends at most a quarter of the remaining lease, and does
