@@ -224,6 +224,7 @@ mod tests {
                       [[hook]]\nname = 'b'\nwebhook = 'https://S3CR:S3CR@h?S3CR'\nheaders = { a = 'S3CR' }\nproxy = 'u:S3CR@p:1'\n\
                       [[check]]\nkind = 'nginx'\nurl = 'http://[::1]/up?S3CR'\nstub_status = 'http://[::1]?k=S3CR'\n\
                       [mail]\nserver = 'h:25'\nfrom = 'a@b'\nto = 'c@d'\nusername = 'u'\npassword = 'S3CR'\n\
+                      [[vrrp]]\nvrid = 1\nversion = 2\naddresses = ['10.0.0.8']\npassword = 'S3CR'\n\
                       [[service]]\nname = 's'\naddresses = ['10.0.0.9:80']\nmethod = 'dr'\n[[service.server]]\naddress = '10.0.0.7:80'\n\
                       [[service.check]]\nkind = 'http'\nurl = '/up?S3CR'\n";
         let config = parse(tables).unwrap();

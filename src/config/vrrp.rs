@@ -1,5 +1,6 @@
 //! `[[vrrp]]`: virtual routers that work with keepalived and hardware.
 
+use super::secret::Secret;
 use super::{Address, Vip};
 use crate::engine::health::Track;
 use crate::engine::routers::UnicastPeer;
@@ -30,7 +31,7 @@ pub struct Vrrp {
     /// `state = "master"`: at start, this node waits only one advert interval for another master, not three.
     pub eager: bool,
     /// Version 2 only.
-    pub password: Option<String>,
+    pub password: Option<Secret>,
     /// The password is the key of an authentication header. Otherwise it is sent unencrypted.
     pub ah: bool,
     /// Authentication as in keepalived 2.4, for both versions and both address families.

@@ -156,7 +156,7 @@ mod tests {
             ("HACLUSTERD_CHECK_URL", "http://127.0.0.1/"),
         ];
         let config = config(&variables);
-        assert_eq!(config.routers[0].password.as_deref(), Some("12345678"));
+        assert_eq!(config.routers[0].password, Some("12345678".into()));
         assert!(matches!(&config.checks[0].kind, Kind::Http(_)));
     }
 }

@@ -523,7 +523,7 @@ keys! {
         STATE("state", Host): bool = word(&[("master", true), ("backup", false)]), default("'backup'");
         /// The [password](vrrp.md#authentication) of all hosts; version 2 only.
         /// Values: 1 to 8 ASCII characters.
-        PASSWORD("password", Host, Secret): String = text(vrrp_password), keepalived("auth_pass");
+        PASSWORD("password", Host, Secret): secret::Secret = text(vrrp_password), keepalived("auth_pass");
         /// How to use the password.
         /// Values: `pass`, `ah`.
         AUTHENTICATION("authentication", Host): bool = word(&[("pass", false), ("ah", true)]), default("'pass'");

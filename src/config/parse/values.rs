@@ -1,6 +1,7 @@
 //! Parsers of single values: each returns a valid value or a [`Fault`]. The command line uses them too.
 
 use crate::config::error::Fault;
+use crate::config::secret::Secret;
 use crate::config::{DEFAULT_PORT, StatusSet, Url};
 use crate::engine::routers::UnicastPeer;
 use crate::engine::time::Timers;
@@ -325,9 +326,9 @@ pub fn vrrp_version(text: &str) -> Result<Version, Fault> {
 }
 
 /// The message does not show the password.
-pub fn vrrp_password(text: &str) -> Result<String, Fault> {
+pub fn vrrp_password(text: &str) -> Result<Secret, Fault> {
     let ok = (1..=MAX_VRRP_PASSWORD).contains(&text.len()) && text.is_ascii();
-    ok.then(|| text.to_owned()).ok_or_else(|| {
+    ok.then(|| Secret::from(text)).ok_or_else(|| {
         let remedy = format!("write 1 to {MAX_VRRP_PASSWORD} ASCII characters");
         Fault::new(format!("invalid password of {} bytes", text.len()), remedy)
     })

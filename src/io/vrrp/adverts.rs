@@ -297,7 +297,7 @@ fn destination(router: &Vrrp) -> To {
 }
 
 fn key(router: &Vrrp) -> Password {
-    Password::new(router.password.as_deref().unwrap_or_default().as_bytes())
+    Password::new(router.password.as_ref().map_or("", |password| password.expose()).as_bytes())
 }
 
 /// The authentication that adverts of this virtual router must have.

@@ -100,7 +100,7 @@ fn our_instance(router: &Vrrp) -> String {
     match &router.password {
         // keepalived does not print this password.
         Some(_) if router.ah => text += " IPSEC_AH",
-        Some(password) => text += &format!(" SIMPLE_PASSWORD {password}"),
+        Some(password) => text += &format!(" SIMPLE_PASSWORD {}", password.expose()),
         None => {}
     }
     let mut add = |list: &str, address: &Address| {
