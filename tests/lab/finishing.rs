@@ -319,12 +319,14 @@ fn connections_survive_if_the_processors_are_busy() {
 
 #[test]
 fn connections_survive_if_the_fence_is_late() {
-    in_parallel(|| {
-        let mut lab = form();
-        let mut tracer = lab.nodes[0].delay_thread("fence", Duration::from_millis(60));
-        switch_over(&mut lab, "standby with a late fence", 1, |lab| drop(lab.nodes[0].must(&["standby"])));
+    in_virtual_time(|| {
+        let lab = form();
+        let clients = start_clients(&lab);
+        let mut tracer = lab.nodes[0].delay_thread("fence", Duration::from_millis(50));
+        lab.nodes[0].must(&["standby"]);
         tracer.kill().unwrap();
         tracer.wait().unwrap();
+        assert_eq!(lost(clients, 1), []);
     });
 }
 
@@ -457,6 +459,24 @@ fn connections_that_nobody_can_finish_are_reset() {
         let clients = start_waiting_clients(&lab);
         lab.nodes[2].must(&["vip", "remove", "10.0.0.100"]);
         are_reset(clients, "the VIP is removed");
+    });
+}
+
+/// The pause begins just before a renewal of the fence, which therefore closes before the lease ends.
+#[test]
+fn resets_that_become_due_in_a_pause_reach_the_clients() {
+    in_virtual_time(|| {
+        let lab = Lab::form_with(THREE, VIPS, |node| node.variables.push(timing::FORCE_LONG_TIMERS));
+        start_backend(lab.net, 1);
+        lab.until_settled();
+        let clients = start_waiting_clients(&lab);
+
+        lab.nodes[0].signal(Signal::TERM);
+        sleep(Duration::from_millis(3950));
+        lab.nodes[0].signal(Signal::STOP);
+        sleep(Duration::from_millis(2350));
+        lab.nodes[0].signal(Signal::CONT);
+        are_reset(clients, "the daemon pauses while it stops");
     });
 }
 
