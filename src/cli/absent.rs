@@ -1,6 +1,7 @@
 //! Explains why the daemon does not run, and what to do.
 
-use super::{Paths, SourceArgs, human};
+use super::output::human;
+use super::{Paths, SourceArgs};
 use crate::daemon::failure;
 use crate::daemon::start::Files;
 use crate::io::api::control::ControlError;

@@ -1,6 +1,7 @@
 //! Sends requests to the daemon, and waits until the change that they ask for is done.
 
-use super::{ANSWER_TIMEOUT, fail, no_daemon, print, prompt};
+use super::output::{print, prompt};
+use super::{ANSWER_TIMEOUT, fail, no_daemon};
 use crate::io::api::control;
 use haclusterd_proto::control::{Request, Response, Snapshot};
 use std::path::Path;

@@ -5,52 +5,26 @@
 
 mod absent;
 mod ask;
-mod bgp;
-mod check;
+mod change;
 mod complete;
-mod config;
-mod container;
-mod doctor;
-mod events;
-mod explain;
-mod history;
-pub mod human;
-mod import;
-mod init;
-mod join;
 mod keepalived;
-mod log;
-pub mod members;
-mod migrate;
-mod new_node;
-mod new_vip;
-mod one_writer;
-mod orders;
+mod output;
 mod packaging;
-mod placement;
-pub mod print;
-mod priority;
-mod prompt;
-pub mod replay;
-mod reset;
-mod running;
-pub mod services;
-mod settings;
-mod simulate;
-pub mod status;
-pub mod table;
+mod setup;
+mod show;
 mod tips;
-mod token;
-mod top;
-mod vip;
-mod voter;
-mod when;
 
 #[cfg(test)]
 mod reference;
 #[cfg(test)]
 mod sample;
 
+use self::change::{orders, priority, settings, token, vip, voter};
+pub use self::output::{human, print, table};
+use self::output::{log, prompt};
+use self::setup::{check, container, doctor, import, init, join, migrate, new_node, reset};
+use self::show::{config, events, explain, history, simulate, top};
+pub use self::show::{members, replay, services, status};
 use crate::config::{Config, ConfigError, Source};
 use crate::daemon::keepalived::migration;
 use crate::daemon::start::Configured;

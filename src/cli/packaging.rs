@@ -1,6 +1,7 @@
 //! Hidden commands that build the completions and man pages of packages.
 
-use super::{Cli, complete, fail, print};
+use super::output::print;
+use super::{Cli, complete, fail};
 use crate::config::key::manual;
 use clap::{Args, CommandFactory};
 use clap_complete::env::Shells;

@@ -1,29 +1,29 @@
 //! The background thread: everything that may be slow. It runs gossip, checks, hooks, the control socket and joins,
 //! handles signals, and reads and writes files.
 
-use super::active_config::ActiveConfig;
-use super::alerts::{Alerts, Receivers};
-use super::cluster_document::ClusterDocument;
-use super::commands::CommandLog;
-use super::control_api::{Change, ChangeSender, ControlApi};
-use super::directory::Directory;
+use super::cluster::cluster_document::ClusterDocument;
+use super::cluster::directory::Directory;
+use super::cluster::{joins, remote, tokens};
+use super::control::api::{Change, ChangeSender, ControlApi};
+use super::control::new_key::NewKeys;
+use super::core::executor::Work;
+use super::core::queues::{CommandResult, QueueReceiver, QueueSender, ToBackground, ToCore};
 use super::error::DaemonError;
-use super::executor::Work;
 use super::handles::Handles;
 use super::keepalived::dumps::Dumps;
 use super::keepalived::{AS_KEEPALIVED, migration};
-use super::new_key::NewKeys;
 use super::options::{End, Options};
-use super::owners::{self, Owners};
-use super::queues::{CommandResult, QueueReceiver, QueueSender, ToBackground, ToCore};
-use super::reload::Reloader;
-use super::reports::{self, Reports};
+use super::report::alerts::{Alerts, Receivers};
+use super::report::command_log::CommandLog;
+use super::report::owners::{self, Owners};
+use super::report::reports::{self, Reports};
+use super::report::status::Status;
+use super::settings::active_config::ActiveConfig;
+use super::settings::reload::Reloader;
 use super::settings::requests;
 use super::start::{Files, Start};
 use super::state_writer::StateWriter;
-use super::status::Status;
 use super::workers::Workers;
-use super::{joins, remote, tokens};
 use crate::config::Source;
 use crate::engine::hooks::{HookState, StateChange};
 use crate::engine::terms::StoredTerm;
@@ -232,7 +232,7 @@ impl Background {
             end,
         ));
         let (mut tasks, wake_watch) = (JoinSet::new(), Arc::<Notify>::default());
-        tasks.spawn(super::watch::start(
+        tasks.spawn(super::report::watch::start(
             status.clone(),
             reports.clone(),
             owners.clone(),
@@ -530,7 +530,7 @@ impl Background {
         self.new_keys.follow(&newest.document);
         let of_file = self.active.settings().is_none().then(|| self.active.config().shared_toml());
         self.node.writer.store("the history of the cluster settings", move |dir| {
-            super::history::record(dir, &newest.document, of_file.clone())
+            super::settings::versions::record(dir, &newest.document, of_file.clone())
         });
         if !self.reloader.is_proposing() {
             self.reloader.watch_file(&mut self.active);

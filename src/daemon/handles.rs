@@ -1,8 +1,8 @@
 //! What the parts of the background thread share. All of it is set at the start; each part keeps its own state.
 
-use super::cluster_document::ClusterDocument;
-use super::directory::Directory;
-use super::queues::{QueueSender, ToCore};
+use super::cluster::cluster_document::ClusterDocument;
+use super::cluster::directory::Directory;
+use super::core::queues::{QueueSender, ToCore};
 use super::state_writer::StateWriter;
 use crate::io::api::events::Events;
 use crate::io::cluster::gossip::Gossip;

@@ -6,49 +6,26 @@
 //! - The *background thread* runs gossip, checks, hooks, the control socket, joins and signals, and reads and writes
 //!   files.
 
-mod active_config;
-mod alerts;
 mod background;
-pub(crate) mod cluster_document;
-mod commands;
-mod control_api;
-mod core;
-mod directory;
-pub(crate) mod engine_config;
+pub(crate) mod cluster;
+mod control;
+pub(crate) mod core;
 mod error;
-pub mod executor;
 pub mod failure;
 mod handles;
-mod history;
-mod joins;
 pub mod keepalived;
-mod kernel_events;
-mod lateness;
-mod new_key;
-mod node_commands;
 mod options;
-pub(crate) mod owners;
-pub(crate) mod packed;
-mod paths;
-mod problems;
-mod queues;
-mod releases;
-mod reload;
-pub(crate) mod remote;
-pub(crate) mod reports;
-mod resume;
+pub(crate) mod report;
 pub mod settings;
-mod stalls;
 pub mod start;
 mod state_writer;
-mod status;
-pub(crate) mod tokens;
-mod watch;
 mod workers;
 
+pub use self::core::executor;
+use self::core::lateness;
+use self::core::queues::QueueSender;
 pub use self::error::DaemonError;
 pub use self::options::{End, Options};
-use self::queues::QueueSender;
 use self::start::Start;
 use crate::config::Config;
 use crate::io::cluster::quic::Transport;
@@ -108,7 +85,7 @@ pub fn run_to_end(options: Options) -> Result<End, DaemonError> {
         let (ready, started) = oneshot::channel::<Result<Transport, DaemonError>>();
         let (end_sender, ended) = oneshot::channel();
         let (journal, writing) = start_journal(start.options.journal.as_deref());
-        let args = core::CoreArgs {
+        let args = core::thread::CoreArgs {
             config: start.config.clone(),
             identity: start.identity.clone(),
             engine: start.engine.clone(),
@@ -122,7 +99,7 @@ pub fn run_to_end(options: Options) -> Result<End, DaemonError> {
         };
         let thread = std::thread::Builder::new()
             .name("core".into())
-            .spawn(move || core::run(args, inbox, ready, end_sender))?;
+            .spawn(move || core::thread::run(args, inbox, ready, end_sender))?;
         let transport = started.await.map_err(|_| DaemonError::CoreEnded)??;
         failure::forget(&socket);
         let result =

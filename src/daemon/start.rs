@@ -1,6 +1,6 @@
 //! Reads what the daemon needs to start. `haclusterd check` reads the same, and changes nothing.
 
-use super::engine_config::engine_config;
+use super::core::engine_config::engine_config;
 use super::error::DaemonError;
 use super::options::Options;
 use super::settings::{Checker, Edited, Reader, Trial, earlier};

@@ -1,9 +1,9 @@
 //! Runs what the configuration describes outside the core thread: checks, hooks and the web server.
 
+use super::core::queues::ToCore;
 use super::handles::Handles;
-use super::owners::Owners;
-use super::queues::ToCore;
-use super::status::Status;
+use super::report::owners::Owners;
+use super::report::status::Status;
 use crate::config::Config;
 use crate::engine::Input;
 use crate::engine::hooks::StateChange;

@@ -14,7 +14,7 @@ pub mod io {
 
     /// Now in the daemon.
     pub mod executor {
-        pub use crate::daemon::executor::{Executor, Work};
+        pub use crate::daemon::core::executor::{Executor, Work};
         pub use crate::io::{Inputs, host::routing_entries_of, vrrp::interface_request};
     }
 }

@@ -4,7 +4,7 @@
 #[allow(dead_code, reason = "the benchmarks use the rest")]
 mod cluster;
 
-use crate::daemon::cluster_document;
+use crate::daemon::cluster::cluster_document;
 use crate::engine::time::Instant;
 use crate::engine::{Engine, Input, consensus};
 use crate::io::cluster::gossip::filter::GossipFilter;

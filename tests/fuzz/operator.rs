@@ -1,7 +1,8 @@
 //! Parsers of data from operators and their programs.
 
-use crate::daemon::reports::Report;
-use crate::daemon::{owners, remote};
+use crate::daemon::cluster::remote;
+use crate::daemon::report::owners;
+use crate::daemon::report::reports::Report;
 use crate::io::api::control::{client, server};
 use crate::io::api::history::History;
 use haclusterd_proto::token::Token;

@@ -1,7 +1,7 @@
 //! Checks the structure of the source (docs/development/architecture.md):
 //!
 //! - A file only imports from its own layer and the layers below it.
-//! - The folders of `src/io` and of the engine, and the files of the daemon, import each other without circles.
+//! - The folders of `src/io`, `src/cli`, the daemon and the engine, and the files of the daemon, import each other without circles.
 //! - The engine uses no clock, socket, file or randomness.
 //! - Some crates, and the start of programs, are limited to one place.
 //! - The rules that `make mutants` breaks are in the engine.
@@ -29,6 +29,13 @@ const LAYERS: [(&str, u8); 13] = [
 /// The folders of `src/io`. Each only imports from those before it.
 const IO_FOLDERS: [&str; 11] =
     ["sys", "api", "cluster", "checks", "hooks", "cloud", "fence", "vrrp", "host", "finishing", "balance"];
+
+/// The subjects of `src/cli` and `src/daemon`. Each folder only imports from those before it, and from the shared
+/// files beside them.
+const SUBJECTS: [(&str, &[&str]); 2] = [
+    ("cli", &["output", "show", "change", "setup", "keepalived"]),
+    ("daemon", &["core", "cluster", "report", "settings", "control"]),
+];
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all.
@@ -154,7 +161,24 @@ fn io_folders_do_not_import_each_other_in_circles() {
     }
 }
 
-/// An old path would hide an import from the test above.
+#[test]
+fn subjects_do_not_import_each_other_in_circles() {
+    for (parent, folders) in SUBJECTS {
+        for (at, folder) in folders.iter().enumerate() {
+            for (name, text) in read_sources(&format!("src/{parent}/{folder}")) {
+                let depth = name.trim_end_matches("/mod.rs").matches('/').count() - 1;
+                let mut imports = names_after(code(&text), &format!("crate::{parent}::"));
+                imports.extend(names_after(code(&text), &"super::".repeat(depth)));
+
+                for later in &folders[at + 1..] {
+                    assert!(!imports.contains(later), "{name} imports {parent}::{later}");
+                }
+            }
+        }
+    }
+}
+
+/// An old path would hide an import from the test of `IO_FOLDERS`.
 #[test]
 fn old_paths_of_io_are_only_for_other_crates() {
     let sources = read_sources("src");
@@ -296,8 +320,8 @@ fn daemon_files_do_not_import_each_other_in_circles() {
         name.trim_end_matches(".rs").trim_end_matches("/mod").replace("src/", "crate/").replace('/', "::")
     };
     let modules: Vec<String> = sources.iter().map(|(name, _)| module_of(name)).collect();
-    let example = daemon_imports("crate::daemon::watch", "use super::{End, reports};", &modules);
-    assert_eq!(example, ["crate::daemon", "crate::daemon::reports"]);
+    let example = daemon_imports("crate::daemon::workers", "use super::{End, handles};", &modules);
+    assert_eq!(example, ["crate::daemon", "crate::daemon::handles"]);
     let mut left = Vec::new();
     for (module, (_, text)) in modules.iter().zip(&sources) {
         let imports = daemon_imports(module, text, &modules);
@@ -319,7 +343,7 @@ fn daemon_files_do_not_import_each_other_in_circles() {
 #[test]
 fn only_their_own_files_extend_the_loop_and_the_router() {
     for (name, text) in read_sources("src/daemon") {
-        for (block, file) in [("impl Background", "/background.rs"), ("impl ControlApi", "/control_api.rs")] {
+        for (block, file) in [("impl Background", "/background.rs"), ("impl ControlApi", "/control/api.rs")] {
             assert!(!text.contains(block) || name.ends_with(file), "{name} has {block}");
         }
     }

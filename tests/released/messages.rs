@@ -4,8 +4,8 @@
 //! The examples never change. A new kind of message gets a new example, and the `match` in its list demands that.
 
 use crate::config::Config;
-use crate::daemon::cluster_document::{self, Question};
-use crate::daemon::remote;
+use crate::daemon::cluster::cluster_document::{self, Question};
+use crate::daemon::cluster::remote;
 use crate::engine::consensus::{self, Ballot};
 use crate::engine::time::Instant;
 use crate::io::cluster::gossip::wire;

@@ -1,7 +1,9 @@
 //! `keepalived -t`, with keepalived's exit codes, and `-d`.
 
-use super::super::{fail, import, print};
 use super::BAD_CONFIG;
+use crate::cli::fail;
+use crate::cli::output::print;
+use crate::cli::setup::import;
 use crate::config::keepalived::{Kind, Mode, Read, program_rules, read, to_toml};
 use crate::config::key::{self, Flag};
 use crate::config::secret::shown_command;

@@ -4,7 +4,9 @@ mod config_test;
 mod process;
 mod syslog;
 
-use super::{Cli, FAILED, Paths, RunArgs, SourceArgs, import, log, print};
+use super::output::{log, print};
+use super::setup::import;
+use super::{Cli, FAILED, Paths, RunArgs, SourceArgs};
 use crate::daemon::End;
 use crate::daemon::keepalived::{AS_KEEPALIVED, Parts};
 use crate::io::sys::signals;

@@ -1,8 +1,8 @@
 //! Writes `keepalived.data`, `keepalived.stats` and `keepalived.json`, with the fields that monitoring programs read.
 
 use crate::config::{Address, Config, Kind, Vrrp};
-use crate::daemon::queues::{QueueSender, ToCore};
-use crate::daemon::status::Status;
+use crate::daemon::core::queues::{QueueSender, ToCore};
+use crate::daemon::report::status::Status;
 use crate::engine::hooks::HookState;
 use crate::engine::vrrp::InstanceReport;
 use crate::engine::vrrp_receive::RejectReason;

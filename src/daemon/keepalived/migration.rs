@@ -6,11 +6,11 @@
 
 use crate::config::keepalived::{Node, Tolerated};
 use crate::config::{Membership, Source};
-use crate::daemon::active_config::ActiveConfig;
 use crate::daemon::handles::Handles;
 use crate::daemon::options::Options;
+use crate::daemon::report::status::Status;
+use crate::daemon::settings::active_config::ActiveConfig;
 use crate::daemon::start::Files;
-use crate::daemon::status::Status;
 use crate::io::cluster::identity::Identity;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::state;

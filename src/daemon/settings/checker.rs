@@ -5,7 +5,7 @@ use super::reader::Reader;
 use super::trial::Trial;
 use crate::config::edit::Edit;
 use crate::config::{Address, Config, Vip, key, settle};
-use crate::daemon::cluster_document::messages::is_short_enough;
+use crate::daemon::cluster::cluster_document::messages::is_short_enough;
 use crate::engine::membership;
 use crate::io::sys::local;
 use haclusterd_proto::Role;

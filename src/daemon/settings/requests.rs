@@ -3,9 +3,9 @@
 use super::checker::Checker;
 use super::trial::{Caution, Trial};
 use crate::config::{level, settle};
+use crate::daemon::cluster::releases;
+use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore};
 use crate::daemon::handles::Handles;
-use crate::daemon::queues::{CommandResult, NO_ANSWER, ToCore};
-use crate::daemon::releases;
 use haclusterd_proto::control::SettingsRequest;
 use haclusterd_proto::settings::Settings;
 

@@ -1,7 +1,7 @@
 //! Migrates a state directory of commit 7d0ca8e. Its files stay as they are, so that this release can start again.
 //!
 //! The node gets a draft of the cluster document: the old voter set and settings, and itself as the only member. That is
-//! enough to own VIPs, because a node's ID is the hash of its key. `daemon::cluster_document` completes the draft.
+//! enough to own VIPs, because a node's ID is the hash of its key. `daemon::cluster::cluster_document` completes the draft.
 
 use super::ca_files::{CA_KEY, Certificates, ISSUER, Issuer, VOTERS};
 use super::{CLUSTER, HISTORY, SETTINGS, StateError, StoredCluster, exists, format, side_files, tokens};

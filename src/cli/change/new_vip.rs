@@ -1,0 +1,53 @@
+//! What `init` and `vip add` find out about the addresses of a new VIP.
+
+use crate::cli::output::print;
+use crate::config;
+use crate::io::checks;
+use crate::io::sys::local;
+use ipnet::IpNet;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// This host's interface with the subnet of the addresses, if possible `preferred`. `None`: there is none.
+pub(in crate::cli) fn interface(addresses: &[IpNet], preferred: Option<&str>) -> Option<String> {
+    let networks = local::networks().ok()?;
+    addresses
+        .iter()
+        .find_map(|net| config::interface_near(net.addr(), preferred, &networks))
+        .map(str::to_owned)
+}
+
+/// Warns of each address whose subnet is not on the interface on which it will be.
+pub(in crate::cli) fn warn_of_subnets(addresses: &[IpNet], on: &str) {
+    for net in addresses {
+        let warning = match interface(&[*net], Some(on)) {
+            Some(found) if found == on => continue,
+            Some(found) => format!("the subnet of {} is on {found}, but the VIP will be on {on}", net.addr()),
+            None => {
+                let own = local::networks().unwrap_or_default().into_iter();
+                let own =
+                    own.filter(|(name, own)| name == on && own.addr().is_ipv4() == net.addr().is_ipv4());
+                let own = own.map(|(_, own)| own.trunc()).find(|own| own.prefix_len() < own.max_prefix_len());
+                let advice = own
+                    .map(|own| format!("; {on} is in {own}, so you may want a free address of that subnet"));
+                format!(
+                    "this host has no address in the subnet of {net}, so clients only reach it if a router sends it \
+                     here{}",
+                    advice.unwrap_or_default()
+                )
+            }
+        };
+        print::error(&format!("warning: {warning}"));
+    }
+}
+
+/// Those of the addresses for which a host on the interface already answers. Warns if that cannot be found out.
+pub(in crate::cli) fn in_use(addresses: BTreeSet<IpAddr>, on: &str) -> BTreeSet<IpAddr> {
+    let Some(first) = addresses.first().copied() else { return addresses };
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string());
+    runtime.and_then(|runtime| runtime.block_on(checks::in_use(addresses, on))).unwrap_or_else(|error| {
+        print::error(&format!("warning: cannot find out whether another host uses {first}: {error}"));
+        BTreeSet::new()
+    })
+}

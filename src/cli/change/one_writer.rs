@@ -1,0 +1,51 @@
+//! Defaults and advice for VIPs whose service may allow only one writer, such as a database.
+
+use crate::config::{Config, Kind, Placement};
+use haclusterd_proto::control::Snapshot;
+
+/// What `init` and `vip add` say if they write `finish = "0s"`.
+pub(in crate::cli) const RESETS: &str = "note: no nginx check counts for the VIP, so a move resets its connections (finish = \"0s\"); \
+    for a proxy, change that with `haclusterd settings edit`\n";
+
+/// The names of the checks of nginx. A VIP for which one counts belongs to a proxy.
+pub(in crate::cli) struct NginxChecks(Vec<String>);
+
+impl NginxChecks {
+    /// Other members only report the names of their checks, so theirs are known by the default name.
+    pub fn find(config: Option<&Config>, snapshot: Option<&Snapshot>) -> NginxChecks {
+        let own = config
+            .iter()
+            .flat_map(|config| &config.checks)
+            .filter(|check| matches!(check.kind, Kind::Nginx(_)));
+        let of_members =
+            snapshot.iter().flat_map(|snapshot| &snapshot.members).flat_map(|member| &member.checks);
+        let of_members = of_members.map(|check| &check.name).filter(|name| *name == "nginx");
+        NginxChecks(own.map(|check| &check.name).chain(of_members).cloned().collect())
+    }
+
+    pub fn count_for(&self, placement: &Placement) -> bool {
+        self.0.iter().any(|name| placement.counts(name))
+    }
+}
+
+/// A line for each setting with which a database could get two writers.
+pub(in crate::cli) fn advice(config: &Config, snapshot: Option<&Snapshot>) -> Vec<String> {
+    let (nginx, mut lines) = (NginxChecks::find(Some(config), snapshot), Vec::new());
+    for vip in &config.vips {
+        let name = &vip.name;
+        let is_proxy = nginx.count_for(&vip.placement) || !vip.balance.is_empty();
+        if !vip.finish.is_zero() && !config.never_finishes && !is_proxy {
+            lines.push(format!(
+                "{name} finishes connections without a check of nginx, so two hosts serve it after a move; for a database, \
+                 set finish = \"0s\" with `haclusterd settings edit`"
+            ));
+        }
+        if vip.preempt && vip.placement.role.is_some() {
+            lines.push(format!(
+                "{name} has a role but not preempt = false, so an old primary that boots can take it back; to prevent \
+                 that: haclusterd vip set {name} --no-preempt"
+            ));
+        }
+    }
+    lines
+}

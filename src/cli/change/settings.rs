@@ -1,0 +1,317 @@
+//! `haclusterd settings`: shows and changes the cluster settings, which are the same on all nodes.
+
+mod editor;
+
+use crate::cli::output::human;
+use crate::cli::output::print::{self, Output};
+use crate::cli::output::prompt::Confirmation;
+use crate::cli::output::table::{self, Cell, printable};
+use crate::cli::{ANSWER_TIMEOUT, ask, fail};
+use crate::config;
+use crate::io::api::control;
+use clap::Subcommand;
+use haclusterd_proto::Level;
+use haclusterd_proto::control::{MemberState, Request, Response, SettingsRequest, SettingsVersion, Snapshot};
+use haclusterd_proto::settings::MAX_TEXT;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+/// The option of commands whose change is tried first.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub(in crate::cli) struct Force {
+    /// Continue even if a VIP would lose its owner
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl Force {
+    /// The request to send. Daemons of earlier releases try no change, and do not know the option.
+    pub fn wrap(self, request: Request, socket: &Path) -> Request {
+        let knows_option =
+            |now: Snapshot| now.members.iter().any(|it| it.is_self && it.level >= Some(Level::FORECASTS));
+        if self.force && control::snapshot(socket, ANSWER_TIMEOUT).is_ok_and(knows_option) {
+            return Request::Forced(Box::new(request));
+        }
+        request
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum Command {
+    /// Print the cluster settings, in the form that `settings apply` reads.
+    #[command(after_help = "\
+Example: haclusterd settings show > settings.toml
+
+Exit codes:
+  0  done
+  3  the daemon does not answer")]
+    Show,
+    /// Change the cluster settings in an editor.
+    #[command(after_help = "\
+Opens the editor that VISUAL or EDITOR names. Then checks the result, shows the
+changed lines, and applies them on all nodes. If that fails, your text is kept.
+
+Example: haclusterd settings edit
+
+Exit codes:
+  0  all alive members use the new settings, or nothing was changed
+  1  refused, canceled, or not done within 30 s
+  3  the daemon does not answer")]
+    Edit {
+        #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
+        force: Force,
+    },
+    /// Replace the cluster settings on all nodes.
+    #[command(after_help = "\
+The file can have [cluster], [[vip]], [[check]], [[hook]] and [mail]. It replaces
+all of them. But a file with only [cluster] and [[vip]] keeps the others, unless it
+has the first comment of `settings show`. New timers take effect at a restart.
+
+Example: haclusterd settings apply settings.toml
+
+Exit codes:
+  0  all alive members use the new settings
+  1  refused, or not done within 30 s
+  3  the daemon does not answer")]
+    Apply {
+        /// The output of `settings show`, with your changes
+        file: PathBuf,
+        /// Only check the change, and show it
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        force: Force,
+    },
+    /// List the last versions of the cluster settings.
+    #[command(after_help = "\
+Example: haclusterd settings history -o wide
+
+Exit codes:
+  0  done
+  3  the daemon does not answer")]
+    History {
+        /// Format: table, wide (with the changed lines) or json
+        #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT", hide_possible_values = true)]
+        output: Output,
+    },
+    /// Undo the last change of the cluster settings on all nodes.
+    #[command(after_help = "\
+This makes a new version, so a second undo brings the change back. To go further
+back, use --to.
+
+Example: haclusterd settings undo
+
+Exit codes:
+  0  all alive members use the earlier settings
+  1  refused, or not done within 30 s
+  3  the daemon does not answer")]
+    Undo {
+        /// Go back to this version of `settings history` [default: the one before]
+        #[arg(long, value_name = "VERSION")]
+        to: Option<u64>,
+        #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
+        force: Force,
+    },
+}
+
+pub(in crate::cli) fn run(command: &Command, socket: &Path) -> u8 {
+    match command {
+        Command::Show => {
+            ask::request_and_print(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)
+        }
+        Command::Edit { confirmation, force } => {
+            editor::edit(confirmation, *force, socket).unwrap_or_else(|code| code)
+        }
+        Command::History { output } => {
+            ask::print_or_fail(history(socket).map(|all| render_history(&all, *output)))
+        }
+        Command::Undo { to, confirmation, force } => {
+            undo(*to, confirmation, *force, socket).unwrap_or_else(|code| code)
+        }
+        Command::Apply { file, dry_run, force } => {
+            match read(file).inspect(|text| note_kept_tables(text, socket)) {
+                Ok(text) if *dry_run => {
+                    ask::print_or_fail(try_change(SettingsRequest::Apply { text }, *force, socket))
+                }
+                Ok(text) => change(SettingsRequest::Apply { text }, *force, socket),
+                Err(error) => fail(&format!("{}: {error}", file.display())),
+            }
+        }
+    }
+}
+
+/// Has the daemon check a change. Returns the lines that would change.
+pub(in crate::cli) fn try_change(
+    request: SettingsRequest,
+    force: Force,
+    socket: &Path,
+) -> Result<String, u8> {
+    let old = ask::request_change(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)?;
+    let new = dry_run(request, force, socket)?;
+    Ok(difference(&old, &new) + "dry run: the change is valid on this node, and was not made\n")
+}
+
+/// Prints the warnings that a change would cause, and returns the settings after it.
+fn dry_run(request: SettingsRequest, force: Force, socket: &Path) -> Result<String, u8> {
+    let answer = ask::request_change(socket, &force.wrap(Request::DryRun(request), socket), ANSWER_TIMEOUT)?;
+    let mut text = answer.as_str();
+    while let Some((warning, rest)) = text.strip_prefix("# warning: ").and_then(|text| text.split_once('\n'))
+    {
+        print::error(&format!("warning: {}", printable(warning)));
+        text = rest;
+    }
+    Ok(text.into())
+}
+
+/// The changed lines, as `diff -u` shows them.
+fn difference(old: &str, new: &str) -> String {
+    let [old, new] = [old, new].map(|text| format!("{}\n", text.trim()));
+    let text = similar::TextDiff::from_lines(&old, &new).unified_diff().context_radius(2).to_string();
+    text.lines().map(|line| printable(line) + "\n").collect()
+}
+
+fn history(socket: &Path) -> Result<Vec<SettingsVersion>, u8> {
+    ask::request(socket, &Request::History, ask::CHANGE_TIMEOUT, |response| match response {
+        Response::History(all) => Some(all),
+        _ => None,
+    })
+}
+
+fn render_history(all: &[SettingsVersion], output: Output) -> String {
+    if output == Output::Json {
+        return print::json(&all);
+    }
+    if all.is_empty() {
+        return "the cluster settings were never changed\n".into();
+    }
+    let row = |one: &SettingsVersion| {
+        [&one.version.to_string(), &one.unix_ms.map(human::time).unwrap_or_default(), &one.by, &one.change]
+            .map(Cell::from)
+            .into()
+    };
+    let rows: Vec<Vec<Cell>> = [["VERSION", "TIME", "NODE", "CHANGE"].map(Cell::from).into()]
+        .into_iter()
+        .chain(all.iter().map(row))
+        .collect();
+    let mut text = table::render(&rows, false);
+    for (old, new) in all.iter().zip(&all[1..]).filter(|_| output == Output::Wide) {
+        text += &format!(
+            "\nfrom version {} to {}:\n{}",
+            old.version,
+            new.version,
+            difference(&old.text, &new.text)
+        );
+    }
+    text
+}
+
+fn undo(to: Option<u64>, confirmation: &Confirmation, force: Force, socket: &Path) -> Result<u8, u8> {
+    let all = history(socket)?;
+    let present = all.last().ok_or_else(|| fail(&"the cluster settings were never changed"))?;
+    // Scripts of earlier releases call the settings of `init` version 0.
+    let first =
+        all.first().filter(|first| first.version == 1 && first.text.starts_with(config::SETTINGS_HEADER));
+    let to = to.unwrap_or(present.version.saturating_sub(1)).max(first.map_or(0, |first| first.version));
+    if first == Some(present) {
+        return Err(fail(&"the cluster settings were never changed"));
+    }
+    let earlier = all.iter().find(|one| one.version == to);
+    let earlier = earlier.ok_or_else(|| {
+        fail(&format!("no node that answers has version {to}; see `haclusterd settings history`"))
+    })?;
+    print::text(&difference(&present.text, &earlier.text));
+    Ok(confirmation.then(&format!("Go back to version {to} on all nodes?"), || {
+        change(SettingsRequest::Undo { from: present.version, to, text: earlier.text.clone() }, force, socket)
+    }))
+}
+
+/// Reads a file with cluster settings.
+fn read(file: &Path) -> std::io::Result<String> {
+    let mut bytes = Vec::new();
+    File::open(file)?.take(MAX_TEXT as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > MAX_TEXT {
+        return Err(std::io::Error::other(format!(
+            "longer than {} KiB, the limit for settings",
+            MAX_TEXT >> 10
+        )));
+    }
+    config::decode(bytes).map_err(|_| std::io::Error::other("not a text; save it as UTF-8"))
+}
+
+/// Requests a change of the cluster settings, waits until all alive members use the new version, and returns the exit code.
+pub(in crate::cli) fn change(request: SettingsRequest, force: Force, socket: &Path) -> u8 {
+    let before =
+        control::snapshot(socket, ANSWER_TIMEOUT).map(|snapshot| remarks(&snapshot)).unwrap_or_default();
+    let checks_before = shared_checks(socket);
+    let text = match ask::request_change(
+        socket,
+        &force.wrap(Request::Settings(request), socket),
+        ask::CHANGE_TIMEOUT,
+    ) {
+        Ok(text) => text,
+        Err(code) => return code,
+    };
+    match ask::wait_until(socket, "all alive members use the new settings", is_used_by_all, || ()) {
+        Ok(Some(snapshot)) => {
+            for remark in remarks(&snapshot).iter().filter(|remark| !before.contains(remark)) {
+                print::error(&printable(remark));
+            }
+            for check in checks_before.difference(&shared_checks(socket)) {
+                let has_it = snapshot.members.iter().filter(|member| {
+                    member.state == MemberState::Alive && member.checks.iter().any(|own| own.name == *check)
+                });
+                let names: Vec<&str> = has_it.map(|member| member.name.as_str()).collect();
+                if !names.is_empty() {
+                    print::error(&format!(
+                        "warning: check {check} stays on {}; remove it from the file there too",
+                        names.join(", ")
+                    ));
+                }
+            }
+            ask::succeed(&text)
+        }
+        Ok(None) => fail(&format!(
+            "{text} on this node, but not on all alive members after {} s: `haclusterd members` shows which ones, \
+             and `haclusterd events` on those nodes shows why",
+            ask::CHANGE_TIMEOUT.as_secs()
+        )),
+        Err(code) => code,
+    }
+}
+
+/// Whether all alive members use the same version of the cluster settings as this node.
+pub(in crate::cli) fn is_used_by_all(snapshot: &Snapshot) -> bool {
+    let mut alive = snapshot.members.iter().filter(|member| member.state == MemberState::Alive);
+    alive.all(|member| member.settings_version == snapshot.cluster.settings_version)
+}
+
+fn note_kept_tables(text: &str, socket: &Path) {
+    if let Ok(Response::Done(present)) =
+        control::ask(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)
+        && config::settle::keeps_tables(&present, text)
+    {
+        print::error(
+            "note: checks, hooks and mail stay, because the file has none; to remove them: haclusterd settings edit",
+        );
+    }
+}
+
+/// The names of the checks in the cluster settings.
+fn shared_checks(socket: &Path) -> BTreeSet<String> {
+    match control::ask(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT) {
+        Ok(Response::Done(text)) => config::checks_of(&text).into_iter().map(|(name, _)| name).collect(),
+        _ => BTreeSet::new(),
+    }
+}
+
+/// What a change may cause, such as a program that a node lacks.
+fn remarks(snapshot: &Snapshot) -> Vec<String> {
+    let warnings = snapshot.warnings.iter().map(|text| format!("warning: {text}"));
+    warnings.chain(snapshot.cluster.differences.iter().map(|text| format!("note: {text}"))).collect()
+}

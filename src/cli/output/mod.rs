@@ -1,0 +1,7 @@
+//! How commands print, ask questions and log.
+
+pub mod human;
+pub(super) mod log;
+pub mod print;
+pub(super) mod prompt;
+pub mod table;

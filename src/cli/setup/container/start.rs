@@ -1,0 +1,134 @@
+//! The first start of a node in a container, at which it creates a cluster or joins one.
+
+use super::TOKEN_DIRECTORY;
+use super::environment::Environment;
+use crate::cli::output::print;
+use crate::cli::setup::join::{self, Failure, UNREACHABLE};
+use crate::cli::setup::new_node::{self, SecondListen};
+use crate::cli::setup::{import, init};
+use crate::cli::{FAILED, NodeArgs, Paths};
+use crate::config;
+use haclusterd_proto::{Priority, Role};
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+const DEFAULT_INTERFACE: &str = "eth0";
+/// Exit code of `join` if the member is busy.
+const BUSY: u8 = 14;
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Creates a cluster, or joins the one in `HACLUSTERD_JOIN`. Uses the configuration file if there is one.
+pub(super) fn create_or_join_cluster(
+    environment: &Environment,
+    nginx: bool,
+    paths: &Paths,
+) -> Result<(), Failure> {
+    let failed = |message| (FAILED, message);
+    let Some(name) = environment.name.clone().or_else(import::node_name) else {
+        let message = "HACLUSTERD_NAME is missing, and this host's name cannot be used as the name of a node";
+        return Err(failed(message.into()));
+    };
+    let has_file = paths.config.exists();
+    let listen = if has_file { None } else { Some(listen_address(environment).map_err(failed)?) };
+    let interface = environment.interface.clone().unwrap_or_else(|| DEFAULT_INTERFACE.into());
+    let node = NodeArgs {
+        name: Some(name.clone()),
+        listen,
+        // A container's addresses can change at each start, and only `listen` follows them.
+        second_listen: Some(SecondListen(None)),
+        interface: Some(interface),
+        vip: Vec::new(),
+        priority: environment.priority.unwrap_or(Priority::DEFAULT),
+        role: environment.role.unwrap_or(Role::Member),
+        nginx,
+        nginx_pid: None,
+        nginx_url: None,
+        use_config: has_file,
+    };
+    if let Some(member) = &environment.join {
+        let file = environment.token_file.clone().unwrap_or_else(|| format!("{TOKEN_DIRECTORY}/{name}"));
+        let token_file = (!environment.has_token || environment.token_file.is_some()).then_some(file);
+        return join_with_retries(member, token_file.as_ref(), &node, paths);
+    }
+    let has_no_vip = environment.vips.is_empty() && environment.router.is_none();
+    if has_no_vip && !has_file && node.role == Role::Member {
+        let message = "HACLUSTERD_VIP is missing: set it to the VIP, for example 10.0.0.100/24; or, to join a cluster, \
+                       set HACLUSTERD_JOIN to the address of one of its nodes";
+        return Err(failed(message.into()));
+    }
+    let vip =
+        environment.vips.iter().map(|vip| vip.iter().map(ToString::to_string).collect::<Vec<_>>().join(","));
+    init::init(&NodeArgs { vip: vip.collect(), ..node }, &[], Default::default(), paths)
+        .map(drop)
+        .map_err(failed)
+}
+
+/// Joins a cluster. Tries again until the member answers and the token file exists, so containers can be started in any order.
+fn join_with_retries(
+    member: &str,
+    token_file: Option<&String>,
+    node: &NodeArgs,
+    paths: &Paths,
+) -> Result<(), Failure> {
+    let mut last_message = String::new();
+    loop {
+        match try_to_join(member, token_file, node, paths) {
+            Err((UNREACHABLE | BUSY, message)) => {
+                if message != last_message {
+                    print::error(&format!("{message}; trying again until this works"));
+                    last_message = message;
+                }
+                std::thread::sleep(RETRY_INTERVAL);
+            }
+            result => return result,
+        }
+    }
+}
+
+fn try_to_join(
+    member: &str,
+    token_file: Option<&String>,
+    node: &NodeArgs,
+    paths: &Paths,
+) -> Result<(), Failure> {
+    let peer = member.parse().map_err(|message| (FAILED, format!("HACLUSTERD_JOIN: {message}")))?;
+    // An empty file is being written at this moment.
+    let is_missing = |file: &&String| !fs::metadata(file).is_ok_and(|file| file.len() > 0);
+    if let Some(file) = token_file.filter(is_missing) {
+        let message =
+            format!("no join token in {file}: create one on a member with `haclusterd token create`");
+        return Err((UNREACHABLE, message));
+    }
+    let args = join::Args { peer, token_file: token_file.cloned(), run: false, node: node.clone() };
+    join::join_cluster(&args, paths)
+}
+
+/// Returns the address on which the node listens: `HACLUSTERD_LISTEN`, or the first address of its interface, but no VIP. A VIP can
+/// still be there after a crash.
+pub(super) fn listen_address(environment: &Environment) -> Result<SocketAddr, String> {
+    if environment.router.is_some() {
+        return Ok(import::LOCAL_ONLY);
+    }
+    if let Some(listen) = environment.listen {
+        return Ok(listen);
+    }
+    let interface = environment.interface.as_deref().unwrap_or(DEFAULT_INTERFACE);
+    let vips: Vec<IpAddr> = environment.vips.iter().flatten().map(|net| net.addr()).collect();
+    let own = new_node::addresses_on(interface, &vips).into_iter().map(|net| net.addr());
+    let own = own.min_by_key(IpAddr::is_ipv6).ok_or_else(|| {
+        format!(
+            "interface {interface} does not exist or has no address: set HACLUSTERD_INTERFACE to one that \
+             `ip address` shows"
+        )
+    })?;
+    Ok(SocketAddr::new(own, config::DEFAULT_PORT))
+}
+
+/// Returns the addresses of this host, each with its interface. Leaves out IPv6 link-local addresses.
+pub(super) fn addresses() -> Result<Vec<(String, IpAddr)>, String> {
+    let all = crate::io::sys::local::addresses();
+    let all = all.map_err(|error| format!("cannot list this host's addresses: {error}"))?;
+    let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+    Ok(all.into_iter().filter(|(_, ip)| !is_link_local(ip)).collect())
+}

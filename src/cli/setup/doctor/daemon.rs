@@ -1,0 +1,111 @@
+//! Problems that the daemon knows of: of this node, the other members, and the cluster.
+
+use crate::cli::change::orders;
+use crate::cli::show::status;
+use haclusterd_proto::Level;
+use haclusterd_proto::control::{Member, MemberState, Snapshot, VipState};
+use haclusterd_proto::problem::ProblemKind;
+
+pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
+    let unreachable =
+        snapshot.vips.iter().filter(|vip| vip.state == VipState::Unreachable && orders::has_arrived(vip));
+    let mut problems: Vec<String> = unreachable
+        .map(|vip| ProblemKind::OwnerUnreachable { vip: &vip.name, why: &vip.reason }.text())
+        .collect();
+    for problem in snapshot.summary().problems {
+        if let ("no_majority" | "no_backup" | "too_few_voters", Some(fix)) =
+            (problem.code.as_str(), &problem.fix)
+        {
+            problems.push(format!("{}; {fix}", problem.text));
+        }
+    }
+    problems.extend(snapshot.warnings.iter().cloned());
+    let unhealthy = status::members_with_problems(snapshot);
+    problems.extend(unhealthy.map(|member| format!("{}: {}", member.name, member.reason)));
+    problems.extend(snapshot.members.iter().filter_map(|member| connection_problem(member, snapshot)));
+    problems.extend(unknown_nodes(snapshot));
+    let counter = |name: &str| snapshot.counters.get(name).copied();
+    if counter("core_realtime") == Some(0) {
+        problems.push(ProblemKind::NoRealtime.text());
+    }
+    if counter("core_resident") == Some(0) {
+        problems.push(ProblemKind::NotResident.text());
+    }
+    let own_version = crate::release::VERSION;
+    if snapshot.version != own_version {
+        problems.push(ProblemKind::OtherVersion { daemon: &snapshot.version, command: own_version }.text());
+    }
+    if let Some(node) = snapshot.members.iter().find(|member| member.is_self && member.standby) {
+        problems.push(ProblemKind::InStandby { node: &node.name }.text());
+    }
+    problems
+}
+
+/// Whether there are other members, and all of them are alive.
+pub(super) fn reaches_other_members(snapshot: &Snapshot) -> bool {
+    let others =
+        || snapshot.members.iter().filter(|member| !member.is_self && member.state != MemberState::Left);
+    others().next().is_some() && others().all(|member| member.state == MemberState::Alive)
+}
+
+/// The first VIP whose `prefer` or `only` names a node that is not a member, for example one that was removed.
+fn unknown_nodes(snapshot: &Snapshot) -> Option<String> {
+    let is_member = |name: &String| {
+        snapshot.members.iter().any(|member| member.name == *name && member.state != MemberState::Left)
+    };
+    snapshot.vips.iter().find_map(|vip| {
+        let node = vip.prefer.iter().chain(&vip.only).find(|name| !is_member(name))?;
+        Some(ProblemKind::UnknownNode { vip: &vip.name, node }.text())
+    })
+}
+
+/// Advice that would make the cluster safer. It does not count as a problem.
+pub(super) fn suggestion(snapshot: &Snapshot) -> Option<String> {
+    let level = Level::RECOVERIES;
+    let members: Vec<_> =
+        snapshot.members.iter().filter(|member| member.state != MemberState::Left).collect();
+    let is_possible = members.len() > 1 && members.iter().all(|member| member.level >= Some(level));
+    (is_possible && snapshot.cluster.level < level).then(|| {
+        format!(
+            "all members have level {level}, at which no repaired host can undo `voter recover`; once you no longer need \
+             a rollback, add `level = {level}` to [cluster] with `haclusterd settings edit`"
+        )
+    })
+}
+
+/// A member whose adverts do not reach this node.
+fn connection_problem(member: &Member, snapshot: &Snapshot) -> Option<String> {
+    let (node, address, own) = (&member.name, member.address, &snapshot.node);
+    match member.state {
+        MemberState::Joining => Some(ProblemKind::NoAdvertYet { node, address, own }.text()),
+        MemberState::Failed => Some(ProblemKind::NoMoreAdverts { node, address, own }.text()),
+        MemberState::Alive | MemberState::Suspect | MemberState::Left => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::sample;
+
+    #[test]
+    fn a_healthy_cluster_has_no_problems() {
+        let mut snapshot = sample::three_nodes();
+        snapshot.version = crate::release::VERSION.into();
+        assert_eq!(problems(&snapshot), Vec::<String>::new());
+    }
+
+    #[test]
+    fn each_problem_is_listed() {
+        let mut snapshot = sample::lb3_failed();
+        snapshot.members[0].standby = true;
+        snapshot.counters.insert("core_realtime".into(), 0);
+        snapshot.vips[0].prefer = vec!["lb3".into(), "lb9".into()];
+        let found = problems(&snapshot).join("\n");
+        for part in
+            ["lb3 does not answer", "UDP port", "CAP_SYS_NICE", "lb1 is in standby", "web names the node lb9"]
+        {
+            assert!(found.contains(part), "{part}: {found}");
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! Commands that make this host a node, check its setup, and undo it.
+
+pub(super) mod bgp;
+pub(super) mod check;
+pub(super) mod container;
+pub(super) mod doctor;
+pub(super) mod import;
+pub(super) mod init;
+pub(super) mod join;
+pub(super) mod migrate;
+pub(super) mod new_node;
+pub(super) mod reset;
+pub(super) mod running;

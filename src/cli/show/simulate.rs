@@ -1,0 +1,141 @@
+//! `haclusterd simulate`: shows which node would own each VIP if some nodes were down.
+
+use crate::cli::output::print::{self, Output};
+use crate::cli::output::table::{self, Cell, Tone};
+use crate::cli::{ANSWER_TIMEOUT, ask};
+use crate::io::api::control;
+use crate::old_names;
+use haclusterd_proto::control::{Forecast, Request, Response};
+use std::path::Path;
+
+const HEADER: [&str; 3] = ["VIP", "NOW", "THEN"];
+
+/// Exit code if a VIP would have no owner.
+const UNOWNED: u8 = 2;
+
+/// Show which node would own each VIP if some nodes were down. Changes nothing.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example: haclusterd simulate --down lb1 --down lb2
+
+Exit codes:
+  0  each VIP would have an owner
+  1  there is no such node
+  2  a VIP would have no owner
+  3  the daemon does not answer")]
+pub(in crate::cli) struct Args {
+    /// Name of a node that is assumed to be down; repeat for more nodes
+    #[arg(long, value_name = "NODE", add = crate::cli::complete::nodes())]
+    down: Vec<String>,
+    /// Format: table or json
+    #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT", hide_possible_values = true)]
+    output: Output,
+}
+
+pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
+    let request = Request::Forecast { down: args.down.clone() };
+    let forecast = ask::request(socket, &request, ANSWER_TIMEOUT, |response| match response {
+        Response::Forecast(forecast) => Some(forecast),
+        _ => None,
+    });
+    let forecast = match forecast {
+        Ok(forecast) => forecast,
+        Err(code) => return code,
+    };
+    print::text(&match args.output {
+        Output::Json => print::json(&old_names::json(&forecast)),
+        _ => render(&args.down, &forecast, print::color()),
+    });
+    if forecast.vips.iter().any(|vip| vip.new_owner.is_none()) { UNOWNED } else { 0 }
+}
+
+/// Why the node must not be stopped. `None`: no VIP would lose its owner, or the daemon does not say.
+pub(in crate::cli) fn outage_without(name: &str, socket: &Path) -> Option<String> {
+    match control::ask(socket, &Request::Forecast { down: vec![name.into()] }, ANSWER_TIMEOUT) {
+        Ok(Response::Forecast(forecast)) => outage(name, &forecast),
+        _ => None,
+    }
+}
+
+/// Prints why the node must not be stopped, and returns true if there is a reason. `None` stands for this node.
+pub(in crate::cli) fn warn_of_outage(node: Option<&str>, socket: &Path) -> bool {
+    let own = || control::snapshot(socket, ANSWER_TIMEOUT).ok().map(|snapshot| snapshot.node);
+    let warning = node.map(str::to_owned).or_else(own).and_then(|name| outage_without(&name, socket));
+    warning.inspect(|warning| print::error(&table::printable(warning))).is_some()
+}
+
+fn outage(name: &str, forecast: &Forecast) -> Option<String> {
+    let Forecast { voters, needed, vips, safe_to_stop: false } = forecast else { return None };
+    let mut lost = vips.iter().filter(|vip| vip.owner.is_some() && vip.new_owner.is_none());
+    let first = &lost.next()?.name;
+    let vips = match lost.count() {
+        0 => first.clone(),
+        more => format!("{first} and {more} more"),
+    };
+    let why = if voters < needed {
+        format!("too few voters would be left for a majority ({voters}, needed: {needed})")
+    } else {
+        "no other node could take over".into()
+    };
+    Some(format!(
+        "WARNING: DO NOT STOP {name}: without it, {vips} would have no owner, because {why}; see \
+         `haclusterd status` and `haclusterd explain {first}`"
+    ))
+}
+
+fn render(down: &[String], forecast: &Forecast, color: bool) -> String {
+    let Forecast { voters, needed, vips, safe_to_stop } = forecast;
+    if vips.is_empty() {
+        return "no forecast: there is no VIP, and VRRP does not show backups outside the cluster\n".into();
+    }
+    let down = if down.is_empty() { "none".to_owned() } else { down.join(", ") };
+    let result = if voters >= needed { "" } else { " (too few, so no VIP has an owner)" };
+    let note = match *safe_to_stop && voters < needed {
+        true => {
+            "That is the result of a crash. A clean stop or reboot is safe: the daemon first yields its vote.\n"
+        }
+        false => "",
+    };
+    let mut rows = vec![HEADER.iter().map(Cell::from).collect()];
+    rows.extend(vips.iter().map(|vip| {
+        let tone = if vip.new_owner.is_some() { Tone::Good } else { Tone::Bad };
+        vec![
+            (&vip.name).into(),
+            vip.owner.clone().unwrap_or_default().into(),
+            Cell::new(vip.new_owner.as_deref().unwrap_or("none"), tone),
+        ]
+    }));
+    format!("nodes down: {down}; voters left: {voters}, needed: {needed}{result}\n")
+        + &table::render(&rows, color)
+        + note
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haclusterd_proto::control::VipForecast;
+
+    #[test]
+    fn the_new_owner_of_each_vip_is_shown() {
+        let vip = |new_owner: Option<&str>| VipForecast {
+            name: "web".into(),
+            owner: Some("lb1".into()),
+            new_owner: new_owner.map(str::to_owned),
+        };
+        let forecast = |voters, new_owner| Forecast {
+            voters,
+            needed: 2,
+            safe_to_stop: false,
+            vips: vec![vip(new_owner)],
+        };
+        assert_eq!(
+            render(&["lb1".into()], &forecast(2, Some("lb2")), false),
+            "nodes down: lb1; voters left: 2, needed: 2\nVIP  NOW  THEN\nweb  lb1  lb2\n"
+        );
+        assert_eq!(
+            render(&["lb1".into(), "lb2".into()], &forecast(1, None), false),
+            "nodes down: lb1, lb2; voters left: 1, needed: 2 (too few, so no VIP has an owner)\n\
+             VIP  NOW  THEN\nweb  lb1  none\n"
+        );
+    }
+}

@@ -1,0 +1,9 @@
+//! This node as a member: the cluster document, joins, and messages to the other members.
+
+pub(crate) mod cluster_document;
+pub(super) mod directory;
+pub(super) mod joins;
+pub(crate) mod packed;
+pub(super) mod releases;
+pub(crate) mod remote;
+pub(crate) mod tokens;

@@ -1,0 +1,5 @@
+//! Answers operators' commands.
+
+pub(super) mod api;
+pub(super) mod new_key;
+pub(super) mod node_commands;

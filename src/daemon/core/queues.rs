@@ -1,0 +1,153 @@
+//! The messages between the core thread and the background thread, and their queues.
+
+use super::executor::Work;
+use crate::config::Config;
+use crate::engine;
+use crate::io::patience;
+use crate::io::sys::netlink;
+use crate::io::vrrp::virtual_macs::InterfaceResult;
+use bytes::Bytes;
+use haclusterd_proto::control::{Forecast, NodeCommand, Snapshot, VoterRequest};
+use haclusterd_proto::problem::Problem;
+use haclusterd_proto::{NodeId, VipId};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// How long a request waits for an answer of the core thread.
+const CORE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(in crate::daemon) const NO_ANSWER: &str =
+    "the daemon's core thread does not answer; unless the daemon is stopping, see its log";
+
+/// What was done for an operator, or why it was refused.
+pub(in crate::daemon) type CommandResult = Result<String, String>;
+
+/// Messages to the core thread.
+pub(in crate::daemon) enum ToCore {
+    Input(engine::Input),
+    /// A message from another member, not yet decoded.
+    Message {
+        from: NodeId,
+        bytes: Bytes,
+        received_at: engine::time::Instant,
+    },
+    Kernel(Vec<netlink::Event>),
+    /// An interface with a virtual MAC address is ready, or could not be created.
+    InterfaceResult(InterfaceResult),
+    Snapshot(oneshot::Sender<(Snapshot, Vec<Problem>)>),
+    Instances(oneshot::Sender<BTreeMap<VipId, engine::vrrp::InstanceReport>>),
+    /// An operator's command, and where to send the result.
+    Voters(VoterRequest, oneshot::Sender<CommandResult>),
+    NodeCommand(NodeCommand, oneshot::Sender<CommandResult>),
+    /// Asks how long the command should wait at most. `None`: it need not wait.
+    IsPremature(NodeCommand, oneshot::Sender<Option<Duration>>),
+    /// See [`engine::Engine::is_copy`].
+    IsCopy(oneshot::Sender<Option<bool>>),
+    Forecast(Vec<String>, oneshot::Sender<Result<Forecast, String>>),
+    Reload(Box<Config>),
+}
+
+/// Messages from the core thread to the background thread.
+pub(in crate::daemon) enum ToBackground {
+    Work(Work),
+    /// A message from another member about the cluster document or gossip.
+    Stream {
+        from: NodeId,
+        addr: SocketAddr,
+        bytes: Vec<u8>,
+    },
+    /// A message from a node that is not known as a member.
+    Stranger(Vec<u8>),
+    /// A new node wants to join.
+    Join(quinn::Connection),
+    /// A connection to this member came up. Gossip with it at once, because it may have newer records.
+    Greet(NodeId, SocketAddr),
+}
+
+/// The sending half of a queue that never blocks: messages that do not fit are dropped and counted. Messages from peers
+/// are queued apart, so that a flood of them cannot displace messages from this host, which are sent only once.
+pub(in crate::daemon) struct QueueSender<T> {
+    local: mpsc::Sender<T>,
+    network: mpsc::Sender<T>,
+    dropped: Arc<AtomicU64>,
+}
+
+/// The receiving half of the queue.
+pub(in crate::daemon) struct QueueReceiver<T> {
+    local: mpsc::Receiver<T>,
+    network: mpsc::Receiver<T>,
+}
+
+impl<T> Clone for QueueSender<T> {
+    fn clone(&self) -> Self {
+        QueueSender {
+            local: self.local.clone(),
+            network: self.network.clone(),
+            dropped: self.dropped.clone(),
+        }
+    }
+}
+
+impl<T> QueueSender<T> {
+    pub fn new(local: usize, network: usize) -> (QueueSender<T>, QueueReceiver<T>) {
+        let (local, local_receiver) = mpsc::channel(local);
+        let (network, network_receiver) = mpsc::channel(network);
+        (
+            QueueSender { local, network, dropped: Arc::default() },
+            QueueReceiver { local: local_receiver, network: network_receiver },
+        )
+    }
+
+    /// Number of messages that did not fit.
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed)
+    }
+
+    /// Queues a message from this host.
+    pub fn send(&self, message: T) {
+        self.dropped.fetch_add(self.local.try_send(message).is_err().into(), Ordering::Relaxed);
+    }
+
+    /// Queues a message from a peer. Peers repeat what matters.
+    pub fn send_from_network(&self, message: T) {
+        self.dropped.fetch_add(self.network.try_send(message).is_err().into(), Ordering::Relaxed);
+    }
+}
+
+impl<T> QueueReceiver<T> {
+    /// Returns all messages from this host that are in the queue, without waiting.
+    pub fn take_local(&mut self) -> Vec<T> {
+        std::iter::from_fn(|| self.local.try_recv().ok()).collect()
+    }
+
+    /// Returns the next message; those from this host come first. `None`: all senders are gone. Safe to cancel.
+    pub async fn recv(&mut self) -> Option<T> {
+        tokio::select! {
+            biased;
+            Some(message) = self.local.recv() => Some(message),
+            Some(message) = self.network.recv() => Some(message),
+            else => None,
+        }
+    }
+}
+
+impl QueueSender<ToCore> {
+    /// Asks the core thread. `question` makes the message from the sender for the answer. `None`: the core thread does
+    /// not answer.
+    pub async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> ToCore) -> Option<T> {
+        let (answer_sender, answer) = oneshot::channel();
+        self.send(question(answer_sender));
+        patience::timeout(CORE_ANSWER_TIMEOUT, answer).await.ok()?.ok()
+    }
+
+    /// Asks the core thread a question that it can refuse to answer.
+    pub async fn ask_for_result<T>(
+        &self,
+        question: impl FnOnce(oneshot::Sender<Result<T, String>>) -> ToCore,
+    ) -> Result<T, String> {
+        self.ask(question).await.unwrap_or_else(|| Err(NO_ANSWER.into()))
+    }
+}

@@ -1,0 +1,128 @@
+//! Exchanges the history of owners, so that each node has the same one, also for the time in which it was down.
+//!
+//! A message is one QUIC stream: the byte `H`, and JSON that is compressed with zstd. A new owner sends its notes to all
+//! members. A voter sends its last changes to each node that connects or returns.
+
+use crate::daemon::cluster::packed;
+use crate::daemon::handles::Handles;
+use crate::io::api::history::{self, History};
+use crate::io::cluster::state;
+use crate::io::locked;
+use crate::io::sys::clock;
+use haclusterd_proto::history::OwnerChange;
+use haclusterd_proto::{Level, NodeId};
+use serde::{Deserialize, Serialize};
+use std::sync::{Arc, Mutex};
+
+/// First byte of the message.
+pub(in crate::daemon) const OWNERS: u8 = b'H';
+/// Maximum number of changes in a message, and the maximum length of its JSON in bytes.
+const MAX_CHANGES: usize = 256;
+const MAX_JSON: usize = 256 * 1024;
+/// Number of changes that a node gets when it connects.
+const CATCH_UP: usize = 4 * MAX_CHANGES;
+/// Clocks that differ by less count as equal, so that all nodes show the same times.
+const MAX_CLOCK_DIFFERENCE_MS: u64 = 5000;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Message {
+    /// The sender's present time.
+    pub unix_ms: u64,
+    pub changes: Vec<OwnerChange>,
+}
+
+impl Message {
+    /// Returns the changes by the clock that now shows `own_ms`. `None`: the message is malformed or too long.
+    pub fn decode(bytes: &[u8], own_ms: u64) -> Option<Vec<OwnerChange>> {
+        let Message { unix_ms, mut changes } = packed::decode(bytes, MAX_JSON)?;
+        let now_ms = if unix_ms.abs_diff(own_ms) > MAX_CLOCK_DIFFERENCE_MS { own_ms } else { unix_ms };
+        changes.truncate(MAX_CHANGES);
+        for change in &mut changes {
+            change.unix_ms = now_ms.saturating_sub(unix_ms.saturating_sub(change.unix_ms));
+        }
+        Some(changes)
+    }
+}
+
+/// The history of the VIPs' owners on this node.
+pub(in crate::daemon) struct Owners {
+    node: Arc<Handles>,
+    history: Arc<History>,
+    /// The changes that [`Owners::spread`] has not returned yet.
+    news: Mutex<Vec<OwnerChange>>,
+}
+
+impl Owners {
+    /// Begins with the history in the state directory.
+    pub fn load(node: Arc<Handles>) -> Owners {
+        let history = Arc::<History>::default();
+        history.add(state::load_owners(&node.state_dir));
+        Owners { node, history, news: Mutex::default() }
+    }
+
+    pub fn store(&self) {
+        let history = self.history.clone();
+        self.node
+            .writer
+            .store("the history of owners", move |dir| state::store_owners(dir, &history.last(usize::MAX)));
+    }
+
+    pub fn history(&self) -> &Arc<History> {
+        &self.history
+    }
+
+    pub fn has_news(&self) -> bool {
+        !locked(&self.news).is_empty()
+    }
+
+    /// Adds a change that this node has just seen.
+    pub fn note(&self, change: OwnerChange) {
+        let change = OwnerChange { unix_ms: clock::wall_ms(), ..change };
+        self.history.add([change.clone()]);
+        let mut news = locked(&self.news);
+        if news.len() < history::MAX_CHANGES {
+            news.push(change);
+        }
+    }
+
+    /// Returns the changes that this node has seen since the last call, and sends its own takeovers to all members.
+    pub fn spread(&self) -> Vec<OwnerChange> {
+        let news = std::mem::take(&mut *locked(&self.news));
+        let own: Vec<OwnerChange> =
+            news.iter().filter(|change| change.to == self.node.name).cloned().collect();
+        for (node, _) in self.node.transport.connected() {
+            self.send(node, &own);
+        }
+        news
+    }
+
+    /// Sends the last changes to a node that may have missed them.
+    pub fn catch_up(&self, node: NodeId) {
+        if self.node.document.newest().document.voters.contains(self.node.identity.node) {
+            self.send(node, &self.history.last(CATCH_UP));
+        }
+    }
+
+    fn send(&self, to: NodeId, changes: &[OwnerChange]) {
+        if self.node.transport.level(to) < Some(Level::TRUTH) {
+            return;
+        }
+        for changes in changes.chunks(MAX_CHANGES) {
+            let message = Message { unix_ms: clock::wall_ms(), changes: changes.to_vec() };
+            if let Some(bytes) = packed::encode(OWNERS, &message, MAX_JSON) {
+                let _ = self.node.transport.stream_to(to, bytes);
+            }
+        }
+    }
+
+    /// Handles a message that begins with [`OWNERS`].
+    pub fn receive(&self, bytes: &[u8]) {
+        let changes = Message::decode(bytes, clock::wall_ms()).unwrap_or_default();
+        // A new owner that has just started does not know what was before.
+        let better = self.history.better_than(&changes);
+        for (node, _) in self.node.transport.connected() {
+            self.send(node, &better);
+        }
+        self.history.add(changes);
+    }
+}

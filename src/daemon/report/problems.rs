@@ -1,0 +1,104 @@
+//! Makes one list of the problems of all nodes, and notes since when each one exists.
+
+use crate::old_names;
+use haclusterd_proto::problem::{Problem, Scope};
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+/// When each present problem was first seen.
+#[derive(Default)]
+pub(in crate::daemon) struct ProblemAges(BTreeMap<String, Instant>);
+
+impl ProblemAges {
+    /// Adds the ages that are missing, and forgets the problems that are gone.
+    pub fn fill(&mut self, problems: &mut [Problem]) {
+        let known = std::mem::take(&mut self.0);
+        for problem in problems.iter_mut().filter(|problem| problem.age_ms.is_none()) {
+            let since = known.get(&problem.id()).copied().unwrap_or_else(Instant::now);
+            problem.age_ms = since.elapsed().as_millis().try_into().ok();
+            self.0.insert(problem.id(), since);
+        }
+    }
+}
+
+/// Lists each problem once, with its greatest age. It begins with the nodes that report it, if its scope says so.
+/// `reports`: each node's name and problems, by name. `members`: the names of all nodes.
+pub(in crate::daemon) fn merge(mut reports: Vec<(&str, Vec<Problem>)>, members: &[&str]) -> Vec<Problem> {
+    old_names::recognize(reports.iter_mut().flat_map(|(_, problems)| problems), members);
+    let mut merged: Vec<(Problem, Vec<&str>)> = Vec::new();
+    let mut positions = BTreeMap::new();
+    for (name, problems) in &reports {
+        for problem in problems {
+            let at = *positions.entry(problem.id()).or_insert(merged.len());
+            if at == merged.len() {
+                merged.push((problem.clone(), Vec::new()));
+            }
+            let (first, names) = &mut merged[at];
+            first.age_ms = first.age_ms.max(problem.age_ms);
+            if names.last() != Some(name) {
+                names.push(name);
+            }
+        }
+    }
+    for (problem, names) in &mut merged {
+        if names.len() < reports.len() && old_names::scope(problem) == Scope::Reporter {
+            problem.text = format!("{}: {}", names.join(", "), problem.text);
+        }
+        if let (None, [only]) = (&problem.subject, &names[..]) {
+            problem.subject = Some((*only).to_owned());
+        }
+    }
+    merged.into_iter().map(|(problem, _)| problem).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haclusterd_proto::problem::ProblemKind;
+
+    const NO_FENCE: ProblemKind = ProblemKind::NoFence { why: "no nftables" };
+    const HOOK: ProblemKind = ProblemKind::HookFails { hook: "a", error: "refused" };
+
+    fn merged([one, two, three]: [Vec<Problem>; 3]) -> Vec<Problem> {
+        merge(vec![("lb1", one), ("lb2", two), ("lb3", three)], &["lb1", "lb2", "lb3"])
+    }
+
+    #[test]
+    fn problem_is_listed_once_with_the_nodes_that_have_it() {
+        let aged = |kind: ProblemKind, age_ms| Problem { age_ms: Some(age_ms), ..kind.into() };
+        let held = |seconds| ProblemKind::HeldDown { node: "lb3", seconds };
+        let all = merged([
+            vec![aged(NO_FENCE, 1), aged(held(9), 2)],
+            vec![aged(NO_FENCE, 5), aged(HOOK, 3), aged(held(8), 1)],
+            vec![aged(NO_FENCE, 2), aged(HOOK, 7)],
+        ]);
+        let hook = Problem { text: format!("lb2, lb3: {}", HOOK.text()), ..aged(HOOK, 7) };
+        assert_eq!(all, [aged(NO_FENCE, 5), aged(held(9), 2), hook]);
+    }
+
+    #[test]
+    fn wording_does_not_matter() {
+        let reworded = Problem { text: "lb1 other words".into(), ..HOOK.into() };
+        assert_eq!(merged([vec![HOOK.into()], vec![reworded], vec![HOOK.into()]]), [HOOK.into()]);
+    }
+
+    #[test]
+    fn problem_of_a_release_without_codes_is_listed_once() {
+        let released = |kind: ProblemKind| Problem::new(kind.text());
+        let (copied, unchecked) =
+            (ProblemKind::Copied { node: "lb3" }, ProblemKind::Unchecked { node: "lb3" });
+        let all = merged([
+            [HOOK, copied, unchecked, NO_FENCE].map(released).into(),
+            [HOOK, copied].map(released).into(),
+            vec![HOOK.into()],
+        ]);
+        let all: Vec<_> = all.iter().map(|it| (&*it.code, it.subject.as_deref(), it.text.clone())).collect();
+        let expected = [
+            ("hook_fails", None, HOOK.text()),
+            ("unknown", Some("lb3"), copied.text()),
+            ("unknown", Some("lb3"), format!("lb1: {}", unchecked.text())),
+            ("unknown", Some("lb1"), format!("lb1: {}", NO_FENCE.text())),
+        ];
+        assert_eq!(all, expected);
+    }
+}

@@ -1,0 +1,351 @@
+//! What each node reports about its own file, its problems and its alerts, so that `status` shows it on all nodes.
+//!
+//! A report is one QUIC stream: the byte `N`, and JSON that is compressed with zstd. A node sends it to all members when it
+//! changes, to each one that connects, and from time to time. No decision about a VIP depends on it.
+
+use super::problems;
+use super::problems::ProblemAges;
+use crate::config::show::Sources;
+use crate::daemon::cluster::packed;
+use crate::daemon::handles::Handles;
+use crate::engine::alerts::Told;
+use crate::io::locked;
+use haclusterd_proto::control::{Member, MemberState, Snapshot};
+use haclusterd_proto::member::line;
+use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
+use haclusterd_proto::{Level, NodeId, Role};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+/// First byte of the message.
+pub(in crate::daemon) const REPORT: u8 = b'N';
+/// Maximum number of entries in each list of a report.
+const MAX_ENTRIES: usize = 40;
+/// Maximum length of a problem, and of another entry, in bytes.
+const MAX_PROBLEM: usize = 600;
+const MAX_LABEL: usize = 100;
+/// Maximum length of a report's JSON in bytes.
+const MAX_JSON: usize = 128 * 1024;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Report {
+    /// The sender has no report of the receiver, and asks for it.
+    pub asks: bool,
+    /// A digest of each check, hook and mail, by labels such as `check app`.
+    pub digests: BTreeMap<String, u64>,
+    /// The keys for which the node's file overrides the cluster settings.
+    pub overrides: Vec<String>,
+    /// What the node's file or host lacks, each with its remedy.
+    pub problems: Vec<String>,
+    /// What may be intended in the node's file, such as an edit that waits.
+    pub notes: Vec<String>,
+    /// The node's [own problems](Snapshot::own_problems).
+    pub warnings: Vec<Problem>,
+    /// The [`Problem::instance`] of each warning. Only filled in while the report is encoded.
+    pub instances: Vec<u64>,
+    /// The time to which the ages of the warnings refer.
+    #[serde(skip)]
+    pub aged_at: Option<Instant>,
+    /// The node's receivers of alerts, by labels such as `hook chat`, each with the last alert that it has got.
+    pub alerts: BTreeMap<String, Told>,
+}
+
+impl Report {
+    fn bounded(self) -> Report {
+        let bound =
+            |all: Vec<String>, max| all.iter().take(MAX_ENTRIES).map(|text| line(text, max)).collect();
+        let digests =
+            self.digests.iter().take(MAX_ENTRIES).map(|(label, digest)| (line(label, MAX_LABEL), *digest));
+        let warning = |problem: Problem| Problem {
+            text: line(&problem.text, MAX_PROBLEM),
+            fix: problem.fix.map(|fix| line(&fix, MAX_PROBLEM)),
+            subject: problem.subject.map(|subject| line(&subject, MAX_LABEL)),
+            code: line(&problem.code, MAX_LABEL),
+            ..problem
+        };
+        let is_sound = |(label, told): &(String, Told)| label.len() <= MAX_LABEL && told.is_sound();
+        Report {
+            asks: self.asks,
+            digests: digests.collect(),
+            overrides: bound(self.overrides, MAX_LABEL),
+            problems: bound(self.problems, MAX_PROBLEM),
+            notes: bound(self.notes, MAX_PROBLEM),
+            warnings: self.warnings.into_iter().take(MAX_ENTRIES).map(warning).collect(),
+            instances: Vec::new(),
+            aged_at: Some(Instant::now()),
+            alerts: self.alerts.into_iter().filter(is_sound).take(MAX_ENTRIES).collect(),
+        }
+    }
+
+    /// The warnings with their present ages.
+    fn aged_warnings(&self) -> Vec<Problem> {
+        let passed = self.aged_at.and_then(|at| at.elapsed().as_millis().try_into().ok()).unwrap_or(0);
+        let aged =
+            |it: &Problem| Problem { age_ms: it.age_ms.map(|ms| ms.saturating_add(passed)), ..it.clone() };
+        self.warnings.iter().map(aged).collect()
+    }
+
+    /// All that the other nodes must learn of at once if it changes.
+    fn news(&self) -> impl PartialEq + use<'_> {
+        let warnings: Vec<String> = self.warnings.iter().map(Problem::id).collect();
+        (&self.digests, &self.overrides, &self.problems, &self.notes, warnings, &self.alerts)
+    }
+
+    pub fn encode(&self) -> Option<Vec<u8>> {
+        let instances = self.warnings.iter().map(|problem| problem.instance).collect();
+        packed::encode(REPORT, &Report { instances, ..self.clone() }, MAX_JSON)
+    }
+
+    /// `None`: the message is malformed or too long.
+    pub fn decode(bytes: &[u8]) -> Option<Report> {
+        let mut report: Report = packed::decode(bytes, MAX_JSON)?;
+        for (problem, instance) in report.warnings.iter_mut().zip(&report.instances) {
+            problem.instance = *instance;
+        }
+        Some(report.bounded())
+    }
+}
+
+/// A part of the daemon that leaves its problems in [`Reports`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::daemon) enum Finder {
+    CloudDetection,
+    Settings,
+    Alerts,
+}
+
+/// The problems of this node, and the reports of all nodes.
+pub(in crate::daemon) struct Reports {
+    node: Arc<Handles>,
+    /// The last report of each member, and of this node.
+    by_node: Mutex<BTreeMap<NodeId, Report>>,
+    found: Mutex<BTreeMap<Finder, Vec<Problem>>>,
+    /// The ages of this node's own problems, and of those in the summary.
+    ages: Mutex<[ProblemAges; 2]>,
+}
+
+impl Reports {
+    pub fn new(node: Arc<Handles>) -> Reports {
+        Reports { node, by_node: Mutex::default(), found: Mutex::default(), ages: Mutex::default() }
+    }
+
+    /// Replaces the problems that a part has found.
+    pub fn set(&self, finder: Finder, problems: Vec<Problem>) {
+        locked(&self.found).insert(finder, problems);
+    }
+
+    pub fn found_by(&self, finder: Finder) -> Vec<Problem> {
+        locked(&self.found).get(&finder).cloned().unwrap_or_default()
+    }
+
+    /// Reports this node's file, and the parts of its configuration that are not in force.
+    pub fn set_file(&self, sources: &Sources<'_>, problems: Vec<String>, notes: Vec<String>) {
+        self.change(|report| {
+            report.digests = sources.digests();
+            report.overrides = sources.overrides();
+            report.problems = problems;
+            report.notes = notes;
+        });
+    }
+
+    /// Reports the last alert that each of this node's receivers has got.
+    pub fn set_alerts(&self, alerts: BTreeMap<String, Told>) {
+        self.change(|report| report.alerts = alerts);
+    }
+
+    /// The last alert to this receiver, as each node knows it.
+    pub fn last_alerts(&self, receiver: &str) -> Vec<Told> {
+        locked(&self.by_node).values().filter_map(|report| report.alerts.get(receiver).cloned()).collect()
+    }
+
+    /// How many alive nodes with this receiver come before this node, by name.
+    pub fn rank(&self, receiver: &str, snapshot: &Snapshot) -> u32 {
+        of_alive_members(&locked(&self.by_node), snapshot)
+            .map(|(member, report)| {
+                u32::from(member.name < self.node.name && report.alerts.contains_key(receiver))
+            })
+            .sum()
+    }
+
+    /// Reports this node's `own` problems, and puts those of all nodes into the snapshot.
+    pub fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot) {
+        let [own_ages, other_ages] = &mut *locked(&self.ages);
+        own_ages.fill(&mut own);
+        own.retain(Problem::is_visible);
+        let all = self.share_problems(own, snapshot);
+        snapshot.warnings = all.iter().filter(|it| it.fix.is_none()).map(|it| it.text.clone()).collect();
+        let mut health = snapshot.summary_with(all);
+        other_ages.fill(&mut health.problems);
+        snapshot.health = Some(health);
+    }
+
+    /// Changes this node's report, and sends it if that is news.
+    fn change(&self, change: impl FnOnce(&mut Report)) {
+        let mut reports = locked(&self.by_node);
+        let own = reports.entry(self.node.identity.node).or_default();
+        let mut new = Report { warnings: own.aged_warnings(), ..own.clone() };
+        change(&mut new);
+        let new = new.bounded();
+        let is_news = new.news() != own.news();
+        *own = new;
+        drop(reports);
+        if is_news {
+            self.send_to_all();
+        }
+    }
+
+    /// Sends this node's report to all connected members.
+    pub fn send_to_all(&self) {
+        for (node, _) in self.node.transport.connected() {
+            self.send(node, true);
+        }
+    }
+
+    /// `may_ask`: also asks for that node's report, if it is missing.
+    pub fn send(&self, to: NodeId, may_ask: bool) {
+        let reports = locked(&self.by_node);
+        let Some(own) = reports.get(&self.node.identity.node) else { return };
+        let asks = may_ask && !reports.contains_key(&to);
+        if self.node.transport.level(to) >= Some(Level::ONE_PLACE)
+            && let Some(bytes) = (Report { asks, warnings: own.aged_warnings(), ..own.clone() }).encode()
+        {
+            let _ = self.node.transport.stream_to(to, bytes);
+        }
+    }
+
+    /// Handles a message that begins with [`REPORT`].
+    pub fn receive(&self, from: NodeId, bytes: &[u8]) {
+        let Some(mut report) = Report::decode(bytes) else { return };
+        if report.asks {
+            self.send(from, false);
+        }
+
+        // Only this node's own removal may end its alerts.
+        report.warnings.retain(|problem| !problem.is_removal());
+
+        let (document, me) = (&self.node.document.newest().document, self.node.identity.node);
+        let mut reports = locked(&self.by_node);
+        reports.retain(|node, _| *node == me || document.member(*node).is_some());
+        reports.insert(from, report);
+    }
+
+    /// Reports this node's own problems, and adds the differences between the nodes. Returns the problems of all alive
+    /// members.
+    fn share_problems(&self, own: Vec<Problem>, snapshot: &mut Snapshot) -> Vec<Problem> {
+        let reported =
+            own.iter().filter(|problem| problem.scope() != Some(Scope::Everywhere)).cloned().collect();
+        self.change(|report| report.warnings = reported);
+        let reports = locked(&self.by_node);
+        let all: Vec<_> = of_alive_members(&reports, snapshot).collect();
+        // A report has only the first problems.
+        let warnings = |(member, report): &(&Member, &Report)| {
+            if member.is_self { own.clone() } else { report.aged_warnings() }
+        };
+        let warnings: Vec<_> = all.iter().map(|one| (&*one.0.name, warnings(one))).collect();
+        let names: Vec<&str> = snapshot.members.iter().map(|member| &*member.name).collect();
+        let mut merged = problems::merge(warnings, &names);
+        let lacks =
+            all.iter().flat_map(|(member, report)| report.problems.iter().map(|text| (text, &*member.name)));
+        merged.extend(
+            grouped(lacks)
+                .into_iter()
+                .map(|(why, nodes)| ProblemKind::NotInForce { nodes: &nodes, why }.into()),
+        );
+        let owners = all.iter().filter(|(member, _)| member.role == Role::Member);
+        let mut lines =
+            differences(&owners.map(|(member, report)| (&*member.name, *report)).collect::<Vec<_>>());
+        let notes =
+            all.iter().flat_map(|(member, report)| report.notes.iter().map(|text| (text, &*member.name)));
+        lines.extend(grouped(notes).iter().map(|(text, nodes)| format!("{nodes}: {text}")));
+        snapshot.cluster.differences.extend(lines);
+        merged
+    }
+}
+
+/// The alive members that have sent a report, by name. A node that was rolled back sends none, so its last one is out of date.
+fn of_alive_members<'a>(
+    reports: &'a BTreeMap<NodeId, Report>,
+    snapshot: &'a Snapshot,
+) -> impl Iterator<Item = (&'a Member, &'a Report)> {
+    let is_alive =
+        |member: &&Member| member.state == MemberState::Alive && member.level >= Some(Level::ONE_PLACE);
+    snapshot
+        .members
+        .iter()
+        .filter(is_alive)
+        .filter_map(|member| Some((member, reports.get(&member.id.parse().ok()?)?)))
+}
+
+/// The names of the nodes with each value, separated by commas.
+fn grouped<'n, T: Ord>(all: impl Iterator<Item = (T, &'n str)>) -> BTreeMap<T, String> {
+    let mut groups: BTreeMap<T, Vec<&str>> = BTreeMap::new();
+    for (value, name) in all {
+        groups.entry(value).or_default().push(name);
+    }
+    groups.into_iter().map(|(value, names)| (value, names.join(", "))).collect()
+}
+
+/// A sentence for each check, hook or mail that is not the same on all of these nodes, or not as in the cluster settings.
+fn differences(reports: &[(&str, &Report)]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for label in reports.iter().flat_map(|(_, report)| report.digests.keys()).collect::<BTreeSet<_>>() {
+        let mut groups = grouped(reports.iter().map(|(name, report)| (report.digests.get(label), *name)));
+        let lacking = groups.remove(&None);
+        let mut groups: Vec<String> = groups.into_values().collect();
+        groups.sort();
+        if let Some(lacking) = lacking {
+            lines.push(format!("{label}: missing on {lacking}, but present on {}", groups.join(", ")));
+        }
+        if groups.len() > 1 {
+            lines.push(format!("{label}: differs between {}", groups.join(" and ")));
+        }
+    }
+    let overrides =
+        grouped(reports.iter().flat_map(|(name, report)| report.overrides.iter().map(|key| (key, *name))));
+    lines.extend(
+        overrides
+            .iter()
+            .map(|(key, names)| format!("{key}: the file overrides the cluster settings on {names}")),
+    );
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn differences_name_the_nodes() {
+        let report = |digests: &[(&str, u64)]| Report {
+            digests: digests.iter().map(|(label, digest)| ((*label).to_owned(), *digest)).collect(),
+            ..Report::default()
+        };
+        let usual = report(&[("check nginx", 1), ("hook chat", 2), ("mail", 3)]);
+        let other =
+            Report { overrides: vec!["to of mail".into()], ..report(&[("check nginx", 1), ("mail", 4)]) };
+        let expected = [
+            "hook chat: missing on lb3, but present on lb1, lb2",
+            "mail: differs between lb1, lb2 and lb3",
+            "to of mail: the file overrides the cluster settings on lb3",
+        ];
+        assert_eq!(differences(&[("lb1", &usual), ("lb2", &usual), ("lb3", &other)]), expected);
+    }
+
+    #[test]
+    fn received_problem_has_the_id_of_the_sent_one() {
+        let sent = Problem::from(ProblemKind::StateUnwritable { node: "lb1", error: &"long ".repeat(200) });
+        let bytes = Report { warnings: vec![sent.clone()], ..Report::default() }.encode().unwrap();
+        assert_eq!(Report::decode(&bytes).unwrap().warnings[0].id(), sent.id());
+    }
+
+    #[test]
+    fn received_report_keeps_the_limits_and_has_no_control_characters() {
+        let problems = vec![format!("a\x1b[2J{}", "b".repeat(700)); 50];
+        let received = Report::decode(&Report { problems, ..Report::default() }.encode().unwrap()).unwrap();
+        assert_eq!((received.problems.len(), received.problems[0].len()), (MAX_ENTRIES, MAX_PROBLEM));
+        assert!(received.problems[0].starts_with("a [2J"));
+    }
+}

@@ -1,0 +1,128 @@
+//! Completes the core thread's snapshot with what only the background thread knows.
+
+use super::command_log::CommandLog;
+use super::paths;
+use super::reports::{Finder, Reports};
+use crate::config::level;
+use crate::daemon::cluster::releases;
+use crate::daemon::core::queues::ToCore;
+use crate::daemon::handles::Handles;
+use crate::io::cluster::identity::store::StateDir;
+use crate::io::cluster::unreadable::{Part, Unreadable};
+use crate::io::hooks;
+use crate::release::VERSION;
+use haclusterd_proto::control::Snapshot;
+use haclusterd_proto::problem::{Problem, ProblemKind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Makes the snapshots for commands, the web server and alerts.
+pub(in crate::daemon) struct Status {
+    node: Arc<Handles>,
+    reports: Arc<Reports>,
+    hooks: Arc<hooks::Counters>,
+    commands: Arc<CommandLog>,
+    unreadable: Arc<Unreadable>,
+    /// Number of expulsions after which a majority has still accepted this node.
+    disproved_expulsions: AtomicU64,
+}
+
+impl Status {
+    pub fn new(
+        node: Arc<Handles>,
+        reports: Arc<Reports>,
+        hooks: Arc<hooks::Counters>,
+        commands: Arc<CommandLog>,
+        unreadable: Arc<Unreadable>,
+    ) -> Status {
+        Status { node, reports, hooks, commands, unreadable, disproved_expulsions: AtomicU64::new(0) }
+    }
+
+    /// `None`: the core thread does not answer.
+    pub async fn snapshot(&self) -> Option<Snapshot> {
+        let (mut snapshot, mut problems) = self.node.core.ask(ToCore::Snapshot).await?;
+        let transport = self.node.transport.counters();
+        let gossip = self.node.gossip.upgrade().map(|gossip| gossip.counters()).unwrap_or_default();
+        let counters = [
+            ("transport_datagrams_dropped", transport.datagrams_dropped),
+            ("transport_streams_dropped", transport.streams_dropped),
+            ("transport_oversize", transport.oversize),
+            ("transport_unfinished", transport.unfinished),
+            ("transport_handshakes_failed", transport.handshakes_failed),
+            ("transport_dials_failed", transport.dials_failed),
+            ("transport_not_members", transport.unknown),
+            ("transport_refused", transport.refused),
+            ("transport_duplicate_keys", transport.clones),
+            ("transport_restarts", transport.restarts),
+        ];
+        let counters = counters.into_iter().chain(gossip).chain(self.hooks.all());
+        snapshot.counters.extend(counters.map(|(name, count)| (name.to_owned(), count)));
+        snapshot.counters.insert("events_unwritten".into(), self.node.events.unwritten());
+        snapshot.cluster.as_keepalived = crate::daemon::keepalived::AS_KEEPALIVED.get().is_some();
+        snapshot.cluster.managed_from.clone_from(&self.node.document.newest().document.managed_from);
+        snapshot.events.extend(self.commands.latest());
+        snapshot.events.sort_by_key(|event| event.age_ms);
+        problems.extend(self.reports.found_by(Finder::CloudDetection));
+        problems.extend(self.reports.found_by(Finder::Settings));
+        let unwritable = StateDir::check_writable(&self.node.state_dir).err().map(|error| error.to_string());
+        problems.extend(
+            unwritable
+                .or_else(|| self.node.document.write_failure())
+                .map(|error| ProblemKind::StateUnwritable { node: &self.node.name, error: &error }.into()),
+        );
+        self.add_releases(&mut snapshot, &mut problems);
+        paths::add(&self.node, &mut snapshot, &mut problems);
+        // If the engine knows of the removal, it has added the warning.
+        if self.is_shut_out(transport.expelled, &snapshot)
+            && !self.node.directory.removed.load(Ordering::Relaxed)
+        {
+            problems.insert(0, ProblemKind::Removed.into());
+        }
+        let mut own: Vec<Problem> = snapshot.contact_problem().into_iter().chain(problems).collect();
+        own.extend(self.hooks.problems().into_iter().chain(self.reports.found_by(Finder::Alerts)));
+        self.reports.summarize(own, &mut snapshot);
+        Some(snapshot)
+    }
+
+    /// Whether other nodes treat this one as removed. `expulsions`: how many connections they have refused for that reason.
+    fn is_shut_out(&self, expulsions: u64, snapshot: &Snapshot) -> bool {
+        if snapshot.cluster.voters_in_contact >= snapshot.cluster.quorum {
+            self.disproved_expulsions.store(expulsions, Ordering::Relaxed);
+            return false;
+        }
+
+        expulsions > self.disproved_expulsions.load(Ordering::Relaxed) || self.node.document.is_stray()
+    }
+
+    /// Adds the levels, and a warning for each node with which this one cannot work.
+    fn add_releases(&self, snapshot: &mut Snapshot, problems: &mut Vec<Problem>) {
+        let document = &self.node.document.newest().document;
+        let need = self.node.document.required_level(document);
+        snapshot.cluster.level = need.level;
+        for member in &mut snapshot.members {
+            let Ok(node) = member.id.parse() else { continue };
+            member.level = if member.is_self { Some(level::own()) } else { self.node.transport.level(node) };
+            member.unreadable = member.level.is_some() && self.unreadable.of(node).is_some();
+        }
+        for member in &document.members {
+            let (node, name) = (member.node(), &member.name);
+            let Some(level) = self.node.transport.level(node) else { continue };
+            if level < need.level {
+                problems.push(
+                    ProblemKind::LevelTooLow { node: name, level, requirement: &releases::describe(&need) }
+                        .into(),
+                );
+            }
+            let what = match self.unreadable.of(node) {
+                Some(Part::Messages) => "messages",
+                Some(Part::Record) => "member record",
+                None => continue,
+            };
+            problems.push(ProblemKind::Unreadable { node: name, what, version: VERSION }.into());
+        }
+        for (node, name) in self.node.identity.members.awaited() {
+            let ip = self.node.directory.address_of(node).map(|at| at.ip());
+            problems.push(ProblemKind::NotUpgraded { node: &name, ip }.into());
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Takes a snapshot regularly. So the other nodes learn of this one's problems, `status` knows since when they exist,
+//! the history is stored, and alerts are sent.
+
+use super::alerts::Alerts;
+use super::owners::Owners;
+use super::reports::Reports;
+use super::status::Status;
+use haclusterd_proto::control::MemberState;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Time between two snapshots while all is well. Events end it early.
+const CALM_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two snapshots otherwise.
+const BUSY_INTERVAL: Duration = Duration::from_millis(400);
+/// A snapshot costs more with each VIP and member. The intervals double if VIPs times members reach this number.
+const PAIRS_PER_INTERVAL: usize = 1000;
+
+/// Returns the task. `event` is notified of each event of the engine.
+pub(in crate::daemon) fn start(
+    status: Arc<Status>,
+    reports: Arc<Reports>,
+    owners: Arc<Owners>,
+    mut alerts: Alerts,
+    event: Arc<Notify>,
+) -> impl Future<Output = ()> {
+    let mut stored = owners.history().version();
+    async move {
+        let (mut factor, mut failed) = (1, BTreeSet::new());
+        loop {
+            tokio::time::sleep(BUSY_INTERVAL * factor).await;
+            let Some(snapshot) = status.snapshot().await else { continue };
+            let is_busy = alerts.step(&snapshot, &owners.spread());
+            // A connection can outlast a failure, in which streams were lost.
+            for member in &snapshot.members {
+                if member.state == MemberState::Failed {
+                    failed.insert(member.id.clone());
+                } else if let (true, Ok(node)) = (failed.remove(&member.id), member.id.parse()) {
+                    owners.catch_up(node);
+                    reports.send(node, true);
+                }
+            }
+            if std::mem::replace(&mut stored, owners.history().version()) != stored {
+                owners.store();
+            }
+            let pairs = snapshot.vips.len().max(1) * snapshot.members.len();
+            factor = 1 + u32::try_from(pairs / PAIRS_PER_INTERVAL).unwrap_or(0).min(10);
+            if !is_busy && snapshot.summary().problems.is_empty() {
+                let _ =
+                    tokio::time::timeout((CALM_INTERVAL - BUSY_INTERVAL) * factor, event.notified()).await;
+            }
+        }
+    }
+}

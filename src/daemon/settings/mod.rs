@@ -1,0 +1,14 @@
+//! The cluster settings, which are a part of the cluster document: how they are checked, changed, and combined with a node's file.
+
+pub(super) mod active_config;
+mod checker;
+pub(super) mod earlier;
+mod reader;
+pub(super) mod reload;
+pub(super) mod requests;
+mod trial;
+pub(super) mod versions;
+
+pub(super) use checker::Checker;
+pub use reader::{Edited, Reader};
+pub use trial::{Caution, Trial};
