@@ -50,7 +50,7 @@ impl Engine {
     /// Whether a page fails on another node, or is about to. `name`: only this check counts.
     fn is_page_failing_elsewhere(&self, name: Option<&str>, now: Instant) -> bool {
         let view = self.view(now);
-        let mut all = self.election.peers.iter().filter_map(|(node, _)| view.findings_of(node));
+        let mut all = self.election.peers.iter().filter_map(|(node, _)| view.of(node).findings());
         all.any(|(findings, _)| has_failing_page(findings, name))
     }
 
@@ -60,7 +60,7 @@ impl Engine {
         let own_checks = self.vips.iter().filter(|vip| vip.has_own_checks());
         let mut vips: Vec<_> = own_checks.map(|vip| (vip.id(), vip.standing(view.me(), &view))).collect();
         vips.sort_unstable_by_key(|(vip, _)| *vip);
-        let standing = view.standing(view.me());
+        let standing = view.own().standing();
         let has_problem = |standing: Standing| standing.failure.is_some() || standing.is_held_down;
         let has_news = has_problem(standing)
             || vips.iter().any(|(_, standing)| has_problem(*standing))
@@ -83,7 +83,7 @@ impl Engine {
         let view = self.view(now);
         let is_same =
             |(old, _): (&Findings, Instant)| old.standing == findings.standing && old.vips == findings.vips;
-        if !view.findings_of(from).is_some_and(is_same) || self.has_failed_page() {
+        if !view.of(from).findings().is_some_and(is_same) || self.has_failed_page() {
             self.vips.mark_all();
         }
         // The sender must know soon that this node can report its results.
@@ -140,7 +140,7 @@ impl View<'_> {
             let record = peer.record().filter(|record| !record.standby && !self.election.is_witness(node));
             let checks = record.map_or(&[][..], |record| &record.checks);
             let Some(state) = checks.iter().find(|state| state.name == name) else { continue };
-            match self.findings_of(node) {
+            match self.of(node).findings() {
                 Some((findings, at)) => {
                     let finding = findings.of_check(name)?;
                     let age = |ms: u32| Duration::from_millis(ms.into()) + self.now.since(at);

@@ -47,7 +47,7 @@ impl Engine {
         for (node, peer) in
             self.election.active_peers(now).filter(|(node, _)| !self.election.is_witness(*node))
         {
-            let mut addresses = view.reach_of(node).into_iter().flat_map(|reach| &reach.addresses);
+            let mut addresses = view.of(node).reach().into_iter().flat_map(|reach| &reach.addresses);
             let Some(&(address, _)) = addresses.find(|(address, _)| own.contains(address)) else { continue };
             let mut ports: BTreeMap<u16, bool> = BTreeMap::new();
             for socket in peer.record().into_iter().flat_map(|record| &record.sockets) {
@@ -83,7 +83,7 @@ impl Engine {
     fn update_port_table(&mut self, now: Instant) {
         let (view, own) = (self.view(now), self.own_port_tests());
         let peers = || self.election.active_peers(now);
-        let reports = peers().filter_map(|(node, _)| Some((node, view.reach_of(node)?)));
+        let reports = peers().filter_map(|(node, _)| Some((node, view.of(node).reach()?)));
         let reports = reports.chain([(self.me(), &own)]).collect();
         let addresses = peers().filter_map(|(_, peer)| Some(peer.record()?.addr.ip())).collect();
         let table = PortTable::new(self.me(), &reports, |node| !self.election.is_witness(node), addresses);
@@ -134,7 +134,7 @@ impl Engine {
             return;
         }
         let view = self.view(now);
-        let last = view.reach_of(from);
+        let last = view.of(from).reach();
         let (has_changed, has_moved) =
             (last != Some(&reach), last.is_none_or(|last| last.addresses != reach.addresses));
         let has_vip_news =

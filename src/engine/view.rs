@@ -1,22 +1,15 @@
 //! What a VIP or a virtual router may read of the rest of the engine.
 
-use crate::election::Election;
-use crate::election::peers::Peer;
-use crate::interface::checks::Track;
-use crate::node::Node;
-use crate::node::ports::TRY_INTERVAL;
-use crate::time::{self, Instant};
-use haclusterd_proto::control::{Degree, Health, Mode};
-use haclusterd_proto::findings::{Findings, Standing};
-use haclusterd_proto::reach::Reach;
-use haclusterd_proto::readiness::Readiness;
-use haclusterd_proto::{NodeId, Priority, VipId};
-use std::time::Duration;
+mod peer_facts;
 
-/// Findings come with each advert to all members. They count until so many of those are missing.
-const FINDINGS_VALID_ADVERTS: u32 = 3;
-/// A node's adverts and its member record take different ways. They show the same change within this time.
-const MAX_ADVERT_LAG: Duration = Duration::from_millis(500);
+pub(crate) use peer_facts::{Fingerprint, PeerFacts};
+
+use crate::election::Election;
+use crate::node::Node;
+use crate::time::Instant;
+use haclusterd_proto::control::Mode;
+use haclusterd_proto::{NodeId, Priority};
+use std::time::Duration;
 
 /// This node and the election at one moment.
 pub(crate) struct View<'a> {
@@ -59,114 +52,29 @@ impl<'a> View<'a> {
         self.election.admits_new_owners_at().is_some_and(|at| at <= self.now)
     }
 
-    /// How long the node will still be in hold-down for any VIP. Zero: it is not.
-    pub fn held_down(&self, node: NodeId) -> Duration {
-        if node == self.me() {
-            return self.node.health.held_down(None, self.now);
-        }
-        self.election.peers.get(node).map_or(Duration::ZERO, |peer| peer.held_down(self.now))
+    /// What is true of this or another node.
+    pub fn of(&self, node: NodeId) -> PeerFacts<'_> {
+        PeerFacts::new(node, self.election.peers.get(node), self)
     }
 
-    /// How well the node can serve a VIP that names no checks.
-    pub fn standing(&self, node: NodeId) -> Standing {
-        if node == self.me() {
-            self.own_standing(None, self.priority)
-        } else {
-            self.peer_standing(node, None)
-        }
+    /// What is true of this node.
+    pub fn own(&self) -> PeerFacts<'_> {
+        PeerFacts::new(self.me(), None, self)
     }
 
-    /// This node's standing by these checks, which leave it this priority. With `strict_health = false`, it is only
-    /// unhealthy if they leave it none.
-    pub fn own_standing(&self, tracks: Option<&[Track]>, priority: Option<Priority>) -> Standing {
-        let health = &self.node.health;
-        let counts = self.node.config.strict_health || priority.is_none();
-        Standing {
-            failure: if counts { health.checks.failure(tracks) } else { None },
-            is_last_resort: priority.is_none(),
-            is_held_down: !health.held_down(tracks, self.now).is_zero(),
-        }
+    /// All other nodes from which something has arrived, by ID.
+    pub fn peers(&self) -> impl Iterator<Item = PeerFacts<'_>> {
+        self.election.peers.iter().map(|(node, peer)| PeerFacts::new(node, Some(peer), self))
     }
 
-    /// Another node's standing. `vip`: for this VIP, which names these checks.
-    pub fn peer_standing(&self, node: NodeId, vip: Option<(VipId, &[Track])>) -> Standing {
-        let Some(peer) = self.election.peers.get(node) else { return Standing::default() };
-        let is_held_down = !peer.held_down(self.now).is_zero();
-        match (self.findings_of(node), vip) {
-            (Some((findings, _)), Some((vip, _))) => findings.of_vip(vip),
-            // The advert may be newer than the findings.
-            (Some((findings, _)), None) if findings.standing.failure.is_some() == peer.is_unhealthy() => {
-                Standing { is_held_down, ..findings.standing }
-            }
-            // Earlier releases send no findings, and voters relay none.
-            _ => {
-                let has_failed = |name: &String| {
-                    let mut checks = peer.record().into_iter().flat_map(|record| &record.checks);
-                    checks.any(|check| check.name == *name && check.health == Health::Failed)
-                };
-                let is_concerned =
-                    vip.is_none_or(|(_, tracks)| tracks.iter().any(|track| has_failed(&track.check)));
-                Standing {
-                    failure: (peer.is_unhealthy() && is_concerned).then_some(Degree::Down),
-                    is_last_resort: peer.record().is_some_and(|record| record.priority.is_none()),
-                    is_held_down,
-                }
-            }
-        }
-    }
-
-    /// What the node's checks have found, and when that arrived. `None`: it has reported nothing lately.
-    pub fn findings_of(&self, node: NodeId) -> Option<(&Findings, Instant)> {
-        let (findings, at) = self.election.peers.get(node).and_then(Peer::findings)?;
-        (self.now.since(at) < self.idle_pause() * FINDINGS_VALID_ADVERTS).then_some((findings, at))
-    }
-
-    /// The node's port tests, and the state of its VIPs. `None`: it has reported nothing lately.
-    pub fn reach_of(&self, node: NodeId) -> Option<&Reach> {
-        let (reach, at) = self.election.peers.get(node).and_then(Peer::reach)?;
-        (self.now.since(at) < (self.idle_pause() + TRY_INTERVAL) * FINDINGS_VALID_ADVERTS).then_some(reach)
-    }
-
-    /// What the node could serve, as of its last adverts. `None`: it has reported nothing with them.
-    pub fn readiness_of(&self, node: NodeId) -> Option<&Readiness> {
-        if node == self.me() {
-            return Some(&self.node.readiness);
-        }
-        let peer = self.election.peers.get(node).filter(|peer| !peer.left())?;
-        let (readiness, at) = peer.readiness()?;
-        (peer.last_advert_at()?.since(at) < (self.idle_pause() + TRY_INTERVAL) * FINDINGS_VALID_ADVERTS)
-            .then_some(readiness)
-    }
-
-    /// The worst result of the node's checks. `None`: its record has not arrived.
-    pub fn health_of(&self, node: NodeId) -> Option<Health> {
-        match self.election.peers.get(node) {
-            Some(peer) => peer.record().map(|record| record.health),
-            None => Some(self.node.health.checks.health()),
-        }
-    }
-
-    /// Whether the node runs, but may be about to become a candidate, because a check has no result or has only just passed,
-    /// or because it is about to become the third voter.
-    pub fn is_getting_ready(&self, node: NodeId) -> bool {
-        let is_recent = |peer: &Peer| self.now.since(peer.changed_at()) < MAX_ADVERT_LAG;
-        self.is_alive(node)
-            && match self.health_of(node) {
-                Some(Health::Unknown) => true,
-                Some(Health::Failed) => false,
-                _ if self.is_third(node) && self.election.voters.set().is_some_and(|set| !set.chosen) => true,
-                _ => self.election.peers.get(node).is_some_and(is_recent),
-            }
+    /// The other members from which adverts arrive, and then this node.
+    pub fn active(&self) -> impl Iterator<Item = PeerFacts<'_>> {
+        self.peers().filter(|peer| peer.is_alive() && !peer.has_left()).chain([self.own()])
     }
 
     /// Whether the node can own nothing because two others decide between them.
     pub fn is_third(&self, node: NodeId) -> bool {
         self.election.voters.mode() == Mode::TwoNode && !self.election.voters.is_voter(node)
-    }
-
-    /// Time between two regular adverts to all members.
-    fn idle_pause(&self) -> Duration {
-        Duration::from_secs(time::idle_pause(self.election.peers.len()).into())
     }
 
     /// The number of VIPs, as a factor for a duration.

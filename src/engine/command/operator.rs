@@ -55,7 +55,7 @@ impl Engine {
                 if matches!(command, NodeCommand::Move { .. }) && vip.blockage(node, &view).is_some() {
                     return true;
                 }
-                (vip.ranking(false, &view).contains(&node) || view.is_getting_ready(node))
+                (vip.ranking(false, &view).contains(&node) || view.of(node).is_getting_ready())
                     && !vip.ranking(true, &view).contains(&node)
                     && vip.standing(node, &view).failure != Some(Degree::Down)
             }

@@ -64,7 +64,7 @@ impl Engine {
 
     /// Whether a VIP of this node has a successor that could not take over at once.
     pub(crate) fn is_standby_premature(&self, view: &View) -> bool {
-        let is_any_starting = self.election.peers.iter().any(|(node, _)| view.is_getting_ready(node));
+        let is_any_starting = self.election.peers.iter().any(|(node, _)| view.of(node).is_getting_ready());
         let must_wait = |vip: &Vip| {
             // The last port test may be older than the service.
             let is_any_blocked =

@@ -60,7 +60,7 @@ impl Engine {
             if let Served::Vip(vip) = served {
                 let fit: Vec<NodeId> = present.candidates(vip, false).chain([owner]).collect();
                 for node in nodes.iter().copied().filter(|node| !fit.contains(node)) {
-                    if view.is_alive(node) && vip.allows(node, view) && !self.is_changing(node, view) {
+                    if view.is_alive(node) && vip.allows(node, view) && !view.of(node).is_changing() {
                         row.unfit_nodes.push(view.name_of(node));
                     }
                 }
@@ -68,8 +68,7 @@ impl Engine {
             }
             let next = outlooks.get(&owner).map_or(&present, |[crash, _]| crash).next(served);
             row.next_owner = next.name(view);
-            row.owner_answers =
-                matches!(served, Served::Vip(vip) if outlook::answers_anyway(vip, owner, view));
+            row.owner_answers = matches!(served, Served::Vip(vip) if view.of(owner).answers_anyway(vip.id()));
             if next == Server::Unknown || present.server(served) == Server::Nobody {
                 continue;
             }
@@ -107,23 +106,12 @@ impl Engine {
             }
             Served::Router(_) => false,
         };
-        if has_successor || backups.iter().any(|node| self.is_changing(*node, view)) {
+        if has_successor || backups.iter().any(|node| view.of(*node).is_changing()) {
             return Vec::new();
         }
         let mut names: Vec<String> = backups.into_iter().map(|node| view.name_of(node)).collect();
         names.sort_unstable();
         names
-    }
-
-    /// Whether the node is starting, stopping or getting new settings, so that its bids say nothing lasting.
-    fn is_changing(&self, node: NodeId, view: &View) -> bool {
-        let Some(peer) = self.election.alive_peer(node, view.now) else {
-            return node == self.me() && !self.node.standby && view.is_getting_ready(node);
-        };
-        peer.record().is_none_or(|record| {
-            !record.standby
-                && (view.is_getting_ready(node) || peer.is_stopping() || self.config_differs(record))
-        })
     }
 
     /// The name of a virtual router of which this node is the master, and none of whose known backups could take over.

@@ -12,8 +12,6 @@ use std::time::Duration;
 
 /// A node that has just handed a VIP over says for a moment that it is not ready for it.
 const JUST_MOVED: Duration = Duration::from_millis(500);
-/// A path only counts as broken after this time. Nodes also miss each other while they connect.
-const BROKEN_PATH: Duration = Duration::from_secs(1);
 
 /// How nodes are lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,7 +83,7 @@ impl<'a> Outlook<'a> {
     pub fn server(&self, served: Served) -> Server {
         let (view, owner) = (self.view, served.owner(self.view));
         match (served, owner) {
-            (_, Server::Outsider(_)) if self.lost.iter().any(|node| hides_routers(*node, view)) => {
+            (_, Server::Outsider(_)) if self.lost.iter().any(|node| view.of(*node).hides_routers()) => {
                 self.next(served)
             }
             (_, Server::Outsider(_)) => owner,
@@ -120,7 +118,7 @@ impl<'a> Outlook<'a> {
                         .election
                         .peers
                         .iter()
-                        .any(|(node, _)| self.remains(node) && hides_routers(node, view)) =>
+                        .any(|(node, _)| self.remains(node) && view.of(node).hides_routers()) =>
                     {
                         Server::Unknown
                     }
@@ -150,7 +148,7 @@ impl<'a> Outlook<'a> {
             is_reached
                 && (!ready || *node != view.me() || vip.make_bid(view).ready)
                 && (vip.standing(*node, view).failure != Some(Degree::Down)
-                    || answers_anyway(vip, *node, view))
+                    || view.of(*node).answers_anyway(vip.id()))
                 && vip.cloud.obstacle(*node, view).is_none()
                 && self.gets_lease(*node)
                 && !self.waits_for_gateway(*node)
@@ -164,25 +162,15 @@ impl<'a> Outlook<'a> {
     }
 
     fn gets_lease(&self, node: NodeId) -> bool {
-        let reached =
-            self.voters.iter().filter(|voter| !self.misses(node, **voter) && !self.misses(**voter, node));
+        let reached = self
+            .voters
+            .iter()
+            .filter(|voter| !self.view.of(node).misses(**voter) && !self.view.of(**voter).misses(node));
         self.remains(node) && (self.loss == Loss::Yield || reached.count() >= self.needed())
     }
 
-    /// Whether `node` is known to get no adverts of `other`.
-    fn misses(&self, node: NodeId, other: NodeId) -> bool {
-        match self.view.election.peers.get(node) {
-            Some(peer) => {
-                peer.misses(self.view.now).any(|(missed, time)| missed == other && time >= BROKEN_PATH)
-            }
-            None => !self.view.is_alive(other),
-        }
-    }
-
     fn waits_for_gateway(&self, node: NodeId) -> bool {
-        self.loss == Loss::Crash
-            && self.voters() < 2
-            && self.view.readiness_of(node).is_some_and(|it| it.misses_gateway)
+        self.loss == Loss::Crash && self.voters() < 2 && self.view.of(node).misses_gateway()
     }
 }
 
@@ -206,9 +194,7 @@ impl Served<'_> {
     pub fn allows(self, node: NodeId, view: &View) -> bool {
         match self {
             Served::Vip(vip) => vip.allows(node, view),
-            Served::Router(router) => {
-                view.readiness_of(node).is_some_and(|it| it.router(router.id()).is_some())
-            }
+            Served::Router(router) => view.of(node).router(router.id()).is_some(),
         }
     }
 }
@@ -226,27 +212,15 @@ impl Server {
 
 /// The members that have this virtual router.
 fn ranks(router: &RouterState, view: &View) -> impl Iterator<Item = (RouterRank, NodeId)> {
-    let peers = view
-        .election
-        .peers
-        .iter()
-        .filter_map(|(node, _)| Some((view.readiness_of(node)?.router(router.id())?, node)));
+    let peers =
+        view.election.peers.iter().filter_map(|(node, _)| Some((view.of(node).router(router.id())?, node)));
     peers.chain([(router.rank(), view.me())])
-}
-
-/// Whether the node may have virtual routers without reporting them, as releases before 0.2.0 do.
-fn hides_routers(node: NodeId, view: &View) -> bool {
-    let record = view.election.peers.get(node).and_then(|peer| peer.record());
-    record.is_some_and(|record| !record.has_succession()) && !view.election.is_witness(node)
 }
 
 /// Whether the owner answers clients, by its checks.
 fn serves(vip: &Vip, owner: NodeId, view: &View) -> bool {
     let standing = vip.standing(owner, view);
-    !standing.is_last_resort || standing.failure != Some(Degree::Down) || answers_anyway(vip, owner, view)
-}
-
-/// Whether the VIP's service answers on the node although a check fails, for example that of its log disk.
-pub(super) fn answers_anyway(vip: &Vip, node: NodeId, view: &View) -> bool {
-    view.readiness_of(node).is_some_and(|readiness| readiness.answers.binary_search(&vip.id()).is_ok())
+    !standing.is_last_resort
+        || standing.failure != Some(Degree::Down)
+        || view.of(owner).answers_anyway(vip.id())
 }

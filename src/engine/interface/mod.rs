@@ -68,6 +68,16 @@ pub struct VipConfig {
     pub ips: Vec<IpAddr>,
 }
 
+impl VipConfig {
+    /// The checks that count for the VIP, apart from its role. `None`: all except roles.
+    pub(crate) fn tracks(&self) -> Option<&[Track]> {
+        match &self.checks {
+            None if self.role.is_some() => Some(&[]),
+            checks => checks.as_deref(),
+        }
+    }
+}
+
 /// A node as a real server of a VIP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeServer {

@@ -12,6 +12,7 @@ use haclusterd_proto::control::{Cluster, Event, Health, Member, MemberState, Mod
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::problem::Problem;
 use haclusterd_proto::{Level, NodeId};
+use members::MemberList;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A failure is reported as shared for this long after the last other node has had it.
@@ -34,13 +35,11 @@ impl Engine {
     /// Like [`Engine::snapshot`], but returns the warnings apart, with their codes and subjects.
     #[must_use]
     pub fn snapshot_and_problems(&self, now: Instant) -> (Snapshot, Vec<Problem>) {
-        // Readers of the snapshot find members by their names.
-        let peers = self.election.peers.iter().filter(|(node, _)| !self.election.is_replaced(*node));
-        let mut members: Vec<Member> = peers.map(|(node, peer)| self.member_view(node, peer, now)).collect();
-        members.extend(self.absent_members(now));
-        members.push(self.own_member_view(now));
-        members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let view = self.view(now);
+        let own = self.outbox.published().unwrap_or(&self.node.config.record);
+        let members =
+            MemberList::new(&view, &self.vips, &self.routers).rows(own, |node| self.removal(node, now));
+
         let mut snapshot = Snapshot {
             services: Default::default(),
             health: None,

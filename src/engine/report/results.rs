@@ -11,29 +11,23 @@ const TEST_TIME: Duration = Duration::from_secs(10);
 
 /// See [`Member::awaits_results`](haclusterd_proto::control::Member::awaits_results).
 pub(super) fn awaits_results(node: NodeId, vips: &Vips, view: &View) -> bool {
-    let mut known_for = view.now.since(view.node.started);
-    let mut changed_at = view.node.health.changed_at();
-    if node != view.me() {
-        let Some(peer) = view.election.alive_peer(node, view.now) else { return false };
-        if peer.record().map(|record| record.incarnation) != peer.incarnation() {
-            return true;
-        }
-        known_for = peer.known_for(view.now);
-        changed_at = peer.changed_at();
+    let peer = view.of(node);
+    if !peer.is_alive() {
+        return false;
     }
 
     // A daemon that has just started also lacks its results about other nodes.
-    if known_for < TEST_TIME {
+    if peer.known_for() < TEST_TIME {
         return true;
     }
     if view.election.is_witness(node) {
         return false;
     }
-    if view.health_of(node) == Some(Health::Unknown) {
+    if peer.health() == Some(Health::Unknown) {
         return true;
     }
 
-    let has_just_changed = view.now.since(changed_at) < TEST_TIME;
+    let has_just_changed = view.now.since(peer.changed_at()) < TEST_TIME;
     for vip in vips.iter().filter(|vip| vip.allows(node, view)) {
         if vip.cloud.is_unchecked(node, view) || (has_just_changed && vip.is_untested_backup(node, view)) {
             return true;

@@ -91,7 +91,7 @@ impl Engine {
                 .filter(|(node, peer)| !peer.left() && !self.election.is_replaced(*node))
         };
         for node in peers().map(|(node, _)| node).chain([self.me()]) {
-            let left = view.held_down(node);
+            let left = view.of(node).held_down();
             if !left.is_zero() && view.is_alive(node) && (self.vips.is_empty() || is_allowed(node)) {
                 let name = self.election.name_of(node);
                 warnings.push(ProblemKind::HeldDown { node: &name, seconds: left.as_secs() + 1 }.into());
@@ -99,7 +99,7 @@ impl Engine {
         }
         for (node, peer) in peers() {
             let name = self.election.name_of(node);
-            if let Some(record) = peer.record().filter(|record| self.config_differs(record)) {
+            if let Some(record) = peer.record().filter(|_| view.of(node).config_differs()) {
                 warnings.push(self.difference(&name, record).into());
             }
             if !self.node.config.checks.is_empty()
@@ -115,13 +115,7 @@ impl Engine {
         warnings
     }
 
-    /// Whether the member has other VIPs or timers than this node.
-    pub(crate) fn config_differs(&self, record: &MemberRecord) -> bool {
-        let own = &self.node.config.record;
-        (record.config_digest, record.settings) != (own.config_digest, own.settings)
-    }
-
-    /// The cause of [`Engine::config_differs`].
+    /// Why the member has other VIPs or timers than this node.
     fn difference<'a>(&self, node: &'a str, record: &MemberRecord) -> ProblemKind<'a> {
         match (record.settings, self.node.config.record.settings) {
             (0, 0) => ProblemKind::OtherFile { node },

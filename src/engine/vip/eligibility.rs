@@ -293,7 +293,7 @@ impl Vip {
         } else if theirs > mine && self.preference(better, view) == self.preference(me, view) {
             Handover::Priority { node, theirs, mine }
         } else if self.standing(me, view).is_held_down {
-            Handover::HeldDown { node: view.name_of(me), seconds: view.held_down(me).as_secs() + 1 }
+            Handover::HeldDown { node: view.name_of(me), seconds: view.of(me).held_down().as_secs() + 1 }
         } else {
             Handover::Outranked(node)
         }

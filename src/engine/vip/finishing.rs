@@ -395,7 +395,7 @@ pub(super) fn await_connections(config: &VipConfig, ownership: &Ownership, view:
     else {
         return;
     };
-    if view.now < end + COPY_TIME && view.reach_of(node).is_some_and(|reach| reach.is_fenced) {
+    if view.now < end + COPY_TIME && view.of(node).reach().is_some_and(|reach| reach.is_fenced) {
         let to = VipPorts::new(config, view).addresses_of(node);
         outbox.push(Action::CopyPackets { vip: config.id, to, until: end + COPY_TIME });
     }

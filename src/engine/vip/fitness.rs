@@ -15,7 +15,7 @@ use haclusterd_proto::{NodeId, Priority};
 impl Vip {
     /// The checks that count for the VIP, apart from its role. `None`: all except roles.
     pub fn tracks(&self) -> Option<&[Track]> {
-        self.config.checks.as_deref().or(self.config.role.as_ref().map(|_| &[][..]))
+        self.config.tracks()
     }
 
     /// Whether the VIP names its checks, so that a node's standing for it can differ from that for other VIPs.
@@ -55,10 +55,7 @@ impl Vip {
 
     /// How well the node can serve the VIP.
     pub fn standing(&self, node: NodeId, view: &View) -> Standing {
-        if node == view.me() {
-            return view.own_standing(self.tracks(), self.priority(view));
-        }
-        view.peer_standing(node, self.tracks().map(|tracks| (self.id(), tracks)))
+        view.of(node).standing_for(&self.config, self.trust(view))
     }
 
     /// Why the node could not serve all clients, by its ports and its links. `None`: nothing shows that, or an operator
@@ -69,10 +66,8 @@ impl Vip {
         if VipPorts::new(&self.config, view).is_any_closed(node) && !self.is_claimed_by(node, view) {
             blockage = self.reachability.blockage(node, &self.facts(view), view);
         }
-        let is_link_down = match view.reach_of(node) {
-            Some(reach) => reach.links_down.binary_search(&self.id()).is_ok(),
-            None => node == view.me() && self.link_down().is_some(),
-        };
+        let is_link_down =
+            view.of(node).has_link_down(self.id()) || (node == view.me() && self.link_down().is_some());
         let blockage = blockage.or(is_link_down.then_some(Blockage::Link))?;
         let is_forced = self.pin.is_fresh(view.now) && self.moved_to(view) == Some(node);
         (!is_forced).then_some(blockage)
@@ -105,10 +100,7 @@ impl Vip {
     fn severity_of_checks(&self, node: NodeId, view: &View) -> Option<Severity> {
         let Standing { failure, is_last_resort, .. } = self.standing(node, view);
         let degree = failure?;
-        let has_told = node == view.me()
-            || view
-                .findings_of(node)
-                .is_some_and(|(findings, _)| findings.of_vip(self.id()).failure.is_some());
+        let has_told = view.of(node).details_failure(self.id());
         Some(if has_told { Severity { is_fatal: is_last_resort, degree } } else { Severity::WORST })
     }
 
@@ -166,7 +158,7 @@ impl Vip {
         let fails = |(name, _): &(&str, &History)| health.checks.failure_of(name) == Some(Degree::Page);
         let failed = || health.histories(self.tracks()).filter(fails);
         let has_kept_passing = |rival: &Candidate| {
-            failed().all(|(name, history)| history.is_outlasted_by(name, view.findings_of(rival.node)))
+            failed().all(|(name, history)| history.is_outlasted_by(name, view.of(rival.node).findings()))
         };
         let (mut rivals, mine) = (self.rivals(true, view), self.severity(view.me(), view));
         rivals.retain(|rival| !rival.unhealthy || rival.failure() < mine);

@@ -4,7 +4,7 @@
 //! missing here (`tests/sim/comparison.rs`).
 
 use super::two_node;
-use crate::view::View;
+use crate::view::{Fingerprint, PeerFacts, View};
 use haclusterd_proto::Priority;
 use haclusterd_proto::cluster::VoterSetId;
 
@@ -22,39 +22,25 @@ pub(super) struct SharedConditions {
     is_in_grace_period: bool,
     /// One bit for each voter: whether it accepts this node's adverts.
     contacts: u8,
-    /// For each peer: whether it is alive, is relayed, has left, is unhealthy, is in hold-down, and has sent findings
-    /// and port tests.
-    peers: Vec<[bool; 7]>,
+    peers: Vec<Fingerprint>,
     two_node: Option<two_node::Conditions>,
 }
 
 impl SharedConditions {
     pub fn of(view: &View) -> SharedConditions {
         let View { election, node, now, .. } = *view;
-        let peers = election.peers.iter().map(|(id, peer)| {
-            let (alive, relayed) = (peer.alive(&election.timers, now), peer.relayed_by(now).is_some());
-            [
-                alive,
-                relayed,
-                peer.left(),
-                peer.is_unhealthy(),
-                !peer.held_down(now).is_zero(),
-                view.findings_of(id).is_some(),
-                view.reach_of(id).is_some(),
-            ]
-        });
         SharedConditions {
             voters: election.voters.stamp(),
             admits_new_owners: view.admits_new_owners(),
             priority: view.priority,
-            unhealthy: view.standing(view.me()).failure.is_some(),
-            held_down: !view.held_down(view.me()).is_zero(),
+            unhealthy: view.own().standing().failure.is_some(),
+            held_down: !view.own().held_down().is_zero(),
             is_stopping: node.is_stopping(),
             standby: node.standby,
             is_starting: node.is_starting(now),
             is_in_grace_period: node.is_in_grace_period(now),
             contacts: election.lease.contact_bits(now),
-            peers: peers.collect(),
+            peers: view.peers().map(PeerFacts::fingerprint).collect(),
             two_node: two_node::Conditions::of(view),
         }
     }

@@ -289,7 +289,7 @@ impl Vip {
 
 /// The names of this node and the alive ones for which `test` returns true, in their order.
 fn names_where(view: &View, test: impl Fn(NodeId) -> bool) -> Vec<String> {
-    let nodes = view.election.active_peers(view.now).map(|(node, _)| node).chain([view.me()]);
+    let nodes = view.active().map(|peer| peer.node());
     let mut names: Vec<String> = nodes.filter(|node| test(*node)).map(|node| view.name_of(node)).collect();
     names.sort_unstable();
     names

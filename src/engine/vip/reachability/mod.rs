@@ -264,5 +264,5 @@ impl Reachability {
 
 /// Whether the node's nginx is at its limit of connections. It then answers only some, so failed tests prove nothing.
 fn is_saturated(node: NodeId, view: &View) -> bool {
-    view.health_of(node) == Some(Health::Saturated)
+    view.of(node).health() == Some(Health::Saturated)
 }

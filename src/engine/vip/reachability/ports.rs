@@ -63,11 +63,7 @@ impl<'a> VipPorts<'a> {
 
     /// The node's own addresses in the VIP's subnets.
     pub fn addresses_of(&self, node: NodeId) -> Vec<IpAddr> {
-        let nets: Vec<IpNet> = match self.view.reach_of(node) {
-            Some(reach) => crate::node::ports::subnets(&reach.addresses).collect(),
-            None if node == self.view.me() => self.view.node.ports.subnets.clone(),
-            None => Vec::new(),
-        };
+        let nets = self.view.of(node).subnets();
         nets.iter().filter(|net| self.is_in(net)).map(IpNet::addr).collect()
     }
 

@@ -81,7 +81,7 @@ impl<'a> Judge<'a> {
     /// Applies the rules for nodes of release a03b87d. They send no verdicts, and hand over each VIP that observers miss.
     /// That is wrong for a routed VIP, because the observers may only lack a route.
     pub fn of(node: NodeId, is_routed: bool, view: &'a View) -> Judge<'a> {
-        match view.reach_of(node) {
+        match view.of(node).reach() {
             Some(reach) => Judge::Owner(reach),
             None if is_routed => Judge::Nobody,
             None => Judge::Observers,

@@ -1,0 +1,377 @@
+//! What is true of one node now. Only this file knows where each fact comes from, how long it counts, and which releases send it.
+//!
+//! | Source | Facts | Counts |
+//! |---|---|---|
+//! | advert, also relayed | presence, hold-down, whether it is unhealthy | until the next one |
+//! | member record, by gossip | standby, the state of each check, release | until the next one |
+//! | findings | how badly checks fail | for three adverts to all members |
+//! | reach | port tests, links | for three rounds of tests |
+//! | readiness | harmless failures, gateway, virtual routers | as long, but time only passes while adverts arrive |
+//!
+//! Leases do not depend on this file. They read the adverts themselves.
+
+use super::View;
+use crate::election::peers::Peer;
+use crate::interface::VipConfig;
+use crate::interface::checks::Track;
+use crate::node::health::Trust;
+use crate::node::ports::{self, TRY_INTERVAL};
+use crate::time::{self, Instant};
+use haclusterd_proto::cluster::Bid;
+use haclusterd_proto::control::{Degree, Health, MemberState};
+use haclusterd_proto::findings::{Findings, Standing};
+use haclusterd_proto::member::{CheckState, MemberRecord};
+use haclusterd_proto::reach::Reach;
+use haclusterd_proto::readiness::{Readiness, RouterRank};
+use haclusterd_proto::{NodeId, VipId};
+use ipnet::IpNet;
+use std::time::Duration;
+
+/// A repeated message counts until this number of repetitions is missing.
+const VALID_REPETITIONS: u32 = 3;
+/// A node's adverts and its member record take different ways. They show the same change within this time.
+const MAX_ADVERT_LAG: Duration = Duration::from_millis(500);
+/// A path only counts as broken after this time. Nodes also miss each other while they connect.
+const BROKEN_PATH: Duration = Duration::from_secs(1);
+
+/// The facts about one node, which may be this one.
+#[derive(Clone, Copy)]
+pub(crate) struct PeerFacts<'a> {
+    node: NodeId,
+    /// `None`: it is this node, or nothing has arrived from it.
+    peer: Option<&'a Peer>,
+    view: &'a View<'a>,
+}
+
+/// The facts that can change without a message, in a form that is quick to compare.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Fingerprint([bool; 8]);
+
+impl<'a> PeerFacts<'a> {
+    pub(super) fn new(node: NodeId, peer: Option<&'a Peer>, view: &'a View<'a>) -> PeerFacts<'a> {
+        PeerFacts { node, peer, view }
+    }
+
+    pub fn node(self) -> NodeId {
+        self.node
+    }
+
+    pub fn is_me(self) -> bool {
+        self.node == self.view.me()
+    }
+
+    pub fn fingerprint(self) -> Fingerprint {
+        Fingerprint([
+            self.is_alive(),
+            self.is_relayed(),
+            self.has_left(),
+            self.peer.is_some_and(Peer::is_unhealthy),
+            !self.held_down().is_zero(),
+            self.findings().is_some(),
+            self.reach().is_some(),
+            self.readiness().is_some_and(|readiness| !readiness.answers.is_empty()),
+        ])
+    }
+
+    // Presence.
+
+    /// Whether its adverts arrive directly.
+    pub fn is_alive(self) -> bool {
+        match self.peer {
+            Some(peer) => peer.alive(&self.view.election.timers, self.view.now),
+            None => self.is_me(),
+        }
+    }
+
+    fn is_relayed(self) -> bool {
+        self.peer.is_some_and(|peer| peer.relayed_by(self.view.now).is_some())
+    }
+
+    /// Whether its adverts arrive, directly or through a voter.
+    pub fn is_present(self) -> bool {
+        self.is_alive() || self.is_relayed()
+    }
+
+    /// Whether another node has left the cluster for good.
+    pub fn has_left(self) -> bool {
+        self.peer.is_some_and(Peer::left)
+    }
+
+    /// Whether another node has announced that its daemon ends.
+    pub fn is_stopping(self) -> bool {
+        self.peer.is_some_and(Peer::is_stopping)
+    }
+
+    /// Time since its last direct advert. `None`: there was none.
+    pub fn silence(self) -> Option<Duration> {
+        Some(self.view.now.since(self.peer?.last_advert_at()?))
+    }
+
+    /// Its presence, as `haclusterd members` shows it.
+    pub fn state(self) -> MemberState {
+        if self.has_left() {
+            return MemberState::Left;
+        }
+        if self.is_me() || self.is_relayed() {
+            return MemberState::Alive;
+        }
+
+        let Some(peer) = self.peer else {
+            let may_connect = self.view.node.is_starting(self.view.now);
+            return if may_connect { MemberState::Joining } else { MemberState::Failed };
+        };
+        match self.silence() {
+            None => MemberState::Joining,
+            Some(_) if !self.is_alive() => MemberState::Failed,
+            Some(silence) if silence >= peer.suspect_after(&self.view.election.timers) => {
+                MemberState::Suspect
+            }
+            Some(_) => MemberState::Alive,
+        }
+    }
+
+    /// When its presence or its health has last changed.
+    pub fn changed_at(self) -> Instant {
+        match self.peer {
+            Some(peer) => peer.changed_at(),
+            None if self.is_me() => self.view.node.health.changed_at(),
+            None => self.view.node.started,
+        }
+    }
+
+    /// How long this node has known its present incarnation. Zero while its record is that of another one.
+    pub fn known_for(self) -> Duration {
+        match (self.peer, self.record()) {
+            (Some(peer), Some(record)) if peer.incarnation() == Some(record.incarnation) => {
+                peer.known_for(self.view.now)
+            }
+            _ if self.is_me() => self.view.now.since(self.view.node.started),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Whether it is known to get no adverts of `other`.
+    pub fn misses(self, other: NodeId) -> bool {
+        match self.peer {
+            Some(peer) => {
+                peer.misses(self.view.now).any(|(missed, time)| missed == other && time >= BROKEN_PATH)
+            }
+            None => !self.view.is_alive(other),
+        }
+    }
+
+    /// Whether it runs, but may be about to become a candidate, because a check has no result or has only just passed, or
+    /// because it is about to become the third voter.
+    pub fn is_getting_ready(self) -> bool {
+        let view = self.view;
+        if !self.is_alive() || self.health() == Some(Health::Failed) {
+            return false;
+        }
+
+        let gets_vote = view.is_third(self.node) && view.election.voters.set().is_some_and(|set| !set.chosen);
+        let advert_may_lag = !self.is_me() && view.now.since(self.changed_at()) < MAX_ADVERT_LAG;
+        self.health() == Some(Health::Unknown) || gets_vote || advert_may_lag
+    }
+
+    /// Whether it is starting, stopping or getting new settings, so that its bids say nothing lasting.
+    pub fn is_changing(self) -> bool {
+        if !self.is_alive() || self.is_in_standby() {
+            return false;
+        }
+
+        self.health().is_none() || self.is_getting_ready() || self.is_stopping() || self.config_differs()
+    }
+
+    /// The bids of another node's last advert, however old.
+    pub fn bids(self) -> &'a [Bid] {
+        self.peer.map_or(&[], Peer::bids)
+    }
+
+    // Configuration and release.
+
+    /// What another node has published about itself. `None`: that has not arrived.
+    pub fn record(self) -> Option<&'a MemberRecord> {
+        self.peer?.record()
+    }
+
+    pub fn is_in_standby(self) -> bool {
+        match self.record() {
+            Some(record) => record.standby,
+            None => self.is_me() && self.view.node.standby,
+        }
+    }
+
+    /// Whether it is known to have other VIPs or timers than this node.
+    pub fn config_differs(self) -> bool {
+        let own = &self.view.node.config.record;
+        self.record().is_some_and(|record| {
+            record.config_digest != own.config_digest || record.settings != own.settings
+        })
+    }
+
+    /// Whether it may have virtual routers without reporting them, as releases before 0.2.0 do.
+    pub fn hides_routers(self) -> bool {
+        self.record().is_some_and(|record| !record.has_succession())
+            && !self.view.election.is_witness(self.node)
+    }
+
+    /// `None`: it reports no such virtual router.
+    pub fn router(self, id: VipId) -> Option<RouterRank> {
+        self.readiness()?.router(id)
+    }
+
+    // Checks.
+
+    /// The worst result of its checks. `None`: its record has not arrived.
+    pub fn health(self) -> Option<Health> {
+        if self.is_me() {
+            return Some(self.view.node.health.checks.health());
+        }
+        Some(self.record()?.health)
+    }
+
+    /// Another node's check of this name, if that has failed.
+    pub fn failed_check(self, name: &str) -> Option<&'a CheckState> {
+        self.record()?.checks.iter().find(|check| check.name == name && check.health == Health::Failed)
+    }
+
+    /// How badly its checks fail, also if that only lowers its priority.
+    pub fn failure(self) -> Option<Degree> {
+        if self.is_me() {
+            return self.view.node.health.checks.failure(None);
+        }
+        if let Some(degree) = self.standing().failure {
+            return Some(degree);
+        }
+
+        let (findings, _) = self.findings()?;
+        findings.checks.iter().filter_map(|finding| finding.failure).max()
+    }
+
+    /// How long it will still be in hold-down for any VIP. Zero: it is not.
+    pub fn held_down(self) -> Duration {
+        match self.peer {
+            Some(peer) => peer.held_down(self.view.now),
+            None if self.is_me() => self.view.node.health.held_down(None, self.view.now),
+            None => Duration::ZERO,
+        }
+    }
+
+    /// How well it can serve a VIP that names no checks.
+    pub fn standing(self) -> Standing {
+        if self.is_me() {
+            return self.own_standing(None, self.view.priority.is_none());
+        }
+
+        // Findings travel apart from adverts, and can be lost. They only add details to what the advert says.
+        let advertised = self.advertised_standing();
+        match self.findings() {
+            Some((findings, _)) if findings.standing.failure.is_some() == advertised.failure.is_some() => {
+                Standing { is_held_down: advertised.is_held_down, ..findings.standing }
+            }
+            _ => advertised,
+        }
+    }
+
+    /// How well it can serve this VIP. `trust` only concerns this node's checks.
+    pub fn standing_for(self, vip: &VipConfig, trust: Trust) -> Standing {
+        if self.is_me() {
+            let node = self.view.node;
+            let priority = node.health.priority(node.config.base(), vip.tracks(), trust);
+            return self.own_standing(vip.tracks(), priority.is_none());
+        }
+
+        let Some(tracks) = vip.tracks() else { return self.standing() };
+        if let Some((findings, _)) = self.findings() {
+            return findings.of_vip(vip.id);
+        }
+
+        let mut standing = self.advertised_standing();
+        if !tracks.iter().any(|track| self.failed_check(&track.check).is_some()) {
+            standing.failure = None;
+        }
+        standing
+    }
+
+    /// With `strict_health = false`, this node is only unhealthy if the checks leave it no priority.
+    fn own_standing(self, tracks: Option<&[Track]>, is_last_resort: bool) -> Standing {
+        let View { node, now, .. } = *self.view;
+        let counts = node.config.strict_health || is_last_resort;
+
+        Standing {
+            failure: if counts { node.health.checks.failure(tracks) } else { None },
+            is_last_resort,
+            is_held_down: !node.health.held_down(tracks, now).is_zero(),
+        }
+    }
+
+    /// All that is known without findings. Earlier releases send none, and voters relay none.
+    fn advertised_standing(self) -> Standing {
+        Standing {
+            failure: self.peer.is_some_and(Peer::is_unhealthy).then_some(Degree::Down),
+            is_last_resort: self.record().is_some_and(|record| record.priority.is_none()),
+            is_held_down: !self.held_down().is_zero(),
+        }
+    }
+
+    /// Whether it has reported how badly the VIP's checks fail.
+    pub fn details_failure(self, vip: VipId) -> bool {
+        self.is_me() || self.findings().is_some_and(|(findings, _)| findings.of_vip(vip).failure.is_some())
+    }
+
+    /// Whether the VIP's service answers there although a check fails, for example that of its log disk.
+    pub fn answers_anyway(self, vip: VipId) -> bool {
+        self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
+    }
+
+    /// What another node's checks have found, and when that arrived. `None`: it has reported nothing lately.
+    pub fn findings(self) -> Option<(&'a Findings, Instant)> {
+        let (findings, at) = self.peer?.findings()?;
+        (self.view.now.since(at) < self.lifetime(Duration::ZERO)).then_some((findings, at))
+    }
+
+    // Network.
+
+    /// Its own address in each subnet of the VIPs.
+    pub fn subnets(self) -> Vec<IpNet> {
+        match self.reach() {
+            Some(reach) => ports::subnets(&reach.addresses).collect(),
+            None if self.is_me() => self.view.node.ports.subnets.clone(),
+            None => Vec::new(),
+        }
+    }
+
+    /// Whether another node reports that a further interface of the VIP is down.
+    pub fn has_link_down(self, vip: VipId) -> bool {
+        self.reach().is_some_and(|reach| reach.links_down.binary_search(&vip).is_ok())
+    }
+
+    /// Whether it is one of two voters, and its gateway does not answer.
+    pub fn misses_gateway(self) -> bool {
+        self.readiness().is_some_and(|readiness| readiness.misses_gateway)
+    }
+
+    /// Another node's port tests, and the state of its VIPs. `None`: it has reported nothing lately.
+    pub fn reach(self) -> Option<&'a Reach> {
+        let (reach, at) = self.peer?.reach()?;
+        (self.view.now.since(at) < self.lifetime(TRY_INTERVAL)).then_some(reach)
+    }
+
+    /// A failed node keeps its readiness, so that it is still known as the backup of its virtual routers.
+    fn readiness(self) -> Option<&'a Readiness> {
+        if self.is_me() {
+            return Some(&self.view.node.readiness);
+        }
+
+        let peer = self.peer?;
+        let (readiness, at) = peer.readiness()?;
+        let age = peer.last_advert_at()?.since(at);
+        (!peer.left() && age < self.lifetime(TRY_INTERVAL)).then_some(readiness)
+    }
+
+    /// How long a message counts that is repeated with the first advert to all members after this pause.
+    fn lifetime(self, pause: Duration) -> Duration {
+        let between_adverts = Duration::from_secs(time::idle_pause(self.view.election.peers.len()).into());
+        (between_adverts + pause) * VALID_REPETITIONS
+    }
+}
