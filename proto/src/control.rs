@@ -8,6 +8,7 @@ use crate::cloud::CloudStatus;
 use crate::history::OwnerChange;
 use crate::level::Level;
 use crate::member::CheckState;
+use crate::ranking::Rank;
 use crate::service::ServiceState;
 use crate::summary::Summary;
 use crate::token::TokenId;
@@ -785,6 +786,9 @@ pub struct Vip {
     /// The interfaces that its addresses name with `dev`, on the node that answers.
     #[serde(default)]
     pub other_interfaces: Vec<String>,
+    /// Its candidates, the best first. Empty for a virtual router. Only the daemon has them, because they can be many.
+    #[serde(skip)]
+    pub ranking: Arc<[Rank]>,
 }
 
 impl Vip {

@@ -20,6 +20,7 @@ pub mod member;
 pub mod ndp;
 pub mod packet;
 pub mod problem;
+pub mod ranking;
 pub mod reach;
 pub mod readiness;
 pub mod service;

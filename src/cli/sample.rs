@@ -74,6 +74,7 @@ pub fn three_nodes() -> Snapshot {
             blocked: vec![],
             unverified: vec![],
             owner_answers: false,
+            ranking: Default::default(),
             needs: Some(vec![]),
             unfit_backups: vec![],
             unfit_nodes: vec![],

@@ -57,8 +57,9 @@ impl Engine {
     /// Sends this node's findings to all members, unless all is well everywhere.
     pub(crate) fn send_findings(&mut self, now: Instant) {
         let (view, health) = (self.view(now), &self.node.health);
-        let own_checks = self.vips.iter().filter(|vip| vip.has_own_checks());
-        let mut vips: Vec<_> = own_checks.map(|vip| (vip.id(), vip.standing(view.me(), &view))).collect();
+        let own_checks = self.vips.iter().filter(|vip| vip.config().tracks().is_some());
+        let mut vips: Vec<_> =
+            own_checks.map(|vip| (vip.id(), vip.fitness(&view).standing(view.me()))).collect();
         vips.sort_unstable_by_key(|(vip, _)| *vip);
         let standing = view.own().standing();
         let has_problem = |standing: Standing| standing.failure.is_some() || standing.is_held_down;

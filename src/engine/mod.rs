@@ -44,6 +44,7 @@ mod outbox;
 mod pace;
 pub mod pool;
 mod port_tests;
+pub mod rank;
 pub mod reason;
 mod relays;
 mod report;
@@ -57,7 +58,7 @@ mod yielding;
 
 pub use command::{restart, voter_requests};
 pub use document::{consensus, membership};
-pub use election::{lease, owner, peers, rank, terms, voter, voters};
+pub use election::{lease, owner, peers, terms, voter, voters};
 pub use interface::{Action, Config, Event, Input, NodeServer, Stale, StoredMove, VipConfig};
 pub use node::{health, hold_down};
 pub use vip::SELF_LEASE;

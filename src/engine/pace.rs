@@ -109,8 +109,10 @@ impl Engine {
     pub(crate) fn keep_pace(&mut self, now: Instant) {
         let is_spare = self.pacing.pace == Pace::Spare;
         let is_new = |vip: &Vip| {
-            vip.bid_in(self.election.bids())
-                .is_none_or(|last| public_parts(last) != public_parts(&vip.make_bid(&self.view(now))))
+            let view = self.view(now);
+            vip.bids(&view)
+                .find(self.election.bids())
+                .is_none_or(|last| public_parts(last) != public_parts(&vip.make_bid(vip.offer(&view), &view)))
         };
         let has_news = || self.outbox.due.must_members_know() || self.vips.iter().any(is_new);
         if is_spare && self.outbox.due.must_report() && (has_news() || !self.can_be_spare(now)) {

@@ -69,7 +69,7 @@ impl Engine {
         let (me, view) = (self.me(), self.view(now));
         if let Some(tests) = &mut tests {
             // A service that is down refuses connections. Once it is back, those results would blame a firewall.
-            let is_down = |node| self.vips.iter().all(|vip| vip.expects_no_open_port(node, &view));
+            let is_down = |node| self.vips.iter().all(|vip| vip.fitness(&view).expects_no_open_port(node));
             tests.retain(|test| test.access != Access::Refused || !is_down(test.node));
         }
         self.node.ports.note(me, from, tests, now);

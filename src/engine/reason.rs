@@ -4,6 +4,7 @@
 
 #![allow(missing_docs, reason = "each variant has its text")]
 
+use haclusterd_proto::control::Degree;
 use haclusterd_proto::{MacAddr, Priority};
 use std::net::{IpAddr, SocketAddr};
 use thiserror::Error as Text;
@@ -71,6 +72,13 @@ pub(crate) enum Blockage {
     Path(IpAddr),
     #[error("an interface of the VIP is down there")]
     Link,
+}
+
+impl Blockage {
+    /// A node without one of its links still serves the clients on the others.
+    pub fn degree(self) -> Degree {
+        if self == Blockage::Link { Degree::Page } else { Degree::Down }
+    }
 }
 
 /// Why a node no longer owns a VIP, as other nodes show it.

@@ -203,20 +203,17 @@ fn old_paths_of_io_are_only_for_other_crates() {
 fn no_new_topic_extends_vip() {
     let extend = [
         "balancing",
-        "decider",
         "eligibility",
-        "fitness",
         "local",
         "mod",
         "notify",
         "ownership",
-        "pin",
         "router",
         "status",
         "step",
         "two_node",
     ];
-    let only_use = ["guard", "list"];
+    let only_use = ["decider", "guard", "list"];
     for (name, text) in read_sources("src/engine") {
         let is_in = |files: &[&str]| files.iter().any(|file| name == format!("src/engine/vip/{file}.rs"));
         let (mut extends_vip, mut names_vip) = (false, false);

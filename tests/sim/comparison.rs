@@ -9,6 +9,9 @@ use std::collections::BTreeSet;
 
 /// What a step of all VIPs would decide now, but the schedule would not, or the other way round. `None`: they agree.
 pub fn difference(engine: &Engine, now: Instant) -> Option<String> {
+    // The engine keeps these rankings, so a later comparison finds those that are outdated.
+    drop(engine.snapshot(now));
+
     let (voters, scheduled) = decisions(engine.clone(), Input::Deadline, now);
     // This input changes nothing, but it concerns all VIPs.
     let (voters_after_all, all) = decisions(engine.clone(), Input::Displaced(Vec::new()), now);
@@ -31,6 +34,7 @@ fn decisions(mut engine: Engine, input: Input, now: Instant) -> (u64, BTreeSet<S
     let snapshot = engine.snapshot(now);
     for vip in snapshot.vips {
         decisions.insert(format!("{} is {:?} for {:?} ms", vip.name, vip.state, vip.owner_age_ms));
+        decisions.insert(format!("{} ranks {:?} with {:?}", vip.name, vip.ranking, vip.priorities));
     }
     // A node that connects gets an advert at once.
     let asker = NodeId([u8::MAX; 16]);

@@ -52,12 +52,13 @@ impl Engine {
                     return self.node.is_starting(now);
                 }
                 // The last port test may be older than the service.
-                if matches!(command, NodeCommand::Move { .. }) && vip.blockage(node, &view).is_some() {
+                if matches!(command, NodeCommand::Move { .. }) && vip.fitness(&view).blockage(node).is_some()
+                {
                     return true;
                 }
-                (vip.ranking(false, &view).contains(&node) || view.of(node).is_getting_ready())
-                    && !vip.ranking(true, &view).contains(&node)
-                    && vip.standing(node, &view).failure != Some(Degree::Down)
+                (vip.ranking(&view).place(node).is_some() || view.of(node).is_getting_ready())
+                    && !vip.ranking(&view).ready().any(|place| place.node == node)
+                    && vip.fitness(&view).standing(node).failure != Some(Degree::Down)
             }
             NodeCommand::Standby { on: true, .. } => self.is_standby_premature(&view),
             NodeCommand::Move { .. } | NodeCommand::Standby { .. } | NodeCommand::ClearFailures => false,
@@ -98,21 +99,25 @@ impl Engine {
             ));
         }
         // If the page fails on the owner too, the move makes nothing worse.
-        let of_owner = vip.owner_and_term(&view).and_then(|(owner, _)| vip.failure(owner, &view));
-        let is_fit = vip.standing(node, &view).failure <= of_owner.min(Some(Degree::Page));
-        let hosts = vip.blocking_hosts(&view);
+        let of_owner = vip.owner_and_term(&view).and_then(|(owner, _)| vip.fitness(&view).failure(owner));
+        let is_fit = vip.fitness(&view).standing(node).failure <= of_owner.min(Some(Degree::Page));
+        let hosts = vip.conflicts.blocking_hosts(&vip.facts(&view), &view);
         let overrules = force && !hosts.is_empty();
         // No node is a candidate while such a host answers.
         let would_be_candidate =
             overrules && !self.election.is_witness(node) && exclusion(vip, node, &view).is_none();
-        let could_own = is_fit && (would_be_candidate || vip.ranking(true, &view).contains(&node));
+        let could_own =
+            is_fit && (would_be_candidate || vip.ranking(&view).ready().any(|place| place.node == node));
         if !could_own && self.election.is_witness(node) {
             return Err(format!("{to} is a witness, which never owns a VIP"));
         }
         if !could_own {
             return Err(format!("{to} could not own {name} now: {}", obstacle(vip, node, &view)));
         }
-        if let Some(why) = vip.blockage(node, &view).filter(|_| !force && vip.failure(node, &view) > of_owner)
+        if let Some(why) = vip
+            .fitness(&view)
+            .blockage(node)
+            .filter(|_| !force && vip.fitness(&view).failure(node) > of_owner)
         {
             return Err(format!("{to} could not serve {name} now: {why}; to move it anyway, add --force"));
         }
@@ -168,7 +173,10 @@ impl Engine {
 
     fn overrule_blocking_hosts(&mut self, vip: &str, now: Instant) {
         let Ok(vip) = self.vips.named(vip) else { return };
-        let (id, hosts) = (vip.id(), vip.blocking_hosts(&self.view(now)));
+        let view = self.view(now);
+        let id = vip.id();
+        let hosts = vip.conflicts.blocking_hosts(&vip.facts(&view), &view);
+
         for mac in hosts {
             self.outbox.send_to_all(self.election.listeners(), &Message::Overrule(id, mac));
             self.overrule(id, mac, now);
@@ -177,7 +185,9 @@ impl Engine {
 
     /// Ignores the answers of a host outside the cluster for the VIP.
     pub(crate) fn overrule(&mut self, vip: VipId, mac: MacAddr, now: Instant) {
-        self.change_vip(vip, now, |vip, view, outbox| vip.overrule(mac, view, outbox));
+        self.change_vip(vip, now, |vip, view, outbox| {
+            vip.conflicts.overrule(mac, &vip.facts(view), view, outbox)
+        });
     }
 
     /// Begins or ends a move. `sender`: the node on which the operator gave the command.
@@ -235,10 +245,10 @@ fn exclusion(vip: &Vip, node: NodeId, view: &View) -> Option<String> {
             "while there are only two voters, only they own VIPs; wait until {name} votes, or run `haclusterd voter add {name}`"
         ));
     }
-    if let Some(obstacle) = vip.placement_obstacle(node, view) {
+    if let Some(obstacle) = vip.fitness(view).placement_obstacle(node) {
         return Some(obstacle);
     }
-    vip.bid_of(peer, view).is_none().then(|| format!("{name} has no such VIP in its configuration"))
+    vip.bids(view).of(view.of(node)).is_none().then(|| format!("{name} has no such VIP in its configuration"))
 }
 
 /// Why the node could not own the VIP now. Never empty.
@@ -252,10 +262,10 @@ fn obstacle(vip: &Vip, node: NodeId, view: &View) -> String {
     if let Some(reason) = reason.filter(|reason| !reason.is_empty()) {
         return reason;
     }
-    if let Some(mac) = vip.blocking_hosts(view).first() {
+    if let Some(mac) = vip.conflicts.blocking_hosts(&vip.facts(view), view).first() {
         return Ineligible::Stranger(*mac).to_string();
     }
-    if peer.and_then(|peer| vip.bid_of(peer, view)).is_some_and(|bid| bid.priority.is_none()) {
+    if vip.bids(view).of(view.of(node)).is_some_and(|bid| bid.priority.is_none()) {
         return format!("{name} is not a candidate; run `haclusterd status` there to see why");
     }
     vip.cloud.obstacle(node, view).map_or_else(

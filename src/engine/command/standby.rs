@@ -30,10 +30,11 @@ pub(crate) struct Trial {
 /// Whether another node could serve the VIP at least as well as this one.
 /// `ready`: only nodes that could own it at once.
 fn has_successor(vip: &Vip, ready: bool, view: &View) -> bool {
-    let accepted = vip.failure(view.me(), view);
+    let ranking = vip.rank_now(view);
+    let accepted = ranking.own().failure();
     Outlook::present(view)
-        .candidates(vip, ready)
-        .any(|node| node != view.me() && vip.failure(node, view) <= accepted)
+        .candidates(&ranking, ready)
+        .any(|place| place.node != view.me() && place.failure() <= accepted)
 }
 
 impl Engine {
@@ -68,7 +69,7 @@ impl Engine {
         let must_wait = |vip: &Vip| {
             // The last port test may be older than the service.
             let is_any_blocked =
-                self.election.peers.iter().any(|(node, _)| vip.blockage(node, view).is_some());
+                self.election.peers.iter().any(|(node, _)| vip.fitness(view).blockage(node).is_some());
             (is_any_starting || is_any_blocked || has_successor(vip, false, view))
                 && !(view.admits_new_owners() && has_successor(vip, true, view))
         };

@@ -1,12 +1,12 @@
 //! What this node knows of the other nodes: which of them are alive, which ones vote, and which VIPs they grant and own.
 
 mod attendance;
+pub(crate) mod jitter;
 pub mod lease;
 pub(crate) mod marks;
 mod names;
 pub mod owner;
 pub mod peers;
-pub mod rank;
 pub(crate) mod succession;
 pub mod terms;
 pub mod voter;

@@ -213,13 +213,14 @@ impl Peers {
         }
     }
 
-    /// Notes what a known node could serve. Returns true if its hardware addresses have changed.
+    /// Notes what a known node could serve. Returns true if that concerns the VIPs.
     pub(crate) fn set_readiness(&mut self, node: NodeId, readiness: Readiness, now: Instant) -> bool {
         let Some(peer) = self.peers.get_mut(&node) else { return false };
         if !readiness.is_sound() {
             return false;
         }
-        let has_changed = peer.sent_macs() != readiness.macs;
+        let answers = peer.readiness().map_or(&[][..], |(old, _)| &old.answers);
+        let has_changed = peer.sent_macs() != readiness.macs || answers != readiness.answers;
         let mut gone = peer.sent_macs().to_vec();
         gone.retain(|mac| readiness.macs.binary_search(mac).is_err());
         peer.readiness = Some((Arc::new(readiness), now));

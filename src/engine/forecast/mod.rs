@@ -58,9 +58,13 @@ impl Engine {
                 continue;
             };
             if let Served::Vip(vip) = served {
-                let fit: Vec<NodeId> = present.candidates(vip, false).chain([owner]).collect();
+                let fit: Vec<NodeId> = present
+                    .candidates(vip.ranking(view), false)
+                    .map(|place| place.node)
+                    .chain([owner])
+                    .collect();
                 for node in nodes.iter().copied().filter(|node| !fit.contains(node)) {
-                    if view.is_alive(node) && vip.allows(node, view) && !view.of(node).is_changing() {
+                    if view.is_alive(node) && vip.fitness(view).allows(node) && !view.of(node).is_changing() {
                         row.unfit_nodes.push(view.name_of(node));
                     }
                 }
@@ -101,8 +105,8 @@ impl Engine {
             Served::Vip(vip) => {
                 let is_unchecked =
                     |node: &NodeId| backups.contains(node) && vip.cloud.is_unchecked(*node, view);
-                Outlook::present(view).successor(vip, false).is_some()
-                    || vip.ranking(false, view).iter().any(is_unchecked)
+                Outlook::present(view).successor(vip.ranking(view), false).is_some()
+                    || vip.ranking(view).places().iter().any(|place| is_unchecked(&place.node))
             }
             Served::Router(_) => false,
         };
@@ -172,7 +176,8 @@ impl Engine {
     pub(crate) fn send_readiness(&mut self) {
         let checks = &self.node.health.checks;
         let answering = self.vips.iter().filter(|vip| {
-            checks.failure(vip.tracks()) == Some(Degree::Down) && checks.shows_answers(vip.tracks())
+            checks.failure(vip.config().tracks()) == Some(Degree::Down)
+                && checks.shows_answers(vip.config().tracks())
         });
         let macs = self.own_macs();
         let mut readiness = Readiness {
@@ -186,6 +191,9 @@ impl Engine {
         readiness.routers.sort_unstable();
         if readiness != Readiness::default() || readiness != self.node.readiness {
             self.outbox.send_to_all(self.election.listeners(), &Message::Readiness(readiness.clone()));
+        }
+        if readiness.answers != self.node.readiness.answers {
+            self.vips.forget_rankings();
         }
         self.node.readiness = readiness;
     }

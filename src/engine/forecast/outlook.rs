@@ -2,10 +2,11 @@
 
 use crate::view::View;
 use crate::vip::Vip;
+use crate::vip::ranking::{Place, Ranking};
 use crate::vrrp::routers::RouterState;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::VoterSet;
-use haclusterd_proto::control::{Degree, Mode};
+use haclusterd_proto::control::Mode;
 use haclusterd_proto::readiness::RouterRank;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -88,7 +89,9 @@ impl<'a> Outlook<'a> {
             }
             (_, Server::Outsider(_)) => owner,
             (Served::Router(_), Server::Node(node)) if !self.lost.contains(&node) => owner,
-            (Served::Vip(vip), Server::Node(node)) if self.gets_lease(node) && serves(vip, node, view) => {
+            (Served::Vip(vip), Server::Node(node))
+                if self.gets_lease(node) && vip.ranking(view).is_served() =>
+            {
                 owner
             }
             _ => self.next(served),
@@ -100,11 +103,11 @@ impl<'a> Outlook<'a> {
         let (view, owner) = (self.view, served.owner(self.view));
         match served {
             Served::Vip(vip) => {
-                let mut next = self.successor(vip, true);
+                let mut next = self.successor(vip.ranking(view), true);
                 // Only its next regular advert says that a node is ready again.
                 let just_moved = JUST_MOVED.max(view.election.timers.steady_advert() * 2);
                 if next.is_none() && view.now.since(vip.owned_since()) < just_moved {
-                    next = self.successor(vip, false);
+                    next = self.successor(vip.ranking(view), false);
                 }
                 next.map_or(Server::Nobody, Server::Node)
             }
@@ -130,29 +133,18 @@ impl<'a> Outlook<'a> {
     }
 
     /// The best node that could serve the VIP, except its owner. `ready`: only one that could own it at once.
-    pub fn successor(&self, vip: &Vip, ready: bool) -> Option<NodeId> {
-        let owner = vip.owner_and_term(self.view).map(|(owner, _)| owner);
-        self.candidates(vip, ready).find(|node| Some(*node) != owner)
+    pub fn successor(&self, ranking: &Ranking, ready: bool) -> Option<NodeId> {
+        let owner = ranking.owner().map(|owner| owner.node);
+        self.candidates(ranking, ready).map(|place| place.node).find(|node| Some(*node) != owner)
     }
 
     /// The nodes that could take the VIP over and serve it, the best first.
-    pub fn candidates(&self, vip: &Vip, ready: bool) -> impl Iterator<Item = NodeId> {
-        let view = self.view;
-        let is_owner_blocked =
-            vip.owner_and_term(view).is_none_or(|(owner, _)| vip.blockage(owner, view).is_some());
-        vip.ranking(ready, view).into_iter().filter(move |node| {
-            let is_reached = match vip.blockage(*node, view) {
-                None => true,
-                Some(_) => is_owner_blocked && vip.failure(*node, view) != Some(Degree::Down),
-            };
-            is_reached
-                && (!ready || *node != view.me() || vip.make_bid(view).ready)
-                && (vip.standing(*node, view).failure != Some(Degree::Down)
-                    || view.of(*node).answers_anyway(vip.id()))
-                && vip.cloud.obstacle(*node, view).is_none()
-                && self.gets_lease(*node)
-                && !self.waits_for_gateway(*node)
-        })
+    pub fn candidates<'r>(&self, ranking: &'r Ranking, ready: bool) -> impl Iterator<Item = &'r Place> {
+        ranking.servers().filter(move |place| self.could_take_over(place, ready))
+    }
+
+    fn could_take_over(&self, place: &Place, ready: bool) -> bool {
+        (place.bid.is_ready || !ready) && self.gets_lease(place.node) && !self.waits_for_gateway(place.node)
     }
 
     fn remains(&self, node: NodeId) -> bool {
@@ -193,7 +185,7 @@ impl Served<'_> {
     /// Whether the configuration lets the node serve the addresses.
     pub fn allows(self, node: NodeId, view: &View) -> bool {
         match self {
-            Served::Vip(vip) => vip.allows(node, view),
+            Served::Vip(vip) => vip.fitness(view).allows(node),
             Served::Router(router) => view.of(node).router(router.id()).is_some(),
         }
     }
@@ -215,12 +207,4 @@ fn ranks(router: &RouterState, view: &View) -> impl Iterator<Item = (RouterRank,
     let peers =
         view.election.peers.iter().filter_map(|(node, _)| Some((view.of(node).router(router.id())?, node)));
     peers.chain([(router.rank(), view.me())])
-}
-
-/// Whether the owner answers clients, by its checks.
-fn serves(vip: &Vip, owner: NodeId, view: &View) -> bool {
-    let standing = vip.standing(owner, view);
-    !standing.is_last_resort
-        || standing.failure != Some(Degree::Down)
-        || view.of(owner).answers_anyway(vip.id())
 }

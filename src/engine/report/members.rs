@@ -113,7 +113,7 @@ impl<'a> MemberList<'a> {
             }
         } else if peer.is_present() && !peer.has_left() {
             for vip in self.vips.iter() {
-                if vip.bid_in(peer.bids()).is_some_and(|bid| bid.holds.is_some()) {
+                if vip.bids(self.view).find(peer.bids()).is_some_and(|bid| bid.holds.is_some()) {
                     names.push(vip.name().to_owned());
                 }
             }

@@ -28,8 +28,10 @@ pub(super) fn awaits_results(node: NodeId, vips: &Vips, view: &View) -> bool {
     }
 
     let has_just_changed = view.now.since(peer.changed_at()) < TEST_TIME;
-    for vip in vips.iter().filter(|vip| vip.allows(node, view)) {
-        if vip.cloud.is_unchecked(node, view) || (has_just_changed && vip.is_untested_backup(node, view)) {
+    for vip in vips.iter().filter(|vip| vip.fitness(view).allows(node)) {
+        if vip.cloud.is_unchecked(node, view)
+            || (has_just_changed && vip.fitness(view).is_untested_backup(node))
+        {
             return true;
         }
     }

@@ -44,8 +44,10 @@ impl Engine {
         let mut all: BTreeMap<(String, Blockage), Vec<&str>> = BTreeMap::new();
         for node in nodes {
             for vip in self.vips.iter() {
-                let blockage = vip.blockage(node, view).filter(|why| *why != Blockage::Link);
-                if let Some(why) = blockage.filter(|_| vip.could_own(node, view)) {
+                let blockage = vip.fitness(view).blockage(node).filter(|why| *why != Blockage::Link);
+                if let Some(why) = blockage.filter(|_| {
+                    vip.fitness(view).standing(node).failure.is_none() && vip.fitness(view).allows(node)
+                }) {
                     all.entry((view.name_of(node), why)).or_default().push(vip.name());
                 }
             }
@@ -63,7 +65,7 @@ impl Engine {
 
     pub(super) fn warnings(&self, view: &View) -> Vec<Problem> {
         let now = view.now;
-        let is_allowed = |node| self.vips.iter().any(|vip| vip.allows(node, view));
+        let is_allowed = |node| self.vips.iter().any(|vip| vip.fitness(view).allows(node));
         let mut warnings = Vec::new();
         if self.election.voters.is_removed(self.me()) {
             warnings.push(ProblemKind::Removed.into());

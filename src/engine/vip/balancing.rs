@@ -4,6 +4,7 @@
 //! those that it has, like a previous owner.
 
 use super::Vip;
+use super::ranking::{Fitness, Ranking};
 use crate::interface::{Action, NodeServer};
 use crate::outbox::Outbox;
 use crate::reason::{self, Blockage};
@@ -13,7 +14,6 @@ use haclusterd_proto::VipId;
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use serde::Serialize;
-use std::net::IpAddr;
 use std::time::Duration;
 
 /// A node drains for at least this long, because it gets new connections until the owner has received its advert.
@@ -28,6 +28,18 @@ pub(super) struct Balancing {
 }
 
 impl Balancing {
+    /// A warning for each healthy node that gets no connections, because only this one does not reach it.
+    pub fn warnings(&self, vip: &str, view: &View) -> Vec<Problem> {
+        let mut warnings = Vec::new();
+        for NodeServer { name, address, .. } in &self.servers {
+            if view.node.ports.table.silent_here.contains(address) {
+                let why = &Blockage::Path(*address).to_string();
+                warnings.push(ProblemKind::ServerUnreached { vip, node: name, why }.into());
+            }
+        }
+        warnings
+    }
+
     /// Whether the owner may not know yet that this node drains.
     pub fn expects_connections(&self, now: Instant) -> bool {
         self.draining_since.is_some_and(|since| now.since(since) < MIN_DRAIN_TIME)
@@ -44,7 +56,9 @@ impl Vip {
         let (node, old) = (view.node, &self.balancing);
         let draining = node.host.is_real_server(self.id()) && (node.standby || node.is_stopping());
         let draining_since = draining.then(|| old.draining_since.unwrap_or(view.now));
-        let new = Balancing { servers: self.node_servers(view), draining_since };
+        let own_problem = reason::text(&self.problem(view));
+        let servers = node_servers(self.id(), &self.rank_now(view), &self.fitness(view), &own_problem, view);
+        let new = Balancing { servers, draining_since };
         if new == *old {
             return;
         }
@@ -64,53 +78,49 @@ impl Vip {
     pub fn is_balanced_here(&self) -> bool {
         self.config.balanced && self.is_owned_here()
     }
+}
 
-    /// A warning for each healthy node that gets no connections, because only this one does not reach it.
-    pub(super) fn balancing_warnings(&self, view: &View) -> Vec<Problem> {
-        let is_silent = |server: &&NodeServer| view.node.ports.table.silent_here.contains(&server.address);
-        let silent =
-            self.balancing.servers.iter().filter(|server| self.is_balanced_here() && is_silent(server));
-        let warning = |NodeServer { name, address, .. }: &NodeServer| {
-            ProblemKind::ServerUnreached {
-                vip: self.name(),
-                node: name,
-                why: &Blockage::Path(*address).to_string(),
-            }
-            .into()
+/// The living nodes that are ready as real servers, sorted by name.
+fn node_servers(
+    vip: VipId,
+    ranking: &Ranking,
+    fitness: &Fitness,
+    own_problem: &str,
+    view: &View,
+) -> Vec<NodeServer> {
+    // If the page fails everywhere, one node alone would serve clients no better.
+    let is_any_healthy = ranking.places().iter().any(|place| place.severity.is_none());
+    let accepted = if is_any_healthy { None } else { Some(Degree::Page) };
+    let mut servers = Vec::new();
+
+    for peer in view.active() {
+        let node = peer.node();
+        let (addresses, problem) = match peer.record() {
+            Some(record) => (&record.real_servers, record.reason.as_str()),
+            None if peer.is_me() => (&view.node.host.real_servers, own_problem),
+            None => continue,
         };
-        silent.map(warning).collect()
-    }
+        let is_used = ranking.place(node).is_some_and(|place| place.failure() <= accepted);
 
-    /// The living nodes that are ready as real servers, sorted by name.
-    fn node_servers(&self, view: &View) -> Vec<NodeServer> {
-        let mut candidates = self.rivals(false, view);
-        candidates.push(self.own_candidate(false, view));
-        // If the page fails everywhere, one node alone would serve clients no better.
-        let is_any_healthy = candidates.iter().any(|other| other.priority.is_some() && !other.unhealthy);
-        let accepted = if is_any_healthy { None } else { Some(Degree::Page) };
-        let mut servers = Vec::new();
-        let mut add = |node, addresses: &[(VipId, IpAddr)], reason: &str| {
-            let is_candidate = candidates.iter().any(|other| other.node == node && other.priority.is_some());
-            let is_used = is_candidate && self.failure(node, view) <= accepted;
-            let reason = match self.blockage(node, view) {
-                _ if !reason.is_empty() => reason.to_owned(),
-                Some(blockage) => blockage.to_string(),
-                None => "it cannot own the VIP now".into(),
+        for &(_, address) in addresses.iter().filter(|(id, _)| *id == vip) {
+            let unused = if is_used {
+                view.node
+                    .ports
+                    .table
+                    .silent_here
+                    .contains(&address)
+                    .then(|| Blockage::Path(address).to_string())
+            } else if !problem.is_empty() {
+                Some(problem.to_owned())
+            } else if let Some(blockage) = fitness.blockage(node) {
+                Some(blockage.to_string())
+            } else {
+                Some("it cannot own the VIP now".into())
             };
-            for (_, address) in addresses.iter().filter(|(id, _)| *id == self.id()) {
-                let is_silent = view.node.ports.table.silent_here.contains(address);
-                let unused = (!is_used).then(|| reason.clone());
-                let unused = unused.or_else(|| is_silent.then(|| Blockage::Path(*address).to_string()));
-                servers.push(NodeServer { name: view.name_of(node), address: *address, unused });
-            }
-        };
-        add(view.me(), &view.node.host.real_servers, &reason::text(&self.problem(view)));
-        for (node, peer) in view.election.active_peers(view.now) {
-            if let Some(record) = peer.record() {
-                add(node, &record.real_servers, &record.reason);
-            }
+            servers.push(NodeServer { name: view.name_of(node), address, unused });
         }
-        servers.sort_by(|a, b| a.name.cmp(&b.name));
-        servers
     }
+
+    servers.sort_by(|a, b| a.name.cmp(&b.name));
+    servers
 }

@@ -1,7 +1,7 @@
 //! VIPs that a cloud moves: starts the calls that [`cloud_calls`](super::cloud_calls) decides on, and shares their results with all members.
 
 use super::cloud_calls::{CHECK_INTERVAL, CallResult, CloudCalls, budget_factor};
-use crate::election::rank;
+use crate::election::jitter::jitter_ms;
 use crate::event::VipNotice;
 use crate::interface::{Action, VipConfig};
 use crate::outbox::Outbox;
@@ -27,11 +27,13 @@ pub(crate) struct CloudState {
     calls: CloudCalls,
     /// The last report of each node, including this one.
     reports: BTreeMap<NodeId, CloudReport>,
+    /// How often a report has changed.
+    changes: u64,
 }
 
 impl CloudState {
     pub(super) fn new(config: Arc<VipConfig>) -> CloudState {
-        CloudState { config, calls: CloudCalls::default(), reports: BTreeMap::new() }
+        CloudState { config, calls: CloudCalls::default(), reports: BTreeMap::new(), changes: 0 }
     }
 
     /// Applies a new configuration. If it names a different cloud, all results are dropped.
@@ -90,6 +92,7 @@ impl CloudState {
         let Some(old) = reports.insert(view.me(), report.clone()).filter(|old| *old != report) else {
             return false;
         };
+        self.changes += 1;
         outbox.due.members_must_know();
         if let (Some(ms), false) = (report.took_ms, old.routes_here) {
             outbox.info(VipNotice::CloudRoutes(cloud, ms).of(self.name()), now);
@@ -118,8 +121,7 @@ impl CloudState {
         let interval = CHECK_INTERVAL.max(MIN_CHECK_SPACING * nodes) * budget_factor(&result);
         // A node checks all its VIPs at the same moment, so that they share the requests.
         let period = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
-        let phase =
-            (view.now.micros() + rank::jitter_ms(VipId(0), view.me(), 0, period / 1000) * 1000) % period;
+        let phase = (view.now.micros() + jitter_ms(VipId(0), view.me(), 0, period / 1000) * 1000) % period;
         self.calls.finished(number, result, Duration::from_micros(period - phase), view.now);
     }
 
@@ -128,10 +130,11 @@ impl CloudState {
         if self.config.cloud.is_none() {
             return;
         }
-        let delay = Duration::from_millis(500 + rank::jitter_ms(VipId(0), view.me(), 0, 1000));
+        let delay = Duration::from_millis(500 + jitter_ms(VipId(0), view.me(), 0, 1000));
         let CloudState { calls, reports, .. } = self;
         report.problem = report.problem.map(|problem| line(&problem, CloudReport::MAX_PROBLEM));
         let old = reports.insert(from, report.clone());
+        self.changes += u64::from(old.as_ref() != Some(&report));
         let progress = |report: &CloudReport| (report.term, report.routes_here);
         if report.term.is_some() && old.as_ref().map(progress) != Some(progress(&report)) {
             calls.check_by(view.now + delay);
@@ -154,6 +157,11 @@ impl CloudState {
         if self.calls.routes_here() {
             self.check_by(now + Duration::from_millis(500));
         }
+    }
+
+    /// Rises whenever a report changes.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// This node's last report. `None`: no cloud moves the VIP.

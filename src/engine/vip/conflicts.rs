@@ -11,6 +11,7 @@ use crate::reason::Ineligible;
 use crate::schedule::{Next, spread};
 use crate::time::Instant;
 use crate::view::View;
+use haclusterd_proto::cluster::Message;
 use haclusterd_proto::{MacAddr, VipId};
 use serde::Serialize;
 use std::time::Duration;
@@ -86,9 +87,37 @@ impl Conflicts {
         self.prober.forget(mac);
     }
 
-    /// The hosts outside the cluster that answer for the VIP.
-    pub(super) fn strangers(&self, view: &View) -> Vec<MacAddr> {
+    /// The hosts outside the cluster that keep nodes from taking the VIP over.
+    pub fn blocking_hosts(&self, facts: &Facts, view: &View) -> Vec<MacAddr> {
+        if facts.has_router {
+            return Vec::new();
+        }
         self.prober.macs(view.now).filter(|mac| view.election.member_of(*mac, view.now).is_none()).collect()
+    }
+
+    /// Ignores the answers of this host from now on, unless it is a member.
+    pub fn overrule(&mut self, mac: MacAddr, facts: &Facts, view: &View, outbox: &mut Outbox) {
+        if view.election.member_of(mac, view.now).is_none() && self.overruled.add(mac, view.now) {
+            self.forget(mac);
+            outbox.info(VipNotice::Overruled(mac).of(&facts.config.name), view.now);
+            outbox.due.state_changed();
+        }
+    }
+
+    /// Keeps the host overruled, also on members that have missed the command. Only the owner sends it, if there is one.
+    /// `is_fresh`: an operator has just given the command.
+    pub(super) fn overruled_host_answered(
+        &mut self,
+        mac: MacAddr,
+        is_fresh: bool,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        let is_sender = facts.owning_peer(view).is_none() || is_fresh;
+        if self.overruled.answered(mac, view.now) && is_sender {
+            outbox.send_to_all(view.election.listeners(), &Message::Overrule(facts.config.id, mac));
+        }
     }
 
     /// Logs a lasting conflict, at most once in [`WARNING_INTERVAL`]. Returns true if it did. `name`: that of the VIP.

@@ -3,11 +3,10 @@
 use super::Vip;
 use super::candidacy::Phase;
 use super::two_node;
-use crate::election::peers::Peer;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::Term;
-use haclusterd_proto::cluster::{Bid, Step};
+use haclusterd_proto::cluster::Step;
 use haclusterd_proto::control::Mode;
 use std::time::Duration;
 
@@ -118,12 +117,5 @@ impl View<'_> {
     /// Whether this node owns its VIPs without any grants.
     pub fn needs_no_grants(&self) -> bool {
         Decider::of(self) == Decider::TwoNode
-    }
-}
-
-impl Vip {
-    /// The peer's last bid for the VIP.
-    pub fn bid_of<'a>(&self, peer: &'a Peer, view: &View) -> Option<&'a Bid> {
-        self.bid_in(peer.bids()).or_else(|| self.overlapping_bid(peer, view))
     }
 }

@@ -2,6 +2,7 @@
 
 use super::candidacy::Phase;
 use crate::interface::VipConfig;
+use crate::reason::Ineligible;
 use crate::view::View;
 use haclusterd_proto::{NodeId, Term};
 use std::sync::Arc;
@@ -14,6 +15,8 @@ pub(crate) struct Facts {
     pub owner: Option<(NodeId, Term)>,
     /// The VIP's interface can be used.
     pub has_interface: bool,
+    /// Why a further interface of its addresses or routes cannot be used. `None`: all can.
+    pub link_down: Option<Ineligible>,
     /// The VIP has a virtual router.
     pub has_router: bool,
     /// This host has an address of the VIP that haclusterd did not add.

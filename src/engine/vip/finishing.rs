@@ -18,6 +18,7 @@
 use super::candidacy::Phase;
 use super::facts::Facts;
 use super::ownership::Ownership;
+use super::ranking::Ranking;
 use super::reachability::VipPorts;
 use crate::election::peers::Peer;
 use crate::event::VipNotice;
@@ -233,10 +234,10 @@ impl Leftovers {
 
     /// Sends this node's connections to the first nodes of the ranking from now on. All connections are sent at the
     /// beginning, and again if one of these nodes is new or has lost them in a restart.
-    pub(super) fn share(&mut self, vip: VipId, ranking: Vec<NodeId>, view: &View, outbox: &mut Outbox) {
+    pub(super) fn share(&mut self, vip: VipId, ranking: &Ranking, view: &View, outbox: &mut Outbox) {
         let with_incarnation = |node| Some((node, view.election.peers.get(node)?.incarnation()?));
         let successors: BTreeMap<NodeId, Incarnation> =
-            ranking.into_iter().filter_map(with_incarnation).take(MAX_SUCCESSORS).collect();
+            ranking.rivals().filter_map(|rival| with_incarnation(rival.node)).take(MAX_SUCCESSORS).collect();
         let is_any_new = match &self.successors {
             Some(before) => {
                 successors.iter().any(|(node, incarnation)| before.get(node) != Some(incarnation))
@@ -302,7 +303,7 @@ impl Leftovers {
         &mut self,
         config: &VipConfig,
         ownership: &Ownership,
-        ranking: Vec<NodeId>,
+        ranking: &Ranking,
         view: &View,
         outbox: &mut Outbox,
     ) {

@@ -121,7 +121,10 @@ impl Vips {
 
     /// This node's bids, ordered by ID.
     pub fn bids(&self, view: &View) -> Vec<Bid> {
-        self.list.iter().map(|vip| vip.bid.clone().unwrap_or_else(|| vip.make_bid(view))).collect()
+        self.list
+            .iter()
+            .map(|vip| vip.bid.clone().unwrap_or_else(|| vip.make_bid(vip.offer(view), view)))
+            .collect()
     }
 
     /// Why this node cannot serve all its VIPs, for `haclusterd members`. `None`: it can.
@@ -179,6 +182,13 @@ impl Vips {
         self.schedule.mark_all();
     }
 
+    /// Forgets all rankings, because a fact has changed on which no step depends.
+    pub fn forget_rankings(&mut self) {
+        for vip in &mut self.list {
+            vip.memo.clear();
+        }
+    }
+
     /// Makes the VIPs due that have routine work. Called before each regular advert.
     pub fn mark_routine(&mut self, now: Instant) {
         self.schedule.mark_routine(now);
@@ -189,7 +199,12 @@ impl Vips {
         if Decider::of(view).is_pair() && ids.iter().any(|id| self.get(*id).is_none()) {
             self.mark_all();
         }
-        self.mark(ids);
+
+        for id in ids {
+            if let Some(vip) = self.change(id) {
+                vip.memo.clear();
+            }
+        }
     }
 
     /// Makes the owned VIPs due whose leases were last extended more than an advert interval ago. While requests or
@@ -237,6 +252,10 @@ impl Vips {
         let are_all_due = self.are_all_due();
         let mut have_leases_changed = are_all_due;
         for at in self.schedule.take_due(view.now) {
+            if are_all_due {
+                self.list[at].memo.clear();
+            }
+
             let lease_end = self.list[at].lease_end();
             let next = self.list[at].step(view, outbox);
             self.schedule.set(at, next);

@@ -254,7 +254,8 @@ impl Vip {
         if self.conflicts.overruled.contains(mac, view.now)
             && view.election.member_of(mac, view.now).is_none()
         {
-            return self.overruled_host_answered(mac, view, outbox);
+            let is_fresh = self.pin.is_fresh(view.now);
+            return self.conflicts.overruled_host_answered(mac, is_fresh, &self.facts(view), view, outbox);
         }
         self.conflicts.answered(mac, view.now);
         if self.local.addresses.is_held() {
@@ -269,7 +270,7 @@ impl Vip {
     pub fn installed(&mut self, result: Result<(), String>, view: &View, outbox: &mut Outbox) {
         let interval = self.with_router_interval(view.renewal_interval() + self.slack(view));
         if self.local.installed(result, interval, outbox, view.now) && self.is_owned_here() {
-            let ranking = self.ranking(true, view);
+            let ranking = &self.rank_now(view);
             self.leftovers.begin_serving(&self.config, &self.ownership, ranking, view, outbox);
         }
     }

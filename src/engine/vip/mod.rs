@@ -1,13 +1,14 @@
 //! One VIP: what this node knows about it, and what it does about it.
 //!
-//! [`Vip`] ranks the candidates and decides on ownership. It reads the rest of the engine through a [`View`], and acts
-//! through an [`Outbox`](crate::outbox::Outbox). `step` has the order of the work.
+//! [`Vip`] decides on ownership. It reads the rest of the engine through a [`View`], and acts
+//! through an [`Outbox`]. `step` has the order of the work.
 //!
-//! Topics such as reachability, finishing and the cloud are its *parts*: types with private fields that never see `Vip`.
+//! Topics such as the ranking, reachability, finishing and the cloud are its *parts*: types with private fields that never see `Vip`.
 //! A part gets [`Facts`] or single values as arguments, and its method `next` returns when it is due again.
 
 pub mod address_probe;
 mod balancing;
+mod bids;
 pub mod candidacy;
 mod cloud;
 pub mod cloud_calls;
@@ -16,15 +17,16 @@ mod decider;
 mod eligibility;
 mod facts;
 mod finishing;
-mod fitness;
 mod guard;
 mod list;
 mod local;
 mod moves;
 mod notify;
 mod overruled;
+mod own_checks;
 mod ownership;
 pub(crate) mod pin;
+pub(crate) mod ranking;
 pub mod reachability;
 mod router;
 mod shared;
@@ -40,13 +42,17 @@ pub(crate) use router::RouterLink;
 pub use two_node::SELF_LEASE;
 
 use crate::interface::VipConfig;
+use crate::outbox::Outbox;
 use crate::reason::Ineligible;
 use crate::time::Instant;
 use crate::view::View;
+use bids::Bids;
 use candidacy::{Candidacy, Phase};
 use facts::Facts;
-use haclusterd_proto::cluster::Bid;
+use haclusterd_proto::cluster::{Bid, Move};
 use haclusterd_proto::{NodeId, Term, VipId};
+use own_checks::OwnChecks;
+use ranking::{Fitness, Memo};
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -72,6 +78,8 @@ pub(crate) struct Vip {
     /// The bid as of the last step. `None`: there was no step yet.
     #[serde(skip)] // follows from the other fields
     bid: Option<Bid>,
+    #[serde(skip)] // follows from the other fields
+    memo: Memo,
 
     local: Local,
     #[serde(skip)] // the model's interfaces never change
@@ -106,6 +114,7 @@ impl Vip {
             free_since: None,
             better_candidate: None,
             bid: None,
+            memo: Memo::default(),
             local: Local::new(&config.name, config.announce_refresh),
             interface: Default::default(),
             ownership: ownership::Ownership::new(first_term, now),
@@ -148,6 +157,12 @@ impl Vip {
         self.cloud.restart(now);
     }
 
+    /// See [`pin::Pin::apply`].
+    pub fn apply_move(&mut self, command: &Move, sender: NodeId, view: &View, outbox: &mut Outbox) {
+        self.pin.apply(command, sender, Bids::new(&self.config, self.position, view), view, outbox);
+        self.memo.clear();
+    }
+
     pub fn id(&self) -> VipId {
         self.config.id
     }
@@ -163,6 +178,7 @@ impl Vip {
             phase: self.candidacy.phase(),
             owner: self.ownership.owner(),
             has_interface: self.interface.mac().is_some(),
+            link_down: self.link_down(),
             has_router: self.has_router(),
             has_unmanaged: self.conflicts.unmanaged().is_some(),
             is_finishing: self.leftovers.is_finishing(),
@@ -206,22 +222,31 @@ impl Vip {
     pub fn needs_attention(&self, line: usize, view: &View) -> bool {
         self.config.balanced
             || self.leftovers.is_finishing()
-            || self.ranking(false, view).iter().take(line).any(|node| *node == view.me())
+            || self.rank_now(view).own_rank().is_some_and(|rank| rank < line)
     }
 
     /// What is wrong with this node's checks, or with the VIP on this host. `None`: nothing.
     pub fn problem(&self, view: &View) -> Option<Ineligible> {
         view.node
             .health
-            .problem(self.tracks())
+            .problem(self.config.tracks())
             .or_else(|| self.interface().err())
             .or_else(|| self.local.last_failure())
     }
 
-    /// The bid for this VIP in a list that is ordered by ID.
-    pub fn bid_in<'a>(&self, bids: &'a [Bid]) -> Option<&'a Bid> {
-        // Usually, all nodes have the same VIPs.
-        let usual = bids.get(self.position).filter(|bid| bid.vip == self.id());
-        usual.or_else(|| bids.get(bids.binary_search_by_key(&self.id(), |bid| bid.vip).ok()?))
+    pub fn config(&self) -> &VipConfig {
+        &self.config
+    }
+
+    pub fn bids<'a>(&'a self, view: &'a View) -> Bids<'a> {
+        Bids::new(&self.config, self.position, view)
+    }
+
+    pub fn checks<'a>(&'a self, view: &'a View) -> OwnChecks<'a> {
+        OwnChecks::new(&self.config, self.held_term().is_some(), view)
+    }
+
+    pub fn fitness<'a>(&'a self, view: &'a View) -> Fitness<'a> {
+        Fitness::new(self.facts(view), self.bids(view), &self.pin, &self.cloud, &self.reachability, view)
     }
 }

@@ -68,7 +68,7 @@ impl LastNotified {
 impl Vip {
     /// What the hooks were last told, and this node's priority, or 0.
     pub fn state_and_priority(&self, view: &View) -> (Option<HookState>, u8) {
-        (self.last_notified.state(), self.priority(view).map_or(0, |priority| priority.0))
+        (self.last_notified.state(), self.checks(view).priority().map_or(0, |priority| priority.0))
     }
 
     /// Runs the hooks if the state has changed since the last call.
@@ -76,12 +76,12 @@ impl Vip {
         let state = self.hook_state(view);
         let awaits_checks = state == Some(HookState::Fault)
             && self.last_notified.state().is_none()
-            && view.node.health.awaits_results(self.tracks())
+            && view.node.health.awaits_results(self.config.tracks())
             && matches!(self.fault(view), Some(Ineligible::Reported(_)));
         let Some(state) = self.last_notified.update(state, awaits_checks, view) else { return };
         let (old_owner, new_owner) = self.last_notified.owners(&view.node.config.record.name, state);
         let reason = match state {
-            HookState::Owner | HookState::Backup => self.owner_reason(view).to_string(),
+            HookState::Owner | HookState::Backup => self.owner_reason(&self.rank_now(view), view).to_string(),
             HookState::Fault => reason::text(&self.fault(view)),
             HookState::Stop => view.node.why_stop().to_string(),
         };
@@ -89,7 +89,7 @@ impl Vip {
             kind: Kind::Vip,
             name: self.config.name.clone(),
             part: state,
-            priority: self.priority(view).unwrap_or(self.base(view)).0,
+            priority: self.checks(view).priority().unwrap_or(self.checks(view).base()).0,
             old_owner,
             new_owner,
             epoch: self.held_term().unwrap_or_else(|| self.highest_term(view)).0,
@@ -104,8 +104,12 @@ impl Vip {
             return (addresses.is_held() && !self.has_router()).then_some(HookState::Owner);
         }
         // A check that a reload has added is no fault before it has run.
-        let awaits_check = self.priority(view).is_none()
-            && view.node.health.priority(self.base(view), self.tracks(), Trust::New).is_some();
+        let awaits_check = self.checks(view).priority().is_none()
+            && view
+                .node
+                .health
+                .priority(self.checks(view).base(), self.config.tracks(), Trust::New)
+                .is_some();
         if awaits_check || (!addresses.is_absent() && !self.has_router()) {
             None
         } else if view.node.is_stopping() {
@@ -123,8 +127,12 @@ impl Vip {
             return Some(Ineligible::Standby);
         }
         let checks = &view.node.health.checks;
-        let unhealthy =
-            || self.priority(view).is_none().then(|| Ineligible::Reported(checks.reason_of(self.tracks())));
+        let unhealthy = || {
+            self.checks(view)
+                .priority()
+                .is_none()
+                .then(|| Ineligible::Reported(checks.reason_of(self.config.tracks())))
+        };
         self.interface_fault(view)
             .or_else(|| self.link_down())
             .or_else(|| self.local.fault(view.now))

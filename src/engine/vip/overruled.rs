@@ -45,6 +45,12 @@ impl Overruled {
         self.hosts.iter().filter(move |host| now.since(host.answered_at) < LIFETIME).map(|host| host.mac)
     }
 
+    /// A note for each host, because it may really have the VIP of this name.
+    pub fn notes(&self, name: &str, now: Instant) -> impl Iterator<Item = String> {
+        self.macs(now)
+            .map(move |mac| format!("{name}: answers of {mac} are ignored, because of `move --force`"))
+    }
+
     pub fn contains(&self, mac: MacAddr, now: Instant) -> bool {
         self.macs(now).any(|known| known == mac)
     }

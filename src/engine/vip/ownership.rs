@@ -2,7 +2,6 @@
 
 use super::Vip;
 use crate::election::owner::Owner;
-use crate::election::peers::Peer;
 use crate::election::terms;
 use crate::event::VipNotice;
 use crate::outbox::Outbox;
@@ -112,27 +111,7 @@ impl Vip {
         if let (Some(term), Some(_)) = (self.held_term(), self.until) {
             return Some((view.me(), term));
         }
-        self.claims(view).max_by_key(|(node, term)| (*term, *node))
-    }
-
-    /// The other nodes whose adverts say that they own the VIP, with their terms.
-    pub(super) fn claims(&self, view: &View) -> impl Iterator<Item = (NodeId, Term)> {
-        view.election.peers.iter().filter_map(|(node, peer)| Some((node, self.claimed_term(peer, view)?)))
-    }
-
-    /// The term under which the peer owns the VIP, according to its adverts. `None`: it does not own the VIP, or is not
-    /// alive.
-    pub(super) fn claimed_term(&self, peer: &Peer, view: &View) -> Option<Term> {
-        let term = self.bid_of(peer, view)?.holds?;
-        peer.is_present(&view.election.timers, view.now).then_some(term)
-    }
-
-    /// Whether the node, which may be this one, says that it owns the VIP.
-    pub(super) fn is_claimed_by(&self, node: NodeId, view: &View) -> bool {
-        match view.election.peers.get(node) {
-            Some(peer) => self.claimed_term(peer, view).is_some(),
-            None => self.held_term().is_some(),
-        }
+        self.bids(view).claims().max_by_key(|(node, term)| (*term, *node))
     }
 
     /// False while a cloud has not confirmed that it routes to this owner.
@@ -152,7 +131,7 @@ impl Vip {
     /// The highest term of the VIP that this node knows, from adverts, answers and its own ownership.
     pub(super) fn highest_term(&self, view: &View) -> Term {
         let (own, lease) = (self.ownership.own_term, &view.election.lease);
-        let bids = view.election.peers.iter().filter_map(|(_, peer)| self.bid_in(peer.bids()));
+        let bids = view.election.peers.iter().filter_map(|(_, peer)| self.bids(view).find(peer.bids()));
         let advertised = bids.flat_map(|bid| [Some(bid.term), bid.holds]).flatten();
         let reported = advertised.chain(lease.terms(self.id()));
         let highest = reported.map(|term| terms::believed(term, own)).fold(own, Term::max);
@@ -171,7 +150,8 @@ impl Vip {
     pub(super) fn note_loss(&mut self, view: &View) {
         let Some(owner @ (node, term)) = self.ownership.owner() else { return };
         let peer = view.election.peers.get(node);
-        let silent = peer.filter(|peer| self.bid_of(peer, view).is_some_and(|bid| bid.holds == Some(term)));
+        let silent =
+            peer.filter(|_| self.bids(view).of(view.of(node)).is_some_and(|bid| bid.holds == Some(term)));
         self.last_loss.note(owner, silent, view);
     }
 
@@ -197,7 +177,7 @@ impl Vip {
             outbox.info(VipNotice::OwnedBy(view.name_of(node)).of(self.name()), view.now);
         }
         self.last_notified.note_owner(view.name_of(node));
-        let reason = || self.owner_reason(view);
+        let reason = || self.owner_reason(&self.rank_now(view), view);
         self.last_loss.record_owner(self.name(), (node, term), self.resumed, reason, view, outbox);
         true
     }
@@ -205,7 +185,7 @@ impl Vip {
     /// Notes whether another member owns the VIP too. When that ends, this node announces the VIP again, because clients
     /// may still send to the other one.
     pub(super) fn note_contest(&mut self, view: &View, outbox: &mut Outbox) {
-        let contested = self.is_owned_here() && self.claims(view).next().is_some();
+        let contested = self.is_owned_here() && self.bids(view).claims().next().is_some();
         if std::mem::replace(&mut self.ownership.contested, contested) && self.is_owned_here() && !contested {
             self.local.addresses.announce_again(view.now);
             self.cloud.check_by(view.now);

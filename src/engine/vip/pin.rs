@@ -3,8 +3,7 @@
 //! The node to which the VIP is moved stores the move, and reports it in its adverts. A move only makes that node the
 //! first candidate, so a lost message can delay a switchover but never cause a second owner.
 
-use super::Vip;
-use crate::election::peers::Peer;
+use super::bids::Bids;
 use crate::event::VipNotice;
 use crate::interface::StoredMove;
 use crate::outbox::Outbox;
@@ -77,97 +76,77 @@ impl Pin {
     pub fn next(&self, now: Instant) -> Next {
         Next::changes(&[self.until, self.fresh_until], now)
     }
-}
 
-impl Vip {
     /// The node to which an operator moved the VIP. `None`: there is no move in force.
-    pub(super) fn moved_to(&self, view: &View) -> Option<NodeId> {
-        if self.pin.is_here(view.now) {
+    pub(super) fn moved_to(&self, bids: Bids, view: &View) -> Option<NodeId> {
+        if self.is_here(view.now) {
             return Some(view.me());
         }
-        let is_pinned = |(node, peer): &(NodeId, &Peer)| {
-            !peer.left() && self.bid_in(peer.bids()).is_some_and(|bid| self.pin.is_at(*node, bid))
-        };
-        view.election.peers.iter().find(is_pinned).map(|(node, _)| node)
+
+        for peer in view.peers() {
+            if !peer.has_left() && bids.find(peer.bids()).is_some_and(|bid| self.is_at(peer.node(), bid)) {
+                return Some(peer.node());
+            }
+        }
+        None
     }
 
     /// Whether an operator has just moved the VIP to another node, whose adverts do not show that yet.
-    pub(super) fn awaits_move(&self, view: &View) -> bool {
-        let is_pending = |to| to != view.me() && self.moved_to(view) != Some(to);
-        self.pin.is_fresh(view.now) && self.pin.target.is_some_and(is_pending)
+    pub(super) fn awaits_move(&self, bids: Bids, view: &View) -> bool {
+        let is_pending = |to| to != view.me() && self.moved_to(bids, view) != Some(to);
+        self.is_fresh(view.now) && self.target.is_some_and(is_pending)
     }
 
     /// Begins or ends a move. `sender`: the node on which the operator gave the command. If that is this node, its
     /// daemon logs the command.
-    pub fn apply_move(&mut self, command: &Move, sender: NodeId, view: &View, outbox: &mut Outbox) {
+    pub(super) fn apply(
+        &mut self,
+        command: &Move,
+        sender: NodeId,
+        bids: Bids,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
         // The sender repeats the message until the VIP has moved.
-        if sender != view.me() && self.moved_to(view) != command.to {
+        if sender != view.me() && self.moved_to(bids, view) != command.to {
             let sender = view.name_of(sender);
             let notice = match command.to {
                 Some(to) => VipNotice::Moved { to: view.name_of(to), sender },
                 None => VipNotice::MoveEnded(sender),
             };
-            outbox.info(notice.of(self.name()), view.now);
+            outbox.info(notice.of(&bids.config().name), view.now);
         }
         let is_here = command.to == Some(view.me());
         let rest = command.for_s.map(|seconds| Duration::from_secs(seconds.into()));
-        self.pin.is_here = is_here;
-        self.pin.until = rest.filter(|_| is_here).map(|rest| view.now + rest);
-        self.pin.target = command.to;
-        self.pin.fresh_until = Some(view.now + FRESH);
+        self.is_here = is_here;
+        self.until = rest.filter(|_| is_here).map(|rest| view.now + rest);
+        self.target = command.to;
+        self.fresh_until = Some(view.now + FRESH);
         // The sender repeats the command to all members. Other nodes repeat it to absent ones, in case the sender restarts.
         let may_miss =
             |node: &NodeId| sender == view.me() || view.election.present_peer(*node, view.now).is_none();
         let members = view.election.names.keys().copied().chain(view.election.listeners());
-        self.pin.unaware =
+        self.unaware =
             members.filter(|node| *node != view.me() && Some(*node) != command.to).filter(may_miss).collect();
         outbox.due.members_must_know();
     }
 
-    /// The hosts outside the cluster that keep nodes from taking the VIP over.
-    pub fn blocking_hosts(&self, view: &View) -> Vec<MacAddr> {
-        if self.has_router() { Vec::new() } else { self.conflicts.strangers(view) }
-    }
-
-    /// A note for each overruled host, because it may really have the VIP.
-    pub fn overruled_notes(&self, now: Instant) -> impl Iterator<Item = String> {
-        let macs = self.conflicts.overruled.macs(now);
-        macs.map(|mac| format!("{}: answers of {mac} are ignored, because of `move --force`", self.name()))
-    }
-
-    /// Ignores the answers of this host from now on, unless it is a member.
-    pub fn overrule(&mut self, mac: MacAddr, view: &View, outbox: &mut Outbox) {
-        if view.election.member_of(mac, view.now).is_none() && self.conflicts.overruled.add(mac, view.now) {
-            self.conflicts.forget(mac);
-            outbox.info(VipNotice::Overruled(mac).of(self.name()), view.now);
-            outbox.due.state_changed();
-        }
-    }
-
-    /// Keeps the host overruled, also on members that have missed the command. Only the owner sends it, if there is one.
-    pub(super) fn overruled_host_answered(&mut self, mac: MacAddr, view: &View, outbox: &mut Outbox) {
-        let is_sender =
-            self.ownership.node().is_none_or(|owner| owner == view.me()) || self.pin.is_fresh(view.now);
-        if self.conflicts.overruled.answered(mac, view.now) && is_sender {
-            outbox.send_to_all(view.election.listeners(), &Message::Overrule(self.id(), mac));
-        }
-    }
-
     /// Repeats the last command to members that still advertise an earlier move.
-    pub(super) fn repeat_move(&mut self, view: &View, outbox: &mut Outbox) {
-        let mut unaware = std::mem::take(&mut self.pin.unaware);
+    pub(super) fn repeat(&mut self, bids: Bids, view: &View, outbox: &mut Outbox) {
+        let mut unaware = std::mem::take(&mut self.unaware);
         let before = unaware.len();
         unaware.retain(|node| {
             let Some(peer) = view.election.present_peer(*node, view.now) else { return true };
-            let is_pinned = self.bid_in(peer.bids()).is_some_and(|bid| bid.pinned);
+            let is_pinned = bids.find(peer.bids()).is_some_and(|bid| bid.pinned);
             if is_pinned {
-                outbox.send(*node, Message::Move(Move { vip: self.id(), to: self.pin.target, for_s: None }));
+                outbox
+                    .send(*node, Message::Move(Move { vip: bids.config().id, to: self.target, for_s: None }));
             }
             is_pinned
         });
         if unaware.len() != before {
             outbox.due.state_changed();
         }
-        self.pin.unaware = unaware;
+        self.unaware = unaware;
     }
 }

@@ -1,16 +1,15 @@
 //! What operators are shown about a VIP: its state, the reason for its owner, and its warnings.
 
 use super::Vip;
-use super::reachability::VipPorts;
-use crate::reason::{Ineligible, OwnerReason, number};
+use super::ranking::Ranking;
+use crate::reason::{Ineligible, OwnerReason};
 use crate::time::ms;
 use crate::view::View;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cloud::CloudStatus;
-use haclusterd_proto::control::{self, Health, Mode, VipPriority, VipState};
+use haclusterd_proto::control::{self, Mode, VipState};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::reach::Serving;
-use std::cmp::Ordering;
 use std::time::Duration;
 
 /// A VIP without an owner counts as moving for this long after it has become free.
@@ -20,12 +19,19 @@ impl Vip {
     /// Addresses, interface and neighbors are empty: the daemon fills them in. So is the forecast.
     pub fn status(&self, view: &View) -> control::Vip {
         let now = view.now;
+        let ranking = self.ranking(view);
+        let fitness = self.fitness(view);
         let (owner, term) = self.owner_and_term(view).unzip();
         let is_mine = owner == Some(view.me());
         let peers = view.election.peers.iter();
         let holders =
             peers.filter(|(_, peer)| peer.holds(self.id(), &view.election.timers, now).is_some()).count();
-        let cloud = self.cloud.status(owner, self.ownership.term(), self.serving(view), view);
+        let cloud = self.cloud.status(
+            owner,
+            self.ownership.term(),
+            self.reachability.serving(&self.facts(view), view),
+            view,
+        );
         let state = match owner {
             _ if self.lasting_conflict(view).is_some() || holders + usize::from(is_mine) > 1 => {
                 VipState::Conflict
@@ -56,14 +62,14 @@ impl Vip {
             neighbors_silent: Vec::new(),
             finishing: self.leftovers.finishing_nodes(view),
             cloud,
-            moved_to: self.moved_to(view).map(|node| view.name_of(node)),
+            moved_to: fitness.moved_to().map(|node| view.name_of(node)),
             next_owner: None,
             needs: None,
             unfit_backups: Vec::new(),
             unfit_nodes: Vec::new(),
             other_interfaces: Vec::new(),
             owner_answers: false,
-            reason: self.owner_reason(view).to_string(),
+            reason: self.owner_reason(ranking, view).to_string(),
             checks: self
                 .config
                 .checks
@@ -72,14 +78,16 @@ impl Vip {
             role: self.config.role.clone(),
             prefer: self.config.prefer.clone(),
             only: self.config.only.clone(),
-            owner_failure: owner
-                .map(|node| self.standing(node, view))
+            owner_failure: ranking
+                .owner()
+                .map(|owner| owner.standing)
                 .filter(|standing| standing.is_last_resort)
                 .and_then(|standing| standing.failure),
-            priorities: self.own_priorities(view),
+            priorities: ranking.priorities(),
+            ranking: ranking.ranks(),
             unowned_ms: owner.is_none().then(|| ms(now.since(self.ownership.since()))),
-            blocked: names_where(view, |node| self.blockage(node, view).is_some() && self.allows(node, view)),
-            unverified: names_where(view, |node| Some(node) != owner && self.is_unverified(node, view)),
+            blocked: names_where(view, |node| fitness.blockage(node).is_some() && fitness.allows(node)),
+            unverified: names_where(view, |node| Some(node) != owner && fitness.is_unverified(node)),
         }
     }
 
@@ -88,57 +96,28 @@ impl Vip {
         if self.has_router() { None } else { self.conflicts.lasting(&self.ownership, view) }
     }
 
-    /// Whether the owner serves clients. `None`: there is no owner, or no sign of a problem.
-    fn serving(&self, view: &View) -> Option<Serving> {
-        self.reachability.serving(&self.facts(view), view)
-    }
-
-    /// Whether the node refuses port tests, but is not blocked.
-    fn is_unverified(&self, node: NodeId, view: &View) -> bool {
-        VipPorts::new(&self.config, view).is_any_closed(node)
-            && self.blockage(node, view).is_none()
-            && self.allows(node, view)
-    }
-
-    /// The nodes whose priority for this VIP differs from the one in their member records.
-    fn own_priorities(&self, view: &View) -> Vec<VipPriority> {
-        let health = &view.node.health;
-        let general = health.priority(view.node.config.base(), None, view.node.trust(view.now));
-        let me = (view.me(), self.advertised_priority(view), general.map(|priority| priority.0));
-        let peers = view.election.active_peers(view.now);
-        let peers = peers.filter_map(|(node, peer)| {
-            Some((node, self.bid_of(peer, view)?.priority, peer.record()?.priority))
-        });
-        let mut priorities = Vec::new();
-        for (node, advertised, general) in peers.chain([me]) {
-            let is_last_resort = self.standing(node, view).is_last_resort;
-            let priority = if is_last_resort { None } else { advertised.map(|priority| priority.0) };
-            if priority != general && self.allows(node, view) {
-                priorities.push(VipPriority { node: view.name_of(node), priority });
-            }
-        }
-        priorities.sort_by(|a, b| a.node.cmp(&b.node));
-        priorities
-    }
-
     pub fn warnings(&self, view: &View) -> Vec<Problem> {
         let (vip, mut warnings) = (self.name(), Vec::new());
         for why in self.lasting_conflict(view).into_iter().chain(self.conflicts.unmanaged()) {
             warnings.push(ProblemKind::AddressInUse { vip, why: &why.to_string() }.into());
         }
         warnings.extend(self.cloud.cloud_warnings(view));
-        warnings.extend(self.balancing_warnings(view));
+        if self.is_balanced_here() {
+            warnings.extend(self.balancing.warnings(vip, view));
+        }
         // A name in `prefer` may wait for its node. With `only`, the VIP could never get an owner.
         let (only, names) = (&self.config.only, &view.election.names);
         if !only.is_empty() && !names.is_empty() && !names.values().any(|name| only.contains(name)) {
             warnings.push(ProblemKind::NoListedMember { vip, only }.into());
         }
-        if self.allows(view.me(), view) {
+        if self.fitness(view).allows(view.me()) {
             for why in self.interface().err().into_iter().chain(self.link_down()) {
                 warnings.push(ProblemKind::InterfaceUnusable { vip, why: &why.to_string() }.into());
             }
         }
-        if let (Some(owner), Some(Serving::Doubtful)) = (self.ownership.node(), self.serving(view)) {
+        if let (Some(owner), Some(Serving::Doubtful)) =
+            (self.ownership.node(), self.reachability.serving(&self.facts(view), view))
+        {
             let owner = &view.name_of(owner);
             warnings.push(match self.config.cloud {
                 Some(cloud) => ProblemKind::DoubtfulInCloud { vip, owner, cloud }.into(),
@@ -158,114 +137,15 @@ impl Vip {
     }
 
     /// Why the owner has the VIP, or why it has none.
-    pub(super) fn owner_reason(&self, view: &View) -> OwnerReason {
+    pub(super) fn owner_reason(&self, ranking: &Ranking, view: &View) -> OwnerReason {
         if let Some(problem) = self.lasting_conflict(view).or_else(|| self.reachability.unreachable(view)) {
             return OwnerReason::Problem(problem);
         }
-        let ranking = self.ranking(true, view);
-        let Some((owner, _)) = self.owner_and_term(view) else {
-            return self.no_owner_reason(ranking.is_empty(), view);
-        };
-        let priority_of = |node: NodeId| {
-            let priority = match view.election.peers.get(node) {
-                Some(peer) => peer.bid(self.id())?.priority,
-                None => self.advertised_priority(view),
-            };
-            priority.map(|priority| priority.0)
-        };
-        let is_any_healthy = ranking.iter().any(|node| self.failure(*node, view).is_none());
-        let (Some(priority), true) = (priority_of(owner), is_any_healthy) else {
-            return OwnerReason::StaysUnhealthy;
-        };
-        if self.moved_to(view) == Some(owner) {
-            return OwnerReason::StaysMoved { owner: view.name_of(owner), vip: self.config.name.clone() };
-        }
-        // The preferences and the candidates may have changed since the takeover.
-        let is_new = |node: &NodeId| {
-            view.election.peers.get(*node).is_some_and(|peer| peer.changed_at() > self.ownership.since())
-                && *node != owner
-                && self.failure(*node, view).is_none()
-        };
-        let is_first_choice = !self.config.prefer.is_empty() && self.preference(owner, view) == 0;
-        if let Some(why) = self.ownership.takeover_reason()
-            && !is_first_choice
-            && !ranking.iter().any(is_new)
-        {
-            return OwnerReason::Received(why.to_owned());
-        }
-        let next = ranking.into_iter().find(|node| *node != owner);
-        if let Some(node) = next.filter(|node| self.standing(*node, view).is_held_down) {
-            return OwnerReason::RivalHeldDown(priority, view.name_of(node));
-        }
-        if let Some(reason) = self.placement_reason(owner, next, view) {
-            return reason;
-        }
-        match next.and_then(priority_of) {
-            None => OwnerReason::OnlyCandidate(priority),
-            Some(next) if next == priority => OwnerReason::StaysEqual(priority),
-            Some(next) if next > priority => OwnerReason::NotPreempted(priority, next),
-            Some(next) => OwnerReason::Higher(priority, next),
-        }
-    }
 
-    /// Why this node takes the VIP over now. Other nodes show this too.
-    pub(super) fn takeover_reason(&self, view: &View) -> OwnerReason {
-        let (mine, rivals) = (self.own_candidate(false, view), self.rivals(false, view));
-        let priority = number(mine.priority);
-        if mine.pinned {
-            return OwnerReason::Moved(view.name_of(view.me()));
+        match ranking.owner_reason(&self.ownership, &self.fitness(view)) {
+            Some(reason) => reason,
+            None => self.no_owner_reason(ranking.ready().next().is_none(), view),
         }
-        let best = rivals.into_iter().min_by_key(|rival| rival.key(self.id(), self.config.preempt));
-        let placement = self.placement_reason(view.me(), best.map(|best| best.node), view);
-        let Some(best) = best else {
-            return placement.unwrap_or(OwnerReason::OnlyCandidate(priority));
-        };
-        let (name, other) = (view.name_of(best.node), number(best.priority));
-        if mine.unhealthy && mine.failure() < best.failure() {
-            OwnerReason::LeastUnhealthy(view.name_of(view.me()))
-        } else if best.unhealthy && mine.unhealthy {
-            OwnerReason::NoneHealthy
-        } else if best.unhealthy && self.standing(best.node, view).failure.is_none() {
-            OwnerReason::RivalBlocked(priority, name)
-        } else if best.unhealthy {
-            OwnerReason::RivalUnhealthy(priority, name)
-        } else if best.cloud_refuses && !mine.cloud_refuses {
-            OwnerReason::RivalRefused(priority, name)
-        } else if best.held_down && !mine.held_down {
-            OwnerReason::RivalHeldDown(priority, name)
-        } else if let (Some(reason), false) = (placement, mine.unhealthy) {
-            reason
-        } else if other > priority || mine.unhealthy {
-            OwnerReason::RivalNotReady(priority, name, other)
-        } else if other == priority {
-            OwnerReason::Equal(priority, name)
-        } else {
-            OwnerReason::Higher(priority, other)
-        }
-    }
-
-    /// What the role or the preferences say about `owner` and the `next` candidate. `None`: they do not decide.
-    fn placement_reason(&self, owner: NodeId, next: Option<NodeId>, view: &View) -> Option<OwnerReason> {
-        let Some(next) = next else {
-            return Some(OwnerReason::HasRole(view.name_of(owner), self.config.role.clone()?));
-        };
-        match self.preference(owner, view).cmp(&self.preference(next, view)) {
-            Ordering::Less => Some(OwnerReason::Preferred(view.name_of(owner), view.name_of(next))),
-            Ordering::Equal => None,
-            Ordering::Greater => Some(OwnerReason::PreferredNotReady(view.name_of(next))),
-        }
-    }
-
-    /// Why the VIP's configuration keeps another node from owning it. `None`: no such cause is known.
-    pub fn placement_obstacle(&self, node: NodeId, view: &View) -> Option<String> {
-        let (name, only) = (view.name_of(node), &self.config.only);
-        if !only.is_empty() && !only.contains(&name) {
-            return Some(Ineligible::NotListed(only.clone()).to_string());
-        }
-        let (role, record) = (self.config.role.as_ref()?, view.election.peers.get(node)?.record()?);
-        let check =
-            record.checks.iter().find(|check| check.name == *role && check.health == Health::Failed)?;
-        Some(format!("{name} lacks its role: {}", check.reason))
     }
 
     fn no_owner_reason(&self, no_candidate: bool, view: &View) -> OwnerReason {

@@ -1,8 +1,10 @@
 //! One step of a VIP: updates what is known of it, passes the conditions to its candidacy, and makes its addresses
 //! follow.
 
+use super::bids::Bids;
 use super::candidacy::{Conditions, Phase, Transition};
 use super::decider::Decider;
+use super::two_node::SecondOwner;
 use super::{Vip, finishing, reachability};
 use crate::addresses::{AddressAction, Target};
 use crate::event::{Notice, VipNotice};
@@ -43,10 +45,16 @@ impl Vip {
             }
         };
         self.assert_rules(view);
-        self.repeat_move(view, outbox);
+        self.pin.repeat(Bids::new(&self.config, self.position, view), view, outbox);
         self.step_leftovers(view, outbox);
         self.notify(view, outbox);
-        let bid = Some(self.make_bid(view));
+
+        let offer = self.offer(view);
+        if self.memo.is_outdated(&self.fitness(view), offer) {
+            self.memo.clear();
+        }
+
+        let bid = Some(self.make_bid(offer, view));
         if self.bid != bid {
             self.bid = bid;
             outbox.due.bids_changed();
@@ -81,7 +89,7 @@ impl Vip {
         self.until = decider.until(self, view);
         self.refresh_second_owner(view);
         self.free_since = decider.is_free(self, view).then(|| self.free_since.unwrap_or(now));
-        let better = if self.is_owned_here() { self.find_better_candidate(view) } else { None };
+        let better = if self.is_owned_here() { self.switchover(view).target() } else { None };
         if better != self.better_candidate.map(|(node, _)| node) {
             self.better_candidate = better.map(|node| (node, now));
         }
@@ -127,9 +135,9 @@ impl Vip {
     /// connections. Otherwise, it resets them, so that no client waits for an answer that cannot come.
     pub(super) fn finish_or_reset(&mut self, view: &View, outbox: &mut Outbox) -> bool {
         // A former primary must not take further writes.
-        let has_lost_role = matches!(self.placement_exclusion(view), Some(Ineligible::LacksRole(_)));
+        let has_lost_role = matches!(self.checks(view).placement_exclusion(), Some(Ineligible::LacksRole(_)));
         let finishes = !has_lost_role
-            && self.leftovers.begin_finishing(self.is_served_well(view), &self.facts(view), view);
+            && self.leftovers.begin_finishing(self.fitness(view).is_served_well(), &self.facts(view), view);
         if !finishes {
             outbox.push(Action::ResetConnections { vip: self.id(), until: self.until });
         }
@@ -142,12 +150,12 @@ impl Vip {
         if !self.is_owned_here() {
             self.leftovers.stop_sharing();
         } else if self.leftovers.is_sharing() {
-            self.leftovers.share(self.id(), self.ranking(true, view), view, outbox);
+            self.leftovers.share(self.id(), &self.rank_now(view), view, outbox);
         }
         if self.leftovers.is_finishing() {
             let conditions = finishing::Conditions {
                 contact_until: Decider::of(view).contact_until(view),
-                is_down: self.standing(view.me(), view).failure == Some(Degree::Down),
+                is_down: self.fitness(view).standing(view.me()).failure == Some(Degree::Down),
                 expects_connections: self.balancing.expects_connections(view.now),
             };
             self.leftovers.continue_finishing(&conditions, &self.facts(view), view, outbox);
@@ -175,8 +183,9 @@ impl Vip {
                 self.reachability.note_new_owner(self.position, now);
                 finishing::await_connections(&self.config, &self.ownership, view, outbox);
                 self.note_loss(view);
-                let why = self.last_loss.with_cause(self.takeover_reason(view), view);
-                self.reset_second_owner(view);
+                let why =
+                    self.last_loss.with_cause(self.rank_now(view).takeover_reason(&self.fitness(view)), view);
+                self.second_owner = SecondOwner::at_takeover(view);
                 self.note_takeover(view.me(), term, why.to_string());
                 outbox.note_takeover(self.id(), term, &why);
                 outbox.info(VipNotice::TakenOver(term, why).of(self.name()), now);

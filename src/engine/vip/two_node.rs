@@ -7,14 +7,12 @@
 
 use super::Vip;
 use super::decider::Decider;
-use crate::election::peers::Peer;
-use crate::election::rank;
+use super::ranking;
 use crate::reason::{Handover, Ineligible, OwnerReason};
 use crate::schedule::Next;
 use crate::time::{Instant, Timers};
 use crate::view::View;
-use haclusterd_proto::cluster::Bid;
-use haclusterd_proto::{NodeId, Priority, VipId};
+use haclusterd_proto::{NodeId, Priority};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -99,6 +97,28 @@ pub(super) struct SecondOwner {
 }
 
 impl SecondOwner {
+    /// What this node knows when it takes the VIP over.
+    pub fn at_takeover(view: &View) -> SecondOwner {
+        let other = view.election.voters.other();
+        let is_blind = other.is_some_and(|node| view.election.last_advert_at(node).is_none());
+        SecondOwner { blind_until: is_blind.then(|| view.now + MAX_BLIND_TIME), ..SecondOwner::default() }
+    }
+
+    /// P6: how long this node keeps the VIP beside a second owner without adverts, whatever their ranks.
+    fn time_to_yield(&self, other: NodeId, preempt: bool, is_unhealthy: bool, view: &View) -> Duration {
+        let is_blind = self.blind_until.is_some();
+        if is_blind && !preempt {
+            return Duration::ZERO; // P4
+        }
+
+        let turn = match (is_unhealthy, is_blind) {
+            (true, _) => 1,
+            (false, true) => 3,
+            (false, false) => 5,
+        };
+        TURN * (turn + u32::from(view.me() < other))
+    }
+
     /// Notes that another host has answered for the VIP. `member`: the node that is known to have its MAC address.
     pub fn answered(&mut self, member: Option<NodeId>, view: &View) {
         if (member.is_some() && member == view.election.voters.other()) || self.blind_until.is_some() {
@@ -151,9 +171,7 @@ impl Vip {
             return false;
         }
         match view.election.alive_peer(conditions.other, view.now) {
-            Some(peer) => {
-                self.bid_of(peer, view).is_none_or(|bid| bid.holds.is_none()) && !conditions.is_copy
-            }
+            Some(_) => self.bids(view).claim(view.of(conditions.other)).is_none() && !conditions.is_copy,
             None => {
                 conditions.has_waited
                     && conditions.gateway_answers
@@ -179,34 +197,6 @@ impl Vip {
         }
     }
 
-    /// P2: the peer's bid for another VIP with a common address, because the two nodes may have different
-    /// configurations. With a majority, there is none: voters grant no address twice.
-    pub(super) fn overlapping_bid<'a>(&self, peer: &'a Peer, view: &View) -> Option<&'a Bid> {
-        if !Decider::of(view).is_pair() {
-            return None;
-        }
-        let shares = |bid: &&Bid| bid.addresses.iter().any(|address| self.config.addresses.contains(address));
-        // Of several VIPs with a common address, one that the peer owns matters most.
-        peer.bids().iter().filter(shares).max_by_key(|bid| bid.holds.is_some())
-    }
-
-    /// The VIP whose ID breaks a tie between equal candidates. Both nodes must use the same one, although they may have
-    /// the addresses in different VIPs (P2).
-    pub(super) fn ranking_id(&self, view: &View) -> VipId {
-        let other = view.election.voters.other().and_then(|node| view.election.peers.get(node));
-        other.and_then(|peer| self.bid_of(peer, view)).map_or(self.id(), |bid| bid.vip.min(self.id()))
-    }
-
-    /// Called when this node takes the VIP over.
-    pub(super) fn reset_second_owner(&mut self, view: &View) {
-        let other = view.election.voters.other();
-        let is_blind = other.is_some_and(|node| view.election.last_advert_at(node).is_none());
-        self.second_owner = SecondOwner {
-            blind_until: is_blind.then(|| view.now + MAX_BLIND_TIME),
-            ..SecondOwner::default()
-        };
-    }
-
     /// Ends this node's blindness once it is known that the VIP has no second owner. It lasts while the addresses are
     /// removed: an advert with the real priority would make the other owner stop too.
     pub(super) fn refresh_second_owner(&mut self, view: &View) {
@@ -215,11 +205,7 @@ impl Vip {
             self.local.addresses.announce_again(view.now);
         }
         let Some(until) = self.second_owner.blind_until else { return };
-        let may_own = |other| {
-            view.election
-                .alive_peer(other, view.now)
-                .is_none_or(|peer| self.claimed_term(peer, view).is_some())
-        };
+        let may_own = |other| !view.is_alive(other) || self.bids(view).claim(view.of(other)).is_some();
         if view.now >= until
             || self.held_term().is_none()
             || !view.election.voters.other().is_some_and(may_own)
@@ -233,46 +219,32 @@ impl Vip {
     pub(super) fn reason_to_yield(&self, view: &View) -> Option<Handover> {
         let other = view.election.voters.other()?;
         // If adverts arrive, both nodes decide by them.
-        if !view.is_alive(other)
-            && self.second_owner.is_active()
-            && self.second_owner.has_answered_for(self.time_to_yield(other, view), view.now)
-        {
-            let is_blind = self.second_owner.blind_until.is_some();
-            return Some(if is_blind { Handover::Blind } else { Handover::SilentOwner(view.name_of(other)) });
+        if !view.is_alive(other) && self.second_owner.is_active() {
+            let is_unhealthy = self.fitness(view).standing(view.me()).failure.is_some();
+            let patience = self.second_owner.time_to_yield(other, self.config.preempt, is_unhealthy, view);
+            if self.second_owner.has_answered_for(patience, view.now) {
+                let is_blind = self.second_owner.blind_until.is_some();
+                return Some(if is_blind {
+                    Handover::Blind
+                } else {
+                    Handover::SilentOwner(view.name_of(other))
+                });
+            }
         }
-        self.is_outranked(other, view).then(|| Handover::SecondOwner(view.name_of(other)))
-    }
 
-    /// P6: how long this node keeps the VIP beside a second owner without adverts, whatever their ranks.
-    fn time_to_yield(&self, other: NodeId, view: &View) -> Duration {
-        let is_blind = self.second_owner.blind_until.is_some();
-        if is_blind && !self.config.preempt {
-            return Duration::ZERO; // P4
-        }
-        let is_unhealthy = self.standing(view.me(), view).failure.is_some();
-        let turn = match (is_unhealthy, is_blind) {
-            (true, _) => 1,
-            (false, true) => 3,
-            (false, false) => 5,
-        };
-        TURN * (turn + u32::from(view.me() < other))
+        self.is_outranked(other, view).then(|| Handover::SecondOwner(view.name_of(other)))
     }
 
     /// Whether the other node owns the VIP as well, by its adverts or its answers for the VIP, and must keep it.
     fn is_outranked(&self, other: NodeId, view: &View) -> bool {
-        let Some(peer) = view.election.peers.get(other) else { return false };
-        let advertises = self.claimed_term(peer, view).is_some();
+        let advertises = self.bids(view).claim(view.of(other)).is_some();
         let grace = if self.config.preempt { Duration::ZERO } else { BLIND_OWNER_GRACE };
         let answers = self.second_owner.has_answered_for(grace, view.now);
         if !advertises && !answers {
             return false;
         }
-        let Some(bid) = self.bid_of(peer, view) else { return false };
-        let theirs = self.candidate(other, (bid.priority, bid.pinned), false, view);
-        match rank::order(self.ranking_id(view), true, vec![theirs, self.own_candidate(false, view)]).first()
-        {
-            Some(first) => *first == other,
-            None => other < view.me(),
-        }
+
+        let Some(bid) = self.bids(view).of(view.of(other)) else { return false };
+        ranking::wins_contest(other, bid, self.offer(view), &self.fitness(view))
     }
 }

@@ -213,6 +213,7 @@ impl VirtualRouters {
             unfit_nodes: Vec::new(),
             other_interfaces: Vec::new(),
             owner_answers: false,
+            ranking: Default::default(),
             checks: None,
             role: None,
             prefer: Vec::new(),

@@ -349,7 +349,7 @@ impl VirtualRouters {
             })
         };
         let fault = self.list[at].fault(view.now).or_else(|| self.group_of(at).find_map(in_group));
-        let fault = fault.or_else(|| vips.get(self.list[at].id())?.placement_exclusion(view));
+        let fault = fault.or_else(|| vips.get(self.list[at].id())?.checks(view).placement_exclusion());
         fault.unwrap_or_else(|| Ineligible::Reported(view.node.health.checks.reason()))
     }
 }
@@ -503,7 +503,7 @@ impl RouterState {
     /// ineligible.
     fn priority(&self, view: &View, vips: &Vips) -> Option<u8> {
         let is_broken = vips.get(self.id()).is_some_and(|vip| {
-            vip.local().fault(view.now).is_some() || vip.placement_exclusion(view).is_some()
+            vip.local().fault(view.now).is_some() || vip.checks(view).placement_exclusion().is_some()
         });
         if is_broken || self.fault(view.now).is_some() {
             return None;

@@ -1,23 +1,10 @@
-//! The order in which nodes should own a VIP. It is the same on all nodes that see the same conditions.
+//! Orders candidates by the rules of the engine's ranking, for programs that run no engine.
 
-use haclusterd_proto::control::Degree;
+pub use crate::election::jitter::jitter_ms;
+pub use crate::vip::ranking::{Key, Severity};
+
+use crate::vip::ranking::{Offer, Place};
 use haclusterd_proto::{NodeId, Priority, VipId};
-use std::cmp::Reverse;
-use std::hash::Hasher;
-
-/// How badly the checks of a node fail. Less is better.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Severity {
-    /// They leave it no priority. That is worse than each failure of a check with a weight.
-    pub is_fatal: bool,
-    /// Whether the service is down, or only its page fails.
-    pub degree: Degree,
-}
-
-impl Severity {
-    /// The service is down.
-    pub const WORST: Severity = Severity { is_fatal: true, degree: Degree::Down };
-}
 
 /// What decides on a candidate's place in the order for one VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,29 +29,6 @@ pub struct Candidate {
     pub cloud_refuses: bool,
 }
 
-/// Sort key of a candidate: the one with the smallest key should own the VIP. The fields decide in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key {
-    ineligible: bool,
-    /// An unhealthy node comes after all healthy ones, whatever its priority, and a dead service after a bad page.
-    failure: Option<Severity>,
-    /// Clients would not reach the VIP there.
-    cloud_refuses: bool,
-    /// An operator's decision counts more than hold-down.
-    pinned: Reverse<bool>,
-    /// Any other node comes first.
-    held_down: bool,
-    /// With `preempt = false`, the owner keeps the VIP as long as it is eligible.
-    keeps_vip: Reverse<bool>,
-    preference: usize,
-    priority: Reverse<u8>,
-    /// Among equal priorities, the owner keeps the VIP.
-    incumbent: Reverse<bool>,
-    /// Spreads VIPs of equal priority over the nodes (rendezvous hashing).
-    hash: u64,
-    node: NodeId,
-}
-
 impl Candidate {
     /// How badly its checks fail. `None`: it is healthy.
     #[must_use]
@@ -75,19 +39,18 @@ impl Candidate {
     /// `preempt`: a node with a higher priority takes the VIP from its owner.
     #[must_use]
     pub fn key(&self, vip: VipId, preempt: bool) -> Key {
-        Key {
-            ineligible: self.priority.is_none(),
-            failure: self.failure(),
-            cloud_refuses: self.cloud_refuses,
-            pinned: Reverse(self.pinned),
-            held_down: self.held_down,
-            keeps_vip: Reverse(!preempt && self.incumbent),
-            preference: self.preference,
-            priority: Reverse(self.priority.map_or(0, |p| p.0)),
-            incumbent: Reverse(self.incumbent),
-            hash: rendezvous(vip, self.node),
-            node: self.node,
-        }
+        let offer = Offer {
+            priority: self.priority,
+            is_ready: true,
+            is_pinned: self.pinned,
+            is_incumbent: self.incumbent,
+        };
+        let mut place = Place::plain(self.node, offer, vip, preempt);
+        place.severity = self.failure();
+        place.cloud_refuses = self.cloud_refuses;
+        place.standing.is_held_down = self.held_down;
+        place.preference = self.preference;
+        place.key()
     }
 }
 
@@ -97,20 +60,6 @@ pub fn order(vip: VipId, preempt: bool, mut candidates: Vec<Candidate>) -> Vec<N
     candidates.retain(|candidate| candidate.priority.is_some());
     candidates.sort_by_cached_key(|candidate| candidate.key(vip, preempt));
     candidates.into_iter().map(|candidate| candidate.node).collect()
-}
-
-fn rendezvous(vip: VipId, node: NodeId) -> u64 {
-    let mut hash = siphasher::sip::SipHasher13::new();
-    hash.write_u64(vip.0);
-    hash.write(&node.0);
-    hash.finish()
-}
-
-/// Delay in milliseconds, from 0 to `below` - 1, that differs from node to node. It keeps two nodes that failed
-/// together from trying again together.
-#[must_use]
-pub fn jitter_ms(vip: VipId, node: NodeId, attempt: u64, below: u64) -> u64 {
-    rendezvous(VipId(vip.0 ^ attempt.rotate_left(32)), node) % below
 }
 
 #[cfg(test)]

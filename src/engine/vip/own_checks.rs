@@ -1,0 +1,72 @@
+//! What this node's checks mean for one VIP.
+
+use crate::interface::VipConfig;
+use crate::node::Node;
+use crate::node::health::Trust;
+use crate::reason::Ineligible;
+use crate::view::View;
+use haclusterd_proto::Priority;
+
+/// This node's checks that count for one VIP.
+#[derive(Clone, Copy)]
+pub(crate) struct OwnChecks<'a> {
+    config: &'a VipConfig,
+    node: &'a Node,
+    trust: Trust,
+}
+
+impl<'a> OwnChecks<'a> {
+    /// `is_held`: this node owns the VIP.
+    pub fn new(config: &'a VipConfig, is_held: bool, view: &View<'a>) -> OwnChecks<'a> {
+        // G4: a check without a result can keep a present owner, but never make a new one.
+        let trust = if is_held { view.node.trust(view.now) } else { Trust::Nothing };
+        OwnChecks { config, node: view.node, trust }
+    }
+
+    /// This node's priority for the VIP, before its checks change it.
+    pub fn base(self) -> Priority {
+        self.config.priority.map_or(self.node.config.base(), Priority)
+    }
+
+    /// This node's priority after the checks. `None`: it must not own the VIP, unless no other node is better.
+    pub fn priority(self) -> Option<Priority> {
+        self.node.health.priority(self.base(), self.config.tracks(), self.trust)
+    }
+
+    /// This node's priority as a candidate. If its checks have failed, it is still one, in case no node is healthy.
+    /// Clients then get a refused connection instead of no answer, and other services on the host may still work.
+    /// `None`: a check has no result, the fence is late, or `all_failed = "release"` is configured.
+    pub fn candidate_priority(self) -> Option<Priority> {
+        if let Some(priority) = self.priority() {
+            return Some(priority);
+        }
+
+        let may_own =
+            !self.node.health.is_fence_late() && !self.node.config.release_if_all_failed && self.has_failed();
+        may_own.then_some(self.base())
+    }
+
+    /// Whether one of the checks has failed, also if that only lowers the priority.
+    pub fn has_failed(self) -> bool {
+        self.node.health.checks.failure(self.config.tracks()).is_some()
+    }
+
+    /// Which checks count as passed while they have no result.
+    pub fn trust(self) -> Trust {
+        self.trust
+    }
+
+    /// Why the VIP's `only` or `role` does not allow this node to own it. `None`: they do.
+    pub fn placement_exclusion(self) -> Option<Ineligible> {
+        let only = &self.config.only;
+        if !only.is_empty() && !only.contains(&self.node.config.record.name) {
+            return Some(Ineligible::NotListed(only.clone()));
+        }
+
+        let role = self.config.role.as_ref()?;
+        if self.node.health.checks.passes(role, self.trust) {
+            return None;
+        }
+        Some(Ineligible::LacksRole(role.clone()))
+    }
+}

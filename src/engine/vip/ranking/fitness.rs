@@ -1,0 +1,174 @@
+//! The evidence for a ranking: what the facts about each node mean for one VIP.
+
+use crate::interface::VipConfig;
+use crate::reason::{Blockage, Ineligible};
+use crate::view::View;
+use crate::vip::bids::Bids;
+use crate::vip::cloud::CloudState;
+use crate::vip::facts::Facts;
+use crate::vip::own_checks::OwnChecks;
+use crate::vip::pin::Pin;
+use crate::vip::reachability::{Reachability, VipPorts};
+use haclusterd_proto::NodeId;
+use haclusterd_proto::control::Degree;
+use haclusterd_proto::findings::Standing;
+
+/// How badly the checks of a node fail. Less is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Severity {
+    /// They leave it no priority. That is worse than each failure of a check with a weight.
+    pub is_fatal: bool,
+    /// Whether the service is down, or only its page fails.
+    pub degree: Degree,
+}
+
+impl Severity {
+    /// The service is down.
+    pub const WORST: Severity = Severity { is_fatal: true, degree: Degree::Down };
+}
+
+/// Answers questions about one VIP on any single node, also one that is no candidate.
+pub(crate) struct Fitness<'a> {
+    pub(super) config: &'a VipConfig,
+    pub(super) facts: Facts,
+    pub(super) bids: Bids<'a>,
+    pub(super) checks: OwnChecks<'a>,
+    pub(super) pin: &'a Pin,
+    pub(super) cloud: &'a CloudState,
+    pub(super) reachability: &'a Reachability,
+    pub(super) view: &'a View<'a>,
+}
+
+impl<'a> Fitness<'a> {
+    pub fn new(
+        facts: Facts,
+        bids: Bids<'a>,
+        pin: &'a Pin,
+        cloud: &'a CloudState,
+        reachability: &'a Reachability,
+        view: &'a View<'a>,
+    ) -> Fitness<'a> {
+        let config = bids.config();
+        let checks = OwnChecks::new(config, facts.is_held(), view);
+        Fitness { config, facts, bids, checks, pin, cloud, reachability, view }
+    }
+
+    // Checks.
+
+    /// How well the node can serve the VIP, by its checks.
+    pub fn standing(&self, node: NodeId) -> Standing {
+        self.view.of(node).standing_for(self.config, self.checks.trust())
+    }
+
+    /// An unhealthy node that has not reported the details counts as down.
+    pub(super) fn severity(&self, node: NodeId, standing: Standing) -> Option<Severity> {
+        let degree = standing.failure?;
+        if !self.view.of(node).details_failure(self.config.id) {
+            return Some(Severity::WORST);
+        }
+        Some(Severity { is_fatal: standing.is_last_resort, degree })
+    }
+
+    /// How badly the node would serve the VIP, by its checks, its ports and its links. `None`: it is healthy.
+    pub fn failure(&self, node: NodeId) -> Option<Degree> {
+        self.standing(node).failure.max(self.blockage(node).map(Blockage::degree))
+    }
+
+    /// Whether this node serves the VIP well, as far as it knows.
+    pub fn is_served_well(&self) -> bool {
+        self.view.node.health.is_host_sound()
+            && self.checks.priority().is_some()
+            && self.failure(self.view.me()).is_none()
+            && self.checks.placement_exclusion().is_none()
+    }
+
+    // Ports and links.
+
+    pub(super) fn ports(&self) -> VipPorts<'a> {
+        VipPorts::new(self.config, self.view)
+    }
+
+    /// Why the node could not serve all clients, by its ports and its links. `None`: nothing shows that, or an operator
+    /// has just moved the VIP there anyway.
+    pub fn blockage(&self, node: NodeId) -> Option<Blockage> {
+        let mut blockage = None;
+
+        // An owner's port tests do not matter, because observers test it at the VIP itself.
+        if self.ports().is_any_closed(node) && !self.is_claimed_by(node) {
+            blockage = self.reachability.blockage(node, &self.facts, self.view);
+        }
+        if blockage.is_none() && self.has_link_down(node) {
+            blockage = Some(Blockage::Link);
+        }
+
+        blockage.filter(|_| !self.is_just_moved_to(node))
+    }
+
+    pub fn has_link_down(&self, node: NodeId) -> bool {
+        if node == self.view.me() {
+            self.facts.link_down.is_some()
+        } else {
+            self.view.of(node).has_link_down(self.config.id)
+        }
+    }
+
+    /// Whether the node refuses port tests, but is not blocked.
+    pub fn is_unverified(&self, node: NodeId) -> bool {
+        self.ports().is_any_closed(node) && self.blockage(node).is_none() && self.allows(node)
+    }
+
+    /// Whether the node does not own the VIP, and its port tests have no results yet.
+    pub fn is_untested_backup(&self, node: NodeId) -> bool {
+        self.ports().is_untested(node) && !self.is_claimed_by(node)
+    }
+
+    /// Whether the node's ports do not matter for the VIP, or its checks alone give it the last rank.
+    pub fn expects_no_open_port(&self, node: NodeId) -> bool {
+        self.config.ignores_nginx || self.severity(node, self.standing(node)) == Some(Severity::WORST)
+    }
+
+    fn is_claimed_by(&self, node: NodeId) -> bool {
+        if node == self.view.me() {
+            self.facts.is_held()
+        } else {
+            self.bids.claim(self.view.of(node)).is_some()
+        }
+    }
+
+    // The operator's choices.
+
+    /// The node to which an operator moved the VIP. `None`: there is no move in force.
+    pub fn moved_to(&self) -> Option<NodeId> {
+        self.pin.moved_to(self.bids, self.view)
+    }
+
+    pub(super) fn is_just_moved_to(&self, node: NodeId) -> bool {
+        self.pin.is_fresh(self.view.now) && self.moved_to() == Some(node)
+    }
+
+    /// Whether the node is no witness, and `only` allows it.
+    pub fn allows(&self, node: NodeId) -> bool {
+        !self.view.election.is_witness(node) && self.is_listed(node)
+    }
+
+    fn is_listed(&self, node: NodeId) -> bool {
+        self.config.only.is_empty()
+            || self.config.only.iter().any(|name| self.view.election.has_name(node, name))
+    }
+
+    /// The node's place among the preferred ones. All others come after them.
+    pub(super) fn preference(&self, node: NodeId) -> usize {
+        let prefer = &self.config.prefer;
+        prefer.iter().position(|name| self.view.election.has_name(node, name)).unwrap_or(prefer.len())
+    }
+
+    /// Why the VIP's `only` or `role` keeps another node from owning it. `None`: no such cause is known.
+    pub fn placement_obstacle(&self, node: NodeId) -> Option<String> {
+        if !self.is_listed(node) {
+            return Some(Ineligible::NotListed(self.config.only.clone()).to_string());
+        }
+
+        let check = self.view.of(node).failed_check(self.config.role.as_ref()?)?;
+        Some(format!("{} lacks its role: {}", self.view.name_of(node), check.reason))
+    }
+}

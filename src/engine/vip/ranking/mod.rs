@@ -1,0 +1,126 @@
+//! Which nodes could serve a VIP, in which order, and why. Every answer to these questions comes from here.
+//!
+//! [`Fitness`] collects the evidence, and `rules` orders the nodes by it. [`Switchover`] decides whether the order is worth a
+//! move, and `reasons` puts it into words.
+
+mod fitness;
+mod memo;
+mod reasons;
+mod rules;
+mod switchover;
+
+pub(crate) use fitness::Fitness;
+pub use fitness::Severity;
+pub(super) use memo::{Kept, Memo};
+pub use rules::Key;
+pub(crate) use rules::{Offer, Place};
+pub(super) use switchover::Switchover;
+
+use haclusterd_proto::NodeId;
+use haclusterd_proto::cluster::Bid;
+use haclusterd_proto::control::{Degree, Mode};
+use haclusterd_proto::ranking::Service;
+
+/// The order of the nodes for one VIP.
+#[derive(Clone)]
+pub(crate) struct Ranking {
+    /// The candidates, the best first.
+    places: Vec<Place>,
+    /// This node and the owner, which need not be candidates.
+    own: Place,
+    owner: Option<Place>,
+}
+
+impl Ranking {
+    /// `own`: what this node offers. `owner`: the node that owns the VIP now.
+    pub(super) fn new(fitness: &Fitness, own: Offer, owner: Option<NodeId>) -> Ranking {
+        let view = fitness.view;
+        // No other node can own a VIP while a majority has granted it to this one, whatever an advert says.
+        let is_granted_here = own.is_incumbent && view.election.voters.mode() == Mode::Quorum;
+        let own = Place::new(view.me(), own, fitness);
+        let mut places = vec![own];
+
+        for peer in view.peers().filter(|peer| peer.is_present()) {
+            let node = peer.node();
+            let Some(bid) = fitness.bids.of(peer) else { continue };
+
+            // A node that only one voter reaches must not keep others from owning the VIP.
+            let is_connected = bid.ready || peer.is_alive() || bid.holds.is_some();
+            let counts = is_connected && !peer.has_left() && !view.election.is_witness(node);
+            let offer = Offer {
+                priority: if counts { bid.priority } else { None },
+                is_ready: bid.ready,
+                is_pinned: fitness.pin.is_at(node, bid),
+                is_incumbent: bid.holds.is_some() && !is_granted_here,
+            };
+            places.push(Place::new(node, offer, fitness));
+        }
+
+        let owner = places.iter().find(|place| Some(place.node) == owner).copied();
+        places.retain(|place| place.bid.priority.is_some());
+        rules::sort(&mut places);
+        Ranking { places, own, owner }
+    }
+
+    /// All candidates, the best first.
+    pub fn places(&self) -> &[Place] {
+        &self.places
+    }
+
+    /// `None`: the node is no candidate.
+    pub fn place(&self, node: NodeId) -> Option<&Place> {
+        self.places.iter().find(|place| place.node == node)
+    }
+
+    pub fn own(&self) -> &Place {
+        &self.own
+    }
+
+    pub fn owner(&self) -> Option<&Place> {
+        self.owner.as_ref()
+    }
+
+    /// How many candidates rank before this node. `None`: it is no candidate.
+    pub fn own_rank(&self) -> Option<usize> {
+        self.places.iter().position(|place| place.node == self.own.node)
+    }
+
+    /// The candidates without the other nodes that could not own the VIP at once.
+    pub fn ready(&self) -> impl Iterator<Item = &Place> {
+        self.places.iter().filter(|place| place.bid.is_ready || place.node == self.own.node)
+    }
+
+    /// The other candidates that could own the VIP at once.
+    pub fn rivals(&self) -> impl Iterator<Item = &Place> {
+        self.ready().filter(|place| place.node != self.own.node)
+    }
+
+    /// The candidates that would serve the VIP's clients.
+    pub fn servers(&self) -> impl Iterator<Item = &Place> {
+        // A missing link is only acceptable if clients would lose nothing by it.
+        let needs_all_links = self.owner.is_some_and(|owner| owner.blockage.is_none());
+        self.places.iter().filter(move |place| match place.blockage {
+            Some(_) if needs_all_links || place.failure() == Some(Degree::Down) => false,
+            _ => place.service <= Service::Impaired,
+        })
+    }
+
+    /// Whether the VIP has an owner that answers clients, by its checks.
+    pub fn is_served(&self) -> bool {
+        self.owner.is_some_and(|owner| owner.service != Service::Dead || !owner.standing.is_last_resort)
+    }
+}
+
+/// Whether `other` ranks before this node if both own the VIP. Its `bid` counts, however old that is.
+pub(super) fn wins_contest(other: NodeId, bid: &Bid, own: Offer, fitness: &Fitness) -> bool {
+    let me = fitness.view.me();
+    if bid.priority.is_none() && own.priority.is_none() {
+        return other < me;
+    }
+
+    let theirs = Offer { priority: bid.priority, is_pinned: bid.pinned, ..Offer::default() };
+    let own = Offer { is_incumbent: false, ..own };
+    let mut places = [Place::new(other, theirs, fitness), Place::new(me, own, fitness)];
+    rules::sort(&mut places);
+    places[0].node == other
+}

@@ -1,0 +1,160 @@
+//! Whether a move from this node to a better one would help clients (G1 to G3).
+
+use super::{Fitness, Place, Ranking, Severity};
+use crate::node::history::History;
+use crate::reason::{Handover, number};
+use crate::time::Instant;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::control::Degree;
+use std::time::Duration;
+
+/// A healthy owner waits at most this long for the first port tests of a better candidate.
+const MAX_TEST_TIME: Duration = Duration::from_secs(5);
+
+/// Compares this node with the other candidates.
+pub(crate) struct Switchover<'a> {
+    fitness: Fitness<'a>,
+    ranking: Ranking,
+}
+
+impl<'a> Switchover<'a> {
+    pub fn new(fitness: Fitness<'a>, ranking: Ranking) -> Switchover<'a> {
+        Switchover { fitness, ranking }
+    }
+
+    /// The best candidate for the VIP. `None`: it is this node, or a move to it would not help.
+    pub fn target(&self) -> Option<NodeId> {
+        let own = self.ranking.own();
+        let first = self.first_choice()?;
+        if first.node == own.node || first.severity.is_some_and(|severity| severity.degree == Degree::Down) {
+            return None;
+        }
+
+        let is_asked = self.fitness.is_just_moved_to(first.node);
+        let is_forced = is_asked && own.cloud_refuses;
+        if first.cloud_refuses && own.severity.is_none() && !is_forced {
+            return None;
+        }
+
+        // A switchover to a node with the same problem would not help, unless an operator has just asked for it.
+        let is_healthier = first.severity.is_none() || first.severity < own.severity;
+        (is_asked || (is_healthier && self.is_own_fault())).then_some(first.node)
+    }
+
+    /// The first candidate that is worth considering now.
+    fn first_choice(&self) -> Option<&Place> {
+        let Fitness { checks, view, pin, bids, ref facts, .. } = self.fitness;
+        let has_problem = checks.has_failed()
+            || facts.link_down.is_some()
+            || checks.priority() < Some(checks.base())
+            || self.ranking.own().cloud_refuses;
+        if has_problem {
+            return self.ranking.ready().next();
+        }
+
+        // Otherwise, a second move could lead the VIP over the node with the highest priority.
+        if pin.awaits_move(bids, view) {
+            return None;
+        }
+
+        // A node that this one cannot reach could not forward its connections. A higher priority is not worth that.
+        self.ranking
+            .ready()
+            .find(|place| view.is_alive(place.node) || self.fitness.moved_to() == Some(place.node))
+    }
+
+    /// Whether a candidate that could own the VIP at once would serve it better than this node, which has no priority.
+    pub fn has_better_host(&self) -> bool {
+        let view = self.fitness.view;
+        let own = match self.ranking.own().severity {
+            Some(severity) if !view.node.health.is_fence_late() => severity,
+            _ => Severity::WORST,
+        };
+
+        view.admits_new_owners()
+            && self.ranking.rivals().any(|rival| rival.severity < Some(own))
+            && (own.degree == Degree::Down || self.is_own_fault())
+    }
+
+    /// Whether this node is a candidate, and no other one is healthier. Those that are not ready may be in a moment.
+    pub fn is_last_hope(&self) -> bool {
+        let own = self.ranking.own();
+        own.bid.priority.is_some() && self.ranking.places().iter().all(|place| place.severity >= own.severity)
+    }
+
+    /// Whether clients that do not reach this node might be served by another one.
+    pub fn has_reachable_host(&self) -> bool {
+        let Fitness { reachability, facts, view, .. } = &self.fitness;
+        self.ranking
+            .rivals()
+            .any(|rival| rival.severity.is_none() && reachability.may_help(rival.node, facts, view))
+    }
+
+    /// False if only pages fail on this node, and it is not certain yet that they work on the next owner.
+    fn is_own_fault(&self) -> bool {
+        let Fitness { config, view, .. } = self.fitness;
+        let health = &view.node.health;
+        if health.checks.failure(config.tracks()) != Some(Degree::Page) {
+            return true;
+        }
+
+        let mut failed: Vec<(&str, &History)> = health.histories(config.tracks()).collect();
+        failed.retain(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page));
+
+        for rival in self.ranking.rivals() {
+            if rival.severity.is_some() && rival.severity >= self.ranking.own().severity {
+                continue;
+            }
+
+            let findings = view.of(rival.node).findings();
+            if failed.iter().all(|(name, history)| history.is_outlasted_by(name, findings)) {
+                return true;
+            }
+
+            // The first one would take over. But one whose page fails now and then must not block the move for ever.
+            if !failed.iter().all(|(_, history)| history.has_long_streak()) {
+                break;
+            }
+        }
+        false
+    }
+
+    /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
+    /// an operator moved the VIP.
+    pub fn due_at(&self, target: NodeId, since: Instant) -> Instant {
+        let own = self.ranking.own();
+        if own.severity.is_some() || own.cloud_refuses || self.fitness.moved_to() == Some(target) {
+            return since;
+        }
+
+        let tests = if self.fitness.ports().is_untested(target) { MAX_TEST_TIME } else { Duration::ZERO };
+        since + self.fitness.config.preempt_delay.max(tests)
+    }
+
+    /// Why this node hands the VIP over to `target`.
+    pub fn reason(&self, target: NodeId) -> Handover {
+        let Fitness { config, view, checks, .. } = self.fitness;
+        let own = self.ranking.own();
+        let node = view.name_of(target);
+        let Some(better) = self.ranking.place(target) else { return Handover::Outranked(node) };
+        let mine = number(checks.priority());
+
+        if self.fitness.moved_to() == Some(target) {
+            Handover::Moved(node)
+        } else if let Some(why) = &self.fitness.facts.link_down {
+            Handover::Ineligible(why.clone())
+        } else if own.severity.is_some() {
+            Handover::Ineligible(view.node.health.why_unhealthy(config.tracks()))
+        } else if own.cloud_refuses {
+            Handover::CloudRefuses
+        } else if better.preference < own.preference {
+            Handover::Preferred(node)
+        } else if better.priority() > mine && better.preference == own.preference {
+            Handover::Priority { node, theirs: better.priority(), mine }
+        } else if own.standing.is_held_down {
+            Handover::HeldDown { node: view.name_of(own.node), seconds: view.own().held_down().as_secs() + 1 }
+        } else {
+            Handover::Outranked(node)
+        }
+    }
+}
