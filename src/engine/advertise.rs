@@ -14,7 +14,7 @@ impl Engine {
     pub(crate) fn advertise(&mut self, now: Instant) {
         let seq = self.next_seq(now);
         let listeners = self.election.listeners();
-        self.choose_pace(now);
+        self.pacing.choose(self.can_be_spare(now), &self.node, &mut self.election, now);
         let to_all = self.outbox.due.advertised(
             listeners.len(),
             self.pacing.interval(&self.election.renewal_timers()),
@@ -60,7 +60,7 @@ impl Engine {
 
     /// Passes the advert to this node's own voter and applies its answer, as for any other voter.
     pub(crate) fn advertise_to_self(&mut self, seq: u64, now: Instant) {
-        if !self.votes() {
+        if !self.node.votes(&self.election) {
             return;
         }
         let me = self.me();

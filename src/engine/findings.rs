@@ -19,7 +19,10 @@ impl Engine {
         self.outbox.due.state_changed();
         let before = self.node.health.checks.effects();
         let state = self.node.health.report(name, part, outcome, now);
-        if state.is_some() || self.node.health.checks.effects() != before || self.has_failed_page() {
+        if state.is_some()
+            || self.node.health.checks.effects() != before
+            || self.node.health.has_failed_page()
+        {
             self.vips.mark_all();
             self.outbox.due.members_must_know_soon();
         }
@@ -40,11 +43,6 @@ impl Engine {
             Health::Ok => self.outbox.info(Notice::CheckPasses(name.to_owned()), now),
             Health::Unknown | Health::Unchecked => {}
         }
-    }
-
-    fn has_failed_page(&self) -> bool {
-        let health = &self.node.health;
-        health.histories(None).any(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page))
     }
 
     /// Whether a page fails on another node, or is about to. `name`: only this check counts.
@@ -84,7 +82,7 @@ impl Engine {
         let view = self.view(now);
         let is_same =
             |(old, _): (&Findings, Instant)| old.standing == findings.standing && old.vips == findings.vips;
-        if !view.of(from).findings().is_some_and(is_same) || self.has_failed_page() {
+        if !view.of(from).findings().is_some_and(is_same) || self.node.health.has_failed_page() {
             self.vips.mark_all();
         }
         // The sender must know soon that this node can report its results.

@@ -246,7 +246,7 @@ impl Engine {
         if self.election.voters.is_newer_than(advert.voters) {
             self.outbox.push(Action::SendDocument(from));
         }
-        if self.votes() {
+        if self.node.votes(&self.election) {
             let requests_vip = self.election.peers.get(from).is_some_and(Peer::needs_any_vip);
             let last_verdicts = self.election.voter.last_verdicts(from);
             let (answer, freed) =

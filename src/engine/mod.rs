@@ -19,7 +19,8 @@
 //! | `view` | what a VIP may read of these two |
 //! | `vip/` | all that concerns one VIP, and the steps of those that are due |
 //! | [`vrrp`]`/` | virtual routers |
-//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `voter_updates`, `yielding`, `command/`, `forecast/`, `report/` | the methods of [`Engine`] |
+//! | `majority`, `yielding` | whether the voters can decide, and how a stopping one yields |
+//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `voter_updates`, `command/`, `forecast/`, `report/` | the methods of [`Engine`] |
 //! | `document/`, [`pool`], [`acks`], [`alerts`] | the cluster document, real servers, neighbors and alerts; independent of [`Engine`] |
 
 #![warn(missing_docs)]
@@ -39,6 +40,7 @@ pub mod hooks;
 mod inputs;
 mod interface;
 mod lapses;
+mod majority;
 mod node;
 mod outbox;
 mod pace;
@@ -142,7 +144,7 @@ pub struct Engine {
     has_sent_findings: bool,
     /// The moves that the daemon has stored.
     #[serde(skip)] // follows from the VIPs
-    stored_moves: Vec<(haclusterd_proto::VipId, vip::pin::Pin, Vec<haclusterd_proto::MacAddr>)>,
+    stored_moves: command::stored_moves::StoredMoves,
     /// How often adverts are due.
     #[serde(skip)] // the model loses adverts anyway
     pacing: pace::Pacing,
@@ -177,12 +179,12 @@ impl Engine {
             election,
             standby_trial: None,
             has_sent_findings: false,
-            stored_moves: Vec::new(),
+            stored_moves: Default::default(),
             pacing: pace::Pacing::new(now),
             outbox: Outbox::new(now),
         };
         engine.routers.link(&mut engine.vips);
-        engine.resume_moves(now);
+        engine.stored_moves.resume(&engine.node.config, &mut engine.vips, now);
         if let Some(set) = engine.election.voters.set().cloned() {
             engine.election.lease.adopt(&set, &[], now);
             engine.dismiss(now);
@@ -235,7 +237,7 @@ impl Engine {
             self.publish(now);
             self.continue_shutdown(now);
             self.save_state();
-            self.store_moves(now);
+            self.stored_moves.update(&self.vips, &mut self.outbox, now);
         }
         self.outbox.take()
     }
@@ -271,7 +273,7 @@ impl Engine {
 
     /// Updates what follows from the input and the time for the whole node, and makes the VIPs due that this affects.
     fn refresh(&mut self, now: Instant) {
-        self.expect_adverts(now);
+        self.pacing.expect_adverts(&mut self.election, now);
         let Parts { view, vips, outbox, .. } = self.parts(now);
         vips.compare(&view, outbox);
         if vips.are_all_due() {

@@ -3,7 +3,9 @@
 //! No rule of the ownership protocol depends on that: an advert that is not sent has the same effect as one that is lost.
 
 use crate::Engine;
+use crate::election::Election;
 use crate::election::peers::public_parts;
+use crate::node::Node;
 use crate::time::{Instant, SPARE_INTERVAL, Timers};
 use crate::vip::Vip;
 use haclusterd_proto::cluster::{Step, VoterSetId};
@@ -32,7 +34,7 @@ pub(crate) enum Pace {
 #[derive(Clone)]
 pub(crate) struct Pacing {
     pub pace: Pace,
-    /// The voter set and the number of peers for which [`Engine::expect_adverts`] was last called.
+    /// The voter set and the number of peers for which [`Pacing::expect_adverts`] was last called.
     members: (VoterSetId, usize),
     fast_until: Instant,
     /// When the last regular advert was sent, and when its answers are overdue. `None`: this node does not wait for them.
@@ -46,6 +48,43 @@ impl Pacing {
             members: Default::default(),
             fast_until: now + FAST_DURATION,
             awaited: None,
+        }
+    }
+
+    /// Updates how often messages of each node are expected, if the voters or the members have changed.
+    pub fn expect_adverts(&mut self, election: &mut Election, now: Instant) {
+        let members = (election.voters.stamp(), election.peers.len());
+        if std::mem::replace(&mut self.members, members) != members {
+            election.set_paces(self.pace == Pace::Spare, now);
+        }
+    }
+
+    /// Chooses the pace for the advert that is sent now.
+    pub fn choose(&mut self, can_be_spare: bool, node: &Node, election: &mut Election, now: Instant) {
+        let timers = election.renewal_timers();
+        // A voter without VIPs gets each answer with the other voter's next advert, so its last two adverts can be unanswered.
+        let answers_wait = node.votes(election) && !election.lease.needs_any_vip();
+        let is_overdue = |(_, sent)| now.since(sent) > timers.steady_advert() * 5 / 2;
+        if self.pace != Pace::Spare && election.lease.last_answered().any(is_overdue) {
+            self.fast_until = now + FAST_DURATION;
+        }
+
+        let pace = if can_be_spare {
+            Pace::Spare
+        } else if is_losing_lease(election, now) {
+            Pace::Urgent
+        } else if now < self.fast_until || election.voters.mode() == Mode::TwoNode {
+            Pace::Fast
+        } else {
+            Pace::Steady
+        };
+
+        // Once the voters know that this node is a spare member, there is no hurry. They may only be busy.
+        let patience = if [self.pace, pace] == [Pace::Spare; 2] { SPARE_INTERVAL / 4 } else { timers.advert };
+        self.awaited =
+            (matches!(pace, Pace::Steady | Pace::Spare) && !answers_wait).then_some((now, now + patience));
+        if std::mem::replace(&mut self.pace, pace) != pace {
+            election.set_paces(pace == Pace::Spare, now);
         }
     }
 
@@ -69,42 +108,6 @@ impl Pacing {
 }
 
 impl Engine {
-    /// Updates how often messages of each node are expected, if the voters or the members have changed.
-    pub(crate) fn expect_adverts(&mut self, now: Instant) {
-        let members = (self.election.voters.stamp(), self.election.peers.len());
-        if std::mem::replace(&mut self.pacing.members, members) != members {
-            self.election.set_paces(self.pacing.pace == Pace::Spare, now);
-        }
-    }
-
-    /// Chooses the pace for the advert that is sent now.
-    pub(crate) fn choose_pace(&mut self, now: Instant) {
-        let timers = self.election.renewal_timers();
-        // A voter without VIPs gets each answer with the other voter's next advert, so its last two adverts can be unanswered.
-        let answers_wait = self.votes() && !self.election.lease.needs_any_vip();
-        let is_overdue = |(_, sent)| now.since(sent) > timers.steady_advert() * 5 / 2;
-        if self.pacing.pace != Pace::Spare && self.election.lease.last_answered().any(is_overdue) {
-            self.pacing.fast_until = now + FAST_DURATION;
-        }
-        let pace = if self.can_be_spare(now) {
-            Pace::Spare
-        } else if self.is_losing_lease(now) {
-            Pace::Urgent
-        } else if now < self.pacing.fast_until || self.election.voters.mode() == Mode::TwoNode {
-            Pace::Fast
-        } else {
-            Pace::Steady
-        };
-        // Once the voters know that this node is a spare member, there is no hurry. They may only be busy.
-        let patience =
-            if [self.pacing.pace, pace] == [Pace::Spare; 2] { SPARE_INTERVAL / 4 } else { timers.advert };
-        self.pacing.awaited =
-            (matches!(pace, Pace::Steady | Pace::Spare) && !answers_wait).then_some((now, now + patience));
-        if std::mem::replace(&mut self.pacing.pace, pace) != pace {
-            self.election.set_paces(pace == Pace::Spare, now);
-        }
-    }
-
     /// Sends an advert early if an answer is missing, or if a spare member has news or is needed.
     pub(crate) fn keep_pace(&mut self, now: Instant) {
         let is_spare = self.pacing.pace == Pace::Spare;
@@ -134,15 +137,7 @@ impl Engine {
         }
     }
 
-    /// Whether this node has a lease, of which less than half is left.
-    fn is_losing_lease(&self, now: Instant) -> bool {
-        let (lease, timers) = (&self.election.lease, self.election.renewal_timers());
-        self.election.voters.mode() == Mode::Quorum
-            && lease.needs_any_vip()
-            && lease.contact_expiry(now).is_some_and(|end| end.since(now) < timers.holder() / 2)
-    }
-
-    fn can_be_spare(&self, now: Instant) -> bool {
+    pub(crate) fn can_be_spare(&self, now: Instant) -> bool {
         let (me, election) = (self.me(), &self.election);
         let is_needed = |vip: &Vip| vip.needs_attention(NEXT_IN_LINE, &self.view(now));
         self.outbox.due.is_large_cluster()
@@ -154,4 +149,12 @@ impl Engine {
             && !self.node.is_stopping()
             && !self.vips.iter().any(is_needed)
     }
+}
+
+/// Whether this node has a lease, of which less than half is left.
+fn is_losing_lease(election: &Election, now: Instant) -> bool {
+    let (lease, timers) = (&election.lease, election.renewal_timers());
+    election.voters.mode() == Mode::Quorum
+        && lease.needs_any_vip()
+        && lease.contact_expiry(now).is_some_and(|end| end.since(now) < timers.holder() / 2)
 }

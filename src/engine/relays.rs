@@ -10,12 +10,8 @@ use crate::time::{Instant, SPARE_INTERVAL};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{Message, Missing, Move, Relayed};
 use haclusterd_proto::control::Mode;
-use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// A voter reports two members that miss each other after this time, so that lost packets cause no warning.
-const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 impl Engine {
     /// Asks the voters for the members that this node misses. `all`: also for those that have been gone for a while.
@@ -43,7 +39,7 @@ impl Engine {
     /// As a voter, relays the adverts of the members that the sender misses.
     pub(crate) fn receive_missing(&mut self, from: NodeId, missing: &Missing, now: Instant) {
         let mut seen = BTreeSet::new();
-        if !self.votes() || missing.members.len() > MAX_PEERS {
+        if !self.node.votes(&self.election) || missing.members.len() > MAX_PEERS {
             return;
         }
         for (node, has) in missing.members.iter().filter(|(node, _)| seen.insert(*node)) {
@@ -68,26 +64,5 @@ impl Engine {
         for (to, _) in self.election.peers.get(from).into_iter().flat_map(|peer| peer.misses(now)) {
             self.outbox.send(to, Message::RelayedMove(from, command));
         }
-    }
-
-    /// A warning for each broken path that this node is an end of, or for which it relays.
-    pub(crate) fn path_warnings(&self, now: Instant) -> Vec<Problem> {
-        let (peers, timers) = (&self.election.peers, &self.election.timers);
-        let unreached = peers.iter().filter(|(_, peer)| !peer.alive(timers, now));
-        let own = unreached.filter_map(|(node, peer)| Some((self.me(), node, peer.relayed_by(now)?)));
-        let relayed = peers.iter().flat_map(|(asker, peer)| {
-            let lasting = peer.misses(now).filter(|(_, time)| *time >= REPORT_DELAY);
-            lasting.map(move |(node, _)| (asker, node, self.me()))
-        });
-        let mut paths = BTreeSet::new();
-        for (one, other, voter) in own.chain(relayed) {
-            let mut ends = [self.election.name_of(one), self.election.name_of(other)];
-            ends.sort_unstable();
-            paths.insert((ends, self.election.name_of(voter)));
-        }
-        paths
-            .iter()
-            .map(|([node, other], voter)| ProblemKind::Relayed { node, other, voter }.into())
-            .collect()
     }
 }

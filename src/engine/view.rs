@@ -42,6 +42,11 @@ impl<'a> View<'a> {
         self.election.is_witness(self.me())
     }
 
+    /// See [`Node::votes`].
+    pub fn votes(&self) -> bool {
+        self.node.votes(self.election)
+    }
+
     /// See [`Election::is_alive`].
     pub fn is_alive(&self, node: NodeId) -> bool {
         self.election.is_alive(node, self.now)

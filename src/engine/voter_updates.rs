@@ -7,6 +7,7 @@ use crate::election::voters::Plan;
 use crate::event::Notice;
 use crate::node::ShutdownPhase;
 use crate::time::Instant;
+use crate::yielding::Yielding;
 use crate::{Action, Engine};
 use haclusterd_proto::cluster::{Freed, Message, Silent, Step, VoterSet};
 use haclusterd_proto::control::Mode;
@@ -52,15 +53,17 @@ impl Engine {
     /// Proposes the next voter set if the voters must change.
     pub(crate) fn propose_voters(&mut self, now: Instant) {
         let is_leaving = matches!(self.node.shutdown, Some(ShutdownPhase::Leaving { .. }));
-        let (lease, candidates, roster) =
-            (self.election.longest_lease(), self.election.voter_candidates(now), self.roster(now));
+        let lease = self.election.longest_lease();
+        let candidates = self.election.voter_candidates(now);
+        let roster = Yielding::new(&self.view(now)).roster();
+
         if let Some(roster) = &roster {
             self.election.take_attendance(roster, now);
             // Any voter may have to yield, and must not begin to wait only then.
             self.election.voters.note_majority(&candidates, now);
         }
         if self.node.is_stopping() && !is_leaving {
-            if let Some(next) = roster.and_then(|roster| self.next_yield(&roster, now))
+            if let Some(next) = roster.and_then(|roster| Yielding::new(&self.view(now)).next_yield(&roster))
                 && let Some(set) = self.election.voters.propose_yield(next, lease, now)
             {
                 self.outbox.push(Action::ProposeVoters(set));
@@ -85,12 +88,6 @@ impl Engine {
         }
     }
 
-    /// Whether this node grants VIPs. A node that leaves the cluster stops granting before it says that it leaves, because the voter set without it
-    /// relies on that (S7).
-    pub(crate) fn votes(&self) -> bool {
-        self.election.voters.is_voter(self.me()) && !self.node.has_stopped()
-    }
-
     /// V8: stops granting for a while if a voter's last answer takes this host for a copy. If both hosts voted, there could be two
     /// majorities.
     pub(crate) fn abstain_as_copy(&mut self, now: Instant) {
@@ -108,7 +105,7 @@ impl Engine {
             .voters
             .set()
             .is_some_and(|set| set.voters.iter().filter(accepts).count() >= set.quorum());
-        if is_outvoted || !self.votes() {
+        if is_outvoted || !self.node.votes(&self.election) {
             return;
         }
         self.election.voter.grant_nothing_until(now + timers.copy_timeout());
@@ -122,7 +119,7 @@ impl Engine {
             || self.election.voters.mode() == Mode::TwoNode && self.election.voter.has_session(sender);
         Rules {
             stamp: self.election.voters.stamp(),
-            is_voter: self.votes(),
+            is_voter: self.node.votes(&self.election),
             step: self.election.voters.step(),
             confirms: self.election.voters.confirms(),
             sender_cloned: !self.election.speaks(sender, incarnation, now) && !keeps_session(),
@@ -156,7 +153,7 @@ impl Engine {
     pub(crate) fn send_silent(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
         members
             .retain(|(node, _)| self.outbox.due.is_large_cluster() || !self.election.voters.is_voter(*node));
-        if members.is_empty() || !self.votes() {
+        if members.is_empty() || !self.node.votes(&self.election) {
             return;
         }
         let message = Message::Silent(Silent { members });

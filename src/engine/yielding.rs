@@ -1,10 +1,11 @@
 //! Collects the members' states for [`Roster`], and lets a stopping voter yield its vote (F2).
 
-use crate::Engine;
 use crate::election::peers::Peer;
 use crate::election::succession::{Member, Presence, Roster, Yield};
+use crate::majority::Majority;
 use crate::node::ShutdownPhase;
 use crate::time::{Instant, Timers};
+use crate::view::View;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::member::MemberRecord;
@@ -20,23 +21,35 @@ const MAX_YIELD_TIME: Duration = Duration::from_millis(9500);
 /// after another change.
 const MAX_PLANNED_TIME: Duration = Duration::from_millis(8300);
 
-impl Engine {
+/// Plans the yield of a stopping voter, and predicts that of others.
+pub(crate) struct Yielding<'a> {
+    view: &'a View<'a>,
+}
+
+impl<'a> Yielding<'a> {
+    pub fn new(view: &'a View<'a>) -> Yielding<'a> {
+        Yielding { view }
+    }
+
     /// `None`: a member is known to have a release whose voters do not follow the living.
-    pub(crate) fn roster(&self, now: Instant) -> Option<Roster> {
-        let (election, config) = (&self.election, &self.node.config);
+    pub fn roster(&self) -> Option<Roster> {
+        let View { election, now, .. } = *self.view;
+        let config = &self.view.node.config;
         let records =
             election.peers.iter().filter(|(_, peer)| !peer.left()).filter_map(|(_, peer)| peer.record());
         if ![&config.record].into_iter().chain(records).all(MemberRecord::has_succession) {
             return None;
         }
+
         let mut nodes: BTreeSet<NodeId> =
-            election.peers.iter().map(|(node, _)| node).chain([self.me()]).collect();
+            election.peers.iter().map(|(node, _)| node).chain([election.me]).collect();
         nodes.extend(election.names.keys().chain(&election.voters.set()?.voters));
         let member = |node| Member {
             node,
-            presence: election.attendance.judge(node, self.presence(node, now), now),
+            presence: election.attendance.judge(node, self.presence(node), now),
             is_witness: election.is_witness(node),
         };
+
         Some(Roster {
             members: nodes.into_iter().map(member).collect(),
             voters_max: config.voters_max,
@@ -45,15 +58,16 @@ impl Engine {
         })
     }
 
-    fn presence(&self, node: NodeId, now: Instant) -> Presence {
-        if node == self.me() {
-            return match self.node.shutdown {
+    fn presence(&self, node: NodeId) -> Presence {
+        let View { election, now, .. } = *self.view;
+        if node == election.me {
+            return match self.view.node.shutdown {
                 None => Presence::Steady,
                 Some(ShutdownPhase::Leaving { .. }) => Presence::Left,
                 Some(_) => Presence::Stopping,
             };
         }
-        let election = &self.election;
+
         let is_fit = |peer: &Peer| election.can_vote(peer, now) && peer.voters() == election.voters.stamp();
         let silence = Timers::silence_of(election.longest_lease()) + election.timers.advert;
         match election.peers.get(node) {
@@ -68,59 +82,69 @@ impl Engine {
     }
 
     /// The next voter set of this node's stop. `None`: there is none now, or another stopping voter proposes it.
-    pub(crate) fn next_yield(&self, roster: &Roster, now: Instant) -> Option<VoterSet> {
-        let since = self.node.yields_since?;
+    pub fn next_yield(&self, roster: &Roster) -> Option<VoterSet> {
+        let View { election, now, .. } = *self.view;
+        let since = self.view.node.yields_since?;
         let first =
-            roster.voters(self.election.voters.set()?).find(|voter| voter.presence == Presence::Stopping)?;
-        if first.node != self.me() || now < since + NOTICE {
+            roster.voters(election.voters.set()?).find(|voter| voter.presence == Presence::Stopping)?;
+        if first.node != election.me || now < since + NOTICE {
             return None;
         }
-        self.yield_in_time(roster, since, now)?.next
+
+        self.yield_in_time(roster, since)?.next
     }
 
     /// Whether this stopping node must go on voting.
-    pub(crate) fn is_yielding(&self, now: Instant) -> bool {
-        let voters = &self.election.voters;
-        let (Some(since), Some(roster), Some(set)) = (self.node.yields_since, self.roster(now), voters.set())
+    pub fn is_yielding(&self) -> bool {
+        let View { election, now, .. } = *self.view;
+        let voters = &election.voters;
+        let (Some(since), Some(roster), Some(set)) =
+            (self.view.node.yields_since, self.roster(), voters.set())
         else {
             return false;
         };
-        let is_alone = self.election.active_peers(now).next().is_none();
+
+        let is_alone = election.active_peers(now).next().is_none();
         if now >= since + MAX_YIELD_TIME || set.is_guarded_pair() || is_alone && voters.adopted_at() <= since
         {
             return false;
         }
-        let has_work = || now < since + NOTICE || self.yield_in_time(&roster, since, now).is_some();
+
+        let has_work = || now < since + NOTICE || self.yield_in_time(&roster, since).is_some();
         // A voter that has only accepted the last step could not decide it without this node.
         let is_spreading =
             voters.adopted_at() > since && (now < voters.adopted_at() + NOTICE || !voters.has_majority());
-        is_spreading || set.contains(self.me()) && has_work()
+        is_spreading || set.contains(election.me) && has_work()
     }
 
     /// Whether this node should have yielded its vote, but still has it.
-    pub(crate) fn has_failed_to_yield(&self, now: Instant) -> bool {
-        let plan = || self.roster(now)?.yield_plan(self.election.voters.set()?);
-        self.node.yields_since.is_some() && self.votes() && plan().is_some()
+    pub fn has_failed_to_yield(&self) -> bool {
+        let election = self.view.election;
+        let plan = || self.roster()?.yield_plan(election.voters.set()?);
+        self.view.node.yields_since.is_some() && self.view.votes() && plan().is_some()
     }
 
     /// Whether these nodes would yield their votes if they were stopped now.
-    pub(crate) fn would_yield(&self, nodes: &[NodeId], now: Instant) -> bool {
-        let Some(mut roster) = self.roster(now) else { return false };
+    pub fn would_yield(&self, nodes: &[NodeId]) -> bool {
+        let now = self.view.now;
+        let Some(mut roster) = self.roster() else { return false };
         for member in roster.members.iter_mut().filter(|member| nodes.contains(&member.node)) {
             member.presence = member.presence.min(Presence::Stopping);
         }
-        self.yield_in_time(&roster, now, now).is_some()
+
+        self.yield_in_time(&roster, now).is_some()
     }
 
     /// `since`: when the stop began. A yield that cannot end in time is not begun, because half of it leaves fewer ways back to a
     /// majority.
-    fn yield_in_time(&self, roster: &Roster, since: Instant, now: Instant) -> Option<Yield> {
-        let (voters, lease) = (&self.election.voters, self.election.longest_lease());
+    fn yield_in_time(&self, roster: &Roster, since: Instant) -> Option<Yield> {
+        let View { election, now, .. } = *self.view;
+        let (voters, lease) = (&election.voters, election.longest_lease());
         let plan = roster.yield_plan(voters.set()?)?;
         // Steps are proposed together with regular adverts, so they can be a little late.
         let due = voters.settles_at(lease, now).max(since + NOTICE);
         let last_step = if now > due + NOTICE { now } else { due } + lease * 2 * (plan.steps - 1);
-        let can_decide = !voters.is_preparing() && self.why_undecidable(now).is_none();
+        let can_decide = !voters.is_preparing() && Majority::new(self.view).why_undecidable().is_none();
         let limit = if voters.adopted_at() > since { MAX_YIELD_TIME - NOTICE } else { MAX_PLANNED_TIME };
         (can_decide && last_step <= since + limit).then_some(plan)
     }

@@ -39,7 +39,7 @@ const SUBJECTS: [(&str, &[&str]); 2] = [
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all.
-const ENGINE_MODULES: [&str; 18] = [
+const ENGINE_MODULES: [&str; 20] = [
     "time",
     "reason",
     "event",
@@ -54,6 +54,8 @@ const ENGINE_MODULES: [&str; 18] = [
     "view",
     "vip",
     "vrrp",
+    "majority",
+    "yielding",
     "document",
     "pool",
     "acks",

@@ -4,6 +4,7 @@ use crate::event::Notice;
 use crate::node::ShutdownPhase;
 use crate::time::Instant;
 use crate::vip::Vip;
+use crate::yielding::Yielding;
 use crate::{Action, Engine, Parts};
 use std::time::Duration;
 
@@ -20,7 +21,10 @@ impl Engine {
     /// Like [`Engine::shutdown`], if no next incarnation is expected.
     pub(crate) fn stop(&mut self, leave: bool, now: Instant) {
         // A copied host must not give the original's vote away.
-        if !self.node.is_stopping() && self.roster(now).is_some() && self.is_copy(now) != Some(true) {
+        if !self.node.is_stopping()
+            && Yielding::new(&self.view(now)).roster().is_some()
+            && self.is_copy(now) != Some(true)
+        {
             self.node.yields_since = Some(now);
             self.outbox.due.members_must_know();
         }
@@ -52,9 +56,9 @@ impl Engine {
             ShutdownPhase::Stopping { since }
                 if now < *since + MAX_FINISH_TIME
                     && self.vips.iter().any(|vip| vip.leftovers.is_finishing()) => {}
-            ShutdownPhase::Stopping { .. } if self.is_yielding(now) => {}
+            ShutdownPhase::Stopping { .. } if Yielding::new(&self.view(now)).is_yielding() => {}
             ShutdownPhase::Stopping { since } if is_released || now >= *since + SHUTDOWN_TIMEOUT => {
-                if !self.node.is_leaving() && self.has_failed_to_yield(now) {
+                if !self.node.is_leaving() && Yielding::new(&self.view(now)).has_failed_to_yield() {
                     self.outbox.warn(Notice::NotYielded, now);
                 }
                 if !is_released {

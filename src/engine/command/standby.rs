@@ -6,10 +6,11 @@
 use crate::Engine;
 use crate::election::owner::Owner;
 use crate::event::Notice;
-use crate::forecast::Outlook;
+use crate::forecast::{Forecaster, Outlook};
 use crate::time::Instant;
-use crate::view::View;
-use crate::vip::Vip;
+use crate::view::{PeerFacts, View};
+use crate::vip::{Vip, Vips};
+use crate::vrrp::routers::VirtualRouters;
 use haclusterd_proto::VipId;
 use serde::Serialize;
 use std::time::Duration;
@@ -38,45 +39,6 @@ fn has_successor(vip: &Vip, ready: bool, view: &View) -> bool {
 }
 
 impl Engine {
-    /// Refuses standby if a VIP would then have no owner, unless `force` is set.
-    pub(crate) fn validate_standby(&self, force: bool, now: Instant) -> Result<String, String> {
-        if !force
-            && !self.view(now).admits_new_owners()
-            && self.vips.iter().any(|vip| vip.held_term().is_some())
-        {
-            return Err("the voters are changing, so no other node can take over yet; repeat this in a few seconds, or use \
-                        --force to leave the VIPs without an owner until then"
-                .into());
-        }
-        let has_no_rival =
-            |vip: &&Vip| vip.held_term().is_some() && !has_successor(vip, true, &self.view(now));
-        let stuck = self.vips.iter().find(has_no_rival).map(Vip::name);
-        match stuck.or_else(|| self.router_without_successor(&self.view(now))).filter(|_| !force) {
-            Some(name) => Err(format!(
-                "no other node can own {name} now; run `haclusterd status` or `haclusterd explain {name}` to see why, and repair \
-                 another node first, or use --force to leave {name} without an owner"
-            )),
-            None => Ok(format!(
-                "{0} is in standby and hands over its VIPs; to undo: haclusterd unstandby {0}",
-                self.node.config.record.name
-            )),
-        }
-    }
-
-    /// Whether a VIP of this node has a successor that could not take over at once.
-    pub(crate) fn is_standby_premature(&self, view: &View) -> bool {
-        let is_any_starting = self.election.peers.iter().any(|(node, _)| view.of(node).is_getting_ready());
-        let must_wait = |vip: &Vip| {
-            // The last port test may be older than the service.
-            let is_any_blocked =
-                self.election.peers.iter().any(|(node, _)| vip.fitness(view).blockage(node).is_some());
-            (is_any_starting || is_any_blocked || has_successor(vip, false, view))
-                && !(view.admits_new_owners() && has_successor(vip, true, view))
-        };
-        self.vips.iter().any(|vip| vip.held_term().is_some() && must_wait(vip))
-            || is_any_starting && self.router_without_successor(view).is_some()
-    }
-
     /// Begins or ends standby. With `force`, there is no trial.
     pub(crate) fn set_standby(&mut self, on: bool, force: bool, now: Instant) {
         if force || !on {
@@ -122,5 +84,64 @@ impl Engine {
     pub fn standby_result(&self) -> Option<Result<(), String>> {
         let result = || if self.node.standby { Ok(()) } else { Err(Notice::StandbyRefused.to_string()) };
         self.standby_trial.is_none().then(result)
+    }
+}
+
+/// Judges whether this node can go into standby now.
+pub(crate) struct StandbyJudge<'a> {
+    view: &'a View<'a>,
+    vips: &'a Vips,
+    routers: &'a VirtualRouters,
+}
+
+impl<'a> StandbyJudge<'a> {
+    pub fn new(view: &'a View<'a>, vips: &'a Vips, routers: &'a VirtualRouters) -> StandbyJudge<'a> {
+        StandbyJudge { view, vips, routers }
+    }
+
+    /// Refuses standby if a VIP would then have no owner.
+    pub fn validate(&self) -> Result<(), String> {
+        if !self.view.admits_new_owners() && self.held().next().is_some() {
+            return Err("the voters are changing, so no other node can take over yet; repeat this in a few seconds, or use \
+                        --force to leave the VIPs without an owner until then"
+                .into());
+        }
+
+        let stuck = self.held().find(|vip| !has_successor(vip, true, self.view));
+        match stuck.map(Vip::name).or_else(|| self.stuck_router()) {
+            Some(name) => Err(format!(
+                "no other node can own {name} now; run `haclusterd status` or `haclusterd explain {name}` to see why, and repair \
+                 another node first, or use --force to leave {name} without an owner"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a VIP of this node has a successor that could not take over at once.
+    pub fn is_premature(&self) -> bool {
+        let view = self.view;
+        let is_any_starting = view.peers().any(PeerFacts::is_getting_ready);
+
+        for vip in self.held() {
+            if view.admits_new_owners() && has_successor(vip, true, view) {
+                continue;
+            }
+
+            // The last port test may be older than the service.
+            let fitness = vip.fitness(view);
+            let is_any_blocked = view.peers().any(|peer| fitness.blockage(peer.node()).is_some());
+            if is_any_starting || is_any_blocked || has_successor(vip, false, view) {
+                return true;
+            }
+        }
+        is_any_starting && self.stuck_router().is_some()
+    }
+
+    fn held(&self) -> impl Iterator<Item = &Vip> {
+        self.vips.iter().filter(|vip| vip.held_term().is_some())
+    }
+
+    fn stuck_router(&self) -> Option<&str> {
+        Forecaster::new(self.view, self.vips, self.routers).router_without_successor()
     }
 }

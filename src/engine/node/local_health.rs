@@ -156,6 +156,11 @@ impl LocalHealth {
         self.checks.failure_of(name).or_else(|| history.recent_failure(memory, now))
     }
 
+    /// Whether a check fails only because of its page.
+    pub fn has_failed_page(&self) -> bool {
+        self.histories.keys().any(|name| self.checks.failure_of(name) == Some(Degree::Page))
+    }
+
     /// What other nodes learn of the checks.
     pub fn findings(&self, now: Instant) -> Vec<Finding> {
         let finding =

@@ -8,6 +8,7 @@ mod local_health;
 pub(crate) mod ports;
 mod stalls;
 
+use crate::election::Election;
 use crate::interface::Config;
 use crate::reason::OwnerReason;
 use crate::time::Instant;
@@ -111,6 +112,12 @@ impl Node {
     /// Whether this node has handed over its VIPs for the last time.
     pub fn has_stopped(&self) -> bool {
         matches!(self.shutdown, Some(ShutdownPhase::Leaving { .. } | ShutdownPhase::Done))
+    }
+
+    /// Whether this node grants VIPs. A node that leaves the cluster stops granting before it says that it leaves, because
+    /// the voter set without it relies on that (S7).
+    pub fn votes(&self, election: &Election) -> bool {
+        election.voters.is_voter(election.me) && !self.has_stopped()
     }
 
     /// Whether this node is leaving the cluster for good, or has left it.

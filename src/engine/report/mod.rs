@@ -5,6 +5,7 @@ mod results;
 mod warnings;
 
 use crate::Engine;
+use crate::command::voter_requests::RequestJudge;
 use crate::election::marks::Mark;
 use crate::time::{Instant, ms};
 use haclusterd_proto::cluster::Step;
@@ -14,6 +15,7 @@ use haclusterd_proto::problem::Problem;
 use haclusterd_proto::{Level, NodeId};
 use members::MemberList;
 use std::collections::{BTreeMap, BTreeSet};
+use warnings::Warnings;
 
 /// A failure is reported as shared for this long after the last other node has had it.
 const SHARED_FOR: std::time::Duration = std::time::Duration::from_secs(10);
@@ -37,8 +39,8 @@ impl Engine {
     pub fn snapshot_and_problems(&self, now: Instant) -> (Snapshot, Vec<Problem>) {
         let view = self.view(now);
         let own = self.outbox.published().unwrap_or(&self.node.config.record);
-        let members =
-            MemberList::new(&view, &self.vips, &self.routers).rows(own, |node| self.removal(node, now));
+        let members = MemberList::new(&view, &self.vips, &self.routers)
+            .rows(own, |node| RequestJudge::new(&view).removal(node));
 
         let mut snapshot = Snapshot {
             services: Default::default(),
@@ -62,8 +64,8 @@ impl Engine {
             counters: self.counters(),
             members,
         };
-        self.add_forecasts(&mut snapshot.vips, &view);
-        (snapshot, self.warnings(&view))
+        self.forecaster(&view).complete(&mut snapshot.vips);
+        (snapshot, Warnings::new(&view, &self.vips, &self.routers).all())
     }
 
     /// The VIPs and virtual routers, as keepalived's monitoring knows its instances.
@@ -151,7 +153,7 @@ impl Engine {
                 .collect(),
             as_keepalived: false,
             voters_settling: self.election.admits_new_owners_at().is_some_and(|at| now < at),
-            lacks_voters: self.lacks_voters(),
+            lacks_voters: self.forecaster(&self.view(now)).lacks_voters(),
             voters_chosen: set.is_some_and(|set| set.chosen),
             voters_change: self.election.voters.pending_change().map(str::to_owned),
             voters_change_canceled: self.election.voters.canceled().map(str::to_owned),
