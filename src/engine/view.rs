@@ -59,6 +59,9 @@ impl<'a> View<'a> {
 
     /// What is true of this or another node.
     pub fn of(&self, node: NodeId) -> PeerFacts<'_> {
+        if node == self.me() {
+            return self.own();
+        }
         PeerFacts::new(node, self.election.peers.get(node), self)
     }
 

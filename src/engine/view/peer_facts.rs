@@ -57,7 +57,8 @@ impl<'a> PeerFacts<'a> {
     }
 
     pub fn is_me(self) -> bool {
-        self.node == self.view.me()
+        // The record of a copy of this host is a peer with the same ID.
+        self.peer.is_none() && self.node == self.view.me()
     }
 
     pub fn fingerprint(self) -> Fingerprint {
