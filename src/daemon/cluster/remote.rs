@@ -125,10 +125,11 @@ impl Remote {
     pub fn receive(&self, from: NodeId, bytes: &[u8], managed_from: &[String]) -> Option<Order> {
         let is_asked =
             locked(&self.waiting).iter().any(|((node, _), sender)| *node == from && !sender.is_closed());
-        let (id, time, request) = match decode(bytes, if is_asked { MAX_JSON } else { MAX_REQUEST })? {
+        let message = decode(bytes, if is_asked { MAX_JSON } else { MAX_REQUEST })?;
+        let (id, time, request) = match message {
             Message::Request { id, time, request } => (id, time, request),
-            answer @ (Message::Time { id, .. } | Message::Response { id, .. }) => {
-                let _ = locked(&self.waiting).remove(&(from, id))?.send(answer);
+            Message::Time { id, .. } | Message::Response { id, .. } => {
+                let _ = locked(&self.waiting).remove(&(from, id))?.send(message);
                 return None;
             }
         };

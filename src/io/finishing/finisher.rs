@@ -93,14 +93,14 @@ impl Finisher {
             self.resetting.clear();
             return BTreeSet::new();
         }
-        let mut must_stay = |id: &VipId| {
+        let must_stay = |id: &VipId| {
             let may_stay = now.since(*self.resetting.entry(*id).or_insert(now)) < RESET_TIMEOUT;
             if !may_stay {
                 self.resetting.remove(id);
             }
             may_stay
         };
-        ids.iter().copied().filter(|id| must_stay(id)).collect()
+        ids.iter().copied().filter(must_stay).collect()
     }
 
     /// Whether a VIP stays on this host until its connections are reset.

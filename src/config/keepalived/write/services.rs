@@ -59,7 +59,8 @@ fn write_ipvs(doc: &mut Doc<'_>, model: &Model) {
 }
 
 fn write_service(doc: &mut Doc<'_>, model: &Model, server: &VirtualServer) {
-    let keys = Keys(&[&server.settings]);
+    let blocks = [&server.settings];
+    let keys = Keys(&blocks);
     let (sockets, marks) = targets(doc, model, server);
     if sockets.is_empty() && marks.is_empty() {
         let what = "the virtual server is left out, because its group is missing or empty";
@@ -99,7 +100,8 @@ fn write_service(doc: &mut Doc<'_>, model: &Model, server: &VirtualServer) {
     for real in &server.real_servers {
         report_untranslated(doc, &real.at, &real.settings);
         head(doc, real.address, real.port, Keys(&[&real.settings]).word("lvs_method"));
-        let keys = Keys(&[&real.settings, &server.settings]);
+        let blocks = [&real.settings, &server.settings];
+        let keys = Keys(&blocks);
         write_values(
             doc,
             keys,
@@ -171,7 +173,8 @@ fn range(text: &str) -> Option<impl Iterator<Item = IpAddr>> {
 
 /// As keepalived does, lowers values with which the quorum could never be gained or lost.
 fn write_quorum(doc: &mut Doc<'_>, server: &VirtualServer) {
-    let keys = Keys(&[&server.settings]);
+    let blocks = [&server.settings];
+    let keys = Keys(&blocks);
     let weight = |real: &RealServer| Keys(&[&real.settings, &server.settings]).number("weight").unwrap_or(1);
     let quorum = keys.number("quorum").unwrap_or(1).min(server.real_servers.iter().map(weight).sum());
     if quorum > 1 {
@@ -212,7 +215,8 @@ fn write_scheduling(doc: &mut Doc<'_>, keys: Keys<'_>, sockets: &BTreeSet<Socket
 
 /// Writes a check, or one for each URL. `port`: that of the real server.
 fn write_checker(doc: &mut Doc<'_>, server: &VirtualServer, real: &RealServer, port: u16, checker: &Checker) {
-    let keys = Keys(&[&checker.settings, &real.settings, &server.settings]);
+    let blocks = [&checker.settings, &real.settings, &server.settings];
+    let keys = Keys(&blocks);
     report_untranslated(doc, &checker.at, &checker.settings);
     let ip = if let Some(Value::Address(ip, _)) = keys.get("connect_ip") { *ip } else { real.address };
     let address = SocketAddr::new(
@@ -340,7 +344,8 @@ fn write_values(doc: &mut Doc<'_>, keys: Keys<'_>, names: &[(&str, &str)]) {
 }
 
 fn report_untranslated(doc: &mut Doc<'_>, at: &At, settings: &Settings) {
-    let keys = Keys(&[settings]);
+    let blocks = [settings];
+    let keys = Keys(&blocks);
     for (keyword, instead) in UNTRANSLATED.into_iter().filter(|(keyword, _)| keys.is_set(keyword)) {
         doc.add(Kind::Missing, at, format!("{keyword} in this block has no equivalent"), instead);
     }

@@ -132,7 +132,7 @@ impl Numbers {
             return known.insert(number.count);
         }
         self.received.truncate(MAX_SERIES - 1);
-        self.received.push_front(Received { highest: number, bits: [0; _] });
+        self.received.push_front(Received { highest: number, bits: [0; WINDOW as usize / 64] });
         self.received[0].insert(number.count)
     }
 }
