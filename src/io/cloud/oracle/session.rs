@@ -12,7 +12,6 @@ use crate::io::locked;
 use crate::io::sys::clock;
 use data_encoding::BASE64;
 use ring::digest::{SHA256, digest};
-use rsa::RsaPrivateKey;
 use rsa::pkcs8::{EncodePrivateKey, EncodePublicKey};
 use rustls::SignatureScheme;
 use rustls::pki_types::pem::PemObject;
@@ -155,7 +154,7 @@ fn signer(key: &PrivateKeyDer<'_>) -> Option<Box<dyn Signer>> {
 /// ring signs, but cannot make RSA keys.
 fn new_key() -> NewKey {
     tokio::task::spawn_blocking(|| {
-        let key = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, KEY_BITS).ok()?;
+        let key = rsa::PrivateKey::new(&mut getrandom::SysRng, KEY_BITS).ok()?;
         let (private, public) = (key.to_pkcs8_der().ok()?, key.to_public_key().to_public_key_der().ok()?);
         Some((signer(&PrivateKeyDer::Pkcs8(private.as_bytes().into()))?, public.into_vec()))
     })
