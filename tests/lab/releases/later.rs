@@ -4,20 +4,12 @@ use super::{THREE, VIP, status, stored, until_warning};
 use crate::in_parallel;
 use crate::lab::{JOINS_LATER, Lab};
 use crate::node::own_program;
-use crate::orders::{ends, said};
+use crate::orders::ends;
 use std::fs;
 use std::process::Command;
 
 /// With this variable, the daemon has one more level, which the key needs.
 pub const NEXT_RELEASE: (&str, &str) = ("HACLUSTERD_TEST_NEW_KEY", "cluster.all_failed");
-
-/// Waits until `check` on lb3 ends in this way. It reads the disk, and a daemon uses new settings before it has stored them.
-fn until_check_ends(lab: &Lab, code: i32, text: &str) {
-    lab.until(&format!("`check` exits with {code}, and says {text:?}"), |lab| {
-        let output = lab.nodes[2].run(&["check"]);
-        output.status.code() == Some(code) && said(&output).contains(text)
-    });
-}
 
 /// Returns the command that adds this key to the cluster settings.
 pub fn apply_with(lab: &Lab, key: &str) -> String {
@@ -71,14 +63,14 @@ fn new_key_waits_for_all_members_and_undo_allows_a_rollback() {
         ends(&lab, 1, &apply, 0, "version 1");
         ends(&lab, 3, "status -o wide", 0, "the cluster needs level 4");
         lab.node(3).variables.clear();
-        until_check_ends(&lab, 1, "another release with level 4, for cluster.all_failed");
+        ends(&lab, 3, "check", 1, "another release with level 4, for cluster.all_failed");
         let token = lab.nodes[3].log_file().with_file_name("token");
         fs::write(&token, lab.nodes[0].must(&["token", "create", "--quiet"])).unwrap();
         let join = format!("join 10.0.0.11 --name lb4 --token-file {}", token.display());
         ends(&lab, 4, &join, 29, "but the new node has level 3: upgrade it");
 
         ends(&lab, 2, "settings undo", 0, "version 2");
-        until_check_ends(&lab, 0, "is valid");
+        ends(&lab, 3, "check", 0, "is valid");
         lab.node(3).restart();
         lab.until_ok(1..=3);
         assert_eq!(status(&lab, 1)["cluster"]["level"], 2, "as `init` has set it");
@@ -103,7 +95,7 @@ fn undo_works_on_a_node_that_cannot_read_the_settings() {
         waiting.wait().unwrap();
 
         lab.node(3).program = own_program();
-        until_check_ends(&lab, 0, "or run `haclusterd settings undo`");
+        ends(&lab, 3, "check", 0, "or run `haclusterd settings undo`");
         lab.node(3).restart();
         until_warning(&lab, 3, "this release cannot read version 2");
         assert_eq!(status(&lab, 3)["cluster"]["settings_version"], 1);
