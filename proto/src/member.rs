@@ -208,6 +208,12 @@ impl MemberRecord {
 }
 
 impl CheckState {
+    /// Returns true if it has no result, or only counts as passed. A check that has really passed gives no reason.
+    #[must_use]
+    pub fn is_unproven(&self) -> bool {
+        self.health == Health::Unknown || (self.health == Health::Ok && !self.reason.is_empty())
+    }
+
     /// Returns true if the reason, after the check's name, begins with [`LOG_DISK`].
     #[must_use]
     pub fn is_about_log_disk(&self) -> bool {

@@ -9,7 +9,7 @@ pub mod maintenance;
 use crate::time::Instant;
 use haclusterd_proto::ClusterId;
 use haclusterd_proto::control::{Health, Snapshot};
-use haclusterd_proto::summary::State;
+use haclusterd_proto::summary::{Problem, State, Summary};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::Hasher;
@@ -20,7 +20,9 @@ use std::time::Duration;
 const QUIET_TIME: Duration = Duration::from_secs(3);
 /// But it waits no longer than this.
 const MAX_DELAY: Duration = Duration::from_secs(10);
-/// The same two times while the cluster flaps.
+/// A move waits at most this long for the results that an all-clear needs, so that both are usually one message.
+const MAX_RESULT_DELAY: Duration = Duration::from_secs(20);
+/// [`QUIET_TIME`] and [`MAX_DELAY`] while the cluster flaps.
 const FLAPPING_QUIET_TIME: Duration = Duration::from_secs(60);
 const FLAPPING_TIME: Duration = Duration::from_secs(600);
 /// The cluster flaps if an alert is about the same as so many earlier ones within [`FLAPPING_TIME`].
@@ -145,6 +147,8 @@ pub struct Alerter {
     changes: usize,
     /// Since when the receiver lacks something. `None`: it does not.
     news_since: Option<Instant>,
+    /// Since when an all-clear waits for results. `None`: none does.
+    unproven_since: Option<Instant>,
     /// When to try again after a failed delivery, and the delay until then.
     retry: Option<(Instant, Duration)>,
 }
@@ -163,6 +167,7 @@ impl Alerter {
             changed_at: now,
             changes: 0,
             news_since: None,
+            unproven_since: None,
             retry: None,
         }
     }
@@ -197,19 +202,30 @@ impl Alerter {
         }
     }
 
-    /// Holds an all-clear back until good results support it. Returns true if the receiver must get nothing now, not even a
-    /// repetition. Call [`Alerter::observe`] before.
-    pub fn await_results(&mut self, snapshot: &Snapshot, now: Instant) -> bool {
-        if !self.situation.is_unproven_after(&self.told.situation, snapshot) {
-            return false;
+    /// The situation to [observe](Alerter::observe). It stays as last told until good results support an all-clear.
+    pub fn proven_situation(&mut self, snapshot: &Snapshot, now: Instant) -> Situation {
+        let situation = maintenance::situation(snapshot, &self.told);
+        if situation.is_unproven_after(&self.told.situation, snapshot) {
+            self.unproven_since.get_or_insert(now);
+            return self.told.situation.clone();
         }
 
-        // The delays begin with the last result. Otherwise, all nodes would then send at once.
-        self.changed_at = now;
-        if self.news_since.is_some() {
-            self.news_since = Some(now);
+        // The delays begin with the last result. Otherwise, several nodes would now send the waiting moves at once.
+        if self.unproven_since.take().is_some() {
+            self.news_since = None;
         }
-        true
+        situation
+    }
+
+    /// What an alert or its repetition must say now.
+    #[must_use]
+    pub fn summary(&self, snapshot: &Snapshot) -> Summary {
+        let mut summary = snapshot.summary();
+        if self.unproven_since.is_some() {
+            summary.state = self.told.situation.state;
+            summary.problems.push(Problem::new("no result shows yet that the last problem has ended".into()));
+        }
+        summary
     }
 
     /// Drops moves that have turned out to be planned. Call [`Alerter::observe`] afterwards.
@@ -232,8 +248,12 @@ impl Alerter {
         };
         // While the cluster flaps, there is always news. A new problem counts from its own beginning.
         let since = if self.told.is_flapping && is_new_problem { self.changed_at } else { since };
-        let at = (self.changed_at + quiet).min(since + longest) + RANK_DELAY * rank;
-        if now < at || self.retry.is_some_and(|(retry_at, _)| now < retry_at) {
+        let mut at = (self.changed_at + quiet).min(since + longest);
+        if let Some(since) = self.unproven_since {
+            at = at.max(since + MAX_RESULT_DELAY);
+        }
+
+        if now < at + RANK_DELAY * rank || self.retry.is_some_and(|(retry_at, _)| now < retry_at) {
             return None;
         }
         let is_flapping = if self.told.is_flapping {

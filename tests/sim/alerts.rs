@@ -4,8 +4,8 @@ use super::edges::one_vip;
 use super::sites::{PRIVATE, Site};
 use super::verdicts::status;
 use haclusterd_engine::Input;
-use haclusterd_engine::alerts::{Alerter, Told, maintenance};
-use haclusterd_engine::health::{CheckConfig, Outcome};
+use haclusterd_engine::alerts::{Alerter, Told};
+use haclusterd_engine::health::{CheckConfig, Initial, Outcome};
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::summary::State;
 use haclusterd_sim::cloud::Api;
@@ -33,15 +33,13 @@ impl Pager {
             let snapshot = status(&self.site.world, 0);
             let now = self.site.world.local(0);
 
-            self.alerter.observe(maintenance::situation(&snapshot, self.alerter.told()), &[], now);
-            if self.alerter.await_results(&snapshot, now) {
-                continue;
-            }
+            let situation = self.alerter.proven_situation(&snapshot, now);
+            self.alerter.observe(situation, &[], now);
 
             let is_firing = self.alerter.told().situation.state() != State::Ok;
             let draft = self.alerter.due(0, now);
             if is_firing || draft.is_some() {
-                states.push(snapshot.summary().state);
+                states.push(self.alerter.summary(&snapshot).state);
             }
             if let Some(draft) = draft {
                 self.alerter.delivered(draft, now);
@@ -96,7 +94,7 @@ fn slow_check_delays_the_all_clear_but_no_new_problem() {
 
     pager.site.world.adjust = |_, config| config.checks.push(CheckConfig::new("slow", 1, 1, 0));
     pager.site.world.start(2);
-    assert!(!pager.run(60).contains(&State::Ok));
+    assert_eq!(pager.run(60), [State::Degraded]);
 
     let before = pager.alerter.told().id;
     pager.site.world.set_health(1, false);
@@ -111,4 +109,21 @@ fn slow_check_delays_the_all_clear_but_no_new_problem() {
         .feed(2, Input::Check { name: "slow".into(), part: String::new(), outcome: Outcome::Pass });
     pager.run(4);
     assert_eq!(pager.told(), State::Ok);
+}
+
+#[test]
+fn initial_state_of_a_check_is_no_good_result() {
+    let mut pager = Pager::new(Site::on_lan(1));
+    pager.site.world.power_off(2);
+    pager.run(10);
+
+    pager.site.world.adjust = |_, config| {
+        config.checks.push(CheckConfig { initial: Initial::Up, ..CheckConfig::new("slow", 1, 3, 0) })
+    };
+    pager.site.world.start(2);
+    for (outcome, state) in [(Outcome::Fail("hangs".into()), State::Degraded), (Outcome::Pass, State::Ok)] {
+        pager.site.world.feed(2, Input::Check { name: "slow".into(), part: String::new(), outcome });
+        pager.run(20);
+        assert_eq!(pager.told(), state);
+    }
 }

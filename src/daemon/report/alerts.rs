@@ -104,14 +104,8 @@ impl Alerts {
                 channel.alerter.adopt(told, now);
             }
             channel.alerter.forget(&moves.excused);
-            channel.alerter.observe(
-                maintenance::situation(snapshot, channel.alerter.told()),
-                &moves.unplanned,
-                now,
-            );
-            if channel.alerter.await_results(snapshot, now) {
-                continue;
-            }
+            let situation = channel.alerter.proven_situation(snapshot, now);
+            channel.alerter.observe(situation, &moves.unplanned, now);
 
             if channel.delivery.is_none() && now.since(self.started) >= start_delay {
                 channel.send(receiver, self.reports.rank(&label, snapshot), snapshot, &self.owners, now);
@@ -192,7 +186,7 @@ impl Channel {
             }
             return;
         }
-        let mut alert = Alert::new(told.id, snapshot);
+        let mut alert = Alert { summary: self.alerter.summary(snapshot), ..Alert::new(told.id, snapshot) };
         if let Some(draft) = &draft {
             alert.moves = owners.history().last(usize::MAX);
             alert.moves.retain(|change| draft.moves.contains(&(change.vip.clone(), change.term)));

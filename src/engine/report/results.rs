@@ -3,7 +3,6 @@
 use crate::view::View;
 use crate::vip::Vips;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::control::Health;
 use std::time::Duration;
 
 /// Port tests, observers, and probes of the VIPs and the gateway find a problem within this time.
@@ -23,7 +22,7 @@ pub(super) fn awaits_results(node: NodeId, vips: &Vips, view: &View) -> bool {
     if view.election.is_witness(node) {
         return false;
     }
-    if peer.health() == Some(Health::Unknown) {
+    if peer.has_unproven_check() {
         return true;
     }
 

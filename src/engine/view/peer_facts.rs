@@ -231,6 +231,14 @@ impl<'a> PeerFacts<'a> {
         Some(self.record()?.health)
     }
 
+    /// Whether one of its checks has neither passed nor failed yet.
+    pub fn has_unproven_check(self) -> bool {
+        match self.record() {
+            Some(record) => record.checks.iter().any(CheckState::is_unproven),
+            None => self.is_me() && self.view.node.health.checks.states().iter().any(CheckState::is_unproven),
+        }
+    }
+
     /// Another node's check of this name, if that has failed.
     pub fn failed_check(self, name: &str) -> Option<&'a CheckState> {
         self.record()?.checks.iter().find(|check| check.name == name && check.health == Health::Failed)

@@ -41,6 +41,8 @@ pub(super) struct Check {
 struct Part {
     counter: u32,
     has_result: bool,
+    /// It only counts as passed because of its initial state.
+    is_presumed: bool,
     /// Message of the last result. `None`: it passed without one.
     message: Option<Message>,
     /// The degree of the last failed result. `None`: there was none.
@@ -63,7 +65,8 @@ impl Check {
             Initial::Up => (max_counter, true),
             Initial::Down => (0, true),
         };
-        let part = Part { counter, has_result, ..Part::default() };
+        let part =
+            Part { counter, has_result, is_presumed: config.initial == Initial::Up, ..Part::default() };
         let number = config.numeric.then_some(0);
         Check {
             parts: vec![part; config.parts.len()],
@@ -269,12 +272,13 @@ impl Check {
             Effect::Ineligible => None,
             Effect::Add(weight) => Some(weight),
         };
-        CheckState {
-            name: self.config.name.clone(),
-            health: self.health(),
-            priority_change,
-            reason: self.reason(),
+
+        let mut reason = self.reason();
+        if reason.is_empty() && self.parts.iter().any(|part| part.is_presumed) {
+            reason = format!("{}: has not passed yet", self.name());
         }
+
+        CheckState { name: self.config.name.clone(), health: self.health(), priority_change, reason }
     }
 }
 
@@ -297,6 +301,7 @@ impl Part {
         let CheckConfig { rise, .. } = *config;
         let up = self.counter >= rise;
         self.has_result = true;
+        self.is_presumed &= outcome.degree().is_some() && !config.reverse;
         (self.degree, self.doubts) = match outcome {
             Outcome::BadPage(_) => (Some(Degree::Page), config.fall.saturating_sub(1)),
             Outcome::Fail(_) if self.doubts > 0 => (self.degree, self.doubts - 1),
