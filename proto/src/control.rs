@@ -41,6 +41,11 @@ pub enum Request {
         /// Names of the members that would fail.
         down: Vec<String>,
     },
+    /// List the candidates for a VIP, the best first.
+    Ranking {
+        /// Name of the VIP.
+        vip: String,
+    },
     /// Reload the configuration. If it contains a mistake, nothing changes.
     Reload,
     /// List the values that are in force on this node.
@@ -107,6 +112,7 @@ impl Request {
             | Request::Events { .. }
             | Request::History
             | Request::Owners
+            | Request::Ranking { .. }
             | Request::Config => {
                 return None;
             }
@@ -408,6 +414,8 @@ pub enum Response {
     Snapshot(Box<Snapshot>),
     /// The answer to [`Request::Forecast`].
     Forecast(Forecast),
+    /// The answer to [`Request::Ranking`].
+    Ranking(Arc<[Rank]>),
     /// The events, the oldest one first.
     Events(Vec<LoggedEvent>),
     /// The last versions of the cluster settings, the oldest one first.
@@ -786,7 +794,8 @@ pub struct Vip {
     /// The interfaces that its addresses name with `dev`, on the node that answers.
     #[serde(default)]
     pub other_interfaces: Vec<String>,
-    /// Its candidates, the best first. Empty for a virtual router. Only the daemon has them, because they can be many.
+    /// Its candidates, the best first. Empty for a virtual router. They can be many, so commands ask for them with
+    /// [`Request::Ranking`].
     #[serde(skip)]
     pub ranking: Arc<[Rank]>,
 }

@@ -8,10 +8,12 @@ use crate::cli::{ANSWER_TIMEOUT, fail, no_daemon};
 use crate::io::api::control;
 use crate::old_names;
 use haclusterd_proto::Role;
-use haclusterd_proto::control::{Health, Member, MemberState, Need, Snapshot, Vip};
+use haclusterd_proto::control::{Health, Member, MemberState, Need, Request, Response, Snapshot, Vip};
 use haclusterd_proto::member::CheckState;
+use haclusterd_proto::ranking::{Rank, Service};
 use serde::Serialize;
 use std::path::Path;
+use std::time::Duration;
 
 const HEADER: [&str; 5] = ["NODE", "SOURCE", "VALUE", "STATE", "REASON"];
 /// Position of the column STATE.
@@ -46,9 +48,20 @@ pub fn run(args: &Args, socket: &Path) -> u8 {
     };
     print::text(&match args.output {
         Output::Json => json(vip, &snapshot.members),
-        _ => render(vip, &snapshot, print::color()),
+        _ => render(&with_ranking(vip, socket, ANSWER_TIMEOUT), &snapshot, print::color()),
     });
     0
+}
+
+/// Returns the VIP with its ranking. That stays empty if the daemon is of an earlier release.
+pub(super) fn with_ranking(vip: &Vip, socket: &Path, timeout: Duration) -> Vip {
+    let mut vip = vip.clone();
+    if let Ok(Response::Ranking(ranking)) =
+        control::ask(socket, &Request::Ranking { vip: vip.name.clone() }, timeout)
+    {
+        vip.ranking = ranking;
+    }
+    vip
 }
 
 /// Returns the VIP with the name or address `wanted`. Without `wanted`, returns the only VIP.
@@ -122,7 +135,38 @@ pub(in crate::cli) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> Str
         };
         rows.push(row(&marked(&member.name, member.is_self), "= priority", "out", None, reason));
     }
-    text + &table::render(&rows, color)
+    text + &table::render(&rows, color) + &ranking(&vip.ranking, color)
+}
+
+/// The table of the candidates, after an empty line. Empty if there are none.
+fn ranking(ranks: &[Rank], color: bool) -> String {
+    if ranks.is_empty() {
+        return String::new();
+    }
+
+    let mut rows = vec![["RANK", "NODE", "CLIENTS", "WHY"].iter().map(Cell::from).collect()];
+    let mut before = "";
+    for (rank, number) in ranks.iter().zip(1..) {
+        let service = match rank.service {
+            Service::Serves => Cell::new("served", Tone::Good),
+            Service::Impaired => Cell::new("served with a flaw", Tone::Warn),
+            Service::Blocked => Cell::new("blocked", Tone::Bad),
+            Service::Dead => Cell::new("not served", Tone::Bad),
+        };
+
+        let mut why = Vec::new();
+        if let Some(reason) = &rank.behind_because {
+            why.push(format!("after {before}: {reason}"));
+        }
+        if !rank.is_ready {
+            why.push("it cannot take over at once".into());
+        }
+
+        let why = if why.is_empty() { Cell::blank() } else { why.join("; ").into() };
+        rows.push(vec![number.to_string().into(), rank.node.as_str().into(), service, why]);
+        before = &rank.node;
+    }
+    format!("\n{}", table::render(&rows, color))
 }
 
 /// Why a VIP with an owner has no next one.

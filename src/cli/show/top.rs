@@ -91,6 +91,11 @@ impl View {
             if let Ok(Response::Owners(moves)) = control::ask(socket, &Request::Owners, REFRESH_INTERVAL) {
                 self.moves = moves;
             }
+            if self.details == Details::Explanation
+                && let Some(vip) = self.snapshot.vips.get_mut(self.vip)
+            {
+                *vip = explain::with_ranking(vip, socket, REFRESH_INTERVAL);
+            }
             terminal.draw(|frame| self.draw(frame))?;
             if event::poll(REFRESH_INTERVAL)?
                 && let Event::Key(key) = event::read()?

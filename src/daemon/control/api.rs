@@ -106,6 +106,13 @@ impl ControlApi {
             Request::DryRun(request) => self.change(Change::DryRun(request, caution)).await,
             Request::Forced(_) => Response::Error("this request cannot be forced".into()),
             Request::History => Response::History(versions::completed(&self.node, &self.remote).await),
+            Request::Ranking { vip } => {
+                let Some(snapshot) = self.status.snapshot().await else {
+                    return Response::Error(NO_ANSWER.into());
+                };
+                let found = snapshot.vips.into_iter().find(|row| row.name == vip);
+                Response::Ranking(found.map(|row| row.ranking).unwrap_or_default())
+            }
             Request::Owners => Response::Owners(self.owners.history().last(usize::MAX)),
             Request::TestAlert => {
                 self.receivers.test(&self.status).await.map_or_else(Response::Error, Response::Done)
