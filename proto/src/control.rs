@@ -801,6 +801,12 @@ pub struct Vip {
 }
 
 impl Vip {
+    /// `None`: the node is no candidate, or the ranking is not known.
+    #[must_use]
+    pub fn rank_of(&self, node: &str) -> Option<&Rank> {
+        self.ranking.iter().find(|rank| rank.node == node)
+    }
+
     /// Whether its `only` lets the member own it.
     #[must_use]
     pub fn allows(&self, member: &Member) -> bool {
@@ -812,7 +818,7 @@ impl Vip {
     pub fn counts(&self, check: &CheckState, roles: &[String]) -> bool {
         match &self.checks {
             Some(names) => names.contains(&check.name),
-            None => self.role.is_none() && !roles.contains(&check.name),
+            None => self.role.is_none() && !roles.contains(&check.name) && !check.is_missing(),
         }
     }
 }

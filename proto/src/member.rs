@@ -39,6 +39,9 @@ pub const MAX_TEXT: usize = 6_144;
 /// cause, so these words are part of its format, and never change.
 pub const LOG_DISK: &str = "the log disk";
 
+/// Begins the reason of a check that a VIP names, but the node lacks. These words are part of the format too.
+pub const MISSING_CHECK: &str = "a VIP needs this check";
+
 /// Part of the signed bytes, so that no other signature of the key is valid for a record.
 const DOMAIN: &[u8] = b"haclusterd member v1\0";
 
@@ -136,6 +139,12 @@ impl MemberRecord {
         !self.version.is_empty() && !self.version.starts_with("0.1.")
     }
 
+    /// Whether the member's release ranks nodes by what clients would get, as those from 0.3.0 on do.
+    #[must_use]
+    pub fn ranks_by_service(&self) -> bool {
+        self.has_succession() && !self.version.starts_with("0.2.")
+    }
+
     /// The record of a member that has not published one yet.
     #[must_use]
     pub fn new(node: NodeId, name: String, addr: SocketAddr, incarnation: Incarnation) -> MemberRecord {
@@ -208,6 +217,12 @@ impl MemberRecord {
 }
 
 impl CheckState {
+    /// Returns true if the node lacks the check. It then only counts for the VIPs that name it.
+    #[must_use]
+    pub fn is_missing(&self) -> bool {
+        self.reason.starts_with(&format!("{}: {MISSING_CHECK}", self.name))
+    }
+
     /// Returns true if it has no result, or only counts as passed. A check that has really passed gives no reason.
     #[must_use]
     pub fn is_unproven(&self) -> bool {

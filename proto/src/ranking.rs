@@ -27,4 +27,17 @@ pub struct Rank {
     pub is_ready: bool,
     /// Why it ranks after the candidate before it. `None`: it is the first one.
     pub behind_because: Option<String>,
+    /// It fails no worse than the owner, so `standby` hands the VIP over to it.
+    pub is_as_healthy_as_owner: bool,
+    /// When it would get the VIP by priority. `None`: no priority of the owner would move the VIP there.
+    pub preemption: Option<Preemption>,
+}
+
+/// The condition for a switchover by priority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Preemption {
+    /// The owner's effective priority must fall below this.
+    pub below: u8,
+    /// And stay there for this time.
+    pub delay_ms: u64,
 }

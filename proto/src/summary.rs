@@ -4,6 +4,7 @@ use crate::control::{Degree, Health, Member, MemberState, Mode, Removal, Snapsho
 use crate::member::CheckState;
 pub use crate::problem::Problem;
 use crate::problem::{ProblemKind, recover_command};
+use crate::ranking::Service;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -207,16 +208,10 @@ impl Snapshot {
         let cloud_error = vip.cloud.as_ref().and_then(|cloud| cloud.error.as_ref());
         let kind = match vip.state {
             VipState::Active => {
-                // With a bad page, the owner still serves clients.
-                let is_down = |owner: &&Member| match (vip.owner_failure, owner.failure) {
-                    // The daemons of earlier releases report no degrees.
-                    (None, None) => {
-                        vip.checks.is_none() && owner.health == Health::Failed && owner.priority.is_none()
-                    }
-                    (degree, _) => degree == Some(Degree::Down) && !vip.owner_answers,
-                };
-                let owner = owner.filter(is_down)?;
-                let why = &reasons(self.failures(vip, owner)).unwrap_or_else(|| owner.reason.clone());
+                let owner = owner.filter(|owner| is_dead(vip, owner))?;
+                // The owner's record can arrive after its advert.
+                let why = &reasons(self.failures(vip, owner))
+                    .unwrap_or_else(|| format!("see `haclusterd status` on {}", owner.name));
                 return Some(
                     ProblemKind::OwnerFails { vip: name, owner: &owner.name, why, in_standby }.into(),
                 );
@@ -361,6 +356,19 @@ impl Snapshot {
             Health::Ok | Health::Unknown | Health::Unchecked => return None,
         };
         Some(Problem { age_ms: Some(member.unchanged_ms), ..kind.into() })
+    }
+}
+
+/// Whether the VIP's service is down on its owner.
+fn is_dead(vip: &Vip, owner: &Member) -> bool {
+    if let Some(rank) = vip.rank_of(&owner.name) {
+        return rank.service == Service::Dead;
+    }
+
+    // The owner is no longer a candidate, or the snapshot is of an earlier release. The first ones report no degrees.
+    match (vip.owner_failure, owner.failure) {
+        (None, None) => vip.checks.is_none() && owner.health == Health::Failed && owner.priority.is_none(),
+        (degree, _) => degree == Some(Degree::Down) && !vip.owner_answers,
     }
 }
 

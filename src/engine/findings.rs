@@ -80,8 +80,7 @@ impl Engine {
             return;
         }
         let view = self.view(now);
-        let is_same =
-            |(old, _): (&Findings, Instant)| old.standing == findings.standing && old.vips == findings.vips;
+        let is_same = |(old, _): (&Findings, Instant)| has_same_failures(old, &findings);
         if !view.of(from).findings().is_some_and(is_same) || self.node.health.has_failed_page() {
             self.vips.mark_all();
         }
@@ -111,6 +110,13 @@ impl Engine {
             self.outbox.due.members_must_know();
         }
     }
+}
+
+fn has_same_failures(old: &Findings, new: &Findings) -> bool {
+    let old_failures = old.checks.iter().map(|finding| finding.failure);
+    old.standing == new.standing
+        && old.vips == new.vips
+        && old_failures.eq(new.checks.iter().map(|finding| finding.failure))
 }
 
 fn has_failing_page(findings: &Findings, name: Option<&str>) -> bool {

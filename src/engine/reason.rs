@@ -154,6 +154,10 @@ pub(crate) enum OwnerReason {
     Preferred(String, String),
     #[error("it prefers {0}, which cannot take it over now")]
     PreferredNotReady(String),
+    #[error("it prefers {0}, but is not preempted")]
+    PreferredNotPreempting(String),
+    #[error("{0} still answers, and the other candidates are worse")]
+    StillAnswers(String),
     #[error("only a page fails on {0}, and the other candidates are worse")]
     LeastUnhealthy(String),
     #[error("priority {0}, the only candidate")]

@@ -210,7 +210,7 @@ fn record(at: usize, incarnation: u64, yields: bool) -> MemberRecord {
         role: if at == WITNESS { Role::Witness } else { Role::Member },
         base_priority: if at == 0 { 150 } else { 100 },
         config_digest: 1,
-        version: if yields { "0.2.0".into() } else { String::new() },
+        version: if yields { "0.3.0".into() } else { String::new() },
         ..MemberRecord::new(node(at), name, addr, incarnation)
     }
 }

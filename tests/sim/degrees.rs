@@ -2,7 +2,7 @@
 
 use super::edges::{one_vip, running, watch};
 use super::*;
-use haclusterd_engine::health::{CheckConfig, Outcome, Track};
+use haclusterd_engine::health::{CheckConfig, Outcome, Subject, Track};
 use haclusterd_engine::{Config, Input};
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_proto::summary::{State, Summary};
@@ -236,6 +236,7 @@ fn move_outlasts_restarts_but_not_a_later_command_that_the_node_has_missed() {
 }
 
 fn weighted_script(_: usize, config: &mut Config) {
+    config.checks[0].subjects = vec![Subject::Nginx];
     config.checks.push(CheckConfig::new("script", 1, 1, -20));
 }
 

@@ -29,6 +29,7 @@ mod pairs;
 mod partitions;
 mod pasts;
 mod pauses;
+mod ranking;
 mod recoveries;
 mod rejoins;
 mod reloads;

@@ -293,7 +293,7 @@ impl World {
             .map(|at| Host {
                 engine: None,
                 identity: at,
-                version: "0.2.0",
+                version: "0.3.0",
                 timers: plan.timers,
                 lease: plan.timers.lease,
                 granted: Duration::ZERO,

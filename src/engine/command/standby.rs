@@ -34,8 +34,8 @@ fn has_successor(vip: &Vip, ready: bool, view: &View) -> bool {
     let ranking = vip.rank_now(view);
     let accepted = ranking.own().failure();
     Outlook::present(view)
-        .candidates(&ranking, ready)
-        .any(|place| place.node != view.me() && place.failure() <= accepted)
+        .first_without(Some(view.me()), &ranking, ready)
+        .is_some_and(|place| place.failure() <= accepted)
 }
 
 impl Engine {

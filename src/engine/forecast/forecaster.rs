@@ -66,7 +66,7 @@ impl<'a> Forecaster<'a> {
             };
             if let Served::Vip(vip) = served {
                 row.unfit_nodes = self.unfit_nodes(vip, owner, &nodes, &present);
-                row.owner_answers = view.of(owner).answers_anyway(vip.id());
+                row.owner_answers = view.of(owner).answers_anyway(vip.config());
             }
 
             let next = losses.get(&owner).map_or(&present, |[crash, _]| crash).next(served);

@@ -11,7 +11,7 @@ use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Message;
-use haclusterd_proto::control::{Degree, Forecast};
+use haclusterd_proto::control::Forecast;
 use haclusterd_proto::member::MAX_MACS;
 use haclusterd_proto::readiness::Readiness;
 
@@ -33,10 +33,7 @@ impl Engine {
     /// Tells all members what this node could serve, unless its adverts say it all.
     pub(crate) fn send_readiness(&mut self) {
         let checks = &self.node.health.checks;
-        let answering = self.vips.iter().filter(|vip| {
-            checks.failure(vip.config().tracks()) == Some(Degree::Down)
-                && checks.shows_answers(vip.config().tracks())
-        });
+        let answering = self.vips.iter().filter(|vip| checks.shows_answers(vip.config().tracks()));
         let macs = self.own_macs();
         let mut readiness = Readiness {
             misses_gateway: self.node.host.misses_gateway(),
@@ -47,11 +44,10 @@ impl Engine {
         readiness.macs.sort_unstable();
         readiness.answers.sort_unstable();
         readiness.routers.sort_unstable();
-        if readiness != Readiness::default() || readiness != self.node.readiness {
+
+        // While a check fails, an empty list of answers is news too, and one message can be lost.
+        if checks.is_unhealthy() || readiness != Readiness::default() || readiness != self.node.readiness {
             self.outbox.send_to_all(self.election.listeners(), &Message::Readiness(readiness.clone()));
-        }
-        if readiness.answers != self.node.readiness.answers {
-            self.vips.forget_rankings();
         }
         self.node.readiness = readiness;
     }

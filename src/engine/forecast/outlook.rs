@@ -7,6 +7,7 @@ use crate::vrrp::routers::RouterState;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::Mode;
+use haclusterd_proto::ranking::Service;
 use haclusterd_proto::readiness::RouterRank;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -89,10 +90,13 @@ impl<'a> Outlook<'a> {
             }
             (_, Server::Outsider(_)) => owner,
             (Served::Router(_), Server::Node(node)) if !self.lost.contains(&node) => owner,
-            (Served::Vip(vip), Server::Node(node))
-                if self.gets_lease(node) && vip.ranking(view).is_served() =>
-            {
-                owner
+            (Served::Vip(vip), Server::Node(node)) if self.gets_lease(node) => {
+                let ranking = vip.ranking(view);
+                if ranking.is_served() {
+                    return owner;
+                }
+                self.first_without(None, ranking, true)
+                    .map_or(Server::Nobody, |place| Server::Node(place.node))
             }
             _ => self.next(served),
         }
@@ -132,15 +136,38 @@ impl<'a> Outlook<'a> {
         }
     }
 
-    /// The best node that could serve the VIP, except its owner. `ready`: only one that could own it at once.
+    /// The node that would take over from the owner. `None`: there is none, or it would not serve the VIP. `ready`: only one
+    /// that could own it at once.
     pub fn successor(&self, ranking: &Ranking, ready: bool) -> Option<NodeId> {
         let owner = ranking.owner().map(|owner| owner.node);
-        self.candidates(ranking, ready).map(|place| place.node).find(|node| Some(*node) != owner)
+        Some(self.first_without(owner, ranking, ready)?.node)
+    }
+
+    /// The same, for any node that gives way.
+    pub fn first_without<'r>(
+        &self,
+        node: Option<NodeId>,
+        ranking: &'r Ranking,
+        ready: bool,
+    ) -> Option<&'r Place> {
+        for place in ranking.places().iter().filter(|place| Some(place.node) != node) {
+            // The operator's weights can put a dead node first. It takes a free VIP even if it accepts no handover.
+            if place.service == Service::Dead && self.could_take_over(place, false) {
+                return None;
+            }
+            if ranking.would_serve(place) && self.could_take_over(place, ready) {
+                return Some(place);
+            }
+        }
+        None
     }
 
     /// The nodes that could take the VIP over and serve it, the best first.
     pub fn candidates<'r>(&self, ranking: &'r Ranking, ready: bool) -> impl Iterator<Item = &'r Place> {
-        ranking.servers().filter(move |place| self.could_take_over(place, ready))
+        ranking
+            .places()
+            .iter()
+            .filter(move |place| ranking.would_serve(place) && self.could_take_over(place, ready))
     }
 
     fn could_take_over(&self, place: &Place, ready: bool) -> bool {

@@ -135,11 +135,13 @@ impl CheckSet {
     }
 
     /// All of each check that can change a priority or a rank.
-    pub(crate) fn effects(&self) -> Vec<(Effect, Option<Degree>)> {
-        self.checks
-            .iter()
-            .map(|check| (check.effect_as(Some(1), None, Trust::Nothing), check.failure_as(None)))
-            .collect()
+    pub(crate) fn effects(&self) -> Vec<impl PartialEq + use<>> {
+        let mut effects = Vec::new();
+        for check in &self.checks {
+            let failing = check.evidence().filter(|(_, works)| !works).max();
+            effects.push((check.effect_as(Some(1), None, Trust::Nothing), check.failure_as(None), failing));
+        }
+        effects
     }
 
     /// How badly the worst check has failed. One that makes the node ineligible is worse than all with a weight.
@@ -152,17 +154,38 @@ impl CheckSet {
         failures.max().map(|(_, degree)| degree)
     }
 
-    /// Whether a test of the service passes, and outweighs all that fail.
+    /// The worst degree in which a check fails, whatever its weight. `None`: none has failed.
+    pub(crate) fn worst_degree(&self, tracks: Option<&[Track]>) -> Option<Degree> {
+        self.counted(tracks).filter_map(|(check, _, reverse)| check.failure_as(reverse)).max()
+    }
+
+    /// Whether a check is down, but the service answers anyway: a test of it passes, and outweighs all that fail. Of two
+    /// tests with one subject, that without a weight says more.
     pub(crate) fn shows_answers(&self, tracks: Option<&[Track]>) -> bool {
-        let (mut passing, mut failing) = (Subject::Other, Subject::Other);
-        for (subject, works) in self.counted(tracks).flat_map(|(check, ..)| check.evidence()) {
-            if !works {
-                failing = failing.max(subject);
-            } else if subject != Subject::Network {
-                passing = passing.max(subject);
+        if self.worst_degree(tracks) != Some(Degree::Down) {
+            return false;
+        }
+
+        let mut passing = None;
+        let mut failing = None;
+        for (check, weight, reverse) in self.counted(tracks) {
+            let is_vital = !check.is_weighted(weight);
+            if !is_vital && !check.may_test_service(reverse) {
+                continue;
+            }
+
+            if check.failure_as(reverse) == Some(Degree::Down) {
+                failing = failing.max(Some((Subject::Other, is_vital)));
+            }
+            for (subject, works) in check.evidence() {
+                if !works {
+                    failing = failing.max(Some((subject, is_vital)));
+                } else if matches!(subject, Subject::Port | Subject::Nginx) {
+                    passing = passing.max(Some((subject, is_vital)));
+                }
             }
         }
-        passing > failing
+        failing.is_none() || passing > failing
     }
 
     /// The degree in which this result speaks against the node. `None`: it does not.

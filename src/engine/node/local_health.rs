@@ -12,7 +12,7 @@ use haclusterd_proto::findings::{Finding, Findings};
 use haclusterd_proto::member::CheckState;
 use haclusterd_proto::{Priority, Role};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The health of this host. Where a method takes `tracks`, only these checks count. `None`: all except roles.
@@ -22,6 +22,9 @@ pub(crate) struct LocalHealth {
     /// For each check that has had a result, except roles.
     #[serde(skip)] // only the order of candidates depends on it
     histories: BTreeMap<String, History>,
+    /// The checks that are roles of VIPs, also if this node lacks them.
+    #[serde(skip)] // follows from the configuration
+    roles: BTreeSet<String>,
     /// When the health of the checks last changed.
     changed_at: Instant,
     /// See [`Input::FenceLate`](crate::Input::FenceLate).
@@ -42,6 +45,7 @@ impl LocalHealth {
         LocalHealth {
             checks,
             histories: BTreeMap::new(),
+            roles: roles(config),
             changed_at: now,
             fence_late: false,
             has_links: false,
@@ -54,6 +58,7 @@ impl LocalHealth {
     pub fn reconfigure(&mut self, config: &Config) {
         self.checks.reconfigure(&config.checks);
         name_checks(&mut self.checks, config);
+        self.roles = roles(config);
         let is_kept = |name: &String| config.checks.iter().any(|check| check.name == *name);
         self.histories.retain(|name, _| is_kept(name) && !self.checks.is_role(name));
     }
@@ -117,6 +122,11 @@ impl LocalHealth {
     pub fn problem_of_checks(&self, tracks: Option<&[Track]>) -> Option<Ineligible> {
         let reason = self.checks.reason_of(tracks);
         (!reason.is_empty()).then_some(Ineligible::Reported(reason))
+    }
+
+    /// Whether the check of this name is a role on the nodes that have it.
+    pub fn is_role(&self, name: &str) -> bool {
+        self.roles.contains(name)
     }
 
     pub fn is_fence_late(&self) -> bool {
@@ -222,4 +232,8 @@ fn name_checks(checks: &mut CheckSet, config: &Config) {
             checks.make_role(role);
         }
     }
+}
+
+fn roles(config: &Config) -> BTreeSet<String> {
+    config.vips.iter().filter_map(|vip| vip.role.clone()).collect()
 }

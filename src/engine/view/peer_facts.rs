@@ -216,6 +216,14 @@ impl<'a> PeerFacts<'a> {
             && !self.view.election.is_witness(self.node)
     }
 
+    /// False if it is known to have a release before 0.3.0, which has another order.
+    pub fn ranks_by_service(self) -> bool {
+        match self.record() {
+            Some(record) => record.ranks_by_service(),
+            None => self.view.node.config.record.ranks_by_service(),
+        }
+    }
+
     /// `None`: it reports no such virtual router.
     pub fn router(self, id: VipId) -> Option<RouterRank> {
         self.readiness()?.router(id)
@@ -328,9 +336,60 @@ impl<'a> PeerFacts<'a> {
         self.is_me() || self.findings().is_some_and(|(findings, _)| findings.of_vip(vip).failure.is_some())
     }
 
-    /// Whether the VIP's service answers there although a check fails, for example that of its log disk.
-    pub fn answers_anyway(self, vip: VipId) -> bool {
-        self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
+    /// The worst degree in which a check of the VIP fails there, whatever its weight and `strict_health` say.
+    pub fn worst_degree(self, vip: &VipConfig) -> Option<Degree> {
+        if self.is_me() {
+            return self.view.node.health.checks.worst_degree(vip.tracks());
+        }
+
+        if let Some((findings, _)) = self.findings() {
+            let counted = findings.checks.iter().filter(|finding| self.counts(&finding.check, vip));
+            return counted.filter_map(|finding| finding.failure).max();
+        }
+        self.check_of(vip, Health::Failed).map(|_| Degree::Down)
+    }
+
+    /// Whether a check of the VIP has no result there.
+    pub fn lacks_result(self, vip: &VipConfig) -> bool {
+        if self.is_me() {
+            return self.view.node.health.checks.health_of(vip.tracks()) == Health::Unknown;
+        }
+        self.check_of(vip, Health::Unknown).is_some()
+    }
+
+    /// What another node reports against the VIP. `None`: nothing, or only a check that does not count for it.
+    pub fn problem(self, vip: &VipConfig) -> Option<&'a str> {
+        let record = self.record()?;
+
+        // The record's own reason is the only one in full length.
+        let blamed =
+            record.checks.iter().find(|check| record.reason.starts_with(&format!("{}: ", check.name)));
+        if blamed.is_none_or(|check| self.counts(&check.name, vip)) {
+            return Some(&record.reason);
+        }
+        Some(&self.check_of(vip, Health::Failed)?.reason)
+    }
+
+    /// Another node's first check that counts for the VIP, and has this result.
+    fn check_of(self, vip: &VipConfig, health: Health) -> Option<&'a CheckState> {
+        let mut found = self.record()?.checks.iter().filter(|check| check.health == health);
+        found.find(|check| self.counts(&check.name, vip) && (vip.checks.is_some() || !check.is_missing()))
+    }
+
+    /// Whether a failure of the check with this name counts against the VIP.
+    fn counts(self, check: &str, vip: &VipConfig) -> bool {
+        match vip.tracks() {
+            Some(tracks) => tracks.iter().any(|track| track.check == check && track.reverse != Some(true)),
+            None => !self.view.node.health.is_role(check),
+        }
+    }
+
+    /// Whether the VIP's service answers there although a check is down, for example that of its log disk.
+    pub fn answers_anyway(self, vip: &VipConfig) -> bool {
+        if self.is_me() {
+            return self.view.node.health.checks.shows_answers(vip.tracks());
+        }
+        self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip.id).is_ok())
     }
 
     /// What another node's checks have found, and when that arrived. `None`: it has reported nothing lately.

@@ -11,8 +11,8 @@ use crate::reason::{self, Blockage};
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::VipId;
-use haclusterd_proto::control::Degree;
 use haclusterd_proto::problem::{Problem, ProblemKind};
+use haclusterd_proto::ranking::Service;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -88,9 +88,8 @@ fn node_servers(
     own_problem: &str,
     view: &View,
 ) -> Vec<NodeServer> {
-    // If the page fails everywhere, one node alone would serve clients no better.
+    // If all nodes have a flaw, one node alone would serve clients no better.
     let is_any_healthy = ranking.places().iter().any(|place| place.severity.is_none());
-    let accepted = if is_any_healthy { None } else { Some(Degree::Page) };
     let mut servers = Vec::new();
 
     for peer in view.active() {
@@ -100,7 +99,9 @@ fn node_servers(
             None if peer.is_me() => (&view.node.host.real_servers, own_problem),
             None => continue,
         };
-        let is_used = ranking.place(node).is_some_and(|place| place.failure() <= accepted);
+        let is_used = ranking.place(node).is_some_and(|place| {
+            place.severity.is_none() || (!is_any_healthy && place.service == Service::Impaired)
+        });
 
         for &(_, address) in addresses.iter().filter(|(id, _)| *id == vip) {
             let unused = if is_used {

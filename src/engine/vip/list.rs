@@ -182,13 +182,6 @@ impl Vips {
         self.schedule.mark_all();
     }
 
-    /// Forgets all rankings, because a fact has changed on which no step depends.
-    pub fn forget_rankings(&mut self) {
-        for vip in &mut self.list {
-            vip.memo.clear();
-        }
-    }
-
     /// Makes the VIPs due that have routine work. Called before each regular advert.
     pub fn mark_routine(&mut self, now: Instant) {
         self.schedule.mark_routine(now);

@@ -142,7 +142,7 @@ impl Vip {
             return OwnerReason::Problem(problem);
         }
 
-        match ranking.owner_reason(&self.ownership, &self.fitness(view)) {
+        match ranking.owner_reason(&self.ownership, &self.last_loss, &self.fitness(view)) {
             Some(reason) => reason,
             None => self.no_owner_reason(ranking.ready().next().is_none(), view),
         }

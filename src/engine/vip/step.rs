@@ -183,8 +183,9 @@ impl Vip {
                 self.reachability.note_new_owner(self.position, now);
                 finishing::await_connections(&self.config, &self.ownership, view, outbox);
                 self.note_loss(view);
+                let ranking = self.rank_now(view);
                 let why =
-                    self.last_loss.with_cause(self.rank_now(view).takeover_reason(&self.fitness(view)), view);
+                    self.last_loss.with_cause(ranking.reason_for(ranking.own(), &self.fitness(view)), view);
                 self.second_owner = SecondOwner::at_takeover(view);
                 self.note_takeover(view.me(), term, why.to_string());
                 outbox.note_takeover(self.id(), term, &why);

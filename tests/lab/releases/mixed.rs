@@ -206,3 +206,31 @@ fn c6f502c_goes_on_after_a_replacement_and_a_yield() {
         });
     }
 }
+
+/// This release would rank lb2 first, because it answers. 1d7c95e ranks lb1 first, because its failed check has a weight.
+#[test]
+fn vip_stays_at_rest_where_1d7c95e_has_another_order() {
+    if is_built(OF_1D7C95E) {
+        in_parallel(|| {
+            let mut lab = Lab::form_with(&THREE[..2], VIP, |node| {
+                let test = format!("['/usr/bin/test', '!', '-e', '/run/flaw{}']", node.host);
+                node.extra_config = format!("[[check]]\nkind = 'script'\ntimeout = '5s'\ncommand = {test}\n");
+            });
+            lab.nodes[0].edit("kind = \"nginx\"", "kind = \"nginx\"\nweight = -20");
+            lab.nodes[0].must(&["reload"]);
+            install(&mut lab, 2, OF_1D7C95E);
+
+            std::fs::write("/run/flaw2", "").unwrap();
+            lab.until("lb2 has a flaw", |lab| {
+                status(lab, 1)["health"].to_string().contains("lb2 is unhealthy")
+            });
+            let term = lab.vip_status(1)["term"].clone();
+            lab.observe("two orders", 3 * SECOND, |lab| lab.node(1).kill_nginx());
+            assert_eq!(lab.vip_status(1)["term"], term);
+
+            lab.node(2).program = own_program();
+            lab.node(2).restart();
+            lab.until_owned_by(2);
+        });
+    }
+}

@@ -7,7 +7,7 @@
 use super::Trust;
 use crate::interface::checks::{CheckConfig, Initial, Outcome, Subject};
 use haclusterd_proto::control::{Degree, Health};
-use haclusterd_proto::member::CheckState;
+use haclusterd_proto::member::{CheckState, MISSING_CHECK};
 use serde::Serialize;
 
 /// keepalived's limit for the product of a numeric result and its weight. Above it, the product is cut. Below its
@@ -92,8 +92,8 @@ impl Check {
     /// Stands for a check that a VIP names, but this node lacks. It has always failed.
     pub fn missing(name: &str) -> Check {
         let mut check = Check::new(CheckConfig::new(name, 1, 1, 0));
-        let why = "a VIP needs this check, but the node's configuration has no [[check]] of this name";
-        check.report("", &Outcome::Certain(why.into()));
+        let why = format!("{MISSING_CHECK}, but the node's configuration has no [[check]] of this name");
+        check.report("", &Outcome::Certain(why));
         Check { is_missing: true, ..check }
     }
 
@@ -181,6 +181,16 @@ impl Check {
         let down = self.parts.iter().filter(|part| part.has_result && part.counter < self.config.rise);
         let worst = down.map(|part| part.degree.unwrap_or(Degree::Down)).max();
         if self.config.reverse { Some(Degree::Down) } else { worst.or(Some(Degree::Down)) }
+    }
+
+    /// Whether it has a weight, or is given one.
+    pub fn is_weighted(&self, weight: Option<i16>) -> bool {
+        weight.unwrap_or(self.config.weight) != 0
+    }
+
+    /// Whether its failure can mean that the service is down. That of a network or of a reversed check cannot.
+    pub fn may_test_service(&self, reverse: Option<bool>) -> bool {
+        !reverse.unwrap_or(self.config.reverse) && !self.config.subjects.contains(&Subject::Network)
     }
 
     /// What each part with a result tests, and whether that works.

@@ -1,7 +1,7 @@
 //! The evidence for a ranking: what the facts about each node mean for one VIP.
 
 use crate::interface::VipConfig;
-use crate::reason::{Blockage, Ineligible};
+use crate::reason::{Blockage, Ineligible, number};
 use crate::view::View;
 use crate::vip::bids::Bids;
 use crate::vip::cloud::CloudState;
@@ -104,7 +104,20 @@ impl<'a> Fitness<'a> {
         blockage.filter(|_| !self.is_just_moved_to(node))
     }
 
-    pub fn has_link_down(&self, node: NodeId) -> bool {
+    /// The priority that operators are shown. A blocked or blind node advertises 1 instead.
+    pub(super) fn real_priority(&self, node: NodeId, advertised: u8) -> u8 {
+        let peer = self.view.of(node);
+        match peer.record() {
+            _ if advertised != 1 => advertised,
+            _ if peer.is_me() => number(self.checks.candidate_priority()),
+            Some(record) if self.has_link_down(node) || self.blockage(node).is_some() => {
+                record.priority.unwrap_or(record.base_priority)
+            }
+            _ => advertised,
+        }
+    }
+
+    fn has_link_down(&self, node: NodeId) -> bool {
         if node == self.view.me() {
             self.facts.link_down.is_some()
         } else {
@@ -124,7 +137,8 @@ impl<'a> Fitness<'a> {
 
     /// Whether the node's ports do not matter for the VIP, or its checks alone give it the last rank.
     pub fn expects_no_open_port(&self, node: NodeId) -> bool {
-        self.config.ignores_nginx || self.severity(node, self.standing(node)) == Some(Severity::WORST)
+        let is_down = self.severity(node, self.standing(node)) == Some(Severity::WORST);
+        self.config.ignores_nginx || (is_down && !self.view.of(node).answers_anyway(self.config))
     }
 
     fn is_claimed_by(&self, node: NodeId) -> bool {

@@ -18,7 +18,7 @@ pub(super) use switchover::Switchover;
 
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Bid;
-use haclusterd_proto::control::{Degree, Mode};
+use haclusterd_proto::control::Mode;
 use haclusterd_proto::ranking::Service;
 
 /// The order of the nodes for one VIP.
@@ -56,9 +56,10 @@ impl Ranking {
             places.push(Place::new(node, offer, fitness));
         }
 
+        rules::sort(&mut places);
+        let own = places.iter().find(|place| place.node == own.node).copied().unwrap_or(own);
         let owner = places.iter().find(|place| Some(place.node) == owner).copied();
         places.retain(|place| place.bid.priority.is_some());
-        rules::sort(&mut places);
         Ranking { places, own, owner }
     }
 
@@ -95,19 +96,21 @@ impl Ranking {
         self.ready().filter(|place| place.node != self.own.node)
     }
 
-    /// The candidates that would serve the VIP's clients.
-    pub fn servers(&self) -> impl Iterator<Item = &Place> {
+    /// Whether the candidate would serve the VIP's clients.
+    pub fn would_serve(&self, place: &Place) -> bool {
         // A missing link is only acceptable if clients would lose nothing by it.
         let needs_all_links = self.owner.is_some_and(|owner| owner.blockage.is_none());
-        self.places.iter().filter(move |place| match place.blockage {
-            Some(_) if needs_all_links || place.failure() == Some(Degree::Down) => false,
-            _ => place.service <= Service::Impaired,
-        })
+        place.service <= Service::Impaired && !(needs_all_links && place.blockage.is_some())
+    }
+
+    /// The candidates that rank before this node. All, if it is no candidate.
+    pub fn ahead(&self) -> &[Place] {
+        &self.places[..self.own_rank().unwrap_or(self.places.len())]
     }
 
     /// Whether the VIP has an owner that answers clients, by its checks.
     pub fn is_served(&self) -> bool {
-        self.owner.is_some_and(|owner| owner.service != Service::Dead || !owner.standing.is_last_resort)
+        self.owner.is_some_and(|owner| owner.service != Service::Dead)
     }
 }
 

@@ -1,16 +1,20 @@
 //! A ranking in words.
 
-use super::{Fitness, Place, Ranking};
+use super::{Fitness, Place, Ranking, rules};
 use crate::reason::OwnerReason;
+use crate::time::ms;
+use crate::vip::moves::LastLoss;
 use crate::vip::ownership::Ownership;
-use haclusterd_proto::control::VipPriority;
-use haclusterd_proto::ranking::Rank;
+use haclusterd_proto::control::{Degree, VipPriority};
+use haclusterd_proto::ranking::{Preemption, Rank, Service};
+use haclusterd_proto::{NodeId, Priority};
 use std::cmp::Ordering;
 use std::sync::Arc;
 
 impl Ranking {
     /// The candidates, as `explain` prints them.
     pub(super) fn describe(&self, fitness: &Fitness) -> Arc<[Rank]> {
+        let preemptor = self.preemptor(fitness);
         let mut ranks = Vec::new();
         let mut before = None;
 
@@ -19,11 +23,37 @@ impl Ranking {
                 node: fitness.view.name_of(place.node),
                 service: place.service,
                 is_ready: place.bid.is_ready,
-                behind_because: before.map(|before| place.why_after(before).to_owned()),
+                behind_because: before.map(|before| place.why_after(before)),
+                is_as_healthy_as_owner: self.owner.is_none_or(|owner| place.failure() <= owner.failure()),
+                preemption: (preemptor == Some(place.node)).then_some(Preemption {
+                    below: place.priority(),
+                    delay_ms: ms(fitness.config.preempt_delay),
+                }),
             });
             before = Some(place);
         }
         ranks.into()
+    }
+
+    /// The node that would get the VIP if the owner's priority fell below its own. `None`: that would move nothing.
+    fn preemptor(&self, fitness: &Fitness) -> Option<NodeId> {
+        let mut owner = *self.owner()?;
+        let next = *self.ready().find(|place| place.node != owner.node)?;
+
+        // No owner hands over to a node with a problem, or to one that it cannot reach, only for its priority.
+        let is_reached = !fitness.view.of(owner.node).misses(next.node);
+        if next.service != Service::Serves
+            || !is_reached
+            || next.priority() <= 1
+            || owner.priority() < next.priority()
+        {
+            return None;
+        }
+
+        owner.bid.priority = Some(Priority(next.priority() - 1));
+        let mut places = [owner, next];
+        rules::sort(&mut places);
+        (places[0].node == next.node).then_some(next.node)
     }
 
     /// The nodes whose priority for this VIP differs from the one in their member records.
@@ -38,7 +68,7 @@ impl Ranking {
                 _ => continue,
             };
             let place = self.place(peer.node()).filter(|place| !place.standing.is_last_resort);
-            let priority = place.map(Place::priority);
+            let priority = place.map(|place| fitness.real_priority(place.node, place.priority()));
             if priority != general {
                 priorities.push(VipPriority { node: view.name_of(peer.node()), priority });
             }
@@ -52,6 +82,7 @@ impl Ranking {
     pub(in crate::vip) fn owner_reason(
         &self,
         ownership: &Ownership,
+        last_loss: &LastLoss,
         fitness: &Fitness,
     ) -> Option<OwnerReason> {
         let Fitness { config, view, .. } = *fitness;
@@ -66,50 +97,53 @@ impl Ranking {
             });
         }
 
-        // The preferences and the candidates may have changed since the takeover.
+        let reason = self.reason_for(owner, fitness);
         let is_first_choice = !config.prefer.is_empty() && owner.preference == 0;
         let mut healthy = self.rivals().filter(|rival| rival.node != owner.node && rival.severity.is_none());
         let has_new_rival = healthy.any(|rival| view.of(rival.node).changed_at() > ownership.since());
-        if let Some(why) = ownership.takeover_reason()
-            && !is_first_choice
-            && !has_new_rival
-        {
-            return Some(OwnerReason::Received(why.to_owned()));
-        }
 
-        let priority = owner.priority();
-        let Some(next) = self.ready().find(|place| place.node != owner.node) else {
-            return Some(sole_reason(owner, fitness));
-        };
-        if next.standing.is_held_down {
-            return Some(OwnerReason::RivalHeldDown(priority, view.name_of(next.node)));
-        }
-
-        let by_priority = match priority.cmp(&next.priority()) {
-            Ordering::Less => OwnerReason::NotPreempted(priority, next.priority()),
-            Ordering::Equal => OwnerReason::StaysEqual(priority),
-            Ordering::Greater => OwnerReason::Higher(priority, next.priority()),
-        };
-        Some(preference_reason(owner, next, fitness).unwrap_or(by_priority))
+        // The cause of the takeover is only of interest until other candidates are back, and its priorities may be outdated.
+        Some(match ownership.takeover_reason() {
+            None => self.as_lasting(reason, owner),
+            Some(_) if is_first_choice || has_new_rival => self.as_lasting(reason, owner),
+            Some(why) if why.ends_with(&reason.to_string()) => OwnerReason::Received(why.to_owned()),
+            Some(_) => last_loss.with_cause(self.as_lasting(reason, owner), view),
+        })
     }
 
-    /// Why this node takes the VIP over now. Other nodes show this too.
-    pub(in crate::vip) fn takeover_reason(&self, fitness: &Fitness) -> OwnerReason {
+    /// Turns the reason for which the owner would get the VIP into that for which it keeps it.
+    fn as_lasting(&self, reason: OwnerReason, owner: &Place) -> OwnerReason {
+        let could_move = self.best_except(owner).is_some_and(|best| best.bid.is_ready);
+        match reason {
+            OwnerReason::Equal(priority, _) => OwnerReason::StaysEqual(priority),
+            OwnerReason::RivalNotReady(own, _, other) if could_move && own < other => {
+                OwnerReason::NotPreempted(own, other)
+            }
+            OwnerReason::PreferredNotReady(node) if could_move => OwnerReason::PreferredNotPreempting(node),
+            reason => reason,
+        }
+    }
+
+    fn best_except(&self, place: &Place) -> Option<&Place> {
+        self.places.iter().find(|other| other.node != place.node)
+    }
+
+    /// Why this candidate gets the VIP, and not the best other one.
+    pub(in crate::vip) fn reason_for(&self, own: &Place, fitness: &Fitness) -> OwnerReason {
         let view = fitness.view;
-        let own = self.own();
         if own.bid.is_pinned {
             return OwnerReason::Moved(view.name_of(own.node));
         }
-        let Some(best) = self.places.iter().find(|place| place.node != own.node) else {
-            return sole_reason(own, fitness);
-        };
+        let Some(best) = self.best_except(own) else { return sole_reason(own, fitness) };
 
-        let priority = own.priority();
+        let priority = fitness.real_priority(own.node, own.priority());
         let name = view.name_of(best.node);
         let is_healthy = own.severity.is_none();
 
-        if !is_healthy && own.severity < best.severity {
+        if own.standing.failure == Some(Degree::Page) && own.health() < best.health() {
             OwnerReason::LeastUnhealthy(view.name_of(own.node))
+        } else if !is_healthy && own.serves_better_than(best) {
+            OwnerReason::StillAnswers(view.name_of(own.node))
         } else if !is_healthy && best.severity.is_some() {
             OwnerReason::NoneHealthy
         } else if best.standing.failure.is_some() {
@@ -136,7 +170,7 @@ impl Ranking {
 fn sole_reason(owner: &Place, fitness: &Fitness) -> OwnerReason {
     match &fitness.config.role {
         Some(role) => OwnerReason::HasRole(fitness.view.name_of(owner.node), role.clone()),
-        None => OwnerReason::OnlyCandidate(owner.priority()),
+        None => OwnerReason::OnlyCandidate(fitness.real_priority(owner.node, owner.priority())),
     }
 }
 

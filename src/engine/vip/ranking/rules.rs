@@ -14,28 +14,42 @@ struct Rule {
     /// The node with the lower penalty ranks first.
     penalty: fn(&Place) -> u64,
     /// Why a node ranks after the one before it, as `explain` prints it.
-    reason: &'static str,
+    reason: fn(&Place) -> String,
 }
 
 /// The first rule that makes a difference decides.
 const RULES: &[Rule] = &[
-    Rule { penalty: |it| it.bid.priority.is_none().into(), reason: "it is no candidate" },
-    Rule { penalty: |it| severity_penalty(it.severity), reason: "it is less healthy" },
-    Rule { penalty: |it| it.cloud_refuses.into(), reason: "the cloud would not move the VIP there" },
-    Rule { penalty: |it| (!it.bid.is_pinned).into(), reason: "an operator has moved the VIP" },
+    Rule { penalty: |it| it.bid.priority.is_none().into(), reason: |_| "it is no candidate".into() },
+    Rule { penalty: |it| it.class as u64, reason: why_unhealthy },
+    Rule { penalty: |it| severity_penalty(it.severity), reason: why_unhealthy },
+    Rule { penalty: |it| it.cloud_refuses.into(), reason: why_unhealthy },
+    Rule { penalty: |it| (!it.bid.is_pinned).into(), reason: |_| "an operator has moved the VIP".into() },
     Rule {
         penalty: |it| it.standing.is_held_down.into(),
-        reason: "it is in hold-down after repeated failures",
+        reason: |_| "it is in hold-down after repeated failures".into(),
     },
-    Rule { penalty: |it| (!it.keeps_vip).into(), reason: "the owner keeps the VIP (preempt = false)" },
-    Rule { penalty: |it| it.preference as u64, reason: "the VIP prefers that node" },
-    Rule { penalty: |it| (u8::MAX - it.priority()).into(), reason: "its priority is lower" },
+    Rule {
+        penalty: |it| (!it.keeps_vip).into(),
+        reason: |_| "the owner keeps the VIP (preempt = false)".into(),
+    },
+    Rule { penalty: |it| it.preference as u64, reason: |_| "the VIP prefers that node".into() },
+    Rule { penalty: |it| (u8::MAX - it.priority()).into(), reason: |_| "its priority is lower".into() },
     Rule {
         penalty: |it| (!it.bid.is_incumbent).into(),
-        reason: "between equal nodes, the owner keeps the VIP",
+        reason: |_| "between equal nodes, the owner keeps the VIP".into(),
     },
-    Rule { penalty: |it| it.lot, reason: "both are equal, and VIPs are spread over such nodes" },
+    Rule { penalty: |it| it.lot, reason: |_| "both are equal, and VIPs are spread over such nodes".into() },
 ];
+
+fn why_unhealthy(place: &Place) -> String {
+    match place.blockage {
+        Some(blockage) if place.service != Service::Dead || place.standing.failure.is_none() => {
+            blockage.to_string()
+        }
+        _ if place.cloud_refuses => "the cloud would not move the VIP there".into(),
+        _ => "a check has failed, so it ranks below all healthy nodes and lesser failures".into(),
+    }
+}
 
 /// G1: a failure with a weight is better than one without, and a bad page better than a service that is down.
 fn severity_penalty(severity: Option<Severity>) -> u64 {
@@ -68,6 +82,10 @@ pub(crate) struct Place {
     pub bid: Offer,
     /// What clients would get there.
     pub service: Service,
+    /// The same, as far as the order may use it. With `strict_health = false`, a check with a weight does not count.
+    pub class: Service,
+    /// G6: false if its release has the earlier order. After [`sort`], false if that of any candidate has.
+    ranks_by_service: bool,
     pub standing: Standing,
     pub blockage: Option<Blockage>,
     /// How badly its checks, ports and links fail. `None`: it is healthy.
@@ -92,6 +110,8 @@ impl Place {
             node,
             bid,
             service: Service::Serves,
+            class: Service::Serves,
+            ranks_by_service: true,
             standing: Standing::default(),
             blockage: None,
             severity: None,
@@ -114,15 +134,56 @@ impl Place {
             place.blockage.map(|why| Severity { is_fatal: why != Blockage::Link, degree: Degree::Page });
         place.severity = fitness.severity(node, place.standing).max(of_ports);
 
-        let answers = fitness.view.of(node).answers_anyway(fitness.config.id);
-        if place.standing.failure == Some(Degree::Down) && !answers {
-            place.service = Service::Dead;
+        let peer = fitness.view.of(node);
+        let degree = place.standing.failure.max(peer.worst_degree(fitness.config));
+        let is_dead = degree == Some(Degree::Down) && !peer.answers_anyway(fitness.config);
+
+        place.class = if is_dead && place.standing.failure.is_some() {
+            Service::Dead
         } else if place.cloud_refuses || place.blockage.is_some_and(|why| why != Blockage::Link) {
-            place.service = Service::Blocked;
+            Service::Blocked
         } else if place.severity.is_some() {
-            place.service = Service::Impaired;
-        }
+            Service::Impaired
+        } else {
+            Service::Serves
+        };
+
+        // G4: a check without a result only counts as passed on the owner.
+        place.service = if is_dead {
+            Service::Dead
+        } else if degree.is_some() || (!bid.is_incumbent && peer.lacks_result(fitness.config)) {
+            place.class.max(Service::Impaired)
+        } else {
+            place.class
+        };
+
+        place.ranks_by_service = peer.ranks_by_service();
         place
+    }
+
+    /// How badly it fails, as the order sees it. Less is better.
+    pub fn health(&self) -> (Service, Option<Severity>) {
+        (self.class, self.severity)
+    }
+
+    /// Whether clients would get more there than from `other`, and all candidates act on that.
+    pub fn serves_better_than(&self, other: &Place) -> bool {
+        self.ranks_by_service && self.service < other.service
+    }
+
+    /// G5: whether this node serves better than `other`, and only ranks after it because of a flaw or hold-down.
+    fn overtakes(&self, other: &Place) -> bool {
+        self.serves_better_than(other) && self.excused().key() < other.excused().key()
+    }
+
+    /// The same place without its flaws and its hold-down.
+    fn excused(mut self) -> Place {
+        self.standing.is_held_down = false;
+        if self.class == Service::Impaired {
+            self.class = Service::Serves;
+            self.severity = None;
+        }
+        self
     }
 
     /// Its effective priority. 0: it is no candidate.
@@ -140,13 +201,35 @@ impl Place {
     }
 
     /// Why this node ranks after `other`.
-    pub(super) fn why_after(&self, other: &Place) -> &'static str {
-        let deciding = RULES.iter().find(|rule| (rule.penalty)(self) != (rule.penalty)(other));
-        deciding.map_or("its ID is greater", |rule| rule.reason)
+    pub(super) fn why_after(&self, other: &Place) -> String {
+        match RULES.iter().find(|rule| (rule.penalty)(self) != (rule.penalty)(other)) {
+            Some(rule) if self.key() > other.key() => (rule.reason)(self),
+            _ => "clients would get less there".into(),
+        }
     }
 }
 
 /// Puts the best place first.
 pub(super) fn sort(places: &mut [Place]) {
+    // G6: two orders could pass the VIP back and forth. In the earlier one, all nodes have the same class.
+    if places
+        .iter()
+        .any(|place| !place.ranks_by_service && (place.bid.priority.is_some() || place.bid.is_incumbent))
+    {
+        for place in &mut *places {
+            place.ranks_by_service = false;
+            place.class = Service::Dead;
+        }
+    }
+
     places.sort_by_cached_key(Place::key);
+
+    // G5: only the operator's own order may keep a failed node first.
+    for at in 0..places.len() {
+        while places[at].service > places[at].class
+            && let Some(better) = places[at..].iter().position(|place| place.overtakes(&places[at]))
+        {
+            places[at..=at + better].rotate_right(1);
+        }
+    }
 }

@@ -6,6 +6,7 @@ use crate::reason::{Handover, number};
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Degree;
+use haclusterd_proto::ranking::Service;
 use std::time::Duration;
 
 /// A healthy owner waits at most this long for the first port tests of a better candidate.
@@ -26,7 +27,9 @@ impl<'a> Switchover<'a> {
     pub fn target(&self) -> Option<NodeId> {
         let own = self.ranking.own();
         let first = self.first_choice()?;
-        if first.node == own.node || first.severity.is_some_and(|severity| severity.degree == Degree::Down) {
+        let serves_better = first.serves_better_than(own);
+        let is_down = first.severity.is_some_and(|severity| severity.degree == Degree::Down);
+        if first.node == own.node || (is_down && !serves_better) {
             return None;
         }
 
@@ -37,7 +40,7 @@ impl<'a> Switchover<'a> {
         }
 
         // A switchover to a node with the same problem would not help, unless an operator has just asked for it.
-        let is_healthier = first.severity.is_none() || first.severity < own.severity;
+        let is_healthier = first.severity.is_none() || first.health() < own.health() || serves_better;
         (is_asked || (is_healthier && self.is_own_fault())).then_some(first.node)
     }
 
@@ -66,28 +69,34 @@ impl<'a> Switchover<'a> {
     /// Whether a candidate that could own the VIP at once would serve it better than this node, which has no priority.
     pub fn has_better_host(&self) -> bool {
         let view = self.fitness.view;
-        let own = match self.ranking.own().severity {
-            Some(severity) if !view.node.health.is_fence_late() => severity,
-            _ => Severity::WORST,
+        let (class, severity) = match self.ranking.own().health() {
+            (class, Some(severity)) if !view.node.health.is_fence_late() => (class, severity),
+            _ => (Service::Dead, Severity::WORST),
         };
 
         view.admits_new_owners()
-            && self.ranking.rivals().any(|rival| rival.severity < Some(own))
-            && (own.degree == Degree::Down || self.is_own_fault())
+            && self
+                .ranking
+                .ahead()
+                .iter()
+                .any(|rival| rival.bid.is_ready && rival.health() < (class, Some(severity)))
+            && (severity.degree == Degree::Down || self.is_own_fault())
     }
 
     /// Whether this node is a candidate, and no other one is healthier. Those that are not ready may be in a moment.
     pub fn is_last_hope(&self) -> bool {
         let own = self.ranking.own();
-        own.bid.priority.is_some() && self.ranking.places().iter().all(|place| place.severity >= own.severity)
+        own.bid.priority.is_some() && self.ranking.ahead().iter().all(|place| place.health() >= own.health())
     }
 
     /// Whether clients that do not reach this node might be served by another one.
     pub fn has_reachable_host(&self) -> bool {
         let Fitness { reachability, facts, view, .. } = &self.fitness;
-        self.ranking
+        let mut answering = self
+            .ranking
             .rivals()
-            .any(|rival| rival.severity.is_none() && reachability.may_help(rival.node, facts, view))
+            .filter(|rival| rival.severity.is_none() || rival.class == Service::Impaired);
+        answering.any(|rival| reachability.may_help(rival.node, facts, view))
     }
 
     /// False if only pages fail on this node, and it is not certain yet that they work on the next owner.
@@ -102,7 +111,7 @@ impl<'a> Switchover<'a> {
         failed.retain(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page));
 
         for rival in self.ranking.rivals() {
-            if rival.severity.is_some() && rival.severity >= self.ranking.own().severity {
+            if rival.severity.is_some() && rival.health() >= self.ranking.own().health() {
                 continue;
             }
 

@@ -1,0 +1,232 @@
+//! The VIP goes where clients get the most, and the verdict and the ranking say what will happen.
+
+use super::edges::one_vip;
+use super::number;
+use super::sites::{PRIVATE, Site};
+use super::verdicts::{command, status};
+use fastrand::Rng;
+use haclusterd_engine::health::{CheckConfig, Initial, Outcome, Subject};
+use haclusterd_engine::{Config, Input};
+use haclusterd_proto::control::NodeCommand;
+use haclusterd_proto::summary::State;
+use haclusterd_sim::connections::Firewall;
+use haclusterd_sim::world::{MS, Plan, SECOND};
+
+/// Checks that can fail while nginx answers, with their weights.
+const FLAWS: [(&str, Subject, i16); 5] = [
+    ("disk", Subject::Other, 0),
+    ("script", Subject::Other, -15),
+    ("backend", Subject::Port, 0),
+    ("cache", Subject::Port, -5),
+    ("uplink", Subject::Network, -15),
+];
+const EARLIER_RELEASE: &str = "0.2.0+1d7c95e";
+
+fn configure(at: usize, config: &mut Config) {
+    config.record.base_priority = 150 - 10 * at as u8;
+    config.checks[0].subjects = vec![Subject::Nginx];
+    for (name, subject, weight) in FLAWS {
+        let check = CheckConfig::new(name, 1, 1, weight);
+        config.checks.push(CheckConfig { subjects: vec![subject], initial: Initial::Up, ..check });
+    }
+}
+
+fn report(site: &mut Site, at: usize, check: &str, outcome: Outcome) {
+    site.world.feed(at, Input::Check { name: check.into(), part: String::new(), outcome });
+}
+
+/// `earlier`: the node that has the earlier release.
+fn site(plan: Plan, earlier: Option<usize>) -> Site {
+    let mut site = Site::new(plan, None, PRIVATE);
+    site.world.adjust = configure;
+    if let Some(at) = earlier {
+        site.world.hosts[at].version = EARLIER_RELEASE;
+    }
+
+    for at in 0..site.world.hosts.len() {
+        site.world.reload(at);
+        for (name, ..) in FLAWS {
+            report(&mut site, at, name, Outcome::Pass);
+        }
+    }
+    site.run(2 * SECOND);
+    site
+}
+
+/// A dead nginx lists no ports, so no port test shows its failure.
+fn kill_nginx(site: &mut Site, at: usize) {
+    site.world.feed(at, Input::Sockets(Vec::new()));
+    site.world.set_health(at, false);
+}
+
+fn hold_down(site: &mut Site, at: usize) {
+    for up in [false, true].repeat(8) {
+        site.world.set_link(at, up);
+        site.run(100 * MS);
+    }
+    site.run(3 * SECOND);
+    assert!(site.world.is_held_down(at));
+}
+
+/// A site with random settings and faults, after it has come to rest.
+fn random_site(seed: u64, is_mixed: bool) -> Site {
+    let mut rng = Rng::with_seed(seed);
+    let nodes = rng.usize(2..=4);
+    let weight = rng.choice([0, -5, -25, -60, 25]).unwrap();
+    let plan = Plan { weight, strict_health: rng.bool(), preempt: rng.u8(..4) > 0, ..one_vip(seed, nodes) };
+    let mut site = site(plan, is_mixed.then_some(seed as usize % nodes));
+
+    for at in (0..nodes).rev() {
+        if at > 0 && rng.u8(..3) == 0 {
+            hold_down(&mut site, at);
+        }
+        if rng.bool() {
+            report(&mut site, at, rng.choice(FLAWS).unwrap().0, Outcome::Certain("broken".into()));
+        }
+    }
+    if rng.u8(..4) == 0 {
+        site.set_firewall([rng.usize(1..nodes)], Firewall::Closed);
+        site.run(15 * SECOND);
+    }
+    for at in (0..nodes).rev() {
+        if rng.usize(..at + 2) == 0 {
+            kill_nginx(&mut site, at);
+        }
+    }
+
+    site.run(20 * SECOND);
+    let moves = site.owners().len();
+    site.stays(8 * SECOND, |site| site.owners().len() == moves);
+    site
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    match number("SIM_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("SIM_SEEDS").unwrap_or(40),
+    }
+}
+
+fn owner(site: &Site) -> usize {
+    *site.owners().last().unwrap()
+}
+
+#[test]
+fn clients_are_served_if_any_node_can_unless_the_weights_say_otherwise() {
+    for seed in seeds() {
+        let site = random_site(seed, false);
+        let (plan, hosts) = (&site.world.plan, &site.world.hosts);
+        let members = status(&site.world, 0).members;
+        let is_served = site.answered_by().is_some();
+
+        for (at, host) in hosts.iter().enumerate() {
+            let own = members[at].priority.unwrap_or(members[at].base_priority);
+            let is_outranked =
+                members[owner(&site)].priority.is_some_and(|priority| priority >= own || !plan.preempt);
+            let is_wanted = !plan.strict_health && is_outranked;
+            let could_serve = host.healthy && host.firewall == Firewall::Open;
+            assert!(is_served || !could_serve || is_wanted, "seed {seed}: n{at} could serve");
+
+            // Without a better node, a closed port is only a doubt.
+            if hosts[owner(&site)].firewall == Firewall::Open {
+                assert_eq!(
+                    status(&site.world, at).summary().state != State::Down,
+                    is_served,
+                    "seed {seed}: n{at}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn vip_comes_to_rest_beside_a_node_of_the_earlier_release() {
+    for seed in seeds() {
+        let site = random_site(seed, true);
+        let order = |at| site.status(at).ranking.iter().map(|rank| rank.node.clone()).collect::<Vec<_>>();
+        for at in 1..site.world.hosts.len() {
+            assert_eq!(order(at), order(0), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn all_that_explain_predicts_moves_the_vip_to_the_next_owner() {
+    let mut tried = [0; 3];
+
+    for seed in seeds() {
+        let mut site = random_site(seed, false);
+        let owner = owner(&site);
+        let vip = site.status(0);
+        let Some(next) = vip.next_owner.as_deref().and_then(|node| vip.rank_of(node)) else { continue };
+
+        if next.preemption.is_some() && seed % 3 > 0 {
+            site.world.adjust = |at, config| {
+                configure(at, config);
+                config.record.base_priority = 1;
+            };
+            site.world.reload(owner);
+            tried[0] += 1;
+        } else if next.is_as_healthy_as_owner {
+            command(&mut site.world, owner, NodeCommand::Standby { on: true, force: false }).unwrap();
+            tried[1] += 1;
+        } else {
+            site.world.power_off(owner);
+            tried[2] += 1;
+        }
+
+        let next: usize = next.node[1..].parse().unwrap();
+        site.until(8 * SECOND, |site| site.owners().last() == Some(&next));
+        assert!(site.world.hosts[next].healthy, "seed {seed}");
+    }
+    assert!(seeds().count() < 40 || !tried.contains(&0), "{tried:?}");
+}
+
+#[test]
+fn flaw_and_hold_down_keep_no_vip_on_a_dead_service() {
+    for (weight, strict_health) in [(0, true), (-20, true), (0, false), (-20, false)] {
+        for has_flaw in [true, false] {
+            let mut site = site(Plan { weight, strict_health, ..one_vip(1, 2) }, None);
+            if has_flaw {
+                report(&mut site, 1, "disk", Outcome::Certain("full".into()));
+            } else {
+                hold_down(&mut site, 1);
+            }
+            site.stays_served_by(0, 3 * SECOND);
+
+            kill_nginx(&mut site, 0);
+            site.until_served_by(1, SECOND);
+            site.stays_served_by(1, 10 * SECOND);
+        }
+    }
+}
+
+#[test]
+fn dead_node_that_the_weights_put_next_is_no_promise() {
+    let mut site = site(Plan { weight: -5, strict_health: false, ..one_vip(1, 3) }, None);
+    kill_nginx(&mut site, 1);
+    site.run(5 * SECOND);
+
+    assert_eq!(site.status(2).next_owner, None);
+    assert!(command(&mut site.world, 0, NodeCommand::Standby { on: true, force: false }).is_err());
+}
+
+#[test]
+fn priorities_and_reasons_are_the_present_ones() {
+    let mut site = site(Plan { preempt: false, ..one_vip(1, 3) }, None);
+    site.set_firewall([2], Firewall::Closed);
+    site.world.adjust = |at, config| {
+        configure(at, config);
+        config.record.base_priority = 50;
+    };
+    assert_eq!(site.status(1).ranking[1].preemption, None);
+
+    site.world.reload(0);
+    site.stays_served_by(0, 8 * SECOND);
+    for at in 0..3 {
+        let vip = site.status(at);
+        assert_eq!(vip.reason, "priority 50 < 140, but not preempted");
+        assert_eq!(vip.priorities, []);
+        assert!(vip.ranking[2].behind_because.as_ref().unwrap().contains("open that port"));
+    }
+}
