@@ -10,7 +10,7 @@ use crate::old_names;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{Health, Member, MemberState, Need, Request, Response, Snapshot, Vip};
 use haclusterd_proto::member::CheckState;
-use haclusterd_proto::ranking::{Rank, Service};
+use haclusterd_proto::ranking::{Preemption, Rank, Service};
 use serde::Serialize;
 use std::path::Path;
 use std::time::Duration;
@@ -105,15 +105,9 @@ pub(in crate::cli) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> Str
     let owner = vip.owner.as_deref().map_or("no known owner".into(), |owner| format!("owned by {owner}"));
     let mut text = format!("{}: {owner}: {}\n", vip.name, table::printable(&vip.reason));
     match &vip.next_owner {
-        Some(next) => text += &format!("next owner: {next}{}\n", takeover_condition(vip, next, members)),
+        Some(next) => text += &format!("next owner: {next}{}\n", takeover_condition(vip, next)),
         None if vip.owner.is_some() => text += &format!("next owner: {}\n", no_next_owner(vip)),
         None => {}
-    }
-    if !vip.blocked.is_empty() {
-        let names = table::printable(&vip.blocked.join(", "));
-        text += &format!(
-            "ranks last: {names}, because a port is closed or a link is down; see `haclusterd status`\n"
-        );
     }
     for (key, value) in status::KEYS {
         text.extend(
@@ -183,15 +177,19 @@ fn no_next_owner(vip: &Vip) -> String {
 }
 
 /// When the next owner takes over, as the end of a sentence. Empty if the VIP has no owner.
-fn takeover_condition(vip: &Vip, next: &str, members: &[Member]) -> String {
+fn takeover_condition(vip: &Vip, next: &str) -> String {
     let Some(owner) = vip.owner.as_deref() else { return String::new() };
-    let priority = |name: &str| priority(vip, members.iter().find(|member| member.name == name)?);
-    // A virtual router has no term, and priorities of its own.
-    let priorities_decide = vip.term > 0 && vip.moved_to.is_none() && place(vip, owner) == place(vip, next);
     let fails = if vip.role.is_some() { "fails or loses the role" } else { "fails" };
-    match (priority(owner), priority(next)) {
-        (Some(own), Some(other)) if own >= other && priorities_decide => {
-            format!(", if {owner} {fails}, goes into standby, or gets a priority below {other}")
+
+    match vip.rank_of(next) {
+        Some(Rank { is_as_healthy_as_owner: false, .. }) => format!(", if {owner} {fails}"),
+        Some(Rank { preemption: Some(Preemption { below, delay_ms }), .. }) => {
+            let mut text =
+                format!(", if {owner} {fails}, goes into standby, or gets a priority below {below}");
+            if *delay_ms > 0 {
+                text += &format!(" for {}", humantime::format_duration(Duration::from_millis(*delay_ms)));
+            }
+            text
         }
         _ => format!(", if {owner} {fails} or goes into standby"),
     }
@@ -227,8 +225,13 @@ fn calculation(vip: &Vip, member: &Member, roles: &[String]) -> Vec<Vec<Cell>> {
         rows.push(cells);
         sum = sum.filter(|_| has_role);
     }
-    let result = priority(vip, member);
+
     let expected = sum.map(|sum| sum.clamp(1, 254));
+    let mut result = priority(vip, member);
+    // A blocked node does not advertise its priority for this VIP.
+    if !member.is_self && result.is_some() && vip.blocked.contains(&member.name) {
+        result = expected.and_then(|sum| sum.try_into().ok());
+    }
     if let Some(result) = result.map(i32::from).filter(|result| Some(*result) != expected) {
         let value = expected.map_or("in".to_owned(), |expected| format!("{:+}", result - expected));
         rows.push(row(
@@ -239,15 +242,13 @@ fn calculation(vip: &Vip, member: &Member, roles: &[String]) -> Vec<Vec<Cell>> {
             "it has its own priority on this node, or its own weights",
         ));
     }
-    let has_failed_check =
-        checks.iter().any(|check| check.health == Health::Failed && !roles.contains(&check.name));
     let value = result.map_or("out".to_owned(), |priority| priority.to_string());
-    rows.push(row("", "= priority", &value, None, &remarks(vip, member, sum, has_failed_check)));
+    rows.push(row("", "= priority", &value, None, &remarks(vip, member, sum)));
     rows
 }
 
 /// What affects the rank of a node, but is not visible in the `sum` of its rows.
-fn remarks(vip: &Vip, member: &Member, sum: Option<i32>, has_failed_check: bool) -> String {
+fn remarks(vip: &Vip, member: &Member, sum: Option<i32>) -> String {
     let is_candidate = priority(vip, member).is_some();
     let mut remarks = Vec::new();
     if !is_candidate && sum.is_some() {
@@ -264,14 +265,6 @@ fn remarks(vip: &Vip, member: &Member, sum: Option<i32>, has_failed_check: bool)
     }
     if is_candidate && let Some(at) = place(vip, &member.name) {
         remarks.push(format!("number {} in prefer, which ranks before priorities", at + 1));
-    }
-    if is_candidate && has_failed_check {
-        remarks.push("a check has failed, so it ranks below all healthy nodes (strict_health)".into());
-    }
-    if member.hold_down_ms.is_some() {
-        let counts_all = vip.checks.is_none() && vip.role.is_none();
-        let unless = if counts_all { "" } else { ", unless a check of another VIP is the cause" };
-        remarks.push(format!("in hold-down, so it ranks below all other healthy nodes{unless}"));
     }
     remarks.join("; ")
 }
@@ -319,7 +312,7 @@ NODE   SOURCE         VALUE  STATE      REASON
 lb1 *  base priority  150
        nginx          +0     saturated  nginx: 512 worker_connections are not enough
        gateway        -20    failed     gateway: no answer within 1s
-       = priority     130               a check has failed, so it ranks below all healthy nodes (strict_health)
+       = priority     130
 lb2    base priority  100
        nginx          out    failed     nginx: process 7 has exited
        = priority     out
@@ -388,19 +381,31 @@ lb3    base priority  100
     }
 
     #[test]
-    fn the_second_line_says_when_the_next_owner_takes_over() {
-        let mut snapshot = sample::three_nodes();
-        let second_line = |snapshot: &Snapshot| {
-            let text = render(&snapshot.vips[0], snapshot, false);
-            text.lines().nth(1).unwrap_or_default().to_owned()
+    fn ranking_says_when_the_next_owner_takes_over() {
+        let first = Rank {
+            node: "lb1".into(),
+            service: Service::Serves,
+            is_ready: true,
+            behind_because: None,
+            is_as_healthy_as_owner: true,
+            preemption: None,
         };
-        let by_priority = "next owner: lb2, if lb1 fails, goes into standby, or gets a priority below 100";
-        assert_eq!(second_line(&snapshot), by_priority);
-        snapshot.vips[0].prefer = vec!["lb1".into()];
-        assert_eq!(second_line(&snapshot), "next owner: lb2, if lb1 fails or goes into standby");
-        snapshot.vips[0].prefer.clear();
-        snapshot.vips[0].moved_to = Some("lb1".into());
-        assert_eq!(second_line(&snapshot), "next owner: lb2, if lb1 fails or goes into standby");
+        let mut second =
+            Rank { node: "lb2".into(), behind_because: Some("any rule".into()), ..first.clone() };
+        let shown = |second: &Rank| {
+            let mut snapshot = sample::three_nodes();
+            snapshot.vips[0].ranking = [first.clone(), second.clone()].into();
+            render(&snapshot.vips[0], &snapshot, false)
+        };
+
+        assert!(shown(&second).contains("next owner: lb2, if lb1 fails or goes into standby\n"));
+        assert!(shown(&second).ends_with("1     lb1   served\n2     lb2   served   after lb1: any rule\n"));
+
+        second.preemption = Some(Preemption { below: 100, delay_ms: 5000 });
+        assert!(shown(&second).contains("fails, goes into standby, or gets a priority below 100 for 5s\n"));
+
+        second.is_as_healthy_as_owner = false;
+        assert!(shown(&second).contains("next owner: lb2, if lb1 fails\n"));
     }
 
     #[test]
