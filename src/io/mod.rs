@@ -11,7 +11,6 @@ pub mod finishing;
 pub mod hooks;
 pub mod host;
 mod old_paths;
-pub(crate) mod patience;
 pub mod sys;
 pub mod vrrp;
 

@@ -3,8 +3,8 @@
 use super::executor::Work;
 use crate::config::Config;
 use crate::engine;
-use crate::io::patience;
 use crate::io::sys::netlink;
+use crate::io::sys::patience;
 use crate::io::vrrp::virtual_macs::InterfaceResult;
 use bytes::Bytes;
 use haclusterd_proto::control::{Forecast, NodeCommand, Snapshot, VoterRequest};

@@ -10,6 +10,7 @@ pub mod local;
 pub mod name_service;
 pub mod neighbor;
 pub mod netlink;
+pub(crate) mod patience;
 pub(super) mod priority;
 pub mod realtime;
 pub mod segment;

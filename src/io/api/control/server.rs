@@ -2,8 +2,8 @@
 //! handler.
 
 use super::{ControlError, MAX_REQUEST, io_error};
-use crate::io::patience;
 use crate::io::sys::connection_limit::{ConnectionLimit, Limits, Slot};
+use crate::io::sys::patience;
 use futures::future::BoxFuture;
 use haclusterd_proto::control::{Request, Response};
 use rustix::fs::{FlockOperation, Mode, fchmod, flock};

@@ -2,8 +2,8 @@
 
 use super::{BROKEN, BUSY, DONE, exporter};
 use crate::io::cluster::identity::{random, tls};
-use crate::io::patience::timeout;
 use crate::io::sys::connection_limit::{ConnectionLimit, Limits, Slot, source_of};
+use crate::io::sys::patience::timeout;
 use futures::future::BoxFuture;
 use haclusterd_proto::document::{Member, ProvenDocument};
 use haclusterd_proto::join::{
