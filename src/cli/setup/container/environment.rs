@@ -1,6 +1,7 @@
 //! The environment variables of a container. All values are checked before anything is done, and all mistakes are reported
 //! together.
 
+use crate::config::secret::Secret;
 use crate::config::{self, Url};
 use haclusterd_proto::{Priority, Role};
 use ipnet::IpNet;
@@ -78,7 +79,7 @@ pub(super) struct Router {
     pub addresses: Vec<IpNet>,
     /// Advert interval in seconds.
     pub interval: i64,
-    pub password: Option<String>,
+    pub password: Option<Secret>,
     pub preempt: bool,
     /// The hosts of the group, possibly with this one.
     pub peers: Vec<IpAddr>,
@@ -193,7 +194,9 @@ impl Reader {
             master: self.take("KEEPALIVED_STATE", state).unwrap_or_default(),
             addresses: addresses.unwrap_or_default(),
             interval: self.take("KEEPALIVED_ADVERT_INT", number(1..=255)).unwrap_or(image.interval),
-            password: own_password.or(image.password.filter(|_| is_ipv4).map(str::to_owned)),
+            password: own_password
+                .or(image.password.filter(|_| is_ipv4).map(str::to_owned))
+                .map(Secret::from),
             preempt: image.preempt,
             peers: self.take("KEEPALIVED_UNICAST_PEERS", peers).unwrap_or_default(),
         }
@@ -320,7 +323,10 @@ mod tests {
     fn each_image_has_its_own_defaults() {
         let router = |variables: &[(&str, &str)]| read(variables).unwrap().router.unwrap();
         let named = router(&[("KEEPALIVED_VIP", "10.0.0.100"), ("KEEPALIVED_ROUTE_ID", "master")]);
-        assert_eq!((named.vrid, named.interval, named.password.as_deref()), (151, 2, Some("1111")));
+        assert_eq!(
+            (named.vrid, named.interval, named.password.as_ref().map(Secret::expose)),
+            (151, 2, Some("1111"))
+        );
         let osixia = router(&[
             ("KEEPALIVED_VIRTUAL_IPS", "#PYTHON2BASH:['10.0.0.100', '10.0.0.101']"),
             ("KEEPALIVED_UNICAST_PEERS", "#PYTHON2BASH:['10.0.0.11','10.0.0.12']"),

@@ -101,7 +101,7 @@ fn router_table(router: &Router) -> Table {
         table.insert("unicast_peers", value(peers));
     }
     if let Some(password) = &router.password {
-        table.insert("password", value(password));
+        table.insert("password", value(password.expose()));
     }
     table
 }
