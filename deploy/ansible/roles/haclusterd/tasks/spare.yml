@@ -13,17 +13,16 @@
   retries: "{{ haclusterd_safe_to_stop_retries | int + 1 }}"
   delay: 1
 
-- name: Rely on the status instead
+- name: Warn that a VIP may lose its owner
   vars:
     haclusterd_answer: "{{ haclusterd_forecast.stdout | default('{}', true) | from_json }}"
   when: not haclusterd_answer.safe_to_stop | default(false)
-  block:
-    - name: Warn that a VIP may lose its owner
-      ansible.builtin.debug:
-        msg: >-
-          WARNING: safe_to_stop is {{ 'false' if 'safe_to_stop' in haclusterd_answer else 'missing' }} in
-          `haclusterd simulate --down {{ haclusterd_name }} -o json`, so a VIP may lose its owner if the daemon does not return.
-          It restarts anyway if `haclusterd status` shows a healthy cluster.
+  ansible.builtin.debug:
+    msg: >-
+      WARNING: safe_to_stop is {{ 'false' if 'safe_to_stop' in haclusterd_answer else 'missing' }} in
+      `haclusterd simulate --down {{ haclusterd_name }} -o json`, so a VIP may lose its owner if the daemon does not return.
+      It restarts anyway if `haclusterd status` shows a healthy cluster.
 
-    - name: Wait until the cluster is healthy
-      ansible.builtin.include_tasks: wait.yml
+# The same test follows the restart. If it fails, no node should have been changed.
+- name: Wait until the cluster is healthy
+  ansible.builtin.include_tasks: wait.yml
