@@ -9,7 +9,7 @@ mod tables;
 mod tests;
 
 use super::write::{line, text_line};
-use super::{ConfigError, key, level};
+use super::{ConfigError, ParsedSettings, key, level};
 use haclusterd_proto::{Level, VipId};
 use std::path::{Path, PathBuf};
 pub use tables::Shared;
@@ -99,11 +99,11 @@ impl Edit {
         !self.new.is_empty() && TIMERS.iter().any(differs)
     }
 
-    /// Applies the edit to the text of the cluster settings. Their comments are kept.
+    /// Applies the edit to the cluster settings. Their comments are kept.
     ///
     /// # Errors
     /// A line for each conflict, with both values, and the remedy.
-    pub fn merge(&self, settings: &str) -> Result<Merged, String> {
+    pub fn merge(&self, settings: &ParsedSettings<'_>) -> Result<Merged, String> {
         if self.old == self.new || self.old.is_empty() && self.new.is_empty() {
             return Ok(Merged::default());
         }
@@ -112,8 +112,8 @@ impl Edit {
                         a VIP: haclusterd vip remove NAME";
             return Ok(Merged { kept: vec![kept.into()], ..Merged::default() });
         }
-        let present = Shared::of_settings(settings).map_err(|error| error.to_string())?;
-        let mut document: DocumentMut = settings.parse().map_err(|error| format!("{error}"))?;
+        let present = Shared::of_parsed(settings).map_err(|error| error.to_string())?;
+        let mut document = super::settle::parse(settings.text())?;
         let mut merger = Merger::default();
         let changes = merger.compare(
             (Place::Cluster, "cluster"),
@@ -126,7 +126,7 @@ impl Edit {
             set_cluster(table.ok_or("[cluster] is not a table")?, &changes, &present.cluster);
         }
         let added =
-            self.merge_vips(&mut merger, &present, &mut document, level::of_settings(settings).level)?;
+            self.merge_vips(&mut merger, &present, &mut document, level::of_parsed(settings).level)?;
         if !merger.conflicts.is_empty() {
             let root = DeTable::parse(&self.text).map_err(|error| error.to_string())?;
             let lines = merger.conflicts.iter().map(|conflict| self.describe(conflict, root.get_ref()));

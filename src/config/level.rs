@@ -1,6 +1,6 @@
 //! The [`Level`] that cluster settings or a cluster document need, and the level of this program.
 
-use super::key;
+use super::{ParsedSettings, key};
 use haclusterd_proto::Level;
 use haclusterd_proto::document::Document;
 use std::sync::LazyLock;
@@ -25,10 +25,20 @@ pub fn own() -> Level {
 
 /// The level that members must have to read these cluster settings. Unknown keys are ignored.
 #[must_use]
-pub fn of_settings(text: &str) -> Need {
+pub fn of_parsed(settings: &ParsedSettings<'_>) -> Need {
     let made_up = MADE_UP_KEY.as_deref().map(|key| (own(), key));
     let new_keys = key::all().filter(|key| key.level() > Level::FIRST).map(|key| (key.level(), key.path()));
-    highest(text, new_keys.chain(made_up))
+    highest(settings, new_keys.chain(made_up))
+}
+
+/// Like [`of_parsed`], for a text that is stored or was received.
+#[must_use]
+pub fn of_settings(text: &str) -> Need {
+    match ParsedSettings::of_text(text) {
+        Ok(settings) => of_parsed(&settings),
+        // No level would help. The document must still be stored, so that a later version can replace it.
+        Err(_) => Need::default(),
+    }
 }
 
 /// The level that members must have to read this cluster document and its settings.
@@ -43,17 +53,10 @@ pub fn of_document(document: &Document) -> Need {
     of_settings
 }
 
-/// The key with the highest level that the text has. `keys` are paths such as `vip.role`, each with its level.
-fn highest<'k>(text: &str, keys: impl Iterator<Item = (Level, &'k str)>) -> Need {
-    let file = text.parse::<toml::Table>().unwrap_or_default();
-    let has = |path: &str| {
-        let Some((table, key)) = path.split_once('.') else { return file.contains_key(path) };
-        match file.get(table) {
-            Some(toml::Value::Array(tables)) => tables.iter().any(|table| table.get(key).is_some()),
-            table => table.is_some_and(|table| table.get(key).is_some()),
-        }
-    };
-    let needs = keys.filter(|(_, key)| has(key)).map(|(level, key)| Need { level, feature: key.into() });
+/// The key with the highest level that the settings have. `keys` are paths such as `vip.role`, each with its level.
+fn highest<'k>(settings: &ParsedSettings<'_>, keys: impl Iterator<Item = (Level, &'k str)>) -> Need {
+    let needs =
+        keys.filter(|(_, key)| settings.has(key)).map(|(level, key)| Need { level, feature: key.into() });
     needs.max().unwrap_or_default()
 }
 
@@ -64,8 +67,10 @@ mod tests {
     #[test]
     fn settings_need_the_highest_level_of_their_keys() {
         let need = |text| {
-            let Need { level, feature } =
-                highest(text, [(Level(3), "cluster.zones"), (Level(4), "vip.checks")].into_iter());
+            let Need { level, feature } = highest(
+                &ParsedSettings::of_text(text).unwrap(),
+                [(Level(3), "cluster.zones"), (Level(4), "vip.checks")].into_iter(),
+            );
             (level.0, feature)
         };
         assert_eq!(need("[cluster]\nprofile = 'lan' # zones\n[[vip]]\nzones = 1"), (1, String::new()));

@@ -36,8 +36,8 @@ pub use cluster::Cluster;
 pub use error::{ConfigError, Fault, Problem, decode, read};
 pub use interfaces::interface_near;
 pub use node::Node;
+pub use parse::parsed::ParsedSettings;
 pub use parse::settled::{cluster_and_vips, counterparts, is_readable};
-pub use parse::shared::checks_of;
 pub(crate) use parse::values::profiles;
 pub use parse::values::{address, as_typed, interface, name, node_address, priority, url, vip_address};
 pub use place::{Address, is_link_local};
@@ -142,7 +142,8 @@ impl Config {
     /// # Errors
     /// The text or the cluster settings have mistakes, or they do not fit together.
     pub fn parse_with(text: &str, path: &Path, settings: Option<&Settings>) -> Result<Config, ConfigError> {
-        parse::config(text, path, settings)
+        let settings = settings.map(ParsedSettings::parse).transpose()?;
+        parse::config(text, path, settings.as_ref())
     }
 
     /// Warnings about a valid configuration, each with a remedy.

@@ -212,7 +212,7 @@ mod tests {
             ("[mail]", "password = S3CR"),
         ] {
             let text = format!("{table}\n{line}\n");
-            let in_settings = settle::without_version(&text).err().unwrap_or_default();
+            let in_settings = settle::Draft::parse(&text).err().unwrap_or_default();
             let errors = format!("{} {in_settings}", parse(&text).unwrap_err());
             assert!(!errors.contains("S3CR"), "{errors}");
         }

@@ -1,13 +1,14 @@
-//! Edits the text of the cluster settings. Comments and formatting are kept.
+//! Edits the cluster settings. Comments and formatting are kept.
 
 mod replacement;
 mod summary;
 
 use super::key::{self, Flag};
-pub use replacement::{keeps_tables, with_kept_tables, without_replaced_timers};
+pub use replacement::{Replacement, keeps_tables};
+use std::fmt;
 pub use summary::summary;
 use toml_edit::visit_mut::{VisitMut, visit_table_like_kv_mut};
-use toml_edit::{DocumentMut, Item, KeyMut, TomlError, Value, value};
+use toml_edit::{ArrayOfTables, DocumentMut, Item, KeyMut, RawString, Table, TomlError, Value};
 
 const VERSION: &str = "version";
 
@@ -21,33 +22,82 @@ pub fn parse(text: &str) -> Result<DocumentMut, String> {
 }
 
 /// Adds the version at the top, so that the text an operator edits names the version it was made from.
-pub fn with_version(text: &str, version: u64) -> Result<String, TomlError> {
-    let text = replacement::with_header(text.trim_start());
-    let mut document: DocumentMut = format!("{VERSION} = 0\n\n{text}").parse()?;
-    document[VERSION] = value(i64::try_from(version).unwrap_or(i64::MAX));
-    Ok(document.to_string())
+pub fn with_version(text: &str, version: u64) -> Result<String, String> {
+    let mut document = parse(text.trim_start())?;
+    document.remove(VERSION);
+
+    let header = replacement::missing_header(text, &document);
+    let version = i64::try_from(version).unwrap_or(i64::MAX);
+    Ok(format!("{VERSION} = {version}\n\n{header}{document}"))
 }
 
-/// Returns the version, if the text names one, and the rest of the text, in which each line keeps its number.
-pub fn without_version(text: &str) -> Result<(Option<u64>, String), String> {
-    let mut document = parse(text)?;
-    let version = document.remove(VERSION).and_then(|version| version.as_integer());
-    Ok((
-        version.and_then(|version| version.try_into().ok()),
-        keeping_line_numbers(text, &document.to_string()),
-    ))
+/// Cluster settings that are being edited. They display as the text to store.
+#[derive(Debug, Clone)]
+pub struct Draft {
+    document: DocumentMut,
 }
 
-/// Begins `rest` with an empty line for each line that was removed from `text`, so that messages name the right lines.
-fn keeping_line_numbers(text: &str, rest: &str) -> String {
-    "\n".repeat(text.lines().count().saturating_sub(rest.lines().count())) + rest
+impl Draft {
+    /// # Errors
+    /// If the text is not TOML.
+    pub fn parse(text: &str) -> Result<Draft, String> {
+        Ok(Draft { document: parse(text)? })
+    }
+
+    /// Adds a `[[vip]]`, as a command has sent it, below all other tables and comments.
+    pub fn add_vip(&mut self, section: &str) {
+        let comments = self.document.trailing().as_str().unwrap_or_default().to_owned();
+        let vips = self.document.entry("vip").or_insert(Item::ArrayOfTables(ArrayOfTables::new()));
+        let (Some(vips), Some(mut vip)) = (vips.as_array_of_tables_mut(), single_vip(section)) else {
+            // It stays as it was sent, so that the check of the new version can name the line of the mistake.
+            self.document.set_trailing(comments + section);
+            return;
+        };
+
+        let prefix = vip.decor().prefix().and_then(RawString::as_str).unwrap_or_default();
+        let prefix = comments + prefix;
+        vip.decor_mut().set_prefix(prefix);
+        vip.set_position(Some(isize::MAX));
+        vips.push(vip);
+        self.document.set_trailing("");
+    }
+
+    /// Removes the keys in `clear` from a `[[vip]]`, and sets `keys`. `index` is the VIP's position, from 0.
+    pub fn set_vip_keys(&mut self, index: usize, keys: &Table, clear: &[String]) {
+        let vip = self.document.get_mut("vip").and_then(|all| all.get_mut(index)?.as_table_like_mut());
+        let Some(vip) = vip else { return };
+
+        for key in clear {
+            vip.remove(key);
+        }
+        for (key, new) in keys {
+            match vip.get_mut(key) {
+                Some(old) => *old = new.clone(),
+                None => drop(vip.insert(key, new.clone())),
+            }
+        }
+    }
+
+    /// `index` is the VIP's position, from 0.
+    pub fn remove_vip(&mut self, index: usize) {
+        remove_vip(&mut self.document, index);
+    }
 }
 
-/// Removes a `[[vip]]`. `index` is its position in the text, from 0.
-pub fn without_vip(text: &str, index: usize) -> Result<String, TomlError> {
-    let mut document: DocumentMut = text.parse()?;
-    remove_vip(&mut document, index);
-    Ok(document.to_string())
+impl fmt::Display for Draft {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.document.fmt(f)
+    }
+}
+
+/// `None`: the text is not just one `[[vip]]`.
+fn single_vip(section: &str) -> Option<Table> {
+    let document = parse(section).ok()?;
+    let vips = document.get("vip")?.as_array_of_tables()?;
+    if document.len() > 1 || vips.len() > 1 || document.trailing().as_str() != Some("") {
+        return None;
+    }
+    vips.get(0).cloned()
 }
 
 pub(super) fn remove_vip(document: &mut DocumentMut, index: usize) {
@@ -58,14 +108,7 @@ pub(super) fn remove_vip(document: &mut DocumentMut, index: usize) {
     }
 }
 
-/// Writes values such as `"500MS"` in the spelling that all releases read. A text with a mistake stays as it is.
-#[must_use]
-pub fn in_plain_spelling(text: &str) -> String {
-    let Ok(mut document) = text.parse::<DocumentMut>() else { return text.into() };
-    Spelling.visit_document_mut(&mut document);
-    document.to_string()
-}
-
+/// Writes values such as `"500MS"` in the spelling that all releases read.
 struct Spelling;
 
 impl VisitMut for Spelling {
@@ -93,25 +136,6 @@ impl VisitMut for Spelling {
     }
 }
 
-/// Removes the keys in `clear` from a `[[vip]]`, and sets those in `keys`, which is TOML. `index` is the VIP's position in
-/// the text, from 0.
-pub fn with_vip_keys(text: &str, index: usize, keys: &str, clear: &[String]) -> Result<String, TomlError> {
-    let mut document: DocumentMut = text.parse()?;
-    let keys: DocumentMut = keys.parse()?;
-    let vip = document.get_mut("vip").and_then(|all| all.get_mut(index)?.as_table_like_mut());
-    let Some(vip) = vip else { return Ok(text.into()) };
-    for key in clear {
-        vip.remove(key);
-    }
-    for (key, new) in keys.iter() {
-        match vip.get_mut(key) {
-            Some(old) => *old = new.clone(),
-            None => drop(vip.insert(key, new.clone())),
-        }
-    }
-    Ok(document.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,7 +146,7 @@ mod tests {
             "[cluster]\nlease = '500MS' # short\n[[vip]]\nname = 'Web '\nfinish = '1s'\ncloud = 'AWS'\n";
         let plain =
             "[cluster]\nlease = \"500ms\" # short\n[[vip]]\nname = \"Web\"\nfinish = '1s'\ncloud = \"aws\"\n";
-        assert_eq!(in_plain_spelling(text), plain);
+        assert_eq!(Replacement::parse(text, None).unwrap().into_text(), plain);
     }
 
     const TEXT: &str =
@@ -132,25 +156,49 @@ mod tests {
     fn version_is_added_and_removed_without_other_changes() {
         let out = with_version(TEXT, 7).unwrap();
         assert!(out.starts_with("version = 7\n"), "{out}");
-        let (version, text) = without_version(&out).unwrap();
-        assert_eq!((version, text.trim_start()), (Some(7), TEXT));
-        assert_eq!(without_version(TEXT).unwrap(), (None, TEXT.into()));
+        for (text, version, empty_lines) in [(&*out, Some(7), "\n\n"), (TEXT, None, "")] {
+            let replacement = Replacement::parse(text, None).unwrap();
+            assert_eq!(replacement.based_on(), version);
+            assert_eq!(replacement.into_text(), format!("{empty_lines}{TEXT}"));
+        }
+    }
+
+    fn edited(text: &str, edit: impl Fn(&mut Draft)) -> String {
+        let mut draft = Draft::parse(text).unwrap();
+        edit(&mut draft);
+        draft.to_string()
+    }
+
+    fn with_vip_keys(text: &str, keys: &str, clear: &[String]) -> String {
+        edited(text, |draft| draft.set_vip_keys(0, &parse(keys).unwrap(), clear))
+    }
+
+    #[test]
+    fn new_vip_comes_below_all_tables_and_comments() {
+        let vip = "\n[[vip]]\nname = 'c' # new\n";
+        assert!(single_vip(vip).is_some());
+
+        for text in ["", TEXT, "[cluster]\n", "[[vip]]\n[[check]]\n[mail]\n\n# end", "vip = []\n"] {
+            for section in [vip, "[[vip", "\n[[vip]]\n[[hook]]\n"] {
+                assert_eq!(edited(text, |draft| draft.add_vip(section)), format!("{text}{section}"));
+            }
+        }
     }
 
     #[test]
     fn setting_keys_of_a_vip_changes_nothing_else() {
-        let text = with_vip_keys(TEXT, 0, "role = \"x\"\nonly = [\"n\"]\n", &[]).unwrap();
+        let text = with_vip_keys(TEXT, "role = \"x\"\nonly = [\"n\"]\n", &[]);
         assert_eq!(text, TEXT.replace("\"a\"\n", "\"a\"\nrole = \"x\"\nonly = [\"n\"]\n"));
-        let text = with_vip_keys(&text, 0, "role = \"y\"\n", &["only".into(), "prefer".into()]).unwrap();
+        let text = with_vip_keys(&text, "role = \"y\"\n", &["only".into(), "prefer".into()]);
         assert_eq!(text, TEXT.replace("\"a\"\n", "\"a\"\nrole = \"y\"\n"));
-        let inline = with_vip_keys("vip = [{ name = \"a\" }]\n", 0, "role = \"x\"\n", &[]).unwrap();
+        let inline = with_vip_keys("vip = [{ name = \"a\" }]\n", "role = \"x\"\n", &[]);
         assert_eq!(inline.parse::<DocumentMut>().unwrap()["vip"][0]["role"].as_str(), Some("x"));
     }
 
     #[test]
     fn removing_a_vip_changes_nothing_else() {
-        let text = without_vip(TEXT, 0).unwrap();
+        let text = edited(TEXT, |draft| draft.remove_vip(0));
         assert_eq!(text, TEXT.replace("[[vip]] # the first\nname = \"a\"\n\n", ""));
-        assert_eq!(without_vip("vip = [{ name = \"a\" }]\n", 0).unwrap(), "vip = []\n");
+        assert_eq!(edited("vip = [{ name = \"a\" }]\n", |draft| draft.remove_vip(0)), "vip = []\n");
     }
 }

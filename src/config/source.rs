@@ -1,7 +1,7 @@
 //! The file that the daemon's configuration comes from: a haclusterd.toml or a keepalived.conf.
 
 use super::keepalived::{self, Node, Tolerated};
-use super::{Config, ConfigError, error};
+use super::{Config, ConfigError, ParsedSettings, error, parse};
 use haclusterd_proto::settings::Settings;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -70,8 +70,18 @@ impl Source {
         text: &str,
         settings: Option<&Settings>,
     ) -> Result<(Config, Vec<String>), ConfigError> {
+        let settings = settings.map(ParsedSettings::parse).transpose()?;
+        self.combine(text, settings.as_ref())
+    }
+
+    /// Like [`Source::parse`], for settings that are already parsed.
+    pub fn combine(
+        &self,
+        text: &str,
+        settings: Option<&ParsedSettings<'_>>,
+    ) -> Result<(Config, Vec<String>), ConfigError> {
         match self {
-            Source::Toml(path) => Config::parse_with(text, path, settings).map(|config| {
+            Source::Toml(path) => parse::config(text, path, settings).map(|config| {
                 let advice = config.advice();
                 (config, advice)
             }),

@@ -3,7 +3,7 @@
 use super::core::engine_config::engine_config;
 use super::error::DaemonError;
 use super::options::Options;
-use super::settings::{Checker, Edited, Reader, Trial, earlier};
+use super::settings::{Checker, Edited, Reader, SettingsChange, Trial, earlier};
 use crate::config::edit::Shared;
 use crate::config::{self, Config, ConfigError, Node, Source};
 use crate::engine::restart::SavedState;
@@ -136,12 +136,10 @@ impl Configured {
     /// # Errors
     /// If a VIP would lose its owner.
     pub fn judge(&self, trial: &Trial) -> Result<(), String> {
-        let (Some(Ok(edited)), Some(present)) = (&self.edited, &self.settings) else {
+        let Some(Ok(edited)) = &self.edited else {
             return self.judge_host_keys(trial);
         };
-        trial
-            .judge(&edited.config, [&present.text, edited.merged.text.as_ref().unwrap_or(&present.text)])
-            .map(drop)
+        trial.judge(&edited.config, &edited.change).map(drop)
     }
 
     /// Like [`Configured::judge`], for the keys that a start applies without asking the cluster.
@@ -149,8 +147,10 @@ impl Configured {
     /// # Errors
     /// If a VIP would lose its owner.
     pub fn judge_host_keys(&self, trial: &Trial) -> Result<(), String> {
-        let present = self.settings.as_ref().map_or("", |settings| &settings.text);
-        if self.file.is_empty() { Ok(()) } else { trial.judge(&self.config, [present; 2]).map(drop) }
+        if self.file.is_empty() {
+            return Ok(());
+        }
+        trial.judge(&self.config, &SettingsChange::default()).map(drop)
     }
 
     /// Why the cluster would refuse the edit of the file, judged by the stored cluster document.

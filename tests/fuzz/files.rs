@@ -2,8 +2,9 @@
 
 use crate::config::edit::Edit;
 use crate::config::keepalived::{Mode, Node, read_text, to_toml};
+use crate::config::settle::{self, Draft, Replacement};
 use crate::config::show::Sources;
-use crate::config::{Config, settle};
+use crate::config::{Config, ParsedSettings};
 use crate::io::checks::nginx::conf;
 use haclusterd_proto::settings::Settings;
 use std::path::Path;
@@ -23,21 +24,26 @@ pub fn configuration(bytes: &[u8]) {
             assert_eq!((&again.vips, &again.cluster), (&config.vips, &config.cluster), "{shared}");
             let _ = Sources::new(&again, &text, &shared).tables();
             let edit = Edit::new("", &[], &text, path).unwrap();
-            assert_eq!(edit.merge(&shared).unwrap().text, None, "what is in force is no change");
-            let _ = edit.merge("");
+            let parsed = ParsedSettings::parse(&settings).unwrap();
+            assert_eq!(edit.merge(&parsed).unwrap().text, None, "what is in force is no change");
+            let _ = edit.merge(&ParsedSettings::of_text("").unwrap());
         }
     }
     // The same text as another member's settings.
     let node = "[node]\nname = 'a'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n";
-    let settings = Settings { version: 1, text: settle::in_plain_spelling(&text) };
+    let draft = Draft::parse(&text).ok();
+    let plain = Replacement::parse(&text, draft.as_ref()).map(Replacement::into_text);
+    let settings = Settings { version: 1, text: plain.unwrap_or_else(|_| text.to_string()) };
     if let Ok(config) = Config::parse_with(node, path, Some(&settings)) {
         let _ = Sources::new(&config, node, &settings.text).tables();
     }
     if let Ok(versioned) = settle::with_version(&text, 7) {
-        assert_eq!(settle::without_version(&versioned).unwrap().0, Some(7));
+        assert_eq!(Replacement::parse(&versioned, None).unwrap().based_on(), Some(7));
     }
-    let _ = settle::without_version(&text);
-    let _ = settle::without_vip(&text, 0);
+    if let Some(mut draft) = draft {
+        draft.remove_vip(0);
+        draft.add_vip(&text);
+    }
 }
 
 /// Converts a keepalived.conf. The result must be a valid haclusterd.toml.

@@ -305,7 +305,10 @@ fn note_kept_tables(text: &str, socket: &Path) {
 /// The names of the checks in the cluster settings.
 fn shared_checks(socket: &Path) -> BTreeSet<String> {
     match control::ask(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT) {
-        Ok(Response::Done(text)) => config::checks_of(&text).into_iter().map(|(name, _)| name).collect(),
+        Ok(Response::Done(text)) => match config::ParsedSettings::of_text(&text) {
+            Ok(settings) => settings.checks().into_iter().map(|(name, _)| name).collect(),
+            Err(_) => BTreeSet::new(),
+        },
         _ => BTreeSet::new(),
     }
 }

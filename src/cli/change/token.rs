@@ -163,8 +163,9 @@ fn create(args: &Create, paths: &Paths) -> Result<String, u8> {
     let nginx = config.checks.iter().any(|check| matches!(check.kind, Kind::Nginx(_)))
         || members.iter().flat_map(|member| &member.checks).any(|check| check.name == "nginx");
     // The new node gets the checks of the cluster settings anyway.
-    let shared = state::load_settings(&paths.state_dir)
-        .is_some_and(|settings| config::checks_of(&settings.text).iter().any(|(_, kind)| kind == "nginx"));
+    let shared = state::load_settings(&paths.state_dir).is_some_and(|settings| {
+        config::ParsedSettings::of_text(&settings.text).is_ok_and(|parsed| parsed.has_check_of_kind("nginx"))
+    });
     Ok(instructions(args, &token, config.node.listen, nginx && !shared)
         + advice(*role, &config.cluster.managed_from))
 }

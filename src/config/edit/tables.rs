@@ -1,9 +1,10 @@
 //! `[cluster]` and `[[vip]]` with each value in one spelling, so that texts can be compared.
 
+use crate::config::error::Problems;
 use crate::config::key::{self, Flag, KeySpec, Scope};
-use crate::config::parse::settled::cluster_and_vips;
+use crate::config::parse::{parsed, settled, syntax};
 use crate::config::write::shared_vip;
-use crate::config::{Address, Cluster, ConfigError, Vip, place};
+use crate::config::{Address, Cluster, ConfigError, ParsedSettings, Vip, place};
 use haclusterd_proto::VipId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -54,8 +55,17 @@ impl Shared {
     /// # Errors
     /// If they have mistakes.
     pub fn of_file(text: &str, path: &Path) -> Result<Shared, ConfigError> {
-        let (cluster, vips) = cluster_and_vips(text, path)?;
-        let file: toml::Table = text.parse().unwrap_or_default();
+        let root = syntax(text, path)?;
+        let (cluster, vips) = settled::shared_tables(&root, Problems::new(text, path))?;
+        Ok(Shared::new(&cluster, &vips, &parsed::plain_table(&root)))
+    }
+
+    pub(super) fn of_parsed(settings: &ParsedSettings<'_>) -> Result<Shared, ConfigError> {
+        let (cluster, vips) = settings.cluster_and_vips()?;
+        Ok(Shared::new(&cluster, &vips, &settings.values()))
+    }
+
+    fn new(cluster: &Cluster, vips: &[Vip], file: &toml::Table) -> Shared {
         let written = file.get("vip").and_then(Value::as_array).into_iter().flatten();
         let vip = |(vip, written): (&Vip, &Value)| SharedVip {
             id: vip.id,
@@ -81,13 +91,13 @@ impl Shared {
             table: Table::of_vip(vip, Some(written)),
             text: shared_vip(vip),
         };
-        Ok(Shared {
+        Shared {
             has_cluster: file.contains_key("cluster"),
-            cluster: Table::of_cluster(&cluster, file.get("cluster")),
+            cluster: Table::of_cluster(cluster, file.get("cluster")),
             routers: file.get("vrrp").and_then(Value::as_array).into_iter().flatten().map(id_of).collect(),
             positions: vips.iter().enumerate().map(|(at, vip)| (vip.id, at)).collect(),
             vips: vips.iter().zip(written).map(vip).collect(),
-        })
+        }
     }
 
     /// Reads the cluster settings.
@@ -95,7 +105,7 @@ impl Shared {
     /// # Errors
     /// If this release cannot read them.
     pub fn of_settings(text: &str) -> Result<Shared, ConfigError> {
-        Shared::of_file(text, Path::new("cluster settings"))
+        Shared::of_parsed(&ParsedSettings::of_text(text)?)
     }
 
     /// A text with only the shared keys of a file, for [`Shared::of_file`]. It has no secrets.

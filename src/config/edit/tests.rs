@@ -11,7 +11,7 @@ fn shared(text: &str) -> Shared {
 fn merge(old: &str, new: &str, settings: &str) -> Result<Merged, String> {
     Edit::new(&Shared::extract(old), &shared(old).only_for_host(), new, Path::new("h.toml"))
         .unwrap()
-        .merge(settings)
+        .merge(&ParsedSettings::of_text(settings).unwrap())
 }
 
 /// Asserts that the edit gives settings with the values of `expected`.

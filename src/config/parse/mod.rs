@@ -3,6 +3,7 @@
 mod check;
 pub(in crate::config) mod hmac;
 pub mod hooks;
+pub(super) mod parsed;
 pub mod placement;
 pub mod routing;
 pub mod section;
@@ -23,12 +24,11 @@ use super::{Announce, Config, Node, Vip, Web, cluster, node, vip};
 use haclusterd_proto::Role;
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{MAX_ADDRESSES, MAX_VIPS};
-use haclusterd_proto::settings::Settings;
+use parsed::ParsedSettings;
 use section::Section;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
-use toml::Spanned;
 use toml::de::DeTable;
 
 /// Maximum number of addresses of a node, in all `[[vip]]` and `[[vrrp]]` together. The fence guards four times as many,
@@ -40,10 +40,14 @@ const _: () = assert!(MAX_NODE_ADDRESSES <= MAX_ADDRESSES);
 const MAX_CLOUD_ADDRESSES: usize = 64;
 
 /// See [`Config::parse_with`].
-pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> Result<Config, ConfigError> {
+pub(super) fn config(
+    source: &str,
+    path: &Path,
+    settings: Option<&ParsedSettings<'_>>,
+) -> Result<Config, ConfigError> {
     let mut problems = Problems::new(source, path);
-    let Some(root) = document(source, &mut problems) else { return problems.into_result(None) };
-    let mut file = Section::of_file(root.get_ref());
+    let root = syntax(source, path)?;
+    let mut file = Section::of_file(&root);
     let node = node::read(&mut file.table(&mut problems, key::root::NODE), &mut problems);
     let mut cluster = cluster::read(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
     let mut seen = node.as_ref().map(Seen::new).unwrap_or_default();
@@ -57,7 +61,7 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
     let routers = vrrp::routers(&mut file, &mut problems, node.as_ref(), &mut seen);
     let is_member = node.as_ref().is_some_and(|node| node.role == Role::Member);
     let needs_bgp = is_member && vips.iter().any(|vip| vip.announce == Announce::Bgp);
-    let (merged, lacks) = shared::merge(root.get_ref(), &shared_tables, !is_member);
+    let (merged, lacks) = shared::merge(&root, &shared_tables, !is_member);
     let mut merged = Section::of_file(&merged);
     // These are read from `merged`.
     for table in key::root::ALL.iter().filter(|table| table.scope() == Scope::HostOverrides) {
@@ -70,8 +74,7 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
     }
     let checks = check::checks(&mut merged, &mut problems, needs_bgp);
     // A check of the cluster settings may be left out on this node.
-    let shared_checks =
-        settings.filter(|_| !seen.tracked.is_empty()).map(|settings| shared::checks_of(&settings.text));
+    let shared_checks = settings.filter(|_| !seen.tracked.is_empty()).map(ParsedSettings::checks);
     seen.tracked.retain(|(_, name)| !shared_checks.iter().flatten().any(|(shared, _)| shared == name));
     track::report_unknown(&mut problems, &seen.tracked, &checks);
     let groups = hooks::groups(&mut file, &mut problems);
@@ -104,7 +107,7 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
         hooks,
         mail,
         web,
-        settings: settings.map_or(0, |settings| settings.version),
+        settings: settings.map_or(0, ParsedSettings::version),
         lacks,
         withheld,
         later: None,
@@ -112,14 +115,18 @@ pub(super) fn config(source: &str, path: &Path, settings: Option<&Settings>) -> 
     problems.into_result(config)
 }
 
-/// Parses TOML. `None`: the syntax is wrong, which is reported.
-fn document<'t>(text: &'t str, problems: &mut Problems<'_>) -> Option<Spanned<DeTable<'t>>> {
-    let report = |error: toml::de::Error| {
-        let at = error.span().map_or(0, |span| span.start);
-        let fault = Fault::new(error.message().to_owned(), "correct the TOML syntax of this line");
-        problems.add(at, "syntax", fault);
+/// Parses TOML. `path` only appears in the error.
+pub(super) fn syntax<'t>(text: &'t str, path: &Path) -> Result<DeTable<'t>, ConfigError> {
+    let error = match DeTable::parse(text) {
+        Ok(root) => return Ok(root.into_inner()),
+        Err(error) => error,
     };
-    DeTable::parse(text).map_err(report).ok()
+
+    let at = error.span().map_or(0, |span| span.start);
+    let fault = Fault::new(error.message().to_owned(), "correct the TOML syntax of this line");
+    let mut problems = Problems::new(text, path);
+    problems.add(at, "syntax", fault);
+    problems.into_result(None)
 }
 
 fn web(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Web> {

@@ -1,6 +1,7 @@
 //! Reads the cluster settings for one node.
 
-use super::{Problems, Section, Seen, check, document, hooks, routing, shared, vips};
+use super::parsed::{self, ParsedSettings};
+use super::{Problems, Section, Seen, check, hooks, routing, shared, syntax, vips};
 use crate::config::hooks::Notify;
 use crate::config::node::any_node;
 use crate::config::vip::keep_local_keys;
@@ -8,7 +9,7 @@ use crate::config::{Cluster, ConfigError, Node, Vip, cluster, key};
 use haclusterd_proto::VipId;
 use haclusterd_proto::settings::Settings;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use toml::de::DeTable;
 
 pub(super) struct ClusterSettings<'t> {
@@ -24,16 +25,14 @@ pub(super) struct ClusterSettings<'t> {
 /// Parses the cluster settings for this node. `own` are the VIPs of its file: they set the interfaces, labels, priorities,
 /// routes, rules and notifications on this host. `programs`: the directory of the programs that the settings may name.
 pub(super) fn read<'t>(
-    settings: &'t Settings,
+    settings: &ParsedSettings<'t>,
     node: &Node,
     own: &[Vip],
     programs: &Path,
 ) -> Result<ClusterSettings<'t>, ConfigError> {
-    // Stands in the place of a file name in messages.
-    let path = PathBuf::from(format!("cluster settings (version {})", settings.version));
-    let mut problems = Problems::new(&settings.text, &path);
-    let Some(root) = document(&settings.text, &mut problems) else { return problems.into_result(None) };
-    let mut tables = root.into_inner();
+    let path = parsed::label(settings.version());
+    let mut problems = Problems::new(settings.text(), &path);
+    let mut tables = settings.root().clone();
     shared::restrict(&mut tables, &mut problems, node.listen.ip(), programs);
     if problems.exist() {
         return problems.into_result(None);
@@ -70,7 +69,8 @@ pub(super) fn read<'t>(
 /// Returns true if this release understands the cluster settings. They may still not fit a node's own file.
 #[must_use]
 pub fn is_readable(settings: &Settings) -> bool {
-    read(settings, &any_node(), &[], Path::new("/")).is_ok()
+    let Ok(settings) = ParsedSettings::parse(settings) else { return false };
+    read(&settings, &any_node(), &[], Path::new("/")).is_ok()
 }
 
 /// Parses only `[cluster]` and `[[vip]]` of a file or of the cluster settings. `path` only appears in messages.
@@ -78,9 +78,15 @@ pub fn is_readable(settings: &Settings) -> bool {
 /// # Errors
 /// If these tables have mistakes.
 pub fn cluster_and_vips(text: &str, path: &Path) -> Result<(Cluster, Vec<Vip>), ConfigError> {
-    let mut problems = Problems::new(text, path);
-    let Some(root) = document(text, &mut problems) else { return problems.into_result(None) };
-    let mut file = Section::of_file(root.get_ref());
+    shared_tables(&syntax(text, path)?, Problems::new(text, path))
+}
+
+/// Like [`cluster_and_vips`], for a text that is already parsed.
+pub(in crate::config) fn shared_tables<'t>(
+    root: &'t DeTable<'t>,
+    mut problems: Problems<'_>,
+) -> Result<(Cluster, Vec<Vip>), ConfigError> {
+    let mut file = Section::of_file(root);
     let cluster = cluster::read(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
     let vips = vips(&mut file, &mut problems, Some(&any_node()), &mut Seen::default());
     problems.into_result(cluster.map(|cluster| (cluster, vips)))

@@ -129,13 +129,6 @@ fn target(text: &str) -> Option<IpAddr> {
     address.ok().map(|address| address.ip())
 }
 
-/// The name and kind of each check in cluster settings.
-#[must_use]
-pub fn checks_of(settings: &str) -> Vec<(String, String)> {
-    let Ok(mut root) = DeTable::parse(settings) else { return Vec::new() };
-    tables_mut(root.get_mut(), "check").map(|check| (name_of(check), word(check, "kind"))).collect()
-}
-
 /// The checks, hooks and mail that are in force on a node, and a warning for each one that it cannot run.
 ///
 /// A table of the file overrides the one with its name in the cluster settings: see [`inherited_keys`].
@@ -293,13 +286,13 @@ fn tables_mut<'a, 't>(root: &'a mut DeTable<'t>, name: &str) -> impl Iterator<It
 }
 
 /// The name of a check or hook.
-fn name_of(table: &DeTable<'_>) -> String {
+pub(super) fn name_of(table: &DeTable<'_>) -> String {
     let name = table.get("name").and_then(|name| name.get_ref().as_str());
     name.map_or_else(|| word(table, "kind"), |name| name.trim().to_owned())
 }
 
 /// The value of a key in lower case. Empty if it is missing.
-fn word(table: &DeTable<'_>, key: &str) -> String {
+pub(super) fn word(table: &DeTable<'_>, key: &str) -> String {
     table.get(key).and_then(|value| value.get_ref().as_str()).unwrap_or_default().trim().to_ascii_lowercase()
 }
 

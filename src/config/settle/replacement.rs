@@ -3,44 +3,93 @@
 //! In a03b87d, the settings only had `[cluster]` and `[[vip]]`. A file for that release says nothing about checks, hooks and
 //! mail, so it keeps them. A text from `settings show` lacks them on purpose, and is recognized by [`SETTINGS_HEADER`].
 
-use super::keeping_line_numbers;
+use super::{Draft, Spelling, VERSION, parse};
 use crate::config::SETTINGS_HEADER;
+use crate::config::edit::TIMERS;
 use crate::config::key::{self, Scope};
+use toml_edit::visit_mut::VisitMut;
 use toml_edit::{DocumentMut, Item};
+
+/// An operator's text that is to replace the cluster settings.
+#[derive(Debug)]
+pub struct Replacement {
+    document: DocumentMut,
+    based_on: Option<u64>,
+    /// The number of lines before any key was removed.
+    lines: usize,
+}
+
+impl Replacement {
+    /// `present`: the settings that it replaces. `None`: they cannot be read, so nothing of them is kept.
+    ///
+    /// # Errors
+    /// If the text is not TOML.
+    pub fn parse(text: &str, present: Option<&Draft>) -> Result<Replacement, String> {
+        let mut document = parse(text)?;
+        let mut lines = text.lines().count();
+
+        if let Some(Draft { document: present }) = present {
+            if is_partial(text, &document) && has_optional_tables(present) {
+                let whole = with_kept_tables(present, text);
+                document = parse(&whole)?;
+                lines = whole.lines().count();
+            }
+            remove_replaced_timers(present, &mut document);
+        }
+
+        let version = document.remove(VERSION).and_then(|version| version.as_integer());
+        let based_on = version.and_then(|version| version.try_into().ok());
+        Ok(Replacement { document, based_on, lines })
+    }
+
+    /// The version that the text names.
+    #[must_use]
+    pub fn based_on(&self) -> Option<u64> {
+        self.based_on
+    }
+
+    /// The text to store. It begins with an empty line for each removed one, so that errors name the operator's lines.
+    #[must_use]
+    pub fn into_text(mut self) -> String {
+        let removed = self.lines.saturating_sub(self.document.to_string().lines().count());
+        Spelling.visit_document_mut(&mut self.document);
+        format!("{}{}", "\n".repeat(removed), self.document)
+    }
+}
 
 /// Whether this top-level key is `check`, `hook` or `mail`.
 fn is_optional(name: &str) -> bool {
     key::scope_in(key::root::ALL, name) == Some(Scope::HostOverrides)
 }
 
-fn has_optional_tables(text: &str) -> bool {
-    text.parse::<toml::Table>().is_ok_and(|tables| tables.keys().any(|name| is_optional(name)))
+fn has_optional_tables(document: &DocumentMut) -> bool {
+    document.iter().any(|(name, _)| is_optional(name))
 }
 
 fn has_header(text: &str) -> bool {
     text.contains(SETTINGS_HEADER.trim_end())
 }
 
-/// Adds the header, if it is required to remove tables from these settings.
-pub(super) fn with_header(settings: &str) -> String {
-    let header = if has_optional_tables(settings) && !has_header(settings) { SETTINGS_HEADER } else { "" };
-    format!("{header}{settings}")
+/// Whether the text says nothing about checks, hooks and mail.
+fn is_partial(text: &str, document: &DocumentMut) -> bool {
+    !has_header(text) && !has_optional_tables(document)
+}
+
+/// The header, if these settings lack it and it is required to remove tables from them.
+pub(super) fn missing_header(text: &str, document: &DocumentMut) -> &'static str {
+    if has_optional_tables(document) && !has_header(text) { SETTINGS_HEADER } else { "" }
 }
 
 /// Whether the `present` settings have checks, hooks or mail that stay although `text` lacks them.
 #[must_use]
 pub fn keeps_tables(present: &str, text: &str) -> bool {
-    let is_toml = text.parse::<toml::Table>().is_ok();
-    is_toml && !has_header(text) && !has_optional_tables(text) && has_optional_tables(present)
+    let (Ok(present), Ok(document)) = (parse(present), parse(text)) else { return false };
+    is_partial(text, &document) && has_optional_tables(&present)
 }
 
 /// Adds the checks, hooks and mail of the `present` settings to a text that [keeps](keeps_tables) them.
-#[must_use]
-pub fn with_kept_tables(present: &str, text: &str) -> String {
-    if !keeps_tables(present, text) {
-        return text.into();
-    }
-    let mut sections: DocumentMut = present.parse().unwrap_or_default();
+fn with_kept_tables(present: &DocumentMut, text: &str) -> String {
+    let mut sections = present.clone();
     sections.set_trailing("");
     // A table such as `mail = { … }` must precede the first section.
     let mut inline = sections.clone();
@@ -53,23 +102,24 @@ fn is_section(item: &Item) -> bool {
     item.is_array_of_tables() || item.as_table().is_some_and(|table| !table.is_dotted())
 }
 
-/// Lets `profile` replace the timers that `text` has unchanged from the `present` settings. No release reads both together.
-#[must_use]
-pub fn without_replaced_timers(present: &str, text: &str) -> String {
-    let (Ok(present), Ok(mut next)) = (present.parse::<DocumentMut>(), text.parse::<DocumentMut>()) else {
-        return text.into();
-    };
-    let cluster = next.get_mut("cluster").and_then(Item::as_table_like_mut);
-    let Some(cluster) = cluster.filter(|cluster| cluster.contains_key(key::cluster::PROFILE.name())) else {
-        return text.into();
-    };
-    for timer in [key::cluster::ADVERT_INTERVAL.name(), key::cluster::LEASE.name()] {
+/// Lets `profile` replace the timers that `next` has unchanged from the `present` settings. No release reads both together.
+fn remove_replaced_timers(present: &DocumentMut, next: &mut DocumentMut) {
+    let Some(cluster) = next.get_mut("cluster").and_then(Item::as_table_like_mut) else { return };
+    if !cluster.contains_key(key::cluster::PROFILE.name()) {
+        return;
+    }
+
+    for timer in TIMERS {
+        let Some(new) = cluster.get(timer) else { continue };
         let old = present.get("cluster").and_then(|cluster| cluster.get(timer)?.as_str());
-        if cluster.remove(timer).is_some_and(|new| old.is_none() || new.as_str() != old) {
-            return text.into();
+        if old.is_none() || new.as_str() != old {
+            return;
         }
     }
-    keeping_line_numbers(text, &next.to_string())
+
+    for timer in TIMERS {
+        cluster.remove(timer);
+    }
 }
 
 #[cfg(test)]
@@ -81,14 +131,18 @@ mod tests {
     const VIP: &str = "[[vip]]\naddresses = ['10.0.0.9']\n";
     const TABLES: &str = "\n# ours\n[[check]]\nkind = 'nginx'\n[[hook]]\nname = 'a'\n[mail]\nto = 'a@b'\n";
 
+    fn replaced(present: &str, text: &str) -> String {
+        Replacement::parse(text, Some(&Draft::parse(present).unwrap())).unwrap().into_text()
+    }
+
     #[test]
     fn file_with_only_cluster_and_vips_keeps_the_other_tables() {
         let present = format!("{SETTINGS_HEADER}[cluster]\n{TABLES}{VIP}");
         for text in [VIP.to_owned(), format!("version = 4\n[cluster]\n{VIP}")] {
-            assert_eq!(with_kept_tables(&present, text.trim_end()), text + TABLES);
+            assert_eq!(replaced(&present, text.trim_end()), text.replace("version = 4", "") + TABLES);
         }
         let inline = format!("check = [{{ kind = 'nginx' }}]\nmail.to = 'a@b'\n{VIP}");
-        assert_eq!(with_kept_tables(&inline, VIP), inline);
+        assert_eq!(replaced(&inline, VIP), inline);
     }
 
     #[test]
@@ -99,7 +153,7 @@ mod tests {
             assert_eq!(shown, format!("version = 4\n\n{SETTINGS_HEADER}{VIP}{TABLES}"));
             for text in [shown.replace(TABLES, ""), format!("{VIP}[[hook]]\n"), format!("check = []\n{VIP}")]
             {
-                assert_eq!(with_kept_tables(&present, &text), text);
+                assert_eq!(replaced(&present, &text), text.replace("version = 4", ""));
             }
         }
     }
@@ -108,7 +162,7 @@ mod tests {
     fn profile_only_replaces_timers_that_were_not_edited() {
         let present = "[cluster]\nadvert_interval = '50ms'\nlease = '500ms'\n";
         let lease = |text: &str| {
-            let read = cluster_and_vips(&without_replaced_timers(present, text), "s".as_ref());
+            let read = cluster_and_vips(&replaced(present, text), "s".as_ref());
             read.map(|(cluster, _)| cluster.timers.lease.as_millis()).map_err(|error| error.to_string())
         };
         let fast = format!("{present}profile = 'fast'\n");

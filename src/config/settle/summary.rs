@@ -1,6 +1,6 @@
 //! Describes a change of the cluster settings in one line, for `settings history` and the events.
 
-use crate::config::key;
+use crate::config::{ParsedSettings, key};
 use toml::{Table, Value};
 
 /// One table of the settings.
@@ -12,7 +12,7 @@ struct Section {
 
 /// Lists the tables and keys that differ. Removed keys come last, because a long line is cut off.
 #[must_use]
-pub fn summary(old: &str, new: &str) -> String {
+pub fn summary(old: &ParsedSettings<'_>, new: &ParsedSettings<'_>) -> String {
     let mut old = sections(old);
     let (mut tables, mut values, mut removed_keys) = (Vec::new(), Vec::new(), Vec::new());
     for new in sections(new) {
@@ -42,8 +42,8 @@ pub fn summary(old: &str, new: &str) -> String {
     if all.is_empty() { "no value changed".into() } else { all.join("; ") }
 }
 
-fn sections(text: &str) -> Vec<Section> {
-    let mut root: Table = text.parse().unwrap_or_default();
+fn sections(settings: &ParsedSettings<'_>) -> Vec<Section> {
+    let mut root = settings.values();
     root.entry("cluster").or_insert(Table::new().into());
     let mut all = Vec::new();
     for (kind, value) in &root {
@@ -91,7 +91,9 @@ mod tests {
             ("'nginx'", "'nginx'\nurl = 'http://127.0.0.1/secret'", "check nginx: url changed"),
             ("false", "false # why", "no value changed"),
         ] {
-            assert_eq!(summary(old, &old.replace(from, to)), expected);
+            let new = old.replace(from, to);
+            let [old, new] = [old, &new].map(|text| ParsedSettings::of_text(text).unwrap());
+            assert_eq!(summary(&old, &new), expected);
         }
     }
 }

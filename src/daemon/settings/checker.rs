@@ -2,9 +2,10 @@
 
 use super::earlier;
 use super::reader::Reader;
-use super::trial::Trial;
+use super::trial::{SettingsChange, Trial};
 use crate::config::edit::Edit;
-use crate::config::{Address, Config, Vip, key, settle};
+use crate::config::settle::{Draft, Replacement};
+use crate::config::{Address, Config, ParsedSettings, Vip, key};
 use crate::daemon::cluster::cluster_document::messages::is_short_enough;
 use crate::engine::membership;
 use crate::io::sys::local;
@@ -13,6 +14,7 @@ use haclusterd_proto::control::SettingsRequest;
 use haclusterd_proto::document::Document;
 use haclusterd_proto::settings::Settings;
 use std::net::IpAddr;
+use toml_edit::DocumentMut;
 
 /// What is needed to check new settings on this node.
 #[derive(Clone)]
@@ -26,8 +28,8 @@ pub(in crate::daemon) struct Checker {
 
 impl Checker {
     /// This node's configuration, as it would be with these cluster settings.
-    fn config(&self, settings: Option<&Settings>) -> Result<Config, String> {
-        self.reader.parse(&self.file, settings).map(|(config, _)| config).map_err(|error| error.to_string())
+    fn config(&self, settings: Option<&ParsedSettings<'_>>) -> Result<Config, String> {
+        self.reader.combine(&self.file, settings).map(|(config, _)| config).map_err(|error| error.to_string())
     }
 
     /// The text of the present settings. If the cluster has none yet, they are made from this node's configuration.
@@ -45,36 +47,27 @@ impl Checker {
         request: &SettingsRequest,
         trial: &Trial,
     ) -> Result<(Document, Vec<String>), String> {
-        let version = document.settings.version;
-        let base = self.base_text(document)?;
-        let present = self.present(document);
-        let text = match request {
-            SettingsRequest::Show => base,
-            SettingsRequest::Undo { from, .. } if *from != version => {
-                return Err("the settings have changed meanwhile; see `haclusterd settings history`".into());
-            }
-            SettingsRequest::Undo { text, .. } => text.clone(),
-            SettingsRequest::Apply { text } => settle::in_plain_spelling(&checked_text(
-                &settle::without_replaced_timers(&base, &settle::with_kept_tables(&base, text)),
-                version,
-                earlier::is_made_by_init(&document.settings),
-            )?),
-            SettingsRequest::Add { section } => base + section,
-            SettingsRequest::Set { name, keys, clear } => {
-                set_vip(&base, &present.clone()?, name, keys, clear)?
-            }
-            SettingsRequest::Remove { name } => {
-                let at = find_vip(&present.clone()?, name)?;
-                settle::without_vip(&base, at).map_err(|error| error.to_string())?
-            }
+        // Settings that cannot be read, or do not fit this node, can still be replaced.
+        let before = parse(&document.settings);
+        let present = match &before {
+            Ok(before) => self.present(before),
+            Err(error) => Err(error.clone()),
         };
-        if !matches!(request, SettingsRequest::Undo { .. }) {
-            earlier::refuse_new_programs(&document.settings.text, &text)?;
+        let before = before.ok();
+
+        let text = self.next_text(document, request, present.as_ref())?;
+        let settings = Settings { version: document.settings.version + 1, text };
+        let after = parse(&settings)?;
+
+        let is_undo = matches!(request, SettingsRequest::Undo { .. });
+        if !is_undo {
+            earlier::refuse_new_programs(before.as_ref(), &after)?;
         }
-        let (next, new) = self.with_settings(document, text)?;
-        if !matches!(request, SettingsRequest::Undo { .. }) {
+        let (next, new) = self.with_settings(document, &after)?;
+        if !is_undo {
             check_node_names(&new, present.as_ref().ok(), document)?;
         }
+
         let had_no_vip = present.as_ref().is_ok_and(|config| config.vips.is_empty());
         if matches!(request, SettingsRequest::Apply { .. }) && new.vips.is_empty() && !had_no_vip {
             return Err(
@@ -83,10 +76,50 @@ impl Checker {
                     .into(),
             );
         }
-        let mut warnings = trial.judge(&new, [&document.settings.text, &next.settings.text])?;
+
+        let mut warnings = trial.judge(&new, &SettingsChange::new(before.as_ref(), &after))?;
         let known = present.map(|config| self.remarks(&config)).unwrap_or_default();
         warnings.extend(self.remarks(&new).into_iter().filter(|remark| !known.contains(remark)));
         Ok((next, warnings))
+    }
+
+    /// The text of the version that the request asks for. `present`: this node's configuration before it.
+    fn next_text(
+        &self,
+        document: &Document,
+        request: &SettingsRequest,
+        present: Result<&Config, &String>,
+    ) -> Result<String, String> {
+        let version = document.settings.version;
+        let base = self.base_text(document)?;
+
+        match request {
+            SettingsRequest::Show => Ok(base),
+            SettingsRequest::Undo { from, .. } if *from != version => {
+                Err("the settings have changed meanwhile; see `haclusterd settings history`".into())
+            }
+            SettingsRequest::Undo { text, .. } => Ok(text.clone()),
+            SettingsRequest::Apply { text } => {
+                let replacement = Replacement::parse(text, Draft::parse(&base).ok().as_ref())?;
+                check_version(replacement.based_on(), version, earlier::is_made_by_init(&document.settings))?;
+                Ok(replacement.into_text())
+            }
+            SettingsRequest::Add { section } => {
+                let mut draft = Draft::parse(&base)?;
+                draft.add_vip(section);
+                Ok(draft.to_string())
+            }
+            SettingsRequest::Set { name, keys, clear } => {
+                let mut draft = Draft::parse(&base)?;
+                set_vip(&mut draft, present?, name, keys, clear)?;
+                Ok(draft.to_string())
+            }
+            SettingsRequest::Remove { name } => {
+                let mut draft = Draft::parse(&base)?;
+                draft.remove_vip(find_vip(present?, name)?);
+                Ok(draft.to_string())
+            }
+        }
     }
 
     /// What `haclusterd check` says about a valid configuration.
@@ -102,37 +135,47 @@ impl Checker {
 
     /// The document after an edit of this node's file. `None`: it already has the edit.
     pub fn change_by_file(&self, document: &Document, edit: &Edit) -> Result<Option<Document>, String> {
-        let Some(text) = edit.merge(&document.settings.text)?.text else { return Ok(None) };
-        let (next, new) = self.with_settings(document, text)?;
+        let before = parse(&document.settings)?;
+        let Some(text) = edit.merge(&before)?.text else { return Ok(None) };
+        let settings = Settings { version: before.version() + 1, text };
+        let (next, new) = self.with_settings(document, &parse(&settings)?)?;
+
         // A playbook may name a node before it lets that node join. But the VIP must not lose its owner meanwhile.
         let can_own = |name: &String| document.named(name).is_some_and(|member| member.role == Role::Member);
         let is_ownerless =
             |vip: &&Vip| !vip.placement.only.is_empty() && !vip.placement.only.iter().any(can_own);
         let vips = new.vips.iter().filter(is_ownerless).cloned().collect();
-        check_node_names(&Config { vips, ..new }, self.present(document).as_ref().ok(), document)?;
+        check_node_names(&Config { vips, ..new }, self.present(&before).as_ref().ok(), document)?;
         Ok(Some(next))
     }
 
-    /// This node's configuration with the document's settings. If they do not fit, they can still be replaced.
-    fn present(&self, document: &Document) -> Result<Config, String> {
-        self.config(Some(&document.settings).filter(|settings| settings.version > 0))
+    /// This node's configuration with the document's settings. Their version 0 means that there are none.
+    fn present(&self, settings: &ParsedSettings<'_>) -> Result<Config, String> {
+        self.config((settings.version() > 0).then_some(settings))
     }
 
     /// The document with these settings, and this node's configuration with them.
-    fn with_settings(&self, document: &Document, text: String) -> Result<(Document, Config), String> {
-        let settings = Settings { version: document.settings.version + 1, text };
-        let new = self.config(Some(&settings))?;
+    fn with_settings(
+        &self,
+        document: &Document,
+        settings: &ParsedSettings<'_>,
+    ) -> Result<(Document, Config), String> {
+        let new = self.config(Some(settings))?;
+
         let managed_from = new.cluster.managed_from.clone();
-        let is_unknown = |name: &&String| document.named(name).is_none();
-        let has_manager = !managed_from.iter().all(|name| is_unknown(&name));
-        let is_new = |name: &&String| !has_manager || !document.managed_from.contains(name);
-        if let Some(name) = managed_from.iter().filter(is_new).find(is_unknown) {
-            return Err(format!("cluster.managed_from: there is no member {name}"));
+        let has_manager = managed_from.iter().any(|name| document.named(name).is_some());
+        for name in &managed_from {
+            // A removed member may stay listed while another manager remains.
+            let may_stay = has_manager && document.managed_from.contains(name);
+            if document.named(name).is_none() && !may_stay {
+                return Err(format!("cluster.managed_from: there is no member {name}"));
+            }
         }
+
         if let Some(ip) = new.vips.iter().flat_map(Vip::ips).find(|ip| self.members.contains(ip)) {
             return Err(format!("{ip} is a member's own address; choose another address for the VIP"));
         }
-        let next = membership::set_settings(document, settings.text, managed_from);
+        let next = membership::set_settings(document, settings.text().into(), managed_from);
         if !is_short_enough(&next) {
             return Err("the cluster settings are too long to send to other nodes; shorten them".into());
         }
@@ -140,13 +183,15 @@ impl Checker {
     }
 }
 
+fn parse(settings: &Settings) -> Result<ParsedSettings<'_>, String> {
+    ParsedSettings::parse(settings).map_err(|error| error.to_string())
+}
+
 /// Checks that an edited text is based on the present `version`, so that nobody undoes a change without having seen it.
-/// Returns the text without its version line.
-fn checked_text(text: &str, version: u64, made_by_init: bool) -> Result<String, String> {
-    let (from, text) = settle::without_version(text)?;
+fn check_version(from: Option<u64>, version: u64, made_by_init: bool) -> Result<(), String> {
     match from {
-        Some(from) if from == version => Ok(text),
-        _ if earlier::means_first_version(from, version, made_by_init) => Ok(text),
+        Some(from) if from == version => Ok(()),
+        _ if earlier::means_first_version(from, version, made_by_init) => Ok(()),
         Some(from) => Err(format!(
             "the text was made from version {from}, but the cluster now has version {version}: start again \
              with `haclusterd settings show`"
@@ -183,11 +228,19 @@ fn check_node_names(new: &Config, present: Option<&Config>, document: &Document)
     Ok(())
 }
 
-/// The settings with changed keys of the VIP of this name or address.
-fn set_vip(text: &str, config: &Config, name: &str, keys: &str, clear: &[String]) -> Result<String, String> {
+/// Changes keys of the VIP with this name or address.
+fn set_vip(
+    draft: &mut Draft,
+    config: &Config,
+    name: &str,
+    keys: &str,
+    clear: &[String],
+) -> Result<(), String> {
     let at = find_vip(config, name)?;
+    let keys = keys.parse::<DocumentMut>().map_err(|error| error.to_string())?;
+
     let mut clear = clear.to_vec();
-    let sets_role = keys.parse::<toml::Table>().is_ok_and(|keys| keys.contains_key(key::vip::ROLE.name()));
+    let sets_role = keys.contains_key(key::vip::ROLE.name());
     let had_role = config.vips[at].placement.role.is_some();
     let has_role = sets_role || had_role && !clear.iter().any(|cleared| cleared == key::vip::ROLE.name());
     // The default of `finish` depends on the role, and the text may spell out the previous default. Without nginx, "0s" stays.
@@ -196,7 +249,9 @@ fn set_vip(text: &str, config: &Config, name: &str, keys: &str, clear: &[String]
     if has_role != had_role && is_old_default {
         clear.push(key::vip::FINISH.name().into());
     }
-    settle::with_vip_keys(text, at, keys, &clear).map_err(|error| error.to_string())
+
+    draft.set_vip_keys(at, &keys, &clear);
+    Ok(())
 }
 
 /// The position of the VIP with this name or address.
@@ -215,14 +270,11 @@ mod tests {
 
     #[test]
     fn text_must_be_based_on_the_present_version() {
-        assert_eq!(checked_text("[cluster]\n", 0, false).unwrap(), "[cluster]\n");
-        assert!(
-            checked_text("[cluster]\n", 1, true).is_ok() && checked_text("[cluster]\n", 1, false).is_err()
-        );
-        assert!(checked_text("[cluster]\n", 2, false).unwrap_err().contains("version = 2"));
-        assert!(
-            checked_text("version = 1\n[cluster]\n", 2, false).unwrap_err().contains("made from version 1")
-        );
-        assert!(checked_text("version = 2\n[cluster]\n", 2, false).unwrap().ends_with("[cluster]\n"));
+        assert!(check_version(None, 0, false).is_ok());
+        assert!(check_version(None, 1, true).is_ok());
+        assert!(check_version(None, 1, false).is_err());
+        assert!(check_version(None, 2, false).unwrap_err().contains("version = 2"));
+        assert!(check_version(Some(1), 2, false).unwrap_err().contains("made from version 1"));
+        assert!(check_version(Some(2), 2, false).is_ok());
     }
 }

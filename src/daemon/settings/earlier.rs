@@ -7,7 +7,7 @@
 //! - Their scripts expect version 0 of the settings after `init`, and `[[vip]]` in the file after `join`.
 
 use crate::config::hooks::Notify;
-use crate::config::{self, Address, Config, Vip};
+use crate::config::{self, Address, Config, ParsedSettings, Vip};
 use crate::io::cluster::state::applied::Applied;
 use haclusterd_proto::Role;
 use haclusterd_proto::settings::Settings;
@@ -76,9 +76,18 @@ pub(super) fn allow_programs(config: &mut Config, inherited: &[Vip]) {
 }
 
 /// Refuses settings with notify programs that the `present` ones lack.
-pub(super) fn refuse_new_programs(present: &str, next: &str) -> Result<(), String> {
-    let known: Vec<Notify> = vips_of(present).iter().filter_map(programs).collect();
-    if vips_of(next).iter().filter_map(programs).all(|notify| known.contains(&notify)) {
+pub(super) fn refuse_new_programs(
+    present: Option<&ParsedSettings<'_>>,
+    next: &ParsedSettings<'_>,
+) -> Result<(), String> {
+    // Mistakes are reported when the settings are combined with the node's file.
+    let Ok((_, vips)) = next.cluster_and_vips() else { return Ok(()) };
+
+    let mut known = Vec::new();
+    if let Some(Ok((_, present))) = present.map(ParsedSettings::cluster_and_vips) {
+        known.extend(present.iter().filter_map(programs));
+    }
+    if vips.iter().filter_map(programs).all(|notify| known.contains(&notify)) {
         return Ok(());
     }
     Err("vip.notify…: belongs to one host; write it into a [[vip]] with the same addresses in each node's file, or use a \
@@ -139,9 +148,8 @@ mod tests {
             [runs(&upgraded, &old), runs(&upgraded, &new), runs(&Applied::default(), &old)],
             [true, false, false]
         );
-        assert!(
-            refuse_new_programs(&old.text, &old.text).is_ok()
-                && refuse_new_programs(&old.text, &new.text).is_err()
-        );
+        let [old, new] = [&old, &new].map(|settings| ParsedSettings::parse(settings).unwrap());
+        assert!(refuse_new_programs(Some(&old), &old).is_ok());
+        assert!(refuse_new_programs(Some(&old), &new).is_err());
     }
 }

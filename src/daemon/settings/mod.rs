@@ -11,4 +11,4 @@ pub(super) mod versions;
 
 pub(super) use checker::Checker;
 pub use reader::{Edited, Reader};
-pub use trial::{Caution, Trial};
+pub use trial::{Caution, SettingsChange, Trial};

@@ -1,8 +1,9 @@
 //! Makes a node's configuration from its file, the cluster settings, and what the host has.
 
 use super::earlier;
+use super::trial::SettingsChange;
 use crate::config::edit::{Edit, Merged, Shared};
-use crate::config::{self, Config, ConfigError, Source, Vip};
+use crate::config::{self, Config, ConfigError, ParsedSettings, Source, Vip};
 use crate::io::cluster::state::applied::Applied;
 use crate::io::sys::local;
 use haclusterd_proto::settings::Settings;
@@ -19,6 +20,7 @@ pub struct Reader {
 pub struct Edited {
     pub edit: Edit,
     pub merged: Merged,
+    pub change: SettingsChange,
     pub config: Config,
     /// Warnings, each with a remedy.
     pub advice: Vec<String>,
@@ -39,7 +41,17 @@ impl Reader {
         file: &str,
         settings: Option<&Settings>,
     ) -> Result<(Config, Vec<String>), ConfigError> {
-        let (mut config, mut advice) = self.source.parse(file, settings)?;
+        let settings = settings.map(ParsedSettings::parse).transpose()?;
+        self.combine(file, settings.as_ref())
+    }
+
+    /// Like [`Reader::parse`], for settings that are already parsed.
+    pub(super) fn combine(
+        &self,
+        file: &str,
+        settings: Option<&ParsedSettings<'_>>,
+    ) -> Result<(Config, Vec<String>), ConfigError> {
+        let (mut config, mut advice) = self.source.combine(file, settings)?;
         crate::daemon::keepalived::fit_to_host(&mut config, &mut advice);
         earlier::allow_programs(&mut config, &self.inherited);
         earlier::keep_interfaces(&mut config, &self.inherited, file);
@@ -65,12 +77,17 @@ impl Reader {
         let path = self.source.path();
         let edit = Edit::new(&applied.shared, &applied.only_for_host, file, path)
             .map_err(|error| error.to_string())?;
-        let merged = edit.merge(&settings.text)?;
+        let present = ParsedSettings::parse(settings).map_err(|error| error.to_string())?;
+        let merged = edit.merge(&present)?;
+
         let next = merged.text.clone().map(|text| Settings { version: settings.version + 1, text });
-        let (config, advice) =
-            self.parse(file, next.as_ref().or(Some(settings))).map_err(|error| error.to_string())?;
-        let present = config::cluster_and_vips(&settings.text, path);
-        let managers = present.map(|(cluster, _)| cluster.managed_from).unwrap_or_default();
+        let next = next.as_ref().map(ParsedSettings::parse).transpose().map_err(|error| error.to_string())?;
+        let next = next.as_ref().unwrap_or(&present);
+        let (config, advice) = self.combine(file, Some(next)).map_err(|error| error.to_string())?;
+        let change = SettingsChange::new(Some(&present), next);
+
+        let managers =
+            present.cluster_and_vips().map(|(cluster, _)| cluster.managed_from).unwrap_or_default();
         if let Some(change) = merged.changes.first()
             && !managers.is_empty()
             && !managers.contains(&config.node.name)
@@ -81,7 +98,7 @@ impl Reader {
                 managers.join(" or ")
             ));
         }
-        Ok(Some(Edited { edit, merged, config, advice }))
+        Ok(Some(Edited { edit, merged, change, config, advice }))
     }
 
     /// What a joining node is offered for its file. While this node's file has all VIPs as they are in force, the operator

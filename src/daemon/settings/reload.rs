@@ -3,7 +3,7 @@
 //! cluster settings have changed after it.
 
 use super::active_config::ActiveConfig;
-use super::{Caution, Edited, requests};
+use super::{Caution, Edited, SettingsChange, requests};
 use crate::config::edit::{Edit, Merged, Shared};
 use crate::config::show::Sources;
 use crate::config::{Config, Source, file, level};
@@ -49,6 +49,7 @@ pub(in crate::daemon) struct Checked {
     /// `None`: the cluster settings stay as they are.
     edit: Option<Edit>,
     merged: Merged,
+    change: SettingsChange,
     config: Config,
     advice: Vec<String>,
 }
@@ -195,10 +196,8 @@ impl Reloader {
         // A keepalived.conf is reloaded as keepalived does it.
         if !checked.file.is_empty() {
             let document = &self.node.document.newest().document;
-            let present = &document.settings.text;
             let trial = requests::trial(&self.node, caution).await?;
-            let verdict =
-                trial.judge(&checked.config, [present, checked.merged.text.as_ref().unwrap_or(present)]);
+            let verdict = trial.judge(&checked.config, &checked.change);
             if let (Err(_), Some(edit)) = (&verdict, &checked.edit) {
                 // This refusal comes first, because `--force` would not help.
                 active.checker_for(&checked.file).change_by_file(document, edit)?;
@@ -287,14 +286,16 @@ impl Reloader {
         let settings = Some(&newest.document.settings).filter(|settings| settings.version > 0);
         let edited =
             settings.map(|settings| active.reader().edited(&self.applied, &file, settings)).transpose()?;
-        let (edit, merged, config, advice) = match edited.flatten() {
-            Some(Edited { edit, merged, config, advice }) => (Some(edit), merged, config, advice),
+        let (edit, merged, change, config, advice) = match edited.flatten() {
+            Some(Edited { edit, merged, change, config, advice }) => {
+                (Some(edit), merged, change, config, advice)
+            }
             None => {
                 // A node whose file does not fit the newest settings keeps those that it has.
                 let parsed = active.reader().parse(&file, settings);
                 let parsed = parsed.or_else(|_| active.reader().parse(&file, active.settings()));
                 let (config, advice) = parsed.map_err(|error| error.to_string())?;
-                (None, Merged::default(), config, advice)
+                (None, Merged::default(), SettingsChange::default(), config, advice)
             }
         };
         let path = active.reader().source.path().display();
@@ -319,7 +320,7 @@ impl Reloader {
             )
             .map_err(|why| format!("{path}: {why}"))?;
         }
-        Ok(Checked { file, edit: edit.filter(|_| merged.text.is_some()), merged, config, advice })
+        Ok(Checked { file, edit: edit.filter(|_| merged.text.is_some()), merged, change, config, advice })
     }
 
     /// Applies a file whose edit is in the cluster settings. Returns the answer for the operator.
@@ -373,7 +374,7 @@ impl Reloader {
         let mut reload = || {
             let checked = self.check_file(active, active.reader().source.text().ok()?).ok()?;
             // That operator knows nothing of other edits in this file.
-            trial.judge(&checked.config, ["", ""]).ok()?;
+            trial.judge(&checked.config, &SettingsChange::default()).ok()?;
             let needs_restart = active.config().needs_restart(&checked.config).is_some();
             (checked.edit.is_none() && !needs_restart && !self.is_proposing())
                 .then(|| self.use_file(active, checked))

@@ -2,7 +2,7 @@
 
 use super::checker::Checker;
 use super::trial::{Caution, Trial};
-use crate::config::{level, settle};
+use crate::config::{ParsedSettings, level, settle};
 use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore};
 use crate::daemon::handles::Handles;
@@ -13,7 +13,7 @@ use haclusterd_proto::settings::Settings;
 pub(in crate::daemon) fn show(node: &Handles, checker: &Checker) -> CommandResult {
     let document = node.document.newest();
     let text = checker.base_text(&document.document)?;
-    settle::with_version(&text, document.document.settings.version).map_err(|error| error.to_string())
+    settle::with_version(&text, document.document.settings.version)
 }
 
 /// The cluster as it is, to judge a change.
@@ -56,7 +56,11 @@ pub(in crate::daemon) async fn change(
 fn summary(node: &Handles, checker: &Checker, request: &SettingsRequest, trial: &Trial) -> Option<String> {
     let present = &node.document.newest().document;
     let (next, _) = checker.change(present, request, trial).ok()?;
-    Some(settle::summary(&checker.base_text(present).ok()?, &next.settings.text))
+    let base = checker.base_text(present).ok()?;
+
+    let before = ParsedSettings::of_text(&base).ok()?;
+    let after = ParsedSettings::parse(&next.settings).ok()?;
+    Some(settle::summary(&before, &after))
 }
 
 /// Like [`show`], as if this change was made. A comment for each warning comes first.
@@ -73,5 +77,5 @@ pub(in crate::daemon) async fn dry_run(
     releases::check_change(levels, &next, node.identity.node, &node.transport)?;
     let Settings { version, text } = next.settings;
     let comments: String = warnings.iter().map(|text| format!("# warning: {text}\n")).collect();
-    Ok(comments + &settle::with_version(&text, version).map_err(|error| error.to_string())?)
+    Ok(comments + &settle::with_version(&text, version)?)
 }

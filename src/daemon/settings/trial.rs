@@ -3,7 +3,7 @@
 //! The evidence is a snapshot, with its forecasts, and this host's interfaces. What only other nodes can know, such as the
 //! result of a new check, counts in favor of the change.
 
-use crate::config::{self, Config, Vip};
+use crate::config::{self, Config, ParsedSettings, Vip};
 use crate::io::sys::{local, netlink};
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{self, Health, Member, MemberState, Snapshot};
@@ -32,10 +32,41 @@ struct Change<'a> {
     trial: &'a Trial,
     /// This node's configuration after the change.
     next: &'a Config,
-    /// The checks of the cluster settings by name, before and after the change.
-    shared_checks: [BTreeMap<String, toml::Value>; 2],
-    /// It sets `all_failed = "release"`.
-    begins_releasing: bool,
+    settings: &'a SettingsChange,
+}
+
+/// What a trial must know about a change of the cluster settings. By default, they stay as they are.
+#[derive(Debug, Default)]
+pub struct SettingsChange {
+    differs: bool,
+    /// The keys of each check, by its name.
+    checks_before: BTreeMap<String, toml::Table>,
+    checks_after: BTreeMap<String, toml::Table>,
+    /// Before the change, a VIP keeps its owner if the checks fail on all nodes.
+    kept_if_all_failed: bool,
+}
+
+impl SettingsChange {
+    /// `before` is `None` if the present settings cannot be read.
+    #[must_use]
+    pub fn new(before: Option<&ParsedSettings<'_>>, after: &ParsedSettings<'_>) -> SettingsChange {
+        let checks_after = BTreeMap::from_iter(after.checks());
+        let Some(before) = before else {
+            return SettingsChange { differs: true, checks_after, ..SettingsChange::default() };
+        };
+        if before.text() == after.text() {
+            return SettingsChange::default();
+        }
+
+        SettingsChange {
+            differs: true,
+            checks_before: BTreeMap::from_iter(before.checks()),
+            checks_after,
+            kept_if_all_failed: before
+                .cluster_and_vips()
+                .is_ok_and(|(cluster, _)| !cluster.release_if_all_failed),
+        }
+    }
 }
 
 impl Trial {
@@ -44,18 +75,12 @@ impl Trial {
         Trial { snapshot, caution }
     }
 
-    /// Returns warnings. `next`: this node's configuration after the change. `settings`: the text of the cluster settings
-    /// before and after it.
+    /// Returns warnings. `next`: this node's configuration after the change.
     ///
     /// # Errors
     /// A line for each VIP that would lose its owner, and the remedy.
-    pub fn judge(&self, next: &Config, settings: [&str; 2]) -> Result<Vec<String>, String> {
-        let begins_releasing = next.cluster.release_if_all_failed
-            && settings[0] != settings[1]
-            && config::cluster_and_vips(settings[0], "".as_ref())
-                .is_ok_and(|(cluster, _)| !cluster.release_if_all_failed);
-        let change =
-            Change { trial: self, next, shared_checks: settings.map(checks_by_name), begins_releasing };
+    pub fn judge(&self, next: &Config, settings: &SettingsChange) -> Result<Vec<String>, String> {
+        let change = Change { trial: self, next, settings };
         let rows = &self.snapshot.vips;
         // In reverse, so that a VIP replaces a virtual router with its addresses.
         let by_address: BTreeMap<&str, &control::Vip> = rows
@@ -72,7 +97,7 @@ impl Trial {
             }
             // A backup's own file takes the VIP from nobody.
             let mut outage = None;
-            if row.owned_here || settings[0] != settings[1] {
+            if row.owned_here || settings.differs {
                 outage = change.missing_interface(vip, row);
             }
             if at < next.vips.len() {
@@ -138,8 +163,9 @@ impl Change<'_> {
         let names: Option<BTreeSet<String>> =
             self.next.checks_of(vip).map(|all| all.into_iter().map(|track| track.check).collect());
         let keeps_checks = placement.role == row.role && names == row.checks.clone().map(BTreeSet::from_iter);
-        let keeps_shared_checks = self.shared_checks[0] == self.shared_checks[1];
-        if keeps_checks && keeps_shared_checks && placement.only == row.only && !self.begins_releasing {
+        let keeps_shared_checks = self.settings.checks_before == self.settings.checks_after;
+        let begins_releasing = self.settings.kept_if_all_failed && self.next.cluster.release_if_all_failed;
+        if keeps_checks && keeps_shared_checks && placement.only == row.only && !begins_releasing {
             return None;
         }
         let is_forecast_valid = keeps_checks && keeps_shared_checks;
@@ -160,6 +186,9 @@ impl Change<'_> {
     }
 
     /// What would keep a member from owning the VIP, as the rest of a sentence.
+    ///
+    /// The engine's `unfit_nodes` only judges alive nodes, under the present settings. So this covers absent nodes, and the
+    /// checks that a change can make decisive. All other rules belong to the engine's ranking.
     fn obstacle(&self, member: &Member, vip: &Vip) -> Option<String> {
         let is_start = self.trial.caution == Caution::AtStart;
         if member.state == MemberState::Failed || is_start && member.state != MemberState::Alive {
@@ -168,28 +197,38 @@ impl Change<'_> {
         if member.standby {
             return Some("is in standby".into());
         }
-        let mut required: Vec<&String> = vip.placement.role.iter().collect();
-        if self.next.cluster.release_if_all_failed {
-            let is_weighted =
-                |name: &String| {
-                    vip.placement.checks.iter().flatten().any(|track| {
-                        track.check == *name && (track.weight.is_some() || track.reverse.is_some())
-                    })
-                };
-            let fatal = member.checks.iter().filter(|check| check.priority_change.is_none());
-            required.extend(fatal.map(|check| &check.name).filter(|name| {
-                vip.placement.counts(name)
-                    && !self.next.is_role(name)
-                    && !is_weighted(name)
-                    && self.health(member, name).is_some()
-            }));
+
+        for name in self.required_checks(member, vip) {
+            match self.health(member, name) {
+                None => return Some(format!("has no check {name}")),
+                Some(Health::Failed) => return Some(format!("fails the check {name}")),
+                Some(Health::Unknown) if is_start => {
+                    return Some(format!("has no result of the check {name} yet"));
+                }
+                Some(_) => {}
+            }
         }
-        required.into_iter().find_map(|name| match self.health(member, name) {
-            None => Some(format!("has no check {name}")),
-            Some(Health::Failed) => Some(format!("fails the check {name}")),
-            Some(Health::Unknown) if is_start => Some(format!("has no result of the check {name} yet")),
-            Some(_) => None,
-        })
+        None
+    }
+
+    /// The checks that the member would have to pass to own the VIP.
+    fn required_checks<'m>(&self, member: &'m Member, vip: &'m Vip) -> Vec<&'m String> {
+        let mut required: Vec<&String> = vip.placement.role.iter().collect();
+        if !self.next.cluster.release_if_all_failed {
+            return required;
+        }
+
+        for check in &member.checks {
+            let name = &check.name;
+            let mut tracks = vip.placement.checks.iter().flatten().filter(|track| track.check == *name);
+            let is_weighted = check.priority_change.is_some()
+                || tracks.any(|track| track.weight.is_some() || track.reverse.is_some());
+            let counts = vip.placement.counts(name) && !self.next.is_role(name);
+            if counts && !is_weighted && self.health(member, name).is_some() {
+                required.push(name);
+            }
+        }
+        required
     }
 
     /// The members that the new configuration would let own the VIP.
@@ -214,7 +253,8 @@ impl Change<'_> {
     /// The result of a check on a member after the change. `None`: the member would lack the check.
     fn health(&self, member: &Member, check: &str) -> Option<Health> {
         let is_here = self.next.checks.iter().any(|own| own.name == check);
-        let [before, after] = self.shared_checks.each_ref().map(|all| all.get(check));
+        let before = self.settings.checks_before.get(check);
+        let after = self.settings.checks_after.get(check);
         if !is_here && (member.is_self || before.is_some() && after.is_none()) {
             None
         } else if after.is_none() && before.is_some() && !member.is_self {
@@ -230,10 +270,4 @@ impl Change<'_> {
 
 fn reported(member: &Member, check: &str) -> Option<Health> {
     member.checks.iter().find(|state| state.name == check).map(|state| state.health)
-}
-
-fn checks_by_name(settings: &str) -> BTreeMap<String, toml::Value> {
-    let mut tables: toml::Table = settings.parse().unwrap_or_default();
-    let Some(toml::Value::Array(checks)) = tables.remove("check") else { return BTreeMap::new() };
-    config::checks_of(settings).into_iter().map(|(name, _)| name).zip(checks).collect()
 }
