@@ -66,6 +66,42 @@ fn join_command_works_when_pasted() {
 }
 
 #[test]
+fn all_nodes_show_the_effect_when_a_command_returns() {
+    in_parallel(|| {
+        let lab = Lab::form_with(THREE, VIP, |_| ());
+        let steps = [
+            ("vip add 10.0.0.101/24 --name api --only lb2", "lb2"),
+            ("vip set api --clear only --prefer lb3", "lb3"),
+            ("standby lb3", "lb1"),
+            ("unstandby lb3", "lb3"),
+            ("move api lb2", "lb2"),
+            ("move api auto", "lb3"),
+            ("vip set api --clear prefer", "lb1"),
+            ("priority set lb2 250", "lb2"),
+            ("settings undo", "lb3"),
+        ];
+
+        for (command, owner) in steps {
+            let printed = shell(&lab.nodes[0], &format!("haclusterd {command}")).unwrap();
+            assert!(!printed.contains("the change is made, but"), "{command}: {printed}");
+
+            for node in &lab.nodes {
+                let all: Value = serde_json::from_str(&node.must(&["vip", "list", "-o", "json"])).unwrap();
+                let api = &all[1];
+                assert!(
+                    api["owner"] == owner && api["state"] == "active",
+                    "{command}, {}: {api}",
+                    node.name()
+                );
+            }
+        }
+
+        let printed = shell(&lab.nodes[0], "haclusterd vip add 10.0.0.102/24 --role missing --force").unwrap();
+        assert!(!printed.contains("the change is made, but"), "no owner can come: {printed}");
+    });
+}
+
+#[test]
 fn any_node_manages_any_other_one() {
     in_parallel(|| {
         let lab = Lab::form_with(THREE, VIP, clocks::give_own_clocks);

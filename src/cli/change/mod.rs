@@ -1,5 +1,6 @@
 //! Commands that change a running cluster: its settings, its members and the owners of its VIPs.
 
+mod effect;
 pub(super) mod new_vip;
 pub(super) mod one_writer;
 pub(super) mod orders;

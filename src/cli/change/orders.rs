@@ -1,6 +1,6 @@
 //! `haclusterd standby`, `unstandby`, `move` and `reload`.
 
-use super::settings;
+use super::{effect, settings};
 use crate::cli::output::print;
 use crate::cli::output::prompt::{CANCELED, Confirmation};
 use crate::cli::show::{explain, simulate, status};
@@ -28,9 +28,11 @@ pub(in crate::cli) struct Target {
 }
 
 impl Target {
-    /// Sends the command, prints the result, and returns the exit code.
+    /// Sends the command, prints the result, waits for its effect, and returns the exit code.
     pub fn send(&self, command: NodeCommand, socket: &Path) -> u8 {
-        ask::request_and_print(socket, &ask::on(self.node.as_deref(), Request::Node(command)), ANSWER_TIMEOUT)
+        let node = self.node.as_deref();
+        let code = ask::request_and_print(socket, &ask::on(node, Request::Node(command)), ANSWER_TIMEOUT);
+        effect::after(code, node, socket)
     }
 }
 
@@ -100,7 +102,7 @@ pub(in crate::cli) fn standby(args: &Standby, socket: &Path) -> u8 {
     {
         return fail(&CANCELED);
     }
-    let code = enter_standby(args, socket);
+    let code = effect::after(enter_standby(args, socket), node, socket);
     // Another node may have failed meanwhile, and the last line is the one that an operator acts on.
     if code == 0 && args.wait {
         simulate::warn_of_outage(node, socket);
@@ -228,10 +230,14 @@ pub(in crate::cli) fn reload(force: settings::Force, socket: &Path) -> u8 {
         }
         std::thread::sleep(ask::POLL_INTERVAL);
     }
-    code
+    effect::after(code, None, socket)
 }
 
 pub(in crate::cli) fn move_vip(args: &Move, socket: &Path) -> u8 {
+    effect::after(request_move(args, socket), Some(&args.node), socket)
+}
+
+fn request_move(args: &Move, socket: &Path) -> u8 {
     let snapshot = match control::snapshot(socket, ANSWER_TIMEOUT) {
         Ok(snapshot) => snapshot,
         Err(error) => return no_daemon(&error),

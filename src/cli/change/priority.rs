@@ -1,5 +1,6 @@
 //! `haclusterd priority`: changes a node's base priority, in its configuration file and in its daemon.
 
+use super::effect;
 use crate::cli::{ANSWER_TIMEOUT, Paths, ask, complete, fail};
 use crate::config::{self, file};
 use crate::io::api::control;
@@ -35,21 +36,25 @@ Exit codes:
 
 pub(in crate::cli) fn run(command: &Command, paths: &Paths) -> u8 {
     let Command::Set { node, priority } = command;
+    effect::after(set(node.as_deref(), *priority, paths), node.as_deref(), &paths.socket)
+}
+
+fn set(node: Option<&str>, priority: Priority, paths: &Paths) -> u8 {
     // Without a daemon that applies the file, nothing is written.
     let own_name = match control::snapshot(&paths.socket, ANSWER_TIMEOUT) {
         Ok(snapshot) => snapshot.node,
         Err(error) => return crate::cli::no_daemon(&error),
     };
-    if node.as_ref().is_some_and(|node| *node != own_name) {
+    if node.is_some_and(|node| node != own_name) {
         return ask::request_and_print(
             &paths.socket,
-            &ask::on(node.as_deref(), Request::Priority(priority.0)),
+            &ask::on(node, Request::Priority(priority.0)),
             ANSWER_TIMEOUT,
         );
     }
     // This command may write the file even if the daemon's user may not.
     let reload = || ask::request_change(&paths.socket, &Request::Reload, ask::CHANGE_TIMEOUT);
-    match file::set_priority(&paths.config, *priority, reload) {
+    match file::set_priority(&paths.config, priority, reload) {
         Ok(Ok(text)) => ask::succeed(&format!("{own_name} has priority {priority}; {text}")),
         Ok(Err(code)) => code,
         Err(reason) => fail(&reason),

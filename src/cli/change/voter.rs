@@ -266,6 +266,7 @@ fn change(socket: &Path, request: VoterRequest) -> u8 {
             let advice =
                 before.and_then(|before| after_recovery(&before.cluster, &cluster)).unwrap_or_default();
             print::text(&format!("{text}\n{}{advice}", describe(&cluster)));
+            super::effect::wait(None, socket);
             0
         }
         Ok(None) => fail(&format!(
