@@ -29,7 +29,7 @@ if [ -d /run/systemd/system ]; then
     pid=$(systemctl show --value --property MainPID haclusterd.service) || pid=0
     if [ "${pid:-0}" != 0 ] && ! /usr/sbin/haclusterd check --daemon "$pid"; then
         echo "haclusterd: the new version cannot start, so the old daemon keeps running. Do not restart it yet." >&2
-        echo "Fix the problem above, and finish the upgrade: haclusterd check --daemon $pid && systemctl restart haclusterd" >&2
+        echo "Fix the problem above, and finish the upgrade: sh -c 'haclusterd check --daemon $pid && systemctl restart haclusterd'" >&2
         exit 1
     fi
     systemctl try-restart haclusterd || true

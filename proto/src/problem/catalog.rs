@@ -209,7 +209,7 @@ catalog! {
     InMaintenance { node: &'a str, start: &'a str } = "node_in_maintenance", Everywhere {
         subject: node;
         text: "{node} is down for maintenance: it is in standby, and no adverts are received from it";
-        fix: format!("afterwards, on {node}: {start} && haclusterd unstandby");
+        fix: format!("afterwards, on {node}: sh -c '{start} && haclusterd unstandby'");
     }
     BackupInStandby { node: &'a str, vip: &'a str } = "backup_in_standby", Everywhere {
         subject: node;

@@ -198,9 +198,10 @@ fn next_step(socket: &Path) -> Result<String, u8> {
             socket,
             TokenRequest::Create { ttl_s: TOKEN_TTL.as_secs(), uses, node: None, role: Role::Member },
         )?;
+        let sudo = super::sudo::prefix();
         return Ok(format!(
             "This host is in the cluster. VRRP decides until all {hosts} hosts are. Within an hour, run this on each other one:\n\n\
-             echo {token} | haclusterd migrate {listen} --hosts {hosts} --token-file -\n\n\
+             echo {token} | {sudo}haclusterd migrate {listen} --hosts {hosts} --token-file -\n\n\
              To go back: haclusterd migrate --undo\n"
         ));
     }

@@ -11,3 +11,4 @@ pub(super) mod migrate;
 pub(super) mod new_node;
 pub(super) mod reset;
 pub(super) mod running;
+pub(super) mod sudo;

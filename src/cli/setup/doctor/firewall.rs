@@ -17,8 +17,20 @@ pub(super) fn advice(node: &Node) -> Option<String> {
     let sockets = [node.listen].into_iter().chain(node.second_listen);
     let each = sockets.flat_map(|socket| commands(&others::input_chains(socket.is_ipv4()), socket));
     let all: Vec<String> = each.collect::<BTreeSet<_>>().into_iter().collect();
-    (!all.is_empty())
-        .then(|| format!("this host has a firewall; to open the cluster's port in it: {}", all.join("; ")))
+    (!all.is_empty()).then(|| {
+        format!(
+            "this host has a firewall; to open the cluster's port in it: {}",
+            one_command(&all.join("; "))
+        )
+    })
+}
+
+/// Makes one command of a list of commands, so that a `sudo` in front reaches them all.
+fn one_command(line: &str) -> String {
+    if !line.contains([';', '&']) {
+        return line.into();
+    }
+    format!("sh -c {}", shlex::try_quote(line).unwrap_or_default())
 }
 
 /// A packet must pass all chains, so each gets a command.
