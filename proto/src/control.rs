@@ -5,7 +5,7 @@
 //! unit in its name.
 
 use crate::cloud::CloudStatus;
-use crate::history::OwnerChange;
+use crate::history::{Outage, OwnerChange};
 use crate::level::Level;
 use crate::member::CheckState;
 use crate::ranking::Rank;
@@ -62,6 +62,8 @@ pub enum Request {
     History,
     /// List the changes of the VIPs' owners.
     Owners,
+    /// List the times in which VIPs were down.
+    Outages,
     /// Send a test alert to all receivers of this node.
     TestAlert,
     /// Write this base priority into the configuration file, and apply it.
@@ -112,6 +114,7 @@ impl Request {
             | Request::Events { .. }
             | Request::History
             | Request::Owners
+            | Request::Outages
             | Request::Ranking { .. }
             | Request::Config => {
                 return None;
@@ -422,6 +425,8 @@ pub enum Response {
     History(Vec<SettingsVersion>),
     /// The changes of the VIPs' owners, the oldest one first.
     Owners(Vec<OwnerChange>),
+    /// The times in which VIPs were down, the oldest one first.
+    Outages(Vec<Outage>),
     /// The answer to [`Request::Config`].
     Config(Vec<ConfigTable>),
     /// All join tokens, without their secrets.

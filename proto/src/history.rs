@@ -1,4 +1,4 @@
-//! The changes of the VIPs' owners, as `haclusterd history` shows them.
+//! The changes of the VIPs' owners and the outages, as `haclusterd history` shows them.
 
 use crate::member::line;
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,44 @@ impl OwnerChange {
             to: name(&self.to),
             cause: line(&self.cause, OwnerChange::MAX_CAUSE),
             noted_by: name(&self.noted_by),
+            ..self
+        }
+    }
+}
+
+/// A time in which clients could not use a VIP. `history -o json` prints this, so its field names are public.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outage {
+    /// When it began, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// Name of the VIP.
+    pub vip: String,
+    /// Its length. `None`: it still lasts.
+    pub down_ms: Option<u64>,
+    /// What was wrong at first.
+    pub cause: String,
+    /// The VIP had no known owner at first.
+    pub unowned: bool,
+    /// The node that has noted it is cut off, so other nodes may serve the VIP.
+    pub cut_off: bool,
+    /// Name of the node that has noted it first.
+    pub noted_by: String,
+}
+
+impl Outage {
+    /// When it ended, in milliseconds since 1970. `u64::MAX`: it still lasts.
+    #[must_use]
+    pub fn end_ms(&self) -> u64 {
+        self.unix_ms.saturating_add(self.down_ms.unwrap_or(u64::MAX))
+    }
+
+    /// Shortens all texts to their limits, and removes their control characters.
+    #[must_use]
+    pub fn bounded(self) -> Outage {
+        Outage {
+            vip: line(&self.vip, OwnerChange::MAX_NAME),
+            cause: line(&self.cause, OwnerChange::MAX_CAUSE),
+            noted_by: line(&self.noted_by, OwnerChange::MAX_NAME),
             ..self
         }
     }

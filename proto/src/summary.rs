@@ -42,6 +42,24 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// The codes of the problems for which a VIP does not count as served.
+    pub const OUTAGE_CODES: [&str; 6] = [
+        "vip_owner_fails",
+        "vip_moving",
+        "vip_owner_unknown",
+        "vip_unowned",
+        "vip_conflict",
+        "vip_unreachable",
+    ];
+
+    /// Why this VIP does not count as served. `None`: it does, or this node was removed.
+    #[must_use]
+    pub fn problem_of(&self, vip: &str) -> Option<&Problem> {
+        self.problems
+            .iter()
+            .find(|it| it.subject.as_deref() == Some(vip) && Summary::OUTAGE_CODES.contains(&&*it.code))
+    }
+
     /// The state as people read it.
     #[must_use]
     pub fn word(&self) -> String {

@@ -56,6 +56,24 @@ impl Drop for Browser {
 }
 
 #[test]
+fn status_page_shows_a_dead_service_as_an_outage() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member"], "10.0.0.100/24");
+        let node = &lab.nodes[0];
+        node.set_config(&(node.config() + "\n[web]\nlisten = \"10.0.0.11:9746\"\npage = true\n"));
+        node.must(&["reload"]);
+        let browser = Browser::open(&lab, "http://10.0.0.11:9746/");
+        let class = json!({ "script": "return document.querySelector('#vips .card').className", "args": [] });
+        lab.until("the card is green", |_| browser.request("/execute/sync", &class) == "card good");
+
+        lab.node(1).kill_nginx();
+        lab.until("the page lists the outage", |_| browser.text().contains("10.0.0.100 down for "));
+        assert_eq!(browser.request("/execute/sync", &class), "card bad");
+        assert!(browser.text().contains(", down for "), "the timeline has it: {}", browser.text());
+    });
+}
+
+#[test]
 fn status_page_shows_the_owner_and_updates_itself() {
     in_parallel(|| {
         let lab = Lab::form(&["member", "member", "member"], "10.0.0.100/24");

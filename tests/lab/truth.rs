@@ -228,3 +228,65 @@ fn each_node_has_the_same_history_with_the_causes() {
         assert_eq!(lab.nodes[0].must(&["history", "--until", "1h"]), "no moves\n");
     });
 }
+
+fn outages(lab: &Lab, host: usize) -> Value {
+    let output = lab.nodes[host - 1].run(&["history", "-o", "json"]);
+    serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default()["outages"].take()
+}
+
+/// Waits until three nodes list the same outage, which is over. Returns its length in milliseconds.
+fn until_same_outage(lab: &Lab) -> u64 {
+    lab.until("all list the same outage", |lab| {
+        let first = outages(lab, 1);
+        first[0]["down_ms"].is_u64() && (2..=3).all(|host| outages(lab, host) == first)
+    });
+    outages(lab, 1)[0]["down_ms"].as_u64().unwrap()
+}
+
+#[test]
+fn dead_service_is_one_outage_on_all_nodes() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIP);
+        (1..=3).rev().for_each(|host| lab.node(host).kill_nginx());
+        let error = "ERROR 10.0.0.100: down: ";
+        lab.until("all log an error", |lab| lab.nodes.iter().all(|node| node.log().contains(error)));
+        assert!(lab.nodes[1].must(&["history"]).contains("DOWN since then: "));
+        assert!(lab.nodes[1].must(&["events"]).contains("10.0.0.100: down: "));
+        assert!(lab.nodes[1].must(&["metrics"]).contains("vip_served{vip=\"10.0.0.100\"} 0"));
+
+        lab.node(3).kill();
+        (1..=3).for_each(|host| lab.node(host).start_nginx());
+        lab.until("the end is logged", |lab| lab.nodes[1].log().contains(", after an outage of "));
+        lab.node(3).start();
+        assert!(until_same_outage(&lab) >= 3000);
+        assert_eq!(lab.nodes[1].log().matches(error).count(), 1);
+
+        let age = lab.vip_status(2)["owner_age_ms"].as_u64().unwrap();
+        assert!(lab.vip_status(3)["owner_age_ms"].as_u64().unwrap() + 1000 >= age);
+    });
+}
+
+#[test]
+fn outage_is_remembered_although_all_daemons_have_restarted() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIP);
+        (2..=3).for_each(|host| lab.node(host).kill());
+        lab.until("lb1 has noted it", |lab| outages(lab, 1)[0]["cut_off"] == true);
+        lab.node(1).restart();
+        (2..=3).for_each(|host| lab.node(host).start());
+        assert!(until_same_outage(&lab) >= 5000);
+    });
+}
+
+#[test]
+fn owner_that_was_cut_off_invents_no_outage() {
+    in_parallel(|| {
+        let lab = Lab::form(THREE, VIP);
+        lab.net.cut(1);
+        lab.until("lb1 has noted it", |lab| outages(lab, 1)[0]["cut_off"] == true);
+        lab.net.reconnect();
+        lab.until("lb1 knows better", |lab| lab.nodes[0].log().contains("no outage is known"));
+        lab.until("no node lists an outage", |lab| (1..=3).all(|host| outages(lab, host) == json!([])));
+        assert!(!lab.nodes.iter().any(|node| node.log().contains("10.0.0.100: down")));
+    });
+}

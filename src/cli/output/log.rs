@@ -70,10 +70,20 @@ where
         .with_span_events(FmtSpan::CLOSE)
         .with_ansi(std::io::stderr().is_terminal());
     match (format, std::env::var_os("JOURNAL_STREAM")) {
+        (LogFormat::Json, Some(stream)) if is_stderr(&stream) => {
+            layer.json().flatten_event(true).map_event_format(SystemdFormat).boxed()
+        }
         (LogFormat::Json, _) => layer.json().flatten_event(true).boxed(),
         (LogFormat::Text, None) => layer.boxed(),
         (LogFormat::Text, Some(_)) => layer.event_format(SystemdFormat(message_only())).boxed(),
     }
+}
+
+/// Whether standard error is this stream to the journal, given as `DEVICE:INODE`. A child process inherits the variable even
+/// if its output is redirected: systemd.exec(5).
+fn is_stderr(stream: &std::ffi::OsStr) -> bool {
+    rustix::fs::fstat(std::io::stderr())
+        .is_ok_and(|file| *stream == *format!("{}:{}", file.st_dev, file.st_ino))
 }
 
 /// Lines without time and level, because systemd's journal adds both.
@@ -82,10 +92,11 @@ fn message_only() -> Format<Full, ()> {
 }
 
 /// Lines for systemd's journal. They begin with their level, such as `<4>` for a warning: sd-daemon(3).
-struct SystemdFormat(Format<Full, ()>);
+struct SystemdFormat<F>(F);
 
-impl<S, N> FormatEvent<S, N> for SystemdFormat
+impl<S, N, F> FormatEvent<S, N> for SystemdFormat<F>
 where
+    F: FormatEvent<S, N>,
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {

@@ -1,16 +1,18 @@
-//! `haclusterd history`: shows when each VIP has moved, why, and how long it had no owner.
+//! `haclusterd history`: shows when each VIP has moved, why, and when it was down.
 
 use super::{explain, when};
 use crate::cli::output::human;
 use crate::cli::output::print::{self, Output};
 use crate::cli::output::table::{self, Cell};
 use crate::cli::{ANSWER_TIMEOUT, ask, complete, fail};
+use crate::io::api::control;
 use haclusterd_proto::control::{Request, Response, SCHEMA};
-use haclusterd_proto::history::OwnerChange;
+use haclusterd_proto::history::{Outage, OwnerChange};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Serialize;
 use std::path::Path;
+use std::time::Duration;
 
 const HEADER: [&str; 6] = ["TIME", "VIP", "FROM", "TO", "NO OWNER", "CAUSE"];
 /// Further columns of `-o wide`, before the cause.
@@ -52,6 +54,31 @@ pub(in crate::cli) struct Args {
     output: Output,
 }
 
+/// A line of the history.
+pub(super) enum Entry<'a> {
+    Move(&'a OwnerChange),
+    Outage(&'a Outage),
+}
+
+/// The moves and the outages, the oldest one first.
+pub(super) fn entries<'a>(moves: &'a [OwnerChange], outages: &'a [Outage]) -> Vec<Entry<'a>> {
+    let mut all: Vec<Entry<'_>> =
+        moves.iter().map(Entry::Move).chain(outages.iter().map(Entry::Outage)).collect();
+    all.sort_by_key(|entry| match entry {
+        Entry::Move(change) => change.unix_ms,
+        Entry::Outage(outage) => outage.unix_ms,
+    });
+    all
+}
+
+/// Asks the daemon for the outages. One of an earlier release knows none.
+pub(super) fn outages(socket: &Path, timeout: Duration) -> Vec<Outage> {
+    match control::ask(socket, &Request::Outages, timeout) {
+        Ok(Response::Outages(outages)) => outages,
+        _ => Vec::new(),
+    }
+}
+
 pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
     ask::print_or_fail(text(args, socket))
 }
@@ -64,60 +91,94 @@ fn text(args: &Args, socket: &Path) -> Result<String, u8> {
         Response::Owners(moves) => Some(moves),
         _ => None,
     })?;
+    let mut outages = outages(socket, ANSWER_TIMEOUT);
     if let Some(wanted) = args.vip.as_ref().or(args.named.as_ref()) {
         let name = match explain::find(&ask::snapshot(socket, None)?, Some(wanted)) {
             Ok(vip) => vip.name.clone(),
             // It may have been removed.
             Err(_) if moves.iter().any(|change| change.vip == *wanted) => wanted.clone(),
+            Err(_) if outages.iter().any(|outage| outage.vip == *wanted) => wanted.clone(),
             Err(reason) => return Err(fail(&reason)),
         };
         moves.retain(|change| change.vip == name);
+        outages.retain(|outage| outage.vip == name);
     }
     moves.retain(|change| {
         (args.since.unwrap_or(0)..=args.until.unwrap_or(u64::MAX)).contains(&change.unix_ms)
     });
+    outages.retain(|outage| {
+        outage.end_ms() >= args.since.unwrap_or(0) && outage.unix_ms <= args.until.unwrap_or(u64::MAX)
+    });
     let lines = args.lines.unwrap_or(if args.since.is_some() { usize::MAX } else { DEFAULT_LINES });
     let older = moves.drain(..moves.len().saturating_sub(lines)).count();
+    let older_outages = outages.drain(..outages.len().saturating_sub(lines)).count();
     if args.output == Output::Json {
         #[derive(Serialize)]
         struct History {
             schema: u32,
             moves: Vec<OwnerChange>,
+            outages: Vec<Outage>,
         }
-        return Ok(print::json(&History { schema: SCHEMA, moves }));
+        return Ok(print::json(&History { schema: SCHEMA, moves, outages }));
     }
+
+    let mut entries = entries(&moves, &outages);
+    let older = older + older_outages + entries.drain(..entries.len().saturating_sub(lines)).count();
     if older > 0 && args.lines.is_none() {
-        print::error(&format!("{older} older moves are not shown; add --since or --lines"));
+        print::error(&format!("{older} older lines are not shown; add --since or --lines"));
     }
-    if moves.is_empty() {
+    if entries.is_empty() {
         let since = args.since.map(|since| format!(" since {}", local_time(since, &TimeZone::system())));
         return Ok(format!("no moves{}\n", since.unwrap_or_default()));
     }
-    Ok(render(moves.iter(), args.output == Output::Wide, &TimeZone::system()))
+    Ok(render(entries.iter(), args.output == Output::Wide, &TimeZone::system()))
 }
 
-pub(in crate::cli) fn render<'a>(
-    moves: impl Iterator<Item = &'a OwnerChange>,
+pub(super) fn render<'a>(
+    entries: impl Iterator<Item = &'a Entry<'a>>,
     wide: bool,
     zone: &TimeZone,
 ) -> String {
     let (more, (cause, first)) = (if wide { WIDE_HEADER.as_slice() } else { &[] }, (HEADER[5], &HEADER[..5]));
     let mut rows = vec![first.iter().chain(more).chain([&cause]).map(Cell::from).collect()];
-    for change in moves {
-        let mut row: Vec<Cell> = vec![
-            local_time(change.unix_ms, zone).into(),
-            (&change.vip).into(),
-            change.from.clone().unwrap_or_default().into(),
-            (&change.to).into(),
-            change.unowned_ms.map(gap).unwrap_or_default().into(),
-        ];
-        if wide {
-            row.extend([change.term.to_string().into(), (&change.noted_by).into()]);
-        }
-        row.push((&change.cause).into());
-        rows.push(row);
+    for entry in entries {
+        rows.push(match entry {
+            Entry::Move(change) => move_row(change, wide, zone),
+            Entry::Outage(outage) => outage_row(outage, wide, zone),
+        });
     }
     table::render(&rows, false)
+}
+
+fn move_row(change: &OwnerChange, wide: bool, zone: &TimeZone) -> Vec<Cell> {
+    let mut row: Vec<Cell> = vec![
+        local_time(change.unix_ms, zone).into(),
+        (&change.vip).into(),
+        change.from.clone().unwrap_or_default().into(),
+        (&change.to).into(),
+        change.unowned_ms.map(gap).unwrap_or_default().into(),
+    ];
+    if wide {
+        row.extend([change.term.to_string().into(), (&change.noted_by).into()]);
+    }
+    row.push((&change.cause).into());
+    row
+}
+
+fn outage_row(outage: &Outage, wide: bool, zone: &TimeZone) -> Vec<Cell> {
+    let mut row: Vec<Cell> = vec![local_time(outage.unix_ms, zone).into(), (&outage.vip).into()];
+    row.resize_with(HEADER.len() - 1, || String::new().into());
+    if wide {
+        row.extend([String::new().into(), (&outage.noted_by).into()]);
+    }
+
+    let verdict = match outage.down_ms {
+        Some(ms) => format!("DOWN for {}", gap(ms)),
+        None if outage.cut_off => format!("UNKNOWN since then, {} is cut off", outage.noted_by),
+        None => "DOWN since then".into(),
+    };
+    row.push(format!("{verdict}: {}", outage.cause).into());
+    row
 }
 
 /// More exact than other durations, because an outage is judged by it.
@@ -125,9 +186,7 @@ fn gap(ms: u64) -> String {
     match ms {
         0..1000 => format!("{ms}ms"),
         1000..60_000 => human::duration(ms),
-        _ => {
-            humantime::format_duration(std::time::Duration::from_secs(ms / 1000)).to_string().replace(' ', "")
-        }
+        _ => humantime::format_duration(Duration::from_secs(ms / 1000)).to_string().replace(' ', ""),
     }
 }
 
@@ -144,7 +203,7 @@ mod tests {
     #[test]
     fn each_move_is_one_line() {
         assert_eq!(
-            render(sample::moves().iter(), false, &TimeZone::posix("CET-1").unwrap()),
+            render(entries(&sample::moves(), &[]).iter(), false, &TimeZone::posix("CET-1").unwrap()),
             "\
 TIME                     VIP  FROM  TO   NO OWNER  CAUSE
 2026-12-01 16:46:40 CET  web  lb1   lb2  512ms     lb1 stopped answering

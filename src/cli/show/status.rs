@@ -250,11 +250,12 @@ fn voters(cluster: &Cluster, color: bool) -> String {
 fn owners(snapshot: &Snapshot, color: bool) -> String {
     let has_name =
         |vip: &Vip| vip.addresses.first().and_then(|first| first.split('/').next()) != Some(&vip.name);
+    let health = snapshot.summary();
     let has_names = snapshot.vips.iter().any(has_name);
     let is_shown = |header: &str| !matches!(header, "IF" | "LEASE") && (header != "ADDRESSES" || has_names);
     let rows = [HEADER.iter().map(Cell::from).collect()]
         .into_iter()
-        .chain(snapshot.vips.iter().map(|vip| row(vip, false, &[])));
+        .chain(snapshot.vips.iter().map(|vip| row(vip, &health, false, &[])));
     let shorten = |row: Vec<Cell>| {
         row.into_iter().zip(HEADER).filter(|(_, header)| is_shown(header)).map(|(cell, _)| cell).collect()
     };
@@ -270,7 +271,8 @@ pub(in crate::cli) fn vips(snapshot: &Snapshot, wide: bool, color: bool) -> Stri
     let keys: Vec<Key> = KEYS.into_iter().filter(is_used).collect();
     let header = HEADER.iter().chain(more).chain(keys.iter().map(|(header, _)| header)).chain(&["WHY"]);
     let mut rows = vec![header.map(Cell::from).collect()];
-    rows.extend(snapshot.vips.iter().map(|vip| row(vip, wide, &keys)));
+    let health = snapshot.summary();
+    rows.extend(snapshot.vips.iter().map(|vip| row(vip, &health, wide, &keys)));
     table::render(&rows, color)
 }
 
@@ -279,8 +281,11 @@ fn list(names: &[String]) -> Option<String> {
     (!names.is_empty()).then(|| names.join(","))
 }
 
-fn row(vip: &Vip, wide: bool, keys: &[Key]) -> Vec<Cell> {
+fn row(vip: &Vip, health: &Summary, wide: bool, keys: &[Key]) -> Vec<Cell> {
+    // The state alone does not show that the owner serves no clients.
+    let failure = health.problem_of(&vip.name).filter(|_| vip.state == VipState::Active);
     let tone = match vip.state {
+        VipState::Active if failure.is_some() => Tone::Bad,
         VipState::Active => Tone::Good,
         VipState::Moving => Tone::Warn,
         VipState::Unowned | VipState::Conflict | VipState::Unreachable => Tone::Bad,
@@ -289,7 +294,7 @@ fn row(vip: &Vip, wide: bool, keys: &[Key]) -> Vec<Cell> {
     let mut row = vec![
         if vip.name.is_empty() { addresses(vip, false) } else { vip.name.clone() }.into(),
         vip.owner.as_deref().map(|owner| marked(owner, vip.owned_here)).unwrap_or_default().into(),
-        Cell::new(vip.state.as_str(), tone),
+        Cell::new(if failure.is_some() { "down" } else { vip.state.as_str() }, tone),
         addresses(vip, wide).into(),
         (&vip.interface).into(),
         time(vip.owner_age_ms),
@@ -300,7 +305,7 @@ fn row(vip: &Vip, wide: bool, keys: &[Key]) -> Vec<Cell> {
         row.extend([vip.term.to_string().into(), (&vip.id).into()]);
     }
     row.extend(keys.iter().map(|(_, text)| Cell::from(text(vip).unwrap_or_default())));
-    row.push((&vip.reason).into());
+    row.push(failure.map_or(&vip.reason, |problem| &problem.text).into());
     row
 }
 
@@ -348,6 +353,8 @@ DEGRADED  1 of 1 VIPs served, 2 of 3 nodes alive
         assert_eq!(exit_code(&snapshot), DEGRADED, "the check only has a weight");
         snapshot.members[0].priority = None;
         assert_eq!(exit_code(&snapshot), DOWN);
+        assert!(details(&snapshot, false).contains("web  lb1 *  down "));
+        assert!(vips(&snapshot, false, true).contains("\x1b[31mdown"));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::cli::output::table::{Tone, printable};
 use crate::cli::{ANSWER_TIMEOUT, ask, fail};
 use crate::io::api::control;
 use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot};
-use haclusterd_proto::history::OwnerChange;
+use haclusterd_proto::history::{Outage, OwnerChange};
 use jiff::tz::TimeZone;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -55,6 +55,7 @@ struct View {
     details: Details,
     /// The history of owners, the oldest change first.
     moves: Vec<OwnerChange>,
+    outages: Vec<Outage>,
     /// The result of the last command.
     result: String,
 }
@@ -82,6 +83,7 @@ impl View {
             node: 0,
             details: Details::Events,
             moves: Vec::new(),
+            outages: Vec::new(),
             result: String::new(),
         }
     }
@@ -90,6 +92,7 @@ impl View {
         loop {
             if let Ok(Response::Owners(moves)) = control::ask(socket, &Request::Owners, REFRESH_INTERVAL) {
                 self.moves = moves;
+                self.outages = history::outages(socket, REFRESH_INTERVAL);
             }
             if self.details == Details::Explanation
                 && let Some(vip) = self.snapshot.vips.get_mut(self.vip)
@@ -224,7 +227,8 @@ impl View {
                 .render_widget(paragraph("Explanation", explain::render(vip, snapshot, false)), area);
         }
         let room = if self.details == Details::History { area.height } else { area.height / 2 };
-        let text = history::render(self.moves.iter().rev().take(room.into()), false, &TimeZone::system());
+        let entries = history::entries(&self.moves, &self.outages);
+        let text = history::render(entries.iter().rev().take(room.into()), false, &TimeZone::system());
         let lines = u16::try_from(text.lines().count() + 1).unwrap_or(room);
         let height = if self.details == Details::History { room } else { lines.min(room) };
         let [moves, rest] = Layout::vertical([Constraint::Length(height), Constraint::Fill(1)]).areas(area);

@@ -114,6 +114,7 @@ impl ControlApi {
                 Response::Ranking(found.map(|row| row.ranking).unwrap_or_default())
             }
             Request::Owners => Response::Owners(self.owners.history().last(usize::MAX)),
+            Request::Outages => Response::Outages(self.owners.history().outages()),
             Request::TestAlert => {
                 self.receivers.test(&self.status).await.map_or_else(Response::Error, Response::Done)
             }

@@ -2,6 +2,7 @@
 
 pub(super) mod alerts;
 pub(super) mod command_log;
+mod outages;
 pub(crate) mod owners;
 pub(super) mod paths;
 pub(super) mod problems;

@@ -2,10 +2,12 @@
 //!
 //! A message is one QUIC stream: the byte `H`, and JSON that is compressed with zstd. A new owner sends its notes to all
 //! members. A voter sends its last changes to each node that connects or returns.
+//! Notes of outages travel in the same way, in a field that earlier releases ignore.
 
 use crate::daemon::cluster::packed;
 use crate::daemon::handles::Handles;
-use crate::io::api::history::{self, History};
+use crate::io::api::history::{self, History, Note};
+use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::state;
 use crate::io::locked;
 use crate::io::sys::clock;
@@ -16,6 +18,8 @@ use std::sync::{Arc, Mutex};
 
 /// First byte of the message.
 pub(in crate::daemon) const OWNERS: u8 = b'H';
+/// The file with the notes of outages, in the state directory.
+const OUTAGES_FILE: &str = "outages.json";
 /// Maximum number of changes in a message, and the maximum length of its JSON in bytes.
 const MAX_CHANGES: usize = 256;
 const MAX_JSON: usize = 256 * 1024;
@@ -29,18 +33,30 @@ pub(crate) struct Message {
     /// The sender's present time.
     pub unix_ms: u64,
     pub changes: Vec<OwnerChange>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outages: Vec<Note>,
 }
 
 impl Message {
     /// Returns the changes by the clock that now shows `own_ms`. `None`: the message is malformed or too long.
+    #[cfg(any(test, fuzzing))]
     pub fn decode(bytes: &[u8], own_ms: u64) -> Option<Vec<OwnerChange>> {
-        let Message { unix_ms, mut changes } = packed::decode(bytes, MAX_JSON)?;
+        Message::decode_all(bytes, own_ms).map(|message| message.changes)
+    }
+
+    /// Returns the message with all times by the clock that now shows `own_ms`.
+    fn decode_all(bytes: &[u8], own_ms: u64) -> Option<Message> {
+        let Message { unix_ms, mut changes, mut outages } = packed::decode(bytes, MAX_JSON)?;
         let now_ms = if unix_ms.abs_diff(own_ms) > MAX_CLOCK_DIFFERENCE_MS { own_ms } else { unix_ms };
         changes.truncate(MAX_CHANGES);
         for change in &mut changes {
             change.unix_ms = now_ms.saturating_sub(unix_ms.saturating_sub(change.unix_ms));
         }
-        Some(changes)
+        outages.truncate(MAX_CHANGES);
+        for Note { outage, .. } in &mut outages {
+            outage.unix_ms = now_ms.saturating_sub(unix_ms.saturating_sub(outage.unix_ms));
+        }
+        Some(Message { unix_ms: now_ms, changes, outages })
     }
 }
 
@@ -57,14 +73,27 @@ impl Owners {
     pub fn load(node: Arc<Handles>) -> Owners {
         let history = Arc::<History>::default();
         history.add(state::load_owners(&node.state_dir));
+        match state::load(&node.state_dir.join(OUTAGES_FILE)) {
+            Ok(notes) => history.add_notes(notes.unwrap_or_default()),
+            Err(error) => tracing::warn!("{error}; the other nodes send their outages"),
+        }
         Owners { node, history, news: Mutex::default() }
     }
 
     pub fn store(&self) {
         let history = self.history.clone();
-        self.node
-            .writer
-            .store("the history of owners", move |dir| state::store_owners(dir, &history.last(usize::MAX)));
+        self.node.writer.store("the history of owners", move |dir| {
+            state::store_owners(dir, &history.as_noted(usize::MAX))
+        });
+
+        let notes = self.history.notes(usize::MAX);
+        if !notes.is_empty()
+            && let Ok(json) = serde_json::to_vec(&notes)
+        {
+            self.node
+                .writer
+                .store("the outages", move |dir| Ok(StateDir::lock(dir)?.replace(OUTAGES_FILE, &json)?));
+        }
     }
 
     pub fn history(&self) -> &Arc<History> {
@@ -99,25 +128,46 @@ impl Owners {
     /// Sends the last changes to a node that may have missed them.
     pub fn catch_up(&self, node: NodeId) {
         if self.node.document.newest().document.voters.contains(self.node.identity.node) {
-            self.send(node, &self.history.last(CATCH_UP));
+            self.send(node, &self.history.as_noted(CATCH_UP));
+            self.send_notes(node, &self.history.notes(CATCH_UP));
+        }
+    }
+
+    /// Sends notes of outages to all members.
+    pub fn spread_notes(&self, notes: &[Note]) {
+        for (node, _) in self.node.transport.connected() {
+            self.send_notes(node, notes);
         }
     }
 
     fn send(&self, to: NodeId, changes: &[OwnerChange]) {
-        if self.node.transport.level(to) < Some(Level::TRUTH) {
-            return;
-        }
         for changes in changes.chunks(MAX_CHANGES) {
-            let message = Message { unix_ms: clock::wall_ms(), changes: changes.to_vec() };
-            if let Some(bytes) = packed::encode(OWNERS, &message, MAX_JSON) {
-                let _ = self.node.transport.stream_to(to, bytes);
-            }
+            self.send_message(to, changes.to_vec(), Vec::new());
+        }
+    }
+
+    fn send_notes(&self, to: NodeId, notes: &[Note]) {
+        for notes in notes.chunks(MAX_CHANGES) {
+            self.send_message(to, Vec::new(), notes.to_vec());
+        }
+    }
+
+    fn send_message(&self, to: NodeId, changes: Vec<OwnerChange>, outages: Vec<Note>) {
+        let message = Message { unix_ms: clock::wall_ms(), changes, outages };
+        if self.node.transport.level(to) >= Some(Level::TRUTH)
+            && let Some(bytes) = packed::encode(OWNERS, &message, MAX_JSON)
+        {
+            let _ = self.node.transport.stream_to(to, bytes);
         }
     }
 
     /// Handles a message that begins with [`OWNERS`].
     pub fn receive(&self, bytes: &[u8]) {
-        let changes = Message::decode(bytes, clock::wall_ms()).unwrap_or_default();
+        let Some(Message { changes, outages, .. }) = Message::decode_all(bytes, clock::wall_ms()) else {
+            return;
+        };
+        self.history.add_notes(outages);
+
         // A new owner that has just started does not know what was before.
         let better = self.history.better_than(&changes);
         for (node, _) in self.node.transport.connected() {

@@ -21,6 +21,36 @@ impl ProblemAges {
     }
 }
 
+/// A daemon finds the problems that are older than itself within this time.
+const DISCOVERY_MS: u64 = 15_000;
+
+/// For each problem that began before this daemon, by how many milliseconds. Only other nodes know that.
+#[derive(Default)]
+pub(in crate::daemon) struct InheritedAges(BTreeMap<String, u64>);
+
+impl InheritedAges {
+    /// `reported` returns the greatest age that another node gives for a [`Problem::id`].
+    pub fn extend(
+        &mut self,
+        problems: &mut [Problem],
+        uptime_ms: u64,
+        reported: impl Fn(&str) -> Option<u64>,
+    ) {
+        let known = std::mem::take(&mut self.0);
+        for problem in problems {
+            let id = problem.id();
+            let mut lead_ms = known.get(&id).copied();
+            if uptime_ms < DISCOVERY_MS {
+                lead_ms = lead_ms.max(reported(&id).and_then(|age| age.checked_sub(uptime_ms)));
+            }
+            if let Some(lead_ms) = lead_ms {
+                problem.age_ms = problem.age_ms.max(Some(lead_ms.saturating_add(uptime_ms)));
+                self.0.insert(id, lead_ms);
+            }
+        }
+    }
+}
+
 /// Lists each problem once, with its greatest age. It begins with the nodes that report it, if its scope says so.
 /// `reports`: each node's name and problems, by name. `members`: the names of all nodes.
 pub(in crate::daemon) fn merge(mut reports: Vec<(&str, Vec<Problem>)>, members: &[&str]) -> Vec<Problem> {
@@ -74,6 +104,20 @@ mod tests {
         ]);
         let hook = Problem { text: format!("lb2, lb3: {}", HOOK.text()), ..aged(HOOK, 7) };
         assert_eq!(all, [aged(NO_FENCE, 5), aged(held(9), 2), hook]);
+    }
+
+    #[test]
+    fn age_from_before_the_start_lasts_as_long_as_its_problem() {
+        let mut ages = InheritedAges::default();
+        let mut age = |kind: ProblemKind, uptime_ms, reported| {
+            let mut problems = [Problem { age_ms: Some(5), ..kind.into() }];
+            ages.extend(&mut problems, uptime_ms, |_| reported);
+            problems[0].age_ms.unwrap()
+        };
+        assert_eq!(age(HOOK, 1000, Some(60_000)), 60_000);
+        assert_eq!(age(HOOK, 21_000, None), 80_000);
+        assert_eq!(age(NO_FENCE, 22_000, None), 5);
+        assert_eq!(age(HOOK, 23_000, Some(82_000)), 5);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! changes, to each one that connects, and from time to time. No decision about a VIP depends on it.
 
 use super::problems;
-use super::problems::ProblemAges;
+use super::problems::{InheritedAges, ProblemAges};
 use crate::config::show::Sources;
 use crate::daemon::cluster::packed;
 use crate::daemon::handles::Handles;
@@ -46,7 +46,9 @@ pub(crate) struct Report {
     pub warnings: Vec<Problem>,
     /// The [`Problem::instance`] of each warning. Only filled in while the report is encoded.
     pub instances: Vec<u64>,
-    /// The time to which the ages of the warnings refer.
+    /// The age of each problem in the node's summary, by [`Problem::id`], for a node that has just started.
+    pub ages: BTreeMap<String, u64>,
+    /// The time to which all ages refer.
     #[serde(skip)]
     pub aged_at: Option<Instant>,
     /// The node's receivers of alerts, by labels such as `hook chat`, each with the last alert that it has got.
@@ -75,14 +77,26 @@ impl Report {
             notes: bound(self.notes, MAX_PROBLEM),
             warnings: self.warnings.into_iter().take(MAX_ENTRIES).map(warning).collect(),
             instances: Vec::new(),
+            ages: self.ages.into_iter().filter(|(id, _)| id.len() <= MAX_PROBLEM).take(MAX_ENTRIES).collect(),
             aged_at: Some(Instant::now()),
             alerts: self.alerts.into_iter().filter(is_sound).take(MAX_ENTRIES).collect(),
         }
     }
 
+    /// Time since the ages were right.
+    fn passed_ms(&self) -> u64 {
+        self.aged_at.and_then(|at| at.elapsed().as_millis().try_into().ok()).unwrap_or(0)
+    }
+
+    /// The report with its present ages.
+    fn aged(&self) -> Report {
+        let ages = self.ages.iter().map(|(id, age)| (id.clone(), age.saturating_add(self.passed_ms())));
+        Report { warnings: self.aged_warnings(), ages: ages.collect(), ..self.clone() }
+    }
+
     /// The warnings with their present ages.
     fn aged_warnings(&self) -> Vec<Problem> {
-        let passed = self.aged_at.and_then(|at| at.elapsed().as_millis().try_into().ok()).unwrap_or(0);
+        let passed = self.passed_ms();
         let aged =
             |it: &Problem| Problem { age_ms: it.age_ms.map(|ms| ms.saturating_add(passed)), ..it.clone() };
         self.warnings.iter().map(aged).collect()
@@ -125,11 +139,20 @@ pub(in crate::daemon) struct Reports {
     found: Mutex<BTreeMap<Finder, Vec<Problem>>>,
     /// The ages of this node's own problems, and of those in the summary.
     ages: Mutex<[ProblemAges; 2]>,
+    inherited: Mutex<InheritedAges>,
+    started: Instant,
 }
 
 impl Reports {
     pub fn new(node: Arc<Handles>) -> Reports {
-        Reports { node, by_node: Mutex::default(), found: Mutex::default(), ages: Mutex::default() }
+        Reports {
+            node,
+            by_node: Mutex::default(),
+            found: Mutex::default(),
+            ages: Mutex::default(),
+            inherited: Mutex::default(),
+            started: Instant::now(),
+        }
     }
 
     /// Replaces the problems that a part has found.
@@ -179,14 +202,28 @@ impl Reports {
         snapshot.warnings = all.iter().filter(|it| it.fix.is_none()).map(|it| it.text.clone()).collect();
         let mut health = snapshot.summary_with(all);
         other_ages.fill(&mut health.problems);
+        self.share_ages(&mut health.problems);
         snapshot.health = Some(health);
+    }
+
+    /// Takes the ages of problems that are older than this daemon from the other nodes, and reports all ages.
+    fn share_ages(&self, problems: &mut [Problem]) {
+        let uptime_ms = self.started.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+        locked(&self.inherited).extend(problems, uptime_ms, |id| {
+            let reports = locked(&self.by_node);
+            let others = reports.iter().filter(|(node, _)| **node != self.node.identity.node);
+            others.filter_map(|(_, it)| Some(it.ages.get(id)?.saturating_add(it.passed_ms()))).max()
+        });
+
+        let ages = problems.iter().take(MAX_ENTRIES).filter_map(|it| Some((it.id(), it.age_ms?))).collect();
+        self.change(|report| report.ages = ages);
     }
 
     /// Changes this node's report, and sends it if that is news.
     fn change(&self, change: impl FnOnce(&mut Report)) {
         let mut reports = locked(&self.by_node);
         let own = reports.entry(self.node.identity.node).or_default();
-        let mut new = Report { warnings: own.aged_warnings(), ..own.clone() };
+        let mut new = own.aged();
         change(&mut new);
         let new = new.bounded();
         let is_news = new.news() != own.news();
@@ -210,7 +247,7 @@ impl Reports {
         let Some(own) = reports.get(&self.node.identity.node) else { return };
         let asks = may_ask && !reports.contains_key(&to);
         if self.node.transport.level(to) >= Some(Level::ONE_PLACE)
-            && let Some(bytes) = (Report { asks, warnings: own.aged_warnings(), ..own.clone() }).encode()
+            && let Some(bytes) = (Report { asks, ..own.aged() }).encode()
         {
             let _ = self.node.transport.stream_to(to, bytes);
         }

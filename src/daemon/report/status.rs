@@ -7,14 +7,22 @@ use crate::config::level;
 use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::ToCore;
 use crate::daemon::handles::Handles;
+use crate::io::api::history::History;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::unreadable::{Part, Unreadable};
-use crate::io::hooks;
+use crate::io::sys::clock;
+use crate::io::{hooks, locked};
 use crate::release::VERSION;
-use haclusterd_proto::control::Snapshot;
+use haclusterd_proto::control::{Event, Snapshot};
 use haclusterd_proto::problem::{Problem, ProblemKind};
-use std::sync::Arc;
+use haclusterd_proto::summary::Summary;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Instant;
+
+/// Maximum number of events about outages in a snapshot.
+const MAX_NOTED: usize = 20;
 
 /// Makes the snapshots for commands, the web server and alerts.
 pub(in crate::daemon) struct Status {
@@ -25,6 +33,9 @@ pub(in crate::daemon) struct Status {
     unreadable: Arc<Unreadable>,
     /// Number of expulsions after which a majority has still accepted this node.
     disproved_expulsions: AtomicU64,
+    history: OnceLock<Arc<History>>,
+    /// The last events about outages, the newest one first.
+    noted: Mutex<VecDeque<(Instant, String)>>,
 }
 
 impl Status {
@@ -35,7 +46,29 @@ impl Status {
         commands: Arc<CommandLog>,
         unreadable: Arc<Unreadable>,
     ) -> Status {
-        Status { node, reports, hooks, commands, unreadable, disproved_expulsions: AtomicU64::new(0) }
+        Status {
+            node,
+            reports,
+            hooks,
+            commands,
+            unreadable,
+            disproved_expulsions: AtomicU64::new(0),
+            history: OnceLock::new(),
+            noted: Mutex::default(),
+        }
+    }
+
+    /// From now on, takes ages from this history, which outlasts a restart.
+    pub fn date_by(&self, history: Arc<History>) {
+        let _ = self.history.set(history);
+    }
+
+    /// Adds an event to the stored ones, and to those of later snapshots.
+    pub fn note(&self, warning: bool, text: String) {
+        self.node.events.note(warning, &text);
+        let mut noted = locked(&self.noted);
+        noted.truncate(MAX_NOTED - 1);
+        noted.push_front((Instant::now(), text));
     }
 
     /// `None`: the core thread does not answer.
@@ -61,6 +94,10 @@ impl Status {
         snapshot.cluster.as_keepalived = crate::daemon::keepalived::AS_KEEPALIVED.get().is_some();
         snapshot.cluster.managed_from.clone_from(&self.node.document.newest().document.managed_from);
         snapshot.events.extend(self.commands.latest());
+        for (at, text) in locked(&self.noted).iter() {
+            let age_ms = at.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+            snapshot.events.push(Event { age_ms, text: text.clone() });
+        }
         snapshot.events.sort_by_key(|event| event.age_ms);
         problems.extend(self.reports.found_by(Finder::CloudDetection));
         problems.extend(self.reports.found_by(Finder::Settings));
@@ -81,6 +118,9 @@ impl Status {
         let mut own: Vec<Problem> = snapshot.contact_problem().into_iter().chain(problems).collect();
         own.extend(self.hooks.problems().into_iter().chain(self.reports.found_by(Finder::Alerts)));
         self.reports.summarize(own, &mut snapshot);
+        if let Some(history) = self.history.get() {
+            backdate(&mut snapshot, history, clock::wall_ms());
+        }
         Some(snapshot)
     }
 
@@ -123,6 +163,32 @@ impl Status {
         for (node, name) in self.node.identity.members.awaited() {
             let ip = self.node.directory.address_of(node).map(|at| at.ip());
             problems.push(ProblemKind::NotUpgraded { node: &name, ip }.into());
+        }
+    }
+}
+
+/// Extends the ages of owners and outages to the time before this node has learned of them.
+fn backdate(snapshot: &mut Snapshot, history: &History, now_ms: u64) {
+    let open = history.open_notes();
+    for vip in &mut snapshot.vips {
+        if let Some(owner) = &vip.owner {
+            let age = history.takeover_ms(&vip.name, vip.term, owner).map(|at| now_ms.saturating_sub(at));
+            vip.owner_age_ms = vip.owner_age_ms.max(age);
+        }
+
+        for note in open.get(&vip.name).into_iter().flatten() {
+            if vip.unowned_ms.is_some() && note.outage.unowned {
+                vip.unowned_ms = vip.unowned_ms.max(Some(now_ms.saturating_sub(note.outage.unix_ms)));
+            }
+        }
+    }
+
+    for problem in snapshot.health.iter_mut().flat_map(|health| &mut health.problems) {
+        if Summary::OUTAGE_CODES.contains(&&*problem.code)
+            && let Some(notes) = problem.subject.as_ref().and_then(|vip| open.get(vip))
+        {
+            let age = notes.iter().map(|note| now_ms.saturating_sub(note.outage.unix_ms)).max();
+            problem.age_ms = problem.age_ms.max(age);
         }
     }
 }

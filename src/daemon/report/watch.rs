@@ -1,14 +1,16 @@
 //! Takes a snapshot regularly. So the other nodes learn of this one's problems, `status` knows since when they exist,
-//! the history is stored, and alerts are sent.
+//! outages are logged, the history is stored, and alerts are sent.
 
 use super::alerts::Alerts;
+use super::outages::{Line, Now, OutageWatch};
 use super::owners::Owners;
 use super::reports::Reports;
 use super::status::Status;
+use crate::io::sys::clock;
 use haclusterd_proto::control::MemberState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// Time between two snapshots while all is well. Events end it early.
@@ -27,12 +29,33 @@ pub(in crate::daemon) fn start(
     event: Arc<Notify>,
 ) -> impl Future<Output = ()> {
     let mut stored = owners.history().version();
+    let mut outages = OutageWatch::resume(owners.history());
+    let started = Instant::now();
+    status.date_by(owners.history().clone());
     async move {
         let (mut factor, mut failed) = (1, BTreeSet::new());
         loop {
             tokio::time::sleep(BUSY_INTERVAL * factor).await;
             let Some(snapshot) = status.snapshot().await else { continue };
             let is_busy = alerts.step(&snapshot, &owners.spread());
+
+            let uptime_ms = started.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+            let news =
+                outages.step(&snapshot, owners.history(), Now { uptime_ms, unix_ms: clock::wall_ms() });
+            owners.spread_notes(&news.notes);
+            for line in news.lines {
+                match line {
+                    Line::Error(text) => {
+                        tracing::error!("{text}");
+                        status.note(true, text);
+                    }
+                    Line::Info(text) => {
+                        tracing::info!("{text}");
+                        status.note(false, text);
+                    }
+                }
+            }
+
             // A connection can outlast a failure, in which streams were lost.
             for member in &snapshot.members {
                 if member.state == MemberState::Failed {
@@ -47,7 +70,7 @@ pub(in crate::daemon) fn start(
             }
             let pairs = snapshot.vips.len().max(1) * snapshot.members.len();
             factor = 1 + u32::try_from(pairs / PAIRS_PER_INTERVAL).unwrap_or(0).min(10);
-            if !is_busy && snapshot.summary().problems.is_empty() {
+            if !is_busy && !outages.is_busy() && snapshot.summary().problems.is_empty() {
                 let _ =
                     tokio::time::timeout((CALM_INTERVAL - BUSY_INTERVAL) * factor, event.notified()).await;
             }

@@ -1,7 +1,11 @@
-//! Keeps the last changes of the VIPs' owners, for `haclusterd history`, `top` and the status page.
+//! Keeps the last changes of the VIPs' owners and the outages, for `haclusterd history`, `top` and the status page.
+
+mod outages;
+
+pub use outages::{MIN_OUTAGE_MS, Note};
 
 use crate::io::locked;
-use haclusterd_proto::history::OwnerChange;
+use haclusterd_proto::history::{Outage, OwnerChange};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
@@ -16,7 +20,8 @@ pub struct History(Mutex<Changes>);
 struct Changes {
     /// By VIP, term and new owner.
     all: BTreeMap<(String, u64, String), OwnerChange>,
-    /// Rises whenever `all` changes.
+    notes: outages::Notes,
+    /// Rises whenever `all` or `notes` changes.
     version: u64,
 }
 
@@ -57,9 +62,56 @@ impl History {
         own.filter(|change| change.from.is_some()).cloned().collect()
     }
 
-    /// The newest `count` changes, the oldest one first.
+    /// Adds notes of outages, or their ends.
+    pub fn add_notes(&self, notes: Vec<Note>) {
+        let mut known = locked(&self.0);
+        if known.notes.add(notes) {
+            known.version += 1;
+        }
+    }
+
+    /// The `count` notes of outages that end last.
+    #[must_use]
+    pub fn notes(&self, count: usize) -> Vec<Note> {
+        let mut all: Vec<Note> = locked(&self.0).notes.iter().cloned().collect();
+        all.sort_by_key(|note| note.outage.end_ms());
+        all.split_off(all.len().saturating_sub(count))
+    }
+
+    /// The notes of the outages that still last, by VIP.
+    #[must_use]
+    pub fn open_notes(&self) -> BTreeMap<String, Vec<Note>> {
+        let mut open: BTreeMap<String, Vec<Note>> = BTreeMap::new();
+        for note in locked(&self.0).notes.iter().filter(|note| note.outage.down_ms.is_none()) {
+            open.entry(note.outage.vip.clone()).or_default().push(note.clone());
+        }
+        open
+    }
+
+    /// Each outage once, the oldest one first.
+    #[must_use]
+    pub fn outages(&self) -> Vec<Outage> {
+        let changes = self.last(usize::MAX);
+        locked(&self.0).notes.outages(&changes)
+    }
+
+    /// When this owner has taken the VIP over, in milliseconds since 1970.
+    #[must_use]
+    pub fn takeover_ms(&self, vip: &str, term: u64, owner: &str) -> Option<u64> {
+        locked(&self.0).all.get(&(vip.to_owned(), term, owner.to_owned())).map(|change| change.unix_ms)
+    }
+
+    /// The newest `count` changes, the oldest one first, with what the notes of outages add to them.
     #[must_use]
     pub fn last(&self, count: usize) -> Vec<OwnerChange> {
+        let mut changes = self.as_noted(count);
+        locked(&self.0).notes.complete(&mut changes);
+        changes
+    }
+
+    /// The newest `count` changes as they are stored and sent, the oldest one first.
+    #[must_use]
+    pub fn as_noted(&self, count: usize) -> Vec<OwnerChange> {
         let known = locked(&self.0);
         let mut all: Vec<&OwnerChange> = known.all.values().collect();
         all.sort_by_key(|change| change.unix_ms);

@@ -28,6 +28,7 @@ pub fn text(snapshot: &Snapshot) -> String {
     let mut registry = Registry::with_prefix("haclusterd");
     cluster(&mut registry, snapshot);
     vips(&mut registry, &snapshot.vips);
+    served(&mut registry, snapshot);
     members(&mut registry, &snapshot.members);
     checks(&mut registry, snapshot);
     services(&mut registry, &snapshot.services);
@@ -97,6 +98,19 @@ fn cluster(registry: &mut Registry, snapshot: &Snapshot) {
     for (name, help, value) in gauges {
         add_gauge(registry, name, help, value);
     }
+}
+
+fn served(registry: &mut Registry, snapshot: &Snapshot) {
+    let summary = snapshot.summary();
+    let values = snapshot.vips.iter().map(|vip| {
+        let is_served = vip.state == VipState::Active && summary.problem_of(&vip.name).is_none();
+        (vec![("vip", vip.name.clone())], Some(flag(is_served)))
+    });
+    add_gauges(
+        registry,
+        ("vip_served", "1: clients can use the VIP, as far as this node knows", None),
+        values,
+    );
 }
 
 fn vips(registry: &mut Registry, vips: &[Vip]) {

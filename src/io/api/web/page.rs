@@ -7,7 +7,8 @@ use crate::old_names;
 use bytes::Bytes;
 use futures::stream;
 use haclusterd_proto::control::{LoggedEvent, Snapshot};
-use haclusterd_proto::history::OwnerChange;
+use haclusterd_proto::history::{Outage, OwnerChange};
+use haclusterd_proto::summary::Summary;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use hyper::{Response, StatusCode};
@@ -36,6 +37,11 @@ struct Update<'a> {
     /// The history of owners. `None`: it has not changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     owners: Option<Vec<OwnerChange>>,
+    /// The outages. `None`: they have not changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outages: Option<Vec<Outage>>,
+    /// The codes of the problems for which a VIP does not count as served.
+    outage_codes: &'a [&'a str],
     /// The time of this host, by which the history counts.
     unix_ms: u64,
 }
@@ -85,8 +91,15 @@ impl Viewer {
         let version = self.view.owners.version();
         let is_new = self.owners_version.replace(version) != Some(version);
         let owners = is_new.then(|| self.view.owners.last(usize::MAX));
-        let update =
-            Update { snapshot: snapshot.as_ref(), events: &events, owners, unix_ms: clock::wall_ms() };
+        let outages = is_new.then(|| self.view.owners.outages());
+        let update = Update {
+            snapshot: snapshot.as_ref(),
+            events: &events,
+            owners,
+            outages,
+            outage_codes: &Summary::OUTAGE_CODES,
+            unix_ms: clock::wall_ms(),
+        };
         let text = serde_json::to_string(&old_names::json(&update)).unwrap_or_default();
         Some((Ok(Frame::data(format!("data: {text}\n\n").into())), self))
     }
