@@ -234,6 +234,8 @@ mod tests {
             service: Service::Serves,
             is_ready: true,
             behind_because: None,
+            is_as_healthy_as_owner: true,
+            preemption: None,
         };
         nodes.iter().map(rank).collect()
     }
