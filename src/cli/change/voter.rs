@@ -1,6 +1,7 @@
 //! `haclusterd voter` and `haclusterd remove`: change the voters and the members, one
 //! voter at a time.
 
+use super::effect;
 use crate::cli::output::print;
 use crate::cli::output::prompt::{self, Confirmation};
 use crate::cli::{ANSWER_TIMEOUT, ask, complete, fail, no_daemon};
@@ -137,8 +138,9 @@ pub(in crate::cli) fn run(command: &Command, socket: &Path) -> u8 {
                 "If another voter still runs, a VIP can get two owners. Let only {} vote?",
                 keep.join(", ")
             );
-            return confirmation
-                .then(&question, || change(socket, VoterRequest::Recover { keep: keep.clone() }));
+            return confirmation.then(&question, || {
+                effect::after(change(socket, VoterRequest::Recover { keep: keep.clone() }), None, socket)
+            });
         }
         Command::Recover { keep, .. } => {
             return fail(&format!(
@@ -148,7 +150,7 @@ pub(in crate::cli) fn run(command: &Command, socket: &Path) -> u8 {
             ));
         }
     };
-    change(socket, request)
+    effect::after(change(socket, request), None, socket)
 }
 
 pub(in crate::cli) fn remove(args: &Remove, socket: &Path) -> u8 {
@@ -167,7 +169,7 @@ pub(in crate::cli) fn remove(args: &Remove, socket: &Path) -> u8 {
         if code == 0 || is_forced_out {
             super::token::after_removal(name, code == 0 && is_forced_out, socket);
         }
-        code
+        effect::after(code, None, socket)
     })
 }
 
@@ -266,7 +268,6 @@ fn change(socket: &Path, request: VoterRequest) -> u8 {
             let advice =
                 before.and_then(|before| after_recovery(&before.cluster, &cluster)).unwrap_or_default();
             print::text(&format!("{text}\n{}{advice}", describe(&cluster)));
-            super::effect::wait(None, socket);
             0
         }
         Ok(None) => fail(&format!(
