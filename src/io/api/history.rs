@@ -31,13 +31,22 @@ fn quality(change: &OwnerChange) -> impl Ord + use<'_> {
     (change.from.is_some(), change.noted_by == change.to, &change.noted_by)
 }
 
+/// Whether the first of two times of one note is late because its message was held up, which looks like a difference between
+/// the clocks. A greater difference comes from a clock that was set.
+fn was_delayed(known_ms: u64, new_ms: u64) -> bool {
+    (1000..=120_000).contains(&known_ms.saturating_sub(new_ms))
+}
+
 impl History {
     /// Adds changes that are new, or better notes of known ones.
     pub fn add(&self, changes: impl IntoIterator<Item = OwnerChange>) {
         let mut known = locked(&self.0);
         for change in changes.into_iter().take(MAX_CHANGES).map(OwnerChange::bounded) {
             let key = (change.vip.clone(), change.term, change.to.clone());
-            if known.all.get(&key).is_none_or(|old| quality(old) < quality(&change)) {
+            if known.all.get(&key).is_none_or(|old| {
+                quality(old) < quality(&change)
+                    || (quality(old) == quality(&change) && was_delayed(old.unix_ms, change.unix_ms))
+            }) {
                 known.all.insert(key, change);
                 known.version += 1;
             }
@@ -149,6 +158,14 @@ mod tests {
             history.add(nodes.map(|node| change(7, node)));
             assert_eq!(history.last(9).iter().map(|one| &*one.cause).collect::<Vec<_>>(), ["seen by lb2 "]);
         }
+    }
+
+    #[test]
+    fn time_from_a_delayed_message_is_corrected() {
+        let history = History::default();
+        history
+            .add([909_000, 900_000, 907_000, 5].map(|unix_ms| OwnerChange { unix_ms, ..change(7, "lb2") }));
+        assert_eq!(history.last(1)[0].unix_ms, 900_000);
     }
 
     #[test]

@@ -30,9 +30,18 @@ impl Notes {
         for Note { id, outage } in notes {
             let outage = outage.bounded();
             let key = (outage.vip.clone(), id, outage.noted_by.clone());
-            let length = outage.down_ms.unwrap_or(u64::MAX);
-            if self.0.get(&key).is_none_or(|old| length < old.outage.down_ms.unwrap_or(u64::MAX)) {
+            let Some(Note { outage: known, .. }) = self.0.get_mut(&key) else {
                 self.0.insert(key, Note { id, outage });
+                is_new = true;
+                continue;
+            };
+
+            if outage.down_ms.unwrap_or(u64::MAX) < known.down_ms.unwrap_or(u64::MAX) {
+                known.down_ms = outage.down_ms;
+                is_new = true;
+            }
+            if super::was_delayed(known.unix_ms, outage.unix_ms) {
+                known.unix_ms = outage.unix_ms;
                 is_new = true;
             }
         }
