@@ -421,7 +421,10 @@ VIP               OWNER  STATE     ADDRESSES         SINCE  NEXT
 
     #[test]
     fn keys_that_choose_the_owner_have_columns() {
-        assert_eq!(vips(&sample::own_checks(), false, false), "\
+        let mut snapshot = sample::own_checks();
+        // Without a degree, the failure on lb2 would count for db, as in the first releases.
+        snapshot.members[1].failure = Some(haclusterd_proto::control::Degree::Down);
+        assert_eq!(vips(&snapshot, false, false), "\
 VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  CHECKS   ROLE     PREFER   ONLY     WHY
 web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   lb2   nginx    -        -        -        priority 150 > 100
 api  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   -     haproxy  -        lb2,lb1  lb1,lb2  priority 150 > 100
