@@ -225,6 +225,17 @@ impl Snapshot {
         let in_standby = in_standby.map(|member| member.name.as_str());
         let cloud_error = vip.cloud.as_ref().and_then(|cloud| cloud.error.as_ref());
         let kind = match vip.state {
+            // The master of a virtual router is only named by its address.
+            VipState::Active
+                if owner.is_none() && vip.term == 0 && vip.owner_failure == Some(Degree::Down) =>
+            {
+                ProblemKind::OwnerFails {
+                    vip: name,
+                    owner: vip.owner.as_ref()?,
+                    why: "see `haclusterd status` there",
+                    in_standby,
+                }
+            }
             VipState::Active => {
                 let owner = owner.filter(|owner| is_dead(vip, owner))?;
                 // The owner's record can arrive after its advert.
@@ -273,6 +284,20 @@ impl Snapshot {
     fn shared_problem(&self, name: &str) -> Option<Problem> {
         let alive = self.members.iter().filter(|member| member.state == MemberState::Alive);
         let failed = alive.flat_map(|member| failed_checks(member).map(move |check| (member, check)));
+
+        // A full log disk and a dead nginx share no cause, and a VIP does move between them.
+        let about_disk: Vec<bool> = failed
+            .clone()
+            .filter(|(_, check)| check.name == name)
+            .map(|(_, check)| check.is_about_log_disk())
+            .collect();
+        if about_disk.contains(&true)
+            && about_disk.contains(&false)
+            && !self.members.iter().any(|member| self.has_only_shared_pages(member))
+        {
+            return None;
+        }
+
         let (member, check) = failed
             .filter(|(_, check)| check.name == name)
             .min_by_key(|(member, _)| member.failure != Some(Degree::Page))?;
@@ -402,7 +427,7 @@ fn reasons<'a>(checks: impl Iterator<Item = &'a CheckState>) -> Option<String> {
     checks.map(|check| check.reason.clone()).reduce(|all, one| format!("{all}; {one}"))
 }
 
-fn failed_checks(member: &Member) -> impl Iterator<Item = &CheckState> {
+fn failed_checks(member: &Member) -> impl Iterator<Item = &CheckState> + Clone {
     member.checks.iter().filter(|check| check.health == Health::Failed)
 }
 

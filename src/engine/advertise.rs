@@ -22,7 +22,7 @@ impl Engine {
         );
         self.outbox.send_delayed_answers(now);
         if to_all {
-            self.send_readiness();
+            self.send_readiness(now);
             self.send_findings(now);
         }
         // Regular adverts renew leases, and only voters grant them.

@@ -1,7 +1,7 @@
 //! The decision engine of haclusterd: it decides which VIPs this node owns, and what the daemon must do for that.
 //!
 //! The engine has no clock, socket, file or randomness, and never waits. [`Engine::handle`] gets an [`Input`] and the time,
-//! changes the engine's state and returns [`Action`]s. The daemon (`src/daemon/core.rs`) carries them out. So the same engine
+//! changes the engine's state and returns [`Action`]s. The daemon (`src/daemon/core/thread.rs`) carries them out. So the same engine
 //! also runs in the simulation, in the model check, and in `haclusterd replay`. [`Engine`] explains the order of calls.
 //!
 //! A timer is a field with the time at which something is due. Each call of `handle` first does what is due, so a flood of inputs

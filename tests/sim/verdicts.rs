@@ -251,3 +251,22 @@ fn witness_alone_offers_no_recovery() {
     let advice = format!("{:?}", status(&world, 2).summary());
     assert!(advice.contains("start all hosts") && !advice.contains("recover"), "{advice}");
 }
+
+#[test]
+fn virtual_router_with_a_small_weight_is_not_served_by_a_dead_service() {
+    let mut world = started(2, |world| {
+        world.routers.push(ROUTER);
+        world.plan.weight = -1;
+        world.adjust = |_, config| config.vips.clear();
+    });
+
+    world.set_health(1, false);
+    pass(&mut world, 3);
+    assert_eq!(status(&world, 0).vips[0].next_owner, None);
+
+    world.set_health(0, false);
+    pass(&mut world, 3);
+    for at in 0..2 {
+        assert_eq!(status(&world, at).summary().problems[0].code, "vip_owner_fails", "n{at}");
+    }
+}

@@ -7,7 +7,7 @@ use crate::vip::{Vip, Vips};
 use crate::vrrp::routers::VirtualRouters;
 use crate::yielding::Yielding;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::control::{self, Forecast, Need, VipForecast};
+use haclusterd_proto::control::{self, Degree, Forecast, Need, VipForecast};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For each node, the cluster after its crash and after its clean stop.
@@ -64,9 +64,19 @@ impl<'a> Forecaster<'a> {
                 row.next_owner = present.next(served).name(view);
                 continue;
             };
-            if let Served::Vip(vip) = served {
-                row.unfit_nodes = self.unfit_nodes(vip, owner, &nodes, &present);
-                row.owner_answers = view.of(owner).answers_anyway(vip.config());
+            match served {
+                Served::Vip(vip) => {
+                    row.unfit_nodes = self.unfit_nodes(vip, owner, &nodes, &present);
+                    row.owner_answers = view.of(owner).answers_anyway(vip.id(), vip.config().tracks());
+                }
+                Served::Router(router) if router.is_dead_on(owner, view) => {
+                    row.owner_failure = Some(Degree::Down);
+                    // The verdict must only blame these.
+                    row.checks = router
+                        .tracks()
+                        .map(|tracks| tracks.iter().map(|track| track.check.clone()).collect());
+                }
+                Served::Router(_) => {}
             }
 
             let next = losses.get(&owner).map_or(&present, |[crash, _]| crash).next(served);

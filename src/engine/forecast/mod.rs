@@ -10,7 +10,7 @@ use crate::Engine;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::cluster::Message;
+use haclusterd_proto::cluster::{MAX_VIPS, Message};
 use haclusterd_proto::control::Forecast;
 use haclusterd_proto::member::MAX_MACS;
 use haclusterd_proto::readiness::Readiness;
@@ -31,18 +31,25 @@ impl Engine {
     }
 
     /// Tells all members what this node could serve, unless its adverts say it all.
-    pub(crate) fn send_readiness(&mut self) {
+    pub(crate) fn send_readiness(&mut self, now: Instant) {
         let checks = &self.node.health.checks;
-        let answering = self.vips.iter().filter(|vip| checks.shows_answers(vip.config().tracks()));
+        let of_vips = self.vips.iter().map(|vip| (vip.id(), vip.config().tracks()));
+        let of_routers = self.routers.iter().map(|router| (router.id(), router.tracks()));
+        let answering = of_vips
+            .chain(of_routers)
+            .filter(|(_, tracks)| checks.shows_answers(*tracks, self.node.trust(now)));
+
         let macs = self.own_macs();
         let mut readiness = Readiness {
             misses_gateway: self.node.host.misses_gateway(),
-            answers: answering.map(|vip| vip.id()).collect(),
+            answers: answering.map(|(id, _)| id).collect(),
             routers: self.routers.iter().map(|router| (router.id(), router.rank())).collect(),
             macs: if macs.len() > MAX_MACS { macs } else { Vec::new() },
         };
         readiness.macs.sort_unstable();
         readiness.answers.sort_unstable();
+        readiness.answers.dedup();
+        readiness.answers.truncate(MAX_VIPS);
         readiness.routers.sort_unstable();
 
         // While a check fails, an empty list of answers is news too, and one message can be lost.

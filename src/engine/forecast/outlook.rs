@@ -89,7 +89,9 @@ impl<'a> Outlook<'a> {
                 self.next(served)
             }
             (_, Server::Outsider(_)) => owner,
-            (Served::Router(_), Server::Node(node)) if !self.lost.contains(&node) => owner,
+            (Served::Router(router), Server::Node(node)) if !self.lost.contains(&node) => {
+                if router.is_dead_on(node, view) { Server::Nobody } else { owner }
+            }
             (Served::Vip(vip), Server::Node(node)) if self.gets_lease(node) => {
                 let ranking = vip.ranking(view);
                 if ranking.is_served() {
@@ -120,6 +122,7 @@ impl<'a> Outlook<'a> {
                     rank.priority.is_some() && self.remains(*node) && Server::Node(*node) != owner
                 });
                 match backups.max() {
+                    Some((_, node)) if router.is_dead_on(node, view) => Server::Nobody,
                     Some((_, node)) => Server::Node(node),
                     None if view
                         .election

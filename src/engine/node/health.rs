@@ -29,6 +29,20 @@ pub(crate) enum Trust {
     All,
 }
 
+/// How much a result says about the service.
+struct Test {
+    subject: Subject,
+    /// See [`Check::importance`].
+    importance: u16,
+}
+
+impl Test {
+    /// A port or a script may test anything. Only the operator's weights show which of them is the service.
+    fn outweighs(&self, other: &Test) -> bool {
+        self.subject > other.subject || (other.subject <= Subject::Port && self.importance > other.importance)
+    }
+}
+
 /// All checks of this node.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CheckSet {
@@ -138,8 +152,8 @@ impl CheckSet {
     pub(crate) fn effects(&self) -> Vec<impl PartialEq + use<>> {
         let mut effects = Vec::new();
         for check in &self.checks {
-            let failing = check.evidence().filter(|(_, works)| !works).max();
-            effects.push((check.effect_as(Some(1), None, Trust::Nothing), check.failure_as(None), failing));
+            let evidence: Vec<_> = check.evidence(Trust::Nothing).collect();
+            effects.push((check.effect_as(Some(1), None, Trust::Nothing), check.failure_as(None), evidence));
         }
         effects
     }
@@ -159,33 +173,32 @@ impl CheckSet {
         self.counted(tracks).filter_map(|(check, _, reverse)| check.failure_as(reverse)).max()
     }
 
-    /// Whether a check is down, but the service answers anyway: a test of it passes, and outweighs all that fail. Of two
-    /// tests with one subject, that without a weight says more.
-    pub(crate) fn shows_answers(&self, tracks: Option<&[Track]>) -> bool {
+    /// Whether a check is down, but the service answers anyway: each test that fails is outweighed by one that passes.
+    pub(crate) fn shows_answers(&self, tracks: Option<&[Track]>, trust: Trust) -> bool {
         if self.worst_degree(tracks) != Some(Degree::Down) {
             return false;
         }
 
-        let mut passing = None;
-        let mut failing = None;
+        let mut passing = Vec::new();
+        let mut failing = Vec::new();
         for (check, weight, reverse) in self.counted(tracks) {
-            let is_vital = !check.is_weighted(weight);
-            if !is_vital && !check.may_test_service(reverse) {
+            let importance = check.importance(weight);
+            if importance < u16::MAX && !check.may_test_service(reverse) {
                 continue;
             }
 
             if check.failure_as(reverse) == Some(Degree::Down) {
-                failing = failing.max(Some((Subject::Other, is_vital)));
+                failing.push(Test { subject: Subject::Other, importance });
             }
-            for (subject, works) in check.evidence() {
+            for (subject, works) in check.evidence(trust) {
                 if !works {
-                    failing = failing.max(Some((subject, is_vital)));
-                } else if matches!(subject, Subject::Port | Subject::Nginx) {
-                    passing = passing.max(Some((subject, is_vital)));
+                    failing.push(Test { subject, importance });
+                } else if subject != Subject::Network {
+                    passing.push(Test { subject, importance });
                 }
             }
         }
-        failing.is_none() || passing > failing
+        failing.iter().all(|failed| passing.iter().any(|passed| passed.outweighs(failed)))
     }
 
     /// The degree in which this result speaks against the node. `None`: it does not.

@@ -336,60 +336,73 @@ impl<'a> PeerFacts<'a> {
         self.is_me() || self.findings().is_some_and(|(findings, _)| findings.of_vip(vip).failure.is_some())
     }
 
+    // The checks of one VIP or virtual router, which names these `tracks`.
+
     /// The worst degree in which a check of the VIP fails there, whatever its weight and `strict_health` say.
-    pub fn worst_degree(self, vip: &VipConfig) -> Option<Degree> {
+    pub fn worst_degree(self, tracks: Option<&[Track]>) -> Option<Degree> {
         if self.is_me() {
-            return self.view.node.health.checks.worst_degree(vip.tracks());
+            return self.view.node.health.checks.worst_degree(tracks);
         }
 
         if let Some((findings, _)) = self.findings() {
-            let counted = findings.checks.iter().filter(|finding| self.counts(&finding.check, vip));
+            let counted = findings.checks.iter().filter(|finding| self.counts(&finding.check, tracks));
             return counted.filter_map(|finding| finding.failure).max();
         }
-        self.check_of(vip, Health::Failed).map(|_| Degree::Down)
+        self.check_of(tracks, Health::Failed).map(|_| Degree::Down)
     }
 
     /// Whether a check of the VIP has no result there.
-    pub fn lacks_result(self, vip: &VipConfig) -> bool {
+    pub fn lacks_result(self, tracks: Option<&[Track]>) -> bool {
         if self.is_me() {
-            return self.view.node.health.checks.health_of(vip.tracks()) == Health::Unknown;
+            return self.view.node.health.checks.health_of(tracks) == Health::Unknown;
         }
-        self.check_of(vip, Health::Unknown).is_some()
+        self.check_of(tracks, Health::Unknown).is_some()
     }
 
     /// What another node reports against the VIP. `None`: nothing, or only a check that does not count for it.
-    pub fn problem(self, vip: &VipConfig) -> Option<&'a str> {
+    pub fn problem(self, tracks: Option<&[Track]>) -> Option<&'a str> {
         let record = self.record()?;
 
         // The record's own reason is the only one in full length.
         let blamed =
             record.checks.iter().find(|check| record.reason.starts_with(&format!("{}: ", check.name)));
-        if blamed.is_none_or(|check| self.counts(&check.name, vip)) {
+        if blamed.is_none_or(|check| self.counts(&check.name, tracks)) {
             return Some(&record.reason);
         }
-        Some(&self.check_of(vip, Health::Failed)?.reason)
+        Some(&self.check_of(tracks, Health::Failed)?.reason)
     }
 
     /// Another node's first check that counts for the VIP, and has this result.
-    fn check_of(self, vip: &VipConfig, health: Health) -> Option<&'a CheckState> {
+    fn check_of(self, tracks: Option<&[Track]>, health: Health) -> Option<&'a CheckState> {
         let mut found = self.record()?.checks.iter().filter(|check| check.health == health);
-        found.find(|check| self.counts(&check.name, vip) && (vip.checks.is_some() || !check.is_missing()))
+        found.find(|check| self.counts(&check.name, tracks) && (tracks.is_some() || !check.is_missing()))
     }
 
     /// Whether a failure of the check with this name counts against the VIP.
-    fn counts(self, check: &str, vip: &VipConfig) -> bool {
-        match vip.tracks() {
+    fn counts(self, check: &str, tracks: Option<&[Track]>) -> bool {
+        match tracks {
             Some(tracks) => tracks.iter().any(|track| track.check == check && track.reverse != Some(true)),
             None => !self.view.node.health.is_role(check),
         }
     }
 
     /// Whether the VIP's service answers there although a check is down, for example that of its log disk.
-    pub fn answers_anyway(self, vip: &VipConfig) -> bool {
+    pub fn answers_anyway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
+        let View { node, now, .. } = *self.view;
         if self.is_me() {
-            return self.view.node.health.checks.shows_answers(vip.tracks());
+            return node.health.checks.shows_answers(tracks, node.trust(now));
         }
-        self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip.id).is_ok())
+
+        // Voters relay no readiness, so that of a relayed node may be old.
+        self.is_alive()
+            && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
+    }
+
+    /// Whether the service of this virtual router is known to be down there. Releases before 0.3.0 do not say if it answers.
+    pub fn is_router_dead(self, router: VipId, tracks: Option<&[Track]>) -> bool {
+        self.worst_degree(tracks) == Some(Degree::Down)
+            && !self.answers_anyway(router, tracks)
+            && self.ranks_by_service()
     }
 
     /// What another node's checks have found, and when that arrived. `None`: it has reported nothing lately.

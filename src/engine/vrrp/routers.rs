@@ -13,6 +13,7 @@ use crate::addresses::Target;
 use crate::event::{Notice, VipNotice};
 use crate::hooks::HookState;
 use crate::interface::Action;
+use crate::interface::checks::Track;
 use crate::node::health::Trust;
 use crate::outbox::Outbox;
 use crate::reason::{Ineligible, RouterReason};
@@ -22,7 +23,7 @@ use crate::view::View;
 use crate::vip::{LastNotified, Local, PROBE_INTERVAL, RouterLink, Vip, Vips};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::readiness::RouterRank;
-use haclusterd_proto::{MacAddr, Priority, Term, VipId};
+use haclusterd_proto::{MacAddr, NodeId, Priority, Term, VipId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -355,6 +356,16 @@ impl VirtualRouters {
 }
 
 impl RouterState {
+    /// The checks that count for it. `None`: all except roles.
+    pub(crate) fn tracks(&self) -> Option<&[Track]> {
+        self.config.track.as_deref()
+    }
+
+    /// Whether its service is down on that node, although the weights may let the node be the master.
+    pub(crate) fn is_dead_on(&self, node: NodeId, view: &View) -> bool {
+        view.of(node).is_router_dead(self.id(), self.tracks())
+    }
+
     fn new(config: RouterConfig, now: Instant) -> RouterState {
         RouterState {
             router: Router::new(config.settings.clone()),

@@ -183,9 +183,12 @@ impl Check {
         if self.config.reverse { Some(Degree::Down) } else { worst.or(Some(Degree::Down)) }
     }
 
-    /// Whether it has a weight, or is given one.
-    pub fn is_weighted(&self, weight: Option<i16>) -> bool {
-        weight.unwrap_or(self.config.weight) != 0
+    /// The size of its weight, or of the given one. A check without a weight has the greatest importance.
+    pub fn importance(&self, weight: Option<i16>) -> u16 {
+        match weight.unwrap_or(self.config.weight) {
+            0 => u16::MAX,
+            weight => weight.unsigned_abs(),
+        }
     }
 
     /// Whether its failure can mean that the service is down. That of a network or of a reversed check cannot.
@@ -193,16 +196,15 @@ impl Check {
         !reverse.unwrap_or(self.config.reverse) && !self.config.subjects.contains(&Subject::Network)
     }
 
-    /// What each part with a result tests, and whether that works.
-    pub fn evidence(&self) -> impl Iterator<Item = (Subject, bool)> {
-        let parts = self
-            .config
-            .subjects
-            .iter()
-            .zip(&self.parts)
-            .filter(|(_, part)| part.has_result && !self.config.reverse);
-        parts.map(|(subject, part)| {
-            (*subject, part.counter >= self.config.rise || part.degree == Some(Degree::Page))
+    /// What each part with a result tests, and whether that works. With [`Trust::All`], the other parts work too.
+    pub fn evidence(&self, trust: Trust) -> impl Iterator<Item = (Subject, bool)> {
+        let parts = if self.config.reverse || self.config.numeric { &[] } else { &self.parts[..] };
+
+        self.config.subjects.iter().zip(parts).filter_map(move |(subject, part)| {
+            if !part.has_result {
+                return (trust == Trust::All).then_some((*subject, true));
+            }
+            Some((*subject, part.counter >= self.config.rise || part.degree == Some(Degree::Page)))
         })
     }
 

@@ -244,6 +244,45 @@ fn service_answers_if_its_test_outweighs_those_that_fail() {
         let mut health = CheckSet::new(&[CheckConfig { parts, subjects, ..check(1, 1, 0) }]);
         health.report("nginx", "a", &Outcome::Pass);
         health.report("nginx", "b", &outcome('f'));
-        assert_eq!(health.shows_answers(None), answers, "{passing:?} passes, {failing:?} fails");
+        assert_eq!(
+            health.shows_answers(None, Trust::Nothing),
+            answers,
+            "{passing:?} passes, {failing:?} fails"
+        );
+    }
+}
+
+#[test]
+fn script_without_a_weight_outweighs_one_with_a_weight_also_during_a_restart() {
+    let script =
+        |name, weight| CheckConfig { subjects: vec![Subject::Other], ..CheckConfig::new(name, 1, 1, weight) };
+    let mut health = CheckSet::new(&[script("nginx", 0), script("preference", 20)]);
+
+    health.report("preference", "", &Outcome::Fail("exit code 1".into()));
+    assert!(!health.shows_answers(None, Trust::Nothing));
+    assert!(health.shows_answers(None, Trust::All));
+
+    health.report("nginx", "", &Outcome::Pass);
+    assert!(health.shows_answers(None, Trust::Nothing));
+}
+
+#[test]
+fn minor_check_is_only_a_flaw_unless_it_tests_nginx() {
+    use Subject::{Network, Nginx, Other, Port};
+    for (subject, weight, answers) in [
+        (Other, -5, true),
+        (Other, 10, true),
+        (Port, -5, true),
+        (Network, -90, true),
+        (Other, -50, false),
+        (Nginx, -5, false),
+    ] {
+        let web = CheckConfig { subjects: vec![Other], ..CheckConfig::new("web", 1, 1, -50) };
+        let side = CheckConfig { subjects: vec![subject], ..CheckConfig::new("side", 1, 1, weight) };
+        let mut health = CheckSet::new(&[web, side]);
+
+        health.report("web", "", &Outcome::Pass);
+        health.report("side", "", &outcome('f'));
+        assert_eq!(health.shows_answers(None, Trust::Nothing), answers, "{subject:?} with {weight}");
     }
 }

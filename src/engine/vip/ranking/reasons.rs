@@ -87,7 +87,10 @@ impl Ranking {
     ) -> Option<OwnerReason> {
         let Fitness { config, view, .. } = *fitness;
         let owner = self.owner()?;
-        if owner.bid.priority.is_none() || self.ready().all(|place| place.severity.is_some()) {
+        let serves_best = self.best_except(owner).is_some_and(|best| owner.serves_better_than(best));
+        if owner.bid.priority.is_none()
+            || (!serves_best && self.ready().all(|place| place.severity.is_some()))
+        {
             return Some(OwnerReason::StaysUnhealthy);
         }
         if fitness.moved_to() == Some(owner.node) {
@@ -107,7 +110,11 @@ impl Ranking {
             None => self.as_lasting(reason, owner),
             Some(_) if is_first_choice || has_new_rival => self.as_lasting(reason, owner),
             Some(why) if why.ends_with(&reason.to_string()) => OwnerReason::Received(why.to_owned()),
-            Some(_) => last_loss.with_cause(self.as_lasting(reason, owner), view),
+            Some(why) => match last_loss.with_cause(self.as_lasting(reason, owner), view) {
+                // If this node was cut off, it has seen a loss that never happened.
+                OwnerReason::After(cause, reason) if !why.starts_with(&cause) => *reason,
+                reason => reason,
+            },
         })
     }
 

@@ -132,14 +132,17 @@ impl Place {
         // A blocked node ranks before one whose service is down, because a port test can be wrong.
         let of_ports =
             place.blockage.map(|why| Severity { is_fatal: why != Blockage::Link, degree: Degree::Page });
-        place.severity = fitness.severity(node, place.standing).max(of_ports);
+        let of_checks = fitness.severity(node, place.standing);
+        place.severity = of_checks.max(of_ports);
 
         let peer = fitness.view.of(node);
-        let degree = place.standing.failure.max(peer.worst_degree(fitness.config));
-        let is_dead = degree == Some(Degree::Down) && !peer.answers_anyway(fitness.config);
+        let tracks = fitness.config.tracks();
+        let degree = place.standing.failure.max(peer.worst_degree(tracks));
+        let is_dead = degree == Some(Degree::Down) && !peer.answers_anyway(fitness.config.id, tracks);
 
         place.class = if is_dead && place.standing.failure.is_some() {
-            Service::Dead
+            // A check with a weight may not test the service, so it is no reason to prefer a blocked node.
+            if of_checks.is_some_and(|severity| severity.is_fatal) { Service::Dead } else { Service::Blocked }
         } else if place.cloud_refuses || place.blockage.is_some_and(|why| why != Blockage::Link) {
             Service::Blocked
         } else if place.severity.is_some() {
@@ -151,7 +154,7 @@ impl Place {
         // G4: a check without a result only counts as passed on the owner.
         place.service = if is_dead {
             Service::Dead
-        } else if degree.is_some() || (!bid.is_incumbent && peer.lacks_result(fitness.config)) {
+        } else if degree.is_some() || (!bid.is_incumbent && peer.lacks_result(tracks)) {
             place.class.max(Service::Impaired)
         } else {
             place.class
@@ -171,9 +174,10 @@ impl Place {
         self.ranks_by_service && self.service < other.service
     }
 
-    /// G5: whether this node serves better than `other`, and only ranks after it because of a flaw or hold-down.
+    /// G5: whether this node may serve better than `other`, and only ranks after it because of a flaw or hold-down.
     fn overtakes(&self, other: &Place) -> bool {
-        self.serves_better_than(other) && self.excused().key() < other.excused().key()
+        (self.service < other.service || other.service == Service::Dead)
+            && self.excused().key() < other.excused().key()
     }
 
     /// The same place without its flaws and its hold-down.
@@ -204,7 +208,7 @@ impl Place {
     pub(super) fn why_after(&self, other: &Place) -> String {
         match RULES.iter().find(|rule| (rule.penalty)(self) != (rule.penalty)(other)) {
             Some(rule) if self.key() > other.key() => (rule.reason)(self),
-            _ => "clients would get less there".into(),
+            _ => "a check has failed, so other nodes' flaws and hold-downs do not count".into(),
         }
     }
 }
@@ -229,7 +233,7 @@ pub(super) fn sort(places: &mut [Place]) {
         while places[at].service > places[at].class
             && let Some(better) = places[at..].iter().position(|place| place.overtakes(&places[at]))
         {
-            places[at..=at + better].rotate_right(1);
+            places[at..=at + better].rotate_left(1);
         }
     }
 }
