@@ -166,6 +166,8 @@ impl Owners {
         let Some(Message { changes, outages, .. }) = Message::decode_all(bytes, clock::wall_ms()) else {
             return;
         };
+        // The sender may have missed the end of an outage.
+        self.spread_notes(&self.history.shorter_than(&outages));
         self.history.add_notes(outages);
 
         // A new owner that has just started does not know what was before.

@@ -71,6 +71,13 @@ impl History {
         own.filter(|change| change.from.is_some()).cloned().collect()
     }
 
+    /// The known versions of these notes that end earlier.
+    #[must_use]
+    pub fn shorter_than(&self, notes: &[Note]) -> Vec<Note> {
+        let known = locked(&self.0);
+        notes.iter().filter_map(|note| known.notes.shorter_than(note)).collect()
+    }
+
     /// Adds notes of outages, or their ends.
     pub fn add_notes(&self, notes: Vec<Note>) {
         let mut known = locked(&self.0);

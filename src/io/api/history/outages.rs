@@ -54,6 +54,12 @@ impl Notes {
         is_new
     }
 
+    /// The known version of this note, if it ends earlier.
+    pub fn shorter_than(&self, note: &Note) -> Option<Note> {
+        let known = self.0.get(&(note.outage.vip.clone(), note.id, note.outage.noted_by.clone()))?;
+        (known.outage.down_ms? < note.outage.down_ms.unwrap_or(u64::MAX)).then(|| known.clone())
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = &Note> {
         self.0.values()
     }
