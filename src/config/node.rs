@@ -22,6 +22,8 @@ pub struct Node {
     pub interface: Option<String>,
     /// Addresses to contact, besides those already known.
     pub seeds: Vec<SocketAddr>,
+    /// The DSCP of packets to other nodes.
+    pub dscp: u8,
     /// Run the threads that renew leases with real-time priority, before other work on this host.
     pub realtime: bool,
     /// Report the connections of owned VIPs to their next owner, and store the reports of other owners.
@@ -49,6 +51,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         let fault = Fault::new(format!("{} seeds", seeds.len()), format!("the maximum is {MAX_SEEDS}"));
         section.report(problems, key::node::SEEDS, fault);
     }
+    let dscp = section.get(problems, key::node::DSCP);
     let realtime = section.get(problems, key::node::REALTIME);
     let track_connections = section.get(problems, key::node::TRACK_CONNECTIONS);
     let cloud_token_file = section.get(problems, key::node::CLOUD_TOKEN_FILE);
@@ -61,6 +64,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         priority,
         interface,
         seeds,
+        dscp,
         realtime,
         track_connections,
         cloud_token_file,
@@ -77,6 +81,7 @@ pub(super) fn any_node() -> Node {
         priority: Priority::DEFAULT,
         interface: None,
         seeds: Vec::new(),
+        dscp: 0,
         realtime: false,
         track_connections: false,
         cloud_token_file: PathBuf::new(),

@@ -39,6 +39,7 @@ impl Sources<'_> {
         let mut own = Values::of(self.file.get("node"), Origin::File);
         own.or_default(key::node::ROLE, node.role.as_str());
         own.or_default(key::node::PRIORITY, i64::from(node.priority.0));
+        own.or_default(key::node::DSCP, i64::from(node.dscp));
         own.or_default(key::node::REALTIME, node.realtime);
         own.or_default(key::node::TRACK_CONNECTIONS, node.track_connections);
         let mut tables = vec![own.finish("node", false)];

@@ -11,20 +11,26 @@ const VIP: &str = "10.0.0.100/24";
 const THREE: &[&str] = &["member"; 3];
 
 #[test]
-fn adverts_and_answers_go_first_on_the_link() {
+fn adverts_and_answers_go_first_on_the_link_and_only_have_a_configured_dscp() {
     in_parallel(|| {
-        let lab = Lab::form(THREE, VIP);
-        lab.net.nft(
-            1,
-            "add table inet seen; add counter inet seen first; add counter inet seen others; \
-             add chain inet seen out { type filter hook postrouting priority 0; }; \
-             add rule inet seen out udp sport 7946 meta priority 0:7 ip dscp cs6 counter name first accept; \
-             add rule inet seen out udp sport 7946 counter name others",
-        );
-        let has_counted =
-            |name| !lab.net.nft(1, &format!("list counter inet seen {name}")).contains("packets 0 ");
-        lab.until("a packet was sent", |_| has_counted("first") || has_counted("others"));
-        assert!(!has_counted("others"));
+        let lab = Lab::form_with(THREE, VIP, |node| {
+            if node.host == 2 {
+                node.config_changes.push(("[node]", "[node]\ndscp = 48".into()));
+            }
+        });
+        for (host, class) in [(1, "cs0"), (2, "cs6")] {
+            let rules = format!(
+                "add table inet seen; add counter inet seen first; add counter inet seen others; \
+                 add chain inet seen out {{ type filter hook postrouting priority 0; }}; \
+                 add rule inet seen out udp sport 7946 meta priority 0:7 ip dscp {class} counter name first accept; \
+                 add rule inet seen out udp sport 7946 counter name others"
+            );
+            lab.net.nft(host, &rules);
+            let has_counted =
+                |name| !lab.net.nft(host, &format!("list counter inet seen {name}")).contains("packets 0 ");
+            lab.until("a packet was sent", |_| has_counted("first") || has_counted("others"));
+            assert!(!has_counted("others"), "lb{host}");
+        }
     });
 }
 

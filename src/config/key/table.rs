@@ -165,6 +165,9 @@ keys! {
         /// Addresses to contact, besides those already known.
         /// Values: list of `IP[:PORT]`.
         SEEDS("seeds", Host): Vec<SocketAddr> = texts(address);
+        /// The [DSCP](host.md#ports) of packets to other nodes, such as 48 for CS6.
+        /// Values: 0 to 63.
+        DSCP("dscp", Host): u8 = count(0..=63), default("0"), restart(|old, new| old.node.dscp != new.node.dscp);
         /// Run before other work on this host.
         /// Values: `true`, `false`.
         REALTIME("realtime", Host, Switch): bool = boolean, default("true"),

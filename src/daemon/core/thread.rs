@@ -220,6 +220,7 @@ fn start_transport(
 ) -> Result<Transport, DaemonError> {
     let mut settings = quic::Settings::of(identity, config.node.listen)?;
     settings.second_bind = config.node.second_listen;
+    settings.dscp = config.node.dscp;
     let (core, background) = (sender.clone(), background.clone());
     let message = |from, bytes| ToCore::Message { from, bytes, received_at: clock::now() };
     let events = move |event| match event {

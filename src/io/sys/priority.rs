@@ -5,7 +5,7 @@ use std::io;
 use std::net::UdpSocket;
 use std::os::fd::AsFd;
 
-/// DSCP CS6, "network control" (RFC 4594), as the byte in an IP header.
+/// The DSCP of VRRP: CS6, "network control" (RFC 4594), as the byte in an IP header.
 pub const TRAFFIC_CLASS: u8 = 0xc0;
 /// `TC_PRIO_CONTROL`, which needs `CAP_NET_ADMIN`, and `TC_PRIO_INTERACTIVE`. Both select the first band of a queue.
 const CONTROL: u32 = 7;
@@ -17,13 +17,15 @@ pub fn raise(socket: &impl AsFd) -> io::Result<()> {
     socket.set_priority(CONTROL).or_else(|_| socket.set_priority(INTERACTIVE))
 }
 
-/// Like [`raise`], and marks the packets for switches.
-pub fn mark(socket: &UdpSocket) -> io::Result<()> {
+/// Like [`raise`], and marks the packets for switches. `dscp`: 0 to 63.
+pub fn mark(socket: &UdpSocket, dscp: u8) -> io::Result<()> {
+    let class = u32::from(dscp) << 2;
+
     // First, because the kernel derives a priority from it.
     if socket.local_addr()?.is_ipv4() {
-        SockRef::from(socket).set_tos_v4(TRAFFIC_CLASS.into())?;
+        SockRef::from(socket).set_tos_v4(class)?;
     } else {
-        SockRef::from(socket).set_tclass_v6(TRAFFIC_CLASS.into())?;
+        SockRef::from(socket).set_tclass_v6(class)?;
     }
     raise(socket)
 }

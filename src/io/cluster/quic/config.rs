@@ -3,8 +3,8 @@
 use super::first_packets::{Filter, KeyedIds};
 use super::timer_slack::SlackRuntime;
 use super::{Path, Settings, TransportError, locked};
-use crate::io::sys::local;
 use crate::io::sys::netlink::vrf::Vrf;
+use crate::io::sys::{local, priority};
 use quinn::congestion::{Controller, ControllerFactory};
 use quinn::{AckFrequencyConfig, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use ring::{hkdf, hmac};
@@ -54,6 +54,7 @@ pub(super) struct Config {
     pub client: quinn::ClientConfig,
     server: quinn::ServerConfig,
     reset_secret: [u8; 32],
+    dscp: u8,
     filter: Arc<Filter>,
     /// Copies of the sockets that were opened without their address. See [`enter_vrf_later`].
     early_sockets: Mutex<HashMap<Path, Arc<Socket>>>,
@@ -64,7 +65,7 @@ impl Config {
     pub fn open(settings: &Settings) -> Result<(Config, HashMap<Path, quinn::Endpoint>), TransportError> {
         let (bind, mut server, mut client) =
             (settings.bind, settings.server.clone(), settings.client.clone());
-        let Settings { second_bind, reset_secret, .. } = *settings;
+        let Settings { second_bind, reset_secret, dscp, .. } = *settings;
         if let Some(wildcard) = [bind].into_iter().chain(second_bind).find(|addr| addr.ip().is_unspecified())
         {
             return Err(TransportError::Wildcard(wildcard));
@@ -77,7 +78,8 @@ impl Config {
         let (_, ids) = endpoint(&reset_secret, Path::First);
         let filter = Arc::new(Filter::new(ids, KeyedIds::of_members(settings.dial_key)));
         let early_sockets = Mutex::default();
-        let mut config = Config { bind, second_bind, client, server, reset_secret, filter, early_sockets };
+        let mut config =
+            Config { bind, second_bind, client, server, reset_secret, dscp, filter, early_sockets };
         let mut endpoints = HashMap::new();
         for path in [Path::First].into_iter().chain(second_bind.map(|_| Path::Second)) {
             let (opened, addr) = (config.reopen(path)?, config.address(path));
@@ -121,9 +123,11 @@ impl Config {
             // Without CAP_NET_ADMIN, the kernel's default size stays.
             let _ = sockopt::set_socket_recv_buffer_size_force(&socket, KERNEL_BUFFER);
             let _ = sockopt::set_socket_send_buffer_size_force(&socket, KERNEL_BUFFER);
+            let socket = UdpSocket::from(socket);
+            priority::mark(&socket, self.dscp)?;
             let runtime = Arc::new(SlackRuntime::new(self.filter.clone())?);
             let (config, _) = endpoint(&self.reset_secret, path);
-            quinn::Endpoint::new(config, Some(self.server.clone()), UdpSocket::from(socket), runtime)
+            quinn::Endpoint::new(config, Some(self.server.clone()), socket, runtime)
         };
         listen().map_err(|source| TransportError::Listen { addr, source })
     }

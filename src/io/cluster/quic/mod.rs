@@ -93,6 +93,8 @@ pub struct Settings {
     pub bind: SocketAddr,
     /// The node's address on another network. With it, the host need not have either address yet.
     pub second_bind: Option<SocketAddr>,
+    /// The DSCP of all packets, 0 to 63.
+    pub dscp: u8,
     /// This node's ID.
     pub me: NodeId,
     /// Both TLS configurations must already contain keys and ALPN protocols. The transport adds its own parameters.
@@ -116,6 +118,7 @@ impl Settings {
         Ok(Settings {
             bind,
             second_bind: None,
+            dscp: 0,
             me: identity.node,
             server: tls::server_config(identity)?,
             client: tls::client_config(identity)?,

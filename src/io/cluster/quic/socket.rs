@@ -1,7 +1,6 @@
 //! The UDP socket below quinn.
 
 use super::first_packets::Filter;
-use crate::io::sys::priority;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use std::io::{self, IoSliceMut};
@@ -22,7 +21,6 @@ pub(super) struct ClusterSocket {
 
 impl ClusterSocket {
     pub fn new(socket: UdpSocket, filter: Arc<Filter>) -> io::Result<ClusterSocket> {
-        priority::mark(&socket)?;
         let sender = socket.try_clone()?;
         Ok(ClusterSocket { socket: TokioRuntime.wrap_udp_socket(socket)?, sender, filter })
     }

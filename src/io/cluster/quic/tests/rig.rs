@@ -72,6 +72,7 @@ impl Credentials {
         let settings = Settings {
             bind,
             second_bind: None,
+            dscp: 0,
             me: self.id,
             server: self.server(),
             client: self.client(MEMBER_ALPN, true),
