@@ -25,7 +25,8 @@ fn cause(paths: &Paths) -> Option<String> {
     if std::fs::read_dir(dir).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
         return None;
     }
-    let runs_keepalived_conf = dir.join(crate::daemon::keepalived::migration::ALONE).exists();
+    let runs_keepalived_conf = dir.join(crate::daemon::keepalived::migration::ALONE).exists()
+        || super::setup::import::temporary_state_dir(&paths.socket).exists();
     if state::is_unused(dir) && !runs_keepalived_conf {
         let reset = if paths.config.exists() {
             "first run `haclusterd reset`, unless `init` or `join` is to use its file (--use-config); then "

@@ -422,8 +422,8 @@ fn run_daemon(args: RunArgs, paths: &Paths) -> Result<End, String> {
     if args.source.keepalived_conf.is_some() {
         migration::remove_ended(&paths.state_dir.join(migration::ALONE));
     }
-    let options = Options { journal: args.journal, ..args.source.options(paths)? };
-    import::create_identity(&options)?;
+    let mut options = Options { journal: args.journal, ..args.source.options(paths)? };
+    import::create_identity(&mut options)?;
     daemon::run_to_end(options).map_err(|error| error.to_string())
 }
 

@@ -113,6 +113,10 @@ pub(super) async fn run(
     let (end_sender, end) = watch::channel(false);
     let (lease, earlier_lease) = (start.engine.timers.lease, start.engine.earlier_lease);
     let (background, mut tasks) = Background::open(start, transport, core, server, end).await?;
+    if earlier_lease < lease {
+        // A node without leases also starts if it cannot store this. It may get VIPs once its disk works.
+        background.node.writer.store("the lease", move |dir| state::begin_lease(dir, lease).map(drop));
+    }
     tasks.spawn(report_ready_after_lease(background.node.state_dir.clone(), lease, earlier_lease));
     let leaving = background.node.directory.leaving.clone();
     let end = background.serve(work, core_end, signals).await?;

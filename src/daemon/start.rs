@@ -195,7 +195,9 @@ impl Files {
         let configured = configured?;
         let Config { node, cluster: shared, .. } = &configured.config;
         check_member(node, cluster.newest.document.member(identity.node), options.config.path())?;
-        if migration.is_some() || state::earlier_lease(dir) < shared.timers.lease {
+        let must_store_lease =
+            grants_leases(&configured.config, &cluster) && state::earlier_lease(dir) < shared.timers.lease;
+        if migration.is_some() || must_store_lease {
             // The start must write to the directory.
             StateDir::owner(dir).and_then(|_| StateDir::check_writable(dir)).map_err(StateError::from)?;
         }
@@ -252,7 +254,12 @@ impl Start {
         engine.first_term = Some(terms::first(state::load_term(dir), (last_generation, generation), wall));
         engine.standby = state::stands_by(dir);
         engine.moves = state::moves::load(dir, clock::wall());
-        engine.earlier_lease = state::begin_lease(dir, config.cluster.timers.lease)?;
+        engine.earlier_lease = match state::begin_lease(dir, config.cluster.timers.lease) {
+            Ok(earlier) => earlier,
+            Err(error) if grants_leases(&config, &cluster) => return Err(error.into()),
+            // The background thread repeats the write.
+            Err(_) => state::earlier_lease(dir),
+        };
         let identity = Arc::new(identity);
         Ok(Start {
             options,
@@ -271,6 +278,11 @@ impl Start {
             unreadable: Arc::default(),
         })
     }
+}
+
+/// False for a single node that only has virtual routers or services.
+fn grants_leases(config: &Config, cluster: &StoredCluster) -> bool {
+    !config.vips.is_empty() || cluster.newest.document.members.len() > 1
 }
 
 /// Fails if the file has another name or role than the member. A removed node passes, so that it can say that it was removed.

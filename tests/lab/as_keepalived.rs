@@ -501,3 +501,20 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
         assert!(!site.read(1, "told").contains("-vrrp"));
     });
 }
+
+#[test]
+fn read_only_state_directory_only_prevents_a_migration() {
+    in_parallel(|| {
+        let site = Site::new(1);
+        let state = site.path(1, "state");
+        fs::create_dir_all(&state).unwrap();
+        crate::netns::run(&format!("mount -t tmpfs -o ro,mode=700 tmpfs {}", state.display()));
+        site.start(1, &instance("V", 51, 100, &format!("{VIP}/24"), ""));
+        site.until_vip_on(1);
+        site.nodes[0].must(&["status"]);
+
+        let refusal = site.nodes[0].run(&["migrate"]);
+        assert!(String::from_utf8_lossy(&refusal.stderr).contains("writable state directory"), "{refusal:?}");
+        crate::netns::run(&format!("umount {}", state.display()));
+    });
+}

@@ -72,9 +72,12 @@ fn status_says_why_the_daemon_does_not_start() {
         ends(&lab, 1, "status", 3, "start the daemon with");
         lab.nodes[0].edit("10.0.0.11:7946", "10.0.0.99:7946");
         ends(&lab, 1, "check", 0, "10.0.0.99 is not assigned to this host");
-        ends(&lab, 1, "run", 1, "cannot listen");
-        ends(&lab, 1, "status", 3, "cannot listen on UDP 10.0.0.99:7946");
         lab.nodes[0].edit("10.0.0.99", "10.0.0.11");
+        let taken =
+            lab.net.inside(1, || std::net::UdpSocket::bind("10.0.0.11:7946").unwrap()).join().unwrap();
+        ends(&lab, 1, "run", 1, "cannot listen");
+        ends(&lab, 1, "status", 3, "cannot listen on UDP 10.0.0.11:7946");
+        drop(taken);
         lab.node(1).start();
         lab.until_ok([1]);
         lab.node(1).stop();

@@ -11,6 +11,7 @@ mod announce;
 mod as_keepalived;
 mod bench;
 mod bgp;
+mod boot;
 mod busy;
 mod cases;
 mod clients;

@@ -9,7 +9,9 @@ use crate::config::keepalived::{Findings, Kind, Mode, Node, Read, Tolerated, rea
 use crate::config::{self, ProgramRules, Source};
 use crate::daemon::Options;
 use crate::daemon::keepalived::{INSTEAD_OF_STOPPING, STOPS_KEEPALIVED, migration, stops_keepalived};
+use crate::io::api::control::server::make_directory;
 use crate::io::cluster::identity;
+use crate::io::cluster::identity::store::StateDir;
 use crate::io::sys::command::{Account, check, first_line_fault, missing_first_line};
 use crate::io::sys::local::interface_with;
 use haclusterd_proto::Role;
@@ -178,14 +180,38 @@ pub(in crate::cli) fn source(
     Ok(member.unwrap_or((Source::Keepalived { path, id, node, tolerated: Tolerated::default() }, state)))
 }
 
-/// Creates the identity of a node that runs a keepalived.conf, at its first start.
-pub(in crate::cli) fn create_identity(options: &Options) -> Result<(), String> {
-    match &options.config {
-        Source::Keepalived { node, .. } if identity::refuse_existing(&options.state_dir).is_ok() => {
-            create_cluster(&options.state_dir, &node.name, Role::Member, |_| ()).map(drop)
-        }
-        Source::Keepalived { .. } | Source::Migrated { .. } | Source::Toml(_) => Ok(()),
+/// Creates the identity of a node that runs a keepalived.conf, at its first start. VRRP needs nothing that outlasts a boot.
+/// So if the state directory cannot be written, `options` gets one beside the control socket.
+pub(in crate::cli) fn create_identity(options: &mut Options) -> Result<(), String> {
+    let Source::Keepalived { node, .. } = &mut options.config else { return Ok(()) };
+    let Err(error) = create_if_missing(&options.state_dir, &node.name) else { return Ok(()) };
+    let existing = options.state_dir.ancestors().find(|dir| dir.exists());
+    if existing.is_some_and(|dir| StateDir::check_writable(dir).is_ok()) {
+        return Err(error);
     }
+
+    let dir = temporary_state_dir(&options.socket);
+    if make_directory(&options.socket).is_err() || create_if_missing(&dir, &node.name).is_err() {
+        return Err(error);
+    }
+    tracing::warn!("using {}, so standby and events may not outlast a boot: {error}", dir.display());
+    if let Some(name) = migration::stored_name(&dir) {
+        node.name = name;
+    }
+    options.state_dir = dir;
+    Ok(())
+}
+
+fn create_if_missing(dir: &Path, name: &str) -> Result<(), String> {
+    if identity::refuse_existing(dir).is_ok() {
+        create_cluster(dir, name, Role::Member, |_| ())?;
+    }
+    Ok(())
+}
+
+/// See [`create_identity`].
+pub(in crate::cli) fn temporary_state_dir(socket: &Path) -> PathBuf {
+    socket.with_extension("state")
 }
 
 /// This host's name, up to the first dot.

@@ -84,6 +84,10 @@ fn membership(socket: &Path) -> Option<(Membership, PathBuf)> {
 }
 
 fn migrate(args: &Args, running: &Running, before: &Snapshot, socket: &Path) -> Result<String, u8> {
+    if !running.state_dir.ends_with(migration::ALONE) {
+        return Err(fail(&"a member needs a writable state directory: provide one, and restart the daemon"));
+    }
+
     let dir = migration::directory(&running.state_dir);
     // Only an attempt that has failed can have left it.
     let _ = std::fs::remove_dir_all(&dir);

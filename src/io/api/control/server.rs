@@ -211,7 +211,7 @@ async fn write_line(stream: &mut UnixStream, response: &Response) -> io::Result<
     stream.write_all(&line).await
 }
 
-fn make_directory(path: &Path) -> Result<(), ControlError> {
+pub(crate) fn make_directory(path: &Path) -> Result<(), ControlError> {
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
     let Some(directory) = directory.filter(|directory| !directory.exists()) else { return Ok(()) };
     let failed = io_error("create the socket's directory", directory);

@@ -108,12 +108,15 @@ impl Config {
         locked(&self.early_sockets).remove(&path);
         let listen = || {
             let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, None)?;
-            // An interface without a carrier may lack its address. The node must then start with the other one.
-            if self.second_bind.is_some() {
-                // Linux applies this option to IPv6 sockets too.
-                sockopt::set_ip_freebind(&socket, true)?;
-            }
+            // The address may come later in the boot, or with the carrier. Linux applies this option to IPv6 sockets too.
+            sockopt::set_ip_freebind(&socket, true)?;
             if !local::has_address(addr.ip()) {
+                if !addr.ip().is_loopback() {
+                    tracing::warn!(
+                        "waiting for the listen address {}, which is not assigned to this host",
+                        addr.ip()
+                    );
+                }
                 let copy = Arc::new(socket.try_clone()?);
                 tokio::spawn(enter_vrf_later(Arc::downgrade(&copy), addr.ip()));
                 locked(&self.early_sockets).insert(path, copy);

@@ -91,7 +91,7 @@ pub struct Settings {
     /// The node's own address and port. A wildcard is refused, because the VIP could then become the source of
     /// packets.
     pub bind: SocketAddr,
-    /// The node's address on another network. With it, the host need not have either address yet.
+    /// The node's address on another network. The host need not have either address yet.
     pub second_bind: Option<SocketAddr>,
     /// The DSCP of all packets, 0 to 63.
     pub dscp: u8,
@@ -187,10 +187,7 @@ pub enum TransportError {
          the source of cluster packets"
     )]
     Wildcard(SocketAddr),
-    #[error(
-        "cannot listen on UDP {addr}: {source}; check that this host has the address and that no other \
-         daemon uses the port"
-    )]
+    #[error("cannot listen on UDP {addr}: {source}; check that no other daemon uses the port")]
     Listen { addr: SocketAddr, source: std::io::Error },
 }
 

@@ -295,5 +295,6 @@ async fn unusable_listen_address_is_refused_with_the_reason() {
     let credentials = ca.credentials();
     let start = |bind: &str| credentials.try_start(bind.parse().unwrap()).err().unwrap().to_string();
     assert!(start("0.0.0.0:7946").contains("wildcard"));
-    assert!(start("203.0.113.9:7946").contains("check that this host has the address"));
+    let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    assert!(start(&taken.local_addr().unwrap().to_string()).contains("no other daemon uses the port"));
 }
