@@ -518,3 +518,53 @@ fn read_only_state_directory_only_prevents_a_migration() {
         crate::netns::run(&format!("umount {}", state.display()));
     });
 }
+
+#[test]
+fn leftover_address_is_removed_once_another_host_is_master() {
+    in_parallel(|| {
+        let site = Site::new(2);
+        let conf = |priority| instance("V", 51, priority, &format!("{VIP}/24"), "");
+        site.start(2, &conf(100));
+        site.until_vip_on(2);
+        site.net.ip(1, &format!("address add {VIP}/24 dev eth0"));
+        site.start(1, &conf(150));
+        site.until_vip_on(1);
+        site.until("the address is the daemon's", || site.net.must(1, "ip -4 address").contains("dynamic"));
+
+        site.net.ip(2, &format!("address add {VIP}/24 dev eth0"));
+        site.until_vip_on(1);
+        site.signal(1, "STOP");
+        site.until_vip_on(2);
+    });
+}
+
+#[test]
+fn own_addresses_of_a_virtual_router_are_no_leftovers() {
+    in_parallel(|| {
+        let site = Site::new(2);
+        let conf = |priority, first_priority| {
+            instance("OWNER", 50, first_priority, "fd00::99/64", "")
+                + &instance(
+                    "V",
+                    51,
+                    priority,
+                    &format!("{VIP}/24"),
+                    "virtual_ipaddress_excluded {\n fd00::100/64\n}",
+                )
+        };
+        site.start(1, &conf(150, 150));
+        site.until_vip_on(1);
+        site.net.ip(2, "address del 10.0.0.12/24 dev eth0");
+        site.net.ip(2, &format!("address add {VIP}/24 dev eth0"));
+        site.net.ip(2, "address add fd00::99/64 dev eth0 nodad");
+        site.start(2, &conf(100, 255));
+
+        // The removal of this one shows that the daemon has judged the others.
+        let has = |address: &str| site.net.must(2, "ip address").contains(address);
+        for _ in 0..3 {
+            site.net.ip(2, "address add fd00::100/64 dev eth0 nodad");
+            site.until("it is removed", || !has("fd00::100/"));
+        }
+        assert!(has(&format!("{VIP}/24")) && has("fd00::99/64"));
+    });
+}

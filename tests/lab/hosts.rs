@@ -273,7 +273,8 @@ fn nodes_listen_and_are_fenced_in_a_vrf() {
         until_answered_by(&lab, "lb1");
         lab.join(2, 100);
         lab.until_in_contact(2, 2);
-        lab.net.ip(2, "address add 10.0.0.100/32 dev eth0");
+        // With a lifetime, the daemon does not remove it.
+        lab.net.ip(2, "address add 10.0.0.100/32 dev eth0 valid_lft 900 preferred_lft 900");
         lab.until("lb2 guards the VIP", |lab| lab.net.fence_set(2, "guard4").contains("10.0.0.100"));
         let client = lab.net.inside(CLIENT, || UdpSocket::bind("10.0.0.10:9").unwrap()).join().unwrap();
         let send = || {

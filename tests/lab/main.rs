@@ -61,6 +61,7 @@ mod secure;
 mod services;
 mod settings;
 mod sites;
+mod strays;
 mod succession;
 mod timing;
 mod truth;

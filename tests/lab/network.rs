@@ -119,7 +119,8 @@ fn vip_address_added_by_hand_on_another_node_does_not_answer() {
         let lab = Lab::form(THREE, BOTH);
         let probe = OwnerProbe::new(lab.net, 3, ADDRESS);
         for address in ["10.0.0.100/24", "fd00::100/64"] {
-            change_address(lab.net, 3, "add", address);
+            // With a lifetime, the daemon does not remove it.
+            lab.net.ip(3, &format!("address add {address} dev eth0 nodad valid_lft 900 preferred_lft 900"));
         }
         lab.until("lb3 guards the VIP", |lab| lab.net.fence_set(3, "guard4").contains("10.0.0.100"));
         let then = Instant::now();

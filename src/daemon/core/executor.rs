@@ -31,6 +31,7 @@ use crate::io::host::copies;
 use crate::io::host::installer::{InstallRequest, Installer};
 use crate::io::host::interfaces::{Interfaces, Link};
 use crate::io::host::reach::{Tester, VipTest};
+use crate::io::host::strays::{Stray, Strays};
 use crate::io::host::verify::{self, Verifier};
 use crate::io::sys::clock;
 use crate::io::sys::netlink::{self, Kernel};
@@ -77,6 +78,7 @@ pub enum Work {
 pub struct Executor {
     interfaces: Interfaces,
     installer: Installer,
+    strays: Strays,
     finisher: Finisher,
     announcer: Announcer,
     real_server: RealServer,
@@ -118,6 +120,7 @@ impl Executor {
             clouds: Clouds::new(config, inputs.clone()),
             tester: Tester { kernel: kernel.clone(), inputs: inputs.clone(), responses: responses.clone() },
             clients: ClientWatcher::new(inputs.clone()),
+            strays: Strays::new(kernel.clone(), &config.node),
             installer: Installer::new(kernel, fence),
             finisher: Finisher::new(inputs.clone(), config.node.track_connections),
             interfaces: Interfaces::new(config, virtual_macs, responses, inputs),
@@ -230,6 +233,7 @@ impl Executor {
 
     /// Must not look at all addresses or interfaces of the host.
     fn kernel_event(&mut self, event: netlink::Event) -> Vec<Input> {
+        self.strays.note(&event);
         let Executor { interfaces, installer, announcer, .. } = self;
         match event {
             netlink::Event::Link { index, name, up, mac, enslaved, arp } => {
@@ -302,6 +306,7 @@ impl Executor {
         self.interfaces.reconfigure(config);
         self.real_server.reconfigure(config);
         self.clouds.reconfigure(config);
+        self.strays.reconfigure();
         self.clients.retain(|vip| self.interfaces.vip(vip).is_some());
         self.update_copies();
         self.installer.rename(continued);
@@ -328,6 +333,16 @@ impl Executor {
         let mut inputs = self.interfaces.retry_sockets();
         inputs.extend(self.interfaces.unmanaged_address_inputs(&changed));
         inputs
+    }
+
+    /// See [`Strays::due`].
+    pub(super) fn due_strays(&mut self) -> Vec<Stray> {
+        self.strays.due(&self.interfaces, clock::now())
+    }
+
+    /// See [`Strays::remove`].
+    pub(super) fn remove_strays(&mut self, strays: Vec<Stray>) {
+        self.strays.remove(strays, clock::now());
     }
 
     /// Finds the copies of VIPs that may stay on other interfaces. Returns the addresses for which that has changed.

@@ -10,6 +10,7 @@ use super::stalls::Stalls;
 use crate::config::{Config, Vip};
 use crate::daemon::core::executor::{Executor, Work};
 use crate::daemon::error::DaemonError;
+use crate::engine::owner::Owner;
 use crate::engine::restart::SavedState;
 use crate::engine::{self, Action, Engine, Input, SELF_LEASE};
 use crate::io::balance::services::Services;
@@ -302,6 +303,7 @@ impl Core {
             if let Some(plan) = self.executor.new_plan() {
                 self.services.follow(plan);
             }
+            self.remove_strays();
             // Because of the adverts, this is checked several times per lease.
             let late = self.executor.fence().busy_for(clock::now()) >= self.config.cluster.timers.lease / 2;
             if std::mem::replace(&mut self.fence_late, late) != late {
@@ -320,6 +322,27 @@ impl Core {
             }
         }
         self
+    }
+
+    /// Removes addresses that other programs have left on this host, if another host owns their VIP.
+    fn remove_strays(&mut self) {
+        let mut strays = self.executor.due_strays();
+        if strays.is_empty() || self.engine.is_stopping() {
+            return;
+        }
+
+        let now = clock::now();
+        if self.config.routers.is_empty() {
+            strays.retain(|stray| matches!(self.engine.owner(stray.vip, now), Owner::Peer(_)));
+        } else {
+            // Only a snapshot has the masters of virtual routers.
+            let (snapshot, _) = self.engine.snapshot_and_problems(now);
+            strays.retain(|stray| {
+                let id = stray.vip.to_string();
+                snapshot.vips.iter().any(|vip| vip.id == id && vip.owner.is_some() && !vip.owned_here)
+            });
+        }
+        self.executor.remove_strays(strays);
     }
 
     /// Ends the executor and the transport. Returns the packet sockets, for the caller to close.

@@ -12,6 +12,7 @@ mod prefixes;
 pub(crate) mod reach;
 mod routing;
 mod source_rules;
+pub(crate) mod strays;
 mod subnets;
 mod tracked_links;
 pub(crate) mod verify;

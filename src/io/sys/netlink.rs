@@ -20,6 +20,7 @@ mod monitor;
 pub(in crate::io) mod namespaces;
 mod neighbors;
 pub mod routing;
+mod strays;
 mod upkeep;
 pub mod vrf;
 

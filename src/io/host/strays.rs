@@ -1,0 +1,153 @@
+//! Finds *strays*: addresses of a VIP that another program has left on the VIP's own interface, such as a killed keepalived.
+//! They keep this host from taking the VIP over. They may serve clients, so they stay until another host owns the VIP.
+
+use super::interfaces::Interfaces;
+use super::own_addresses::OwnAddresses;
+use crate::config::{Node, Vip, is_link_local};
+use crate::engine::time::Instant;
+use crate::io::sys::netlink::{Event, Kernel, LOOPBACK};
+use crate::io::sys::sysctl;
+use haclusterd_proto::VipId;
+use ipnet::IpNet;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Interval at which the owners are looked up while there are strays.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after an attempt doubles up to this, because a program may keep adding the address.
+const MAX_PAUSE: Duration = Duration::from_secs(8);
+/// The priority of a virtual router whose addresses are its host's own (RFC 9568, 5.2.4).
+const ADDRESS_OWNER: u8 = 255;
+
+/// The strays of this host, and when to remove them.
+pub(crate) struct Strays {
+    kernel: Kernel,
+    listen: Vec<IpAddr>,
+    /// An IPv6 address stays tentative if the owner answers for it. It is in the way anyway.
+    tentative: OwnAddresses,
+    /// False: there was no stray at the last search, and nothing has changed since.
+    must_search: bool,
+    next_at: Instant,
+    pause: Duration,
+    attempted_at: Instant,
+}
+
+/// An address that may be removed once another host owns its VIP.
+pub(crate) struct Stray {
+    pub vip: VipId,
+    name: String,
+    place: (u32, IpNet),
+}
+
+impl Strays {
+    pub fn new(kernel: Kernel, node: &Node) -> Strays {
+        Strays {
+            kernel,
+            listen: [node.listen].into_iter().chain(node.second_listen).map(|addr| addr.ip()).collect(),
+            tentative: OwnAddresses::default(),
+            must_search: true,
+            next_at: Instant::default(),
+            pause: INTERVAL,
+            attempted_at: Instant::default(),
+        }
+    }
+
+    /// Notes an event of the kernel.
+    pub fn note(&mut self, event: &Event) {
+        match *event {
+            Event::AddressAdded { index, net, ours, tentative } => {
+                self.tentative.set((index, net), tentative && !ours);
+                self.must_search |= !ours;
+            }
+            Event::AddressGone { index, net } => {
+                self.tentative.set((index, net), false);
+            }
+            Event::Link { .. } => self.must_search = true,
+            Event::LinkGone { .. } | Event::RoutingGone(_) => {}
+        }
+    }
+
+    /// Notes that the VIPs have changed.
+    pub fn reconfigure(&mut self) {
+        self.must_search = true;
+    }
+
+    /// All strays. Empty if no search is due.
+    pub fn due(&mut self, interfaces: &Interfaces, now: Instant) -> Vec<Stray> {
+        if !self.must_search || now < self.next_at {
+            return Vec::new();
+        }
+
+        let strays: Vec<Stray> =
+            interfaces.vips.iter().flat_map(|vip| self.of_vip(vip, interfaces)).collect();
+        self.must_search = !strays.is_empty();
+        self.next_at = now + INTERVAL;
+        strays
+    }
+
+    /// Begins to remove these strays. See [`Kernel::remove_strays`].
+    pub fn remove(&mut self, strays: Vec<Stray>, now: Instant) {
+        if strays.is_empty() {
+            return;
+        }
+
+        let is_repeated = now.since(self.attempted_at) < MAX_PAUSE * 2;
+        self.pause = if is_repeated { (self.pause * 2).min(MAX_PAUSE) } else { INTERVAL };
+        self.attempted_at = now;
+        self.next_at = now + self.pause;
+
+        let names: BTreeMap<_, _> = strays.into_iter().map(|stray| (stray.place, stray.name)).collect();
+        self.kernel.remove_strays(names);
+    }
+
+    fn of_vip(&self, vip: &Vip, interfaces: &Interfaces) -> Vec<Stray> {
+        let mut strays = Vec::new();
+        // A cloud's guest tools add copies of their own. A witness has no interface.
+        if vip.announce.is_routed() || vip.interface.is_none() {
+            return strays;
+        }
+
+        for address in vip.all() {
+            let ip = address.ip();
+            let Some((name, link)) = vip.link_of(address).zip(interfaces.link_of(vip, address)) else {
+                continue;
+            };
+            if link.index == LOOPBACK || !link.up || !link.arp || self.listen.contains(&ip) {
+                continue;
+            }
+
+            let places = interfaces.host_addresses.places_of(ip).chain(self.tentative.places_of(ip));
+            for place in places.filter(|(index, _)| *index == link.index) {
+                let is_silent = ip.is_ipv4() && ignores_all_arp(name);
+                if !is_silent && !is_needed_by_router(ip, link.index, interfaces) {
+                    strays.push(Stray { vip: vip.id, name: vip.name.clone(), place });
+                }
+            }
+        }
+        strays
+    }
+}
+
+fn ignores_all_arp(interface: &str) -> bool {
+    ["all", interface]
+        .iter()
+        .any(|name| sysctl::read(&format!("net/ipv4/conf/{name}/arp_ignore")).is_ok_and(|value| value == "8"))
+}
+
+/// Whether a virtual router names the address as this host's own, or has no other source for its adverts.
+fn is_needed_by_router(ip: IpAddr, index: u32, interfaces: &Interfaces) -> bool {
+    let has_substitute = interfaces.host_addresses.iter().any(|(at, net)| {
+        let other = net.addr();
+        *at == index
+            && other != ip
+            && other.is_ipv4() == ip.is_ipv4()
+            && is_link_local(other) == is_link_local(ip)
+    });
+
+    interfaces.routers.iter().any(|router| {
+        router.source == Some(ip)
+            || (router.priority == ADDRESS_OWNER && router.vip.ips().any(|own| own == ip))
+            || (!has_substitute && interfaces.source_address(router) == Some(ip))
+    })
+}

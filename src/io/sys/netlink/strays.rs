@@ -1,0 +1,58 @@
+//! Removes addresses that another program has added.
+
+use super::{HostAddress, Kernel, KernelError, connect, list_all, name_of, remove};
+use ipnet::IpNet;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
+use std::collections::BTreeMap;
+
+impl Kernel {
+    /// Removes these addresses in the background and logs that, except those that the host may need.
+    /// `strays`: the name of the VIP, by interface index and address.
+    pub(in crate::io) fn remove_strays(&self, strays: BTreeMap<(u32, IpNet), String>) {
+        drop(self.lister.run(async move {
+            if let Err(error) = remove_unneeded(&strays).await {
+                tracing::warn!("cannot remove leftover addresses: {error}");
+            }
+        }));
+    }
+}
+
+async fn remove_unneeded(strays: &BTreeMap<(u32, IpNet), String>) -> Result<(), KernelError> {
+    let handle = connect()?;
+    let all = list_all("addresses", handle.address().get().execute()).await?;
+
+    for message in &all {
+        let Some(address) = HostAddress::of(message) else { continue };
+        let HostAddress { ifindex, net, ours, .. } = address;
+        let Some(vip) = strays.get(&(ifindex, net)) else { continue };
+        if ours || !is_plain(message, net) || (!is_secondary(message) && has_secondaries(address, &all)) {
+            continue;
+        }
+
+        let place = format!("{net} dev {}", name_of(ifindex).unwrap_or_default());
+        match remove(&handle, &[(ifindex, net)]).await.pop() {
+            None => tracing::warn!("{vip}: removed the leftover address {place}: another host owns the VIP"),
+            Some((_, error)) => tracing::warn!("{vip}: {error}"),
+        }
+    }
+    Ok(())
+}
+
+/// False for an address with a lifetime, as from DHCP, with the scope `host`, or with a peer.
+fn is_plain(message: &AddressMessage, net: IpNet) -> bool {
+    message.header.flags.contains(AddressHeaderFlags::Permanent)
+        && message.header.scope != AddressScope::Host
+        && message.attributes.contains(&AddressAttribute::Address(net.addr()))
+}
+
+fn is_secondary(message: &AddressMessage) -> bool {
+    message.header.flags.contains(AddressHeaderFlags::Secondary)
+}
+
+/// Whether the kernel may remove other addresses together with this one.
+fn has_secondaries(primary: HostAddress, all: &[AddressMessage]) -> bool {
+    let mut secondaries = all.iter().filter(|message| is_secondary(message)).filter_map(HostAddress::of);
+    primary.net.addr().is_ipv4()
+        && secondaries
+            .any(|other| other.ifindex == primary.ifindex && other.net.trunc() == primary.net.trunc())
+}
