@@ -192,7 +192,7 @@ fn role_of(name: &String, snapshot: &Snapshot) -> Option<Role> {
 /// Returns the command that joins with `token`. `nginx`: it needs `--nginx`.
 fn instructions(args: &Create, token: &Token, member: std::net::SocketAddr, nginx: bool) -> String {
     let name = args.node.as_ref().map(|name| format!(" --name {name}")).unwrap_or_default();
-    let sudo = crate::cli::setup::sudo::prefix();
+    let sudo = crate::cli::output::sudo::prefix();
     // The new host is probably set up like this one.
     let has_unit = Path::new("/run/systemd/system").exists()
         && ["/etc", "/usr/local/lib", "/usr/lib", "/lib"]

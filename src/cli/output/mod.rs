@@ -4,4 +4,5 @@ pub mod human;
 pub(super) mod log;
 pub mod print;
 pub(super) mod prompt;
+pub(super) mod sudo;
 pub mod table;

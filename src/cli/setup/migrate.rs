@@ -202,7 +202,7 @@ fn next_step(socket: &Path) -> Result<String, u8> {
             socket,
             TokenRequest::Create { ttl_s: TOKEN_TTL.as_secs(), uses, node: None, role: Role::Member },
         )?;
-        let sudo = super::sudo::prefix();
+        let sudo = crate::cli::output::sudo::prefix();
         return Ok(format!(
             "This host is in the cluster. VRRP decides until all {hosts} hosts are. Within an hour, run this on each other one:\n\n\
              echo {token} | {sudo}haclusterd migrate {listen} --hosts {hosts} --token-file -\n\n\

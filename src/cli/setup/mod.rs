@@ -11,4 +11,3 @@ pub(super) mod migrate;
 pub(super) mod new_node;
 pub(super) mod reset;
 pub(super) mod running;
-pub(super) mod sudo;
