@@ -96,6 +96,33 @@ fn waiting_clients_are_reset_by_the_next_candidate_of_each_vip() {
 }
 
 #[test]
+fn connections_outlast_a_lost_carrier_until_another_node_has_the_vip() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"; 2], VIPS);
+        let streams = connect(&lab, CLIENT, &lab.vip, 2);
+        let sockets = |lab: &Lab| lab.net.must(1, "ss -Htn state established dst 10.0.0.10").lines().count();
+
+        lab.net.set_carrier(2, false);
+        lab.net.set_carrier(1, false);
+        lab.until("lb1 has removed the VIP", |lab| !lab.net.has_address(1, lab.vip[0]));
+        lab.net.set_carrier(1, true);
+        lab.until_only_at(1);
+        lab.net.set_carrier(2, true);
+        for stream in &streams {
+            ask(stream).unwrap();
+        }
+
+        lab.until_ok(1..=2);
+        lab.net.set_carrier(1, false);
+        lab.until_only_at(2);
+        assert_eq!(sockets(&lab), 2);
+        lab.nodes[0].must(&["standby", "--force"]);
+        lab.net.set_carrier(1, true);
+        lab.until("lb1 has closed its connections", |lab| sockets(lab) == 0);
+    });
+}
+
+#[test]
 fn candidate_that_has_restarted_gets_the_connections_again() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIPS);

@@ -34,6 +34,7 @@ mod recoveries;
 mod rejoins;
 mod reloads;
 mod routers;
+mod short_faults;
 mod sites;
 mod slow_disks;
 mod succession;

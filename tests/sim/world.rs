@@ -133,6 +133,8 @@ pub struct Host {
     pub messages: u64,
     /// How often its timer has woken it up.
     pub alarms: u64,
+    /// How often it has reset its connections.
+    pub resets: u32,
     pub link: bool,
     pub(crate) is_off: bool,
     pub firewall: Firewall,
@@ -327,6 +329,7 @@ impl World {
                 moves: Vec::new(),
                 messages: 0,
                 alarms: 0,
+                resets: 0,
                 link: true,
                 is_off: true,
                 firewall: Firewall::Open,
@@ -972,7 +975,8 @@ impl World {
             }
             Action::EndFinish(vip) => drop(self.hosts[at].finishing.remove(&vip)),
             Action::Balance { .. } | Action::Drain(_) => {}
-            Action::ResetConnections { .. } | Action::AwaitConnections(_) | Action::ResetClients(_) => {}
+            Action::ResetConnections { .. } => self.hosts[at].resets += 1,
+            Action::AwaitConnections(_) | Action::ResetClients(_) => {}
             Action::ResetStale { .. } | Action::CopyPackets { .. } => {}
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
             Action::Forward { .. } | Action::StopForwarding { .. } => {}

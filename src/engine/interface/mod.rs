@@ -396,7 +396,7 @@ pub enum Action {
     ExtendFinish(Instant),
     /// Report all connections that this host finishes for the VIP, as a new list.
     ListConnections(VipId),
-    /// Reset all connections of the VIP.
+    /// Reset all connections of the VIP, also if its addresses are already removed.
     ResetConnections {
         /// The VIP.
         vip: VipId,

@@ -53,6 +53,8 @@ const COPY_TIME: Duration = Duration::from_millis(180);
 /// An owner forwards no packets to a node whose last report is older than this, and than a lease: a shorter pause
 /// of that node must cost no connection. Reports come every second.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Suspended connections are reset after this time, which outlasts the restart of a switch.
+const SUSPENSION_LIMIT: Duration = Duration::from_secs(600);
 /// Maximum number of candidates that get an owner's connections. With all members, its traffic would grow with the cluster.
 const MAX_SUCCESSORS: usize = 4;
 
@@ -61,6 +63,9 @@ const MAX_SUCCESSORS: usize = 4;
 pub(crate) struct Leftovers {
     /// This node still serves connections of the VIP, although it has handed the VIP over.
     finishing: Option<Finishing>,
+    /// Until when this node keeps the connections that it had when the VIP's interface failed. `None`: it keeps none.
+    #[serde(skip)] // the model's interfaces never change
+    suspended_until: Option<Instant>,
     /// The nodes that finish connections of the VIP, which this node has taken over.
     forwarding: BTreeMap<NodeId, Forwarding>,
     /// The nodes that get this node's connections. `None`: it does not serve the VIP. No decision depends on it.
@@ -161,6 +166,40 @@ impl Leftovers {
             stale: None,
         });
         true
+    }
+
+    /// Keeps this node's connections although the addresses are removed, because the VIP may come back.
+    pub(super) fn suspend(&mut self, now: Instant) {
+        self.suspended_until = Some(now + SUSPENSION_LIMIT);
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        self.suspended_until.is_some()
+    }
+
+    /// Resets the suspended connections once they cannot continue.
+    pub(super) fn review_suspension(
+        &mut self,
+        has_lost_role: bool,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        if matches!(facts.phase, Phase::Owner { .. }) {
+            self.suspended_until = None;
+        }
+        let Some(until) = self.suspended_until else { return };
+
+        if facts.owning_peer(view).is_some() || has_lost_role || view.node.is_stopping() || view.now >= until
+        {
+            self.reset_suspended(facts.config.id, outbox);
+        }
+    }
+
+    fn reset_suspended(&mut self, vip: VipId, outbox: &mut Outbox) {
+        if self.suspended_until.take().is_some() {
+            outbox.push(Action::ResetConnections { vip, until: None });
+        }
     }
 
     /// Stops forwarding packets to nodes whose reports no longer arrive.
@@ -277,6 +316,7 @@ impl Leftovers {
     /// Called when the VIP is removed from the configuration.
     pub(super) fn forget_connections(&mut self, vip: VipId, outbox: &mut Outbox) {
         self.abort_finishing(vip, outbox);
+        self.reset_suspended(vip, outbox);
         for to in std::mem::take(&mut self.forwarding).into_keys() {
             outbox.push(Action::StopForwarding { vip, to });
         }
@@ -294,7 +334,7 @@ impl Leftovers {
             None => finishing.renew_at.min(finishing.ends_at(view)),
         });
         let forwarding = self.forwarding.values().map(|forwarding| forwarding.ends_at(view));
-        Next::urgent(forwarding.chain(finishing).min(), view.now)
+        Next::urgent(forwarding.chain(finishing).chain(self.suspended_until).min(), view.now)
     }
 
     /// Called when the addresses have been added to this host. If the previous owner does not finish its connections,

@@ -132,10 +132,15 @@ impl Vip {
     }
 
     /// Called when this node stops serving the VIP although its lease has not ended. Returns true if it finishes its
-    /// connections. Otherwise, it resets them, so that no client waits for an answer that cannot come.
+    /// connections. Otherwise, it resets them, so that no client waits for an answer that cannot come. If the
+    /// interface has failed, no reset would arrive, so they are only suspended.
     pub(super) fn finish_or_reset(&mut self, view: &View, outbox: &mut Outbox) -> bool {
-        // A former primary must not take further writes.
-        let has_lost_role = matches!(self.checks(view).placement_exclusion(), Some(Ineligible::LacksRole(_)));
+        let has_lost_role = self.has_lost_role(view);
+        if self.has_interface_failed() && self.held_term().is_some() && !has_lost_role {
+            self.leftovers.suspend(view.now);
+            return false;
+        }
+
         let finishes = !has_lost_role
             && self.leftovers.begin_finishing(self.fitness(view).is_served_well(), &self.facts(view), view);
         if !finishes {
@@ -144,9 +149,17 @@ impl Vip {
         finishes
     }
 
+    /// A former primary must not take further writes, so it keeps no connection.
+    fn has_lost_role(&self, view: &View) -> bool {
+        matches!(self.checks(view).placement_exclusion(), Some(Ineligible::LacksRole(_)))
+    }
+
     /// Takes the next step with the connections that this node forwards, shares and finishes.
     fn step_leftovers(&mut self, view: &View, outbox: &mut Outbox) {
         self.leftovers.expire_forwarding(self.id(), view, outbox);
+        if self.leftovers.is_suspended() {
+            self.leftovers.review_suspension(self.has_lost_role(view), &self.facts(view), view, outbox);
+        }
         if !self.is_owned_here() {
             self.leftovers.stop_sharing();
         } else if self.leftovers.is_sharing() {

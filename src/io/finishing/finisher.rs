@@ -34,6 +34,8 @@ pub(crate) struct Finisher {
     until: Instant,
     /// VIPs whose many connections are being reset, and since when.
     resetting: BTreeMap<VipId, Instant>,
+    /// The addresses that each VIP had when it was removed. Its suspended connections still have them.
+    last_addresses: BTreeMap<VipId, BTreeSet<IpAddr>>,
     /// The addresses that were ever removed. The daemon can end before the thread has reset their connections.
     pub removed: BTreeSet<IpAddr>,
 }
@@ -47,6 +49,7 @@ impl Finisher {
             moved: BTreeMap::new(),
             until: Instant::default(),
             resetting: BTreeMap::new(),
+            last_addresses: BTreeMap::new(),
             removed: BTreeSet::new(),
         }
     }
@@ -61,6 +64,7 @@ impl Finisher {
     ) -> Vec<Input> {
         // Only addresses on the loopback interface may be left to the kernel.
         let mut inputs = self.move_addresses(installer, interfaces).await;
+        self.reset_suspended(&batch.resets, installer);
         let waiting = self.reset_connections(&batch.resets, installer, interfaces);
         for vip in batch.resets.iter().filter(|vip| self.moved.contains_key(vip)) {
             self.connections.send(Command::Hurry(*vip));
@@ -74,6 +78,22 @@ impl Finisher {
             inputs.push(keep_for_resets(staying, &batch.reset_ends, installer, interfaces));
         }
         inputs
+    }
+
+    /// Resets the connections of those VIPs whose addresses are already removed. Only this host's programs notice that.
+    fn reset_suspended(&mut self, ids: &[VipId], installer: &Installer) {
+        let mut suspended = BTreeSet::new();
+        for id in ids {
+            if let Some(addrs) = self.last_addresses.remove(id)
+                && installer.addresses_of(*id).is_empty()
+            {
+                suspended.extend(addrs);
+            }
+        }
+
+        if !suspended.is_empty() {
+            self.connections.reset(suspended);
+        }
     }
 
     /// Resets all connections of these VIPs. Returns the VIPs that must stay, because that takes longer.
@@ -117,7 +137,13 @@ impl Finisher {
         installer: &mut Installer,
         interfaces: &mut Interfaces,
     ) -> Vec<Input> {
-        let mut addrs: BTreeSet<IpAddr> = ids.iter().flat_map(|id| installer.addresses_of(*id)).collect();
+        let mut addrs: BTreeSet<IpAddr> = BTreeSet::new();
+        for id in ids {
+            let of_vip = installer.addresses_of(*id);
+            addrs.extend(&of_vip);
+            self.last_addresses.entry(*id).or_default().extend(of_vip);
+        }
+
         let inputs = installer.remove(ids, interfaces).await;
         addrs.retain(|addr| !installer.has_copy(*addr) && !interfaces.operator_copies.contains(addr));
         if !addrs.is_empty() {
