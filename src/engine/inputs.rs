@@ -94,6 +94,11 @@ impl Engine {
                 }
                 self.change_vip(vip, now, |vip, view, outbox| vip.address_answered(mac, view, outbox));
             }
+            Input::NeighborAnswered(all) => {
+                for id in all {
+                    self.change_vip(id, now, |vip, _, _| vip.neighbor_answered(now));
+                }
+            }
             Input::GatewayAnswered => {
                 let is_urgent = self.view(now).other_voter_is_suspect();
                 self.node.host.gateway_answered(is_urgent, now);
@@ -189,7 +194,7 @@ impl Engine {
                     self.vips.mark_all();
                 }
             }
-            Message::Release(release) => self.receive_release(from, &release),
+            Message::Release(release) => self.receive_release(from, &release, now),
             Message::Silent(silent) => self.election.receive_silent(from, &silent),
         }
     }
@@ -207,9 +212,14 @@ impl Engine {
     }
 
     /// Notes why the sender no longer owns these VIPs.
-    fn receive_release(&mut self, from: NodeId, release: &Release) {
+    fn receive_release(&mut self, from: NodeId, release: &Release, now: Instant) {
+        let Parts { view, vips, .. } = self.parts(now);
         for (id, term) in release.vips.iter().take(MAX_VIPS) {
-            if let Some(vip) = self.vips.change_soon(*id) {
+            // P8: an owner announces the VIP at once.
+            let is_owned_here = vips.get(*id).is_some_and(Vip::is_owned_here);
+            let vip = if is_owned_here { vips.change(*id) } else { vips.change_soon(*id) };
+            if let Some(vip) = vip {
+                vip.note_other_term(*term, &view);
                 vip.last_loss.note_release((from, *term), &release.cause, release.is_outranked);
             }
         }
@@ -219,6 +229,13 @@ impl Engine {
     fn receive_advert(&mut self, from: NodeId, advert: &Advert, now: Instant) {
         if !advert.is_sound() {
             return self.outbox.warn_once(Notice::InvalidAdverts(self.election.name_of(from)), now);
+        }
+        // P8: owners must see the first advert after a silence, even if it has no news.
+        if self.election.voters.other() == Some(from)
+            && let Some((_, last)) = self.election.peers.get(from).and_then(Peer::last_advert_id)
+            && advert.seq.saturating_sub(last) > 3
+        {
+            self.vips.mark_all();
         }
         match self.election.peers.advert(from, advert, &self.election.timers, now) {
             Receipt::Stale => return,
@@ -475,6 +492,7 @@ fn is_frequent(input: &Input) -> bool {
             | Input::AddressAnswered { .. }
             | Input::ProxyAnswered { .. }
             | Input::GatewayAnswered
+            | Input::NeighborAnswered(_)
             | Input::Vrrp(_)
     )
 }

@@ -109,6 +109,7 @@ use vip::{Vip, Vips};
 /// | [`WatchClients`](Action::WatchClients) | [`Traffic`](Input::Traffic), while there is any |
 /// | [`Probe`](Action::Probe), [`ProbeHost`](Action::ProbeHost) | [`AddressAnswered`](Input::AddressAnswered), for each host that answers |
 /// | [`ProbeGateway`](Action::ProbeGateway) | [`GatewayAnswered`](Input::GatewayAnswered), if it answers |
+/// | [`ProbeNeighbors`](Action::ProbeNeighbors) | [`NeighborAnswered`](Input::NeighborAnswered), if one answers |
 /// | [`Send`](Action::Send) of an advert | [`Message`](Input::Message) with the voter's answer, if neither is lost |
 ///
 /// # How this node gets a VIP

@@ -111,6 +111,8 @@ pub enum Handover {
     Ineligible(Ineligible),
     #[error("another host answers for it, which this node could not reach when it started")]
     Blind,
+    #[error("{0} still owns it, and no host has answered this node when it took over")]
+    CutOff(String),
     #[error("{0} owns it too and ranks before this node")]
     SecondOwner(String),
     #[error("{0} keeps answering for it too, and no adverts are received from {0}")]

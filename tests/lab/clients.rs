@@ -123,6 +123,29 @@ fn connections_outlast_a_lost_carrier_until_another_node_has_the_vip() {
 }
 
 #[test]
+fn one_of_two_voters_only_resets_clients_if_it_is_the_owner_that_is_cut_off() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"; 2], VIPS);
+        let streams = connect(&lab, CLIENT, &lab.vip, 2);
+        grow_old();
+        lab.net.cut(2);
+        lab.until("lb2 has taken over", |lab| lab.net.has_address(2, lab.vip[0]));
+        lab.net.reconnect();
+        lab.until_only_at(1);
+        lab.until_ok(1..=2);
+        grow_old();
+        for stream in &streams {
+            ask(stream).unwrap();
+        }
+
+        // Only the owner's list names a host that lb2 can ask.
+        lab.net.must(2, "ip neigh flush all");
+        lab.net.cut(1);
+        assert_reset(&streams);
+    });
+}
+
+#[test]
 fn candidate_that_has_restarted_gets_the_connections_again() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIPS);

@@ -1,6 +1,6 @@
 //! Faults that end by themselves must cost no connection.
 
-use super::edges::{one_vip, running};
+use super::edges::{one_vip, running, watch};
 use super::*;
 
 fn without_switch(nodes: usize) -> World {
@@ -57,4 +57,126 @@ fn suspended_connections_are_reset_once_they_cannot_continue() {
         world.run_until(world.now + 2 * SECOND);
         assert_eq!(world.hosts[0].resets, 1, "{}", world.log.join("\n"));
     }
+}
+
+/// Two voters. Host 1 has this version and owns the VIP, although host 0 has the higher priority.
+fn pair_without_preemption(seed: u64, version: &'static str) -> World {
+    let mut world = World::new(Plan { preempt: false, ..one_vip(seed, 2) });
+    world.hosts[1].version = version;
+    (0..2).for_each(|at| world.start(at));
+    world.run_until(12 * SECOND);
+    for is_healthy in [false, true] {
+        world.set_health(0, is_healthy);
+        world.run_until(world.now + 6 * SECOND);
+    }
+    assert_eq!(world.holders(world.vips()[0]), [1]);
+    world
+}
+
+fn cut_off(world: &mut World, at: usize, span: u64) {
+    world.owner_hooks.clear();
+    world.hosts[at].is_cut_off = true;
+    world.run_until(world.now + span);
+    world.hosts[at].is_cut_off = false;
+}
+
+#[test]
+fn backup_that_was_cut_off_gives_way_and_the_owner_repeats_its_hooks() {
+    for seed in 0..16 {
+        for (mut world, owner) in
+            [(running(one_vip(seed, 2), 2), 0), (pair_without_preemption(seed, "0.3.0"), 1)]
+        {
+            let backup = 1 - owner;
+            let term = world.term(world.vips()[0]);
+            world.compare_every = Some(3);
+            cut_off(&mut world, backup, (400 + seed * seed * 53) * MS);
+
+            // ARP may pass long before the adverts do.
+            if seed % 2 == 1 {
+                world.loses = |_| true;
+            }
+            let seen = watch(&mut world, SECOND);
+            world.loses = |_| false;
+            world.run_until(world.now + 3 * SECOND);
+
+            let log = format!("seed {seed}: {seen:?}\n{}", world.log.join("\n"));
+            assert_eq!(world.term(world.vips()[0]), term, "{log}");
+            assert_eq!(world.holders(world.vips()[0]), [owner], "{log}");
+            assert!(seed > 9 || seen.two <= 25, "{log}");
+            assert!(world.hosts[backup].challenges.is_empty(), "{log}");
+            world.owner_hooks.dedup();
+            assert_eq!(world.owner_hooks, [backup, owner], "{log}");
+            assert!(world.violations.is_empty(), "{:?}", world.violations);
+        }
+    }
+}
+
+#[test]
+fn owner_waits_for_a_backup_whose_adverts_arrive_first() {
+    let mut world = pair_without_preemption(1, "0.3.0");
+    cut_off(&mut world, 0, SECOND);
+    world.hosts[0].has_neighbors = false;
+    world.cut.insert((1, 0));
+    world.run_until(world.now + 150 * MS);
+    world.cut.clear();
+    world.run_until(world.now + 2 * SECOND);
+    assert_eq!(world.holders(world.vips()[0]), [1]);
+    assert_eq!(world.owner_hooks, [0, 1]);
+}
+
+#[test]
+fn neighbor_that_answers_just_before_the_owner_settles_nothing() {
+    let mut world = pair_without_preemption(1, "0.3.0");
+    cut_off(&mut world, 0, SECOND);
+    world.feed(0, haclusterd_engine::Input::NeighborAnswered(world.vips()));
+    world.run_until(world.now + SECOND);
+    assert_eq!(world.holders(world.vips()[0]), [1]);
+    assert!(world.hosts[0].challenges.is_empty());
+}
+
+#[test]
+fn rank_decides_if_the_owner_was_cut_off_or_has_an_earlier_release() {
+    for (version, at) in [("0.3.0", 1), ("0.2.0", 0)] {
+        let mut world = pair_without_preemption(1, version);
+        cut_off(&mut world, at, SECOND);
+        assert_eq!(watch(&mut world, 2 * SECOND).gap, 0);
+        assert_eq!(world.holders(world.vips()[0]), [0]);
+        assert_eq!(world.owner_hooks, [0]);
+    }
+}
+
+#[test]
+fn clients_are_challenged_with_the_takeover_after_a_power_failure() {
+    for seed in 0..8 {
+        let mut world = running(one_vip(seed, 2), 2);
+        world.run_until(world.now + seed * 270 * MS);
+        world.power_off(0);
+        let failed_at = world.now;
+        let gap = watch(&mut world, SECOND).gap;
+        assert!(gap <= 305, "{gap}");
+        assert!(matches!(world.hosts[1].challenges[..], [at] if at <= failed_at + (gap + 2) * MS));
+    }
+}
+
+#[test]
+fn backup_that_returns_to_a_failed_owner_challenges_its_clients() {
+    let mut world = running(one_vip(1, 2), 2);
+    world.power_off(0);
+    cut_off(&mut world, 1, SECOND);
+    assert!(world.hosts[1].challenges.is_empty());
+    world.run_until(world.now + 160 * MS);
+    assert_eq!(world.hosts[1].challenges.len(), 1);
+}
+
+#[test]
+fn absence_without_a_takeover_repeats_no_hook() {
+    let mut world = running(one_vip(1, 2), 2);
+    cut_off(&mut world, 1, 180 * MS);
+    world.run_until(world.now + SECOND);
+    world.restart(1, SECOND);
+    for is_up in [true, false, true] {
+        world.set_link(1, is_up);
+        world.run_until(world.now + 3 * SECOND);
+    }
+    assert!(world.owner_hooks.is_empty(), "{}", world.log.join("\n"));
 }

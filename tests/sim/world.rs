@@ -12,6 +12,7 @@ use crate::journals::Journals;
 use haclusterd_engine::cloud_calls::Purpose;
 use haclusterd_engine::consensus::Document;
 use haclusterd_engine::health::{CheckConfig, Outcome};
+use haclusterd_engine::hooks::HookState;
 use haclusterd_engine::owner::Owner;
 use haclusterd_engine::restart::{ResumeState, SavedState};
 use haclusterd_engine::routers::RouterConfig;
@@ -135,6 +136,12 @@ pub struct Host {
     pub alarms: u64,
     /// How often it has reset its connections.
     pub resets: u32,
+    /// When it has challenged the clients of another owner.
+    pub challenges: Vec<Micros>,
+    /// The switch drops all its frames. Unlike with [`World::cut`], it reaches no neighbor either.
+    pub is_cut_off: bool,
+    /// It knows a host outside the cluster that answers.
+    pub has_neighbors: bool,
     pub link: bool,
     pub(crate) is_off: bool,
     pub firewall: Firewall,
@@ -258,6 +265,8 @@ pub struct World {
     pub compare_every: Option<u64>,
     calls: u64,
     pub log: Vec<String>,
+    /// The hosts that have run their hooks as owners, in this order.
+    pub owner_hooks: Vec<usize>,
     pub journals: Option<Journals>,
     pub violations: Vec<String>,
     /// The changes that operators were told had succeeded, each with a version that has it.
@@ -330,6 +339,9 @@ impl World {
                 messages: 0,
                 alarms: 0,
                 resets: 0,
+                challenges: Vec::new(),
+                is_cut_off: false,
+                has_neighbors: true,
                 link: true,
                 is_off: true,
                 firewall: Firewall::Open,
@@ -366,6 +378,7 @@ impl World {
             compare_every: None,
             calls: 0,
             log: Vec::new(),
+            owner_hooks: Vec::new(),
             journals: None,
             violations: Vec::new(),
             confirmed_changes: Vec::new(),
@@ -939,6 +952,7 @@ impl World {
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
             Action::Announce(_) => self.cached_owner = self.cached_owner.and(Some(at)),
+            Action::Notify(change) if change.part == HookState::Owner => self.owner_hooks.push(at),
             Action::Notify(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
             Action::Guard(_) | Action::Record(_) => {}
             Action::TestPorts { from, targets } => self.test_ports(at, from, targets),
@@ -976,7 +990,10 @@ impl World {
             Action::EndFinish(vip) => drop(self.hosts[at].finishing.remove(&vip)),
             Action::Balance { .. } | Action::Drain(_) => {}
             Action::ResetConnections { .. } => self.hosts[at].resets += 1,
-            Action::AwaitConnections(_) | Action::ResetClients(_) => {}
+            Action::AwaitConnections(_) => {}
+            Action::ResetClients(_) => self.hosts[at].challenges.push(self.now),
+            Action::ProbeNeighbors(_) if self.hosts[at].is_cut_off || !self.hosts[at].has_neighbors => {}
+            Action::ProbeNeighbors(vip) => self.schedule_input(at, 120, Input::NeighborAnswered(vec![vip])),
             Action::ResetStale { .. } | Action::CopyPackets { .. } => {}
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
             Action::Forward { .. } | Action::StopForwarding { .. } => {}
@@ -1106,7 +1123,8 @@ impl World {
 
     pub fn reaches(&self, from: usize, to: usize) -> bool {
         let linked = self.hosts[from].link && self.hosts[to].link;
-        linked && !self.cut.contains(&(from, to))
+        let is_cut_off = self.hosts[from].is_cut_off || self.hosts[to].is_cut_off;
+        linked && !is_cut_off && !self.cut.contains(&(from, to))
     }
 
     pub fn id(&self, at: usize) -> NodeId {

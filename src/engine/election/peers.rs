@@ -576,6 +576,11 @@ impl Peer {
         self.last_advert.as_ref().map(|h| h.incarnation)
     }
 
+    /// The incarnation and the number of its last advert. `None`: none was received yet.
+    pub(crate) fn last_advert_id(&self) -> Option<(Incarnation, u64)> {
+        self.last_advert.as_ref().map(|last| (last.incarnation, last.seq))
+    }
+
     /// Returns true if it requests or owns a VIP, by its last advert.
     #[must_use]
     pub fn needs_any_vip(&self) -> bool {

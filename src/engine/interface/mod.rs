@@ -255,6 +255,8 @@ pub enum Input {
     },
     /// The gateway answered [`Action::ProbeGateway`].
     GatewayAnswered,
+    /// A host on the network of these VIPs answered [`Action::ProbeNeighbors`].
+    NeighborAnswered(Vec<VipId>),
     /// `true`: the kernel has not renewed the fence for half a lease. `false`: it renews the fence again.
     FenceLate(bool),
     /// An advert for one of this node's virtual routers.
@@ -474,6 +476,8 @@ pub enum Action {
     },
     /// Send an ARP probe or neighbor solicitation to the gateway.
     ProbeGateway,
+    /// Find out whether any host on the VIP's network answers this one.
+    ProbeNeighbors(VipId),
     /// Send an advert of a virtual router.
     Vrrp {
         /// The virtual router.

@@ -185,7 +185,8 @@ impl Vip {
         if is_leaving || self.interface().is_err() || Decider::of(view) == Decider::Nobody {
             return Need::None;
         }
-        if self.second_owner.is_active() && self.is_owned_here() && !self.has_router() {
+        let expects_owner = self.second_owner.is_active() || self.doubt.is_urgent(view.now);
+        if expects_owner && self.is_owned_here() && !self.has_router() {
             return Need::Take;
         }
         if self.checks(view).candidate_priority().is_none()
@@ -204,6 +205,9 @@ impl Vip {
     fn handover_reason(&self, view: &View) -> Option<Handover> {
         // The kernel first completes a takeover, so that it never gets both changes at once.
         if self.held_term().is_none() || self.has_router() || self.local.addresses.is_adding() {
+            return None;
+        }
+        if self.second_owner.may_stop_first(view.now) {
             return None;
         }
         if let Some(why) = self.reason_to_yield(view) {

@@ -66,6 +66,9 @@ pub(crate) struct Leftovers {
     /// Until when this node keeps the connections that it had when the VIP's interface failed. `None`: it keeps none.
     #[serde(skip)] // the model's interfaces never change
     suspended_until: Option<Instant>,
+    /// P7: the previous owner may still serve its connections.
+    #[serde(skip)] // follows from the VIP's doubt
+    is_in_doubt: bool,
     /// The nodes that finish connections of the VIP, which this node has taken over.
     forwarding: BTreeMap<NodeId, Forwarding>,
     /// The nodes that get this node's connections. `None`: it does not serve the VIP. No decision depends on it.
@@ -337,6 +340,11 @@ impl Leftovers {
         Next::urgent(forwarding.chain(finishing).chain(self.suspended_until).min(), view.now)
     }
 
+    /// Returns true if a doubt has just ended. [`Leftovers::begin_serving`] had no effect during it.
+    pub(super) fn set_doubt(&mut self, is_in_doubt: bool) -> bool {
+        std::mem::replace(&mut self.is_in_doubt, is_in_doubt) && !is_in_doubt
+    }
+
     /// Called when the addresses have been added to this host. If the previous owner does not finish its connections,
     /// they are reset. Otherwise, a client that only waits for data would wait forever.
     pub(super) fn begin_serving(
@@ -347,6 +355,11 @@ impl Leftovers {
         view: &View,
         outbox: &mut Outbox,
     ) {
+        // Sharing must wait too, because it discards the previous owner's list.
+        if self.is_in_doubt {
+            return;
+        }
+
         if ownership.last_owner().is_some_and(|(node, _)| config.finish.is_zero() || !view.is_alive(node)) {
             outbox.push(Action::ResetClients(config.id));
         }

@@ -14,10 +14,12 @@ mod cloud;
 pub mod cloud_calls;
 mod conflicts;
 mod decider;
+mod doubt;
 mod eligibility;
 mod facts;
 mod finishing;
 mod guard;
+mod interlude;
 mod list;
 mod local;
 mod moves;
@@ -87,6 +89,9 @@ pub(crate) struct Vip {
     ownership: ownership::Ownership,
     pub conflicts: conflicts::Conflicts,
     second_owner: two_node::SecondOwner,
+    doubt: doubt::Doubt,
+    #[serde(skip)] // no decision depends on it
+    interlude: interlude::Interlude,
     /// `None`: the VIP has no virtual router.
     router: Option<RouterLink>,
     #[serde(skip)] // no host of the model connects to the VIP
@@ -120,6 +125,8 @@ impl Vip {
             ownership: ownership::Ownership::new(first_term, now),
             conflicts: Default::default(),
             second_owner: Default::default(),
+            doubt: Default::default(),
+            interlude: Default::default(),
             router: None,
             reachability: Default::default(),
             last_loss: Default::default(),

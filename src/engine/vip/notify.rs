@@ -19,11 +19,17 @@ pub(crate) struct LastNotified {
     /// The name of the last owner, and of the one before it. `None`: not known.
     owner: Option<String>,
     previous_owner: Option<String>,
+    must_repeat: bool,
 }
 
 impl LastNotified {
     pub fn state(&self) -> Option<HookState> {
         self.state
+    }
+
+    /// Lets the hooks run again if this node stays the owner.
+    pub(super) fn repeat_owner(&mut self) {
+        self.must_repeat = self.state == Some(HookState::Owner);
     }
 
     pub fn note_owner(&mut self, owner: String) {
@@ -46,9 +52,10 @@ impl LastNotified {
         let is_early = state == HookState::Fault
             && self.state.is_none()
             && (view.node.is_in_grace_period(view.now) || awaits_checks);
-        if is_early || view.is_witness() || self.state == Some(state) {
+        if is_early || view.is_witness() || (self.state == Some(state) && !self.must_repeat) {
             return None;
         }
+        self.must_repeat = false;
         self.state = Some(state);
         self.state
     }

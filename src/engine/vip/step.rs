@@ -88,6 +88,8 @@ impl Vip {
         let (decider, now) = (Decider::of(view), view.now);
         self.until = decider.until(self, view);
         self.refresh_second_owner(view);
+        self.refresh_doubt(view, outbox);
+        self.refresh_interlude(view);
         self.free_since = decider.is_free(self, view).then(|| self.free_since.unwrap_or(now));
         let better = if self.is_owned_here() { self.switchover(view).target() } else { None };
         if better != self.better_candidate.map(|(node, _)| node) {
@@ -159,6 +161,12 @@ impl Vip {
         self.leftovers.expire_forwarding(self.id(), view, outbox);
         if self.leftovers.is_suspended() {
             self.leftovers.review_suspension(self.has_lost_role(view), &self.facts(view), view, outbox);
+        }
+        if self.leftovers.set_doubt(self.doubt.is_open())
+            && self.is_owned_here()
+            && self.local.addresses.is_held()
+        {
+            self.leftovers.begin_serving(&self.config, &self.ownership, &self.rank_now(view), view, outbox);
         }
         if !self.is_owned_here() {
             self.leftovers.stop_sharing();
@@ -239,6 +247,8 @@ impl Vip {
             .min(self.cloud.next(is_owned_here, view))
             .min(self.pin.next(now))
             .min(self.second_owner.next(now))
+            .min(self.doubt.next(now))
+            .min(self.interlude.next(now))
     }
 
     /// When the time alone may cause a transition of the candidacy.

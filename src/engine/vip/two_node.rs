@@ -1,4 +1,4 @@
-//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P6).
+//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P8).
 //!
 //! Both can own a VIP while the network is split. Afterwards, the lower-ranked one stops. With `preempt = false`, the
 //! VIP must stay where clients have used it. So a *blind* owner stops instead (P4): one that took the VIP over without
@@ -7,12 +7,17 @@
 
 use super::Vip;
 use super::decider::Decider;
+use super::doubt::Doubt;
+use super::interlude::Interlude;
 use super::ranking;
+use crate::election::peers::Peer;
+use crate::interface::Action;
+use crate::outbox::Outbox;
 use crate::reason::{Handover, Ineligible, OwnerReason};
 use crate::schedule::Next;
 use crate::time::{Instant, Timers};
 use crate::view::View;
-use haclusterd_proto::{NodeId, Priority};
+use haclusterd_proto::{NodeId, Priority, Term};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -28,6 +33,8 @@ const MAX_BLIND_TIME: Duration = Duration::from_secs(300);
 /// With `preempt = false`, an owner gives the other one this long to stop first, because that may be blind. Each probes
 /// every 2 s.
 const BLIND_OWNER_GRACE: Duration = Duration::from_secs(5);
+/// P7: an owner gives a second one this long to stop first, because that may be in doubt.
+const DOUBT_GRACE: Duration = Duration::from_millis(250);
 /// P6: time between two turns to stop. One owner may notice the other one 2 s later.
 const TURN: Duration = Duration::from_millis(2500);
 /// A second owner has stopped once it has answered no probe for this long.
@@ -94,6 +101,8 @@ pub(super) struct SecondOwner {
     blind_until: Option<Instant>,
     /// When a second owner without adverts counts as stopped, unless it answers again. `None`: there is no such owner.
     active_until: Option<Instant>,
+    /// When [`DOUBT_GRACE`] ends. `None`: there is no second owner that could be in doubt.
+    grace_until: Option<Instant>,
 }
 
 impl SecondOwner {
@@ -156,9 +165,14 @@ impl SecondOwner {
         if self.blind_until.is_some() && !preempt { Priority(1) } else { priority }
     }
 
-    /// When this node stops being blind, or the second owner counts as stopped.
+    /// P7: whether this node keeps the VIP for now, whatever the ranks are.
+    pub fn may_stop_first(&self, now: Instant) -> bool {
+        self.grace_until > Some(now)
+    }
+
+    /// When this node stops being blind or waiting, or the second owner counts as stopped.
     pub fn next(&self, now: Instant) -> Next {
-        Next::changes(&[self.blind_until, self.active_until], now)
+        Next::changes(&[self.blind_until, self.active_until, self.grace_until], now)
     }
 }
 
@@ -214,10 +228,106 @@ impl Vip {
         }
     }
 
+    /// P7: finds out whether this node is in doubt, or must wait for a second owner that may be.
+    pub(super) fn refresh_doubt(&mut self, view: &View, outbox: &mut Outbox) {
+        let grace_until = self.second_owner.grace_until.take();
+        let has_neighbors = self.interface().is_ok() && !self.is_routed() && !self.has_router();
+        let (Some(conditions), true) = (Conditions::of(view), has_neighbors) else {
+            self.doubt = Doubt::default();
+            return;
+        };
+
+        let other = view.of(conditions.other);
+        let was_owner = self.bids(view).of(other).is_some_and(|bid| bid.holds.is_some());
+        let owner_answers = !conditions.is_suspect || self.conflicts.prober().answers(view.now).is_some();
+        let is_backup = self.held_term().is_none();
+        if !was_owner || (is_backup && (owner_answers || self.exclusion(view).is_some())) {
+            self.doubt = Doubt::default();
+        } else if is_backup {
+            self.doubt.begin(view.now);
+        }
+
+        if view.node.host.gateway_answers(view.now) {
+            self.doubt.neighbor_answered(view.now);
+        }
+        if self.doubt.step(owner_answers, view.now) {
+            outbox.push(Action::ProbeNeighbors(self.id()));
+        }
+
+        let has_rival = self.second_owner.is_active() || self.bids(view).claim(other).is_some();
+        if has_rival && self.is_first_owner() && other.ranks_by_service() {
+            self.second_owner.grace_until = grace_until.or(Some(view.now + DOUBT_GRACE));
+        }
+    }
+
+    /// Whether this node owns the VIP, and has known that the other voter did not.
+    fn is_first_owner(&self) -> bool {
+        self.is_owned_here() && self.doubt.is_absent() && self.second_owner.blind_until.is_none()
+    }
+
+    /// Handles [`Input::NeighborAnswered`](crate::Input::NeighborAnswered).
+    pub fn neighbor_answered(&mut self, now: Instant) {
+        self.doubt.neighbor_answered(now);
+    }
+
+    /// P7: whether this node is in doubt, and the owner that it has missed still serves the VIP.
+    fn was_cut_off(&self, other: NodeId, view: &View) -> bool {
+        // An owner of an earlier release does not wait, so both could stop.
+        if !self.doubt.is_open() || !view.of(other).ranks_by_service() {
+            return false;
+        }
+        if !view.is_alive(other) {
+            return self.second_owner.is_active();
+        }
+
+        // An owner with a higher term may have started blind, and an unhealthy one hands over at once.
+        let Some(bid) = self.bids(view).of(view.of(other)) else { return false };
+        bid.holds.is_some() && bid.holds <= self.held_term() && bid.priority.is_some()
+    }
+
+    /// P8: undoes the effects of the other voter's takeover, once that has stopped.
+    pub(super) fn refresh_interlude(&mut self, view: &View) {
+        let (Some(conditions), Some(own)) = (Conditions::of(view), self.held_term()) else {
+            self.interlude = Interlude::default();
+            return;
+        };
+
+        let other = view.of(conditions.other);
+        if let Some(term) = self.bids(view).of(other).map(|bid| bid.term)
+            && let Some(advert) = view.election.peers.get(conditions.other).and_then(Peer::last_advert_id)
+        {
+            if conditions.is_suspect {
+                self.interlude.note_silence(advert, term);
+            } else if self.interlude.shows_takeover(advert, term, own) {
+                self.note_other_term(term, view);
+            }
+        }
+
+        let answers = self.second_owner.is_active() && self.is_first_owner();
+        if answers || self.bids(view).claim(other) >= Some(own) {
+            self.interlude.note(view.now);
+        } else if self.interlude.take_end(view.now) {
+            self.last_notified.repeat_owner();
+        }
+    }
+
+    /// P8: notes that another node has owned the VIP under this term.
+    pub fn note_other_term(&mut self, term: Term, view: &View) {
+        if view.needs_no_grants() && self.is_owned_here() && Some(term) >= self.held_term() {
+            self.interlude.note(view.now);
+            self.local.addresses.announce_again(view.now);
+            self.cloud.check_by(view.now);
+        }
+    }
+
     /// Why this node must stop because the other voter owns the VIP too. `None`: it does not, or this node keeps the
     /// VIP.
     pub(super) fn reason_to_yield(&self, view: &View) -> Option<Handover> {
         let other = view.election.voters.other()?;
+        if self.was_cut_off(other, view) {
+            return Some(Handover::CutOff(view.name_of(other)));
+        }
+
         // If adverts arrive, both nodes decide by them.
         if !view.is_alive(other) && self.second_owner.is_active() {
             let is_unhealthy = self.fitness(view).standing(view.me()).failure.is_some();

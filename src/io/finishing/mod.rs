@@ -6,4 +6,5 @@ pub(crate) mod finisher;
 mod forwarder;
 pub mod forwarding;
 mod loopback_arp;
+mod neighbors;
 mod reported;

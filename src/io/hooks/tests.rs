@@ -188,3 +188,16 @@ async fn new_hook_runs_after_a_reload_and_a_hanging_one_is_shown() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
+
+#[tokio::test]
+async fn repeated_ownership_runs_hooks_and_programs_again() {
+    let case = Case::new();
+    let program = case.program("note", "echo $1 >> out");
+    let hooks = case.start(&format!(
+        "notify_master = ['{program}', 'm']\n[[hook]]\nname = 'dns'\ncommand = ['{program}', 'h']\n"
+    ));
+    for round in 1..=3 {
+        hooks.changed(changed(HookState::Owner, 2));
+        assert_eq!(case.lines(2 * round).await.iter().filter(|line| *line == "h").count(), round);
+    }
+}

@@ -162,6 +162,7 @@ impl Names {
             Input::Primary { vip, address: None } => {
                 format!("{}: no address to send VRRP adverts from", self.vip(*vip))
             }
+            Input::NeighborAnswered(_) => "a neighbor answers".into(),
             Input::GatewayAnswered => "gateway answers".into(),
             Input::FenceLate(true) => "the kernel does not renew the fence in time".into(),
             Input::FenceLate(false) => "the kernel renews the fence again".into(),
@@ -303,6 +304,9 @@ impl Names {
             Action::Record(change) => (None, true, format!("note that {} is on {}", change.vip, change.to)),
             Action::Vrrp { vip, priority } => {
                 (Some(*vip), true, format!("send VRRP advert for {}, priority {priority}", self.vip(*vip)))
+            }
+            Action::ProbeNeighbors(vip) => {
+                (Some(*vip), true, format!("probe the neighbors of {}", self.vip(*vip)))
             }
             Action::ProbeGateway => (None, true, "probe the gateway".into()),
             Action::Publish(record) => {

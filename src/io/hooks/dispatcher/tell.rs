@@ -22,7 +22,10 @@ impl Dispatcher {
         }
         let config = self.config.clone();
         let key = |changed: &StateChange| (format!("{:?}", changed.kind), changed.name.clone());
-        let is_first = self.last_changes.insert(key(changed), changed.clone()).is_none();
+        let before = self.last_changes.insert(key(changed), changed.clone());
+        let is_first = before.is_none();
+        let is_repeated =
+            changed.part == HookState::Owner && before.is_some_and(|before| before.is_as(changed));
         for changed in &self.told.translate(&config, changed) {
             log_as_keepalived(&config, changed);
             if config.fifo.is_some() {
@@ -36,6 +39,10 @@ impl Dispatcher {
         }
         let is_concerned = |hook: &&Hook| changed.kind != Kind::Group && hook.is_for(&changed.name);
         for hook in config.hooks.iter().filter(is_concerned) {
+            if is_repeated {
+                // P8: the other node's hook has undone the last success.
+                self.records.remove(&(hook.name.clone(), changed.name.clone()));
+            }
             self.queue_hook(hook, changed, now);
         }
     }
