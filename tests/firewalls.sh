@@ -122,7 +122,7 @@ follow_doctor() {
     command=$(advice "$1")
     case $firewall:$command in
         docker:) ;;
-        firewalld:firewall-cmd* | ufw:ufw*) at "$1" sh -c "$command" ;;
+        firewalld:*firewall-cmd* | ufw:ufw*) at "$1" sh -c "$command" ;;
         *) fail "doctor on $1 advises \"$command\"" ;;
     esac
 }

@@ -246,7 +246,7 @@ nodes. That needs a majority of the voters, and is refused if the cluster settin
 were changed to another value meanwhile. All other tables apply to this node only.
 A file with which a VIP would lose its owner is refused.
 
-Example: haclusterd check && haclusterd reload
+Example: haclusterd reload
 
 Exit codes:
   0  applied
@@ -255,7 +255,7 @@ Exit codes:
     Reload(settings::Force),
     /// Print metrics for Prometheus, as `web.listen` serves them.
     #[command(after_help = "\
-Example: haclusterd metrics > /var/lib/node_exporter/haclusterd.prom
+Example: sh -c 'haclusterd metrics > /var/lib/node_exporter/haclusterd.prom'
 
 Exit codes:
   0  done

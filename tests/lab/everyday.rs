@@ -96,7 +96,8 @@ fn all_nodes_show_the_effect_when_a_command_returns() {
             }
         }
 
-        let printed = shell(&lab.nodes[0], "haclusterd vip add 10.0.0.102/24 --role missing --force").unwrap();
+        let printed =
+            shell(&lab.nodes[0], "haclusterd vip add 10.0.0.102/24 --role missing --force").unwrap();
         assert!(!printed.contains("the change is made, but"), "no owner can come: {printed}");
     });
 }
