@@ -298,6 +298,7 @@ impl Engine {
                         self.node.health.hold_down.excuse();
                     }
                 }
+                Effect::NeedsPortTests => self.node.ports.hurry(now),
                 Effect::LeaseExpired => has_lapsed = true,
             }
         }

@@ -60,6 +60,8 @@ pub(crate) enum Effect {
         after_lapse: bool,
     },
     LeaseExpired,
+    /// A better candidate waits for the next port tests.
+    NeedsPortTests,
 }
 
 /// How often a conflict and an unreachable VIP were reported.

@@ -9,7 +9,7 @@ use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::reach::{Access, PortTest, Reach};
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// Number of nodes that each node tests in a subnet.
@@ -40,7 +40,7 @@ impl Engine {
     }
 
     /// The next nodes after this one, in the order of their IDs. So the cost for a node does not grow with the cluster.
-    /// A node that balances connections tests all.
+    /// A node that balances connections tests all, and an owner also tests the node that will get its VIP.
     fn targets(&self, own: IpNet, now: Instant) -> Vec<PortTarget> {
         let view = self.view(now);
         let mut targets = Vec::new();
@@ -60,7 +60,10 @@ impl Engine {
         }
         targets.sort_by_key(|target| (target.node < self.me(), target.node));
         let balances = self.vips.iter().any(Vip::is_balanced_here);
-        targets.truncate(if balances { usize::MAX } else { TARGETS });
+        let awaited: BTreeSet<NodeId> = self.vips.switchovers().map(|(_, node)| node).collect();
+
+        let further = targets.split_off(TARGETS.min(targets.len()));
+        targets.extend(further.into_iter().filter(|target| balances || awaited.contains(&target.node)));
         targets
     }
 
@@ -73,6 +76,10 @@ impl Engine {
             tests.retain(|test| test.access != Access::Refused || !is_down(test.node));
         }
         self.node.ports.note(me, from, tests, now);
+
+        let waiting: Vec<_> = self.vips.switchovers().map(|(vip, _)| vip).collect();
+        self.vips.mark(waiting);
+
         if self.node.ports.results(me) != self.node.ports.sent.0.tests {
             self.outbox.due.members_must_know();
             self.update_port_table(now);
@@ -148,7 +155,7 @@ impl Engine {
             self.node.ports.hurry(now);
             self.outbox.due.members_must_know_soon();
         }
-        if has_vip_news {
+        if has_vip_news || (has_changed && self.vips.switchovers().next().is_some()) {
             self.vips.mark_all();
         }
         if has_changed {

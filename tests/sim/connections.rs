@@ -24,6 +24,16 @@ pub enum Firewall {
     Rejects,
 }
 
+/// A host's port on the network of the VIPs. Adverts take another network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SwitchPort {
+    Forwards,
+    /// As on a private VLAN, it only forwards from and to the gateway.
+    Isolated,
+    /// Its link is up, but the spanning tree blocks it.
+    Blocks,
+}
+
 fn time_for(access: Access) -> Micros {
     if access <= Access::Dropped { ANSWER_TIMEOUT } else { MS }
 }
@@ -48,7 +58,11 @@ impl World {
 
     /// `from`: the host that connects. `None`: a client.
     fn connect(&mut self, from: Option<usize>, to: usize, ip: IpAddr) -> Access {
-        let has_path = from.is_none_or(|from| self.reaches(from, to) && self.reaches(to, from));
+        let forwards = |at: usize| self.hosts[at].switch_port == SwitchPort::Forwards;
+        let has_path = match from {
+            Some(from) => self.reaches(from, to) && self.reaches(to, from) && forwards(from) && forwards(to),
+            None => self.hosts[to].switch_port != SwitchPort::Blocks,
+        };
         let host = &mut self.hosts[to];
         if !has_path || !host.link || host.is_off {
             return Access::Silent;
@@ -68,6 +82,18 @@ impl World {
             self.now,
         );
         access
+    }
+
+    /// Whether any host answers this one. Only a private VLAN has a gateway that does.
+    fn has_neighbor(&self, at: usize) -> bool {
+        let host = &self.hosts[at];
+        let unblocked = self.hosts.iter().filter(|host| host.switch_port != SwitchPort::Blocks).count();
+        host.link
+            && match host.switch_port {
+                SwitchPort::Forwards => unblocked > 1,
+                SwitchPort::Isolated => true,
+                SwitchPort::Blocks => false,
+            }
     }
 
     fn connect_to_node(&mut self, from: usize, node: NodeId) -> Access {
@@ -93,7 +119,7 @@ impl World {
             tests.push(PortTest { node, socket: (address, 0).into(), access: by_arp });
             delay = delay.max(time_for(access) + time_for(by_arp));
         }
-        let tests = self.hosts[at].link.then_some(tests);
+        let tests = self.has_neighbor(at).then_some(tests);
         self.schedule_input(at, delay, Input::PortsTested { from, tests });
     }
 
@@ -124,7 +150,7 @@ impl World {
             }
         }
         let attempt = match self.cloud {
-            None if !self.hosts[at].link => Attempt::Unknown,
+            None if !self.has_neighbor(at) => Attempt::Unknown,
             None if access > Access::Silent && !must_be_open => Attempt::Closed { reaches },
             _ => Attempt::Missed { reaches },
         };

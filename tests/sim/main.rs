@@ -19,6 +19,7 @@ mod copies;
 mod decisions;
 mod degrees;
 mod edges;
+mod failbacks;
 mod firewalls;
 mod hostile;
 mod liveness;

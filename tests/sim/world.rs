@@ -6,7 +6,7 @@
 use crate::clients::ClientWatcher;
 use crate::cloud::{self, Cloud, Delivery};
 use crate::comparison;
-use crate::connections::{Firewall, PORT};
+use crate::connections::{Firewall, PORT, SwitchPort};
 use crate::documents::{Backup, DocumentEvent, Keeper, SimDocument, Stored, stored};
 use crate::journals::Journals;
 use haclusterd_engine::cloud_calls::Purpose;
@@ -145,6 +145,7 @@ pub struct Host {
     pub link: bool,
     pub(crate) is_off: bool,
     pub firewall: Firewall,
+    pub switch_port: SwitchPort,
     pub(crate) clients: ClientWatcher,
     /// It cannot connect to any VIP, because of a local fault.
     pub cannot_reach_vips: bool,
@@ -345,6 +346,7 @@ impl World {
                 link: true,
                 is_off: true,
                 firewall: Firewall::Open,
+                switch_port: SwitchPort::Forwards,
                 clients: ClientWatcher::default(),
                 cannot_reach_vips: false,
                 is_witness: plan.witness && at + 1 == plan.nodes,

@@ -42,14 +42,19 @@ struct Test {
     access: Option<Access>,
     /// Number of worse results in a row.
     failures: u32,
+    /// When the last attempt was accepted. `None`: it was not.
+    accepted_at: Option<Instant>,
 }
 
 impl Test {
-    fn note(&mut self, access: Access) {
+    fn note(&mut self, access: Access, now: Instant) {
+        self.accepted_at = (access == Access::Accepted).then_some(now);
+
         self.failures += 1;
         let is_worse = access.is_worse_than(self.access.unwrap_or(Access::Accepted));
         if !is_worse || self.failures >= FAILURES_UNTIL_MISSED {
-            *self = Test { access: Some(access), failures: 0 };
+            self.access = Some(access);
+            self.failures = 0;
         }
     }
 }
@@ -85,15 +90,31 @@ impl Ports {
 
     /// Handles [`Input::PortsTested`](crate::Input::PortsTested).
     pub fn note(&mut self, me: NodeId, from: IpAddr, tests: Option<Vec<PortTest>>, now: Instant) {
+        // No host has answered in this subnet, so its earlier answers prove nothing now.
+        if tests.is_none()
+            && let Some(net) = self.subnets.iter().find(|net| net.addr() == from)
+        {
+            for (socket, test) in self.tests.values_mut().flatten() {
+                if net.contains(&socket.ip()) {
+                    test.accepted_at = None;
+                }
+            }
+        }
+
         let access = if tests.is_some() { Access::Accepted } else { Access::Silent };
         let own = PortTest { node: me, socket: SocketAddr::new(from, 0), access };
         for PortTest { node, socket, access } in tests.into_iter().flatten().chain([own]) {
             let test = self.tests.entry(node).or_default().entry(socket).or_default();
-            test.note(access);
+            test.note(access, now);
             if test.failures > 0 {
                 self.next = self.next.min(now + RETRY_INTERVAL);
             }
         }
+    }
+
+    /// When this address of the node has answered this node's last test. `None`: it has not.
+    pub fn reached_at(&self, node: NodeId, address: IpAddr) -> Option<Instant> {
+        self.tests.get(&node)?.get(&SocketAddr::new(address, 0))?.accepted_at
     }
 
     /// The results that count. In a subnet where this node reaches no host, it knows nothing about the others.

@@ -21,10 +21,11 @@ use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::control::{Degree, Health, MemberState};
 use haclusterd_proto::findings::{Findings, Standing};
 use haclusterd_proto::member::{CheckState, MemberRecord};
-use haclusterd_proto::reach::Reach;
+use haclusterd_proto::reach::{Access, PortTest, Reach};
 use haclusterd_proto::readiness::{Readiness, RouterRank};
 use haclusterd_proto::{NodeId, VipId};
 use ipnet::IpNet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// A repeated message counts until this number of repetitions is missing.
@@ -425,6 +426,12 @@ impl<'a> PeerFacts<'a> {
     /// Whether another node reports that a further interface of the VIP is down.
     pub fn has_link_down(self, vip: VipId) -> bool {
         self.reach().is_some_and(|reach| reach.links_down.binary_search(&vip).is_ok())
+    }
+
+    /// Whether another node reports that some host answers it in the subnet of this address of its own.
+    pub fn has_neighbor_at(self, address: IpAddr) -> bool {
+        let result = PortTest { node: self.node, socket: (address, 0).into(), access: Access::Accepted };
+        self.reach().is_some_and(|reach| reach.tests.contains(&result))
     }
 
     /// Whether it is one of two voters, and its gateway does not answer.

@@ -232,9 +232,9 @@ impl Vip {
         if self.switchover(view).has_reachable_host() { self.reachability.unreachable(view) } else { None }
     }
 
-    /// When the better candidate gets the VIP from this node. `None`: there is no better candidate.
+    /// When the better candidate gets the VIP from this node. `None`: there is none, or it has not been reached yet.
     pub(super) fn preemption_at(&self, view: &View) -> Option<Instant> {
         let (better, since) = self.better_candidate?;
-        Some(self.switchover(view).due_at(better, since))
+        self.switchover(view).due_at(better, since)
     }
 }

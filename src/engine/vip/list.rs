@@ -14,7 +14,7 @@ use crate::schedule::Schedule;
 use crate::time::{Instant, Timers};
 use crate::view::View;
 use haclusterd_proto::cluster::Bid;
-use haclusterd_proto::{Term, VipId};
+use haclusterd_proto::{NodeId, Term, VipId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -125,6 +125,11 @@ impl Vips {
             .iter()
             .map(|vip| vip.bid.clone().unwrap_or_else(|| vip.make_bid(vip.offer(view), view)))
             .collect()
+    }
+
+    /// The VIPs that this node is about to hand over, each with its next owner.
+    pub fn switchovers(&self) -> impl Iterator<Item = (VipId, NodeId)> {
+        self.list.iter().filter_map(|vip| Some((vip.id(), vip.better_candidate?.0)))
     }
 
     /// Why this node cannot serve all its VIPs, for `haclusterd members`. `None`: it can.

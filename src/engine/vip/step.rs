@@ -94,6 +94,9 @@ impl Vip {
         let better = if self.is_owned_here() { self.switchover(view).target() } else { None };
         if better != self.better_candidate.map(|(node, _)| node) {
             self.better_candidate = better.map(|node| (node, now));
+            if better.is_some() && self.preemption_at(view) != Some(now) {
+                outbox.effects.push(Effect::NeedsPortTests);
+            }
         }
         self.conflicts.set_pace(self.id(), view);
         // After `free_since`, because a free VIP may have to be probed at once.

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// A healthy owner waits at most this long for the first port tests of a better candidate.
 const MAX_TEST_TIME: Duration = Duration::from_secs(5);
+/// A node that no longer reaches any host reports that within this time.
+const ISOLATED_TEST_TIME: Duration = Duration::from_secs(15);
 
 /// Compares this node with the other candidates.
 pub(crate) struct Switchover<'a> {
@@ -46,12 +48,8 @@ impl<'a> Switchover<'a> {
 
     /// The first candidate that is worth considering now.
     fn first_choice(&self) -> Option<&Place> {
-        let Fitness { checks, view, pin, bids, ref facts, .. } = self.fitness;
-        let has_problem = checks.has_failed()
-            || facts.link_down.is_some()
-            || checks.priority() < Some(checks.base())
-            || self.ranking.own().cloud_refuses;
-        if has_problem {
+        let Fitness { view, pin, bids, .. } = self.fitness;
+        if self.has_problem() {
             return self.ranking.ready().next();
         }
 
@@ -129,15 +127,39 @@ impl<'a> Switchover<'a> {
     }
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
-    /// an operator moved the VIP.
-    pub fn due_at(&self, target: NodeId, since: Instant) -> Instant {
+    /// an operator moved the VIP. `None`: not until a test has reached it (G7).
+    pub fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
         let own = self.ranking.own();
         if own.severity.is_some() || own.cloud_refuses || self.fitness.moved_to() == Some(target) {
-            return since;
+            return Some(since);
         }
 
-        let tests = if self.fitness.ports().is_untested(target) { MAX_TEST_TIME } else { Duration::ZERO };
-        since + self.fitness.config.preempt_delay.max(tests)
+        let ports = self.fitness.ports();
+        let mut delay = self.fitness.config.preempt_delay;
+        if ports.is_untested(target) {
+            delay = delay.max(MAX_TEST_TIME);
+        }
+
+        let needs_proof = !self.has_problem() && !self.fitness.facts.is_routed;
+        if needs_proof {
+            for address in ports.unreached_since(target, since) {
+                // On a private VLAN, the nodes only reach their gateway.
+                if !self.fitness.view.of(target).has_neighbor_at(address) {
+                    return None;
+                }
+                delay = delay.max(ISOLATED_TEST_TIME);
+            }
+        }
+        Some(since + delay)
+    }
+
+    /// Whether something is wrong with this node, also if that only lowers its priority.
+    fn has_problem(&self) -> bool {
+        let checks = self.fitness.checks;
+        checks.has_failed()
+            || self.fitness.facts.link_down.is_some()
+            || checks.priority() < Some(checks.base())
+            || self.ranking.own().cloud_refuses
     }
 
     /// Why this node hands the VIP over to `target`.

@@ -6,6 +6,7 @@
 use crate::interface::VipConfig;
 use crate::node::ports::{Port, PortTable};
 use crate::reason::Blockage;
+use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::reach::Access;
@@ -65,6 +66,15 @@ impl<'a> VipPorts<'a> {
     pub fn addresses_of(&self, node: NodeId) -> Vec<IpAddr> {
         let nets = self.view.of(node).subnets();
         nets.iter().filter(|net| self.is_in(net)).map(IpNet::addr).collect()
+    }
+
+    /// The node's addresses that this node can test, but has not reached since then.
+    pub fn unreached_since(&self, node: NodeId, since: Instant) -> Vec<IpAddr> {
+        let ports = &self.view.node.ports;
+        let mut addresses = self.addresses_of(node);
+        addresses.retain(|address| ports.subnets.iter().any(|net| net.contains(address)));
+        addresses.retain(|address| ports.reached_at(node, *address) < Some(since));
+        addresses
     }
 
     /// Whether a test of the node was refused, dropped or unanswered.
