@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to wait for the end of a state that may also last, such as a candidate that is not ready.
 const GRACE: Duration = Duration::from_millis(500);
+/// A node that has just released or requested a VIP only says with its next regular advert that it is ready again.
+const READY_AGAIN_MS: u64 = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Another node that does not answer within this time is not asked again.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -214,7 +216,8 @@ fn differs(view: &Snapshot, other: &Snapshot, is_early: bool) -> bool {
 /// The node to which the owner is about to hand the VIP over. `is_delayed`: the VIP may have a `preempt_delay`.
 fn successor<'a>(vip: &Vip, ranking: &'a [Rank], is_delayed: bool, is_early: bool) -> Option<&'a str> {
     let owner = vip.owner.as_ref()?;
-    let best = ranking.iter().find(|rank| rank.is_ready || is_early || rank.node == *owner)?;
+    let may_get_ready = is_early || vip.owner_age_ms < Some(READY_AGAIN_MS);
+    let best = ranking.iter().find(|rank| rank.is_ready || may_get_ready || rank.node == *owner)?;
     if best.node == *owner || best.service != Service::Serves {
         return None;
     }
@@ -272,6 +275,8 @@ mod tests {
         outranked[0].is_ready = false;
         assert_eq!(successor(vip, &outranked, false, true), Some("lb2"));
         assert_eq!(successor(vip, &outranked, false, false), None);
+        let just_moved = Vip { owner_age_ms: Some(1000), ..vip.clone() };
+        assert_eq!(successor(&just_moved, &outranked, false, false), Some("lb2"));
     }
 
     #[test]
