@@ -7,7 +7,6 @@
 use crate::daemon::cluster::packed;
 use crate::daemon::handles::Handles;
 use crate::io::api::history::{self, History, Note};
-use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::state;
 use crate::io::locked;
 use crate::io::sys::clock;
@@ -18,8 +17,6 @@ use std::sync::{Arc, Mutex};
 
 /// First byte of the message.
 pub(in crate::daemon) const OWNERS: u8 = b'H';
-/// The file with the notes of outages, in the state directory.
-const OUTAGES_FILE: &str = "outages.json";
 /// Maximum number of changes in a message, and the maximum length of its JSON in bytes.
 const MAX_CHANGES: usize = 256;
 const MAX_JSON: usize = 256 * 1024;
@@ -73,10 +70,7 @@ impl Owners {
     pub fn load(node: Arc<Handles>) -> Owners {
         let history = Arc::<History>::default();
         history.add(state::load_owners(&node.state_dir));
-        match state::load(&node.state_dir.join(OUTAGES_FILE)) {
-            Ok(notes) => history.add_notes(notes.unwrap_or_default()),
-            Err(error) => tracing::warn!("{error}; the other nodes send their outages"),
-        }
+        history.add_notes(state::load_outages(&node.state_dir));
         Owners { node, history, news: Mutex::default() }
     }
 
@@ -87,12 +81,8 @@ impl Owners {
         });
 
         let notes = self.history.notes(usize::MAX);
-        if !notes.is_empty()
-            && let Ok(json) = serde_json::to_vec(&notes)
-        {
-            self.node
-                .writer
-                .store("the outages", move |dir| Ok(StateDir::lock(dir)?.replace(OUTAGES_FILE, &json)?));
+        if !notes.is_empty() {
+            self.node.writer.store("the outages", move |dir| state::store_outages(dir, &notes));
         }
     }
 

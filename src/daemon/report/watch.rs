@@ -33,7 +33,7 @@ pub(in crate::daemon) fn start(
     let started = Instant::now();
     status.date_by(owners.history().clone());
     async move {
-        let (mut factor, mut failed) = (1, BTreeSet::new());
+        let (mut factor, mut incarnations) = (1, BTreeSet::new());
         loop {
             tokio::time::sleep(BUSY_INTERVAL * factor).await;
             let Some(snapshot) = status.snapshot().await else { continue };
@@ -56,11 +56,17 @@ pub(in crate::daemon) fn start(
                 }
             }
 
-            // A connection can outlast a failure, in which streams were lost.
-            for member in &snapshot.members {
-                if member.state == MemberState::Failed {
-                    failed.insert(member.id.clone());
-                } else if let (true, Ok(node)) = (failed.remove(&member.id), member.id.parse()) {
+            // A connection can outlast a failure or a restart, in which streams were lost.
+            let known = std::mem::take(&mut incarnations);
+            for member in snapshot
+                .members
+                .iter()
+                .filter(|member| member.state != MemberState::Failed && !member.is_self)
+            {
+                incarnations.insert(member.incarnation.clone());
+                if !known.contains(&member.incarnation)
+                    && let Ok(node) = member.id.parse()
+                {
                     owners.catch_up(node);
                     reports.send(node, true);
                 }

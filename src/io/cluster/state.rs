@@ -10,6 +10,7 @@
 //! tokens.json        join tokens that wait for the daemon
 //! hooks.json         which hooks must still run
 //! owners.json        the last changes of the VIPs' owners
+//! outages.json       the last outages of the VIPs
 //! alerts.json        the last alert that each receiver has got
 //! generation         a number that rises with each start of this node
 //! term               the term at which the next start begins (I2), and the number of the start that has stored it
@@ -41,6 +42,7 @@ use crate::engine::hooks::StateChange;
 use crate::engine::terms::StoredTerm;
 use crate::engine::time::MAX_LEASE;
 use crate::io::api::events;
+use crate::io::api::history::Note;
 use crate::release::VERSION;
 use format::json;
 use haclusterd_proto::control::SettingsVersion;
@@ -65,6 +67,7 @@ const HISTORY: &str = "history.json";
 const PEERS: &str = "peers.json";
 const TOKENS: &str = "tokens.json";
 pub(in crate::io) const HOOKS: &str = "hooks.json";
+const OUTAGES: &str = "outages.json";
 const OWNERS: &str = "owners.json";
 const ALERTS: &str = "alerts.json";
 const GENERATION: &str = "generation";
@@ -203,6 +206,7 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
         STANDBY,
         MOVES,
         OWNERS,
+        OUTAGES,
         ALERTS,
     ];
     names.into_iter().chain(migration::FILES).chain([LEFT])
@@ -301,6 +305,17 @@ pub fn load_owners(dir: &Path) -> Vec<OwnerChange> {
 /// Stores what [`load_owners`] returns.
 pub fn store_owners(dir: &Path, changes: &[OwnerChange]) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, OWNERS, &json(&changes))
+}
+
+#[must_use]
+pub fn load_outages(dir: &Path) -> Vec<Note> {
+    format::load(&dir.join(OUTAGES)).ok().flatten().unwrap_or_default()
+}
+
+/// # Errors
+/// If the file cannot be written.
+pub fn store_outages(dir: &Path, notes: &[Note]) -> Result<(), StateError> {
+    side_files::replace(&StateDir::lock(dir)?, OUTAGES, &json(&notes))
 }
 
 /// Returns the last alert of each receiver, or nothing if the file is missing or damaged.

@@ -4,10 +4,11 @@
 use super::applied::Applied;
 use super::migration::{self, Record};
 use super::{
-    ALERTS, APPLIED, Alerts, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, OWNERS, PEERS,
-    Peers, StateError, TERM, TOKENS, format,
+    ALERTS, APPLIED, Alerts, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, OUTAGES, OWNERS,
+    PEERS, Peers, StateError, TERM, TOKENS, format,
 };
 use crate::io::api::events;
+use crate::io::api::history::Note;
 use crate::io::cluster::identity::store::StateDir;
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::settings::Settings;
@@ -44,6 +45,7 @@ fn inspect(dir: &Path, name: &'static str) -> Option<Unreadable> {
         TOKENS => (format::load::<Vec<TokenRecord>>(path).map(drop), "its join tokens are not valid"),
         MOVES => (format::load::<Vec<super::moves::Stored>>(path).map(drop), "moves to this node have ended"),
         OWNERS => (format::load::<Vec<OwnerChange>>(path).map(drop), "the other nodes send their history"),
+        OUTAGES => (format::load::<Vec<Note>>(path).map(drop), "the other nodes send their outages"),
         ALERTS => (format::load::<Alerts>(path).map(drop), "an alert may be sent once more"),
         GENERATION => (super::read_number(path).map(drop), "the clock numbers this start"),
         TERM => (super::read_term(dir).map(drop), "the clock and the other nodes set the next epoch"),
@@ -65,7 +67,7 @@ pub fn unreadable(dir: &Path) -> Result<Vec<Unreadable>, StateError> {
     let settings = migration::settings_file(dir);
     let names =
         [settings, APPLIED, HISTORY, PEERS, HOOKS, TOKENS, GENERATION, TERM, LEASE, MOVES, migration::RECORD];
-    let names = names.into_iter().chain([OWNERS, ALERTS, events::CURRENT_FILE, events::OLDER_FILE]);
+    let names = names.into_iter().chain([OWNERS, OUTAGES, ALERTS, events::CURRENT_FILE, events::OLDER_FILE]);
     let refuse_later = |file: Unreadable| match file.error {
         StateError::LaterRelease { .. } => Err(file.error),
         _ => Ok(file),
