@@ -94,7 +94,9 @@ impl Engine {
         let reports = reports.chain([(self.me(), &own)]).collect();
         let addresses = peers().filter_map(|(_, peer)| Some(peer.record()?.addr.ip())).collect();
         let table = PortTable::new(self.me(), &reports, |node| !self.election.is_witness(node), addresses);
-        if table != self.node.ports.table {
+
+        let has_new_port = self.node.ports.used.update(self.vips.owners(), &table);
+        if table != self.node.ports.table || has_new_port {
             self.node.ports.table = table;
             self.vips.mark_all();
         }

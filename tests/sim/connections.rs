@@ -18,6 +18,8 @@ pub enum Firewall {
     Open,
     OnlyFromClients,
     OnlyToVips,
+    /// It drops the port tests of all subnets except the first one.
+    OnlyInside,
     /// It drops all connections.
     Closed,
     /// It refuses all connections.
@@ -107,7 +109,14 @@ impl World {
     pub(crate) fn test_ports(&mut self, at: usize, from: IpAddr, targets: Vec<PortTarget>) {
         let (mut tests, mut delay) = (Vec::new(), MS);
         for PortTarget { node, address, ports } in targets {
-            let access = self.connect_to_node(at, node);
+            let mut access = self.connect_to_node(at, node);
+            let is_outside = from != crate::world::address(at);
+            if is_outside
+                && self.hosts.iter().any(|host| host.id() == node && host.firewall == Firewall::OnlyInside)
+            {
+                access = access.min(Access::Dropped);
+            }
+
             let by_arp = if access == Access::Silent { Access::Silent } else { Access::Accepted };
             for (port, _) in ports {
                 tests.push(PortTest {

@@ -129,3 +129,30 @@ fn owner_keeps_the_vip_as_long_as_a_full_link_explains_missing_answers() {
     assert!(site.all_warn(DOUBTFUL));
     site.until_served_by(1, 15 * SECOND);
 }
+
+#[test]
+fn port_that_was_never_open_in_a_second_subnet_changes_no_rank() {
+    let mut site = Site::on_lan(1);
+    site.set_firewall(0..2, Firewall::OnlyInside);
+    site.world.adjust = |at, config| {
+        config.record.base_priority = 150 - 10 * at as u8;
+        config.vips[0].ips.push([10, 1, 0, 100].into());
+    };
+    for at in 0..3 {
+        site.world.reload(at);
+        site.world.feed(at, Input::Subnets([0, 1].map(|net| ([10, net, 0, at as u8].into(), 24)).into()));
+    }
+    site.stays(15 * SECOND, Site::is_ok);
+    let notes = super::verdicts::status(&site.world, 2).cluster.differences;
+    assert!(notes.concat().contains("10.1.0.0:80 is closed on n0"), "{notes:?}");
+
+    site.world.set_health(0, false);
+    site.until_served_by(1, SECOND);
+
+    // Once an owner has had it open, clients may use it.
+    site.set_firewall([1], Firewall::Open);
+    site.run(5 * SECOND);
+    site.world.set_health(0, true);
+    site.stays_served_by(1, 10 * SECOND);
+    assert!(site.all_warn("n0 cannot take over"));
+}

@@ -3,6 +3,8 @@
 //! Only the owner has a VIP. So nodes test each other's *own* addresses, to learn whether a node could serve clients
 //! before it has to.
 
+mod used;
+
 use crate::interface::reach::PortTarget;
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
@@ -32,6 +34,7 @@ pub(crate) struct Ports {
     /// By node and socket. Those of this node say whether it reaches any host.
     tests: BTreeMap<NodeId, BTreeMap<SocketAddr, Test>>,
     pub table: PortTable,
+    pub used: used::UsedPorts,
     /// The last message that this node has sent, and when.
     pub sent: (Reach, Instant),
 }

@@ -161,11 +161,7 @@ impl Engine {
             members_alive: members.iter().filter(|m| m.state == MemberState::Alive).count(),
             roles: roles.into_iter().cloned().collect(),
             // The daemon fills this in.
-            differences: self
-                .vips
-                .iter()
-                .flat_map(|vip| vip.conflicts.overruled.notes(vip.name(), now))
-                .collect(),
+            differences: self.vips.iter().flat_map(|vip| vip.notes(&self.view(now))).collect(),
             shared_failures: failed
                 .into_iter()
                 .filter(|name| self.view(now).shared_failure(name, SHARED_FOR).is_some())

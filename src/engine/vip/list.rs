@@ -127,6 +127,11 @@ impl Vips {
             .collect()
     }
 
+    /// Each VIP's configuration, and its owner as of its last step.
+    pub fn owners(&self) -> impl Iterator<Item = (&VipConfig, Option<NodeId>)> {
+        self.list.iter().map(|vip| (vip.config(), vip.ownership.node()))
+    }
+
     /// The VIPs that this node is about to hand over, each with its next owner.
     pub fn switchovers(&self) -> impl Iterator<Item = (VipId, NodeId)> {
         self.list.iter().filter_map(|vip| Some((vip.id(), vip.better_candidate?.0)))

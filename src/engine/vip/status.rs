@@ -2,6 +2,7 @@
 
 use super::Vip;
 use super::ranking::Ranking;
+use super::reachability::VipPorts;
 use crate::reason::{Ineligible, OwnerReason};
 use crate::time::ms;
 use crate::view::View;
@@ -94,6 +95,15 @@ impl Vip {
     /// A host that keeps answering for the VIP although it must not. With a virtual router, any host may be the master.
     fn lasting_conflict(&self, view: &View) -> Option<Ineligible> {
         if self.has_router() { None } else { self.conflicts.lasting(&self.ownership, view) }
+    }
+
+    /// What may be intended, and so changes no verdict.
+    pub fn notes(&self, view: &View) -> Vec<String> {
+        let mut notes: Vec<String> = self.conflicts.overruled.notes(self.name(), view.now).collect();
+        if let Some(owner) = self.ownership.node() {
+            notes.extend(VipPorts::new(&self.config, view).notes(owner));
+        }
+        notes
     }
 
     pub fn warnings(&self, view: &View) -> Vec<Problem> {

@@ -32,7 +32,28 @@ impl<'a> VipPorts<'a> {
     /// The node's ports that matter for the VIP.
     fn of(&self, node: NodeId) -> impl Iterator<Item = &Port> {
         let matters = |port: &&Port| (port.port == 0 || !self.config.ignores_nginx) && self.is_in(&port.net);
-        self.table.of(node).iter().filter(matters)
+        self.table.of(node).iter().filter(matters).filter(|port| !self.is_unused(port.net, port.port))
+    }
+
+    fn is_unused(&self, net: IpNet, port: u16) -> bool {
+        self.view.node.ports.used.is_unused(self.config.id, net, port)
+    }
+
+    /// A note for each port that the owner has always had closed in one subnet, although another node has it open there.
+    pub fn notes(&self, owner: NodeId) -> Vec<String> {
+        let mut notes = Vec::new();
+        for port in self.table.of(owner) {
+            let is_worse = port.access.is_worse_than(self.table.best_like(port));
+            if is_worse
+                && !self.config.ignores_nginx
+                && self.is_in(&port.net)
+                && self.is_unused(port.net, port.port)
+            {
+                let socket = SocketAddr::new(port.net.addr(), port.port);
+                notes.push(format!("{}: {socket} is closed on {}, but another node has that port open; compare their firewalls", self.config.name, self.view.name_of(owner)));
+            }
+        }
+        notes
     }
 
     /// The VIP's addresses in these subnets, each with the port.
@@ -55,7 +76,8 @@ impl<'a> VipPorts<'a> {
 
     /// The VIP's sockets that should be open on its owner, because their ports are open on some node.
     pub fn expected_open(&self, owner: NodeId) -> Vec<SocketAddr> {
-        let mut open = self.sockets_in(self.table.accepted());
+        let mut open =
+            self.sockets_in(self.table.accepted().filter(|(net, port)| !self.is_unused(*net, *port)));
         // A service that only listens on the VIP accepts no port test, but a firewall still makes a difference.
         let worse = self.worse_sockets(owner).into_iter();
         open.extend(worse.filter(|socket| self.table.is_open_somewhere(*socket)));
