@@ -36,6 +36,7 @@ fn addresses_that_the_host_may_need_stay() {
         // The VIP's address, its interface, and the place of the copy.
         let cases = [
             ("10.5.0.1/24", "eth0", "dev eth0"),
+            ("10.8.0.1/24", "eth0", "dev eth0"),
             ("10.0.0.101/24", "eth0", "dev eth0 valid_lft 900 preferred_lft 900"),
             ("10.0.0.102/32", "eth0", "dev eth0 scope host"),
             ("10.0.0.103/32", "eth0", "dev eth0 peer 10.6.0.1"),
@@ -59,6 +60,9 @@ fn addresses_that_the_host_may_need_stay() {
         // The first copy is a primary address, and must not be seen without its secondary.
         lab.net.ip(2, "address add 10.5.0.1/24 dev eth0 valid_lft 900 preferred_lft 900");
         lab.net.ip(2, "address add 10.5.0.12/24 dev eth0");
+        // The second is the only way to a gateway.
+        lab.net.ip(2, "address add 10.8.0.1/24 dev eth0 valid_lft 900 preferred_lft 900");
+        lab.net.ip(2, "route add default via 10.8.0.254 metric 900");
         for (address, _, place) in cases {
             lab.net.ip(2, &format!("address replace {address} {place}"));
         }

@@ -140,9 +140,9 @@ fn is_needed_by_router(ip: IpAddr, index: u32, interfaces: &Interfaces) -> bool 
     let has_substitute = interfaces.host_addresses.iter().any(|(at, net)| {
         let other = net.addr();
         *at == index
-            && other != ip
             && other.is_ipv4() == ip.is_ipv4()
             && is_link_local(other) == is_link_local(ip)
+            && !interfaces.vips.iter().any(|vip| vip.ips().any(|own| own == other))
     });
 
     interfaces.routers.iter().any(|router| {

@@ -91,7 +91,7 @@ impl Kernel {
 }
 
 /// The default gateways on this interface, at most one for IPv4 and one for IPv6.
-async fn gateways(handle: &Handle, ifindex: u32) -> Result<Vec<IpAddr>, KernelError> {
+pub(super) async fn gateways(handle: &Handle, ifindex: u32) -> Result<Vec<IpAddr>, KernelError> {
     let mut all = Vec::new();
     for to in REMOTE_ADDRESSES {
         let routes = handle.route().get(route_request(to)).execute().try_collect::<Vec<_>>();

@@ -1,9 +1,11 @@
 //! Removes addresses that another program has added.
 
+use super::neighbors::gateways;
 use super::{HostAddress, Kernel, KernelError, connect, list_all, name_of, remove};
 use ipnet::IpNet;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 impl Kernel {
     /// Removes these addresses in the background and logs that, except those that the host may need.
@@ -26,6 +28,11 @@ async fn remove_unneeded(strays: &BTreeMap<(u32, IpNet), String>) -> Result<(), 
         let HostAddress { ifindex, net, ours, .. } = address;
         let Some(vip) = strays.get(&(ifindex, net)) else { continue };
         if ours || !is_plain(message, net) || (!is_secondary(message) && has_secondaries(address, &all)) {
+            continue;
+        }
+        if !is_secondary(message)
+            && gateways(&handle, ifindex).await?.iter().any(|gateway| is_only_way_to(*gateway, address, &all))
+        {
             continue;
         }
 
@@ -55,4 +62,13 @@ fn has_secondaries(primary: HostAddress, all: &[AddressMessage]) -> bool {
     primary.net.addr().is_ipv4()
         && secondaries
             .any(|other| other.ifindex == primary.ifindex && other.net.trunc() == primary.net.trunc())
+}
+
+/// Whether the kernel would remove the routes over this gateway together with the address.
+fn is_only_way_to(gateway: IpAddr, address: HostAddress, all: &[AddressMessage]) -> bool {
+    let near = all
+        .iter()
+        .filter_map(HostAddress::of)
+        .filter(|other| other.ifindex == address.ifindex && other.net.contains(&gateway));
+    address.net.contains(&gateway) && near.count() == 1
 }
