@@ -120,6 +120,14 @@ impl Ports {
         self.tests.get(&node)?.get(&SocketAddr::new(address, 0))?.accepted_at
     }
 
+    /// Whether this host has made any test in the subnet of this address. On a tunnel, it cannot.
+    pub fn has_tested(&self, me: NodeId, address: IpAddr) -> bool {
+        let Some(own) = self.tests.get(&me) else { return false };
+        self.subnets
+            .iter()
+            .any(|net| net.contains(&address) && own.contains_key(&SocketAddr::new(net.addr(), 0)))
+    }
+
     /// The results that count. In a subnet where this node reaches no host, it knows nothing about the others.
     pub fn results(&self, me: NodeId) -> Vec<PortTest> {
         let is_cut_off = |ip: IpAddr| {

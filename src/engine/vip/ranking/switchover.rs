@@ -134,6 +134,7 @@ impl<'a> Switchover<'a> {
             return Some(since);
         }
 
+        let view = self.fitness.view;
         let ports = self.fitness.ports();
         let mut delay = self.fitness.config.preempt_delay;
         if ports.is_untested(target) {
@@ -143,11 +144,14 @@ impl<'a> Switchover<'a> {
         let needs_proof = !self.has_problem() && !self.fitness.facts.is_routed;
         if needs_proof {
             for address in ports.unreached_since(target, since) {
-                // On a private VLAN, the nodes only reach their gateway.
-                if !self.fitness.view.of(target).has_neighbor_at(address) {
+                if !view.node.ports.has_tested(view.me(), address) {
+                    delay = delay.max(MAX_TEST_TIME);
+                } else if view.of(target).has_neighbor_at(address) {
+                    // On a private VLAN, the nodes only reach their gateway.
+                    delay = delay.max(ISOLATED_TEST_TIME);
+                } else {
                     return None;
                 }
-                delay = delay.max(ISOLATED_TEST_TIME);
             }
         }
         Some(since + delay)
