@@ -180,3 +180,16 @@ fn absence_without_a_takeover_repeats_no_hook() {
     }
     assert!(world.owner_hooks.is_empty(), "{}", world.log.join("\n"));
 }
+
+#[test]
+fn clients_are_challenged_if_only_the_rebooted_owner_ends_the_doubt() {
+    let mut world = pair_without_preemption(1, "0.3.0");
+    world.hosts[0].has_neighbors = false;
+    world.power_off(1);
+    world.run_until(world.now + 3 * SECOND);
+    assert!(world.hosts[0].challenges.is_empty());
+
+    world.start(1);
+    world.run_until(world.now + 3 * SECOND);
+    assert_eq!(world.hosts[0].challenges.len(), 1);
+}

@@ -10,6 +10,8 @@ use std::time::Duration;
 const OWNER_TIMEOUT: Duration = Duration::from_millis(50);
 /// A doubt is urgent for this long: a new owner repeats its announcements, which draw clients once the network is back.
 const URGENT_TIME: Duration = Duration::from_secs(6);
+/// Further VIPs wait for a neighbor or an advert, because their probes would flood the network.
+const MAX_URGENT_VIPS: usize = 16;
 /// Interval between two probes of the neighbors while the doubt is urgent, and afterwards.
 const URGENT_INTERVAL: Duration = Duration::from_millis(100);
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,9 +52,10 @@ impl Doubt {
         matches!(self.0, State::Open { .. })
     }
 
-    /// Whether this node must probe the VIP as often as before a takeover.
-    pub fn is_urgent(&self, now: Instant) -> bool {
-        matches!(self.0, State::Open { urgent_until, ends_at, .. } if now < urgent_until || ends_at.is_some())
+    /// Whether this node must probe the VIP as often as before a takeover. `position`: that of the VIP among all.
+    pub fn is_urgent(&self, position: usize, now: Instant) -> bool {
+        let State::Open { urgent_until, ends_at, .. } = self.0 else { return false };
+        ends_at.is_some() || (now < urgent_until && position < MAX_URGENT_VIPS)
     }
 
     pub fn neighbor_answered(&mut self, now: Instant) {

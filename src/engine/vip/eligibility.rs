@@ -185,7 +185,7 @@ impl Vip {
         if is_leaving || self.interface().is_err() || Decider::of(view) == Decider::Nobody {
             return Need::None;
         }
-        let expects_owner = self.second_owner.is_active() || self.doubt.is_urgent(view.now);
+        let expects_owner = self.second_owner.is_active() || self.doubt.is_urgent(self.position, view.now);
         if expects_owner && self.is_owned_here() && !self.has_router() {
             return Need::Take;
         }

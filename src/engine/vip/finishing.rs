@@ -69,6 +69,9 @@ pub(crate) struct Leftovers {
     /// P7: the previous owner may still serve its connections.
     #[serde(skip)] // follows from the VIP's doubt
     is_in_doubt: bool,
+    /// The previous owner was missing at the takeover, and its clients have not been challenged yet.
+    #[serde(skip)] // no decision depends on it
+    owes_challenges: bool,
     /// The nodes that finish connections of the VIP, which this node has taken over.
     forwarding: BTreeMap<NodeId, Forwarding>,
     /// The nodes that get this node's connections. `None`: it does not serve the VIP. No decision depends on it.
@@ -293,6 +296,7 @@ impl Leftovers {
     }
 
     pub(super) fn stop_sharing(&mut self) {
+        self.owes_challenges = false;
         self.successors = None;
     }
 
@@ -355,12 +359,15 @@ impl Leftovers {
         view: &View,
         outbox: &mut Outbox,
     ) {
+        self.owes_challenges |=
+            ownership.last_owner().is_some_and(|(node, _)| config.finish.is_zero() || !view.is_alive(node));
+
         // Sharing must wait too, because it discards the previous owner's list.
         if self.is_in_doubt {
             return;
         }
 
-        if ownership.last_owner().is_some_and(|(node, _)| config.finish.is_zero() || !view.is_alive(node)) {
+        if std::mem::take(&mut self.owes_challenges) {
             outbox.push(Action::ResetClients(config.id));
         }
         self.successors = None;
