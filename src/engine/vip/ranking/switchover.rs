@@ -143,6 +143,11 @@ impl<'a> Switchover<'a> {
 
         let needs_proof = !self.has_problem() && !self.fitness.facts.is_routed;
         if needs_proof {
+            // The first report of its addresses can be lost.
+            if view.of(target).subnets().is_empty() && !ports.addresses_of(view.me()).is_empty() {
+                delay = delay.max(MAX_TEST_TIME);
+            }
+
             for address in ports.unreached_since(target, since) {
                 if !view.node.ports.has_tested(view.me(), address) {
                     delay = delay.max(MAX_TEST_TIME);
