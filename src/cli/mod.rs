@@ -255,7 +255,7 @@ Exit codes:
     Reload(settings::Force),
     /// Print metrics for Prometheus, as `web.listen` serves them.
     #[command(after_help = "\
-Example: sh -c 'haclusterd metrics > /var/lib/node_exporter/haclusterd.prom'
+Example: haclusterd metrics | sudo tee /var/lib/node_exporter/haclusterd.prom
 
 Exit codes:
   0  done
