@@ -70,7 +70,16 @@ impl CloudAddress {
     /// Returns where the address is, and what has failed.
     pub async fn call(&mut self, purpose: Purpose) -> (Option<Location>, Option<Error>) {
         let mut location = None;
-        let error = self.try_call(purpose, &mut location).await.err();
+        let mut error = self.try_call(purpose, &mut location).await.err();
+
+        // Credentials can expire between two requests. The repetition gets new ones.
+        let is_refused = error.as_ref().is_some_and(|error| error.cause == Cause::Refused);
+        if is_refused && !self.was_refused && purpose != Purpose::Move {
+            self.was_refused = true;
+            self.host.clients.forget_answers();
+            error = self.try_call(purpose, &mut location).await.err();
+        }
+
         self.was_refused = error.as_ref().is_some_and(|error| !error.is_transient());
         self.arrived_at = location.filter(|location| *location < Location::Elsewhere).map(|_| clock::now());
         if let Some(location) = location {

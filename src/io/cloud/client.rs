@@ -121,6 +121,11 @@ impl Clients {
             .clone())
     }
 
+    /// Shares no earlier answer with later requests.
+    pub fn forget_answers(&self) {
+        locked(&self.all).values().for_each(|client| client.recent.forget());
+    }
+
     /// Whether an API has said that few requests are left. Hetzner Cloud and DigitalOcean count those of all nodes.
     pub fn is_budget_low(&self) -> bool {
         locked(&self.all).values().any(|client| client.is_budget_low.load(Ordering::Relaxed))

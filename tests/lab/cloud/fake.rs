@@ -54,6 +54,8 @@ struct Operation {
 type ChooseFault = Box<dyn FnMut(&Request) -> Option<Fault> + Send>;
 
 pub enum Fault {
+    /// The credentials of all hosts expire just before the request.
+    CredentialsExpire,
     Throttled,
     /// The server fails without carrying the request out.
     Broken,
@@ -218,6 +220,7 @@ impl Fake {
         let fault = (self.state().fault)(request);
         sleep(if let Some(Fault::Late(delay)) = fault { delay } else { API_TIME });
         let mut state = self.state();
+        state.credentials += u32::from(matches!(fault, Some(Fault::CredentialsExpire)));
         let response = match fault {
             Some(Fault::Throttled) => apis::throttled(state.cloud),
             Some(Fault::Broken) => apis::error(500, "InternalError"),

@@ -232,6 +232,25 @@ fn throttling_lost_answers_and_expired_credentials_only_delay_a_move() {
     });
 }
 
+#[test]
+fn credentials_that_expire_during_a_check_cost_no_rank() {
+    in_parallel(|| {
+        let (lab, fake) = form("aws", PRIVATE, |_| ());
+        let mut expiry = Some(Fault::CredentialsExpire);
+        fake.state().fault = Box::new(move |request| expiry.take_if(|_| request.host == 2));
+        fake.state().requests.clear();
+        lab.nodes[1].must(&["reload"]);
+
+        lab.until("lb2 has new credentials", |_| {
+            let state = fake.state();
+            let of_lb2 = state.requests.iter().filter(|(request, _)| request.host == 2);
+            state.credentials == 1
+                && of_lb2.skip_while(|(_, status)| *status == 200).any(|(_, status)| *status == 200)
+        });
+        assert!(!lab.nodes[1].log().contains("RequestExpired"));
+    });
+}
+
 /// lb2 cannot deliver its call, and then hangs. Its kernel must not deliver the call when the network works again.
 #[test]
 fn call_does_not_outlive_the_lease() {
