@@ -261,8 +261,14 @@ fn dead_service_is_one_outage_on_all_nodes() {
         assert!(until_same_outage(&lab) >= 3000);
         assert_eq!(lab.nodes[1].log().matches(error).count(), 1);
 
-        let age = lab.vip_status(2)["owner_age_ms"].as_u64().unwrap();
-        assert!(lab.vip_status(3)["owner_age_ms"].as_u64().unwrap() + 1000 >= age);
+        // The owners arrive in another message than the outages, and the VIP may still return to lb1.
+        lab.until("lb3 knows since when lb1 is the owner", |lab| {
+            let ages = [2, 3].map(|host| {
+                let vip = lab.vip_status(host);
+                vip["owner_age_ms"].as_u64().filter(|_| vip["owner"] == "lb1")
+            });
+            matches!(ages, [Some(seen), Some(learned)] if learned + 1000 >= seen)
+        });
     });
 }
 
