@@ -14,8 +14,8 @@ use std::time::Duration;
 const THREE: &[&str] = &["member", "member", "member"];
 const TWO: &[&str] = &["member", "member"];
 const VIP: &str = "10.0.0.100/24";
-/// How much longer than a lease of 500 ms an address may stay, behind the fence: its lifetime is 3 s, and the kernel rounds.
-const MAX_ADDRESS_OVERLAP: Duration = Duration::from_millis(4200);
+/// How much longer than a lease of 500 ms an address may stay, behind the fence: its lifetime is 9 s, and the kernel rounds.
+const MAX_ADDRESS_OVERLAP: Duration = Duration::from_millis(10_200);
 /// Time limit for a failover from a hung nginx: two checks, one second apart, fail after one second each.
 const HUNG_NGINX_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -53,6 +53,7 @@ mod placement;
 mod proxy;
 mod proxy_arp;
 mod releases;
+mod renewals;
 mod rival;
 mod routers;
 mod scripts;

@@ -163,7 +163,7 @@ impl Executor {
         }
         inputs.extend(finisher.finish(&batch.finishes, installer, interfaces).await);
         if let Some(until) = batch.finish_end {
-            finisher.extend(until, installer, interfaces).await;
+            finisher.extend(until, installer);
         }
         if !batch.installs.is_empty() {
             inputs.push(self.install(&batch.installs).await);
@@ -184,6 +184,7 @@ impl Executor {
         let mut inputs = finisher.move_addresses(installer, interfaces).await;
         installer.route_subnets(interfaces).await;
         inputs.extend(real_server.renew(interfaces, installer, &finisher.connections).await);
+        installer.renew().await;
         inputs
     }
 

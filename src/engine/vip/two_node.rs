@@ -21,9 +21,11 @@ use haclusterd_proto::{NodeId, Priority, Term};
 use serde::Serialize;
 use std::time::Duration;
 
-/// In two-node mode, the kernel removes an owner's addresses this long after the daemon last renewed them.
-pub const SELF_LEASE: Duration = Duration::from_secs(3);
-/// Interval at which the daemon renews them.
+/// In two-node mode, an owner's kernel answers for its VIPs for this long after the daemon's last step.
+pub const SELF_LEASE: Duration = Duration::from_millis(2500);
+/// The answer of a second owner counts for this long, which outlasts the next probe.
+const ANSWER_TIME: Duration = Duration::from_secs(3);
+/// Interval at which the daemon renews addresses that no fence guards.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The second candidate waits this long for a free VIP. No voter prevents that both take it over at the same time.
 pub(super) const RANK_DELAY: Duration = Duration::from_secs(1);
@@ -156,7 +158,7 @@ impl SecondOwner {
 
     /// Since when the other host answers for the VIP. `None`: it has not answered within the last 3 s.
     fn answers_since(&self, now: Instant) -> Option<Instant> {
-        self.answers.filter(|(_, last)| now.since(*last) < SELF_LEASE).map(|(first, _)| first)
+        self.answers.filter(|(_, last)| now.since(*last) < ANSWER_TIME).map(|(first, _)| first)
     }
 
     /// The priority in this node's adverts. Without `preempt`, that of a blind owner is the lowest one, so that the

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// A guard of this age is sent again with the next command for its address. The rest of [`GUARD_TTL`] is longer
-/// than the address's lifetime, which is at most 12 s.
+/// than the address's lifetime, which is at most 15 s.
 const GUARD_RENEWAL_AGE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]

@@ -21,8 +21,6 @@ use std::time::Duration;
 
 /// Maximum time for which a VIP stays on this host until all its connections are reset.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval at which the lifetime of addresses on the loopback interface is renewed.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks the VIPs whose connections this host finishes or resets. The [`Installer`] changes their addresses.
 pub(crate) struct Finisher {
@@ -31,8 +29,8 @@ pub(crate) struct Finisher {
     loopback_arp: LoopbackArp,
     /// VIPs whose addresses are not on the loopback interface yet.
     to_move: BTreeMap<VipId, Vec<IpAddr>>,
-    /// VIPs whose addresses are on the loopback interface, and when they were last renewed.
-    moved: BTreeMap<VipId, Instant>,
+    /// VIPs whose addresses are on the loopback interface.
+    moved: BTreeSet<VipId>,
     /// Until when the fence lets their connections pass.
     until: Instant,
     /// VIPs whose many connections are being reset, and since when.
@@ -50,7 +48,7 @@ impl Finisher {
             connections: ConnectionThread::start(inputs, !track_connections),
             loopback_arp: LoopbackArp::default(),
             to_move: BTreeMap::new(),
-            moved: BTreeMap::new(),
+            moved: BTreeSet::new(),
             until: Instant::default(),
             resetting: BTreeMap::new(),
             last_addresses: BTreeMap::new(),
@@ -70,12 +68,12 @@ impl Finisher {
         let mut inputs = self.move_addresses(installer, interfaces).await;
         self.reset_suspended(&batch.resets, installer);
         let waiting = self.reset_connections(&batch.resets, installer, interfaces);
-        for vip in batch.resets.iter().filter(|vip| self.moved.contains_key(vip)) {
+        for vip in batch.resets.iter().filter(|vip| self.moved.contains(vip)) {
             self.connections.send(Command::Hurry(*vip));
         }
         for vip in batch.ended.extract_if(.., |vip| waiting.contains(vip)) {
             self.connections.send(Command::End(vip));
-            installer.forget(vip);
+            installer.forget(vip).await;
         }
         let staying: Vec<VipId> = batch.removals.extract_if(.., |vip| waiting.contains(vip)).collect();
         if !staying.is_empty() {
@@ -227,8 +225,7 @@ impl Finisher {
         // The transport runs on this thread too, and must first send the advert that releases the VIPs.
         tokio::task::yield_now().await;
         self.loopback_arp.silence(interfaces.fenced_links());
-        let now = clock::now();
-        self.moved.extend(to_move.keys().map(|id| (*id, now)));
+        self.moved.extend(to_move.keys());
         let failed = installer.move_to_loopback(to_move, self.until, interfaces).await;
         if failed.is_empty() {
             return Vec::new();
@@ -256,18 +253,9 @@ impl Finisher {
     }
 
     /// Lets this host finish connections until then.
-    pub async fn extend(&mut self, until: Instant, installer: &Installer, interfaces: &Interfaces) {
+    pub fn extend(&mut self, until: Instant, installer: &Installer) {
         self.until = until;
         installer.fence.extend_finish(until);
-        let now = clock::now();
-        let mut due = Vec::new();
-        for (id, renewed_at) in &mut self.moved {
-            if now.since(*renewed_at) >= RENEWAL_INTERVAL {
-                *renewed_at = now;
-                due.push(*id);
-            }
-        }
-        installer.renew_on_loopback(&due, until, interfaces).await;
     }
 
     /// This node owns the VIP, so its addresses must not move to the loopback interface.
@@ -280,10 +268,10 @@ impl Finisher {
     /// Forgets the VIPs that have left the loopback interface. After the last one, lets the kernel answer ARP
     /// requests as before.
     pub fn forget_ended(&mut self, installer: &Installer) {
-        for id in self.moved.keys().filter(|id| installer.is_served(**id)) {
+        for id in self.moved.iter().filter(|id| installer.is_served(**id)) {
             self.connections.send(Command::End(*id));
         }
-        self.moved.retain(|id, _| installer.is_on_loopback(*id));
+        self.moved.retain(|id| installer.is_on_loopback(*id));
         if self.to_move.is_empty() && self.moved.is_empty() {
             self.loopback_arp.restore();
         }

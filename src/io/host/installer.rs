@@ -3,6 +3,7 @@
 use super::announcer::Announcer;
 use super::interfaces::{INTERFACE_GONE, Interfaces, is_fenced};
 use super::prefixes::{Prefixes, is_only_source};
+use super::renewals::{self, Group, Renewals};
 use super::routing::RoutingEntries;
 use super::subnets::Subnets;
 use crate::engine::Input;
@@ -32,12 +33,8 @@ pub(crate) struct InstallRequest {
     pub term: Term,
 }
 
-/// Lifetime in seconds of addresses on the loopback interface, with which this host finishes connections or is a real server.
+/// Lifetime in seconds of an address on the loopback interface that no fence guards.
 const LOOPBACK_LIFETIME: u32 = 3;
-/// Maximum time that a long lease adds to that. The fence's guard must outlast the address.
-const MAX_EXTRA_LIFETIME: Duration = Duration::from_secs(7);
-/// Minimum lifetime of an address that the fence guards. It outlasts a renewal that waits for the kernel's RTNL lock.
-const FENCED_LIFETIME: Duration = Duration::from_secs(3);
 /// Metric of the kernel's route to the subnet of an IPv4 address with `real_prefix`. The host's own routes are preferred.
 const SUBNET_METRIC: u32 = u32::MAX - 1;
 
@@ -51,6 +48,14 @@ pub(crate) struct InstalledVip {
     is_served: bool,
 }
 
+/// What an [`InstallRequest`] means on this host.
+struct Prepared {
+    request: AddressRequest,
+    fence_entries: Vec<FenceEntry>,
+    /// No takeover depends on the lifetime of the addresses, so [`Renewals`] renews them.
+    is_lasting: bool,
+}
+
 /// Keeps the kernel's addresses, fence entries, routes and rules in line with what the engine requests.
 pub(crate) struct Installer {
     kernel: Kernel,
@@ -59,6 +64,7 @@ pub(crate) struct Installer {
     pub subnets: Subnets,
     pub prefixes: Prefixes,
     installed_vips: BTreeMap<VipId, InstalledVip>,
+    renewals: Renewals,
     /// Addresses that the daemon has removed. It may add them again before it reads the kernel's report of that.
     withdrawn: BTreeSet<(u32, IpNet)>,
     /// The addresses that the daemon keeps on the loopback interface, because this host is a real server.
@@ -74,6 +80,7 @@ impl Installer {
             subnets: Subnets::default(),
             prefixes: Prefixes::default(),
             installed_vips: BTreeMap::new(),
+            renewals: Renewals::default(),
             withdrawn: BTreeSet::new(),
             copies: BTreeSet::new(),
         }
@@ -86,11 +93,16 @@ impl Installer {
             ids.iter().map(|(old, new)| (*old, *new)).filter_map(installed).collect();
         self.installed_vips.extend(renamed);
         self.routing.rename(&ids);
+
+        for old in ids.keys() {
+            self.renewals.remove(Group::Vip(*old));
+        }
     }
 
     /// Removes the addresses of these VIPs until their next renewal, which adds them in their new places.
     pub async fn withdraw(&mut self, ids: &[VipId], interfaces: &mut Interfaces) {
         for id in ids {
+            self.renewals.remove(Group::Vip(*id));
             let addrs = self.addresses_of(*id);
             self.fence.close(addrs.clone());
             if let Some(vip) = self.installed_vips.get_mut(id) {
@@ -118,9 +130,9 @@ impl Installer {
         let (mut prepared, mut requests, mut fence_entries) = (Vec::new(), Vec::new(), Vec::new());
         for install in installs {
             match self.prepare(install, interfaces) {
-                Ok(Some((request, entries))) => {
-                    prepared.push(install);
-                    requests.push(request);
+                Ok(Some(Prepared { request, fence_entries: entries, is_lasting })) => {
+                    requests.push(self.before_next_round(Group::Vip(install.vip), &request));
+                    prepared.push((install, request, is_lasting));
                     fence_entries.extend(entries);
                 }
                 Ok(None) => {}
@@ -142,14 +154,20 @@ impl Installer {
         let (fence_renewed, outcomes) = match added.await {
             Ok(added) => added,
             Err(reason) => {
-                results.extend(prepared.iter().map(|install| (install.vip, Err(reason.clone()))));
+                results.extend(prepared.iter().map(|(install, ..)| (install.vip, Err(reason.clone()))));
                 return results;
             }
         };
         let (mut to_route, mut all_stale, mut gone) = (Vec::new(), Vec::new(), Vec::new());
-        for ((install, request), outcome) in prepared.into_iter().zip(requests).zip(outcomes) {
+        for ((install, request, is_lasting), outcome) in prepared.into_iter().zip(outcomes) {
             let InstallRequest { vip: id, term, .. } = *install;
             let places = places(&request.addresses);
+            if is_lasting && outcome.is_ok() {
+                self.renewals.insert(Group::Vip(id), request.addresses, clock::now());
+            } else {
+                self.renewals.remove(Group::Vip(id));
+            }
+
             let old = self.installed_vips.remove(&id).map(|old| old.places);
             let is_new = !request.present || old.is_none();
             let is_stale = |place: &(u32, IpNet)| !places.contains(place) && !self.is_copy(place);
@@ -195,6 +213,21 @@ impl Installer {
             self.routing.sync(&self.kernel, interfaces, (vip, term), is_new).await;
         }
         results
+    }
+
+    /// The part of a request that cannot wait for the next round of renewals: all or nothing.
+    fn before_next_round(&self, group: Group, request: &AddressRequest) -> AddressRequest {
+        let AddressRequest { addresses, present } = request;
+        let can_wait =
+            *present && self.renewals.has(group, addresses) && !self.kernel.has_unrenewed(addresses);
+        AddressRequest { addresses: if can_wait { Vec::new() } else { addresses.clone() }, present: *present }
+    }
+
+    /// Renews the addresses that the fence guards, if that is due. The next [`Installer::install`] reports a failure.
+    pub async fn renew(&mut self) {
+        let round = self.renewals.take_round(clock::now()).into_iter();
+        let requests: Vec<_> = round.map(|addresses| AddressRequest { addresses, present: true }).collect();
+        let _ = self.kernel.keep(&requests).await;
     }
 
     /// For a moment, resets no unknown connections of these VIPs, because another host may finish them.
@@ -260,13 +293,20 @@ impl Installer {
         self.fence.extend(fence_entries);
     }
 
-    /// Leaves the addresses of this VIP to the kernel, which removes them when their lifetime ends.
-    pub fn forget(&mut self, id: VipId) {
+    /// Leaves the addresses of this VIP to the kernel, which removes them after [`LOOPBACK_LIFETIME`].
+    pub async fn forget(&mut self, id: VipId) {
         self.installed_vips.remove(&id);
+
+        let mut addresses = self.renewals.remove(Group::Vip(id));
+        addresses.retain(|address| !self.is_copy(&(address.ifindex, address.net)));
+        for address in &mut addresses {
+            address.valid_for = LOOPBACK_LIFETIME;
+        }
+        let _ = self.kernel.keep(&[AddressRequest { addresses, present: true }]).await;
     }
 
-    /// Moves these VIPs' addresses to the loopback interface, where they stay while [`Installer::renew_on_loopback`]
-    /// is called. `until`: when the fence ends their connections. Returns the VIPs for which that has failed.
+    /// Moves these VIPs' addresses to the loopback interface. `until`: when the fence ends their connections.
+    /// Returns the VIPs for which that has failed.
     pub async fn move_to_loopback(
         &mut self,
         vips: BTreeMap<VipId, Vec<IpAddr>>,
@@ -277,14 +317,15 @@ impl Installer {
             addresses: loopback_addresses(
                 addrs.iter().copied(),
                 &interfaces.operator_copies,
-                finishing_lifetime(until),
+                renewals::lifetime(until.since(clock::now())),
             ),
             present: false,
         };
         let requests: Vec<AddressRequest> = vips.values().map(request).collect();
         let mut added = self.kernel.install(&requests).await.unwrap_or_default().into_iter();
         let (mut moves, mut old_places, mut failed) = (Vec::new(), Vec::new(), Vec::new());
-        for (id, addrs) in vips {
+        for ((id, addrs), request) in vips.into_iter().zip(requests) {
+            self.renewals.insert(Group::Vip(id), request.addresses, clock::now());
             let is_added = added.next().is_some_and(|result| result.is_ok());
             let places = addrs.into_iter().map(|addr| (LOOPBACK, addr.into())).collect();
             let moved = InstalledVip { places, complete: false, is_served: false };
@@ -310,22 +351,6 @@ impl Installer {
         failed
     }
 
-    /// Renews the addresses of those of these VIPs that are on the loopback interface.
-    pub async fn renew_on_loopback(&self, ids: &[VipId], until: Instant, interfaces: &Interfaces) {
-        let request = |id: &VipId| AddressRequest {
-            addresses: loopback_addresses(
-                self.addresses_of(*id).into_iter(),
-                &interfaces.operator_copies,
-                finishing_lifetime(until),
-            ),
-            present: true,
-        };
-        let requests: Vec<_> = ids.iter().filter(|id| self.is_on_loopback(**id)).map(request).collect();
-        if !requests.is_empty() {
-            let _ = self.kernel.keep(&requests).await;
-        }
-    }
-
     /// Adds or renews these copies on the loopback interface. Removes all others, if `reset` returns that it has
     /// reset their connections.
     pub async fn set_copies(
@@ -344,12 +369,24 @@ impl Installer {
             let _ = self.kernel.delete(&places).await;
         }
         if self.copies.is_empty() {
+            self.renewals.remove(Group::Copies);
             return Ok(());
         }
-        let addresses = loopback_addresses(self.copies.iter().copied(), &BTreeSet::new(), LOOPBACK_LIFETIME);
+
+        let is_lasting = self.fence.missing().is_none();
+        let valid_for = if is_lasting { renewals::lifetime(Duration::ZERO) } else { LOOPBACK_LIFETIME };
+        let addresses = loopback_addresses(self.copies.iter().copied(), &BTreeSet::new(), valid_for);
         let present = addresses.iter().all(|address| self.prefixes.is_ours((LOOPBACK, address.net)));
-        let results = self.kernel.keep(&[AddressRequest { addresses, present }]).await;
-        results.and_then(|all| all.into_iter().collect()).map_err(|error| error.to_string())
+        let request = AddressRequest { addresses, present };
+
+        let results = self.kernel.keep(&[self.before_next_round(Group::Copies, &request)]).await;
+        let result: Result<(), _> = results.and_then(|all| all.into_iter().collect());
+        if is_lasting && result.is_ok() {
+            self.renewals.insert(Group::Copies, request.addresses, clock::now());
+        } else {
+            self.renewals.remove(Group::Copies);
+        }
+        result.map_err(|error| error.to_string())
     }
 
     /// Whether the daemon keeps this address on the loopback interface, because this host is a real server.
@@ -383,6 +420,7 @@ impl Installer {
         ids.iter().for_each(|id| self.adopt_leftover(*id, interfaces));
         self.fence.close(ids.iter().flat_map(|id| self.addresses_of(*id)).collect());
         for id in ids {
+            self.renewals.remove(Group::Vip(*id));
             self.routing.remove(&self.kernel, *id).await;
         }
         // If an interface was deleted, its addresses are gone too. That is not an error.
@@ -484,7 +522,7 @@ impl Installer {
         &mut self,
         install: &InstallRequest,
         interfaces: &mut Interfaces,
-    ) -> Result<Option<(AddressRequest, Vec<FenceEntry>)>, String> {
+    ) -> Result<Option<Prepared>, String> {
         let InstallRequest { vip: id, until, slack, term } = *install;
         if !interfaces.request_virtual_mac(id, until)? {
             return Ok(None);
@@ -494,16 +532,14 @@ impl Installer {
         if left.is_zero() {
             return Err("its lease ended before its address could be added".into());
         }
-        // The next renewal is due about when the slack ends, and the address must not expire just before.
-        let seconds = (left + slack).as_millis().div_ceil(1000) + u128::from(!slack.is_zero());
+
         let has_fence = self.fence.missing().is_none()
             && vip.all().all(|address| is_fenced(&interfaces.routers, address));
-        let seconds = if has_fence {
-            seconds.max((FENCED_LIFETIME + slack).as_millis().div_ceil(1000))
-        } else {
-            seconds
-        };
-        let valid_for = u32::try_from(seconds).unwrap_or(u32::MAX).max(1);
+        // A routing daemon announces the address for as long as it exists, whatever the fence does.
+        let is_lasting = has_fence && vip.bgp_metric(term).is_none();
+        let valid_for =
+            if is_lasting { renewals::lifetime(left) } else { short_lifetime(left, slack, has_fence) };
+
         // Addresses whose interface does not exist are left out.
         let addresses = vip.all().filter_map(|address| {
             let ifindex = interfaces.index_for(vip, address)?;
@@ -552,13 +588,19 @@ impl Installer {
         let is_left = |place: &(u32, IpNet)| self.prefixes.is_ours(*place) && !self.withdrawn.contains(place);
         let is_resumed = || !self.installed_vips.contains_key(&id) && places(&addresses).iter().all(is_left);
         let present = installed.map_or_else(is_resumed, |vip| vip.complete);
-        Ok(Some((AddressRequest { addresses, present }, interfaces.fence_entries_of(vip, until))))
+        let fence_entries = interfaces.fence_entries_of(vip, until);
+        Ok(Some(Prepared { request: AddressRequest { addresses, present }, fence_entries, is_lasting }))
     }
 }
 
-/// Lifetime in seconds of an address whose connections the fence lets pass until then, even if the daemon pauses.
-fn finishing_lifetime(until: Instant) -> u32 {
-    LOOPBACK_LIFETIME + until.since(clock::now()).min(MAX_EXTRA_LIFETIME).as_secs() as u32
+/// Lifetime in seconds of an address that each [`InstallRequest`] renews. `left`: the rest of the lease.
+fn short_lifetime(left: Duration, slack: Duration, has_fence: bool) -> u32 {
+    // The next renewal is due about when the slack ends, and the address must not expire just before.
+    let mut seconds = (left + slack).as_millis().div_ceil(1000) + u128::from(!slack.is_zero());
+    if has_fence {
+        seconds = seconds.max((renewals::RESERVE + slack).as_millis().div_ceil(1000));
+    }
+    u32::try_from(seconds).unwrap_or(u32::MAX).max(1)
 }
 
 /// Addresses for the loopback interface, except those that an operator has added there.

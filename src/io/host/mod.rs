@@ -10,6 +10,7 @@ mod network;
 mod own_addresses;
 mod prefixes;
 pub(crate) mod reach;
+mod renewals;
 mod routing;
 mod source_rules;
 pub(crate) mod strays;

@@ -51,6 +51,8 @@ use upkeep::Upkeep;
 pub const IFA_PROTO: u8 = 112;
 /// Index of the loopback interface.
 pub const LOOPBACK: u32 = 1;
+/// Longest lifetime in seconds by which [`looks_like_ours`] knows an address, also in earlier releases.
+pub(in crate::io) const MAX_LIFETIME: u32 = 15;
 /// Marks an IPv6 address with a subnet, also before Linux 5.18. The address has no route, so its metric has no effect.
 const SUBNET_MARK: AddressAttribute = AddressAttribute::RoutePriority(IFA_PROTO as u32);
 
@@ -287,6 +289,10 @@ impl Kernel {
     ) -> Result<Vec<Result<(), KernelError>>, KernelError> {
         let addresses: Vec<Address> =
             requests.iter().flat_map(|request| &request.addresses).cloned().collect();
+        if addresses.is_empty() {
+            return Ok(requests.iter().map(|_| Ok(())).collect());
+        }
+
         let failures =
             addresses.iter().filter(|address| locked(&self.unrenewed).remove(&address.net)).count();
         if failures > 0 || requests.iter().any(|request| !request.present) {
@@ -305,6 +311,12 @@ impl Kernel {
             locked(&unrenewed).extend(failed.map(|(address, _)| address.net));
         });
         Ok(requests.iter().map(|_| Ok(())).collect())
+    }
+
+    /// Whether the last renewal of one of these addresses has failed.
+    pub(in crate::io) fn has_unrenewed(&self, addresses: &[Address]) -> bool {
+        let unrenewed = locked(&self.unrenewed);
+        addresses.iter().any(|address| unrenewed.contains(&address.net))
     }
 
     /// Queues a job that would undo a removal. [`Kernel::await_renewals`] waits for it.
@@ -449,8 +461,6 @@ impl HostAddress {
 /// Whether an address without a mark has what [`new_address_message`] gives it. No other program adds an address for a few
 /// seconds that is deprecated from the start, or that skips the search for duplicates.
 fn looks_like_ours(message: &AddressMessage) -> bool {
-    /// In seconds. The daemon's lifetimes are at most 14 s.
-    const MAX_LIFETIME: u32 = 15;
     let (mut flags, mut lifetime, mut has_metric) = (AddressFlags::empty(), None, false);
     for attribute in &message.attributes {
         match attribute {
