@@ -119,6 +119,7 @@ pub fn arp(frame: &[u8]) {
 /// Parses the beginning of a client's packet.
 pub fn syn(packet: &[u8]) {
     let _ = crate::io::sys::segment::Segment::parse(packet);
+    let _ = crate::io::sys::segment::Numbers::parse(packet);
 }
 
 /// Like `arp`, for neighbor discovery, and once more with a correct checksum.

@@ -2,7 +2,7 @@
 
 use crate::lab::{ClientThread, Lab};
 use crate::net::CLIENT;
-use crate::{in_parallel, in_virtual_time, timed, timing};
+use crate::{finishing, in_parallel, in_virtual_time, timed, timing};
 use rustix::process::Signal;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -293,5 +293,59 @@ fn firewall_reload_on_the_new_owner_resets_no_connection() {
         }
         sleep(MOMENT);
         assert_eq!(end(), [""; 0]);
+    });
+}
+
+/// Drops what lb2 forwards, as the spoof filter of a hypervisor does.
+fn filter_sources(lab: &Lab) {
+    let rules = "iifname p2 ip saddr 10.0.0.10 drop; iifname p2 ip6 saddr fd00::10 drop";
+    lab.net.add_switch_rules("spoof", "prerouting", rules);
+}
+
+#[test]
+fn requests_and_downloads_that_hang_behind_a_spoof_filter_are_reset() {
+    in_virtual_time(|| {
+        let lab = Lab::form(&["member"; 2], VIPS);
+        finishing::start_backend(lab.net, 1);
+        let idle = connect(&lab, CLIENT, &lab.vip, 2);
+        let backend = SocketAddr::new(lab.vip[0], finishing::BACKEND);
+        let mut download =
+            lab.net.inside(CLIENT, move || TcpStream::connect(backend)).join().unwrap().unwrap();
+        download.set_read_timeout(Some(TIMEOUT)).unwrap();
+        download.write_all(b"GET /60000/600 HTTP/1.0\r\n\r\n").unwrap();
+        let download = spawn(move || io::copy(&mut download, &mut io::sink()));
+
+        filter_sources(&lab);
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        for stream in &idle {
+            let began = Instant::now();
+            assert_eq!(ask(stream).unwrap_err().kind(), ErrorKind::ConnectionReset);
+            assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        }
+        assert_eq!(download.join().unwrap().unwrap_err().kind(), ErrorKind::ConnectionReset);
+
+        let doctor = String::from_utf8(lab.nodes[1].run(&["doctor"]).stdout).unwrap();
+        assert!(doctor.contains("anti-spoofing"), "{doctor}");
+    });
+}
+
+#[test]
+fn short_fault_between_the_nodes_resets_no_forwarded_connection() {
+    in_virtual_time(|| {
+        let lab = Lab::form(&["member"; 2], VIPS);
+        let streams = connect(&lab, CLIENT, &lab.vip, 2);
+        filter_sources(&lab);
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        sleep(Duration::from_secs(10));
+
+        let errors = keep_busy(streams, MOMENT);
+        // The second fault may be longer, because connections have worked by then.
+        for seconds in [1, 5] {
+            filter_sources(&lab);
+            sleep(Duration::from_secs(seconds));
+            lab.net.remove_switch_rules("spoof");
+            sleep(Duration::from_secs(5));
+        }
+        assert_eq!(errors(), [""; 0]);
     });
 }

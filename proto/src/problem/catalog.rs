@@ -515,6 +515,12 @@ catalog! {
     InStandby { node: &'a str } = "in_standby", Command {
         text: "{node} is in standby and owns no VIP; to undo: haclusterd unstandby";
     }
+    ForwardingFails = "forwarding_fails", Command {
+        text: "connections hung after a switchover and were reset, because the packets that this node forwarded to the \
+               previous owner got no answer; the usual cause is a filter for source addresses (anti-spoofing) in a \
+               hypervisor or switch: let the nodes send with any source address, or set finish = \"0s\" for each VIP \
+               with `haclusterd settings edit`";
+    }
     NoRealtime = "no_realtime", Command {
         text: "the daemon has no real-time priority, so a busy host can delay its adverts: add CAP_SYS_NICE to \
                AmbientCapabilities= in its unit, or ignore this if node.realtime = false is intended";

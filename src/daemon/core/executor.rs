@@ -308,6 +308,7 @@ impl Executor {
         self.real_server.reconfigure(config);
         self.clouds.reconfigure(config);
         self.strays.reconfigure();
+        self.finisher.connections.forget_hung();
         self.clients.retain(|vip| self.interfaces.vip(vip).is_some());
         self.update_copies();
         self.installer.rename(continued);
@@ -417,6 +418,7 @@ impl Executor {
             ("fence_repairs", installer.fence.repairs()),
             ("fence_failures", installer.fence.failures()),
             ("messages_oversize", self.oversize),
+            ("connections_hung", self.finisher.connections.hung()),
             ("frames_unsent", *unsent),
             ("neighbors_asked", verifier.acks.counts.asked),
             ("neighbors_acked", verifier.acks.counts.acked),

@@ -1,7 +1,7 @@
 //! A thread for connections that outlast their owner. See `src/engine/vip/finishing.rs`.
 //!
 //! - It lists the connections of this host.
-//! - It forwards the packets of those that other nodes finish.
+//! - It forwards the packets of those that other nodes finish, unless they hang.
 //! - It gives IPVS the connections that a previous owner has balanced.
 //! - It stores those of other owners. If such an owner fails, it makes the clients notice.
 //!
@@ -9,6 +9,7 @@
 //! lets the resets pass until the lease ends.
 
 use super::forwarder::{Forwarder, MAX_FORWARDED, Way};
+use super::hangs::Hangs;
 use super::reported::{Handover, MAX_SHARED, Purpose, Reported};
 use crate::engine::{Input, Stale};
 use crate::io::Inputs;
@@ -22,6 +23,7 @@ use haclusterd_proto::{NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
@@ -97,6 +99,7 @@ pub struct ConnectionThread {
     /// The addresses whose connections are reset, and the ports that are spared.
     resets: SyncSender<(BTreeSet<IpAddr>, Ports)>,
     balanced: Arc<ArcSwap<Balanced>>,
+    hung: Arc<AtomicU64>,
 }
 
 impl ConnectionThread {
@@ -107,8 +110,10 @@ impl ConnectionThread {
         let (resets, to_reset) = sync_channel(1);
         let balanced: Arc<ArcSwap<Balanced>> = Arc::default();
         let shared = balanced.clone();
+        let hung: Arc<AtomicU64> = Arc::default();
+        let hangs = Hangs::new(hung.clone());
         // It keeps the normal priority: in a switchover, clients wait for it, and the host may be overloaded.
-        let list = move || State::new(report, shared, is_slow).run(&received);
+        let list = move || State::new(report, shared, hangs, is_slow).run(&received);
         let reset = move || {
             for (addrs, spared) in to_reset {
                 if let Err(error) = sockets::reset(&addrs, &spared, usize::MAX) {
@@ -120,7 +125,17 @@ impl ConnectionThread {
         if let Err(error) = thread("connections").spawn(list).and_then(|_| thread("resets").spawn(reset)) {
             tracing::warn!("switchovers reset all connections: {error}");
         }
-        ConnectionThread { commands, resets, balanced }
+        ConnectionThread { commands, resets, balanced, hung }
+    }
+
+    /// Number of forwarded connections that have hung since one has worked.
+    pub(crate) fn hung(&self) -> u64 {
+        self.hung.load(Ordering::Relaxed)
+    }
+
+    /// Counts from zero, because an operator may have removed the cause.
+    pub(crate) fn forget_hung(&self) {
+        self.hung.store(0, Ordering::Relaxed);
     }
 
     /// Says whether this host has services, and for which ports it stays a real server.
@@ -188,6 +203,7 @@ struct State {
     /// The processor time of the last two lists. The lower one sets the pace, so that one slow list delays no other.
     costs: [Duration; 2],
     forwarder: Forwarder,
+    hangs: Hangs,
     /// The addresses of the last [`Command::ResetOwn`].
     removed: BTreeSet<IpAddr>,
     balanced: Arc<ArcSwap<Balanced>>,
@@ -226,7 +242,7 @@ impl ListedVip {
 }
 
 impl State {
-    fn new(report: Inputs, balanced: Arc<ArcSwap<Balanced>>, is_slow: bool) -> State {
+    fn new(report: Inputs, balanced: Arc<ArcSwap<Balanced>>, hangs: Hangs, is_slow: bool) -> State {
         let forwarder = Forwarder::new(Instant::now() + LEFTOVER_TIMEOUT);
         let (reported, stored, challenges, removed, costs) = Default::default();
         State {
@@ -238,6 +254,7 @@ impl State {
             listed_at: Instant::now(),
             costs,
             forwarder,
+            hangs,
             removed,
             balanced,
             importer: None,
@@ -265,7 +282,13 @@ impl State {
         loop {
             let repeats = self.reported.values().map(|vip| vip.reported.repeat_at());
             let import_end = self.importer.as_ref().map(|(_, end)| *end);
-            let others = [self.next_list(), self.challenges.deadline(), import_end, self.forwarder.remove_at];
+            let others = [
+                self.next_list(),
+                self.challenges.deadline(),
+                self.hangs.deadline(),
+                import_end,
+                self.forwarder.remove_at,
+            ];
             let command = match repeats.chain(others).flatten().min() {
                 Some(next) => commands.recv_timeout(next.saturating_duration_since(Instant::now())),
                 None => commands.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -283,6 +306,7 @@ impl State {
             }
             let now = Instant::now();
             self.importer.take_if(|(_, end)| *end <= now);
+            self.reset_hanging(now);
             self.challenges.send_due(now);
             for report in self.reported.values_mut().filter_map(|vip| vip.reported.repeat(now)) {
                 (self.report)(Input::Connections(report));
@@ -361,12 +385,25 @@ impl State {
             }
             Command::Forward { to, way, connections } => {
                 let open = self.import(connections.open);
-                self.forwarder.apply(to, way, &Connections { open, ..connections });
+                let report = Connections { open, ..connections };
+                self.forwarder.apply(to, way, &report);
+                if let Err(error) = self.hangs.watch((report.vip, to), &report.open) {
+                    tracing::warn!("cannot watch whether forwarded connections hang: {error}");
+                }
             }
             Command::StopForwarding(vip, to) => {
+                self.hangs.forget((vip, to));
                 let left = self.forwarder.stop((vip, to));
                 self.challenges.add(left, Instant::now());
             }
+        }
+    }
+
+    fn reset_hanging(&mut self, now: Instant) {
+        let hanging = self.hangs.find(|connection| self.forwarder.source_of(connection), now);
+        if !hanging.is_empty() {
+            self.forwarder.abandon(&hanging);
+            self.challenges.add(hanging, now);
         }
     }
 

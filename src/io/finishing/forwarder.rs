@@ -17,6 +17,9 @@ pub(super) const MAX_FORWARDED: usize = 256 * 1024;
 /// For how long a node gets copies of ICMP errors, unless it has finished earlier.
 const ERROR_TIME: Duration = Duration::from_secs(24 * 3600);
 
+/// A VIP, and a node that finishes its connections.
+pub(super) type Source = (VipId, NodeId);
+
 /// How packets reach a node that finishes connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Way {
@@ -33,9 +36,9 @@ pub(super) struct Forwarder {
     tables: Vec<ForwardingTable>,
     ways: BTreeSet<Way>,
     /// The connections that each node finishes for a VIP, with that node's address.
-    connections: BTreeMap<(VipId, NodeId), BTreeMap<Connection, IpAddr>>,
+    connections: BTreeMap<Source, BTreeMap<Connection, IpAddr>>,
     /// Number of the latest list of each node.
-    lists: BTreeMap<(VipId, NodeId), u64>,
+    lists: BTreeMap<Source, u64>,
     /// Each node that gets copies of ICMP errors, with the address of the VIP.
     error_copies: BTreeSet<(IpAddr, IpAddr)>,
     /// The reason why there is no table was logged.
@@ -118,17 +121,37 @@ impl Forwarder {
     }
 
     /// Stops forwarding packets to this node. Returns the connections that it has not finished.
-    pub fn stop(&mut self, who: (VipId, NodeId)) -> Vec<Connection> {
+    pub fn stop(&mut self, who: Source) -> Vec<Connection> {
         self.lists.remove(&who);
         let left: Vec<_> = self.connections.remove(&who).unwrap_or_default().into_iter().collect();
         if self.connections.is_empty() {
             self.remove();
-        } else if self.tables.is_empty()
-            || self.tables.iter_mut().any(|table| table.change(&left, false).is_err())
+        } else {
+            self.remove_from_tables(&left);
+        }
+        left.into_iter().map(|(connection, _)| connection).collect()
+    }
+
+    /// `None`: the connection is not forwarded.
+    pub fn source_of(&self, connection: &Connection) -> Option<Source> {
+        self.connections.iter().find(|(_, known)| known.contains_key(connection)).map(|(source, _)| *source)
+    }
+
+    /// Stops forwarding the packets of these connections, so that this host resets them.
+    pub fn abandon(&mut self, connections: &[Connection]) {
+        let mut removed = Vec::new();
+        for known in self.connections.values_mut() {
+            removed.extend(connections.iter().filter_map(|connection| known.remove_entry(connection)));
+        }
+        self.remove_from_tables(&removed);
+    }
+
+    fn remove_from_tables(&mut self, connections: &[(Connection, IpAddr)]) {
+        if self.tables.is_empty()
+            || self.tables.iter_mut().any(|table| table.change(connections, false).is_err())
         {
             self.build();
         }
-        left.into_iter().map(|(connection, _)| connection).collect()
     }
 
     /// Builds the tables with all connections.

@@ -5,6 +5,8 @@ pub mod connections;
 pub(crate) mod finisher;
 mod forwarder;
 pub mod forwarding;
+mod hangs;
 mod loopback_arp;
 mod neighbors;
 mod reported;
+mod tap;

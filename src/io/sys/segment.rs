@@ -1,9 +1,11 @@
-//! Reads the addresses, ports and flags of a TCP packet.
+//! Reads the addresses, ports, flags and numbers of a TCP packet.
 
 use std::net::{IpAddr, SocketAddr};
 
 /// Enough bytes for the longest IPv4 header, and the TCP header up to its flags.
 pub const HEAD_LEN: usize = 76;
+/// Enough bytes for the longest IPv4 header, and the longest TCP header.
+pub const HEADERS_LEN: usize = 120;
 pub const TCP: u8 = 6;
 pub const SYN: u8 = 0x02;
 pub const RST: u8 = 0x04;
@@ -42,6 +44,55 @@ impl Segment {
     #[must_use]
     pub fn has(&self, flags: u8) -> bool {
         self.flags & flags != 0
+    }
+}
+
+/// How far a packet's sender has got on its connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Numbers {
+    /// The sequence number after the packet's data.
+    pub sent: u32,
+    pub acknowledged: u32,
+    /// Length of the data in bytes.
+    pub length: u16,
+    /// The sender has got data twice or out of order (RFC 2018, RFC 2883).
+    pub has_sack: bool,
+}
+
+impl Numbers {
+    /// Parses a packet that [`Segment::parse`] accepts. `None`: its headers are incomplete.
+    #[must_use]
+    pub fn parse(packet: &[u8]) -> Option<Numbers> {
+        let first = *packet.first()?;
+        let (start, tcp_length) = if first >> 4 == 4 {
+            let start = u16::from(first & 0xf) * 4;
+            (start, u16::from_be_bytes(bytes(packet, 2)?).checked_sub(start)?)
+        } else {
+            (40, u16::from_be_bytes(bytes(packet, 4)?))
+        };
+
+        let tcp = packet.get(start.into()..)?;
+        let header = u16::from(tcp.get(12)? >> 4) * 4;
+        let length = tcp_length.checked_sub(header)?;
+        Some(Numbers {
+            sent: u32::from_be_bytes(bytes(tcp, 4)?).wrapping_add(length.into()),
+            acknowledged: u32::from_be_bytes(bytes(tcp, 8)?),
+            length,
+            has_sack: has_sack(tcp.get(20..header.into())?),
+        })
+    }
+}
+
+fn has_sack(mut options: &[u8]) -> bool {
+    const PADDING: u8 = 1;
+    const SACK: u8 = 5;
+    loop {
+        options = match options {
+            [SACK, ..] => return true,
+            [PADDING, rest @ ..] => rest,
+            [2..=255, length @ 2..=255, ..] => options.get(usize::from(*length)..).unwrap_or_default(),
+            _ => return false,
+        };
     }
 }
 

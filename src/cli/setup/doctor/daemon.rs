@@ -31,6 +31,9 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     if counter("core_resident") == Some(0) {
         problems.push(ProblemKind::NotResident.text());
     }
+    if counter("connections_hung") > Some(0) {
+        problems.push(ProblemKind::ForwardingFails.text());
+    }
     let own_version = crate::release::VERSION;
     if snapshot.version != own_version {
         problems.push(ProblemKind::OtherVersion { daemon: &snapshot.version, command: own_version }.text());

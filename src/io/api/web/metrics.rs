@@ -20,7 +20,8 @@ type FloatGauge = Gauge<f64, AtomicU64>;
 type Metric<T> = (&'static str, &'static str, Option<Unit>, fn(&T) -> Option<f64>);
 
 /// Entries of the snapshot's `counters` that can fall. They are exported as gauges.
-const GAUGES: [&str; 4] = ["core_realtime", "core_resident", "core_late_p999_us", "core_late_max_us"];
+const GAUGES: [&str; 5] =
+    ["connections_hung", "core_realtime", "core_resident", "core_late_p999_us", "core_late_max_us"];
 
 /// Returns all metrics.
 #[must_use]

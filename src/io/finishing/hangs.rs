@@ -1,0 +1,191 @@
+//! Finds forwarded connections that hang, because the network drops their packets between two nodes. A forwarded packet has
+//! the client's address as its source, which a hypervisor may take for a forgery.
+//!
+//! The only evidence is a client that keeps repeating itself. Silence proves nothing. As soon as one connection works, the way
+//! to its node is open, and a client that repeats itself has a problem of its own.
+
+use super::forwarder::{MAX_FORWARDED, Source};
+use super::tap::Tap;
+use crate::io::sys::segment::Numbers;
+use haclusterd_proto::cluster::Connection;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+const READ_INTERVAL: Duration = Duration::from_millis(50);
+/// A connection hangs after so many repetitions that span this time. Linux gets there 3.3 s after its first attempt.
+const MIN_REPETITIONS: u32 = 3;
+const HANG_TIME: Duration = Duration::from_millis(2500);
+/// A connection works if it advances for this long without a repetition. Unconfirmed data is repeated sooner.
+const WORK_TIME: Duration = Duration::from_secs(1);
+
+/// Watches the connections of those nodes whose way is not known to be open.
+pub(super) struct Hangs {
+    /// With the time of the next read. `None`: nothing is watched.
+    tap: Option<(Tap, Instant)>,
+    watched: BTreeMap<Source, BTreeMap<Connection, Course>>,
+    working: BTreeSet<Source>,
+    /// Number of connections that have hung since one has worked.
+    count: Arc<AtomicU64>,
+}
+
+impl Hangs {
+    pub fn new(count: Arc<AtomicU64>) -> Hangs {
+        Hangs { tap: None, watched: BTreeMap::new(), working: BTreeSet::new(), count }
+    }
+
+    /// Notes that this host forwards these connections too.
+    pub fn watch(&mut self, source: Source, connections: &[Connection]) -> io::Result<()> {
+        if connections.is_empty() || self.working.contains(&source) {
+            return Ok(());
+        }
+
+        self.watched.entry(source).or_default();
+        let (tap, _) = match &mut self.tap {
+            Some(open) => open,
+            closed => closed.insert((Tap::open()?, Instant::now())),
+        };
+        tap.add(connections.iter().map(|connection| connection.server.ip()))
+    }
+
+    /// Notes that this host no longer forwards packets there.
+    pub fn forget(&mut self, source: Source) {
+        self.watched.remove(&source);
+        self.working.remove(&source);
+    }
+
+    /// When [`Hangs::find`] has work.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.tap.as_ref().map(|(_, read_at)| *read_at)
+    }
+
+    /// Returns the connections that have begun to hang. `source_of`: where a connection is forwarded.
+    pub fn find(
+        &mut self,
+        source_of: impl Fn(&Connection) -> Option<Source>,
+        now: Instant,
+    ) -> Vec<Connection> {
+        self.tap.take_if(|_| self.watched.is_empty());
+        let Some((tap, read_at)) = self.tap.as_mut().filter(|(_, read_at)| *read_at <= now) else {
+            return Vec::new();
+        };
+        *read_at = now + READ_INTERVAL;
+
+        let mut hanging = Vec::new();
+        for (connection, numbers) in tap.read() {
+            let Some(source) = source_of(&connection) else { continue };
+            let Some(courses) = self.watched.get_mut(&source).filter(|all| all.len() < MAX_FORWARDED) else {
+                continue;
+            };
+
+            match courses.entry(connection).or_default().note(numbers, now) {
+                Some(Verdict::Works) => {
+                    self.watched.remove(&source);
+                    self.working.insert(source);
+                    self.count.store(0, Ordering::Relaxed);
+                }
+                Some(Verdict::Hangs) => {
+                    courses.remove(&connection);
+                    hanging.push(connection);
+                    if self.count.fetch_add(1, Ordering::Relaxed) == 0 {
+                        tracing::warn!(
+                            "{}: connections that the previous owner finishes hang, and are reset; see `haclusterd doctor`",
+                            connection.server.ip()
+                        );
+                    }
+                }
+                None => {}
+            }
+        }
+        hanging
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Works,
+    Hangs,
+}
+
+/// What a client has sent on one connection.
+#[derive(Default)]
+struct Course {
+    /// The highest sequence and acknowledgment numbers.
+    highest: Option<[u32; 2]>,
+    /// The first advance since the last repetition.
+    advances_since: Option<Instant>,
+    /// The first repetition since the last advance, and their number.
+    repetitions: Option<(Instant, u32)>,
+}
+
+impl Course {
+    fn note(&mut self, packet: Numbers, now: Instant) -> Option<Verdict> {
+        // Keep-alives and window probes have one byte at most, and answers to them have no SACK.
+        let has_data = packet.length > 1;
+        let numbers = [packet.sent, packet.acknowledged];
+        let Some(highest) = &mut self.highest else {
+            self.highest = Some(numbers);
+            self.advances_since = has_data.then_some(now);
+            return None;
+        };
+
+        let is_later = |at: usize| numbers[at].wrapping_sub(highest[at]).cast_signed() > 0;
+        let has_advanced = (has_data && is_later(0)) || is_later(1);
+        *highest = [0, 1].map(|at| if is_later(at) { numbers[at] } else { highest[at] });
+
+        if has_advanced {
+            self.repetitions = None;
+            let since = *self.advances_since.get_or_insert(now);
+            return (now - since >= WORK_TIME).then_some(Verdict::Works);
+        }
+        if !has_data && !packet.has_sack {
+            return None;
+        }
+
+        self.advances_since = None;
+        let (since, count) = self.repetitions.get_or_insert((now, 0));
+        *count += 1;
+        (*count >= MIN_REPETITIONS && now - *since >= HANG_TIME).then_some(Verdict::Hangs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// When Linux sends a packet that is never confirmed, in milliseconds.
+    const ATTEMPTS: [u64; 7] = [0, 200, 410, 820, 1650, 3300, 6600];
+    const REQUEST: Numbers = Numbers { sent: u32::MAX, acknowledged: 7, length: 30, has_sack: false };
+
+    /// The first verdict, and its time.
+    fn verdict(packets: impl IntoIterator<Item = (u64, Numbers)>) -> Option<(u64, Verdict)> {
+        let began = Instant::now();
+        let mut course = Course::default();
+        packets
+            .into_iter()
+            .find_map(|(ms, packet)| Some((ms, course.note(packet, began + Duration::from_millis(ms))?)))
+    }
+
+    #[test]
+    fn repeated_request_or_download_hangs() {
+        for packet in [REQUEST, Numbers { length: 0, has_sack: true, ..REQUEST }] {
+            assert_eq!(verdict(ATTEMPTS.map(|ms| (ms, packet))), Some((3300, Verdict::Hangs)));
+        }
+    }
+
+    #[test]
+    fn keep_alives_and_window_probes_prove_nothing() {
+        for length in [0, 1] {
+            assert_eq!(verdict(ATTEMPTS.map(|ms| (ms, Numbers { length, ..REQUEST }))), None);
+        }
+    }
+
+    #[test]
+    fn connection_works_again_after_a_short_fault() {
+        let fault = ATTEMPTS[..5].iter().map(|ms| (*ms, REQUEST));
+        let later = [(4000, 29), (4500, 59), (5000, 89)].map(|(ms, sent)| (ms, Numbers { sent, ..REQUEST }));
+        assert_eq!(verdict(fault.chain(later)), Some((5000, Verdict::Works)));
+    }
+}
