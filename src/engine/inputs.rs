@@ -377,6 +377,10 @@ impl Engine {
 
     fn set_interface(&mut self, id: VipId, state: Result<MacAddr, String>, now: Instant) {
         let state = state.map_err(Ineligible::Reported);
+        if state.is_ok() && self.vips.get(id).is_some_and(|vip| vip.has_interface_failed()) {
+            self.node.host.link_returned_at = Some(now);
+        }
+
         if let Some(router) = self.routers.get_mut(id) {
             router.set_interface(state.clone(), now);
         }

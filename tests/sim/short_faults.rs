@@ -33,6 +33,29 @@ fn owner_that_gets_the_vip_back_after_a_switch_restart_resets_nothing() {
 }
 
 #[test]
+fn backup_whose_link_returns_does_not_act_on_adverts_from_before() {
+    for seed in 0..8 {
+        let mut world = running(one_vip(seed, 2), 2);
+        world.compare_every = Some(7);
+        // The last that n1 learns is that the VIP is free.
+        world.set_link(1, false);
+        world.hosts[1].link = true;
+        world.set_link(0, false);
+        world.hosts[0].link = true;
+        world.run_until(world.now + 10 * MS);
+        world.cut.insert((0, 1));
+        world.set_link(0, true);
+        world.run_until(world.now + (200 + 5 * seed) * MS);
+
+        world.set_link(1, true);
+        assert_eq!(watch(&mut world, 40 * MS).two, 0);
+        world.cut.clear();
+        assert_eq!(watch(&mut world, 3 * SECOND).two, 0);
+        assert_eq!(world.holders(world.vips()[0]), [0]);
+    }
+}
+
+#[test]
 fn suspended_connections_are_reset_once_they_cannot_continue() {
     let ends: [fn(&mut World); 4] = [
         |world| {

@@ -22,6 +22,9 @@ pub(crate) struct Host {
     pub sockets: Vec<SocketAddr>,
     /// See [`Input::RealServers`](crate::Input::RealServers).
     pub real_servers: Vec<(VipId, IpAddr)>,
+    /// When a failed interface of a VIP last became usable. `None`: never.
+    #[serde(skip)] // the model's interfaces never change
+    pub link_returned_at: Option<Instant>,
     /// When the gateway last answered while the other voter was suspect. `None`: never.
     gateway_at: Option<Instant>,
     /// When the gateway was last probed.

@@ -1,4 +1,4 @@
-//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P8).
+//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P9).
 //!
 //! Both can own a VIP while the network is split. Afterwards, the lower-ranked one stops. With `preempt = false`, the
 //! VIP must stay where clients have used it. So a *blind* owner stops instead (P4): one that took the VIP over without
@@ -37,6 +37,8 @@ const MAX_BLIND_TIME: Duration = Duration::from_secs(300);
 const BLIND_OWNER_GRACE: Duration = Duration::from_secs(5);
 /// P7: an owner gives a second one this long to stop first, because that may be in doubt.
 const DOUBT_GRACE: Duration = Duration::from_millis(250);
+/// P9: maximum wait for the other voter after a link has returned. Kernels hold packets for so long while they repeat ARP.
+const CATCH_UP_TIME: Duration = Duration::from_secs(3);
 /// P6: time between two turns to stop. One owner may notice the other one 2 s later.
 const TURN: Duration = Duration::from_millis(2500);
 /// A second owner has stopped once it has answered no probe for this long.
@@ -50,6 +52,8 @@ pub(super) struct Conditions {
     may_have_grants: bool,
     /// P3: the other node knows another host with this node's key. That host may own VIPs.
     is_copy: bool,
+    /// P9: the other node's last advert may be from before this node's link returned.
+    is_outdated: bool,
     /// The other node may have failed.
     is_suspect: bool,
     /// The other node has had the time to send its first advert.
@@ -65,8 +69,17 @@ impl Conditions {
         let other = election.voters.other()?;
         let lease = election.voters.longest_lease(election.timers.lease);
         let last_advert = election.last_advert_at(other);
+
+        // Adverts that were held up arrive before the answer.
+        let is_outdated = node.host.link_returned_at.is_some_and(|returned| {
+            let has_answered =
+                election.lease.last_answered().any(|(by, sent)| by == other && sent >= returned);
+            now < returned + CATCH_UP_TIME && !(has_answered && last_advert >= Some(returned))
+        });
+
         Some(Conditions {
             other,
+            is_outdated,
             may_have_grants: now < election.voters.adopted_at() + Timers::silence_of(lease),
             is_copy: election.lease.is_duplicate(other),
             is_suspect: last_advert.is_none_or(|at| now.since(at) >= election.timers.suspect_after()),
@@ -187,7 +200,11 @@ impl Vip {
             return false;
         }
         match view.election.alive_peer(conditions.other, view.now) {
-            Some(_) => self.bids(view).claim(view.of(conditions.other)).is_none() && !conditions.is_copy,
+            Some(_) => {
+                self.bids(view).claim(view.of(conditions.other)).is_none()
+                    && !conditions.is_copy
+                    && !conditions.is_outdated
+            }
             None => {
                 conditions.has_waited
                     && conditions.gateway_answers
