@@ -32,7 +32,8 @@ pub const MAX_TOKENS: usize = 128;
 pub const MAX_CHANGES: usize = 16;
 /// Maximum length of a change's description in bytes.
 pub const MAX_CHANGE_TEXT: usize = 200;
-/// Maximum number of proofs of earlier versions. A node that has missed more changes of the voters must join again.
+/// Maximum number of proofs of earlier versions. A node that has missed more changes of the voters must join again, unless
+/// the voters that it knows have decided one of these.
 pub const MAX_PROOFS: usize = 32;
 
 /// Part of the signed bytes, so that no other signature of a key is valid for a document.
@@ -450,17 +451,22 @@ impl ProvenDocument {
         let mut verified = self.proofs[..=common].to_vec();
         let common = &self.proofs[common];
         let mut last = common;
+        let is_complete = proofs.len() < MAX_PROOFS || proofs[0].stamp <= common.stamp;
+        let failure = if is_complete { InvalidDocument::Unproven } else { InvalidDocument::TooOld };
         for proof in proofs.iter().filter(|proof| proof.stamp > common.stamp) {
             if !last.stamp.can_lead_to(&proof.stamp) || !proof.is_valid(last, &self.document) {
-                let is_complete = proofs.len() < MAX_PROOFS || proofs[0].stamp <= common.stamp;
-                return Err(if is_complete { InvalidDocument::Unproven } else { InvalidDocument::TooOld });
+                // Votes return to the usual voters, so the chain can begin at a later proof.
+                if !is_complete && last.stamp == common.stamp {
+                    continue;
+                }
+                return Err(failure);
             }
             last = proof;
             verified = with_proof(verified, proof.clone());
         }
         // If the stamp is that of a version that this node has had, no signature was checked so far.
         if !is_its_proof(last) {
-            return Err(InvalidDocument::Unproven);
+            return Err(failure);
         }
         Ok(ProvenDocument { document, proofs: verified })
     }
@@ -737,6 +743,30 @@ mod tests {
         other.document.cluster = ClusterId([2; 16]);
         assert_eq!(other.verify(newer), Err(InvalidDocument::OtherCluster));
         let _ = c;
+    }
+
+    #[test]
+    fn node_can_miss_any_number_of_deputies_but_not_lasting_changes() {
+        let ([a, b, c], old) = three();
+        let [d, e] = ["lb4", "lb5"].map(Signer::new);
+        let mut newest =
+            decide(&old, &[&a, &b], |document| document.members.extend([d.1.clone(), e.1.clone()]));
+        let mut voters = vec![&a, &b, &c];
+        let mut change = |next: &[usize]| {
+            let next: Vec<&Signer> = next.iter().map(|at| [&a, &b, &c, &d, &e][*at]).collect();
+            newest =
+                decide(&newest, &voters, |it| it.voters.voters = next.iter().map(|one| one.id()).collect());
+            voters = next;
+            old.verify(newest.clone()).err()
+        };
+
+        // lb3 stays off, while lb2 reboots again and again.
+        let reboot: [&[usize]; 4] = [&[0, 1, 3], &[0, 3], &[0, 3, 4], &[0, 1, 3, 4]];
+        for next in reboot.repeat(12) {
+            assert_eq!(change(next), None);
+        }
+        let without_lb2: Vec<_> = reboot[1..3].repeat(20).into_iter().map(change).collect();
+        assert_eq!(without_lb2.last(), Some(&Some(InvalidDocument::TooOld)));
     }
 
     #[test]
