@@ -133,3 +133,26 @@ fn removed_node_sends_no_alert_and_blames_no_owner() {
         assert!(status.contains("was removed") && !status.contains("remove the address"), "{status}");
     });
 }
+
+#[test]
+fn hosts_that_wait_for_the_last_voter_name_it_and_the_way_out() {
+    in_virtual_time(|| {
+        let (mut lab, dir) = (Lab::form(THREE, VIP), tempfile::tempdir().unwrap());
+        let alerts = record_alerts(&lab, dir.path());
+        (1..=3).rev().for_each(|host| lab.node(host).stop());
+        (2..=3).for_each(|host| lab.node(host).start());
+
+        let command = "voter recover --keep lb2 --others-powered-off";
+        let has_remedy = |text: &str| text.contains("on lb1: systemctl start") && text.contains(command);
+        lab.until("there is an alert", |_| {
+            alerts().iter().any(|alert| has_remedy(alert["text"].as_str().unwrap()))
+        });
+        lab.until("both log an error", |lab| {
+            lab.nodes[1..]
+                .iter()
+                .all(|node| node.log().lines().any(|line| line.contains("ERROR") && has_remedy(line)))
+        });
+        crate::orders::ends(&lab, 2, command, 0, "");
+        lab.until_only_at(2);
+    });
+}

@@ -13,7 +13,7 @@ const SERVED_MS: u64 = 2000;
 const CUT_OFF_MS: u64 = 5000;
 /// Time that a VIP has to be served for the first time. Hosts and their services do not start all at once.
 const START_MS: u64 = 30_000;
-/// The most that remains of that time once the VIP has an owner.
+/// The most that remains of that time once the VIP has an owner, or several nodes run without a majority.
 const SERVICE_START_MS: u64 = 10_000;
 
 /// A line for the log and the events.
@@ -79,8 +79,14 @@ impl Track {
         (age >= delay && now.uptime_ms >= self.quiet_until_ms).then(|| now.unix_ms.saturating_sub(age))
     }
 
-    /// The error for the present verdict, unless the log has it.
-    fn error(&mut self, vip: &Vip, problem: &Problem, began_ms: u64) -> Option<Line> {
+    /// The error for the present verdict, unless the log has it. `cause`: the problem that has the remedy.
+    fn error(
+        &mut self,
+        vip: &Vip,
+        problem: &Problem,
+        cause: Option<&Problem>,
+        began_ms: u64,
+    ) -> Option<Line> {
         if self.logged.is_some_and(|(logged, _)| logged >= self.verdict) {
             return None;
         }
@@ -90,7 +96,9 @@ impl Track {
             Verdict::CutOff => "this node is cut off, and does not know whether the VIP is served",
             _ => "down",
         };
-        Some(Line::Error(format!("{}: {what}: {}", vip.name, problem.text)))
+        let remedy =
+            cause.and_then(|cause| cause.fix.as_ref()).map(|fix| format!("; {fix}")).unwrap_or_default();
+        Some(Line::Error(format!("{}: {what}: {}{remedy}", vip.name, problem.text)))
     }
 }
 
@@ -117,6 +125,7 @@ impl OutageWatch {
     pub fn step(&mut self, snapshot: &Snapshot, history: &History, now: Now) -> News {
         let summary = snapshot.summary();
         let vips = if summary.is_of_removed_node() { &[] } else { &snapshot.vips[..] };
+        let no_majority = summary.problems.iter().find(|problem| problem.code == "no_majority");
         let mut open_notes = history.open_notes();
         let mut earlier = std::mem::take(&mut self.0);
         let mut news = News::default();
@@ -132,7 +141,7 @@ impl OutageWatch {
                 Some(_) if summary.cut_off && vip.owner.is_none() => Verdict::CutOff,
                 Some(_) => Verdict::Down,
             };
-            if vip.owner.is_some() {
+            if vip.owner.is_some() || (no_majority.is_some() && snapshot.cluster.members_alive > 1) {
                 track.quiet_until_ms = track.quiet_until_ms.min(now.uptime_ms + SERVICE_START_MS);
             }
             let Some(began_ms) = track.observe(verdict, now) else { continue };
@@ -151,7 +160,7 @@ impl OutageWatch {
                 let doubts = open.extract_if(.., |note| note.outage.cut_off);
                 news.notes.extend(doubts.map(|note| closed(note, began_ms)));
             }
-            let error = track.error(vip, problem, began_ms);
+            let error = track.error(vip, problem, no_majority, began_ms);
             // If another node has closed the note too soon, a further one begins now.
             if open.is_empty() && (error.is_some() || verdict == Verdict::Down) {
                 let outage = Outage {
