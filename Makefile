@@ -58,11 +58,12 @@ model:
 lab:
 	tests/run.sh '^lab '
 
-# Builds each of these releases once.
+# Builds each of these releases once. With VM_KERNEL, also runs the cases that need virtual time.
 RELEASES = a03b87d c6f502c 1d7c95e
 lab-releases: ## Test clusters that also have nodes of earlier releases (root)
 	for release in $(RELEASES); do tests/released/build.sh $$release || exit; done
 	tests/run.sh "^lab releases::mixed::.*($$(echo $(RELEASES) | tr ' ' '|'))"
+	$(if $(and $(VM_KERNEL),$(filter 1d7c95e,$(RELEASES))),tests/run.sh --vm '^lab releases::mixed::.*deputy')
 
 # Runs the lab's main cases on Linux 5.10, in qemu. CASES: parts of other cases' names.
 CASES = hosts:: cases::killed_daemon cases::paused_daemon cases::isolated_owner cases::planned_stop \

@@ -540,6 +540,9 @@ pub struct Cluster {
     /// Each voter is needed for a majority, although the members and the configuration would allow more voters.
     #[serde(default)]
     pub lacks_voters: bool,
+    /// The voters that only stand in for another member, each with that member's name.
+    #[serde(default)]
+    pub deputies: BTreeMap<String, String>,
     /// Names of the only nodes that may change the cluster. Empty: all may.
     #[serde(default)]
     pub managed_from: Vec<String>,

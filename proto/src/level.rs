@@ -39,8 +39,10 @@ impl Level {
     pub const FORECASTS: Level = Level(3);
     /// Adds the message about a host that an operator has overruled.
     pub const OVERRULING: Level = Level(3);
+    /// Adds `cluster.yield_votes`.
+    pub const YIELD_VOTES: Level = Level(4);
     /// The level of this release.
-    pub const NEWEST: Level = Level::PAIR_FALLBACK;
+    pub const NEWEST: Level = Level::YIELD_VOTES;
 
     /// This level and all lower ones, the highest first.
     pub fn and_lower(self) -> impl Iterator<Item = Level> {

@@ -101,6 +101,12 @@ impl Problem {
         self.code == Problem::from(ProblemKind::Removed).code
     }
 
+    /// Whether this is [`ProblemKind::StateUnwritable`].
+    #[must_use]
+    pub fn is_unwritable_state(&self) -> bool {
+        self.code == Problem::from(ProblemKind::StateUnwritable { node: "", error: "" }).code
+    }
+
     fn class(&self) -> Option<&'static Class> {
         ProblemKind::CLASSES.iter().find(|class| class.code == self.code)
     }

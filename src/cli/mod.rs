@@ -506,7 +506,7 @@ mod tests {
     /// Adds the path of every field in `value`, for example `members[].name`.
     fn add_fields(value: &Value, path: &str, found: &mut BTreeSet<String>) {
         match value {
-            Value::Object(map) if path != "counters" => {
+            Value::Object(map) if !["counters", "cluster.deputies"].contains(&path) => {
                 let dot = if path.is_empty() { "" } else { "." };
                 map.iter().for_each(|(key, value)| add_fields(value, &format!("{path}{dot}{key}"), found));
             }

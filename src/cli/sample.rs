@@ -32,6 +32,7 @@ pub fn three_nodes() -> Snapshot {
             voters_settling: false,
             voters_chosen: false,
             lacks_voters: false,
+            deputies: Default::default(),
             managed_from: vec![],
             voters_change: None,
             voters_change_canceled: None,

@@ -25,6 +25,8 @@ pub struct Cluster {
     pub strict_pair: bool,
     /// If the third voter stays away, the other two go on without a majority.
     pub pair_fallback: bool,
+    /// A stopping voter gives its vote away if the others need that.
+    pub yield_votes: bool,
     pub timers: Timers,
     /// With two voters: a node takes over only while this address answers.
     pub gateway: Option<IpAddr>,
@@ -46,6 +48,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         let fault = Fault::new("conflicts with on_minority = \"release\"", "remove one of the two");
         section.report(problems, key::cluster::PAIR_FALLBACK, fault);
     }
+    let yield_votes = section.get(problems, key::cluster::YIELD_VOTES);
     let release_if_all_failed = section.get(problems, key::cluster::ALL_FAILED);
     let profile = section.read(problems, key::cluster::PROFILE);
     let advert = section.read(problems, key::cluster::ADVERT_INTERVAL);
@@ -64,6 +67,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         voters_max,
         strict_pair,
         pair_fallback,
+        yield_votes,
         timers,
         gateway,
         strict_health,
@@ -127,6 +131,7 @@ impl Cluster {
             voters_max,
             strict_pair,
             pair_fallback,
+            yield_votes,
             timers,
             gateway,
             strict_health,
@@ -141,6 +146,9 @@ impl Cluster {
         }
         if *pair_fallback {
             text += &line(key::cluster::PAIR_FALLBACK, true);
+        }
+        if !yield_votes {
+            text += &line(key::cluster::YIELD_VOTES, false);
         }
         if !strict_health {
             text += &line(key::cluster::STRICT_HEALTH, false);

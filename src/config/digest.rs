@@ -22,6 +22,7 @@ impl Config {
             voters_max,
             strict_pair,
             pair_fallback,
+            yield_votes,
             timers: Timers { advert, lease },
             strict_health,
             release_if_all_failed,
@@ -38,6 +39,9 @@ impl Config {
         }
         if pair_fallback {
             text.push_str("pair_fallback true\n");
+        }
+        if !yield_votes {
+            text.push_str("yield_votes false\n");
         }
         if !strict_health {
             text.push_str("strict_health false\n");

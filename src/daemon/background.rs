@@ -524,6 +524,8 @@ impl Background {
         let names = newest.document.members.iter().map(|member| (member.node(), member.name.clone()));
         let names = names.chain(self.node.identity.members.awaited());
         self.node.core.send(ToCore::Input(Input::Names(names.collect())));
+        let witnesses = crate::engine::membership::new_witnesses(&newest.document);
+        self.node.core.send(ToCore::Input(Input::NewWitnesses(witnesses)));
         // A node of 7d0ca8e connects before its role is known.
         for witness in newest.document.members.iter().filter(|member| member.role == Role::Witness) {
             if self.node.transport.level(witness.node()).is_some() {

@@ -141,7 +141,12 @@ impl Engine {
                 }
             }
             Input::FenceLate(late) => self.set_fence_late(late, now),
-            Input::Names(names) => self.election.names = names.into_iter().collect(),
+            Input::Names(names) => {
+                self.election.joined = names.iter().map(|(node, _)| *node).collect();
+                self.election.names = names.into_iter().collect();
+            }
+            Input::NewWitnesses(nodes) => self.election.new_witnesses = nodes,
+            Input::Unwritable(nodes) => self.election.unwritable = nodes,
             Input::Abstaining(voters) => self.election.abstaining = voters,
             Input::Voters(set) => self.adopt_voters(set, now),
             Input::ChangeVoters(request) => self.change_voters(&request, now),

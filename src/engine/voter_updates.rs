@@ -61,6 +61,9 @@ impl Engine {
             self.election.take_attendance(roster, now);
             // Any voter may have to yield, and must not begin to wait only then.
             self.election.voters.note_majority(&candidates, now);
+            if self.election.voters.set().is_some_and(|set| roster.has_fallen_back(set)) {
+                self.election.voters.settle_alone();
+            }
         }
         if self.node.is_stopping() && !is_leaving {
             if let Some(next) = roster.and_then(|roster| Yielding::new(&self.view(now)).next_yield(&roster))

@@ -1,6 +1,5 @@
 //! Collects the members' states for [`Roster`], and lets a stopping voter yield its vote (F2).
 
-use crate::election::peers::Peer;
 use crate::election::succession::{Member, Presence, Roster, Yield};
 use crate::majority::Majority;
 use crate::node::ShutdownPhase;
@@ -48,13 +47,20 @@ impl<'a> Yielding<'a> {
             node,
             presence: election.attendance.judge(node, self.presence(node), now),
             is_witness: election.is_witness(node),
+            is_proven: election.peers.get(node).is_some_and(|peer| {
+                peer.known_for(now).min(election.attendance.present_for(node, now)) >= config.veto_after
+            }),
+            stores: !election.unwritable.contains(&node),
         };
 
         Some(Roster {
             members: nodes.into_iter().map(member).collect(),
+            joined: election.joined.clone(),
+            new_witnesses: election.new_witnesses.clone(),
             voters_max: config.voters_max,
             is_always_strict: config.strict_pair,
             falls_back: config.pair_fallback,
+            never_yields: config.never_yields,
         })
     }
 
@@ -68,13 +74,15 @@ impl<'a> Yielding<'a> {
             };
         }
 
-        let is_fit = |peer: &Peer| election.can_vote(peer, now) && peer.voters() == election.voters.stamp();
+        let stamp = election.voters.stamp();
         let silence = Timers::silence_of(election.longest_lease()) + election.timers.advert;
         match election.peers.get(node) {
             Some(peer) if peer.left() => Presence::Left,
             Some(peer) if !peer.is_present(&election.timers, now) => Presence::Absent,
             Some(peer) if peer.is_stopping() => Presence::Stopping,
-            Some(peer) if !is_fit(peer) => Presence::Unfit,
+            Some(peer) if !election.can_vote(peer, now) => Presence::Unfit,
+            Some(peer) if peer.voters().version.abs_diff(stamp.version) == 1 => Presence::Changing,
+            Some(peer) if peer.voters() != stamp => Presence::Unfit,
             Some(peer) if peer.known_for(now) < silence => Presence::Starting,
             Some(_) => Presence::Steady,
             None => Presence::Absent,
@@ -105,8 +113,8 @@ impl<'a> Yielding<'a> {
         };
 
         let is_alone = election.active_peers(now).next().is_none();
-        if now >= since + MAX_YIELD_TIME || set.is_guarded_pair() || is_alone && voters.adopted_at() <= since
-        {
+        let is_plain_pair = set.is_guarded_pair() && !roster.has_fallen_back(set);
+        if now >= since + MAX_YIELD_TIME || is_plain_pair || is_alone && voters.adopted_at() <= since {
             return false;
         }
 

@@ -1,6 +1,6 @@
 //! The voters follow the living. A yield does not fit into a stop with the long lease, so its cases have the default timers.
 
-use crate::lab::Lab;
+use crate::lab::{JOINS_LATER, Lab};
 use crate::orders::ends;
 use crate::{in_parallel, in_virtual_time, with_default_timers};
 
@@ -63,5 +63,35 @@ fn last_host_serves_after_two_crashes_with_the_fallback() {
         ends(&lab, 2, "status", 1, "may have two owners");
         lab.net.cut(1);
         lab.until_owned_by(2);
+    });
+}
+
+#[test]
+fn witness_that_joins_last_votes_and_its_deputy_is_temporary() {
+    in_virtual_time(|| {
+        let mut lab = Lab::form(&["member", "member", "member", JOINS_LATER], VIP);
+        ends(&lab, 1, "voter add lb3", 0, "lb3 is a voter");
+        lab.nodes[3].join(&lab.nodes[0], 80, "witness");
+        lab.node(4).start();
+        lab.until_voters(&[1, 4], &["lb1", "lb3", "lb4"]);
+
+        lab.node(1).stop();
+        lab.until_voters(&[2, 3], &["lb2", "lb3", "lb4"]);
+        ends(&lab, 3, "voter list", 0, "lb2 (deputy for lb1)");
+        lab.node(1).start();
+        lab.until_voters(&[1, 2], &["lb1", "lb3", "lb4"]);
+    });
+}
+
+#[test]
+fn first_two_hosts_start_the_cluster_if_no_vote_is_yielded() {
+    in_virtual_time(|| {
+        let mut lab = Lab::form(&["member"; 3], VIP);
+        lab.nodes[0].edit("[cluster]\n", "[cluster]\nyield_votes = false\n");
+        ends(&lab, 1, "reload", 0, "yield_votes");
+        lab.until_ok(1..=3);
+        (1..=3).rev().for_each(|host| lab.node(host).stop());
+        (2..=3).for_each(|host| lab.node(host).start());
+        lab.until_only_at(2);
     });
 }

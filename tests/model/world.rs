@@ -241,6 +241,9 @@ fn engine(
         voters_max: HOSTS,
         strict_pair: voters.strict && !yields,
         pair_fallback: false,
+        never_yields: false,
+        // No walk is long enough for the real time, and the proof holds for any.
+        veto_after: Duration::ZERO,
         gateway: false,
         standby: false,
         moves: Vec::new(),

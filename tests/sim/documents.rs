@@ -249,13 +249,20 @@ impl World {
                 if is_due { keeper.changes.advance(now) } else { Vec::new() }
             }),
             DocumentEvent::Written(state) => {
-                host.disk = Some(state);
+                let is_stored = !host.is_disk_full;
+                if is_stored {
+                    host.disk = Some(state);
+                }
                 // The daemon notices this once it no longer waits.
                 let waits = std::mem::take(&mut keeper.waits);
                 self.with_keeper(at, |keeper, now| {
                     keeper.waits = waits;
-                    keeper.changes.written(true, now)
+                    keeper.changes.written(is_stored, now)
                 });
+            }
+            DocumentEvent::DecidedAlone(_) if host.is_disk_full => {
+                keeper.waits = false;
+                self.continue_consensus(at);
             }
             DocumentEvent::DecidedAlone(document) => {
                 let state_id = keeper.changes.consensus().votes().state_id;
@@ -316,8 +323,12 @@ impl World {
     fn send_event(&mut self, from: usize, to: NodeId, event: impl Fn() -> DocumentEvent) {
         for host in 0..self.hosts.len() {
             if host != from && self.id(host) == to && self.reaches(from, host) {
-                let delay = self.rng.u64(LATENCY);
-                self.schedule(host, delay, event());
+                let event = event();
+                let mut delay = self.rng.u64(LATENCY);
+                if matches!(event, DocumentEvent::Document(..)) {
+                    delay += self.hosts[host].document_delay;
+                }
+                self.schedule(host, delay, event);
             }
         }
     }

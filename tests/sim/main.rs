@@ -40,6 +40,7 @@ mod sites;
 mod slow_disks;
 mod succession;
 mod traces;
+mod usual_voters;
 mod verdicts;
 
 use haclusterd_engine::owner::Owner;

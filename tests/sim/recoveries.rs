@@ -40,7 +40,8 @@ fn repaired_hosts_do_not_undo_a_recovery() {
     for host in &world.hosts {
         assert!(host.document().unwrap().changes.contains(&change), "{}", world.log.join("\n"));
     }
-    assert_eq!((0..5).filter(|at| world.votes(*at)).collect::<Vec<_>>(), [0, 3, 4]);
+    // The deputies have given the votes back.
+    assert_eq!((0..5).filter(|at| world.votes(*at)).collect::<Vec<_>>(), [0, 1, 2]);
 }
 
 /// The lost voter has a version that the other one has accepted, but never seen decided.

@@ -52,6 +52,8 @@ fn last_host_serves_after_stops_in_any_order_and_all_vote_again() {
             assert_eq!(voters(&world), [last]);
             let lines = world.log.len();
             [first, second].into_iter().for_each(|at| world.start(at));
+            calm(&mut world, 9);
+            assert_eq!(voters(&world), [last]);
             calm(&mut world, 4);
             assert_eq!(voters(&world), [0, 1, 2]);
             assert!(!world.log[lines..].concat().contains("may have two owners"));
@@ -114,10 +116,9 @@ fn five_hosts_outlast_three_crashes() {
         calm(&mut world, 13);
     }
     assert_eq!(voters(&world), [0, 3, 4]);
-    let before = version(&world);
     (1..4).for_each(|at| world.start(at));
-    calm(&mut world, 5);
-    assert_eq!(version(&world), before);
+    calm(&mut world, 6);
+    assert_eq!(voters(&world), [0, 1, 2]);
 }
 
 #[test]
@@ -260,7 +261,7 @@ fn cut_at_any_step_gives_no_second_owner() {
             (0..nodes).for_each(|at| world.start(at));
             two += watch(&mut world, 3 * SECOND).two;
             world.heal();
-            two += watch(&mut world, 7 * SECOND).two;
+            two += watch(&mut world, 15 * SECOND).two;
             assert!(two == 0 && voters(&world).len() == 3, "n{cut} at {moment}: {}", world.log.join("\n"));
             calm(&mut world, 1);
         }
@@ -293,5 +294,68 @@ fn yield_with_the_profile_wan_fits_in_just_after_another_change() {
         world.stop(1, false);
         calm(&mut world, 13);
         assert_eq!(voters(&world), [0]);
+    }
+}
+
+#[test]
+fn host_with_a_full_disk_gets_no_veto_and_is_no_heir() {
+    let mut world = cluster(1, 3);
+    stop(&mut world, &[2, 1], 1000);
+    world.hosts[1].is_disk_full = true;
+    world.start(1);
+    calm(&mut world, 15);
+    assert_eq!(voters(&world), [0]);
+    assert!(!world.engine(0).forecast(&["n0".into()], world.local(0)).unwrap().safe_to_stop);
+
+    world.start(2);
+    calm(&mut world, 13);
+    assert_eq!(voters(&world), [0, 1, 2]);
+    stop(&mut world, &[1], 0);
+}
+
+#[test]
+fn yield_ends_although_the_heir_learns_of_each_step_first() {
+    let mut world = cluster(1, 4);
+    world.hosts[..3].iter_mut().for_each(|host| host.document_delay = 60 * MS);
+    stop(&mut world, &[0, 1, 2], 0);
+    assert_eq!(voters(&world), [3]);
+}
+
+#[test]
+fn any_majority_starts_the_cluster_if_no_vote_is_yielded() {
+    let mut world = cluster(1, 3);
+    world.adjust = |_, config| config.never_yields = true;
+    (0..3).for_each(|at| world.reload(at));
+    stop(&mut world, &[2], 0);
+    assert!(!world.engine(0).forecast(&["n1".into()], world.local(0)).unwrap().safe_to_stop);
+    for at in [1, 0] {
+        world.stop(at, false);
+        world.run_until(world.now + 15 * SECOND);
+    }
+
+    (1..3).for_each(|at| world.start(at));
+    world.run_until(world.now + 3 * SECOND);
+    calm(&mut world, 1);
+}
+
+#[test]
+fn fallback_admits_a_host_that_returns_while_one_of_the_pair_is_away() {
+    for (seconds, votes) in [(2, false), (11, false), (15, true)] {
+        let mut world = cluster(1, 3);
+        world.adjust = |_, config| config.pair_fallback = true;
+        (0..3).for_each(|at| world.reload(at));
+        stop(&mut world, &[2, 1], 15_000);
+        world.start(2);
+        calm(&mut world, seconds);
+        assert_eq!(world.votes(2), votes);
+
+        world.stop(0, false);
+        let seen = watch(&mut world, 10 * SECOND);
+        assert!(
+            seen.two == 0 && seen.gap < if votes { 100 } else { 4500 },
+            "{seen:?}\n{}",
+            world.log.join("\n")
+        );
+        assert_eq!(world.holders(world.vips()[0]), [2]);
     }
 }

@@ -94,6 +94,12 @@ pub struct Host {
     waiting_fence_commands: Vec<FenceCommand>,
     /// Each write of the cluster document takes from half this time to all of it.
     pub disk_delay: Micros,
+    /// No write of the cluster document succeeds.
+    pub is_disk_full: bool,
+    /// The last [`Input::Unwritable`] of its daemon.
+    unwritable: Vec<NodeId>,
+    /// How much later than others it gets a decided cluster document.
+    pub document_delay: Micros,
     /// The daemon is paused (SIGSTOP). Its input waits.
     pub paused: bool,
     /// The engine's last deadline.
@@ -314,6 +320,9 @@ impl World {
                 locked_until: 0,
                 waiting_fence_commands: Vec::new(),
                 disk_delay: 0,
+                is_disk_full: false,
+                unwritable: Vec::new(),
+                document_delay: 0,
                 paused: false,
                 due: None,
                 waiting: Vec::new(),
@@ -427,6 +436,7 @@ impl World {
         host.first_term = terms::first(host.stored_term, (last_generation, host.generation), wall);
         host.incarnation += 1;
         host.is_off = false;
+        host.unwritable.clear();
         host.clients = ClientWatcher::default();
         if let Some(cloud) = &mut self.cloud {
             cloud.forget(at);
@@ -1159,8 +1169,12 @@ impl World {
     }
 
     fn gossip(&mut self) {
+        let full: Vec<NodeId> = self.hosts.iter().filter(|host| host.is_disk_full).map(Host::id).collect();
         for at in 0..self.hosts.len() {
             self.gossip_from(at);
+            if std::mem::replace(&mut self.hosts[at].unwritable, full.clone()) != full {
+                self.feed(at, Input::Unwritable(full.clone()));
+            }
         }
         self.compare_documents();
         self.at(self.now + GOSSIP_INTERVAL, Event::Gossip);

@@ -23,7 +23,8 @@ Exit codes:
     List,
     /// Make a member a voter.
     #[command(after_help = "\
-Another member can stand in while it is away. `voter auto` ends this choice.
+It may already vote. A deputy can stand in while it is away, but no new witness
+takes its vote. `voter auto` ends this choice.
 
 Example: haclusterd voter add lb4
 
@@ -214,9 +215,10 @@ fn list(socket: &Path) -> u8 {
 }
 
 fn describe(cluster: &Cluster) -> String {
-    let name = |voter: &String| match cluster.witnesses.contains(voter) {
-        true => format!("{voter} (witness)"),
-        false => voter.clone(),
+    let name = |voter: &String| match (cluster.deputies.get(voter), cluster.witnesses.contains(voter)) {
+        (Some(usual), _) => format!("{voter} (deputy for {usual})"),
+        (None, true) => format!("{voter} (witness)"),
+        (None, false) => voter.clone(),
     };
     let voters: Vec<String> = cluster.voters.iter().map(name).collect();
     let chooser = if cluster.voters_chosen { "an operator" } else { "the cluster" };

@@ -103,7 +103,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     for note in snapshot.iter().flat_map(|snapshot| &snapshot.cluster.differences).chain(&firewall) {
         print::text(&format!("note: {}\n", table::printable(note)));
     }
-    if let Some(suggestion) = snapshot.as_ref().ok().and_then(daemon::suggestion) {
+    for suggestion in snapshot.iter().flat_map(daemon::suggestions) {
         print::text(&format!("suggestion: {suggestion}\n"));
     }
     for line in advice {

@@ -9,6 +9,7 @@ use crate::cli::{FAILED, NodeArgs, Paths};
 use crate::config::edit::{self, Shared};
 use crate::config::file::{replace_config, write_config};
 use crate::config::{self, Config, NewNode, Node, Vip};
+use crate::engine::membership;
 use crate::io::cloud;
 use crate::io::cluster::join::{Joined, NodeRequest, join};
 use crate::io::sys::local;
@@ -240,12 +241,27 @@ fn finish(
         print::error("warning: --vip was ignored, because the VIPs come from the cluster");
     }
     print::text(&format!(
-        "{} joined cluster {}\n{}",
+        "{} joined cluster {}\n{}{}",
         joined.document.name_of(joined.identity.node),
         joined.document.cluster.to_string().chars().take(8).collect::<String>(),
-        new_node::describe(&config.node, paths)
+        new_node::describe(&config.node, paths),
+        describe_voters(joined, config.cluster.voters_max)
     ));
     Ok(())
+}
+
+/// The present voters, and what the new node changes about them.
+fn describe_voters(joined: &Joined, voters_max: usize) -> String {
+    let document = &joined.document;
+    let mut names: Vec<String> = document.voters.voters.iter().map(|node| document.name_of(*node)).collect();
+    names.sort_unstable();
+
+    let change = match membership::displaced_voter(document, joined.identity.node, voters_max) {
+        Some(voter) => format!("this witness takes the vote of {} once it runs", document.name_of(voter)),
+        None if names.len() < voters_max => format!("the cluster adds running nodes up to {voters_max}"),
+        None => "this node gets no vote".into(),
+    };
+    format!("voters: {}; {change}\n", names.join(", "))
 }
 
 #[cfg(test)]

@@ -105,6 +105,9 @@ keys! {
         /// If the third voter stays away, go on as [two voters](configuration.md#two-voters).
         /// Values: `true`, `false`.
         PAIR_FALLBACK("pair_fallback", Cluster): bool = boolean, default("false"), since(Level::PAIR_FALLBACK);
+        /// A stopping voter [yields its vote](operations.md#shutting-all-hosts-down), so that the last host serves.
+        /// Values: `true`, `false`.
+        YIELD_VOTES("yield_votes", Cluster): bool = boolean, default("true"), since(Level::YIELD_VOTES);
         /// Keep or release the VIPs when no node is healthy.
         /// Values: `hold`, `release`.
         ALL_FAILED("all_failed", Cluster, Caseless, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");

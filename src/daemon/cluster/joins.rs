@@ -25,7 +25,7 @@ pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) ->
     let (left, dir) = (directory.clone(), node.state_dir.clone());
     let admit = move |member: Member, token: TokenId, level: Level| {
         let (document, left, levels, dir) = (document.clone(), left.left(), document.clone(), dir.clone());
-        let text = format!("{} joined", member.name);
+        let text = membership::describe_join(&member);
         let admit = move |document: &Document| {
             let need = levels.required_level(document);
             if level < need.level {

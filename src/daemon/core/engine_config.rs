@@ -53,6 +53,8 @@ pub(in crate::daemon) fn engine_config(
         voters_max: config.cluster.voters_max,
         strict_pair: config.cluster.strict_pair,
         pair_fallback: config.cluster.pair_fallback,
+        never_yields: !config.cluster.yield_votes,
+        veto_after: engine::Config::VETO_AFTER,
         gateway: config.cluster.gateway.is_some(),
         standby: false,
         moves: Vec::new(),

@@ -1,13 +1,15 @@
 //! What each node reports about its own file, its problems and its alerts, so that `status` shows it on all nodes.
 //!
 //! A report is one QUIC stream: the byte `N`, and JSON that is compressed with zstd. A node sends it to all members when it
-//! changes, to each one that connects, and from time to time. No decision about a VIP depends on it.
+//! changes, to each one that connects, and from time to time. No grant depends on it.
 
 use super::problems;
 use super::problems::{InheritedAges, ProblemAges};
 use crate::config::show::Sources;
 use crate::daemon::cluster::packed;
+use crate::daemon::core::queues::ToCore;
 use crate::daemon::handles::Handles;
+use crate::engine::Input;
 use crate::engine::alerts::Told;
 use crate::io::locked;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
@@ -140,6 +142,8 @@ pub(in crate::daemon) struct Reports {
     /// The ages of this node's own problems, and of those in the summary.
     ages: Mutex<[ProblemAges; 2]>,
     inherited: Mutex<InheritedAges>,
+    /// The last [`Input::Unwritable`].
+    unwritable: Mutex<Vec<NodeId>>,
     started: Instant,
 }
 
@@ -151,6 +155,7 @@ impl Reports {
             found: Mutex::default(),
             ages: Mutex::default(),
             inherited: Mutex::default(),
+            unwritable: Mutex::default(),
             started: Instant::now(),
         }
     }
@@ -199,6 +204,7 @@ impl Reports {
         own_ages.fill(&mut own);
         own.retain(Problem::is_visible);
         let all = self.share_problems(own, snapshot);
+        self.tell_unwritable();
         snapshot.warnings = all.iter().filter(|it| it.fix.is_none()).map(|it| it.text.clone()).collect();
         let mut health = snapshot.summary_with(all);
         other_ages.fill(&mut health.problems);
@@ -267,6 +273,19 @@ impl Reports {
         let mut reports = locked(&self.by_node);
         reports.retain(|node, _| *node == me || document.member(*node).is_some());
         reports.insert(from, report);
+        drop(reports);
+        self.tell_unwritable();
+    }
+
+    /// Tells the engine which nodes cannot store their state, if that has changed.
+    fn tell_unwritable(&self) {
+        let reports = locked(&self.by_node);
+        let failing =
+            reports.iter().filter(|(_, report)| report.warnings.iter().any(Problem::is_unwritable_state));
+        let nodes: Vec<NodeId> = failing.map(|(node, _)| *node).collect();
+        if std::mem::replace(&mut *locked(&self.unwritable), nodes.clone()) != nodes {
+            self.node.core.send(ToCore::Input(Input::Unwritable(nodes)));
+        }
     }
 
     /// Reports this node's own problems, and adds the differences between the nodes. Returns the problems of all alive

@@ -112,7 +112,10 @@ impl<'a> RequestJudge<'a> {
                 (VoterChange::Automatic, "the cluster chooses its voters automatically again".into())
             }
             VoterRequest::Recover { keep } => {
-                let nodes = keep.iter().map(node).collect::<Result<Vec<_>, _>>()?;
+                let mut nodes = keep.iter().map(node).collect::<Result<Vec<_>, _>>()?;
+                // Deputies come last.
+                let usual = Yielding::new(self.view).roster().map(|it| it.usual(set)).unwrap_or_default();
+                nodes.sort_by_key(|node| !usual.contains(node));
                 self.may_recover(set, &nodes)?;
                 (VoterChange::Recover(nodes), format!("the only voters are {}", keep.join(", ")))
             }
@@ -174,8 +177,9 @@ impl<'a> RequestJudge<'a> {
 
     fn may_add(&self, set: &VoterSet, node: NodeId, witness: bool, name: &str) -> Result<(), String> {
         let View { election, now, .. } = *self.view;
-        // After `voter remove`, the cluster may just have given the free vote to this node.
-        let names_it = set.chosen && !Mark::Named.is_on(node, set);
+        // Beside a release of 0.1, a choice would concern all voters.
+        let names_it =
+            Yielding::new(self.view).roster().is_some() || (set.chosen && !Mark::Named.is_on(node, set));
         if set.contains(node) && election.voters.is_witness(node) == witness && !names_it {
             return Err(format!("{name} is already a voter"));
         }

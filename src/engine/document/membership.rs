@@ -1,6 +1,7 @@
 //! Changes of the cluster document: members, join tokens, voters and cluster settings. Each function makes the next version from the
 //! present one. `Ok(None)`: the document already has the change.
 
+use crate::election::succession::{self, Roster};
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::SettingsVersion;
 use haclusterd_proto::document::{Document, MAX_MEMBERS, MAX_TOKENS, Member};
@@ -58,6 +59,42 @@ pub fn admit(
     }
     next.members.push(new.clone());
     Ok(Some(next))
+}
+
+/// Describes a join in the document's changes. The words for a witness are part of the format.
+#[must_use]
+pub fn describe_join(member: &Member) -> String {
+    match member.role {
+        Role::Witness => format!("{} joined as a witness", member.name),
+        Role::Member => format!("{} joined", member.name),
+    }
+}
+
+/// The witnesses whose join is among the latest changes. Releases before 0.3.0 describe it in other words, so an upgrade
+/// finds none.
+#[must_use]
+pub fn new_witnesses(document: &Document) -> Vec<NodeId> {
+    let witnesses = document.members.iter().filter(|member| member.role == Role::Witness);
+    let is_new =
+        |witness: &&Member| document.changes.iter().any(|change| change.text == describe_join(witness));
+    witnesses.filter(is_new).map(Member::node).collect()
+}
+
+/// The voter whose vote this new member will take (F4). `None`: it takes none.
+#[must_use]
+pub fn displaced_voter(document: &Document, new: NodeId, voters_max: usize) -> Option<NodeId> {
+    let members = document.members.iter().map(|member| {
+        let is_witness = member.role == Role::Witness || document.voters.witnesses.contains(&member.node());
+        succession::Member::steady(member.node(), is_witness)
+    });
+    let joined = document.members.iter().map(Member::node).collect();
+    let roster = Roster { members: members.collect(), joined, voters_max, ..Roster::default() };
+
+    // The cluster may already have reserved the vote.
+    let deputy = roster.deputies(&document.voters).into_iter().find(|deputy| deputy.stands_for == new);
+    let displaced =
+        deputy.map(|deputy| deputy.node).or_else(|| roster.displaced_by_witness(&document.voters));
+    displaced.filter(|_| new_witnesses(document).contains(&new))
 }
 
 /// Checks that a node with this name and role may join with this token now.

@@ -27,27 +27,37 @@ struct Entry {
 }
 
 impl Attendance {
-    /// `members`: each with whether it is present, and whether it votes. `has_majority`: this node is in contact with one.
+    /// `members`: each with its presence, and whether it votes. `has_majority`: this node is in contact with one.
     /// Otherwise, it may be the absent one itself.
     pub fn update(
         &mut self,
-        members: impl Iterator<Item = (NodeId, bool, bool)>,
+        members: impl Iterator<Item = (NodeId, Presence, bool)>,
         has_majority: bool,
         now: Instant,
     ) {
         let before = std::mem::take(&mut self.0);
-        for (node, is_present, votes) in members {
+        for (node, presence, votes) in members {
+            let is_present = presence > Presence::Absent;
             let mut entry = Entry { is_present, since: now, votes, losses: 0 };
             if let Some(old) = before.get(&node) {
                 if old.is_present == is_present && (is_present || has_majority) {
                     entry.since = old.since;
                 }
                 let is_forgiven = is_present && now.since(entry.since) >= MAX_PROBATION;
-                entry.losses =
-                    if is_forgiven { 0 } else { old.losses.saturating_add(u32::from(old.votes && !votes)) };
+                // A deputy that gives the vote back has not failed.
+                let has_lost = old.votes && !votes && presence <= Presence::Stopping;
+                entry.losses = if is_forgiven { 0 } else { old.losses.saturating_add(u32::from(has_lost)) };
             }
             self.0.insert(node, entry);
         }
+    }
+
+    /// For how long the member has been present without a break.
+    pub fn present_for(&self, node: NodeId, now: Instant) -> Duration {
+        self.0
+            .get(&node)
+            .filter(|entry| entry.is_present)
+            .map_or(Duration::ZERO, |entry| now.since(entry.since))
     }
 
     /// Refines what the member's last adverts show by its past.

@@ -18,7 +18,7 @@ pub(crate) enum Mark {
     Excluded = 2,
     /// An operator has made it a witness, but it has no vote now. `VoterSet::witnesses` may only list voters.
     Witness = 3,
-    /// It has lost its vote while it was away, and gets it back.
+    /// It is a usual voter that has no vote, or whose deputy still has one.
     Owed = 4,
     /// It is one of two voters that only do without a majority because of `pair_fallback`.
     FellBack = 5,
@@ -44,6 +44,11 @@ impl Mark {
         if is_on {
             add_removed(set, self.entry(node));
         }
+    }
+
+    /// Greater for a mark that was put later. `None`: the node does not have it.
+    pub fn position(self, node: NodeId, set: &VoterSet) -> Option<usize> {
+        set.removed.iter().position(|entry| *entry == self.entry(node))
     }
 
     fn entry(self, node: NodeId) -> NodeId {

@@ -23,7 +23,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use succession::{Presence, Roster};
+use succession::Roster;
 use terms::Ceiling;
 use voter::Voter;
 use voters::{VoterCandidate, Voters};
@@ -45,6 +45,15 @@ pub(crate) struct Election {
     pub peers: Peers,
     /// The names of all nodes in the cluster document.
     pub names: BTreeMap<NodeId, String>,
+    /// These nodes in the order in which they joined.
+    #[serde(skip)] // no node joins in the model
+    pub joined: Vec<NodeId>,
+    /// See [`Input::NewWitnesses`](crate::Input::NewWitnesses).
+    #[serde(skip)]
+    pub new_witnesses: Vec<NodeId>,
+    /// See [`Input::Unwritable`](crate::Input::Unwritable).
+    #[serde(skip)] // the model's disks are only slow
+    pub unwritable: Vec<NodeId>,
     /// The voter set that this node acts by, and changes to it.
     pub voters: Voters,
     #[serde(skip)] // no host of the model is absent for long
@@ -77,6 +86,9 @@ impl Election {
             timers: config.timers,
             peers: Peers::default(),
             names: BTreeMap::new(),
+            joined: Vec::new(),
+            new_witnesses: Vec::new(),
+            unwritable: Vec::new(),
             voters: Voters::new(me, voters, now),
             attendance: Default::default(),
             abstaining: Vec::new(),
@@ -197,9 +209,10 @@ impl Election {
 
     /// Notes which members are present and vote now.
     pub fn take_attendance(&mut self, roster: &Roster, now: Instant) {
-        let members = roster.members.iter().map(|member| {
-            (member.node, member.presence > Presence::Absent, self.voters.is_voter(member.node))
-        });
+        let members = roster
+            .members
+            .iter()
+            .map(|member| (member.node, member.presence, self.voters.is_voter(member.node)));
         self.attendance.update(members, self.lease.in_contact(now), now);
     }
 

@@ -2,6 +2,8 @@
 //!
 //! Each step adds or removes one voter, and the present voters decide it. docs/development/protocol.md has the rules F1 to F6.
 
+mod deputies;
+
 use super::marks::{self, Mark};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{MAX_VOTERS, Step, VoterSet};
@@ -19,6 +21,8 @@ pub(crate) enum Presence {
     Stopping,
     /// It runs, but cannot get a vote: it acts by another voter set, only other nodes reach it, or two hosts have its key.
     Unfit,
+    /// It is one voter set ahead or behind, as for a moment after each step.
+    Changing,
     /// Its grants would not count yet (V0, H7).
     Starting,
     /// It could vote, but has lost its vote too often lately.
@@ -31,18 +35,40 @@ pub(crate) struct Member {
     pub node: NodeId,
     pub presence: Presence,
     pub is_witness: bool,
+    /// It has run for long enough to become the second of two voters that need each other.
+    pub is_proven: bool,
+    /// It can store the cluster document. Otherwise, it grants VIPs, but helps with no change of the voters.
+    pub stores: bool,
+}
+
+impl Member {
+    /// A member without any problem.
+    pub fn steady(node: NodeId, is_witness: bool) -> Member {
+        Member { node, presence: Presence::Steady, is_witness, is_proven: true, stores: true }
+    }
+
+    /// Whether it would take part in a decision now.
+    fn decides(&self) -> bool {
+        self.presence >= Presence::Stopping && self.stores
+    }
 }
 
 /// All that the policy reads besides the voter set.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Roster {
     /// All members, including this node, ordered by ID.
     pub members: Vec<Member>,
+    /// The members in the order in which they joined.
+    pub joined: Vec<NodeId>,
+    /// The witnesses that have joined lately.
+    pub new_witnesses: Vec<NodeId>,
     pub voters_max: usize,
     /// `on_minority = "release"`.
     pub is_always_strict: bool,
     /// `pair_fallback = true`.
     pub falls_back: bool,
+    /// `yield_votes = false`.
+    pub never_yields: bool,
 }
 
 /// What must happen before the stopping voters may end.
@@ -60,7 +86,8 @@ impl Roster {
         if self.voters(set).any(|voter| voter.presence == Presence::Stopping) {
             return None;
         }
-        self.grow(set)
+        self.seat_witness(set)
+            .or_else(|| self.grow(set))
             .or_else(|| self.drop_departed(set))
             .or_else(|| self.give_back(set))
             .or_else(|| self.change_promise(set))
@@ -73,15 +100,35 @@ impl Roster {
         if staying >= self.target(set) || set.voters.len() >= MAX_VOTERS {
             return None;
         }
-        let spare = self.best_spare(set)?;
+
+        Roster::by_fitness(self.spares(set), set)
+            .into_iter()
+            .find_map(|spare| self.grow_by(set, spare, staying))
+    }
+
+    /// `None`: this member must not get the vote yet. `staying`: the number of voters that have not left.
+    fn grow_by(&self, set: &VoterSet, spare: &Member, staying: usize) -> Option<VoterSet> {
         let mut next = self.with_vote(set, spare.node, true);
-        Mark::Owed.put(spare.node, false, &mut next);
         // With an earlier release, an operator may have chosen a single voter to rule out two owners.
         if next.is_guarded_pair() && is_old_choice(set) {
             return None;
         }
-        let is_needed = next.voters.len() == 2 && next.strict
-            || set.voters.len() > 2 && !self.has_running(set, next.quorum());
+        if !spare.stores && !next.is_guarded_pair() && !self.can_decide(&next) {
+            return None;
+        }
+
+        // F6: the other voter cannot confirm a Prepare.
+        let is_alone = self.has_fallen_back(set) && staying == 2 && !self.has_running(set, 2);
+        if is_alone {
+            next.step = Step::Commit;
+        }
+
+        // A witness that is alone has no service to lose.
+        let may_serve =
+            self.voters(set).any(|voter| voter.presence > Presence::Stopping && !voter.is_witness);
+        let gets_veto = (next.voters.len() == 2 && next.strict) || (is_alone && may_serve);
+        let is_needed =
+            gets_veto || is_alone || set.voters.len() > 2 && !self.has_running(set, next.quorum());
         // Without a third member, a second voter only adds a host that must not fail.
         let is_only_a_risk = staying == 1 && self.spares(set).count() == 1 && !self.falls_back;
         // A voter that has left grants nothing, and only takes part in decisions for a short time.
@@ -91,17 +138,28 @@ impl Roster {
             (true, false) => Presence::Flapping,
             (true, true) => Presence::Steady,
         };
-        (spare.presence >= least).then_some(next)
+        // A new cluster has yielded nothing, and somebody is just setting it up.
+        let is_too_new = gets_veto && can_wait && (set.strict || is_alone) && !spare.is_proven;
+        (spare.presence >= least && !is_too_new).then_some(next)
+    }
+
+    /// F6: whether two voters do without a majority until a third host returns.
+    pub fn has_fallen_back(&self, set: &VoterSet) -> bool {
+        self.falls_back && set.is_guarded_pair() && self.is_pair_passing(set)
     }
 
     /// Removes a voter that has left (S7), or one that is gone and is replaced next (F1) or not waited for (F6).
     fn drop_departed(&self, set: &VoterSet) -> Option<VoterSet> {
         let worst = self.voters(set).min_by_key(|voter| voter.presence)?;
-        let is_replaced =
-            self.target(set) > 2 && self.spares(set).any(|spare| spare.presence == Presence::Steady);
+        let is_replaced = self.target(set) >= set.voters.len()
+            && self.spares(set).any(|spare| spare.presence == Presence::Steady);
+        let is_given_up = self.falls_back
+            && self
+                .others(set)
+                .all(|other| other.presence == Presence::Gone || other.presence >= Presence::Starting);
         let goes = match worst.presence {
             Presence::Left => self.voters(set).any(|voter| voter.presence != Presence::Left),
-            Presence::Gone => set.voters.len() > 2 && (is_replaced || self.falls_back),
+            Presence::Gone => set.voters.len() > 2 && (is_replaced || is_given_up),
             _ => false,
         };
         let next = goes.then(|| self.without_absent(set, worst))?;
@@ -114,34 +172,10 @@ impl Roster {
         Some(absent.map_or(next, |absent| self.without_absent(set, absent)))
     }
 
-    /// F4: a witness or a named voter that has returned gets a vote, and then its deputy loses one.
-    fn give_back(&self, set: &VoterSet) -> Option<VoterSet> {
-        if !self.has_running(set, set.voters.len()) || set.voters.len() < 3 {
-            return None;
-        }
-        let newest_first = set.voters.iter().rev().filter_map(|node| self.member(*node));
-        let deputy = newest_first.min_by_key(|voter| claim(voter, set))?;
-        let is_owed =
-            |member: &Member| Mark::Owed.is_on(member.node, set) && claim(member, set) > claim(deputy, set);
-        if set.voters.len() > self.target(set)
-            && let Some(returned) = self.voters(set).find(|voter| is_owed(voter))
-        {
-            let mut next = self.with_vote(set, deputy.node, false);
-            Mark::Owed.put(returned.node, false, &mut next);
-            return Some(next);
-        }
-        let returned = self.spares(set).find(|spare| spare.presence == Presence::Steady && is_owed(spare))?;
-        Some(match set.voters.len() {
-            MAX_VOTERS => self.with_vote(set, deputy.node, false),
-            _ => self.with_vote(set, returned.node, true),
-        })
-    }
-
     /// Lets two voters begin or cease to need each other.
     fn change_promise(&self, set: &VoterSet) -> Option<VoterSet> {
         let [first, _] = set.voters[..] else { return None };
-        let is_third_gone =
-            self.eligible(set).all(|it| set.contains(it.node) || it.presence == Presence::Gone);
+        let is_third_gone = self.others(set).all(|other| other.presence == Presence::Gone);
         let is_passing = self.is_pair_passing(set);
         let strict = self.is_always_strict
             || is_passing
@@ -156,33 +190,38 @@ impl Roster {
 
     /// F3: gives a strict pair a third voter that is away. A majority is still two, but then any two will do.
     fn with_absent_third(&self, set: &VoterSet) -> Option<VoterSet> {
-        if set.voters.len() != 2 || !set.strict || self.target(set) < 3 || self.falls_back {
+        if set.voters.len() != 2 || !set.strict || self.target(set) < 3 {
             return None;
         }
-        let others = self.eligible(set).filter(|member| !set.contains(member.node));
-        let third = others.max_by_key(|member| (member.presence, claim(member, set)))?;
-        let mut next = self.with_vote(set, third.node, true);
-        Mark::Owed.put(third.node, false, &mut next);
-        (third.presence <= Presence::Stopping).then_some(next)
+        let third = self.others(set).max_by_key(|member| {
+            (member.presence > Presence::Stopping, claim(member, set), member.presence)
+        })?;
+        (third.presence <= Presence::Stopping).then(|| self.with_vote(set, third.node, true))
     }
 
     /// F2: the way to voters that have a majority without the stopping ones. `None`: none is needed, or there is none.
     pub fn yield_plan(&self, set: &VoterSet) -> Option<Yield> {
-        let alive = self.voters(set).filter(|voter| voter.presence >= Presence::Stopping).count();
-        let mut heirs =
-            self.voters(set).filter(|voter| voter.presence > Presence::Stopping).chain(self.spares(set));
-        // A witness alone serves nothing, and as the only voter, it would have to be there at the next start.
-        let helps = heirs.any(|heir| !heir.is_witness || set.voters.len() < 3);
-        if set.is_guarded_pair() || alive < set.quorum() {
+        // F6: one of the pair serves and decides alone.
+        let is_last_of_pair = self.has_fallen_back(set) && !self.has_running(set, 1);
+        if !is_last_of_pair && (set.is_guarded_pair() || !self.can_decide(set)) {
             return None;
         }
+
+        let staying = self.voters(set).filter(|voter| voter.presence > Presence::Stopping && voter.stores);
+        // A witness alone serves nothing, and as the only voter, it would have to be there at the next start.
+        let helps = !self.never_yields
+            && staying
+                .chain(self.heirs(set))
+                .any(|heir| !heir.is_witness || (set.voters.len() < 3 && !is_last_of_pair));
         if !helps {
             // The heir may have begun to stop after the first step.
             return Some(Yield { steps: 1, next: Some(self.with_absent_third(set)?) });
         }
         let mut way = std::iter::successors(self.yield_step(set), |set| self.yield_step(set));
         let next = way.next()?;
-        let is_ready = self.voters(&next).all(|voter| voter.presence != Presence::Starting);
+        let is_ready = self
+            .voters(&next)
+            .all(|voter| !matches!(voter.presence, Presence::Starting | Presence::Changing));
         Some(Yield { steps: way.fold(1, |steps, _| steps + 1), next: is_ready.then_some(next) })
     }
 
@@ -191,9 +230,12 @@ impl Roster {
             return None;
         }
         // Of several stopping voters, the one with the lowest ID proposes the steps, so it goes last.
-        let worst = self.voters(set).min_by_key(|voter| (voter.presence, Reverse(voter.node)))?;
+        let worst =
+            self.voters(set).min_by_key(|voter| (voter.decides(), voter.presence, Reverse(voter.node)))?;
+        let heir = Roster::by_fitness(self.heirs(set), set).first().map(|heir| heir.node);
         let next = match set.voters.len() {
-            1 => self.with_vote(set, self.best_spare(set)?.node, true),
+            1 => self.with_vote(set, heir?, true),
+            2 if !set.strict => VoterSet { step: Step::Commit, ..self.with_vote(set, heir?, true) },
             _ => self.without_absent(set, worst),
         };
         Some(VoterSet { strict: true, ..next })
@@ -217,11 +259,7 @@ impl Roster {
             Mark::LASTING.iter().for_each(|mark| mark.put(node, false, &mut marked));
         }
         match named {
-            // The number of voters only stays above `voters_max` if all are named.
-            Some(node) if next.contains(node) && next.voters.len() > self.target(set) => {
-                next.voters.iter().for_each(|voter| Mark::Named.put(*voter, true, &mut marked));
-            }
-            Some(node) if next.contains(node) => Mark::Named.put(node, true, &mut marked),
+            Some(node) if next.contains(node) => self.name(set, node, &mut marked),
             Some(node) => Mark::Excluded.put(node, true, &mut marked),
             None if !next.chosen => marked.removed.retain(|entry| !marks::is_choice(*entry)),
             None => {}
@@ -232,10 +270,10 @@ impl Roster {
         self.completed(set, marked)
     }
 
-    /// `set` without a voter that is away or about to be. A witness or a named voter is owed its vote.
+    /// `set` without a voter that is away or about to be. A usual voter is owed its vote.
     fn without_absent(&self, set: &VoterSet, voter: &Member) -> VoterSet {
         let mut next = self.with_vote(set, voter.node, false);
-        Mark::Owed.put(voter.node, claim(voter, set) > Claim::None, &mut next);
+        Mark::Owed.put(voter.node, self.usual(set).contains(&voter.node), &mut next);
         if voter.presence == Presence::Left {
             Mark::LASTING.iter().for_each(|mark| mark.put(voter.node, false, &mut next));
         }
@@ -250,7 +288,9 @@ impl Roster {
         let mut next = plain(set);
         next.voters.retain(|voter| *voter != node);
         next.witnesses.retain(|voter| *voter != node);
-        next.voters.extend(votes.then_some(node));
+        if votes {
+            next.voters.insert(self.place_for(node, set), node);
+        }
         next.witnesses.extend((votes && is_witness).then_some(node));
         Mark::Witness.put(node, is_witness && !votes, &mut next);
         self.completed(set, next)
@@ -262,6 +302,11 @@ impl Roster {
         let is_reduced = next.voters.len() < 3 && next.step != Step::Recover;
         let had_majority = set.strict || set.voters.len() > 2 || set.voters.len() == 1 && is_old_choice(set);
         next.strict = self.is_always_strict || is_reduced && had_majority && self.is_pair_passing(&next);
+        if next.voters.len() <= self.target(&next) {
+            for voter in next.voters.clone() {
+                Mark::Owed.put(voter, false, &mut next);
+            }
+        }
         if next.voters != set.voters {
             set.voters.iter().for_each(|voter| Mark::FellBack.put(*voter, false, &mut next));
         }
@@ -284,6 +329,11 @@ impl Roster {
         self.voters(set).filter(|voter| voter.presence > Presence::Stopping).count() >= needed
     }
 
+    /// Whether these voters could decide the next voter set.
+    fn can_decide(&self, set: &VoterSet) -> bool {
+        self.voters(set).filter(|voter| voter.decides()).count() >= set.quorum()
+    }
+
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.node == node)
     }
@@ -301,14 +351,26 @@ impl Roster {
         })
     }
 
-    /// The members that could get a vote now.
-    fn spares(&self, set: &VoterSet) -> impl Iterator<Item = &Member> {
-        self.eligible(set)
-            .filter(|member| member.presence >= Presence::Starting && !set.contains(member.node))
+    /// Those of them that have no vote.
+    fn others(&self, set: &VoterSet) -> impl Iterator<Item = &Member> {
+        self.eligible(set).filter(|member| !set.contains(member.node))
     }
 
-    fn best_spare(&self, set: &VoterSet) -> Option<&Member> {
-        self.spares(set).min_by_key(|spare| (Reverse(spare.presence), Reverse(claim(spare, set))))
+    /// The members that could get a vote now.
+    fn spares(&self, set: &VoterSet) -> impl Iterator<Item = &Member> {
+        self.others(set).filter(|member| member.presence >= Presence::Starting)
+    }
+
+    /// The members that could get the vote of a stopping voter, now or in a moment.
+    fn heirs(&self, set: &VoterSet) -> impl Iterator<Item = &Member> {
+        self.others(set).filter(|member| member.presence >= Presence::Changing && member.stores)
+    }
+
+    /// These members, the best voter first.
+    fn by_fitness<'a>(members: impl Iterator<Item = &'a Member>, set: &VoterSet) -> Vec<&'a Member> {
+        let mut members: Vec<&Member> = members.collect();
+        members.sort_by_key(|member| Reverse((member.stores, member.presence, claim(member, set))));
+        members
     }
 }
 
@@ -317,15 +379,14 @@ impl Roster {
 enum Claim {
     None,
     Witness,
-    Named,
+    Usual,
 }
 
 fn claim(member: &Member, set: &VoterSet) -> Claim {
-    match (Mark::Named.is_on(member.node, set), member.is_witness) {
-        (true, _) => Claim::Named,
-        (false, true) => Claim::Witness,
-        (false, false) => Claim::None,
+    if Mark::Owed.is_on(member.node, set) || Mark::Named.is_on(member.node, set) {
+        return Claim::Usual;
     }
+    if member.is_witness { Claim::Witness } else { Claim::None }
 }
 
 /// Whether an operator has chosen the voters with a release that had no marks.

@@ -56,7 +56,7 @@ impl VoterChange {
     fn is_made_in(&self, set: &VoterSet) -> bool {
         match self {
             VoterChange::Add { node, witness } => {
-                set.contains(*node) && set.witnesses.contains(node) == *witness
+                set.chosen && set.contains(*node) && set.witnesses.contains(node) == *witness
             }
             VoterChange::Remove(node) => !set.contains(*node),
             VoterChange::Expel(node) => set.removed.contains(node),
@@ -408,6 +408,11 @@ impl Voters {
         if self.settled_since.is_none() && self.set().is_some_and(|set| self.majority_has(set, others)) {
             self.settled_since = Some(now);
         }
+    }
+
+    /// F6: two voters without a majority grant nothing, so the next version need not wait for the other one.
+    pub(crate) fn settle_alone(&mut self) {
+        self.settled_since.get_or_insert(self.adopted_at);
     }
 
     /// Whether a majority was seen to act by the present version.

@@ -136,6 +136,12 @@ pub struct Config {
     /// If the third voter stays away, the other two go on without a majority (F6).
     #[serde(default)]
     pub pair_fallback: bool,
+    /// `yield_votes = false`: a stopping voter keeps its vote (F2).
+    #[serde(default)]
+    pub never_yields: bool,
+    /// For how long a member must have run before the only voter depends on it (F3).
+    #[serde(default)]
+    pub veto_after: Duration,
     /// A gateway is configured: in two-node mode, this node takes over only while the gateway answers.
     pub gateway: bool,
     /// An operator put this node in standby before the daemon started.
@@ -268,8 +274,12 @@ pub enum Input {
         /// The source address of its adverts. `None`: its interface has no address, so it cannot send any.
         address: Option<IpAddr>,
     },
-    /// The names of all nodes in the cluster document.
+    /// The names of all nodes in the cluster document, in the order in which they joined.
     Names(Vec<(NodeId, String)>),
+    /// The witnesses that have joined lately, and so get a vote (F4).
+    NewWitnesses(Vec<NodeId>),
+    /// The nodes that report that they cannot store the cluster document (F2, F3).
+    Unwritable(Vec<NodeId>),
     /// The voter set of a new version of the cluster document, which the daemon has verified. Also the result of
     /// [`Action::ProposeVoters`].
     Voters(VoterSet),
@@ -534,6 +544,9 @@ pub struct Event {
 }
 
 impl Config {
+    /// The daemon's [`Config::veto_after`]. A host that has just booted is the most likely one to fail.
+    pub const VETO_AFTER: Duration = Duration::from_secs(10);
+
     /// The defaults of the configuration file, without any VIP, virtual router or check.
     #[must_use]
     pub fn new(cluster: ClusterId, record: MemberRecord, timers: Timers) -> Config {
@@ -546,6 +559,8 @@ impl Config {
             voters_max: 3,
             strict_pair: false,
             pair_fallback: false,
+            never_yields: false,
+            veto_after: Config::VETO_AFTER,
             gateway: false,
             standby: false,
             moves: Vec::new(),

@@ -2,6 +2,7 @@
 
 mod members;
 mod results;
+mod votes;
 mod warnings;
 
 use crate::Engine;
@@ -130,6 +131,7 @@ impl Engine {
             .filter(|check| check.health == Health::Failed && !roles.contains(&check.name))
             .map(|check| &check.name)
             .collect();
+        let votes = votes::Votes::of(&self.view(now));
         Cluster {
             id: self.node.config.cluster.to_string(),
             mode: self.election.voters.mode(),
@@ -140,6 +142,7 @@ impl Engine {
                 _ => voters.iter().filter(|node| self.election.is_alive(**node, now)).count(),
             },
             voters: names,
+            deputies: votes.deputies,
             voters_version: self.election.voters.stamp().version,
             settings_version: self.node.config.record.settings,
             witnesses: set
@@ -161,7 +164,12 @@ impl Engine {
             members_alive: members.iter().filter(|m| m.state == MemberState::Alive).count(),
             roles: roles.into_iter().cloned().collect(),
             // The daemon fills this in.
-            differences: self.vips.iter().flat_map(|vip| vip.notes(&self.view(now))).collect(),
+            differences: self
+                .vips
+                .iter()
+                .flat_map(|vip| vip.notes(&self.view(now)))
+                .chain(votes.notes)
+                .collect(),
             shared_failures: failed
                 .into_iter()
                 .filter(|name| self.view(now).shared_failure(name, SHARED_FOR).is_some())

@@ -89,6 +89,11 @@ impl<'a> Warnings<'a> {
     /// The warning that a third node cannot become a voter, because one of the two present voters is down and cannot confirm the change (S3).
     fn waits_for_removal(&self) -> Option<Problem> {
         let View { election, now, .. } = *self.view;
+        // F6 does without the confirmation.
+        if self.view.node.config.pair_fallback {
+            return None;
+        }
+
         let other = election.voters.other().filter(|other| !election.is_alive(*other, now))?;
         let (third, _) = election.active_peers(now).find(|(node, _)| *node != other)?;
         let (other, third) = (election.name_of(other), election.name_of(third));

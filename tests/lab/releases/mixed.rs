@@ -6,7 +6,7 @@ use crate::lab::{JOINS_LATER, Lab};
 use crate::node::{OLD_NFTABLES, own_program};
 use crate::orders::ends;
 use crate::two_networks::{HEARTBEAT, lose, until_second_addresses_are_stored, use_heartbeat_network};
-use crate::{in_parallel, timed, timing, with_default_timers};
+use crate::{in_parallel, in_virtual_time, timed, timing, with_default_timers};
 use std::path::Path;
 use std::time::Duration;
 
@@ -231,6 +231,66 @@ fn vip_stays_at_rest_where_1d7c95e_has_another_order() {
             lab.node(2).program = own_program();
             lab.node(2).restart();
             lab.until_owned_by(2);
+        });
+    }
+}
+
+#[test]
+fn deputy_outlasts_an_upgrade_from_1d7c95e_and_a_rollback() {
+    if is_built(OF_1D7C95E) {
+        in_virtual_time(|| {
+            let mut lab = Lab::form(&["member", "member", "member", JOINS_LATER], VIP);
+            lab.join(4, 80);
+            let restart_with = |lab: &mut Lab, program: &str| {
+                for host in [1, 2, 4] {
+                    lab.node(host).program = program.into();
+                    ends(lab, host, "check", 0, "is valid");
+                    lab.node(host).restart();
+                    lab.until_in_contact(host, 3);
+                }
+                lab.until_voters(&[1, 2, 4], &["lb1", "lb2", "lb4"]);
+                lab.until_only_at(1);
+            };
+
+            lab.node(3).kill();
+            lab.until_voters(&[1, 2, 4], &["lb1", "lb2", "lb4"]);
+            restart_with(&mut lab, OF_1D7C95E);
+            restart_with(&mut lab, &own_program());
+            ends(&lab, 1, "voter list", 0, "lb4 (deputy for lb3)");
+            lab.node(3).start();
+            lab.until_voters(&[1, 2, 3, 4], &["lb1", "lb2", "lb3"]);
+        });
+    }
+}
+
+#[test]
+fn upgrade_from_1d7c95e_keeps_its_deputy_and_only_names_a_witness_without_a_vote() {
+    if is_built(OF_1D7C95E) {
+        in_virtual_time(|| {
+            let mut lab = old_cluster(OF_1D7C95E, &["member", "member", "member", JOINS_LATER, JOINS_LATER]);
+            lab.join(4, 80);
+            ends(&lab, 1, "voter add lb3 --witness", 0, "");
+            lab.node(3).kill();
+            lab.until_voters(&[1, 2, 4], &["lb1", "lb2", "lb4"]);
+            lab.nodes[4].join(&lab.nodes[0], 70, "witness");
+            lab.node(5).start();
+
+            for host in [1, 2, 4, 5] {
+                lab.until_in_contact(host, 3);
+                lab.node(host).program = own_program();
+                lab.node(host).restart();
+                lab.until_in_contact(host, 3);
+            }
+            ends(&lab, 1, "voter list", 0, "lb1, lb2, lb4 (deputy for lb3)");
+            lab.node(3).start();
+            lab.until_voters(&[1, 3], &["lb1", "lb2", "lb3"]);
+            lab.until_ok(1..=5);
+
+            for command in ["voter add lb5 --witness", "voter remove lb2"] {
+                ends(&lab, 1, "status", 0, &format!("`haclusterd {command}`"));
+            }
+            ends(&lab, 1, "voter add lb5 --witness", 0, "");
+            ends(&lab, 1, "voter remove lb2", 0, "voters: lb1, lb3 (witness), lb5 (witness)");
         });
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::cli::change::orders;
 use crate::cli::show::status;
-use haclusterd_proto::Level;
 use haclusterd_proto::control::{Member, MemberState, Snapshot, VipState};
 use haclusterd_proto::problem::ProblemKind;
+use haclusterd_proto::{Level, Role};
 
 pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     let unreachable =
@@ -63,7 +63,25 @@ fn unknown_nodes(snapshot: &Snapshot) -> Option<String> {
 }
 
 /// Advice that would make the cluster safer. It does not count as a problem.
-pub(super) fn suggestion(snapshot: &Snapshot) -> Option<String> {
+pub(super) fn suggestions(snapshot: &Snapshot) -> Vec<String> {
+    higher_level(snapshot).into_iter().chain(voters_in_rooms(snapshot)).collect()
+}
+
+/// The cluster knows no rooms. A witness beside more than two hosts suggests that there are some.
+fn voters_in_rooms(snapshot: &Snapshot) -> Option<String> {
+    let members = snapshot.members.iter().filter(|member| member.state != MemberState::Left);
+    let (witnesses, hosts): (Vec<&Member>, Vec<_>) = members.partition(|member| member.role == Role::Witness);
+    let is_by_chance = snapshot.cluster.voters.len() == 3 && !snapshot.cluster.voters_chosen;
+    (is_by_chance && !witnesses.is_empty() && hosts.len() >= 4).then(|| {
+        format!(
+            "only {} vote; if two of them share a room, its failure ends the service: for five voters, set voters_max = 5 \
+             with `haclusterd settings edit`, or name one voter in each room with `haclusterd voter add` and `voter remove`",
+            snapshot.cluster.voters.join(", ")
+        )
+    })
+}
+
+fn higher_level(snapshot: &Snapshot) -> Option<String> {
     let level = Level::RECOVERIES;
     let members: Vec<_> =
         snapshot.members.iter().filter(|member| member.state != MemberState::Left).collect();

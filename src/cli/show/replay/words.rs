@@ -167,6 +167,8 @@ impl Names {
             Input::FenceLate(true) => "the kernel does not renew the fence in time".into(),
             Input::FenceLate(false) => "the kernel renews the fence again".into(),
             Input::Names(names) => format!("{} members in the cluster document", names.len()),
+            Input::NewWitnesses(nodes) => format!("{} witnesses have joined lately", nodes.len()),
+            Input::Unwritable(nodes) => format!("{} nodes cannot store their state", nodes.len()),
             Input::Abstaining(voters) => format!("{} voters were restored from a backup", voters.len()),
             Input::Voters(set) => self.voters(set),
             Input::Reconfigure(_) => "new configuration".into(),

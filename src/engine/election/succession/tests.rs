@@ -8,13 +8,8 @@ fn node(n: usize) -> NodeId {
 
 fn roster(all: &[Presence]) -> Roster {
     let member =
-        |(n, presence): (usize, &Presence)| Member { node: node(n), presence: *presence, is_witness: false };
-    Roster {
-        members: all.iter().enumerate().map(member).collect(),
-        voters_max: 3,
-        is_always_strict: false,
-        falls_back: false,
-    }
+        |(n, presence): (usize, &Presence)| Member { presence: *presence, ..Member::steady(node(n), false) };
+    Roster { members: all.iter().enumerate().map(member).collect(), voters_max: 3, ..Roster::default() }
 }
 
 fn set(voters: usize) -> VoterSet {
@@ -82,7 +77,51 @@ fn choice_of_an_earlier_release_names_all_its_voters() {
     let chosen = VoterSet { chosen: true, ..set(5) };
     let replaced = way(&roster(&[Steady, Steady, Steady, Steady, Gone, Steady]), &chosen);
     assert_eq!(text(&replaced), "0123 01235");
-    assert_eq!(text(&way(&roster(&[Steady; 6]), &replaced[1])), "012354 01234");
+    assert_eq!(text(&way(&roster(&[Steady; 6]), &replaced[1])), "012345 01234");
+}
+
+#[test]
+fn deputies_give_the_votes_back_in_any_order() {
+    let mut present = set(3);
+    for (members, expected) in [
+        ([Steady, Steady, Gone, Steady, Steady], "01 013"),
+        ([Steady, Steady, Gone, Gone, Steady], "01 014"),
+        ([Steady, Steady, Gone, Steady, Steady], ""),
+        ([Gone, Steady, Gone, Steady, Steady], "14 143"),
+        ([Gone, Steady, Steady, Steady, Steady], "1243 123"),
+        ([Steady; 5], "1203 120"),
+    ] {
+        let steps = way(&roster(&members), &present);
+        assert_eq!(text(&steps), expected, "{members:?}");
+        present = steps.last().cloned().unwrap_or(present);
+    }
+    assert_eq!(present.removed, []);
+}
+
+#[test]
+fn only_voter_gets_its_vote_back() {
+    let single = |members| Roster { voters_max: 1, ..roster(members) };
+    let yielded = way(&single(&[Stopping, Steady]), &VoterSet { strict: false, ..set(1) });
+    assert_eq!(text(&way(&single(&[Steady, Steady]), &yielded[1])), "01 0");
+}
+
+#[test]
+fn only_a_new_witness_takes_the_vote_of_the_unnamed_voter_that_joined_last() {
+    let mut all = Roster { joined: [0, 2, 1, 3].map(node).into(), ..roster(&[Steady; 4]) };
+    all.members[3].is_witness = true;
+    assert_eq!((text(&way(&all, &set(3))), all.idle_witnesses(&set(3))), (String::new(), vec![node(3)]));
+
+    all.new_witnesses = vec![node(3)];
+    assert_eq!(text(&way(&all, &set(3))), "021 0231 023");
+    let named = all.with_choice(&set(3), &set(3), Some(node(1)));
+    assert_eq!(text(&way(&all, &named)), "012 0132 013");
+}
+
+#[test]
+fn named_deputy_keeps_its_vote() {
+    let away = roster(&[Steady, Steady, Gone, Steady]);
+    let replaced = way(&away, &set(3)).pop().unwrap();
+    assert_eq!(way(&roster(&[Steady; 4]), &away.with_choice(&replaced, &replaced, Some(node(3)))), []);
 }
 
 /// The premises of the proof, for all states of five members.
