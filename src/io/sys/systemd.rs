@@ -8,21 +8,38 @@ use tokio::process::Command;
 /// systemd answers within milliseconds, or within a second on an overloaded host. The daemon keeps working meanwhile.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns true if systemd is restarting this service, and false if it is stopping it, does not answer in time, or has not
-/// started this process.
+/// Returns true if systemd is restarting this service, and starts it again at once. Returns false if systemd is stopping it, does
+/// not answer in time, or has not started this process.
 pub async fn restarts() -> bool {
     let Some(unit) = std::fs::read_to_string("/proc/self/cgroup").ok().and_then(|text| service_of(&text))
     else {
         return false;
     };
-    let words = ["systemctl", "list-jobs", "--plain", "--no-legend", "--no-pager"].map(str::to_owned);
-    let Ok(command) = command(&words, Account::own()) else { return false };
-    let mut command = Command::from(command);
-    command.stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    match tokio::time::timeout(SYSTEMCTL_TIMEOUT, command.output()).await {
-        Ok(Ok(output)) => lists_restart(&String::from_utf8_lossy(&output.stdout), &unit),
-        _ => false,
+    let Some(jobs) = systemctl(&["list-jobs", "--plain", "--no-legend"]).await else { return false };
+    if !lists_restart(&jobs, &unit) {
+        return false;
     }
+    if interrupted(&jobs, &unit).next().is_none() {
+        return true;
+    }
+
+    // The start waits for the jobs of these units, such as nginx.service.
+    let earlier = systemctl(&["show", "--property=After", "--value", &unit]).await.unwrap_or_default();
+    let awaited = interrupted(&jobs, &unit).find(|other| earlier.split_whitespace().any(|it| it == *other));
+    if let Some(other) = awaited {
+        tracing::info!("the next start must wait for {other}, so this restart hands the VIPs over");
+    }
+    awaited.is_none()
+}
+
+/// Returns what `systemctl` prints. `None`: it does not answer in time.
+async fn systemctl(arguments: &[&str]) -> Option<String> {
+    let words: Vec<String> =
+        [&["systemctl"], arguments, &["--no-pager"]].concat().into_iter().map(str::to_owned).collect();
+    let mut command = Command::from(command(&words, Account::own()).ok()?);
+    command.stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(SYSTEMCTL_TIMEOUT, command.output()).await.ok()?.ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Returns the service that a process belongs to, from its `/proc/PID/cgroup`, or `None` if it belongs to none.
@@ -33,12 +50,23 @@ fn service_of(cgroup: &str) -> Option<String> {
     paths.filter_map(unit).next()
 }
 
-/// Looks for a line such as `1234 haclusterd.service restart running`.
-fn lists_restart(jobs: &str, unit: &str) -> bool {
-    jobs.lines().any(|line| {
+/// Returns the unit and the kind of each job, from lines such as `1234 haclusterd.service restart running`.
+fn parse(jobs: &str) -> impl Iterator<Item = (&str, &str)> {
+    jobs.lines().filter_map(|line| {
         let mut words = line.split_whitespace().skip(1);
-        words.next() == Some(unit) && words.next().is_some_and(|job| job.ends_with("restart"))
+        words.next().zip(words.next())
     })
+}
+
+fn lists_restart(jobs: &str, own: &str) -> bool {
+    parse(jobs).any(|(unit, kind)| unit == own && kind.ends_with("restart"))
+}
+
+/// The other units that are being stopped, started or restarted.
+fn interrupted<'a>(jobs: &'a str, own: &str) -> impl Iterator<Item = &'a str> {
+    parse(jobs)
+        .filter(move |(unit, kind)| *unit != own && (*kind == "stop" || kind.ends_with("start")))
+        .map(|(unit, _)| unit)
 }
 
 #[cfg(test)]
@@ -52,6 +80,12 @@ mod tests {
         assert_eq!(unit("0::/system.slice/haclusterd.service/worker\n"), "haclusterd.service");
         assert_eq!(unit("12:pids:/x\n1:name=systemd:/system.slice/lb.service\n0::/\n"), "lb.service");
         assert_eq!(unit("0::/user.slice/user-0.slice/session-1.scope\n"), "");
+    }
+
+    #[test]
+    fn reload_interrupts_no_unit() {
+        let jobs = "1 own restart running\n2 a restart waiting\n3 b stop running\n4 c start running\n5 d reload running\n";
+        assert_eq!(interrupted(jobs, "own").collect::<Vec<_>>(), ["a", "b", "c"]);
     }
 
     #[test]
