@@ -190,7 +190,8 @@ impl Watch {
             | Outcome::Saturated(reason)
             | Outcome::Fail(reason)
             | Outcome::BadPage(reason)
-            | Outcome::Certain(reason) => reason,
+            | Outcome::Certain(reason)
+            | Outcome::Closing(reason) => reason,
         }
     }
 

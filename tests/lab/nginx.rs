@@ -46,6 +46,7 @@ pub struct Nginx {
     root: PathBuf,
     disk: Option<Disk>,
     idle_clients: Option<IdleClients>,
+    slow_request: Option<std::net::TcpStream>,
     /// Process group of the first master. Its workers and all later masters belong to it.
     group: Pid,
 }
@@ -55,7 +56,7 @@ impl Nginx {
         fs::create_dir_all(root.join("logs")).unwrap();
         fs::write(root.join("nginx.conf"), config(&root, host, Options::default())).unwrap();
         let group = start(net, &root, host);
-        Nginx { net, host, root, disk: None, idle_clients: None, group }
+        Nginx { net, host, root, disk: None, idle_clients: None, slow_request: None, group }
     }
 
     /// Restarts nginx with these options.
@@ -72,7 +73,15 @@ impl Nginx {
         fs::create_dir_all(root.join("logs")).unwrap();
         let mut ended = Command::new("true").process_group(0).spawn().unwrap();
         ended.wait().unwrap();
-        Nginx { net, host, root, disk: None, idle_clients: None, group: Pid::from_child(&ended) }
+        Nginx {
+            net,
+            host,
+            root,
+            disk: None,
+            idle_clients: None,
+            slow_request: None,
+            group: Pid::from_child(&ended),
+        }
     }
 
     /// Restarts nginx with this `http` or `stream` block. Relative paths start at [`Nginx::root`].
@@ -180,6 +189,17 @@ impl Nginx {
     /// Makes nginx read its configuration again.
     pub fn reload(&self) {
         kill_process(self.master(), Signal::HUP).unwrap();
+    }
+
+    /// Stops nginx as its unit does, while a request keeps its master alive for a minute.
+    pub fn quit_slowly(&mut self) {
+        let request = self.net.inside(self.host, || {
+            let mut stream = std::net::TcpStream::connect(("127.0.0.1", 80))?;
+            std::io::Write::write_all(&mut stream, b"GET / HTTP/1.1\r\nHost: a\r\n\r\nGET / HT")?;
+            stream.peek(&mut [0]).map(|_| stream)
+        });
+        self.slow_request = Some(request.join().unwrap().unwrap());
+        kill_process(self.master(), Signal::QUIT).unwrap();
     }
 
     /// Upgrades nginx: a new master takes over the sockets. The old one ends once the new one has workers.

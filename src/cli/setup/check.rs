@@ -238,7 +238,7 @@ fn run_checks(config: Config) -> u8 {
 }
 
 fn has_failed(first: &First) -> bool {
-    matches!(first.outcome, None | Some(Outcome::Fail(_) | Outcome::Certain(_) | Outcome::BadPage(_)))
+    first.outcome.as_ref().is_none_or(|outcome| outcome.degree().is_some())
 }
 
 /// `lacks_role`: the result only says that this node does not have a role, as on a replica.
@@ -258,9 +258,12 @@ fn row(first: &First, lacks_role: bool) -> Vec<Cell> {
         Some(Outcome::Number(number)) => (number.to_string(), Tone::Plain, ""),
         Some(Outcome::Warn(reason)) => ("warn".to_owned(), Tone::Warn, reason.as_str()),
         Some(Outcome::Saturated(reason)) => ("saturated".to_owned(), Tone::Warn, reason.as_str()),
-        Some(Outcome::Fail(reason) | Outcome::Certain(reason) | Outcome::BadPage(reason)) => {
-            ("failed".to_owned(), Tone::Bad, reason.as_str())
-        }
+        Some(
+            Outcome::Fail(reason)
+            | Outcome::Certain(reason)
+            | Outcome::Closing(reason)
+            | Outcome::BadPage(reason),
+        ) => ("failed".to_owned(), Tone::Bad, reason.as_str()),
         None => ("failed".to_owned(), Tone::Bad, "no result before the timeout"),
     };
     let result = if lacks_role { "no role".into() } else { Cell::new(word, tone) };

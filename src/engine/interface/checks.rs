@@ -70,6 +70,8 @@ pub enum Outcome {
     Certain(String),
     /// A failure, which counts towards `fall`. The service is there, but its page is slow or wrong.
     BadPage(String),
+    /// Like `Certain`, but the service still serves the connections that it has.
+    Closing(String),
 }
 
 impl Outcome {
@@ -77,7 +79,7 @@ impl Outcome {
     #[must_use]
     pub fn degree(&self) -> Option<Degree> {
         match self {
-            Outcome::Fail(_) | Outcome::Certain(_) => Some(Degree::Down),
+            Outcome::Fail(_) | Outcome::Certain(_) | Outcome::Closing(_) => Some(Degree::Down),
             Outcome::BadPage(_) => Some(Degree::Page),
             Outcome::Pass | Outcome::Warn(_) | Outcome::Saturated(_) | Outcome::Number(_) => None,
         }

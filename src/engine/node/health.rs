@@ -173,6 +173,11 @@ impl CheckSet {
         self.counted(tracks).filter_map(|(check, _, reverse)| check.failure_as(reverse)).max()
     }
 
+    /// Whether one of these checks has found that its service stops gracefully.
+    pub(crate) fn is_closing(&self, tracks: Option<&[Track]>) -> bool {
+        self.counted(tracks).any(|(check, ..)| check.is_closing())
+    }
+
     /// Whether a check is down, but the service answers anyway: each test that fails is outweighed by one that passes.
     pub(crate) fn shows_answers(&self, tracks: Option<&[Track]>, trust: Trust) -> bool {
         if self.worst_degree(tracks) != Some(Degree::Down) {

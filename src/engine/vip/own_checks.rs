@@ -51,6 +51,11 @@ impl<'a> OwnChecks<'a> {
         self.node.health.checks.failure(self.config.tracks()).is_some()
     }
 
+    /// Whether the service stops gracefully, and so finishes its connections.
+    pub fn is_closing(self) -> bool {
+        self.node.health.checks.is_closing(self.config.tracks())
+    }
+
     /// Which checks count as passed while they have no result.
     pub fn trust(self) -> Trust {
         self.trust

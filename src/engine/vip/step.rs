@@ -146,8 +146,8 @@ impl Vip {
             return false;
         }
 
-        let finishes = !has_lost_role
-            && self.leftovers.begin_finishing(self.fitness(view).is_served_well(), &self.facts(view), view);
+        let is_healthy = self.fitness(view).is_served_well() || self.checks(view).is_closing();
+        let finishes = !has_lost_role && self.leftovers.begin_finishing(is_healthy, &self.facts(view), view);
         if !finishes {
             outbox.push(Action::ResetConnections { vip: self.id(), until: self.until });
         }
@@ -179,7 +179,8 @@ impl Vip {
         if self.leftovers.is_finishing() {
             let conditions = finishing::Conditions {
                 contact_until: Decider::of(view).contact_until(view),
-                is_down: self.fitness(view).standing(view.me()).failure == Some(Degree::Down),
+                is_down: self.fitness(view).standing(view.me()).failure == Some(Degree::Down)
+                    && !self.checks(view).is_closing(),
                 expects_connections: self.balancing.expects_connections(view.now),
             };
             self.leftovers.continue_finishing(&conditions, &self.facts(view), view, outbox);

@@ -20,7 +20,7 @@ const NOTHING: Action = |_, _| ();
 pub static NO_FAULT: Fault =
     Fault { name: "nothing at all", two_paths: false, is_planned: false, inject: NOTHING, undo: NOTHING };
 
-pub static FAULTS: [Fault; 8] = [
+pub static FAULTS: [Fault; 9] = [
     Fault {
         name: "host cut off",
         two_paths: false,
@@ -41,6 +41,16 @@ pub static FAULTS: [Fault; 8] = [
         is_planned: false,
         inject: |system, host| system.nginx(host).kill(),
         undo: |system, host| system.nginx(host).start(),
+    },
+    Fault {
+        name: "nginx stopped (SIGQUIT)",
+        two_paths: false,
+        is_planned: false,
+        inject: |system, host| system.nginx(host).quit_slowly(),
+        undo: |system, host| {
+            system.nginx(host).kill();
+            system.nginx(host).start();
+        },
     },
     Fault {
         name: "planned stop (SIGTERM)",

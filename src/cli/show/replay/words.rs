@@ -402,7 +402,9 @@ fn check(name: &str, part: &str, outcome: &Outcome) -> String {
         Outcome::Number(number) => format!("has the number {number}"),
         Outcome::Fail(reason) => format!("fails: {reason}"),
         Outcome::BadPage(reason) => format!("finds a bad page: {reason}"),
-        Outcome::Certain(reason) => format!("fails, which counts at once: {reason}"),
+        Outcome::Certain(reason) | Outcome::Closing(reason) => {
+            format!("fails, which counts at once: {reason}")
+        }
     };
     match part {
         "" => format!("check {name} {result}"),

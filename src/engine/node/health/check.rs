@@ -43,6 +43,9 @@ struct Part {
     has_result: bool,
     /// It only counts as passed because of its initial state.
     is_presumed: bool,
+    /// The last result was [`Outcome::Closing`].
+    #[serde(skip)] // the model has no such result
+    is_closing: bool,
     /// Message of the last result. `None`: it passed without one.
     message: Option<Message>,
     /// The degree of the last failed result. `None`: there was none.
@@ -120,6 +123,11 @@ impl Check {
         // A check that still waits for its first results since the start is not new.
         check.is_new &= !check.has_all_results() && (self.is_new || self.has_all_results());
         check
+    }
+
+    /// Whether the service takes no new connections, but still serves the old ones.
+    pub fn is_closing(&self) -> bool {
+        self.parts.iter().any(|part| part.is_closing)
     }
 
     pub fn has_part(&self, part: &str) -> bool {
@@ -313,6 +321,7 @@ impl Part {
         let CheckConfig { rise, .. } = *config;
         let up = self.counter >= rise;
         self.has_result = true;
+        self.is_closing = matches!(outcome, Outcome::Closing(_));
         self.is_presumed &= outcome.degree().is_some() && !config.reverse;
         (self.degree, self.doubts) = match outcome {
             Outcome::BadPage(_) => (Some(Degree::Page), config.fall.saturating_sub(1)),
@@ -320,7 +329,7 @@ impl Part {
             _ => (outcome.degree().or(self.degree), 0),
         };
         self.counter = match outcome {
-            Outcome::Certain(_) => 0,
+            Outcome::Certain(_) | Outcome::Closing(_) => 0,
             Outcome::Fail(_) | Outcome::BadPage(_) if up && self.counter > rise => self.counter - 1,
             Outcome::Fail(_) | Outcome::BadPage(_) => 0,
             _ if up || self.counter + 1 == rise => config.max_counter(),
@@ -330,9 +339,10 @@ impl Part {
             Outcome::Pass | Outcome::Number(_) => None,
             Outcome::Warn(text) => Some(Message { health: Health::Warn, text: text.clone() }),
             Outcome::Saturated(text) => Some(Message { health: Health::Saturated, text: text.clone() }),
-            Outcome::Fail(text) | Outcome::BadPage(text) | Outcome::Certain(text) => {
-                Some(Message { health: Health::Failed, text: text.clone() })
-            }
+            Outcome::Fail(text)
+            | Outcome::BadPage(text)
+            | Outcome::Certain(text)
+            | Outcome::Closing(text) => Some(Message { health: Health::Failed, text: text.clone() }),
         };
     }
 }

@@ -4,6 +4,7 @@
 //! file already names the new one, so this does not count as an exit.
 
 use super::super::worker::{BlockingWorker, WorkerError};
+use super::closing;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::fs;
@@ -12,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How often the pid file is read while no master runs. Reading it takes 20 µs.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,6 +47,8 @@ pub(super) struct Master {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum MasterEvent {
     Running,
+    /// It has closed its ports, and finishes its connections.
+    Closing(String),
     /// It was running, and has exited.
     Exited(String),
     /// It was not running.
@@ -55,6 +58,13 @@ pub(super) enum MasterEvent {
 struct Process {
     pid: Pid,
     fd: AsyncFd<OwnedFd>,
+}
+
+impl Process {
+    /// Returns once the process has exited, even if it is still a zombie.
+    async fn exit(&self) {
+        let _ = self.fd.ready(Interest::READABLE).await;
+    }
 }
 
 impl Source {
@@ -117,18 +127,7 @@ impl Master {
         let mut empty_since = None;
         loop {
             let event = match self.process.take() {
-                Some(process) => {
-                    // Readable once the process has exited, even if it is still a zombie.
-                    let _ = process.fd.ready(Interest::READABLE).await;
-                    let pid = process.pid.as_raw_nonzero();
-                    match self.is_running().await {
-                        true => MasterEvent::Running,
-                        false => {
-                            let source = self.source.show();
-                            MasterEvent::Exited(format!("process {pid} of {source} has exited"))
-                        }
-                    }
-                }
+                Some(process) => self.watch(process).await,
                 None => match self.find().await {
                     Some(Ok(())) => MasterEvent::Running,
                     Some(Err(reason)) if !reason.is_empty() => MasterEvent::Missing(reason),
@@ -153,6 +152,36 @@ impl Master {
             if self.process.is_none() {
                 sleep(POLL_INTERVAL).await;
             }
+        }
+    }
+
+    /// Waits until a running master closes its ports, exits, or is replaced while it finishes its connections.
+    async fn watch(&mut self, process: Process) -> MasterEvent {
+        let pid = process.pid.as_raw_nonzero();
+        let name = format!("process {pid} of {}", self.source.show());
+
+        if matches!(self.last_event, Some(MasterEvent::Closing(_))) {
+            while timeout(POLL_INTERVAL, process.exit()).await.is_err() {
+                self.find().await;
+                if self.process.as_ref().is_some_and(|found| found.pid != process.pid) {
+                    return MasterEvent::Running;
+                }
+            }
+        } else {
+            tokio::select! {
+                biased;
+                () = process.exit() => {}
+                () = closing::until_closed(pid.get().unsigned_abs()) => {
+                    self.process = Some(process);
+                    return MasterEvent::Closing(format!("{name} is stopping, and has closed its ports"));
+                }
+            }
+        }
+
+        if self.is_running().await {
+            MasterEvent::Running
+        } else {
+            MasterEvent::Exited(format!("{name} has exited"))
         }
     }
 

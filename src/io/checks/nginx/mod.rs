@@ -6,12 +6,14 @@
 //!
 //! * `running`: finds nginx and the command that started it. `plan`: decides what to watch.
 //! * `answers`: tests nginx itself (`liveness`), and the configured page. `processes`: reads `/proc`.
-//! * `master`: watches the master process. `revive`: restarts it once.
+//! * `master`: watches the master process. `closing`: notices a graceful stop. `revive`: restarts it once.
 //! * `limit`: distinguishes an nginx at its connection limit from one that hangs.
 //! * `logs`: checks the log disk. `bind`: lets nginx listen on VIPs of other nodes.
+//! * `survey`: lists its ports and certificates, which the nodes compare.
 
 mod answers;
 pub(super) mod bind;
+mod closing;
 pub(crate) mod conf;
 mod limit;
 mod liveness;
@@ -339,6 +341,7 @@ impl Process {
             let outcome = match event {
                 MasterEvent::Running => Outcome::Pass,
                 MasterEvent::Missing(reason) => Outcome::Certain(self.missing.clone().unwrap_or(reason)),
+                MasterEvent::Closing(reason) => Outcome::Closing(reason),
                 MasterEvent::Exited(reason) => self.restart(reason).await,
             };
             event = tokio::select! {

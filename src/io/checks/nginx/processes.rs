@@ -6,14 +6,16 @@ use crate::io::sys::local;
 use crate::io::sys::sockets::Listener;
 use std::fs::{self, File};
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Maximum number of children that are watched, the newest ones. Old workers can be many after reloads.
 const MAX_WORKERS: usize = 256;
 /// nginx starts the workers of one configuration within this number of clock ticks, which last 10 ms.
 const GENERATION_TICKS: u64 = 50;
+/// Part of the title of a worker that only finishes its connections.
+const SHUTTING_DOWN: &str = "is shutting down";
 /// Parts of the titles of children that accept no connections.
-const OTHER_TITLES: [&str; 3] = ["is shutting down", ": cache ", ": privileged agent"];
+const OTHER_TITLES: [&str; 3] = [SHUTTING_DOWN, ": cache ", ": privileged agent"];
 
 /// What a process does at this moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +78,10 @@ pub(super) fn writes(pid: u32) -> Option<u64> {
 pub(super) fn title(pid: u32) -> String {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(line.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned()
+}
+
+pub(super) fn is_shutting_down(worker: u32) -> bool {
+    title(worker).contains(SHUTTING_DOWN)
 }
 
 /// Returns the IDs of all processes.
@@ -150,11 +156,13 @@ pub(super) fn open_files(pid: u32) -> Option<Vec<PathBuf>> {
 
 /// Returns the inodes of the sockets among open files.
 pub(super) fn socket_inodes(files: &[PathBuf]) -> Vec<u32> {
-    let inode = |file: &PathBuf| {
-        let link = fs::read_link(file).ok()?;
-        link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
-    };
-    files.iter().filter_map(inode).collect()
+    files.iter().filter_map(|file| socket_inode(file)).collect()
+}
+
+/// `None`: the file is closed, or is not a socket. This does not block.
+pub(super) fn socket_inode(file: &Path) -> Option<u32> {
+    let link = fs::read_link(file).ok()?;
+    link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
 }
 
 /// Whether a process is in another namespace of this kind than the daemon. False if the daemon may not see that.
