@@ -434,14 +434,12 @@ fn start_again() -> String {
 
 fn prepare_nginx(paths: &Paths) -> u8 {
     let _flush = log::start(log::LogFormat::default());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match (paths.load(), runtime) {
-        (Ok(config), Ok(runtime)) => {
-            runtime.block_on(checks::prepare_nginx(&config));
+    match paths.load() {
+        Ok(config) => {
+            checks::allow_listening_on_vips(&config);
             0
         }
-        (Err(error), _) => fail(&error),
-        (_, Err(error)) => fail(&error),
+        Err(error) => fail(&error),
     }
 }
 

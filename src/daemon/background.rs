@@ -15,6 +15,7 @@ use super::keepalived::{AS_KEEPALIVED, migration};
 use super::options::{End, Options};
 use super::report::alerts::{Alerts, Receivers};
 use super::report::command_log::CommandLog;
+use super::report::offers::OwnOffer;
 use super::report::owners::{self, Owners};
 use super::report::reports::{self, Reports};
 use super::report::status::Status;
@@ -309,6 +310,8 @@ impl Background {
                     self.reloader.watch_file(&mut self.active);
                     self.reloader.propose_found_edit(&mut self.active).await;
                     self.active.retry_missing_parts();
+                    let offers = self.active.workers().checks().nginx_offers();
+                    self.reports.set_offer(OwnOffer::new(&offers, self.active.config()));
                     let endpoints = self.active.workers().checks().nginx_endpoints();
                     let now = local::sockets(self.active.config(), &endpoints);
                     if now != sockets {

@@ -268,6 +268,19 @@ catalog! {
         text: "the check {check} fails on all nodes, so no VIP moves";
         fix: "look for a cause that they share".to_owned();
     }
+    /// Within the delay, a new configuration usually reaches the nginx of all nodes.
+    PortMissing { node: &'a str, owner: &'a str, socket: &'a str } = "nginx_port_missing", Subject after 5000 ms {
+        subject: node;
+        text: "nginx on {node} does not listen on {socket} as it does on {owner}, so a failover would close that port; on \
+               {node}, compare the `listen` lines, read nginx's error log, and then run `{RELOAD_NGINX}`";
+    }
+    /// `sites`: the first one, and the number of others. `time`: when its certificate ends.
+    OldCertificate { node: &'a str, sites: &'a str, has_expired: bool, time: &'a str, other: &'a str }
+        = "certificate_old", Subject after 5000 ms {
+        subject: node;
+        text: "the certificate for {sites} on {node} {} at {time}, but {other} has a later one; on {node}, renew it, or \
+               copy that one and its key, and then run `{RELOAD_NGINX}`", if has_expired { "expired" } else { "expires" };
+    }
     Unchecked { node: &'a str } = "node_unchecked", Reporter {
         subject: node;
         text: "{node} has no [[check]], so it would take over VIPs even if its nginx has failed; configure the same \
@@ -590,8 +603,9 @@ catalog! {
 /// The message on a node that was removed from the cluster.
 pub const REMOVED: &str = "this node was removed from the cluster, and the other nodes refuse it; stop its daemon, or \
      run `haclusterd reset` and join it again";
-const JOIN_INSTEAD: &str = "; if the other host runs haclusterd too, join its cluster instead: run `haclusterd reset` \
-     here, and then the command that `haclusterd token create` prints there";
+const JOIN_INSTEAD: &str = "; if the other host runs haclusterd too, join its cluster instead: only on the newer host, \
+     run `haclusterd reset`, and then the command that `haclusterd token create` prints on the older one";
+const RELOAD_NGINX: &str = "sh -c 'nginx -t && nginx -s reload'";
 const ADMIT_VRRP: &str = "let VRRP (IP protocol 112, or 51 with AH) pass the firewalls of all hosts";
 const DOUBTFUL: &str = "other nodes cannot connect to it, and no client has been served since";
 const DIFFERS: &str = "has other VIPs or timers than this node";

@@ -3,6 +3,7 @@
 //! A report is one QUIC stream: the byte `N`, and JSON that is compressed with zstd. A node sends it to all members when it
 //! changes, to each one that connects, and from time to time. No grant depends on it.
 
+use super::offers::{Offered, OwnOffer};
 use super::problems;
 use super::problems::{InheritedAges, ProblemAges};
 use crate::config::show::Sources;
@@ -12,6 +13,7 @@ use crate::daemon::handles::Handles;
 use crate::engine::Input;
 use crate::engine::alerts::Told;
 use crate::io::locked;
+use crate::io::sys::clock;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
@@ -55,6 +57,8 @@ pub(crate) struct Report {
     pub aged_at: Option<Instant>,
     /// The node's receivers of alerts, by labels such as `hook chat`, each with the last alert that it has got.
     pub alerts: BTreeMap<String, Told>,
+    /// The ports and certificates of the node's nginx.
+    pub nginx: Offered,
 }
 
 impl Report {
@@ -73,6 +77,7 @@ impl Report {
         let is_sound = |(label, told): &(String, Told)| label.len() <= MAX_LABEL && told.is_sound();
         Report {
             asks: self.asks,
+            nginx: self.nginx.bounded(),
             digests: digests.collect(),
             overrides: bound(self.overrides, MAX_LABEL),
             problems: bound(self.problems, MAX_PROBLEM),
@@ -107,7 +112,7 @@ impl Report {
     /// All that the other nodes must learn of at once if it changes.
     fn news(&self) -> impl PartialEq + use<'_> {
         let warnings: Vec<String> = self.warnings.iter().map(Problem::id).collect();
-        (&self.digests, &self.overrides, &self.problems, &self.notes, warnings, &self.alerts)
+        (&self.digests, &self.overrides, &self.problems, &self.notes, warnings, &self.alerts, &self.nginx)
     }
 
     pub fn encode(&self) -> Option<Vec<u8>> {
@@ -142,6 +147,7 @@ pub(in crate::daemon) struct Reports {
     /// The ages of this node's own problems, and of those in the summary.
     ages: Mutex<[ProblemAges; 2]>,
     inherited: Mutex<InheritedAges>,
+    offer: Mutex<OwnOffer>,
     /// The last [`Input::Unwritable`].
     unwritable: Mutex<Vec<NodeId>>,
     started: Instant,
@@ -155,6 +161,7 @@ impl Reports {
             found: Mutex::default(),
             ages: Mutex::default(),
             inherited: Mutex::default(),
+            offer: Mutex::default(),
             unwritable: Mutex::default(),
             started: Instant::now(),
         }
@@ -179,6 +186,28 @@ impl Reports {
         });
     }
 
+    /// Reports the ports and certificates of this node's nginx.
+    pub fn set_offer(&self, offer: OwnOffer) {
+        self.change(|report| report.nginx = offer.offered());
+        *locked(&self.offer) = offer;
+    }
+
+    /// What the other nodes' nginx has, and this node's lacks.
+    fn offer_problems(&self, snapshot: &Snapshot) -> Vec<Problem> {
+        let reports = locked(&self.by_node);
+        let others: BTreeMap<&str, &Offered> = of_alive_members(&reports, snapshot)
+            .filter(|(member, _)| !member.is_self)
+            .map(|(member, report)| (&*member.name, &report.nginx))
+            .collect();
+        let owners = snapshot.vips.iter().filter_map(|vip| {
+            let owner = vip.owner.as_deref()?;
+            Some((&*vip.name, owner, *others.get(owner)?))
+        });
+
+        let own = locked(&self.offer);
+        own.missing_port(owners).into_iter().chain(own.old_certificate(&others, clock::wall())).collect()
+    }
+
     /// Reports the last alert that each of this node's receivers has got.
     pub fn set_alerts(&self, alerts: BTreeMap<String, Told>) {
         self.change(|report| report.alerts = alerts);
@@ -200,6 +229,7 @@ impl Reports {
 
     /// Reports this node's `own` problems, and puts those of all nodes into the snapshot.
     pub fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot) {
+        own.extend(self.offer_problems(snapshot));
         let [own_ages, other_ages] = &mut *locked(&self.ages);
         own_ages.fill(&mut own);
         own.retain(Problem::is_visible);

@@ -19,18 +19,17 @@ mod udp;
 mod worker;
 
 pub use links::{answering_hosts, in_use};
+pub use nginx::bind::allow_listening_on_vips;
 
 use crate::config::{Address, Check, Config, Kind, Vip};
 use crate::engine::health::{CheckConfig, Outcome, Subject};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout_at};
-
-/// Timeout of `nginx -T` in [`prepare_nginx`].
-const NGINX_TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Called with each result: the names of the check and of its part, and the outcome. Must not block.
 pub type Report = Arc<dyn Fn(&str, &str, Outcome) + Send + Sync>;
@@ -86,15 +85,10 @@ fn subject(kind: &Kind, part: &str) -> Subject {
     }
 }
 
-/// Allows each configured nginx to start even if it listens on VIPs that this host does not have now.
-pub async fn prepare_nginx(config: &Config) {
-    let vips: Vec<IpAddr> = config.all_vips().flat_map(Vip::all).map(Address::ip).collect();
-    for check in &config.checks {
-        if let Kind::Nginx(nginx) = &check.kind {
-            // nginx itself reports all other errors when it starts.
-            let _ = nginx::bind::find(nginx, &nginx::command_of(nginx), &vips, NGINX_TEST_TIMEOUT).await;
-        }
-    }
+/// Whether an nginx runs that a check would find.
+#[must_use]
+pub fn nginx_runs(config: &Config) -> bool {
+    nginx::runs(&config.all_vips().flat_map(Vip::ips).collect::<Vec<_>>())
 }
 
 impl Running {
@@ -102,6 +96,7 @@ impl Running {
     /// Must be called inside a tokio runtime.
     pub fn update(&mut self, config: &Config, report: &Report) {
         let vips: Arc<[IpAddr]> = config.all_vips().flat_map(Vip::all).map(Address::ip).collect();
+        allow_listening_on_vips(config);
         let mut old = std::mem::take(&mut self.checks);
         for check in &config.checks {
             let unchanged = old.iter().position(|known| known.check == *check).map(|at| old.swap_remove(at));
@@ -117,6 +112,14 @@ impl Running {
         for started in &self.checks {
             started.shared.clear_failures();
         }
+    }
+
+    /// What each running nginx offers to clients, by the name of its check.
+    pub(crate) fn nginx_offers(&self) -> BTreeMap<String, nginx::Offer> {
+        self.checks
+            .iter()
+            .filter_map(|started| Some((started.check.name.clone(), started.shared.offer()?)))
+            .collect()
     }
 
     /// The addresses of the checked nginx at which a connection without data reaches no backend and is not logged.

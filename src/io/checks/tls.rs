@@ -72,6 +72,11 @@ pub(super) fn check_dates(der: &[u8], now: i64, warn: Duration) -> Result<Option
     }
 }
 
+/// When a certificate ends, in seconds since 1970. `None`: it cannot be read.
+pub(super) fn end_of(der: &[u8]) -> Option<i64> {
+    Some(X509Certificate::from_der(der).ok()?.1.validity().not_after.timestamp())
+}
+
 fn format_span(seconds: i64) -> String {
     match seconds {
         ..7200 => format!("{} min", seconds / 60),

@@ -23,6 +23,9 @@ mod plan;
 mod processes;
 mod revive;
 mod running;
+mod survey;
+
+pub(crate) use survey::{MAX_SITES, Offer};
 
 use super::http::Client;
 use super::worker::BlockingWorker;
@@ -42,6 +45,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use survey::Survey;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -61,12 +65,8 @@ const WORKERS_INTERVAL: Duration = Duration::from_secs(2);
 const PROC_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to search for nginx while it does not run.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
-/// How long after nginx has stopped `nginx -T` does not run, because nginx may be restarting.
-const RESTART_TIME: Duration = Duration::from_secs(2);
 /// The pause between attempts to read a configuration grows to this. Each attempt can add a line to the error log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// How often to run `nginx -T` while nginx does not run.
-const STOPPED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Called with the name of a part and its result.
 type ReportPart = Arc<dyn Fn(&str, Outcome) + Send + Sync>;
@@ -78,6 +78,8 @@ pub(crate) struct Shared {
     is_cleared: AtomicBool,
     /// See [`Plan::endpoints`].
     endpoints: Mutex<Vec<SocketAddr>>,
+    /// `None`: nginx does not run.
+    offer: Mutex<Option<Offer>>,
     /// Time of the last attempt to restart nginx, or of its end if it succeeded.
     restarted_at: Mutex<Option<Instant>>,
 }
@@ -85,6 +87,10 @@ pub(crate) struct Shared {
 impl Shared {
     pub(super) fn clear_failures(&self) {
         self.is_cleared.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn offer(&self) -> Option<Offer> {
+        locked(&self.offer).clone()
     }
 
     pub(super) fn endpoints(&self) -> Vec<SocketAddr> {
@@ -100,8 +106,10 @@ pub(super) async fn watch(
     shared: Arc<Shared>,
     report: ReportPart,
 ) {
-    let mut inspector = NginxInspector::new(nginx.pid_file.clone(), vips.clone());
-    let mut state = inspector.inspect(&nginx, &vips).await;
+    let mut inspector = NginxInspector::new(nginx.pid_file.clone(), vips);
+    let mut state = inspector.inspect(&nginx).await;
+    let mut survey = Survey::new(shared.clone());
+    survey.follow(&state);
     // A part may fail because a reload has changed nginx's port. That must be found before the next request.
     let failed = inspector.part_failed.clone();
     let report: ReportPart = Arc::new(move |part, outcome| {
@@ -117,7 +125,8 @@ pub(super) async fn watch(
         let mut planned_for = state.pid();
         loop {
             inspector.wait_for_change(&state).await;
-            state = inspector.inspect(&nginx, &vips).await;
+            state = inspector.inspect(&nginx).await;
+            survey.follow(&state);
             // If the configuration has become invalid, nginx still runs with the last valid one.
             let is_same_nginx = state.pid() == planned_for;
             if state.master.is_err() || (is_same_nginx && state.info.is_none()) {
@@ -156,10 +165,6 @@ struct NginxInspector {
     retry_after: Duration,
     /// Finds the workers' process IDs.
     workers: BlockingWorker<Source, Vec<u32>>,
-    /// When `nginx -T` may run although nginx does not. `None`: nginx ran at the last inspection.
-    read_while_stopped: Option<Instant>,
-    /// Where nginx ran last.
-    place: Place,
     /// Why the configuration could not be read, as last logged.
     read_error: Option<String>,
     part_failed: Arc<Notify>,
@@ -179,25 +184,20 @@ impl NginxInspector {
             workers: BlockingWorker::new("nginx workers", find_workers),
             seen_at: 0,
             retry_after: SEARCH_INTERVAL,
-            read_while_stopped: Some(Instant::now()),
-            place: Place::Host,
             read_error: None,
             part_failed: Arc::default(),
         }
     }
 
     /// Finds nginx and reads its configuration.
-    async fn inspect(&mut self, nginx: &Nginx, vips: &[IpAddr]) -> NginxState {
+    async fn inspect(&mut self, nginx: &Nginx) -> NginxState {
         let master = self.masters.run(self.seen_at, PROC_TIMEOUT).await;
         let master = master.unwrap_or_else(|error| Err(error.describe("reading nginx's process hangs")));
         let Ok(found) = &master else {
-            self.prepare_start(nginx, vips).await;
             return NginxState { master, workers: Vec::new(), info: None };
         };
-        self.read_while_stopped = None;
-        self.place = found.place;
         let workers = self.workers_of(&Source::Pid(found.pid)).await;
-        let info = self.read_configuration(nginx, found, vips).await;
+        let info = self.read_configuration(nginx, found).await;
         if let Some(error) = info.as_ref().err().filter(|error| self.read_error.as_ref() != Some(error)) {
             tracing::info!(
                 "cannot read nginx's configuration: {error}; its processes and sockets are still checked"
@@ -213,11 +213,10 @@ impl NginxInspector {
         &mut self,
         nginx: &Nginx,
         master: &running::Master,
-        vips: &[IpAddr],
     ) -> Result<conf::NginxInfo, String> {
         let command = nginx.command.as_ref().or(master.command.as_ref());
         let command = command.ok_or("nginx runs in a container, or its program or user is not trusted")?;
-        let info = bind::find(nginx, command, vips, READ_TIMEOUT).await?;
+        let info = conf::find(command, READ_TIMEOUT).await?;
         if nginx.pid_file.is_some() || master.place >= Place::Container {
             return Ok(info);
         }
@@ -233,16 +232,6 @@ impl NginxInspector {
             ));
         }
         Ok(info)
-    }
-
-    /// Sets `ip_nonlocal_bind`, if an nginx that does not run needs that to start. Runs `nginx -T` only rarely: it
-    /// listens on nginx's addresses for a moment, and this could keep nginx from starting.
-    async fn prepare_start(&mut self, nginx: &Nginx, vips: &[IpAddr]) {
-        let due = *self.read_while_stopped.get_or_insert(Instant::now() + RESTART_TIME);
-        if Instant::now() >= due && self.place < Place::Container {
-            self.read_while_stopped = Some(Instant::now() + STOPPED_INTERVAL);
-            let _ = bind::find(nginx, &command_of(nginx), vips, READ_TIMEOUT).await;
-        }
     }
 
     /// Waits until nginx must be inspected again: it has a new worker or none, or the last inspection has failed.
@@ -273,9 +262,9 @@ impl NginxInspector {
     }
 }
 
-/// Returns the configured command of nginx, or `nginx`.
-pub(super) fn command_of(nginx: &Nginx) -> Vec<String> {
-    nginx.command.clone().unwrap_or_else(|| vec!["nginx".into()])
+/// Whether at least one nginx serves this host's clients. This can block.
+pub(super) fn runs(vips: &[IpAddr]) -> bool {
+    running::Finder::default().find(None, vips, 0).err().is_none_or(|why| why != running::NOT_RUNNING)
 }
 
 /// Starts to watch all parts. They end when the returned tasks are dropped.

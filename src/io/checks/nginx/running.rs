@@ -20,7 +20,7 @@ pub(super) const USUAL_PID_FILE: &str = "/run/nginx.pid";
 /// If both exist, systemd runs this host and starts its nginx.
 const SERVICE_FILES: [&str; 2] =
     ["/run/systemd/system", "/etc/systemd/system/multi-user.target.wants/nginx.service"];
-const NOT_RUNNING: &str = "nginx is not running";
+pub(super) const NOT_RUNNING: &str = "nginx is not running";
 
 /// A running nginx.
 #[derive(Debug, Clone, PartialEq, Eq)]

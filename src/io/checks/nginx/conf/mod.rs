@@ -20,6 +20,8 @@ mod servers;
 mod tests;
 mod walk;
 
+pub use servers::TlsSite;
+
 use built::BuildDefaults;
 use dump::Dump;
 use given::CommandLine;
@@ -28,7 +30,7 @@ use servers::Server;
 use std::collections::HashSet;
 use std::hash::Hash;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use walk::walk;
 
@@ -49,6 +51,7 @@ pub struct NginxInfo {
     pub endpoints: Vec<SocketAddr>,
     /// There is a `server` block.
     pub has_server: bool,
+    pub tls_sites: Vec<TlsSite>,
 }
 
 /// A file that nginx logs to.
@@ -75,7 +78,8 @@ pub(crate) fn read(command: &[String], version: &str, dump: &str) -> Result<Ngin
     let dump = Dump::read(dump)?;
     let mut collected = Collected::default();
     walk(&dump, &command_line.directives, |path, words| collected.take(path, words))?;
-    Ok(collected.finish(&defaults))
+    let dir = Path::new(dump.files[0].name).parent().unwrap_or(Path::new("/"));
+    Ok(collected.finish(&defaults, dir))
 }
 
 /// Collects directives while the configuration is read.
@@ -85,6 +89,8 @@ struct Collected {
     worker_connections: Option<u32>,
     logs: Logs,
     servers: Vec<Server>,
+    /// The first `ssl_certificate` of the `http` block.
+    certificate: Option<String>,
 }
 
 impl Collected {
@@ -94,6 +100,9 @@ impl Collected {
         match (path, words) {
             ([], ["pid", file]) => self.pid = Some((*file).into()),
             (["events"], ["worker_connections", count]) => self.worker_connections = count.parse().ok(),
+            (["http"], ["ssl_certificate", file]) if self.certificate.is_none() => {
+                self.certificate = Some((*file).into())
+            }
             ([block], ["server"]) => self.servers.push(Server::new(block)),
             ([_, "server"], words) => {
                 if let Some(server) = self.servers.last_mut() {
@@ -104,7 +113,8 @@ impl Collected {
         }
     }
 
-    fn finish(self, defaults: &BuildDefaults) -> NginxInfo {
+    /// `dir`: the directory of the main file.
+    fn finish(self, defaults: &BuildDefaults, dir: &Path) -> NginxInfo {
         let (logs, log_dirs) = self.logs.finish(defaults);
         NginxInfo {
             pid_file: defaults.path(self.pid.as_deref().unwrap_or(&defaults.pid)),
@@ -113,6 +123,7 @@ impl Collected {
             worker_connections: self.worker_connections.unwrap_or(WORKER_CONNECTIONS),
             endpoints: servers::endpoints(&self.servers),
             has_server: !self.servers.is_empty(),
+            tls_sites: servers::tls_sites(&self.servers, self.certificate.as_deref(), dir),
         }
     }
 }

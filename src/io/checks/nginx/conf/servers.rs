@@ -3,12 +3,33 @@
 //!
 //! That holds for the `http` block, because nginx creates a request only when the first byte arrives. `stream`
 //! and `mail` begin their session at once. And on a port with both TLS and the PROXY protocol, nginx logs the
-//! error "broken header".
+//! error "broken header". Also lists the sites with TLS.
 
 use super::listen::Listen;
 use super::unique;
 use std::collections::HashSet;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+/// A `server` block at one port with TLS.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsSite {
+    /// The first `server_name` that a client could send. It may have a `*`.
+    pub name: Option<String>,
+    /// As configured, so it can be a wildcard.
+    pub address: SocketAddr,
+    /// A handshake is harmless there.
+    pub may_connect: bool,
+    /// Its first `ssl_certificate`. `None`: that has a variable.
+    pub file: Option<PathBuf>,
+}
+
+impl TlsSite {
+    /// The same on all nodes.
+    pub fn label(&self) -> String {
+        format!("{}:{}", self.name.as_deref().unwrap_or("*"), self.address.port())
+    }
+}
 
 /// A `server` block.
 #[derive(Debug, Default)]
@@ -20,6 +41,8 @@ pub(super) struct Server {
     listens: Vec<Listen>,
     /// `ssl on`, from old versions of nginx.
     tls: bool,
+    name: Option<String>,
+    certificate: Option<String>,
 }
 
 impl Server {
@@ -34,6 +57,14 @@ impl Server {
             ["listen", words @ ..] => {
                 self.has_listen = true;
                 self.listens.extend(Listen::read(words));
+            }
+            ["server_name", names @ ..] if self.name.is_none() => {
+                let name =
+                    names.iter().find(|name| !["", "_"].contains(name) && !name.starts_with(['~', '$']));
+                self.name = name.map(|name| name.trim_start_matches('.').to_ascii_lowercase());
+            }
+            ["ssl_certificate", file] if self.certificate.is_none() => {
+                self.certificate = Some((*file).into())
             }
             ["ssl", "on"] => self.tls = true,
             _ => {}
@@ -66,6 +97,39 @@ pub(super) fn endpoints(servers: &[Server]) -> Vec<SocketAddr> {
     addresses.retain(|address| !is_harmful(address.port()));
     addresses.sort_by_key(|address| !address.ip().is_unspecified() && !address.ip().is_loopback());
     unique(addresses)
+}
+
+/// Returns one site for each name and port. `inherited`: the certificate of the `http` block. `dir`: where relative paths begin.
+pub(super) fn tls_sites(servers: &[Server], inherited: Option<&str>, dir: &Path) -> Vec<TlsSite> {
+    let harmless: HashSet<SocketAddr> = endpoints(servers).into_iter().collect();
+    // One `ssl` counts for all servers at its address.
+    let with_tls: HashSet<SocketAddr> = servers
+        .iter()
+        .flat_map(Server::listens)
+        .filter(|listen| listen.tls)
+        .map(|listen| listen.address)
+        .collect();
+
+    let mut sites = Vec::new();
+    for server in servers {
+        // Without one, nginx would log an error for each handshake.
+        let Some(certificate) = server.certificate.as_deref().or(inherited.filter(|_| server.is_http)) else {
+            continue;
+        };
+        let file = (!certificate.contains('$')).then(|| dir.join(certificate));
+        // A variable is usually the name, and there is no certificate for a made-up one.
+        let has_certificate = file.is_some() || server.name.as_ref().is_some_and(|name| !name.contains('*'));
+
+        for Listen { address, .. } in server.listens().into_iter().filter(|it| with_tls.contains(&it.address))
+        {
+            let may_connect = has_certificate && harmless.contains(&address);
+            sites.push(TlsSite { name: server.name.clone(), address, may_connect, file: file.clone() });
+        }
+    }
+
+    let mut labels = HashSet::new();
+    sites.retain(|site| labels.insert(site.label()));
+    sites
 }
 
 #[cfg(test)]

@@ -44,6 +44,7 @@ fn debians_configuration_is_read() {
         worker_connections: 768,
         endpoints: endpoints(&["0.0.0.0:80", "[::]:80"]),
         has_server: true,
+        tls_sites: Vec::new(),
     };
     assert_eq!(read(&command(&[]), DEBIAN, dump), Ok(expected));
 }
@@ -65,6 +66,7 @@ fn configuration_with_several_sites_is_read() {
         worker_connections: 4096,
         endpoints: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
         has_server: true,
+        tls_sites: Vec::new(),
     };
     assert_eq!(read(&command(&[]), DEBIAN, dump), Ok(expected));
 }
@@ -84,6 +86,7 @@ fn openresty_configuration_with_lua_is_read() {
         worker_connections: 512,
         endpoints: endpoints(&["127.0.0.1:8080", "127.0.0.2:8081"]),
         has_server: true,
+        tls_sites: Vec::new(),
     };
     assert_eq!(read(&command(&[]), OPENRESTY, dump), Ok(expected));
 }
@@ -96,6 +99,24 @@ fn options_on_the_command_line_count() {
     assert_eq!(parse(&["-g", "error_log /g/e;"], "").logs, logs(true, &["/g/e"]));
     assert_eq!(parse(&["-e", "/e/e"], "").logs, logs(true, &["/e/e"]));
     assert_eq!(parse(&[], "").logs, []); // Debian's nginx was built to log to stderr
+}
+
+#[test]
+fn sites_with_tls_have_a_name_and_a_certificate() {
+    let text = "http { server { listen 80; listen 443 ssl; listen [::]:443 ssl; server_name _; } \
+                server { listen 443; server_name ~^x .A.test; ssl_certificate /a; } \
+                server { listen 443; server_name *.b.test; ssl_certificate /$ssl_server_name; } ssl_certificate /all; } \
+                stream { server { listen 993 ssl; ssl_certificate /mail; } }";
+    let sites = parse(&[], text).tls_sites;
+    let sites: Vec<_> =
+        sites.iter().map(|it| format!("{} {} {:?}", it.label(), it.may_connect, it.file)).collect();
+    let expected = [
+        r#"*:443 true Some("/all")"#,
+        r#"a.test:443 true Some("/a")"#,
+        "*.b.test:443 false None",
+        r#"*:993 false Some("/mail")"#,
+    ];
+    assert_eq!(sites, expected);
 }
 
 #[test]
@@ -129,6 +150,7 @@ async fn configuration_of_a_real_nginx_is_read() {
         worker_connections: 99,
         endpoints: vec![address],
         has_server: true,
+        tls_sites: Vec::new(),
     };
     assert_eq!(find(&command, TIMEOUT).await, Ok(expected));
 

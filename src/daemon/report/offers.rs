@@ -1,0 +1,144 @@
+//! Compares this node's nginx with those of the others, to find what clients would miss after a failover.
+
+use crate::config::Config;
+use crate::io::checks::nginx::{MAX_SITES, Offer};
+use haclusterd_proto::member::line;
+use haclusterd_proto::problem::{Problem, ProblemKind};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, SystemTime};
+
+/// A certificate that ends within so many seconds should have been renewed.
+const WEEK: i64 = 7 * 24 * 3600;
+/// Maximum number of sockets in a report, and the maximum length of a site's label in bytes.
+const MAX_SOCKETS: usize = 512;
+const MAX_LABEL: usize = 100;
+
+/// What all nginx of a node offer, as the other nodes learn it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Offered {
+    sockets: BTreeSet<SocketAddr>,
+    certificates: BTreeMap<String, i64>,
+}
+
+impl Offered {
+    pub(super) fn bounded(self) -> Offered {
+        let certificates = self.certificates.iter().map(|(site, end)| (line(site, MAX_LABEL), *end));
+        Offered {
+            sockets: self.sockets.into_iter().take(MAX_SOCKETS).collect(),
+            certificates: certificates.take(MAX_SITES).collect(),
+        }
+    }
+
+    fn ports_at(&self, ip: IpAddr) -> BTreeSet<u16> {
+        let covers = |socket: &&SocketAddr| {
+            socket.ip() == ip || (socket.ip().is_unspecified() && socket.is_ipv4() == ip.is_ipv4())
+        };
+        self.sockets.iter().filter(covers).map(SocketAddr::port).collect()
+    }
+}
+
+/// What this node offers, and for which VIPs.
+#[derive(Default)]
+pub(in crate::daemon) struct OwnOffer {
+    node: String,
+    offered: Offered,
+    /// The addresses of each VIP that this node's nginx may have to serve, by its name.
+    vips: BTreeMap<String, Vec<IpAddr>>,
+}
+
+impl OwnOffer {
+    /// `offers`: by the names of the checks.
+    pub fn new(offers: &BTreeMap<String, Offer>, config: &Config) -> OwnOffer {
+        let mut own = OwnOffer { node: config.node.name.clone(), ..OwnOffer::default() };
+        for (check, offer) in offers {
+            own.offered.certificates.extend(offer.certificates.clone());
+            let Some(sockets) = &offer.sockets else { continue };
+            own.offered.sockets.extend(sockets);
+
+            for vip in config.all_vips() {
+                let only = &vip.placement.only;
+                if vip.placement.counts(check) && (only.is_empty() || only.contains(&own.node)) {
+                    own.vips.insert(vip.name.clone(), vip.ips().collect());
+                }
+            }
+        }
+        own
+    }
+
+    pub(super) fn offered(&self) -> Offered {
+        self.offered.clone()
+    }
+
+    /// The first port on which a VIP's owner listens, but not this node. `owners`: each VIP's name, with its owner's name and offer.
+    pub(super) fn missing_port<'a>(
+        &self,
+        owners: impl Iterator<Item = (&'a str, &'a str, &'a Offered)>,
+    ) -> Option<Problem> {
+        for (vip, owner, theirs) in owners {
+            for ip in self.vips.get(vip).into_iter().flatten() {
+                if let Some(port) = theirs.ports_at(*ip).difference(&self.offered.ports_at(*ip)).next() {
+                    let socket = &SocketAddr::new(*ip, *port).to_string();
+                    return Some(ProblemKind::PortMissing { node: &self.node, owner, socket }.into());
+                }
+            }
+        }
+        None
+    }
+
+    /// The certificate that ends first, among those that another node has renewed. `now`: seconds since 1970.
+    pub(super) fn old_certificate(&self, others: &BTreeMap<&str, &Offered>, now: i64) -> Option<Problem> {
+        let mut old = Vec::new();
+        for (site, end) in self.offered.certificates.iter().filter(|(_, end)| **end < now + WEEK) {
+            // Where all certificates only last for days, one node always has a later one.
+            let least = if *end <= now { now } else { now + WEEK };
+            let has_renewed =
+                |theirs: &Offered| theirs.certificates.get(&line(site, MAX_LABEL)) > Some(&least);
+            if let Some((other, _)) = others.iter().find(|(_, theirs)| has_renewed(theirs)) {
+                old.push((*end, site, *other));
+            }
+        }
+
+        let (end, site, other) = *old.iter().min()?;
+        let sites =
+            &if old.len() > 1 { format!("{site} (and {} more)", old.len() - 1) } else { site.clone() };
+        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(end.max(0).unsigned_abs());
+        let time = &humantime::format_rfc3339_seconds(time).to_string();
+        Some(
+            ProblemKind::OldCertificate { node: &self.node, sites, has_expired: end <= now, time, other }
+                .into(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_is_only_old_beside_a_renewed_one() {
+        let ending = |days: i64| Offered {
+            certificates: [("a:443".into(), days * WEEK / 7)].into(),
+            ..Offered::default()
+        };
+        for (own, other, is_old) in
+            [(-3, 60, true), (-3, 2, true), (6, 60, true), (8, 60, false), (2, 5, false), (-3, -1, false)]
+        {
+            let offer = OwnOffer { offered: ending(own), ..OwnOffer::default() };
+            assert_eq!(
+                offer.old_certificate(&[("lb1", &ending(other))].into(), 0).is_some(),
+                is_old,
+                "{own} {other}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_ports_at_the_vip_count() {
+        let sockets = ["0.0.0.0:80", "[::]:81", "10.0.0.100:443", "10.0.0.11:8080", "127.0.0.1:9000"];
+        let offered = Offered { sockets: sockets.map(|it| it.parse().unwrap()).into(), ..Offered::default() };
+        assert_eq!(offered.ports_at([10, 0, 0, 100].into()), [80, 443].into());
+    }
+}

@@ -1,0 +1,123 @@
+//! Finds out what nginx offers to clients: its ports and its certificates. No result of the check depends on that.
+
+use super::super::tls;
+use super::conf::TlsSite;
+use super::running::Place;
+use super::{NginxState, Shared, liveness, processes};
+use crate::io::locked;
+use crate::io::sys::local;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{sleep, timeout};
+
+/// Maximum number of certificates that are looked at.
+pub(crate) const MAX_SITES: usize = 256;
+const INTERVAL: Duration = Duration::from_secs(3600);
+/// After a reload, the old workers still accept connections for 100 ms, with the old certificates.
+const RELOAD_TIME: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_FILE: u64 = 64 * 1024;
+
+/// What a running nginx offers to clients.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Offer {
+    /// Where it listens for TCP. `None`: the daemon cannot see that.
+    pub sockets: Option<BTreeSet<SocketAddr>>,
+    /// When the certificate of each site ends, in seconds since 1970. A site is a name and a port.
+    pub certificates: BTreeMap<String, i64>,
+}
+
+/// Keeps the offer of a check current.
+pub(super) struct Survey {
+    shared: Arc<Shared>,
+    /// Those of the last valid configuration.
+    sites: Vec<TlsSite>,
+    task: JoinSet<()>,
+}
+
+impl Survey {
+    pub fn new(shared: Arc<Shared>) -> Survey {
+        Survey { shared, sites: Vec::new(), task: JoinSet::new() }
+    }
+
+    /// Begins again, because nginx has started, stopped or reloaded.
+    pub fn follow(&mut self, state: &NginxState) {
+        self.task = JoinSet::new();
+        // The ports in a container's own network are not those of the VIP.
+        let Some(master) = state.master.as_ref().ok().filter(|master| master.place < Place::OwnNetwork)
+        else {
+            *locked(&self.shared.offer) = None;
+            return;
+        };
+
+        if let Some(info) = &state.info {
+            self.sites = info.tls_sites.iter().take(MAX_SITES).cloned().collect();
+        }
+        if master.place == Place::Container {
+            self.sites.iter_mut().for_each(|site| site.file = None);
+        }
+        self.task.spawn(run(master.pid, self.sites.clone(), self.shared.clone()));
+    }
+}
+
+async fn run(master: u32, sites: Vec<TlsSite>, shared: Arc<Shared>) {
+    let sockets = spawn_blocking(move || sockets_of(master)).await.unwrap_or_default();
+    locked(&shared.offer).get_or_insert_default().sockets.clone_from(&sockets);
+
+    // Only now, because nginx does not notice a later change of a file.
+    let files = sites.clone();
+    let read = move || files.iter().filter_map(|it| Some((it.label(), end_in(it.file.as_ref()?)?))).collect();
+    let mut certificates: BTreeMap<String, i64> = spawn_blocking(read).await.unwrap_or_default();
+    sleep(RELOAD_TIME).await;
+
+    loop {
+        for site in &sites {
+            // The files may have a port that nginx has not loaded, and on which another program listens.
+            let listens =
+                sockets.as_ref().is_none_or(|all| all.iter().any(|it| it.port() == site.address.port()));
+            if listens && let Ok(Some(end)) = timeout(HANDSHAKE_TIMEOUT, served_end(site)).await {
+                certificates.insert(site.label(), end);
+            }
+        }
+        locked(&shared.offer).get_or_insert_default().certificates.clone_from(&certificates);
+        sleep(INTERVAL).await;
+    }
+}
+
+fn sockets_of(master: u32) -> Option<BTreeSet<SocketAddr>> {
+    let inodes = processes::socket_inodes(&processes::open_files(master)?);
+    let listeners = processes::listeners(master, &inodes);
+    (!inodes.is_empty()).then(|| listeners.iter().map(|listener| listener.address).collect())
+}
+
+/// The end of the first certificate in a file.
+fn end_in(file: &Path) -> Option<i64> {
+    let file = std::fs::File::open(file).ok()?;
+    tls::end_of(&CertificateDer::from_pem_reader(file.take(MAX_FILE)).ok()?)
+}
+
+/// The end of the certificate that a client gets. `None`: this host cannot ask its own nginx.
+async fn served_end(site: &TlsSite) -> Option<i64> {
+    let address = liveness::reachable(site.address);
+    if !site.may_connect || !(address.ip().is_loopback() || local::has_address(address.ip())) {
+        return None;
+    }
+
+    let name = match &site.name {
+        Some(name) => ServerName::try_from(name.replace('*', "any")).ok()?,
+        None => address.ip().into(),
+    };
+    let connector = tokio_rustls::TlsConnector::from(tls::config(None).ok()?);
+    let stream = connector.connect(name, TcpStream::connect(address).await.ok()?).await.ok()?;
+    tls::end_of(stream.get_ref().1.peer_certificates()?.first()?)
+}
