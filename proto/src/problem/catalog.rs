@@ -127,7 +127,7 @@ catalog! {
             }
             None if cloud_fails => None,
             None => Some("check the owner's firewall, VLAN and routes".to_owned()),
-            Some(next) => Some(format!("haclusterd move {vip} {next}")),
+            Some(next) => Some(format!("if it also fails from a client: haclusterd move {vip} {next}")),
         };
     }
 
@@ -224,7 +224,7 @@ catalog! {
     }
     Copied { node: &'a str } = "node_copied", Subject {
         subject: node;
-        text: "{node} runs on two hosts with one key; stop the daemon on one of them, run `haclusterd reset` there, and \
+        text: "{node} runs on two hosts with one key; find the copy, stop the daemon only there, run `haclusterd reset` there, and \
                join that host again under its own name";
     }
     Removed = "node_removed", Reporter {
@@ -241,7 +241,10 @@ catalog! {
     NginxFails { node: &'a str, why: &'a str } = "node_unhealthy", Everywhere {
         subject: node;
         text: "{node} is unhealthy: {why}";
-        fix: format!("on {node}: systemctl restart nginx");
+        fix: format!(
+            "on {node}: find the cause: haclusterd check --run; if nginx has ended or hangs: \
+             sh -c 'nginx -t && systemctl restart nginx'"
+        );
     }
     CheckFails { node: &'a str, why: &'a str } = "node_unhealthy", Everywhere {
         subject: node;
@@ -251,7 +254,7 @@ catalog! {
     Saturated { node: &'a str, why: &'a str } = "node_saturated", Everywhere {
         subject: node;
         text: "{node} is saturated: {why}";
-        fix: format!("on {node}: raise worker_connections, then: nginx -s reload");
+        fix: format!("on {node}: raise worker_connections, then: {RELOAD_NGINX}");
     }
     CheckWarns { node: &'a str, why: &'a str } = "check_warns", Everywhere {
         subject: node;
@@ -301,7 +304,7 @@ catalog! {
         text: "{contacts} of {} voters are in contact with this node, {quorum} needed; the voters that it last knew: {}",
             voters.len(), voters.join(", ");
         fix: start_voters(absent, start) + "; start all hosts, because the last one that ran may be the only voter"
-            + &recover.map(|command| format!("; or check that they are off, then: {command}")).unwrap_or_default();
+            + &recover.map(|command| format!("; or check that they are off, then, on one node only: {command}")).unwrap_or_default();
     }
     /// `auto`: the command that ends an operator's choice of the voters, if there is such a choice.
     TooFewVoters { voters: &'a [String], auto: Option<&'a str> } = "too_few_voters", Everywhere {
@@ -316,7 +319,7 @@ catalog! {
     ThirdVoterWaits { node: &'a str, absent: &'a str } = "third_voter_waits", Subject {
         subject: node;
         each: absent;
-        text: "{node} cannot become a voter until {absent} returns or is removed; if {absent} is lost for good, run \
+        text: "{node} cannot become a voter until {absent} returns or is removed; if {absent} is off and lost for good, run \
                `haclusterd remove {absent} --powered-off`";
     }
     GatewayUnreached { node: &'a str } = "gateway_unreached", Subject {
@@ -379,7 +382,8 @@ catalog! {
     }
     OtherTimers { node: &'a str } = "timers_differ", Reporter {
         subject: node;
-        text: "{node} {DIFFERS}: the timers have changed; restart the daemon on each node that has not been restarted since";
+        text: "{node} {DIFFERS}: the timers have changed; restart the daemon on each node that has not been restarted since, \
+               one after the other";
     }
     /// Within the delay, new settings reach all nodes, and each learns the other nodes' versions.
     OtherSettings { node: &'a str, theirs: u64, ours: u64 } = "settings_differ", Reporter after 2000 ms {
@@ -398,7 +402,7 @@ catalog! {
     SettingsUnreadable { version: u64, error: &'a str } = "settings_unreadable", Reporter {
         each: error;
         text: "this release cannot read version {version} of the cluster settings, so this node keeps an older version; \
-               upgrade it, or run `haclusterd settings undo`: {error}";
+               upgrade it, or run `haclusterd settings undo` on one node only: {error}";
     }
     /// `why`: the message about a part of the configuration that these nodes cannot use, such as a missing program.
     NotInForce { nodes: &'a str, why: &'a str } = "config_not_in_force", Everywhere {
@@ -408,12 +412,13 @@ catalog! {
     /// `requirement`: a feature in use, and its level.
     LevelTooLow { node: &'a str, level: Level, requirement: &'a str } = "release_too_old", Reporter {
         each: node, requirement;
-        text: "{requirement} but {node} has level {level}: upgrade {node}, or run `haclusterd settings undo`";
+        text: "{requirement} but {node} has level {level}: upgrade {node}, or run `haclusterd settings undo` \
+               on one node only";
     }
     Unreadable { node: &'a str, what: &'a str, version: &'a str } = "release_unreadable", Reporter {
         each: node, what, version;
         text: "this node cannot read the {what} of {node}, so a failover may be late or fail: install the same release \
-               on both nodes; this one has haclusterd {version}";
+               on both nodes, one after the other; this one has haclusterd {version}";
     }
     NotUpgraded { node: &'a str, ip: Option<IpAddr> } = "release_too_old", Reporter {
         each: node;
@@ -543,7 +548,8 @@ catalog! {
                unit or add CAP_IPC_LOCK, or ignore this if node.realtime = false is intended";
     }
     OtherVersion { daemon: &'a str, command: &'a str } = "other_version", Command {
-        text: "the daemon has version {daemon}, but this command {command}: restart the daemon";
+        text: "the daemon has version {daemon}, but this command {command}: run `haclusterd check`, and then restart the \
+               daemon, on one node after the other";
     }
     DirectoryUnwritable { dir: &'a Path, error: &'a str } = "directory_unwritable", Command {
         text: "{} cannot be written to ({error}): free space there, or mount it read-write", dir.display();
@@ -553,14 +559,16 @@ catalog! {
                systemd-timesyncd; the owners of VIPs do not depend on the clock";
     }
     FenceSaved { file: &'a str } = "fence_saved", Command {
-        text: "{file} has tables of haclusterd, with which the firewall may not load at boot; remove them: \
+        text: "{file} has tables of haclusterd, with which the firewall may not load at boot; keep a copy, test \
+               the result with `nft -c -f` before you load it, and remove them: \
                sed -i '/^table [a-z0-9]* haclusterd/,/^}}/d' {file}";
     }
     InterfaceMissing { name: &'a str } = "interface_missing", Command {
         text: "interface {name} does not exist: create it, or correct `interface`";
     }
     SmallMtu { name: &'a str, mtu: u32, min: u32 } = "small_mtu", Command {
-        text: "{name} has an MTU of {mtu} bytes, but QUIC needs {min}: ip link set {name} mtu 1500";
+        text: "{name} has an MTU of {mtu} bytes, but QUIC needs {min}; if its network carries such packets: \
+               ip link set {name} mtu {min}";
     }
     NoMulticast { name: &'a str } = "no_multicast", Command {
         text: "{name} has no multicast, which its virtual routers need: ip link set {name} multicast on, or set \
@@ -576,17 +584,20 @@ catalog! {
     }
     ArpIgnored { name: &'a str } = "arp_ignored", Command {
         text: "net.ipv4.conf.{name}.arp_ignore = 8: this host answers no ARP requests, so no client can find a VIP here: \
-               sysctl -w net.ipv4.conf.{name}.arp_ignore=0";
+               sysctl -w net.ipv4.conf.{name}.arp_ignore=1";
     }
     ProxyArp { name: &'a str } = "proxy_arp", Command {
-        text: "net.ipv4.conf.{name}.proxy_arp = 1: this host can answer for a VIP of another node: \
+        text: "net.ipv4.conf.{name}.proxy_arp = 1: this host can answer for a VIP of another node; unless guests or \
+               VPN clients depend on that: \
                sysctl -w net.ipv4.conf.{name}.proxy_arp=0";
     }
     ServerLacksVip { vip: &'a str } = "server_lacks_vip", Command {
-        text: "this host is a real server for {vip}, but lacks it: ip address add {vip} dev lo";
+        text: "this host is a real server for {vip}, but lacks it; so that it answers no ARP for it, first run \
+               `sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2`, and then: ip address add {vip} dev lo";
     }
     NoForwarding { setting: &'a str } = "no_forwarding", Command {
-        text: "this host does not forward the answers of NAT servers: sysctl -w {setting}=1";
+        text: "this host does not forward the answers of NAT servers; if its IPv6 routes come from router \
+               advertisements, first set accept_ra = 2; then: sysctl -w {setting}=1";
     }
     ServerSilent { server: SocketAddr, remedy: &'a str } = "server_silent", Command {
         text: "clients get no answer from {server}: {remedy}";
@@ -623,6 +634,12 @@ fn find_candidate(vip: &str, in_standby: Option<&str>) -> String {
 
 fn start_or_remove(node: &str, start: &str, remove: Option<&str>) -> String {
     match remove {
+        // In a split pair, each node says this of the other one.
+        Some(remove) if remove.contains("--powered-off") => {
+            format!(
+                "on {node}: {start}; if you have checked that it is off, and it is lost for good: {remove}"
+            )
+        }
         Some(remove) => format!("on {node}: {start}; if it is lost for good: {remove}"),
         None => format!("on {node}: {start}"),
     }

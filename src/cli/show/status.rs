@@ -527,7 +527,7 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
         for (reason, fix) in [
             ("nginx: the log disk at /var/log is read-only", "haclusterd check --run"),
             ("nginx: the log disk does not answer within 1s", "haclusterd check --run"),
-            ("nginx: http://127.0.0.1/disk answers with 500", "systemctl restart nginx"),
+            ("nginx: http://127.0.0.1/disk answers with 500", "sh -c 'nginx -t && systemctl restart nginx'"),
         ] {
             let mut snapshot = Snapshot { health: None, ..sample::three_nodes() };
             let member = &mut snapshot.members[1];
