@@ -1,4 +1,4 @@
-//! Hooks, checks and notify programs that belong to no VIP, for example after a VIP was renamed.
+//! Hooks, checks and notify programs that belong to no VIP, for example after a VIP was renamed, and VIPs without a check.
 
 use super::hooks::Notify;
 use super::{Config, cluster_and_vips, counterparts, parse};
@@ -16,6 +16,31 @@ impl Config {
             warnings.extend(faults.map(|fault| format!("hook {}: vips: {fault}", hook.name)));
         }
         warnings
+    }
+
+    /// The note about VIPs for which no check counts. `None`: there are none.
+    #[must_use]
+    pub fn unchecked_vips(&self) -> Option<String> {
+        let is_role = |name: &String| self.vips.iter().any(|vip| vip.placement.role.as_ref() == Some(name));
+        let has_general_check = self.checks.iter().any(|check| !is_role(&check.name));
+        let mut unchecked = self.vips.iter().filter(|vip| {
+            vip.placement.role.is_none()
+                && self.checks_of(vip).map_or(!has_general_check, |all| all.is_empty())
+        });
+
+        let first = unchecked.next()?;
+        let more = match unchecked.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        let remedy = match first.placement.checks {
+            Some(_) => "name one in its `checks` with `haclusterd settings edit`",
+            None => "for nginx, run `haclusterd settings watch-nginx`",
+        };
+        Some(format!(
+            "no check counts for {}{more}, so it stays on a host whose service has failed; {remedy}",
+            first.name
+        ))
     }
 
     /// Notes about checks that count for no VIP, and about notify programs in `file` whose VIP is gone.

@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod administration;
 mod alerts;
 mod announce;
 mod as_keepalived;

@@ -86,6 +86,18 @@ Exit codes:
         #[command(flatten)]
         force: Force,
     },
+    /// Add the check of nginx on all nodes, as `init --nginx` does.
+    #[command(after_help = "\
+Example: haclusterd settings watch-nginx
+
+Exit codes:
+  0  the cluster settings have a check of nginx
+  1  refused, or not done within 30 s
+  3  the daemon does not answer")]
+    WatchNginx {
+        #[command(flatten)]
+        force: Force,
+    },
     /// List the last versions of the cluster settings.
     #[command(after_help = "\
 Example: haclusterd settings history -o wide
@@ -128,6 +140,7 @@ pub(in crate::cli) fn run(command: &Command, socket: &Path) -> u8 {
         Command::Edit { confirmation, force } => {
             editor::edit(confirmation, *force, socket).unwrap_or_else(|code| code)
         }
+        Command::WatchNginx { force } => watch_nginx(*force, socket).unwrap_or_else(|code| code),
         Command::History { output } => {
             ask::print_or_fail(history(socket).map(|all| render_history(&all, *output)))
         }
@@ -144,6 +157,19 @@ pub(in crate::cli) fn run(command: &Command, socket: &Path) -> u8 {
             }
         }
     }
+}
+
+fn watch_nginx(force: Force, socket: &Path) -> Result<u8, u8> {
+    let shown = ask::request_change(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)?;
+    let settings: toml::Table = shown.parse().map_err(|error| fail(&error))?;
+    let mut checks = settings.get("check").and_then(toml::Value::as_array).into_iter().flatten();
+    if checks.any(|check| check.get("kind").and_then(toml::Value::as_str) == Some("nginx")) {
+        print::text("the cluster settings already have a check of nginx\n");
+        return Ok(0);
+    }
+
+    let text = format!("{}\n\n[[check]]\nkind = \"nginx\"\n", shown.trim_end());
+    Ok(change(SettingsRequest::Apply { text }, force, socket))
 }
 
 /// Has the daemon check a change. Returns the lines that would change.

@@ -6,12 +6,12 @@ use crate::cli::output::print;
 use crate::cli::{NodeArgs, Paths, fail};
 use crate::config::file::write_config;
 use crate::config::{self, Announce, Config, NewNode, Vip};
-use crate::io::cloud;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::identity::{self, Identity, IdentityError, random};
 use crate::io::cluster::state::applied::{self, Applied};
 use crate::io::cluster::state::{StateError, StoredCluster, keep_cluster};
 use crate::io::sys::local;
+use crate::io::{checks, cloud};
 use haclusterd_proto::document::{Change, Document, Member, ProvenDocument};
 use haclusterd_proto::settings::{MAX_TEXT, Settings};
 use haclusterd_proto::{ClusterId, Role};
@@ -20,6 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
+
+const UNWATCHED_NGINX: &str = "note: nginx runs on this host, but without --nginx, its failure moves no VIP; \
+    to add the check once the daemon runs: haclusterd settings watch-nginx\n";
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Args {
@@ -127,8 +130,10 @@ pub(in crate::cli) fn init(
     new_node::warn_if_fleeting(node);
     warn_of_vips(&config);
     let note = if new.is_some_and(|new| new.resets_connections()) { one_writer::RESETS } else { "" };
+    let is_unwatched = node.role == Role::Member && config.checks.is_empty() && checks::nginx_runs(&config);
+    let unwatched = if is_unwatched { UNWATCHED_NGINX } else { "" };
     Ok(format!(
-        "created cluster {cluster} with node {}\n{}{note}\
+        "created cluster {cluster} with node {}\n{}{note}{unwatched}\
          Start the daemon: systemctl start haclusterd\n\
          Then create a join token for each further node: haclusterd token create\n",
         node.name,

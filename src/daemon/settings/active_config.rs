@@ -248,6 +248,7 @@ impl ActiveConfig {
         if !self.file.is_empty() && self.config.node.role == Role::Member {
             problems.extend(self.config.detached_hooks());
             notes.extend(self.config.unused_parts(&self.file));
+            notes.extend(self.config.unchecked_vips());
         }
         self.reports.set_file(&self.sources(), problems, notes);
     }

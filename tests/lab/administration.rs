@@ -1,0 +1,157 @@
+//! The ordinary administration of nginx: stops, new ports, and renewed certificates.
+
+use crate::health::until_all_report;
+use crate::lab::Lab;
+use crate::net::CLIENT;
+use crate::nginx::Place;
+use crate::node::Node;
+use crate::orders::ends;
+use crate::{in_parallel, in_virtual_time};
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+const TWO: &[&str] = &["member"; 2];
+const VIP: &str = "10.0.0.100/24";
+
+/// A pair whose checks read nginx's configuration.
+fn pair() -> Lab {
+    let lab = Lab::form_with(TWO, VIP, |node| {
+        node.nginx
+            .serve("http { access_log off; include *.site; server { listen 80; return 200; } }", Place::Host);
+        node.finds_nginx = true;
+    });
+    lab.until_ok(1..=2);
+    lab
+}
+
+fn reload_with(node: &Node, servers: &str) {
+    fs::write(node.nginx.root().join("more.site"), servers).unwrap();
+    node.nginx.reload();
+}
+
+fn write_certificate(node: &Node, name: &str, end_year: i32) {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(vec![name.into()]).unwrap();
+    params.not_after = rcgen::date_time_ymd(end_year, 1, 1);
+    fs::write(node.nginx.root().join(name), params.self_signed(&key).unwrap().pem() + &key.serialize_pem())
+        .unwrap();
+}
+
+#[track_caller]
+fn until_reported(lab: &Lab, text: &str) {
+    lab.until(text, |lab| {
+        lab.nodes
+            .iter()
+            .all(|node| node.ask("status").unwrap_or_default()["health"].to_string().contains(text))
+    });
+}
+
+#[test]
+fn graceful_stop_moves_the_vip_at_once_and_lets_a_request_finish() {
+    in_virtual_time(|| {
+        let mut lab = Lab::form(TWO, VIP);
+        let mut slow =
+            lab.net.inside(CLIENT, || TcpStream::connect("10.0.0.100:80")).join().unwrap().unwrap();
+        slow.write_all(b"GET / HTTP/1.0\r\n").unwrap();
+
+        let seen = lab.observe_move("nginx stops", 2, |lab| lab.node(1).nginx.quit_slowly());
+        assert!(seen.gap() < Duration::from_millis(200), "{seen:?}");
+        until_all_report(&lab, 1, "failed", "has closed its ports");
+
+        std::thread::sleep(Duration::from_secs(8));
+        let mut answer = String::new();
+        slow.write_all(b"\r\n").and_then(|()| slow.read_to_string(&mut answer)).unwrap();
+        assert!(answer.contains("lb1"), "{answer}");
+
+        // The old master still runs.
+        lab.node(1).start_nginx();
+        lab.until_owned_by(1);
+    });
+}
+
+#[test]
+fn binary_upgrade_moves_nothing_although_the_old_master_closes_its_ports() {
+    in_virtual_time(|| {
+        let mut lab = Lab::form(TWO, VIP);
+        let mut slow =
+            lab.net.inside(CLIENT, || TcpStream::connect("10.0.0.100:80")).join().unwrap().unwrap();
+        slow.write_all(b"GET / HTTP/1.0\r\n").unwrap();
+
+        let seen = lab.observe("nginx is upgraded", Duration::from_secs(1), |lab| {
+            std::thread::spawn(move || {
+                std::thread::sleep(Duration::from_secs(2));
+                drop(slow);
+            });
+            lab.nodes[0].nginx.upgrade();
+        });
+        assert_eq!(seen.holding.order, [1], "{seen:?}");
+    });
+}
+
+#[test]
+fn port_on_the_vip_can_be_added_later_and_is_missed_until_the_backup_has_it() {
+    in_parallel(|| {
+        let lab = pair();
+        let server = "server { listen 10.0.0.100:8443; return 200 new; }";
+        reload_with(&lab.nodes[0], server);
+        until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:8443 as it does on lb1");
+
+        reload_with(&lab.nodes[1], server);
+        lab.until_ok(1..=2);
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        assert_eq!(lab.net.must(CLIENT, "curl -s --noproxy * http://10.0.0.100:8443/"), "new");
+    });
+}
+
+#[test]
+fn certificate_that_only_one_node_has_renewed_is_reported_and_moves_nothing() {
+    in_parallel(|| {
+        let lab = pair();
+        let term = lab.vip_status(1)["term"].clone();
+        // Only a handshake shows the certificate of b.test, and on the backup, only the file shows that of c.test.
+        let sites = [
+            ("8443", "a.test", "a.test"),
+            ("8443", "b.test", "$ssl_server_name"),
+            ("10.0.0.100:9443", "c.test", "c.test"),
+        ];
+        let servers = sites.map(|(listen, name, file)| {
+            format!("server {{ listen {listen} ssl; server_name {name}; ssl_certificate {file}; ssl_certificate_key {file}; }}")
+        });
+        let install = |expired: [&str; 2]| {
+            for (node, expired) in lab.nodes.iter().zip(expired) {
+                for (_, name, _) in sites {
+                    write_certificate(node, name, if name == expired { 2001 } else { 4000 });
+                }
+                reload_with(node, &servers.concat());
+            }
+        };
+
+        install(["b.test", "c.test"]);
+        until_reported(&lab, "certificate for b.test:8443 on lb1 expired at 2001-01-01");
+        until_reported(&lab, "certificate for c.test:9443 on lb2 expired at 2001-01-01");
+
+        install(["", ""]);
+        lab.until_ok(1..=2);
+        assert_eq!(lab.vip_status(1)["term"], term);
+    });
+}
+
+#[test]
+fn nginx_without_a_check_is_named_with_the_command_that_adds_one() {
+    in_parallel(|| {
+        let mut lab = Lab::hosts(1, VIP);
+        let init = format!("init --name lb1 --listen 10.0.0.11 --interface eth0 --vip {VIP}");
+        ends(&lab, 1, &init, 0, "haclusterd settings watch-nginx");
+        lab.node(1).variables.push(crate::timing::FORCE_LONG_TIMERS);
+        lab.node(1).start();
+        lab.until_ok([1]);
+        ends(&lab, 1, "status", 0, "no check counts for 10.0.0.100");
+
+        ends(&lab, 1, "settings watch-nginx", 0, "is in force");
+        ends(&lab, 1, "settings watch-nginx", 0, "already");
+        until_all_report(&lab, 1, "ok", "");
+        assert!(!lab.nodes[0].must(&["status"]).contains("no check counts"));
+    });
+}
