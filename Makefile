@@ -190,7 +190,7 @@ test-ansible:
 	tests/ansible/run.sh target/test-ansible $(TARGET)/release/haclusterd
 
 # Tests a recipe of docs/guide/recipes.md with the real programs, which it downloads to target/. Needs root. Kubernetes needs micromamba.
-test-patroni test-kubernetes:
+test-patroni test-kubernetes test-certbot:
 	$(CARGO) build --locked --bin haclusterd
 	tests/recipes/$(@:test-%=%).sh target/$@ $(TARGET)/debug/haclusterd
 

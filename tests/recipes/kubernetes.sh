@@ -64,7 +64,7 @@ stop_writer() {
 has_left() { [ -n "$(holders $vip)" ] && ! holders $vip | grep -qx "$1"; }
 watch_shows() { kubectl create configmap "$1" && wait_for grep -qx "configmap/$1" watched; }
 
-create_cluster
+create_cluster "A cluster for other programs"
 say "Following the recipe before any API server runs"
 for host in "${hosts[@]}"; do follow "$host" "$recipe" 1; done
 follow lb1 "$recipe" 2

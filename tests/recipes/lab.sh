@@ -96,9 +96,10 @@ follow() {
     quietly_at "$1" bash -ec "$commands"
 }
 
+# create_cluster HEADING: runs the first block below that heading on lb1, and joins the other hosts.
 create_cluster() {
     say "Creating the cluster"
-    follow lb1 "A cluster for other programs" 1 >printed
+    follow lb1 "$1" 1 >printed
     for host in lb2 lb3; do
         # Without haclusterd's unit on this computer, the printed command does not start the daemon.
         quietly_at "$host" bash -ec "$(grep 'haclusterd join' printed)"

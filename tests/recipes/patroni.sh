@@ -100,7 +100,7 @@ wait_until_complete() {
     wait_for all_are_ok
 }
 
-create_cluster
+create_cluster "A cluster for other programs"
 say "Following the recipe before PostgreSQL runs: no VIP has an owner"
 for host in "${hosts[@]}"; do follow "$host" "$recipe" 1; done
 follow lb1 "$recipe" 2
