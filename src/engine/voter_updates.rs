@@ -55,14 +55,16 @@ impl Engine {
         let is_leaving = matches!(self.node.shutdown, Some(ShutdownPhase::Leaving { .. }));
         let lease = self.election.longest_lease();
         let candidates = self.election.voter_candidates(now);
-        let roster = Yielding::new(&self.view(now)).roster();
+        let mut roster = Yielding::new(&self.view(now)).roster();
 
-        if let Some(roster) = &roster {
+        if let Some(roster) = &mut roster {
             self.election.take_attendance(roster, now);
             // Any voter may have to yield, and must not begin to wait only then.
             self.election.voters.note_majority(&candidates, now);
             if self.election.voters.set().is_some_and(|set| roster.has_fallen_back(set)) {
                 self.election.voters.settle_alone();
+                let view = self.view(now);
+                roster.other_may_serve = self.vips.iter().any(|vip| vip.takeover_obstacle(&view).is_some());
             }
         }
         if self.node.is_stopping() && !is_leaving {

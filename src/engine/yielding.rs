@@ -61,6 +61,8 @@ impl<'a> Yielding<'a> {
             is_always_strict: config.strict_pair,
             falls_back: config.pair_fallback,
             never_yields: config.never_yields,
+            // Only the VIPs know that.
+            other_may_serve: false,
         })
     }
 

@@ -69,6 +69,8 @@ pub(crate) struct Roster {
     pub falls_back: bool,
     /// `yield_votes = false`.
     pub never_yields: bool,
+    /// The other one of two voters sends no adverts, but answers for a VIP, or this node misses the gateway.
+    pub other_may_serve: bool,
 }
 
 /// What must happen before the stopping voters may end.
@@ -120,6 +122,9 @@ impl Roster {
         // F6: the other voter cannot confirm a Prepare.
         let is_alone = self.has_fallen_back(set) && staying == 2 && !self.has_running(set, 2);
         if is_alone {
+            if self.other_may_serve {
+                return None;
+            }
             next.step = Step::Commit;
         }
 
@@ -151,8 +156,8 @@ impl Roster {
     /// Removes a voter that has left (S7), or one that is gone and is replaced next (F1) or not waited for (F6).
     fn drop_departed(&self, set: &VoterSet) -> Option<VoterSet> {
         let worst = self.voters(set).min_by_key(|voter| voter.presence)?;
-        let is_replaced = self.target(set) >= set.voters.len()
-            && self.spares(set).any(|spare| spare.presence == Presence::Steady);
+        let is_replaced =
+            self.target(set) > 2 && self.spares(set).any(|spare| spare.presence == Presence::Steady);
         let is_given_up = self.falls_back
             && self
                 .others(set)
@@ -202,7 +207,7 @@ impl Roster {
     /// F2: the way to voters that have a majority without the stopping ones. `None`: none is needed, or there is none.
     pub fn yield_plan(&self, set: &VoterSet) -> Option<Yield> {
         // F6: one of the pair serves and decides alone.
-        let is_last_of_pair = self.has_fallen_back(set) && !self.has_running(set, 1);
+        let is_last_of_pair = self.has_fallen_back(set) && !self.has_running(set, 1) && !self.other_may_serve;
         if !is_last_of_pair && (set.is_guarded_pair() || !self.can_decide(set)) {
             return None;
         }

@@ -373,7 +373,11 @@ impl Voters {
         let is_proposed = self.is_proposed(version, now);
         // If a voter is lost while a Commit waits for it, the return to two voters must not wait.
         let is_waiting = is_proposed && !self.is_preparing();
-        if is_waiting || (self.pending_change.is_none() && !self.is_responsible(plan.leaves, others)) {
+        // The voter that has returned may have 0.2.0, which would leave its deputy the vote.
+        let must_end_return =
+            newest.proposer == self.me && roster.is_some_and(|it| it.relieved_deputy(newest).is_some());
+        let is_responsible = must_end_return || self.is_responsible(plan.leaves, others);
+        if is_waiting || (self.pending_change.is_none() && !is_responsible) {
             return None;
         }
         let next = self.draft(version, roster, plan, others, lease, now);

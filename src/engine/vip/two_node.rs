@@ -215,7 +215,7 @@ impl Vip {
 
     /// Why this node does not take over the VIP although no adverts arrive from the other node. `None`: nothing
     /// prevents it.
-    pub(super) fn takeover_obstacle(&self, view: &View) -> Option<OwnerReason> {
+    pub fn takeover_obstacle(&self, view: &View) -> Option<OwnerReason> {
         let conditions = Conditions::of(view)?;
         if self.held_term().is_some() || view.is_alive(conditions.other) {
             return None;

@@ -257,6 +257,7 @@ fn deputy_outlasts_an_upgrade_from_1d7c95e_and_a_rollback() {
             restart_with(&mut lab, OF_1D7C95E);
             restart_with(&mut lab, &own_program());
             ends(&lab, 1, "voter list", 0, "lb4 (deputy for lb3)");
+            lab.node(3).program = OF_1D7C95E.into();
             lab.node(3).start();
             lab.until_voters(&[1, 2, 3, 4], &["lb1", "lb2", "lb3"]);
         });

@@ -79,14 +79,20 @@ impl Roster {
         Some(next)
     }
 
+    /// A deputy that is no longer needed, because its usual voter votes again.
+    pub fn relieved_deputy(&self, set: &VoterSet) -> Option<Deputy> {
+        if set.voters.len() <= self.target(set) {
+            return None;
+        }
+        self.deputies(set).into_iter().find(|deputy| set.contains(deputy.stands_for))
+    }
+
     /// A usual voter that has returned gets a vote, and then its deputy loses one.
     pub(super) fn give_back(&self, set: &VoterSet) -> Option<VoterSet> {
         let deputies = self.deputies(set);
         let is_safe = |next: &VoterSet| !next.is_guarded_pair() && self.can_decide(next);
 
-        if set.voters.len() > self.target(set)
-            && let Some(deputy) = deputies.iter().find(|deputy| set.contains(deputy.stands_for))
-        {
+        if let Some(deputy) = self.relieved_deputy(set) {
             let mut next = self.with_vote(set, deputy.node, false);
             Mark::Owed.put(deputy.stands_for, false, &mut next);
             return Some(next).filter(is_safe);

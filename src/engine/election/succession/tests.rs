@@ -67,6 +67,10 @@ fn voters_follow_the_living() {
     let falls_back = Roster { falls_back: true, ..roster(&[Steady, Steady, Gone]) };
     let fallen = way(&falls_back, &set(3));
     assert_eq!(text(&fallen), "01 01!");
+    for (other_may_serve, expected) in [(false, "012"), (true, "")] {
+        let returned = Roster { falls_back: true, other_may_serve, ..roster(&[Steady, Absent, Steady]) };
+        assert_eq!(text(&way(&returned, &fallen[1])), expected);
+    }
     assert_eq!(text(&way(&roster(&[Steady, Steady, Gone]), &fallen[1])), "01 012", "the key was removed");
 }
 
