@@ -114,8 +114,8 @@ enum Verdict {
 struct Course {
     /// The highest sequence and acknowledgment numbers.
     highest: Option<[u32; 2]>,
-    /// The first advance since the last repetition.
-    advances_since: Option<Instant>,
+    /// The first advance of each since the last repetition. An advance of one is no answer to that of the other.
+    advances_since: [Option<Instant>; 2],
     /// The first repetition since the last advance, and their number.
     repetitions: Option<(Instant, u32)>,
 }
@@ -127,24 +127,25 @@ impl Course {
         let numbers = [packet.sent, packet.acknowledged];
         let Some(highest) = &mut self.highest else {
             self.highest = Some(numbers);
-            self.advances_since = has_data.then_some(now);
+            self.advances_since = [has_data.then_some(now), None];
             return None;
         };
 
         let is_later = |at: usize| numbers[at].wrapping_sub(highest[at]).cast_signed() > 0;
-        let has_advanced = (has_data && is_later(0)) || is_later(1);
+        let advances = [has_data && is_later(0), is_later(1)];
         *highest = [0, 1].map(|at| if is_later(at) { numbers[at] } else { highest[at] });
 
-        if has_advanced {
+        if advances.contains(&true) {
             self.repetitions = None;
-            let since = *self.advances_since.get_or_insert(now);
-            return (now - since >= WORK_TIME).then_some(Verdict::Works);
+            let works = (0..2)
+                .any(|at| advances[at] && now - *self.advances_since[at].get_or_insert(now) >= WORK_TIME);
+            return works.then_some(Verdict::Works);
         }
         if !has_data && !packet.has_sack {
             return None;
         }
 
-        self.advances_since = None;
+        self.advances_since = [None; 2];
         let (since, count) = self.repetitions.get_or_insert((now, 0));
         *count += 1;
         (*count >= MIN_REPETITIONS && now - *since >= HANG_TIME).then_some(Verdict::Hangs)
@@ -173,6 +174,14 @@ mod tests {
         for packet in [REQUEST, Numbers { length: 0, has_sack: true, ..REQUEST }] {
             assert_eq!(verdict(ATTEMPTS.map(|ms| (ms, packet))), Some((3300, Verdict::Hangs)));
         }
+    }
+
+    #[test]
+    fn request_long_after_the_last_answer_is_no_proof() {
+        let answer = [6, 7]
+            .map(|acknowledged| (0, Numbers { sent: u32::MAX - 30, acknowledged, length: 0, ..REQUEST }));
+        let request = ATTEMPTS.map(|ms| (2000 + ms, REQUEST));
+        assert_eq!(verdict(answer.into_iter().chain(request)), Some((5300, Verdict::Hangs)));
     }
 
     #[test]
