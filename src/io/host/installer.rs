@@ -498,6 +498,11 @@ impl Installer {
 
     /// Records that an address is new, or belongs to another program now.
     pub fn address_added(&mut self, address: (u32, IpNet), is_ours: bool) {
+        // Elsewhere, the engine decides what becomes of such an address.
+        if !is_ours && address.0 == LOOPBACK {
+            self.renewals.leave_out(address);
+        }
+
         self.prefixes.added(address, is_ours);
         self.withdrawn.remove(&address);
     }
@@ -536,7 +541,10 @@ impl Installer {
         let has_fence = self.fence.missing().is_none()
             && vip.all().all(|address| is_fenced(&interfaces.routers, address));
         // A routing daemon announces the address for as long as it exists, whatever the fence does.
-        let is_lasting = has_fence && vip.bgp_metric(term).is_none();
+        let mut links = vip.all().filter_map(|address| interfaces.link_of(vip, address));
+        let is_exported =
+            vip.announce.cloud().is_none() && links.any(|link| link.index == LOOPBACK || !link.arp);
+        let is_lasting = has_fence && !is_exported && vip.bgp_metric(term).is_none();
         let valid_for =
             if is_lasting { renewals::lifetime(left) } else { short_lifetime(left, slack, has_fence) };
 

@@ -4,6 +4,7 @@
 use crate::engine::time::Instant;
 use crate::io::sys::netlink::{Address, MAX_LIFETIME};
 use haclusterd_proto::VipId;
+use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -52,6 +53,13 @@ impl Renewals {
     /// Renews the group no longer. Call this before its addresses are removed: a round would add them again.
     pub fn remove(&mut self, group: Group) -> Vec<Address> {
         self.groups.remove(&group).unwrap_or_default()
+    }
+
+    /// Leaves this address out, because another program has it now.
+    pub fn leave_out(&mut self, place: (u32, IpNet)) {
+        for addresses in self.groups.values_mut() {
+            addresses.retain(|address| (address.ifindex, address.net) != place);
+        }
     }
 
     /// The addresses of each group, if a round is due.
