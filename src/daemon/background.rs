@@ -426,7 +426,7 @@ impl Background {
         match signal {
             DaemonSignal::Reload => self.reloader.reload_and_log(&mut self.active).await,
             // systemd sends it both to stop and to restart the daemon. Scripts restart keepalived to cause a failover.
-            DaemonSignal::Terminate if !is_keepalived && systemd::restarts().await => self.restart(),
+            DaemonSignal::Terminate if !is_keepalived => self.terminate().await,
             DaemonSignal::Terminate | DaemonSignal::Stop => self.stop(),
             _ if is_keepalived => {
                 self.dumps.write(signal, self.active.config(), &self.node.core, &self.status).await
@@ -434,6 +434,23 @@ impl Background {
             DaemonSignal::Restart => self.restart(),
             DaemonSignal::Data | DaemonSignal::Json | DaemonSignal::ClearStatistics => {}
         }
+    }
+
+    /// A restart that must wait for another unit hands the VIPs over, unless one of them would have no owner.
+    async fn terminate(&mut self) {
+        let awaited = match systemd::restart().await {
+            None => return self.stop(),
+            Some(systemd::Restart::AtOnce) => return self.restart(),
+            Some(systemd::Restart::After(unit)) => unit,
+        };
+
+        let vips = self.status.snapshot().await.map(|snapshot| snapshot.vips).unwrap_or_default();
+        if vips.iter().any(|vip| vip.owner.as_ref() == Some(&self.node.name) && vip.next_owner.is_none()) {
+            return self.restart();
+        }
+
+        tracing::info!("the next start must wait for {awaited}, so this restart hands the VIPs over");
+        self.stop();
     }
 
     /// Ends the daemon so that its next incarnation can resume the leases. If that could not start, because the

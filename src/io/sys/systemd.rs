@@ -8,28 +8,28 @@ use tokio::process::Command;
 /// systemd answers within milliseconds, or within a second on an overloaded host. The daemon keeps working meanwhile.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns true if systemd is restarting this service, and starts it again at once. Returns false if systemd is stopping it, does
-/// not answer in time, or has not started this process.
-pub async fn restarts() -> bool {
-    let Some(unit) = std::fs::read_to_string("/proc/self/cgroup").ok().and_then(|text| service_of(&text))
-    else {
-        return false;
-    };
-    let Some(jobs) = systemctl(&["list-jobs", "--plain", "--no-legend"]).await else { return false };
+/// When systemd starts the daemon again.
+#[derive(Debug)]
+pub enum Restart {
+    AtOnce,
+    /// After the job of this unit, such as nginx.service.
+    After(String),
+}
+
+/// `None`: systemd is stopping this service, does not answer in time, or has not started this process.
+pub async fn restart() -> Option<Restart> {
+    let unit = service_of(&std::fs::read_to_string("/proc/self/cgroup").ok()?)?;
+    let jobs = systemctl(&["list-jobs", "--plain", "--no-legend"]).await?;
     if !lists_restart(&jobs, &unit) {
-        return false;
+        return None;
     }
     if interrupted(&jobs, &unit).next().is_none() {
-        return true;
+        return Some(Restart::AtOnce);
     }
 
-    // The start waits for the jobs of these units, such as nginx.service.
-    let earlier = systemctl(&["show", "--property=After", "--value", &unit]).await.unwrap_or_default();
+    let earlier = systemctl(&["show", "--property=After", "--value", &unit]).await?;
     let awaited = interrupted(&jobs, &unit).find(|other| earlier.split_whitespace().any(|it| it == *other));
-    if let Some(other) = awaited {
-        tracing::info!("the next start must wait for {other}, so this restart hands the VIPs over");
-    }
-    awaited.is_none()
+    Some(awaited.map_or(Restart::AtOnce, |other| Restart::After(other.into())))
 }
 
 /// Returns what `systemctl` prints. `None`: it does not answer in time.
