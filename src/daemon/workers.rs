@@ -41,12 +41,14 @@ impl Workers {
         let view =
             web::View { ask: Arc::new(ask), events: node.events.clone(), owners: owners.history().clone() };
         let (mut checks, mut web) = (checks::Running::default(), web::Running::default());
+        checks::allow_listening_on_vips(config);
         checks.update(config, &report);
         web.update(config.web.as_ref(), &view);
         Workers { checks, report, hooks, web, view }
     }
 
     pub fn reconfigure(&mut self, config: &Config) {
+        checks::allow_listening_on_vips(config);
         self.checks.update(config, &self.report);
         self.hooks.reconfigure(config);
         self.web.update(config.web.as_ref(), &self.view);

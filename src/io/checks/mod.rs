@@ -19,7 +19,7 @@ mod udp;
 mod worker;
 
 pub use links::{answering_hosts, in_use};
-pub use nginx::bind::allow_listening_on_vips;
+pub use nginx::bind::{allow_listening_on_vips, try_listening_on_vips};
 
 use crate::config::{Address, Check, Config, Kind, Vip};
 use crate::engine::health::{CheckConfig, Outcome, Subject};
@@ -96,7 +96,6 @@ impl Running {
     /// Must be called inside a tokio runtime.
     pub fn update(&mut self, config: &Config, report: &Report) {
         let vips: Arc<[IpAddr]> = config.all_vips().flat_map(Vip::all).map(Address::ip).collect();
-        allow_listening_on_vips(config);
         let mut old = std::mem::take(&mut self.checks);
         for check in &config.checks {
             let unchanged = old.iter().position(|known| known.check == *check).map(|at| old.swap_remove(at));

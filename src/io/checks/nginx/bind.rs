@@ -7,10 +7,17 @@ use crate::config::{Config, Kind, Vip};
 use crate::io::sys::sysctl;
 use std::collections::BTreeSet;
 
-/// Sets `ip_nonlocal_bind` for the families of the VIPs, if a check of nginx allows that.
+/// Like [`try_listening_on_vips`], but logs a failure. That is no warning, because most sites listen on all addresses.
 pub fn allow_listening_on_vips(config: &Config) {
+    if let Err(error) = try_listening_on_vips(config) {
+        tracing::info!("nginx cannot listen on a VIP that this host does not have: {error}");
+    }
+}
+
+/// Sets `ip_nonlocal_bind` for the families of the VIPs, if a check of nginx allows that.
+pub fn try_listening_on_vips(config: &Config) -> Result<(), String> {
     if !config.checks.iter().any(|check| matches!(&check.kind, Kind::Nginx(nginx) if nginx.nonlocal_bind)) {
-        return;
+        return Ok(());
     }
 
     let addresses = config.all_vips().flat_map(Vip::all);
@@ -22,16 +29,12 @@ pub fn allow_listening_on_vips(config: &Config) {
             continue;
         }
 
-        match sysctl::set(&key, "1") {
-            Ok(()) => tracing::info!(
-                "set {} = 1, so that nginx can listen on VIPs that this host does not have; to prevent this, set \
-                 `nonlocal_bind = false` in the check of nginx",
-                key.replace('/', ".")
-            ),
-            // Most sites listen on all addresses.
-            Err(error) => {
-                tracing::info!("nginx cannot listen on a VIP that this host does not have: {error}")
-            }
-        }
+        sysctl::set(&key, "1").map_err(|error| error.to_string())?;
+        tracing::info!(
+            "set {} = 1, so that nginx can listen on VIPs that this host does not have; to prevent this, set \
+             `nonlocal_bind = false` in the check of nginx",
+            key.replace('/', ".")
+        );
     }
+    Ok(())
 }
