@@ -18,11 +18,16 @@ impl Config {
         warnings
     }
 
+    /// The checks, without that of the BGP sessions, which says nothing about a service.
+    pub fn service_checks(&self) -> impl Iterator<Item = &super::Check> {
+        self.checks.iter().filter(|check| check.kind.word() != "bgp")
+    }
+
     /// The note about VIPs for which no check counts. `None`: there are none.
     #[must_use]
     pub fn unchecked_vips(&self) -> Option<String> {
         let is_role = |name: &String| self.vips.iter().any(|vip| vip.placement.role.as_ref() == Some(name));
-        let has_general_check = self.checks.iter().any(|check| !is_role(&check.name));
+        let has_general_check = self.service_checks().any(|check| !is_role(&check.name));
         let mut unchecked = self.vips.iter().filter(|vip| {
             vip.placement.role.is_none()
                 && self.checks_of(vip).map_or(!has_general_check, |all| all.is_empty())

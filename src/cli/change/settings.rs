@@ -168,6 +168,14 @@ fn watch_nginx(force: Force, socket: &Path) -> Result<u8, u8> {
         return Ok(0);
     }
 
+    let (_, vips) =
+        config::cluster_and_vips(&shown, "cluster settings".as_ref()).map_err(|error| fail(&error))?;
+    if !force.force && !crate::io::checks::nginx_runs(&vips) {
+        return Err(fail(
+            &"nginx does not run on this host, so the check would fail; start nginx on all hosts first",
+        ));
+    }
+
     let text = format!("{}\n\n[[check]]\nkind = \"nginx\"\n", shown.trim_end());
     Ok(change(SettingsRequest::Apply { text }, force, socket))
 }

@@ -130,7 +130,9 @@ pub(in crate::cli) fn init(
     new_node::warn_if_fleeting(node);
     warn_of_vips(&config);
     let note = if new.is_some_and(|new| new.resets_connections()) { one_writer::RESETS } else { "" };
-    let is_unwatched = node.role == Role::Member && config.checks.is_empty() && checks::nginx_runs(&config);
+    let is_unwatched = node.role == Role::Member
+        && config.service_checks().next().is_none()
+        && checks::nginx_runs(&config.vips);
     let unwatched = if is_unwatched { UNWATCHED_NGINX } else { "" };
     Ok(format!(
         "created cluster {cluster} with node {}\n{}{note}{unwatched}\

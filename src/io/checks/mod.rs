@@ -87,8 +87,8 @@ fn subject(kind: &Kind, part: &str) -> Subject {
 
 /// Whether an nginx runs that a check would find.
 #[must_use]
-pub fn nginx_runs(config: &Config) -> bool {
-    nginx::runs(&config.all_vips().flat_map(Vip::ips).collect::<Vec<_>>())
+pub fn nginx_runs(vips: &[Vip]) -> bool {
+    nginx::runs(&vips.iter().flat_map(Vip::ips).collect::<Vec<_>>())
 }
 
 impl Running {
