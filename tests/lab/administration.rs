@@ -130,7 +130,7 @@ fn certificate_that_only_one_node_has_renewed_is_reported_and_moves_nothing() {
 
         install(["b.test", "c.test"]);
         until_reported(&lab, "certificate for b.test:8443 on lb1 expired at 2001-01-01");
-        until_reported(&lab, "certificate for c.test:9443 on lb2 expired at 2001-01-01");
+        until_reported(&lab, "certificate for c.test at 10.0.0.100:9443 on lb2 expired at 2001-01-01");
 
         install(["", ""]);
         lab.until_ok(1..=2);

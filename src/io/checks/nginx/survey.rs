@@ -42,16 +42,24 @@ pub(super) struct Survey {
     shared: Arc<Shared>,
     /// Those of the last valid configuration.
     sites: Vec<TlsSite>,
+    /// The workers at the last look.
+    workers: Vec<u32>,
     task: JoinSet<()>,
 }
 
 impl Survey {
     pub fn new(shared: Arc<Shared>) -> Survey {
-        Survey { shared, sites: Vec::new(), task: JoinSet::new() }
+        Survey { shared, sites: Vec::new(), workers: Vec::new(), task: JoinSet::new() }
     }
 
     /// Begins again, because nginx has started, stopped or reloaded.
     pub fn follow(&mut self, state: &NginxState) {
+        // nginx has not loaded an invalid configuration, nor the certificates that it names.
+        if state.info.is_none() && !state.workers.is_empty() && state.workers == self.workers {
+            return;
+        }
+        self.workers.clone_from(&state.workers);
+
         self.task = JoinSet::new();
         // The ports in a container's own network are not those of the VIP.
         let Some(master) = state.master.as_ref().ok().filter(|master| master.place < Place::OwnNetwork)

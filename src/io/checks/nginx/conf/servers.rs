@@ -25,9 +25,14 @@ pub struct TlsSite {
 }
 
 impl TlsSite {
-    /// The same on all nodes.
+    /// The same on all nodes, unless the site is on one host's own address.
     pub fn label(&self) -> String {
-        format!("{}:{}", self.name.as_deref().unwrap_or("*"), self.address.port())
+        let name = self.name.as_deref().unwrap_or("*");
+        if self.address.ip().is_unspecified() {
+            format!("{name}:{}", self.address.port())
+        } else {
+            format!("{name} at {}", self.address)
+        }
     }
 }
 
@@ -126,6 +131,12 @@ pub(super) fn tls_sites(servers: &[Server], inherited: Option<&str>, dir: &Path)
             sites.push(TlsSite { name: server.name.clone(), address, may_connect, file: file.clone() });
         }
     }
+
+    // Beside blocks with names, one without usually turns clients away, and has a dummy certificate.
+    let named: HashSet<SocketAddr> =
+        sites.iter().filter(|site| site.name.is_some()).map(|site| site.address).collect();
+    sites.retain(|site| site.name.is_some() || !named.contains(&site.address));
+    sites.retain(|site| !site.address.ip().is_loopback());
 
     let mut labels = HashSet::new();
     sites.retain(|site| labels.insert(site.label()));

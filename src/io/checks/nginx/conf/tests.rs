@@ -103,7 +103,7 @@ fn options_on_the_command_line_count() {
 
 #[test]
 fn sites_with_tls_have_a_name_and_a_certificate() {
-    let text = "http { server { listen 80; listen 443 ssl; listen [::]:443 ssl; server_name _; } \
+    let text = "http { server { listen 80; listen 443 ssl; listen 444 ssl; listen [::]:444 ssl; listen [::1]:445 ssl; server_name _; } \
                 server { listen 443; server_name ~^x .A.test; ssl_certificate /a; } \
                 server { listen 443; server_name *.b.test; ssl_certificate /$ssl_server_name; } ssl_certificate /all; } \
                 stream { server { listen 993 ssl; ssl_certificate /mail; } }";
@@ -111,7 +111,7 @@ fn sites_with_tls_have_a_name_and_a_certificate() {
     let sites: Vec<_> =
         sites.iter().map(|it| format!("{} {} {:?}", it.label(), it.may_connect, it.file)).collect();
     let expected = [
-        r#"*:443 true Some("/all")"#,
+        r#"*:444 true Some("/all")"#,
         r#"a.test:443 true Some("/a")"#,
         "*.b.test:443 false None",
         r#"*:993 false Some("/mail")"#,
