@@ -326,13 +326,16 @@ struct Process {
 impl Process {
     async fn run(mut self) {
         let mut event = self.master.next_event().await;
+        let mut has_closed = false;
         loop {
             let outcome = match event {
                 MasterEvent::Running => Outcome::Pass,
                 MasterEvent::Missing(reason) => Outcome::Certain(self.missing.clone().unwrap_or(reason)),
                 MasterEvent::Closing(reason) => Outcome::Closing(reason),
-                MasterEvent::Exited(reason) => self.restart(reason).await,
+                MasterEvent::Exited(reason) => self.restart(reason, has_closed).await,
             };
+            has_closed = matches!(outcome, Outcome::Closing(_));
+
             event = tokio::select! {
                 biased; // the result is reported before the next event
                 never = report_until_counted(&self.check, || (self.report)(PROCESS, outcome.clone())) => never,
@@ -342,12 +345,15 @@ impl Process {
     }
 
     /// Restarts nginx, if that is configured and the last restart is long enough ago. `exited`: says that nginx has exited.
-    async fn restart(&mut self, exited: String) -> Outcome {
+    async fn restart(&mut self, exited: String, has_closed: bool) -> Outcome {
         let Some(restarter) = self.restarter.as_mut().filter(|restarter| restarter.may_restart()) else {
             return Outcome::Certain(exited);
         };
         self.restarting.send_replace(true);
-        (self.report)(PROCESS, Outcome::Warn(format!("{exited}; it is being restarted")));
+        // A warning counts as a pass, and would bring back a VIP that has moved.
+        if !has_closed {
+            (self.report)(PROCESS, Outcome::Warn(format!("{exited}; it is being restarted")));
+        }
         let result = restarter.restart(&mut self.master, &self.test).await;
         self.restarting.send_replace(false);
         match result {
