@@ -67,7 +67,7 @@ pub enum Flag {
     RoutesSecret,
     /// Says what a check tests, or what a hook runs or calls. It makes a table of a node's file that host's own.
     Subject,
-    /// A node uses its file's value of this `Cluster` key, so that value never conflicts with the cluster settings.
+    /// A node uses its file's value of this `Cluster` key, unless that is a copy. It never conflicts with the cluster settings.
     FileWins,
     /// The cluster settings refuse this `Host` key before they are parsed, so other mistakes are not listed with it.
     RefusedFirst,

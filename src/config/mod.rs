@@ -6,6 +6,7 @@
 mod announce;
 mod check;
 mod cluster;
+mod copies;
 mod detached;
 mod digest;
 pub mod edit;
@@ -33,6 +34,7 @@ mod write;
 pub use announce::{Announce, is_public_ipv4};
 pub use check::*;
 pub use cluster::Cluster;
+pub use copies::{Copies, Release};
 pub use error::{ConfigError, Fault, Problem, decode, read};
 pub use interfaces::interface_near;
 pub use node::Node;
@@ -98,6 +100,8 @@ pub struct Config {
     pub lacks: Vec<String>,
     /// Notify programs that the cluster settings name for a VIP. They do not run, because any member could choose them.
     pub withheld: Vec<(VipId, Notify)>,
+    /// The values of the file that only repeat the cluster settings, or once did.
+    pub copies: Copies,
     /// New timers of the cluster settings that take effect at the next start. `None`: the timers have not changed.
     pub later: Option<Timers>,
 }
@@ -143,7 +147,7 @@ impl Config {
     /// The text or the cluster settings have mistakes, or they do not fit together.
     pub fn parse_with(text: &str, path: &Path, settings: Option<&Settings>) -> Result<Config, ConfigError> {
         let settings = settings.map(ParsedSettings::parse).transpose()?;
-        parse::config(text, path, settings.as_ref())
+        parse::config(text, path, settings.as_ref(), &Copies::default())
     }
 
     /// Warnings about a valid configuration, each with a remedy.

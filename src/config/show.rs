@@ -2,7 +2,7 @@
 
 use super::edit::{TIMERS, Table};
 use super::key::{self, Flag, KeySpec, Scope};
-use super::parse::shared::{NODE, inherited_keys};
+use super::parse::shared::NODE;
 use super::parse::values::show;
 use super::secret::{HIDDEN, without_login, without_query};
 use super::{Config, Vip, cluster_and_vips, counterparts};
@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::net::IpAddr;
 use toml::Value;
-use toml::de::DeTable;
 
 /// What a node's file and the cluster settings say, and the configuration that was made of them.
 #[derive(Debug)]
@@ -220,7 +219,9 @@ impl Sources<'_> {
         let mut values = self.shared(&Table::of_vip(vip, Some(written)));
         for (table, origin) in [(Some(written), self.shared_origin()), (own, Origin::File)] {
             let is_used = |name: &str| match key::scope_in(key::vip::ALL, name) {
-                None | Some(Scope::Cluster) => key::file_wins(name),
+                _ if name == key::vip::ROUTES.name() => origin != Origin::File || vip.has_own_routes,
+                _ if name == key::vip::RULES.name() => origin != Origin::File || vip.has_own_rules,
+                None | Some(Scope::Cluster) => false,
                 Some(Scope::Withheld) => own.is_none() || origin == Origin::File,
                 _ if name == key::vip::SMTP_ALERT.name() => {
                     table.and_then(|table| table[name].as_bool()) == Some(vip.notify.alert)
@@ -252,15 +253,16 @@ impl Sources<'_> {
     fn alerts_and_checks(&self) -> Vec<(String, Values)> {
         let merged = |label: String| {
             let (own, shared) = (find(&self.file, &label), find(&self.settings, &label));
-            let mut values = Values::of(shared, Origin::Settings);
-            let texts = [own, shared].map(|table| table.and_then(Value::as_table).map(ToString::to_string));
-            if let [Some(Ok(own)), Some(Ok(shared))] =
-                texts.each_ref().map(|text| text.as_deref().map(DeTable::parse))
-            {
-                let inherited = inherited_keys(own.get_ref(), shared.get_ref());
-                values.0.retain(|key, _| inherited.contains(key));
+            let mut shared = Values::of(shared, Origin::Settings);
+            if own.is_none() {
+                return (label, shared);
             }
-            values.0.extend(Values::of(own, Origin::File).0);
+
+            let mut values = Values::of(own, Origin::File);
+            for key in self.config.copies.taken(&label) {
+                values.0.remove(key);
+                values.0.extend(shared.0.remove_entry(key));
+            }
             (label, values)
         };
         let mut all = Vec::new();

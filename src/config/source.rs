@@ -1,7 +1,7 @@
 //! The file that the daemon's configuration comes from: a haclusterd.toml or a keepalived.conf.
 
 use super::keepalived::{self, Node, Tolerated};
-use super::{Config, ConfigError, ParsedSettings, error, parse};
+use super::{Config, ConfigError, Copies, ParsedSettings, error, parse};
 use haclusterd_proto::settings::Settings;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -71,17 +71,18 @@ impl Source {
         settings: Option<&Settings>,
     ) -> Result<(Config, Vec<String>), ConfigError> {
         let settings = settings.map(ParsedSettings::parse).transpose()?;
-        self.combine(text, settings.as_ref())
+        self.combine(text, settings.as_ref(), &Copies::default())
     }
 
-    /// Like [`Source::parse`], for settings that are already parsed.
+    /// Like [`Source::parse`], for settings that are already parsed. `past`: the copies at the last reading.
     pub fn combine(
         &self,
         text: &str,
         settings: Option<&ParsedSettings<'_>>,
+        past: &Copies,
     ) -> Result<(Config, Vec<String>), ConfigError> {
         match self {
-            Source::Toml(path) => parse::config(text, path, settings).map(|config| {
+            Source::Toml(path) => parse::config(text, path, settings, past).map(|config| {
                 let advice = config.advice();
                 (config, advice)
             }),

@@ -4,7 +4,7 @@ use super::key::{self, KeySpec};
 use super::parse::shared::NODE;
 use super::parse::values::{as_typed, show};
 pub(super) use super::vip::shared_vip;
-use super::{Announce, Cluster, Config, cluster};
+use super::{Announce, Cluster, Config, ParsedSettings, cluster};
 use haclusterd_proto::{Level, Priority, Role};
 use ipnet::IpNet;
 use std::fmt::{Display, Write};
@@ -60,15 +60,16 @@ impl NewNode {
         self.without_check(shared) + &self.nginx()
     }
 
-    /// Like [`NewNode::to_toml`], but without a check that only repeats the one in the cluster `settings`. Such a copy would
-    /// stay in force when the check is removed there.
+    /// Like [`NewNode::to_toml`], but without what only repeats the check in the cluster `settings`.
     #[must_use]
     pub fn to_toml_beside(&self, shared: Option<&str>, settings: &str) -> String {
-        let has_own_keys =
-            self.nginx_pid.is_some() || self.nginx_url.is_some() && self.shared_url().is_none();
-        let in_settings = check_tables(settings);
-        let is_shared = check_tables(&self.shared_check()).iter().all(|check| in_settings.contains(check));
-        if is_shared && !has_own_keys { self.without_check(shared) } else { self.to_toml(shared) }
+        let Some(check) = nginx_check(settings) else { return self.to_toml(shared) };
+        let url = check.get(key::check::URL.name()).and_then(toml::Value::as_str);
+        let is_url_shared = url.is_some() && url == self.shared_url().as_deref();
+
+        let nginx_url = self.nginx_url.clone().filter(|_| !is_url_shared);
+        let nginx = self.nginx && (self.nginx_pid.is_some() || nginx_url.is_some());
+        self.without_check(shared) + &NewNode { nginx, nginx_url, ..self.clone() }.nginx()
     }
 
     fn without_check(&self, shared: Option<&str>) -> String {
@@ -167,9 +168,11 @@ impl NewNode {
     }
 }
 
-fn check_tables(text: &str) -> Vec<toml::Value> {
-    let tables: toml::Table = text.parse().unwrap_or_default();
-    tables.get("check").and_then(toml::Value::as_array).cloned().unwrap_or_default()
+/// The check that a `[[check]]` with only `kind = "nginx"` stands for.
+fn nginx_check(settings: &str) -> Option<toml::Table> {
+    let (_, check) =
+        ParsedSettings::of_text(settings).ok()?.checks().into_iter().find(|(name, _)| name == "nginx")?;
+    (check.get(key::check::KIND.name())?.as_str()? == "nginx").then_some(check)
 }
 
 impl Config {
@@ -314,6 +317,12 @@ mod tests {
             assert_eq!(new.to_toml_beside(None, &new.shared_check()).contains("[[check]]"), is_in_file);
             assert!(new.to_toml_beside(None, "").contains("[[check]]"));
         }
+    }
+
+    #[test]
+    fn file_repeats_no_key_of_the_shared_check() {
+        let text = new_node().to_toml_beside(None, &(new_node().shared_check() + "body = 'up'"));
+        assert!(text.contains("pid_file") && !text.contains("url"), "{text}");
     }
 
     #[test]

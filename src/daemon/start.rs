@@ -95,7 +95,8 @@ impl Configured {
             Some(known) => known,
             None => earlier::as_found(&file, used_before),
         };
-        let reader = Reader::new(source.clone(), &applied);
+        let mut reader = Reader::new(source.clone(), &applied);
+        reader.copies = state::copies::load(state_dir);
         let mut parsed = reader.parse(&file, settings.as_ref());
         if let Err(error) = &parsed
             && settings.as_ref().is_some_and(|settings| !config::is_readable(settings))
@@ -127,6 +128,7 @@ impl Configured {
             }
             (parsed, _) => parsed?,
         };
+        reader.copies = config.copies.clone();
         let is_stored = stored.as_ref() == Some(&applied);
         Ok(Configured { config, advice, file, settings, reader, edited, applied, is_stored })
     }
@@ -241,6 +243,12 @@ impl Start {
         let document = &cluster.newest.document;
         identity.members.set_awaited(migration::load_awaited(dir));
         identity.follow(&cluster.newest);
+        // First, because the next two files show which release has run.
+        if let Err(error) = state::copies::store(dir, &config.copies) {
+            tracing::warn!(
+                "copies of the cluster settings in the file may count again at the next start: {error}"
+            );
+        }
         if !is_stored && let Err(error) = state::applied::renew(dir, &applied) {
             tracing::warn!("an edit of the configuration file before the next start will not count: {error}");
         }

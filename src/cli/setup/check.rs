@@ -21,7 +21,7 @@ use crate::io::cluster::identity::{Identity, IdentityError, StoreError};
 use crate::io::cluster::state;
 use crate::io::fence;
 use crate::io::sys::local;
-use haclusterd_proto::Role;
+use haclusterd_proto::{Level, Role};
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -77,6 +77,15 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         print::error(&format!("warning: {warning}"));
     }
 
+    let mut members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
+    if members.any(|member| member.is_self && member.level == Some(Level::FORECASTS))
+        && let Err(error) = state::copies::note_level_3(&options.state_dir)
+    {
+        print::error(&format!(
+            "warning: after an upgrade, the cluster settings may replace routes of the file: {error}"
+        ));
+    }
+
     let (configured, mut warnings) = match read(&options, args.daemon.is_some()) {
         Ok(found) => found,
         Err(error) => {
@@ -95,6 +104,12 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         Err(why) => refusal = refusal.or(Some(why)),
     }
     let Configured { mut config, mut advice, edited, file, settings, reader, .. } = configured;
+    let needless = match &settings {
+        Some(settings) if edited.is_none() => {
+            config.needless_lines(&file, |text| Some(reader.parse(text, Some(settings)).ok()?.0))
+        }
+        _ => Vec::new(),
+    };
     let mut notes = Vec::new();
     let mut in_force = settings.as_ref().map(|settings| settings.text.clone()).unwrap_or_default();
     match refusal.map(Err).or(edited) {
@@ -118,6 +133,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     }
     let overrides = Sources::new(&config, &file, &in_force).overrides();
     notes.extend(overrides.iter().map(|key| format!("{key}: the file overrides the cluster settings")));
+    notes.extend(config.copies.ignored());
     notes.extend(config.unused_parts(&file));
     let known: Vec<&str> = config.checks.iter().map(|check| check.name.as_str()).collect();
     if let Some(name) = args.names.iter().find(|name| !known.contains(&name.as_str())) {
@@ -147,6 +163,12 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     }
     for note in notes {
         print::text(&format!("note: {note}\n"));
+    }
+    if !needless.is_empty() {
+        print::text(&format!(
+            "the file can lose these lines without any effect:\n  {}\n",
+            needless.join("\n  ")
+        ));
     }
     0
 }

@@ -164,7 +164,7 @@ fn read_from(name: &str, source: impl Read) -> Result<String, String> {
     config::decode(bytes).map_err(|_| format!("{name} is not a text with a join token; {WHERE_FROM}"))
 }
 
-/// `[cluster]` and `[[vip]]` for the new node's file. With routes or rules there, it would ignore later changes of them.
+/// `[cluster]` and `[[vip]]` for the new node's file. With routes or rules there, 0.2.0 would ignore later changes of them.
 fn copy_for_file(config: &Config) -> String {
     let mut config = config.clone();
     for vip in &mut config.vips {

@@ -3,6 +3,7 @@
 mod check;
 pub(in crate::config) mod hmac;
 pub mod hooks;
+pub(super) mod inherit;
 pub(super) mod parsed;
 pub mod placement;
 pub mod routing;
@@ -20,7 +21,7 @@ pub(super) mod webhook;
 
 use super::error::{ConfigError, Fault, Problems};
 use super::key::{self, Scope};
-use super::{Announce, Config, Node, Vip, Web, cluster, node, vip};
+use super::{Announce, Config, Copies, Node, Vip, Web, cluster, node, vip};
 use haclusterd_proto::Role;
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{MAX_ADDRESSES, MAX_VIPS};
@@ -44,6 +45,7 @@ pub(super) fn config(
     source: &str,
     path: &Path,
     settings: Option<&ParsedSettings<'_>>,
+    past: &Copies,
 ) -> Result<Config, ConfigError> {
     let mut problems = Problems::new(source, path);
     let root = syntax(source, path)?;
@@ -53,15 +55,16 @@ pub(super) fn config(
     let mut seen = node.as_ref().map(Seen::new).unwrap_or_default();
     let mut vips = vips(&mut file, &mut problems, node.as_ref(), &mut seen);
     let (mut shared_tables, mut withheld) = (DeTable::new(), Vec::new());
+    let mut copies = Copies::default();
     if let Some((settings, node)) = settings.zip(node.as_ref()) {
-        let shared = settled::read(settings, node, &vips, &super::programs_beside(path))?;
+        let shared = settled::read(settings, node, &vips, &super::programs_beside(path), past)?;
         (cluster, vips, seen) = (Some(shared.cluster), shared.vips, shared.seen);
-        (shared_tables, withheld) = (shared.tables, shared.withheld);
+        (shared_tables, withheld, copies) = (shared.tables, shared.withheld, shared.copies);
     }
     let routers = vrrp::routers(&mut file, &mut problems, node.as_ref(), &mut seen);
     let is_member = node.as_ref().is_some_and(|node| node.role == Role::Member);
     let needs_bgp = is_member && vips.iter().any(|vip| vip.announce == Announce::Bgp);
-    let (merged, lacks) = shared::merge(&root, &shared_tables, !is_member);
+    let (merged, lacks) = shared::merge(&root, &shared_tables, !is_member, past, &mut copies);
     let mut merged = Section::of_file(&merged);
     // These are read from `merged`.
     for table in key::root::ALL.iter().filter(|table| table.scope() == Scope::HostOverrides) {
@@ -110,6 +113,7 @@ pub(super) fn config(
         settings: settings.map_or(0, ParsedSettings::version),
         lacks,
         withheld,
+        copies,
         later: None,
     });
     problems.into_result(config)

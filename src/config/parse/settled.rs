@@ -5,7 +5,7 @@ use super::{Problems, Section, Seen, check, hooks, routing, shared, syntax, vips
 use crate::config::hooks::Notify;
 use crate::config::node::any_node;
 use crate::config::vip::keep_local_keys;
-use crate::config::{Cluster, ConfigError, Node, Vip, cluster, key};
+use crate::config::{Cluster, ConfigError, Copies, Node, Vip, cluster, key};
 use haclusterd_proto::VipId;
 use haclusterd_proto::settings::Settings;
 use std::collections::BTreeMap;
@@ -20,6 +20,8 @@ pub(super) struct ClusterSettings<'t> {
     pub tables: DeTable<'t>,
     /// See [`crate::config::Config::withheld`].
     pub withheld: Vec<(VipId, Notify)>,
+    /// Those of routes and rules.
+    pub copies: Copies,
 }
 
 /// Parses the cluster settings for this node. `own` are the VIPs of its file: they set the interfaces, labels, priorities,
@@ -29,6 +31,7 @@ pub(super) fn read<'t>(
     node: &Node,
     own: &[Vip],
     programs: &Path,
+    past: &Copies,
 ) -> Result<ClusterSettings<'t>, ConfigError> {
     let path = parsed::label(settings.version());
     let mut problems = Problems::new(settings.text(), &path);
@@ -49,6 +52,9 @@ pub(super) fn read<'t>(
     hooks::shared_hooks(&mut file, &mut problems);
     hooks::mail(&mut file, &mut problems);
     file.report_unknown_keys(&mut problems);
+
+    let mut copies = Copies::default();
+    let own = &copies.compare_routing(past, own, &vips);
     let mut withheld = Vec::new();
     for (at, vip) in counterparts(&vips, own).into_iter().zip(&mut vips) {
         let alert = Notify { alert: vip.notify.alert, ..Notify::default() };
@@ -63,14 +69,21 @@ pub(super) fn read<'t>(
     routing::keep_unique(&mut vips, &mut seen);
     seen.vips.clone_from(&vips);
     seen.with_interface.clear();
-    problems.into_result(cluster.map(|cluster| ClusterSettings { cluster, vips, seen, tables, withheld }))
+    problems.into_result(cluster.map(|cluster| ClusterSettings {
+        cluster,
+        vips,
+        seen,
+        tables,
+        withheld,
+        copies,
+    }))
 }
 
 /// Returns true if this release understands the cluster settings. They may still not fit a node's own file.
 #[must_use]
 pub fn is_readable(settings: &Settings) -> bool {
     let Ok(settings) = ParsedSettings::parse(settings) else { return false };
-    read(&settings, &any_node(), &[], Path::new("/")).is_ok()
+    read(&settings, &any_node(), &[], Path::new("/"), &Copies::default()).is_ok()
 }
 
 /// Parses only `[cluster]` and `[[vip]]` of a file or of the cluster settings. `path` only appears in messages.

@@ -3,7 +3,9 @@
 //! Members can change the cluster settings, but that must not give them a shell on other hosts. So these tables name no
 //! path, user or argument, and their checks only reach the node itself. Each node enforces that when it reads them.
 
+use super::inherit::has_key_with;
 use super::values::{self, socket_address, vip_name};
+use crate::config::Copies;
 use crate::config::check::Place;
 use crate::config::error::{Fault, Problems};
 use crate::config::key::{self, Flag, KeySpec, Scope};
@@ -122,7 +124,7 @@ fn keep_on_node(value: &mut DeValue<'_>, own: IpAddr) -> Result<(), Fault> {
 }
 
 /// The host in an address or a URL. `None`: the text is neither.
-fn target(text: &str) -> Option<IpAddr> {
+pub(super) fn target(text: &str) -> Option<IpAddr> {
     let address = values::as_typed(text, |text| {
         socket_address(text).or_else(|_| values::url(text).map(|url| url.address))
     });
@@ -131,12 +133,21 @@ fn target(text: &str) -> Option<IpAddr> {
 
 /// The checks, hooks and mail that are in force on a node, and a warning for each one that it cannot run.
 ///
-/// A table of the file overrides the one with its name in the cluster settings: see [`inherited_keys`].
+/// A table of the file overrides the one with its name in the cluster settings: see [`super::inherit`] and [`Copies`].
 pub(super) fn merge<'t>(
     file: &DeTable<'t>,
     settings: &DeTable<'t>,
     is_witness: bool,
+    past: &Copies,
+    copies: &mut Copies,
 ) -> (DeTable<'t>, Vec<String>) {
+    let mut inherit = |label: &str, own: &mut Spanned<DeValue<'t>>, shared: &DeTable<'t>| {
+        if let Some(table) = own.get_ref().as_table() {
+            copies.compare_table(past, label, table, shared);
+            take(own, shared, copies.taken(label));
+        }
+    };
+
     let own = file
         .iter()
         .filter(|(key, _)| key::scope_in(key::root::ALL, key.get_ref()) == Some(Scope::HostOverrides));
@@ -167,92 +178,33 @@ pub(super) fn merge<'t>(
                         .collect();
                     lacks.extend((!is_witness).then_some(lack));
                 }
-                (None, Some(at)) => inherit(&mut list.as_mut()[at], shared),
+                (None, Some(at)) => inherit(&format!("{kind} {name}"), &mut list.as_mut()[at], shared),
                 (None, None) => list.push(Spanned::new(0..0, DeValue::Table(shared.clone()))),
             }
         }
     }
     if let Some(shared) = settings.get("mail").and_then(|mail| mail.get_ref().as_table()) {
         let own = merged.entry(Spanned::new(0..0, "mail".into()));
-        inherit(own.or_insert(Spanned::new(0..0, DeValue::Table(DeTable::new()))), shared);
+        inherit("mail", own.or_insert(Spanned::new(0..0, DeValue::Table(DeTable::new()))), shared);
     }
     (merged, lacks)
 }
 
-/// Adds the keys that a node's table inherits.
-fn inherit<'t>(own: &mut Spanned<DeValue<'t>>, shared: &DeTable<'t>) {
+/// Gives a node's table what the shared one says about these keys.
+fn take<'t, 'k>(
+    own: &mut Spanned<DeValue<'t>>,
+    shared: &DeTable<'t>,
+    keys: impl Iterator<Item = &'k String>,
+) {
     // Mistakes are reported at the node's own table.
     let span = own.span();
     let DeValue::Table(own) = own.get_mut() else { return };
-    for name in inherited_keys(own, shared) {
+    for name in keys {
+        own.remove(name.as_str());
         let value =
             shared.get(name.as_str()).map(|value| Spanned::new(span.clone(), value.get_ref().clone()));
-        own.extend(value.map(|value| (Spanned::new(span.clone(), name.into()), value)));
+        own.extend(value.map(|value| (Spanned::new(span.clone(), name.clone().into()), value)));
     }
-}
-
-/// The keys that a node's table inherits from the table with its name in the cluster settings.
-///
-/// A host's own table inherits none, nor does a check of another kind or host. Otherwise, a member could choose when the
-/// file's command runs, what its result means, or what the check sends to that host.
-pub(in crate::config) fn inherited_keys(own: &DeTable<'_>, shared: &DeTable<'_>) -> Vec<String> {
-    let addresses = key::all().filter(|key| key.scope() == Scope::OwnAddressOnly);
-    let mut targets = addresses.filter_map(|key| target(own.get(key.name())?.get_ref().as_str()?));
-    // A file only supplies a URL that the shared hook lacks, or repeats its URL to add a login.
-    let replaces_hook = own.contains_key(key::hook::WEBHOOK.name())
-        && has_key_with(shared, Flag::Subject)
-        && !adds_login(own, shared);
-    if is_hosts_own(own) || word(own, "kind") != word(shared, "kind") || targets.any(|ip| !ip.is_loopback()) {
-        return Vec::new();
-    }
-    // The login of a proxy only goes to that proxy, whatever the URL is.
-    let has_secret =
-        key::names_with(Flag::Secret).any(|name| name != key::hook::PROXY.name() && own.contains_key(name));
-    let mut inherited = Vec::new();
-    for key in shared.keys().filter_map(|name| key::of_merged_tables(name.get_ref())) {
-        let could_leak = key.is(Flag::RoutesSecret) && has_secret;
-        // With another URL, a hook for alerts must not become one for changes of state.
-        let is_replaced =
-            replaces_hook && ![key::hook::ALERTS.name(), key::hook::FORMAT.name()].contains(&key.name());
-        if !own.contains_key(key.name()) && !could_leak && !is_replaced {
-            inherited.push(key.name().to_owned());
-        }
-    }
-    inherited
-}
-
-/// Whether a node's hook has the URL of the shared one, and a login or headers for it.
-fn adds_login(own: &DeTable<'_>, shared: &DeTable<'_>) -> bool {
-    let url_of = |table: &DeTable<'_>| {
-        key::hook::WEBHOOK.parser()(table.get(key::hook::WEBHOOK.name())?.get_ref()).ok()
-    };
-    let Some(mut url) = url_of(own) else { return false };
-    let has_login = url.login.take().is_some() || own.contains_key(key::hook::HEADERS.name());
-    has_login && Some(url) == url_of(shared)
-}
-
-/// Whether a table of a node's file is a whole check, hook or mail, and not an addition to a shared one.
-fn is_hosts_own(table: &DeTable<'_>) -> bool {
-    const SECRET_URL: [&str; 5] = [
-        key::hook::NAME.name(),
-        key::hook::WEBHOOK.name(),
-        key::hook::FORMAT.name(),
-        key::hook::HEADERS.name(),
-        key::hook::PROXY.name(),
-    ];
-    const WHOLE_MAIL: [&str; 3] = [key::mail::SERVER.name(), key::mail::FROM.name(), key::mail::TO.name()];
-    // Like `pid_file`, the `command` of nginx only says where this host has it.
-    if word(table, "kind") == "nginx" {
-        return table.contains_key(key::check::URL.name());
-    }
-    if table.keys().all(|key| SECRET_URL.contains(&key.get_ref().as_ref())) {
-        return false;
-    }
-    has_key_with(table, Flag::Subject) || WHOLE_MAIL.iter().all(|key| table.contains_key(*key))
-}
-
-fn has_key_with(table: &DeTable<'_>, flag: Flag) -> bool {
-    table.keys().filter_map(|name| key::of_merged_tables(name.get_ref())).any(|key| key.is(flag))
 }
 
 /// A warning if this host lacks the program or the URL for a check or hook of the cluster settings.
@@ -286,7 +238,7 @@ fn tables_mut<'a, 't>(root: &'a mut DeTable<'t>, name: &str) -> impl Iterator<It
 }
 
 /// The name of a check or hook.
-pub(super) fn name_of(table: &DeTable<'_>) -> String {
+pub(in crate::config) fn name_of(table: &DeTable<'_>) -> String {
     let name = table.get("name").and_then(|name| name.get_ref().as_str());
     name.map_or_else(|| word(table, "kind"), |name| name.trim().to_owned())
 }
@@ -410,12 +362,16 @@ mod tests {
             (hook.to_owned(), "webhook = 'https://a/'\nalerts = false", "reconcile = '1s'"),
             (hook.to_owned(), "webhook = 'https://a/'\nalerts = true", "vips = 'none'"),
             (check("script"), "command = '/a'\nuser = 'root'", "command = 'a'\ninterval = '10ms'"),
-            (check("process"), "program = 'a'", "program = 'a'\nquorum = 0"),
-            (check("interface"), "interface = 'a'", "interface = 'a'\nreverse = true"),
-            (check("udp"), "address = '[::1]:53'", "address = '[::1]:53'\nsend = 'ff'"),
-            (format!("{}\n{url}", check("http")), "", "body = 'a'"),
-            (format!("{}\n{url}", check("nginx")), "", "host = 'a'"),
-            ("[mail]\nserver = 'a:25'\nfrom = 'a@b'\nto = 'c@d'".into(), "", "tls = 'none'\nalerts = false"),
+            (check("process"), "program = 'a'", "program = 'b'\nquorum = 0"),
+            (check("interface"), "interface = 'a'", "interface = 'b'\nreverse = true"),
+            (check("udp"), "address = '[::1]:53'", "address = '[::1]:54'\nsend = 'ff'"),
+            (check("http"), url, "url = 'http://127.0.0.1/b'\nbody = 'a'"),
+            (check("nginx"), url, "url = 'http://127.0.0.1/b'\nhost = 'a'"),
+            (
+                "[mail]\nfrom = 'a@b'\nto = 'c@d'".into(),
+                "server = 'a:25'",
+                "server = 'b:25'\ntls = 'none'\nalerts = false",
+            ),
         ] {
             let (file, shared) = (format!("{both}\n{own}"), format!("{both}\n{shared}"));
             let [alone, merged] = ["", &shared].map(|shared| parse(&file, shared).unwrap());

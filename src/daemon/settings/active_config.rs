@@ -215,6 +215,12 @@ impl ActiveConfig {
 
     /// Applies a valid configuration to all parts of the daemon.
     fn apply(&mut self, config: Config) {
+        if config.copies != self.reader.copies {
+            let copies = config.copies.clone();
+            self.reader.copies = copies.clone();
+            self.node.writer.store("the copies in the file", move |dir| state::copies::store(dir, &copies));
+        }
+
         command::set_rules(config.program_rules);
         let [old, new] = [&self.config, &config].map(|config| setup::reversible(&config.setups));
         if old != new {
@@ -245,6 +251,7 @@ impl ActiveConfig {
     fn update_report(&self) {
         let mut problems: Vec<String> = self.refused_edit.iter().chain(&self.config.lacks).cloned().collect();
         let mut notes = Vec::from_iter(self.waiting_edit.clone());
+        notes.extend(self.config.copies.ignored());
         if !self.file.is_empty() && self.config.node.role == Role::Member {
             problems.extend(self.config.detached_hooks());
             notes.extend(self.config.unused_parts(&self.file));

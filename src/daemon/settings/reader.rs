@@ -3,7 +3,7 @@
 use super::earlier;
 use super::trial::SettingsChange;
 use crate::config::edit::{Edit, Merged, Shared};
-use crate::config::{self, Config, ConfigError, ParsedSettings, Source, Vip};
+use crate::config::{self, Config, ConfigError, Copies, ParsedSettings, Source, Vip};
 use crate::io::cluster::state::applied::Applied;
 use crate::io::sys::local;
 use haclusterd_proto::settings::Settings;
@@ -11,6 +11,8 @@ use haclusterd_proto::settings::Settings;
 #[derive(Debug, Clone)]
 pub struct Reader {
     pub source: Source,
+    /// Those of the configuration that is in force.
+    pub copies: Copies,
     /// The VIPs of the cluster settings that an earlier release has used on this node.
     inherited: Vec<Vip>,
 }
@@ -29,7 +31,7 @@ pub struct Edited {
 impl Reader {
     #[must_use]
     pub fn new(source: Source, applied: &Applied) -> Reader {
-        Reader { source, inherited: earlier::vips_of(&applied.inherited) }
+        Reader { source, copies: Copies::default(), inherited: earlier::vips_of(&applied.inherited) }
     }
 
     /// Returns the configuration and warnings about it. `settings` are the cluster settings, if there are any.
@@ -51,7 +53,7 @@ impl Reader {
         file: &str,
         settings: Option<&ParsedSettings<'_>>,
     ) -> Result<(Config, Vec<String>), ConfigError> {
-        let (mut config, mut advice) = self.source.combine(file, settings)?;
+        let (mut config, mut advice) = self.source.combine(file, settings, &self.copies)?;
         crate::daemon::keepalived::fit_to_host(&mut config, &mut advice);
         earlier::allow_programs(&mut config, &self.inherited);
         earlier::keep_interfaces(&mut config, &self.inherited, file);

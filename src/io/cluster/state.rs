@@ -5,6 +5,7 @@
 //! cluster.json       the newest cluster document, and what this node has voted about the next one
 //! settings.json      the newest version of the cluster settings that fits this node
 //! applied.json       the shared keys of the node's file when it was last applied
+//! copies.json        the values of the node's file that are copies of the cluster settings
 //! history.json       the last versions of the cluster settings
 //! peers.json         last known addresses of the members, to find the cluster again after a restart
 //! tokens.json        join tokens that wait for the daemon
@@ -24,6 +25,7 @@
 
 pub mod applied;
 mod ca_files;
+pub mod copies;
 mod format;
 pub mod migration;
 pub mod moves;
@@ -63,6 +65,7 @@ pub const UNREADABLE: &str = "unreadable";
 const CLUSTER: &str = "cluster.json";
 const SETTINGS: &str = "settings.json";
 const APPLIED: &str = "applied.json";
+const COPIES: &str = "copies.json";
 const HISTORY: &str = "history.json";
 const PEERS: &str = "peers.json";
 const TOKENS: &str = "tokens.json";
@@ -197,6 +200,7 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
         CLUSTER,
         SETTINGS,
         APPLIED,
+        COPIES,
         HISTORY,
         PEERS,
         TOKENS,

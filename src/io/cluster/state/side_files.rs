@@ -4,9 +4,10 @@
 use super::applied::Applied;
 use super::migration::{self, Record};
 use super::{
-    ALERTS, APPLIED, Alerts, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, OUTAGES, OWNERS,
-    PEERS, Peers, StateError, TERM, TOKENS, format,
+    ALERTS, APPLIED, Alerts, COPIES, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, OUTAGES,
+    OWNERS, PEERS, Peers, StateError, TERM, TOKENS, format,
 };
+use crate::config::Copies;
 use crate::io::api::events;
 use crate::io::api::history::Note;
 use crate::io::cluster::identity::store::StateDir;
@@ -38,6 +39,9 @@ fn inspect(dir: &Path, name: &'static str) -> Option<Unreadable> {
         APPLIED => {
             (format::load::<Applied>(path).map(drop), "edits of the configuration file count from now on")
         }
+        COPIES => {
+            (format::load::<Copies>(path).map(drop), "outdated copies in the configuration file count again")
+        }
         PEERS => {
             (format::load::<Peers>(path).map(drop), "the node asks its seeds for the members' addresses")
         }
@@ -67,7 +71,8 @@ pub fn unreadable(dir: &Path) -> Result<Vec<Unreadable>, StateError> {
     let settings = migration::settings_file(dir);
     let names =
         [settings, APPLIED, HISTORY, PEERS, HOOKS, TOKENS, GENERATION, TERM, LEASE, MOVES, migration::RECORD];
-    let names = names.into_iter().chain([OWNERS, OUTAGES, ALERTS, events::CURRENT_FILE, events::OLDER_FILE]);
+    let names =
+        names.into_iter().chain([COPIES, OWNERS, OUTAGES, ALERTS, events::CURRENT_FILE, events::OLDER_FILE]);
     let refuse_later = |file: Unreadable| match file.error {
         StateError::LaterRelease { .. } => Err(file.error),
         _ => Ok(file),
