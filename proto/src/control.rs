@@ -170,6 +170,7 @@ impl Request {
             Request::Settings(request) => match request {
                 SettingsRequest::Show => return None,
                 SettingsRequest::Apply { .. } => "settings apply".into(),
+                SettingsRequest::Overwrite { .. } => "settings apply --overwrite".into(),
                 SettingsRequest::Undo { to, .. } => format!("settings undo --to {to}"),
                 SettingsRequest::Add { .. } => {
                     let addresses = request.added_addresses().into_iter();
@@ -266,9 +267,23 @@ pub enum SettingsRequest {
         /// Name of the VIP, or one of its addresses.
         name: String,
     },
+    /// Like [`SettingsRequest::Apply`], but the text need not name a version. Since 0.3.0.
+    Overwrite {
+        /// The settings in TOML.
+        text: String,
+    },
 }
 
 impl SettingsRequest {
+    /// The operator's text, if it is to replace all settings.
+    #[must_use]
+    pub fn replacement(&self) -> Option<&str> {
+        match self {
+            SettingsRequest::Apply { text } | SettingsRequest::Overwrite { text } => Some(text),
+            _ => None,
+        }
+    }
+
     /// The addresses of the VIP that the request adds, for messages.
     #[must_use]
     pub fn added_addresses(&self) -> Vec<&str> {

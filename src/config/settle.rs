@@ -4,7 +4,7 @@ mod replacement;
 mod summary;
 
 use super::key::{self, Flag};
-pub use replacement::{Replacement, keeps_tables};
+pub use replacement::{Replacement, keeps_tables, repeats};
 use std::fmt;
 pub use summary::summary;
 use toml_edit::visit_mut::{VisitMut, visit_table_like_kv_mut};

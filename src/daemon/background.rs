@@ -378,7 +378,13 @@ impl Background {
                 let (node, checker) = (self.node.clone(), self.active.checker());
                 let changes = self.change_sender.clone();
                 tokio::spawn(async move {
+                    let version = node.document.newest().document.settings.version;
                     match requests::change(&node, checker, request, caution).await {
+                        Ok(()) if node.document.newest().document.settings.version == version => {
+                            let text =
+                                format!("unchanged: version {version} of the cluster settings is in force");
+                            let _ = answer.send(Ok(text));
+                        }
                         Ok(()) => drop(changes.send((Change::ApplySettings, answer)).await),
                         Err(error) => drop(answer.send(Err(error))),
                     }

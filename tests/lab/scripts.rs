@@ -34,13 +34,13 @@ fn check_is_only_removed_on_purpose() {
             ends(&lab, 1, "check", 0, "1 checks");
         }
         let shown = lab.nodes[0].must(&["settings", "show"]);
-        with_file(&lab, "settings apply", shown.split("[[check]]").next().unwrap(), 0, "version 4");
+        with_file(&lab, "settings apply", shown.split("[[check]]").next().unwrap(), 0, "version 3");
         ends(&lab, 1, "check", 0, "0 checks");
         ends(&lab, 1, "settings history", 0, "new cluster settings: check nginx: removed");
 
-        ends(&lab, 1, "settings undo", 0, "version 5");
+        ends(&lab, 1, "settings undo", 0, "version 4");
         lab.node(1).variables = vec![("EDITOR", "sed -i -e /^#/d -e /check/,$d")];
-        ends(&lab, 1, "settings edit", 0, "version 6");
+        ends(&lab, 1, "settings edit", 0, "version 5");
         ends(&lab, 1, "check", 0, "0 checks");
     });
 }

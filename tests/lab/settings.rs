@@ -64,6 +64,33 @@ fn vip_added_on_one_node_is_added_on_all_nodes() {
 }
 
 #[test]
+fn file_without_a_version_can_be_applied_again_and_again_and_is_still_tried() {
+    in_parallel(|| {
+        let lab = Lab::form(&THREE[..2], VIP);
+        lab.until_ok(1..=2);
+        let file = lab.nodes[0].log_file().with_file_name("settings.toml");
+        let shown = lab.nodes[0].must(&["settings", "show"]).replace("version = 1\n", "");
+
+        for (key, command, code, answer) in [
+            ("", "apply", 0, "unchanged: version 1"),
+            ("preempt = false", "apply", 0, "version 2"),
+            ("preempt = false", "apply --dry-run", 0, "unchanged"),
+            ("preempt = false", "apply", 0, "unchanged: version 2"),
+            ("preempt = true", "apply", 1, "--overwrite"),
+            ("preempt = true", "apply --overwrite --dry-run", 0, "+preempt = true"),
+            ("preempt = true", "apply --overwrite", 0, "version 3"),
+            ("interface = 'eht0'", "apply --overwrite", 1, "no interface eht0"),
+            ("interface = 'eht0'", "apply --force", 1, "both --overwrite and --force"),
+            ("interface = 'eht0'", "apply --overwrite --force --dry-run", 0, "+interface"),
+            ("", "apply --force", 0, "version 4"),
+        ] {
+            std::fs::write(&file, shown.replace("[[vip]]", &format!("[[vip]]\n{key}"))).unwrap();
+            ends(&lab, 1, &format!("settings {command} {}", file.display()), code, answer);
+        }
+    });
+}
+
+#[test]
 fn settings_can_only_be_replaced_if_based_on_the_current_version() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
@@ -74,7 +101,11 @@ fn settings_can_only_be_replaced_if_based_on_the_current_version() {
         std::fs::write(&file, &wide).unwrap();
         let apply = format!("settings apply {}", file.display());
         ends(&lab, 1, &apply, 0, "version 2");
-        ends(&lab, 1, &apply, 1, "made from version 1");
+        ends(&lab, 1, &apply, 0, "unchanged: version 2");
+        std::fs::write(&file, &text).unwrap();
+        for option in ["", " --overwrite", " --force"] {
+            ends(&lab, 1, &format!("{apply}{option}"), 1, "made from version 1");
+        }
         std::fs::write(&file, "version = 2\n[cluster]\n").unwrap();
         ends(&lab, 1, &apply, 1, "without any [[vip]]");
         // New timers take effect after a restart. The nodes restart one by one, and the VIP stays up.

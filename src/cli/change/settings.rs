@@ -70,6 +70,8 @@ Exit codes:
 The file can have [cluster], [[vip]], [[check]], [[hook]] and [mail]. It replaces
 all of them. But a file with only [cluster] and [[vip]] keeps the others, unless it
 has the first comment of `settings show`. New timers take effect at a restart.
+A file that repeats the settings makes no new version. Any other is refused if its
+version line is outdated.
 
 Example: haclusterd settings apply settings.toml
 
@@ -83,6 +85,9 @@ Exit codes:
         /// Only check the change, and show it
         #[arg(long)]
         dry_run: bool,
+        /// Accept a file without a version line; the change is still tried first
+        #[arg(long)]
+        overwrite: bool,
         #[command(flatten)]
         force: Force,
     },
@@ -147,13 +152,16 @@ pub(in crate::cli) fn run(command: &Command, socket: &Path) -> u8 {
         Command::Undo { to, confirmation, force } => {
             undo(*to, confirmation, *force, socket).unwrap_or_else(|code| code)
         }
-        Command::Apply { file, dry_run, force } => {
-            match read(file).inspect(|text| note_kept_tables(text, socket)) {
-                Ok(text) if *dry_run => {
-                    ask::print_or_fail(try_change(SettingsRequest::Apply { text }, *force, socket))
-                }
-                Ok(text) => change(SettingsRequest::Apply { text }, *force, socket),
-                Err(error) => fail(&format!("{}: {error}", file.display())),
+        Command::Apply { file, dry_run, overwrite, force } => {
+            let request = match read(file).inspect(|text| note_kept_tables(text, socket)) {
+                Ok(text) if *overwrite => SettingsRequest::Overwrite { text },
+                Ok(text) => SettingsRequest::Apply { text },
+                Err(error) => return fail(&format!("{}: {error}", file.display())),
+            };
+            if *dry_run {
+                ask::print_or_fail(try_change(request, *force, socket))
+            } else {
+                change(request, *force, socket)
             }
         }
     }
@@ -188,6 +196,9 @@ pub(in crate::cli) fn try_change(
 ) -> Result<String, u8> {
     let old = ask::request_change(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)?;
     let new = dry_run(request, force, socket)?;
+    if new.trim() == old.trim() {
+        return Ok("dry run: the cluster settings would stay unchanged\n".into());
+    }
     Ok(difference(&old, &new) + "dry run: the change is valid on this node, and was not made\n")
 }
 

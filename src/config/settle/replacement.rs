@@ -7,6 +7,7 @@ use super::{Draft, Spelling, VERSION, parse};
 use crate::config::SETTINGS_HEADER;
 use crate::config::edit::TIMERS;
 use crate::config::key::{self, Scope};
+use std::collections::BTreeSet;
 use toml_edit::visit_mut::VisitMut;
 use toml_edit::{DocumentMut, Item};
 
@@ -87,6 +88,17 @@ pub fn keeps_tables(present: &str, text: &str) -> bool {
     is_partial(text, &document) && has_optional_tables(&present)
 }
 
+/// Whether `text` would leave all values and comments of the `present` settings as they are.
+#[must_use]
+pub fn repeats(present: &str, text: &str) -> bool {
+    let Ok(next) = Replacement::parse(text, Draft::parse(present).ok().as_ref()) else { return false };
+    let content = |text: &str| {
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !has_header(line));
+        (text.parse::<toml::Table>().ok(), lines.map(String::from).collect::<BTreeSet<_>>())
+    };
+    content(present) == content(&next.into_text())
+}
+
 /// Adds the checks, hooks and mail of the `present` settings to a text that [keeps](keeps_tables) them.
 fn with_kept_tables(present: &DocumentMut, text: &str) -> String {
     let mut sections = present.clone();
@@ -155,6 +167,19 @@ mod tests {
             {
                 assert_eq!(replaced(&present, &text), text.replace("version = 4", ""));
             }
+        }
+    }
+
+    #[test]
+    fn text_repeats_the_settings_that_it_has_made() {
+        for text in [format!("{VIP}# end"), format!("version = 1\n{VIP}{TABLES}"), VIP.replace('\n', "\r\n")]
+        {
+            let present = replaced(TABLES, &text);
+            assert!(
+                repeats(&present, &text) && repeats(&present, &with_version(&present, 2).unwrap()),
+                "{text}"
+            );
+            assert!(!repeats(&present, &text.replace(".9", ".8")) && !repeats(&present, &(text + "\n# new")));
         }
     }
 

@@ -4,7 +4,7 @@ use super::earlier;
 use super::reader::Reader;
 use super::trial::{SettingsChange, Trial};
 use crate::config::edit::Edit;
-use crate::config::settle::{Draft, Replacement};
+use crate::config::settle::{self, Draft, Replacement};
 use crate::config::{Address, Config, ParsedSettings, Vip, key};
 use crate::daemon::cluster::cluster_document::messages::is_short_enough;
 use crate::engine::membership;
@@ -40,13 +40,20 @@ impl Checker {
         }
     }
 
-    /// The document with changed settings, and the warnings that the change causes.
+    /// The document with changed settings, and the warnings that the change causes. A text that repeats the settings changes nothing.
     pub fn change(
         &self,
         document: &Document,
         request: &SettingsRequest,
         trial: &Trial,
     ) -> Result<(Document, Vec<String>), String> {
+        let replacement = request.replacement();
+        if document.settings.version > 0
+            && replacement.is_some_and(|text| settle::repeats(&document.settings.text, text))
+        {
+            return Ok((document.clone(), Vec::new()));
+        }
+
         // Settings that cannot be read, or do not fit this node, can still be replaced.
         let before = parse(&document.settings);
         let present = match &before {
@@ -69,7 +76,7 @@ impl Checker {
         }
 
         let had_no_vip = present.as_ref().is_ok_and(|config| config.vips.is_empty());
-        if matches!(request, SettingsRequest::Apply { .. }) && new.vips.is_empty() && !had_no_vip {
+        if replacement.is_some() && new.vips.is_empty() && !had_no_vip {
             return Err(
                 "settings without any [[vip]] would remove every VIP; if you want that, run `haclusterd vip \
                  remove` for each"
@@ -77,7 +84,13 @@ impl Checker {
             );
         }
 
-        let mut warnings = trial.judge(&new, &SettingsChange::new(before.as_ref(), &after))?;
+        let verdict = trial.judge(&new, &SettingsChange::new(before.as_ref(), &after));
+        let mut warnings = verdict.map_err(|why| match request {
+            SettingsRequest::Overwrite { .. } => {
+                why + "; without a version line, it needs both --overwrite and --force"
+            }
+            _ => why,
+        })?;
         let known = present.map(|config| self.remarks(&config)).unwrap_or_default();
         warnings.extend(self.remarks(&new).into_iter().filter(|remark| !known.contains(remark)));
         Ok((next, warnings))
@@ -99,9 +112,14 @@ impl Checker {
                 Err("the settings have changed meanwhile; see `haclusterd settings history`".into())
             }
             SettingsRequest::Undo { text, .. } => Ok(text.clone()),
-            SettingsRequest::Apply { text } => {
+            SettingsRequest::Apply { text } | SettingsRequest::Overwrite { text } => {
                 let replacement = Replacement::parse(text, Draft::parse(&base).ok().as_ref())?;
-                check_version(replacement.based_on(), version, earlier::is_made_by_init(&document.settings))?;
+                let overwritten = matches!(request, SettingsRequest::Overwrite { .. }).then_some(version);
+                check_version(
+                    replacement.based_on().or(overwritten),
+                    version,
+                    earlier::is_made_by_init(&document.settings),
+                )?;
                 Ok(replacement.into_text())
             }
             SettingsRequest::Add { section } => {
@@ -198,7 +216,7 @@ fn check_version(from: Option<u64>, version: u64, made_by_init: bool) -> Result<
         )),
         None => Err(format!(
             "the text does not say from which version it was made: start with `haclusterd settings show`, \
-             whose first line is version = {version}"
+             whose first line is version = {version}, or add --overwrite to replace whatever is in force"
         )),
     }
 }

@@ -1,6 +1,7 @@
 //! Operators' requests to show, try and change the cluster settings.
 
 use super::checker::Checker;
+use super::earlier;
 use super::trial::{Caution, Trial};
 use crate::config::{ParsedSettings, level, settle};
 use crate::daemon::cluster::releases;
@@ -22,17 +23,36 @@ pub(in crate::daemon) async fn trial(node: &Handles, caution: Caution) -> Result
     Ok(Trial::new(snapshot, caution))
 }
 
-/// Returns once the voters have decided the change.
+/// For a text that is refused because it has no version line, `--force` only stands for `--overwrite`. So the trial still runs.
+fn as_meant(node: &Handles, request: SettingsRequest, caution: Caution) -> (SettingsRequest, Caution) {
+    let present = &node.document.newest().document.settings;
+    let needs_version =
+        !earlier::means_first_version(None, present.version, earlier::is_made_by_init(present));
+    let lacks_version =
+        |text: &str| settle::Replacement::parse(text, None).is_ok_and(|text| text.based_on().is_none());
+
+    match request {
+        SettingsRequest::Apply { text }
+            if caution == Caution::Forced && needs_version && lacks_version(&text) =>
+        {
+            (SettingsRequest::Overwrite { text }, Caution::Usual)
+        }
+        other => (other, caution),
+    }
+}
+
+/// Returns once the voters have decided the change, if it is one.
 pub(in crate::daemon) async fn change(
     node: &Handles,
     checker: Checker,
     request: SettingsRequest,
     caution: Caution,
 ) -> Result<(), String> {
+    let (request, caution) = as_meant(node, request, caution);
     let trial = trial(node, caution).await?;
     // a03b87d recognizes these texts by their first words.
     let text = match &request {
-        SettingsRequest::Show | SettingsRequest::Apply { .. } => format!(
+        SettingsRequest::Show | SettingsRequest::Apply { .. } | SettingsRequest::Overwrite { .. } => format!(
             "new cluster settings: {}",
             summary(node, &checker, &request, &trial).unwrap_or("replaced".into())
         ),
@@ -47,7 +67,10 @@ pub(in crate::daemon) async fn change(
     node.document
         .change_settings(
             text,
-            Box::new(move |document| Ok(Some(checker.change(document, &request, &trial)?.0))),
+            Box::new(move |document| {
+                let (next, _) = checker.change(document, &request, &trial)?;
+                Ok((next != *document).then_some(next))
+            }),
         )
         .await
 }
@@ -70,9 +93,10 @@ pub(in crate::daemon) async fn dry_run(
     request: &SettingsRequest,
     caution: Caution,
 ) -> CommandResult {
+    let (request, caution) = as_meant(node, request.clone(), caution);
     let trial = trial(node, caution).await?;
     let present = &node.document.newest().document;
-    let (next, warnings) = checker.change(present, request, &trial)?;
+    let (next, warnings) = checker.change(present, &request, &trial)?;
     let levels = (&node.document.required_level(present), &level::of_document(&next));
     releases::check_change(levels, &next, node.identity.node, &node.transport)?;
     let Settings { version, text } = next.settings;
