@@ -12,7 +12,7 @@ const INTRODUCTION: [&str; 3] = [
     "The scope says where a key may stand. `cluster`: the value is the same on all nodes, so an edit in a node's file \
      changes the cluster settings. `both`: the cluster settings may have the key, and a node's file overrides it. \
      `host`: the key belongs in a node's file.",
-    "If a key has a [level](../guide/upgrade.md#formats), all members need that level before the cluster settings may \
+    "If a key has a [level](releases.md#formats), all members need that level before the cluster settings may \
      have the key. `haclusterd reload` applies a changed file, except for the keys that say otherwise.",
 ];
 

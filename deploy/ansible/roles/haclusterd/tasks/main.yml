@@ -23,7 +23,7 @@
     fail_msg: >-
       This host runs haclusterd 7d0ca8e, which cannot talk to later releases, so nodes cannot be upgraded one at a time.
       Nothing was changed here. Stop the daemon on all hosts, and run the playbook again; the VIPs are down meanwhile.
-      See "Upgrade from 0.1.0" in docs/guide/upgrade.md.
+      See "Upgrade from 0.1.0" in docs/reference/releases.md.
     quiet: true
 
 - name: Install the program
