@@ -223,3 +223,47 @@ fn removed_routes_and_rules_return_at_once() {
         }
     });
 }
+
+#[test]
+fn owner_sends_from_the_vip_to_one_network() {
+    crate::in_parallel(|| check_outgoing_recipe("192.0.2.0/24"));
+}
+
+#[test]
+fn owner_sends_from_the_vip_to_all_destinations() {
+    crate::in_parallel(|| check_outgoing_recipe("128.0.0.0/1"));
+}
+
+/// Applies the `routes` of docs/guide/outgoing.md that name this network. `STRANGER` is router and server.
+fn check_outgoing_recipe(network: &str) {
+    let mut lines = include_str!("../../docs/guide/outgoing.md").lines().map(str::trim);
+    let routes = lines.find(|line| line.starts_with("routes = ") && line.contains(network)).unwrap();
+
+    let (lab, dir) = (Lab::form(THREE, "10.0.0.100/24"), tempfile::tempdir().unwrap());
+    let _server = Nginx::new(lab.net, dir.path().into(), STRANGER);
+    lab.net.ip(STRANGER, "address add 10.0.0.1/32 dev eth0");
+    lab.net.ip(STRANGER, "address add 192.0.2.1/32 dev eth0");
+    for host in 1..=3 {
+        lab.net.ip(host, "route replace default via 10.0.0.1");
+    }
+    let source = |host: usize| {
+        let streams = connect(&lab, host, &[[192, 0, 2, 1].into()], 1);
+        streams[0].local_addr().unwrap().ip().to_string()
+    };
+    lab.until_ok(1..=3);
+    assert_eq!(source(1), "10.0.0.11");
+
+    let file = dir.path().join("settings.toml");
+    let settings = lab.nodes[0].must(&["settings", "show"]);
+    std::fs::write(&file, settings.replace("[[vip]]\n", &format!("[[vip]]\n{routes}\n"))).unwrap();
+    lab.nodes[0].must(&["settings", "apply", file.to_str().unwrap()]);
+    lab.until("lb1 sends from the VIP", |_| source(1) == "10.0.0.100");
+    assert_eq!(source(2), "10.0.0.12");
+    lab.until_ok(1..=3);
+
+    lab.until_settled();
+    lab.net.cut(1);
+    lab.until_only_at(2);
+    lab.until("lb2 sends from the VIP", |_| source(2) == "10.0.0.100");
+    assert_eq!(source(3), "10.0.0.13");
+}
