@@ -62,6 +62,7 @@ fn other_unreadable_files_are_set_aside_and_reported() {
         let names = [
             "settings.json",
             "applied.json",
+            "copies.json",
             "history.json",
             "peers.json",
             "hooks.json",

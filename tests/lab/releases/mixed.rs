@@ -91,6 +91,71 @@ fn join_through_each_other(release: &str, version: &str) {
     ends(&lab, 2, "standby lb3 --wait", 0, "standby");
 }
 
+/// All files repeat a route and a check, which the settings then change. `next`: the releases that follow the `first`.
+fn upgrade_with_outdated_copies(first: &str, next: &[&str]) {
+    const CHECK: &str = "[[check]]\nname = 'link'\nkind = 'interface'\ninterface = 'eth0'\n";
+    let mut lab = old_cluster(first, &THREE[..2]);
+    let apply = |lab: &Lab, text: String| {
+        let file = lab.nodes[0].log_file().with_file_name("settings.toml");
+        std::fs::write(&file, text).unwrap();
+        ends(lab, 1, &format!("settings apply {}", file.display()), 0, "is in force");
+    };
+    let settings = |lab: &Lab| lab.nodes[0].must(&["settings", "show"]);
+    let in_force = |lab: &Lab, host: usize| {
+        let shown = lab.nodes[host - 1].must(&["config", "show"]);
+        let lines = shown.lines().filter(|line| line.starts_with("routes") || line.starts_with("fall"));
+        lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
+    };
+
+    for host in 1..=2 {
+        lab.node(host).edit("[[vip]]\n", &format!("{CHECK}[[vip]]\nroutes = ['10.5.0.0/16 dev eth0']\n"));
+        ends(&lab, host, "reload", 0, "");
+    }
+    apply(&lab, format!("{}\n{CHECK}fall = 7\n", settings(&lab).replace("10.5.0.0", "10.6.0.0")));
+
+    for host in 1..=2 {
+        for release in next {
+            lab.node(host).program = (*release).into();
+            lab.node(host).restart();
+            lab.until_ok(1..=2);
+        }
+        let before = in_force(&lab, host);
+        assert!(before.contains("routes"), "{before}");
+
+        lab.node(host).program = own_program();
+        for _ in 0..2 {
+            ends(&lab, host, "check", 0, "is valid");
+            lab.node(host).restart();
+            lab.until_ok(1..=2);
+            assert_eq!(in_force(&lab, host), before);
+        }
+    }
+
+    apply(&lab, settings(&lab).replace("fall = 7", "fall = 8"));
+    assert!((1..=2).all(|host| in_force(&lab, host).contains("fall = 8")));
+}
+
+#[test]
+fn upgrade_from_c6f502c_keeps_what_is_in_force() {
+    if is_built(C6F502C) {
+        in_parallel(|| upgrade_with_outdated_copies(C6F502C, &[]));
+    }
+}
+
+#[test]
+fn upgrade_from_1d7c95e_keeps_what_is_in_force() {
+    if is_built(OF_1D7C95E) {
+        in_parallel(|| upgrade_with_outdated_copies(OF_1D7C95E, &[]));
+    }
+}
+
+#[test]
+fn upgrade_keeps_what_1d7c95e_has_made_of_a_node_of_c6f502c() {
+    if is_built(C6F502C) && is_built(OF_1D7C95E) {
+        in_parallel(|| upgrade_with_outdated_copies(C6F502C, &[OF_1D7C95E]));
+    }
+}
+
 macro_rules! cases_of_each_release {
     ($($name:ident: $release:expr, $version:literal;)*) => {$(
         mod $name {

@@ -39,3 +39,23 @@ fn host_keeps_its_own_routes_and_a_joined_one_follows_the_settings() {
         });
     });
 }
+
+#[test]
+fn copy_of_a_route_holds_no_change_back_also_after_a_restart() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member", "member"], VIP);
+        for host in 1..=2 {
+            lab.node(host).edit("[[vip]]\n", "[[vip]]\nroutes = ['10.5.0.0/16 dev eth0']\n");
+            ends(&lab, host, "reload", 0, "");
+        }
+
+        lab.node(2).edit("10.5.0.0", "10.6.0.0");
+        ends(&lab, 2, "reload", 0, "version 3");
+        lab.until("lb1 has the new route", |lab| lab.net.must(1, "ip route").contains("10.6.0.0"));
+
+        lab.node(1).restart();
+        lab.until_ok(1..=2);
+        ends(&lab, 1, "config show", 0, "10.6.0.0");
+        ends(&lab, 1, "check", 0, "[cluster] and every [[vip]]");
+    });
+}
