@@ -20,6 +20,8 @@ use toml::de::DeTable;
 pub struct Copies {
     /// By labels such as `check nginx`.
     tables: BTreeMap<String, Overlap>,
+    /// The same for tables that the settings no longer have. `settings undo` may bring them back.
+    removed: BTreeMap<String, Overlap>,
     /// Lists of routes and of rules.
     routing: BTreeSet<String>,
     /// The release whose result the next reading must keep.
@@ -85,7 +87,7 @@ impl Copies {
         own: &DeTable<'_>,
         shared: &DeTable<'_>,
     ) {
-        let mut table = past.tables.get(label).cloned().unwrap_or_default();
+        let mut table = past.overlap(label).unwrap_or_default();
         let [own_values, shared_values] = [own, shared].map(texts);
 
         let mut copied = own_values.clone();
@@ -120,6 +122,17 @@ impl Copies {
         self.tables.insert(label.into(), Overlap { copied, taken, ..table });
     }
 
+    /// Keeps the record of a table of the file, if it was not compared.
+    pub(super) fn carry_over(&mut self, past: &Copies, label: String) {
+        if let Some(table) = past.overlap(&label).filter(|_| !self.tables.contains_key(&label)) {
+            self.removed.insert(label, table);
+        }
+    }
+
+    fn overlap(&self, label: &str) -> Option<Overlap> {
+        self.tables.get(label).or(self.removed.get(label)).cloned()
+    }
+
     /// Returns the VIPs of the file, in which outdated copies of routes and rules no longer count as the host's own.
     pub(super) fn compare_routing(&mut self, past: &Copies, own: &[Vip], shared: &[Vip]) -> Vec<Vip> {
         let pairs = super::counterparts(shared, own).into_iter().zip(shared);
@@ -146,8 +159,9 @@ impl Copies {
 
     /// Returns whether the file's list is in force.
     fn compare_list(&mut self, past: &Copies, list: String, agrees: bool, may_be_copy: bool) -> bool {
-        let is_copy =
-            past.routing.contains(&list) || past.upgrade == Some(Release::Level2) || agrees && may_be_copy;
+        let is_copy = past.routing.contains(&list)
+            || past.upgrade == Some(Release::Level2) && !agrees
+            || agrees && may_be_copy;
         if is_copy {
             self.routing.insert(list);
         }

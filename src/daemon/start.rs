@@ -133,6 +133,12 @@ impl Configured {
         Ok(Configured { config, advice, file, settings, reader, edited, applied, is_stored })
     }
 
+    /// Whether `[cluster]` and `[[vip]]` of the file are as this node has last applied them.
+    #[must_use]
+    pub fn is_applied(&self) -> bool {
+        self.applied.shared == Shared::extract(&self.file)
+    }
+
     /// Judges the file as a reload does.
     ///
     /// # Errors
@@ -222,7 +228,7 @@ impl Start {
         let Files { configured, identity, cluster, migration, unreadable, saved_state } =
             Files::read(&options)?;
         let Configured { config, advice, file, settings, reader, edited, applied, is_stored } = configured;
-        for advice in advice {
+        for advice in advice.into_iter().chain(config.outdated_copies(&file)) {
             tracing::warn!("{advice}");
         }
         netlink::check_capabilities()?;

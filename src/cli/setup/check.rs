@@ -103,9 +103,10 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         Ok(found) => warnings.extend(found),
         Err(why) => refusal = refusal.or(Some(why)),
     }
+    let is_applied = configured.is_applied();
     let Configured { mut config, mut advice, edited, file, settings, reader, .. } = configured;
     let needless = match &settings {
-        Some(settings) if edited.is_none() => {
+        Some(settings) if is_applied => {
             config.needless_lines(&file, |text| Some(reader.parse(text, Some(settings)).ok()?.0))
         }
         _ => Vec::new(),
@@ -133,6 +134,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     }
     let overrides = Sources::new(&config, &file, &in_force).overrides();
     notes.extend(overrides.iter().map(|key| format!("{key}: the file overrides the cluster settings")));
+    notes.extend(config.outdated_copies(&file));
     notes.extend(config.copies.ignored());
     notes.extend(config.unused_parts(&file));
     let known: Vec<&str> = config.checks.iter().map(|check| check.name.as_str()).collect();

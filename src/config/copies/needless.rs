@@ -60,6 +60,16 @@ impl Config {
         )
     }
 
+    /// A note for each list of routes or rules in the file that is not in force.
+    #[must_use]
+    pub fn outdated_copies(&self, file: &str) -> Vec<String> {
+        let Ok(root) = DeTable::parse(file) else { return Vec::new() };
+        let note = |(_, what): Part| {
+            format!("{what}: the file has an outdated copy; the cluster settings are in force")
+        };
+        edit::shortened(self.outdated_routing(file, root.get_ref()).into_iter().map(note).collect())
+    }
+
     /// Deleting a list that agrees with the settings would remove it from them too, so only the others are needless.
     fn outdated_routing(&self, file: &str, root: &DeTable<'_>) -> Vec<Part> {
         let Ok((_, own)) = cluster_and_vips(file, "".as_ref()) else { return Vec::new() };

@@ -54,6 +54,21 @@ fn copy_follows_the_settings_until_the_file_changes_it() {
 }
 
 #[test]
+fn copy_stays_one_if_the_removal_of_its_check_is_undone() {
+    let new = &PAGE.replace("1/", "1/new");
+    expect(
+        Copies::default(),
+        &[[PAGE; 3], [PAGE, new, new], [PAGE, "", PAGE], [PAGE, "", PAGE], [PAGE, new, new]],
+    );
+}
+
+#[test]
+fn url_with_a_token_can_move_from_the_settings_to_the_file() {
+    let file = &PAGE.replace("1/", "1/?token=a");
+    expect(Copies::default(), &[[file, file, file], [file, NGINX, file]]);
+}
+
+#[test]
 fn own_address_is_a_copy_of_the_placeholder() {
     let [file, shared] = ["10.0.0.11", "{node}"].map(|host| PAGE.replace("127.0.0.1", host));
     expect(Copies::default(), &[[&file, &format!("{shared}body = 'up'"), &format!("{file}body = 'up'")]]);

@@ -56,7 +56,8 @@ pub(in crate::config) fn may_be_copy(name: &str, own: &DeTable<'_>, shared: &DeT
     let Some(key) = key::of_merged_tables(name) else { return false };
     let could_leak = key.is(Flag::RoutesSecret) && has_secret(own);
     // The operator has moved the URL from the settings to the files.
-    let is_now_secret = key.is(Flag::SecretUrl) && !shared.contains_key(name);
+    let has_query = key.is(Flag::SecretQuery) && word(own, name).contains('?');
+    let is_now_secret = (key.is(Flag::SecretUrl) || has_query) && !shared.contains_key(name);
 
     !(is_identity(name) || key.scope() == Scope::ProgramNameOnly || could_leak || is_now_secret)
 }

@@ -187,6 +187,15 @@ pub(super) fn merge<'t>(
         let own = merged.entry(Spanned::new(0..0, "mail".into()));
         inherit("mail", own.or_insert(Spanned::new(0..0, DeValue::Table(DeTable::new()))), shared);
     }
+
+    for kind in ["check", "hook"] {
+        for table in tables_mut(&mut merged, kind) {
+            copies.carry_over(past, format!("{kind} {}", name_of(table)));
+        }
+    }
+    if merged.contains_key("mail") {
+        copies.carry_over(past, "mail".into());
+    }
     (merged, lacks)
 }
 

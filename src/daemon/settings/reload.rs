@@ -360,7 +360,9 @@ impl Reloader {
                     .map(|line| format!("note: {line}")),
             );
         }
-        lines.extend(active.config().unused_parts(active.file()).iter().map(|line| format!("note: {line}")));
+        let notes =
+            [active.config().outdated_copies(active.file()), active.config().unused_parts(active.file())];
+        lines.extend(notes.concat().iter().map(|line| format!("note: {line}")));
         lines.join("\n")
     }
 
