@@ -249,7 +249,7 @@ impl Start {
         let document = &cluster.newest.document;
         identity.members.set_awaited(migration::load_awaited(dir));
         identity.follow(&cluster.newest);
-        // First, because the next two files show which release has run.
+        // First, because the next two writes erase the signs of an earlier release.
         if let Err(error) = state::copies::store(dir, &config.copies) {
             tracing::warn!(
                 "copies of the cluster settings in the file may count again at the next start: {error}"

@@ -21,7 +21,7 @@ use crate::io::cluster::identity::{Identity, IdentityError, StoreError};
 use crate::io::cluster::state;
 use crate::io::fence;
 use crate::io::sys::local;
-use haclusterd_proto::{Level, Role};
+use haclusterd_proto::Role;
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -78,11 +78,11 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     }
 
     let mut members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
-    if members.any(|member| member.is_self && member.level == Some(Level::FORECASTS))
-        && let Err(error) = state::copies::note_level_3(&options.state_dir)
+    if let Some(level) = members.find(|member| member.is_self).and_then(|member| member.level)
+        && let Err(error) = state::copies::note_running(&options.state_dir, level)
     {
         print::error(&format!(
-            "warning: after an upgrade, the cluster settings may replace routes of the file: {error}"
+            "warning: cannot record which release runs, so an upgrade may change the routes in force: {error}"
         ));
     }
 

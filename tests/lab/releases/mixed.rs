@@ -156,6 +156,20 @@ fn upgrade_keeps_what_1d7c95e_has_made_of_a_node_of_c6f502c() {
     }
 }
 
+#[test]
+fn second_upgrade_keeps_what_1d7c95e_has_made_of_a_rollback() {
+    if is_built(C6F502C) && is_built(OF_1D7C95E) {
+        in_parallel(|| upgrade_with_outdated_copies(C6F502C, &[&own_program(), OF_1D7C95E]));
+    }
+}
+
+#[test]
+fn second_upgrade_keeps_what_c6f502c_has_made_of_a_rollback() {
+    if is_built(C6F502C) && is_built(OF_1D7C95E) {
+        in_parallel(|| upgrade_with_outdated_copies(OF_1D7C95E, &[&own_program(), C6F502C]));
+    }
+}
+
 macro_rules! cases_of_each_release {
     ($($name:ident: $release:expr, $version:literal;)*) => {$(
         mod $name {
