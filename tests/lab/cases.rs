@@ -248,8 +248,8 @@ fn with_two_nodes_a_paused_owner_keeps_the_vip_until_its_address_expires() {
         let mut lab = Lab::form(TWO, VIP);
         let stop = |lab: &mut Lab| lab.node(1).signal(Signal::STOP);
         let seen = lab.observe_move("two nodes: daemon stopped", 2, stop);
-        // The fence silences lb1 when its lease ends. The kernel removes the address up to a second later.
-        assert!(timing::is_timely(seen.holding.overlap, seconds(1)), "{seen:?}");
+        // The fence silences lb1 when its lease ends. The kernel removes the address at the end of its lifetime.
+        assert_overlap_until_address_expires(&seen);
     });
 }
 
