@@ -78,6 +78,14 @@ impl Client {
         all
     }
 
+    /// Sends two requests on one connection: one now, and one just before the end.
+    pub fn long_pause(&self) -> Vec<Request> {
+        let mut connection = None;
+        let first = self.insist(&mut connection);
+        sleep(self.left().saturating_sub(LAST_ANSWER));
+        vec![first, self.insist(&mut connection)]
+    }
+
     /// Sends one request, and returns when the connection has ended. `None`: it was still open at the end.
     pub fn idle(&self) -> Option<Instant> {
         let outcome = self.ask(None).unwrap().0.read(&mut [0], self.left());

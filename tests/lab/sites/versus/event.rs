@@ -26,18 +26,40 @@ pub enum Event {
     /// After a power failure.
     PreferredHostReturns,
     /// The whole host stands still, as in a live migration.
-    HostPause(Duration),
+    HostPause(usize, Duration),
     /// Only the daemon stands still.
-    DaemonPause(Duration),
+    DaemonPause(usize, Duration),
+    /// The switch drops all frames of the host, which keeps its carrier.
+    CutOff(usize, Duration),
+    LinkFlap(usize, Link, Duration),
+    /// The switch drops all frames of all hosts.
+    SwitchPause(Duration),
+    /// All hosts lose their carriers. lb1 gets them back last.
+    SwitchRestart(Duration),
+    /// Like `PreferredHostReturns`, but the daemon starts before this part works.
+    SlowBoot(Late),
     /// After a power failure of the last host.
     SecondHostDown(usize),
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Late {
+    Carrier,
+    /// The switch port, as with spanning tree.
+    Forwarding,
+    Check,
+}
+
+/// How long the late part of a boot takes.
+const BOOT_DELAY: Duration = Duration::from_secs(6);
+
 impl Event {
     pub fn draw(rng: &mut Rng, plan: &Plan) -> Event {
-        let host = pick(rng, &[1, 1, 1, 2]);
-        let (link, pause) =
-            (pick(rng, &Link::all_of(plan)), Duration::from_millis(pick(rng, &[200, 1500, 5000])));
+        let host = pick(rng, &[1, 1, 2, plan.hosts]);
+        let link = pick(rng, &Link::all_of(plan));
+        let pause = Duration::from_millis(pick(rng, &[100, 200, 500, 1000, 2000, 5000]));
+        let late = pick(rng, &[Late::Carrier, Late::Forwarding, Late::Check]);
+
         let all = [
             Event::Nothing,
             Event::PowerFailure(host),
@@ -50,9 +72,14 @@ impl Event {
             Event::Restart(host),
             Event::Reload,
             Event::PreferredHostReturns,
-            Event::HostPause(pause),
-            Event::DaemonPause(pause),
-            if plan.hosts > 2 { Event::SecondHostDown(host) } else { Event::PowerFailure(1) },
+            Event::HostPause(host, pause),
+            Event::DaemonPause(host, pause),
+            Event::CutOff(host, pause),
+            Event::LinkFlap(host, link, pause),
+            Event::SwitchPause(pause),
+            Event::SwitchRestart(pause),
+            Event::SlowBoot(late),
+            if plan.hosts > 2 { Event::SecondHostDown(host.min(2)) } else { Event::PowerFailure(1) },
         ];
         pick(rng, &all)
     }
@@ -60,7 +87,7 @@ impl Event {
     /// What has happened before the clients start.
     pub fn prepare(self, hosts: &mut Hosts, plan: &Plan) {
         match self {
-            Event::PreferredHostReturns => hosts.power_off(1),
+            Event::PreferredHostReturns | Event::SlowBoot(_) => hosts.power_off(1),
             Event::SecondHostDown(_) => hosts.power_off(plan.hosts),
             _ => {}
         }
@@ -83,18 +110,53 @@ impl Event {
             }
             Event::Reload => (1..=plan.hosts).for_each(|host| hosts.daemon(host).reload("fall 2", "fall 3")),
             Event::PreferredHostReturns => hosts.boot(1),
-            Event::HostPause(time) => {
-                hosts.set_forwarding(1, false);
-                hosts.daemon(1).signal(Signal::STOP);
-                sleep(time);
-                hosts.set_forwarding(1, true);
-                hosts.daemon(1).signal(Signal::CONT);
+            Event::HostPause(host, time) => interrupt(time, |works| {
+                hosts.set_forwarding(host, works);
+                hosts.daemon(host).signal(if works { Signal::CONT } else { Signal::STOP });
+            }),
+            Event::DaemonPause(host, time) => interrupt(time, |works| {
+                hosts.daemon(host).signal(if works { Signal::CONT } else { Signal::STOP });
+            }),
+            Event::CutOff(host, time) => interrupt(time, |works| hosts.set_forwarding(host, works)),
+            Event::LinkFlap(host, link, time) => {
+                interrupt(time, |works| Net.set_switch_port(&link.port(host), works))
             }
-            Event::DaemonPause(time) => {
-                hosts.daemon(1).signal(Signal::STOP);
+            Event::SwitchPause(time) => {
+                Net.add_switch_rules("pause", "forward", "drop");
                 sleep(time);
-                hosts.daemon(1).signal(Signal::CONT);
+                Net.remove_switch_rules("pause");
             }
+            Event::SwitchRestart(time) => interrupt(time, |works| set_carriers(plan, plan.hosts, works)),
+            Event::SlowBoot(late) => interrupt(BOOT_DELAY, |works| {
+                match (late, works) {
+                    (Late::Carrier, _) => set_carriers(plan, 1, works),
+                    (Late::Forwarding, false) => Net.cut(1),
+                    (Late::Forwarding, true) => Net.reconnect(),
+                    (Late::Check, false) => hosts.server(1).fail_check(),
+                    (Late::Check, true) => hosts.server(1).pass_check(),
+                }
+                if !works {
+                    hosts.boot(1);
+                }
+            }),
         }
     }
+}
+
+/// Calls `set_working` with false, and after the time with true.
+fn interrupt(time: Duration, mut set_working: impl FnMut(bool)) {
+    set_working(false);
+    sleep(time);
+    set_working(true);
+}
+
+/// Switches all ports of the first `hosts` hosts on or off.
+fn set_carriers(plan: &Plan, hosts: usize, is_up: bool) {
+    let mut commands = Vec::new();
+    for link in Link::all_of(plan) {
+        for host in (1..=hosts).rev() {
+            commands.push(format!("link set {} {}", link.port(host), if is_up { "up" } else { "down" }));
+        }
+    }
+    Net.switch_batch(commands.into_iter());
 }

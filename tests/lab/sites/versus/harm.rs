@@ -9,6 +9,7 @@ use crate::net::Net;
 use crate::timing;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::path::Path;
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
@@ -21,10 +22,11 @@ const LONG_CONNECTIONS: usize = 4;
 const SAMPLE: Duration = Duration::from_millis(100);
 
 /// The name of each measure, and by how much it may exceed keepalived's.
-pub const MEASURES: [(&str, u64); 6] = [
+pub const MEASURES: [(&str, u64); 7] = [
     ("unserved", 0),
     ("failed", 5),
     ("broken", 0),
+    ("wrong hook", 0),
     ("wait ms", 300),
     ("two hosts ms", 200),
     ("lost writes", 0),
@@ -32,7 +34,7 @@ pub const MEASURES: [(&str, u64); 6] = [
 
 /// A value for each of the [`MEASURES`]. tests/README.md defines them.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Harm(pub [u64; 6]);
+pub struct Harm(pub [u64; 7]);
 
 impl Harm {
     /// Builds the site in this process's namespaces.
@@ -58,6 +60,7 @@ impl Harm {
         };
         let new = start(Client::new_connections);
         let long = [(); LONG_CONNECTIONS].map(|()| start(Client::keep_alive));
+        let idle = start(Client::long_pause);
         let doubled = spawn(move || time_with_two_hosts(&plan, end));
         if plan.is_busy {
             spawn(move || while Instant::now() < end {});
@@ -77,15 +80,26 @@ impl Harm {
             broken += u64::from(request.was_repeated && plan.service != Service::Dns);
             lost += u64::from(plan.service == Service::Database && is_stale(request, &new));
         }
+        broken += u64::from(idle.join().unwrap()[1].was_repeated && plan.service != Service::Dns);
+
         Harm([
             u64::from(!is_served() && new.last().is_some_and(|last| last.host.is_none())),
             new.iter().filter(has_failed).count() as u64,
             broken,
+            u64::from(is_last_hook_wrong(&plan, dir.path())),
             wait.as_millis() as u64,
             doubled.join().unwrap().as_millis() as u64,
             lost,
         ])
     }
+}
+
+/// Whether a script that moves something to the master has last run on a host without the VIP, while another one has it.
+fn is_last_hook_wrong(plan: &Plan, dir: &Path) -> bool {
+    let masters = std::fs::read_to_string(dir.join(service::MASTERS)).unwrap();
+    let last = masters.lines().last().unwrap().parse().unwrap();
+    let vip = plan.vip().parse().unwrap();
+    !Net.has_address(last, vip) && (1..=plan.hosts).any(|host| Net.has_address(host, vip))
 }
 
 /// Whether new clients have reached another host both before and after this request.

@@ -20,14 +20,14 @@ const ALL: [Loss; 3] = [
         situation: "the daemon hangs",
         measures: &["failed", "wait ms"],
         max_wait: 2200,
-        applies: |plan, _| matches!(plan.event, Event::DaemonPause(time) if time.as_secs() >= 3),
+        applies: |plan, _| matches!(plan.event, Event::DaemonPause(1, time) if time.as_secs() >= 3),
     },
     Loss {
         situation: "in a cluster, the owner pauses",
         measures: &["failed", "broken", "wait ms"],
         max_wait: 2200,
         applies: |plan, system| match plan.event {
-            Event::HostPause(time) | Event::DaemonPause(time) => {
+            Event::HostPause(1, time) | Event::DaemonPause(1, time) | Event::CutOff(1, time) => {
                 system == System::Migrated && (300..3000).contains(&time.as_millis())
             }
             _ => false,

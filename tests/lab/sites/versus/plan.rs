@@ -84,14 +84,14 @@ impl Plan {
         all
     }
 
-    /// `dir` has the host's scripts `check` and `notify`.
+    /// `dir` has the host's scripts `check` and `hook`.
     pub fn keepalived_conf(&self, host: usize, dir: &Path) -> String {
         let (dir, weight) = (dir.display(), if self.has_weight { "weight -100" } else { "" });
         let mut text = format!(
             "global_defs {{\n router_id lb{host}\n script_user root\n}}\n\
              vrrp_script service {{\n script \"{dir}/check\"\n interval 1\n timeout 5\n fall 2\n {weight}\n}}\n"
         );
-        let scripts = format!("track_script {{\n service\n }}\n notify \"{dir}/notify\"\n");
+        let scripts = format!("track_script {{\n service\n }}\n notify \"{dir}/hook\"\n");
         let addresses = self.addresses();
         if !self.has_group {
             return text + &self.instance(host, 1, &addresses, &scripts);

@@ -14,6 +14,9 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// The file that gets a line with the host for each hook of a new master.
+pub const MASTERS: &str = "masters";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
     NginxTls,
@@ -96,13 +99,15 @@ fn certificate(dir: &Path) -> Arc<rustls::ClientConfig> {
 }
 
 impl Server {
-    /// Also writes the scripts `check` and `notify` into `dir`.
+    /// Also writes the scripts `check` and `hook` into `dir`.
     pub fn start(plan: &Plan, host: usize, dir: &Path) -> Server {
         let mut server =
             Server { dir: dir.into(), nginx: Nginx::stopped(Net, dir.join("nginx"), host), program: None };
         let dir = dir.display();
         server.write("check", &format!("#!/bin/sh\n[ ! -e {dir}/failed ]\n"));
         server.write("notify", "#!/bin/sh\n");
+        let record = format!("[ $3 != MASTER ] || echo {host} >>{dir}/../{MASTERS}");
+        server.write("hook", &format!("#!/bin/sh\n{record}\nexec {dir}/notify \"$@\"\n"));
         let page =
             |listen: &str| format!("http {{ access_log off; server {{ {listen}; return 200 lb{host}; }} }}");
         match plan.service {
@@ -193,6 +198,10 @@ impl Server {
     /// Lets the check fail, while the service goes on.
     pub fn fail_check(&self) {
         self.write("failed", "");
+    }
+
+    pub fn pass_check(&self) {
+        fs::remove_file(self.dir.join("failed")).unwrap();
     }
 
     pub fn crash(&mut self) {
