@@ -154,7 +154,10 @@ impl Engine {
             Input::Reconfigure(config) => self.reconfigure(*config, now),
             Input::Clone(from) => self.outbox.warn_once(Notice::KeyInUse(from), now),
             Input::Shutdown { leave } => self.stop(leave, now),
-            Input::Stalled { length, is_busy } => self.node.stalls.note_own(length, is_busy, now),
+            Input::Stalled { length, is_busy } => {
+                self.node.stalls.note_own(length, is_busy, now);
+                self.routers.iter_mut().for_each(|router| router.note_stall(now));
+            }
             Input::Restart => self.shutdown(false, now),
         }
     }

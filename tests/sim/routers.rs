@@ -43,3 +43,16 @@ fn random_faults_leave_one_master() {
         assert!(world.holders(world.vips()[0]).len() <= 1, "seed {seed}: {}", world.log.join("\n"));
     }
 }
+
+#[test]
+fn backup_reads_the_waiting_adverts_after_a_pause() {
+    let mut world = cluster(0, 2);
+    let [master] = world.holders(world.vips()[0])[..] else { panic!("{}", world.log.join("\n")) };
+    world.pause(1 - master);
+    world.run_until(world.now + 5 * SECOND);
+
+    let now = world.local(1 - master);
+    let stall = haclusterd_engine::Input::Stalled { length: Duration::from_secs(5), is_busy: false };
+    let actions = world.engine(1 - master).clone().handle(stall, now);
+    assert!(!actions.iter().any(|it| matches!(it, haclusterd_engine::Action::Vrrp { .. })), "{actions:?}");
+}

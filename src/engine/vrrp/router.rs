@@ -25,6 +25,8 @@ pub const LEAVING: u8 = VrrpPriority::LEAVING.0;
 pub const ADDRESS_OWNER: u8 = VrrpPriority::ADDRESS_OWNER.0;
 /// Number of adverts that a backup may miss before it takes over (6.1).
 const MAX_MISSED_ADVERTS: u32 = 3;
+/// After a stall, a backup gets this long to read the adverts that have arrived meanwhile.
+const CATCH_UP_TIME: Duration = Duration::from_millis(50);
 
 /// The contents of an advert that has passed all checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +105,13 @@ impl Router {
     /// Lets [`Settings::startup_delay`] begin.
     pub fn note_start(&mut self, now: Instant) {
         self.started_at = now;
+    }
+
+    /// Notes that the daemon has stood still until now, so it cannot know yet whether the master was silent.
+    pub fn note_stall(&mut self, now: Instant) {
+        if self.state == State::Backup {
+            self.timer = self.timer.max(Some(now + CATCH_UP_TIME));
+        }
     }
 
     /// The present state.

@@ -464,6 +464,11 @@ impl RouterState {
         self.warnings.iter().filter(move |(_, at)| now.since(*at) < WARNING_TTL).map(|(text, _)| text)
     }
 
+    /// See [`Router::note_stall`].
+    pub fn note_stall(&mut self, now: Instant) {
+        self.router.note_stall(now);
+    }
+
     /// See [`Input::Primary`](crate::Input::Primary).
     pub fn set_primary(&mut self, address: Option<IpAddr>) {
         (self.primary, self.knows_primary) = (address, true);
