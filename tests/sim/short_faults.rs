@@ -2,6 +2,7 @@
 
 use super::edges::{one_vip, running, watch};
 use super::*;
+use haclusterd_proto::cluster::Message;
 
 fn without_switch(nodes: usize) -> World {
     let mut world = running(one_vip(1, nodes), nodes);
@@ -215,4 +216,17 @@ fn clients_are_challenged_if_only_the_rebooted_owner_ends_the_doubt() {
     world.start(1);
     world.run_until(world.now + 3 * SECOND);
     assert_eq!(world.hosts[0].challenges.len(), 1);
+}
+
+#[test]
+fn answer_after_a_silence_does_not_revive_old_bids() {
+    let mut world = running(Plan { preempt: false, ..one_vip(1, 2) }, 2);
+    world.set_link(0, false);
+    world.run_until(world.now + 2 * SECOND);
+
+    // Only n0's adverts pass, and n1's answers.
+    world.loses = |message| matches!(message, Message::Advert(it) if it.bids[0].holds.is_some());
+    world.set_link(0, true);
+    assert_eq!(watch(&mut world, 2 * SECOND).two, 0);
+    assert_eq!(world.holders(world.vips()[0]), [1]);
 }
