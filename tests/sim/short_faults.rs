@@ -34,25 +34,36 @@ fn owner_that_gets_the_vip_back_after_a_switch_restart_resets_nothing() {
 }
 
 #[test]
-fn backup_whose_link_returns_does_not_act_on_adverts_from_before() {
+fn owner_whose_link_returns_last_still_gets_the_vip_back() {
+    for nodes in 2..=3 {
+        let mut world = without_switch(nodes);
+        world.owner_hooks.clear();
+        for at in (0..nodes).rev() {
+            world.set_link(at, true);
+            world.run_until(world.now + 700 * MS);
+        }
+        world.run_until(world.now + 3 * SECOND);
+        assert_eq!(world.owner_hooks, [0], "{}", world.log.join("\n"));
+        assert_eq!(world.hosts[0].resets, 0);
+    }
+}
+
+#[test]
+fn node_whose_link_returns_does_not_act_on_adverts_from_before() {
     for seed in 0..8 {
         let mut world = running(one_vip(seed, 2), 2);
         world.compare_every = Some(7);
-        // The last that n1 learns is that the VIP is free.
-        world.set_link(1, false);
-        world.hosts[1].link = true;
+        // n1 learns of the release, but n0 not of the takeover.
+        world.cut.insert((1, 0));
         world.set_link(0, false);
         world.hosts[0].link = true;
-        world.run_until(world.now + 10 * MS);
-        world.cut.insert((0, 1));
-        world.set_link(0, true);
-        world.run_until(world.now + (200 + 5 * seed) * MS);
+        world.run_until(world.now + (150 + 5 * seed) * MS);
+        assert_eq!(world.holders(world.vips()[0]), [1]);
 
-        world.set_link(1, true);
+        world.set_link(0, true);
         assert_eq!(watch(&mut world, 40 * MS).two, 0);
         world.cut.clear();
         assert_eq!(watch(&mut world, 3 * SECOND).two, 0);
-        assert_eq!(world.holders(world.vips()[0]), [0]);
     }
 }
 
@@ -62,7 +73,7 @@ fn suspended_connections_are_reset_once_they_cannot_continue() {
         |world| {
             world.set_health(0, false);
             world.set_link(1, true);
-            world.run_until(world.now + SECOND);
+            world.run_until(world.now + 3 * SECOND);
             world.set_link(0, true);
         },
         |world| {

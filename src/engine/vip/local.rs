@@ -18,6 +18,8 @@ const INSTALL_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Each further refusal in a row doubles the delay, because every switchover cuts the clients' connections.
 const RETURN_DELAY: Duration = Duration::from_secs(60);
 const MAX_RETURN_DELAY: Duration = Duration::from_secs(3600);
+/// G8: the ports of a restarted switch return within this time of each other. A VRRP backup waits longer.
+const PORT_SPREAD: Duration = Duration::from_secs(2);
 
 /// The addresses of a VIP or a virtual router on this host.
 #[derive(Clone, Serialize)]
@@ -207,6 +209,12 @@ impl Vip {
 
     /// Notes the state of the interface, and logs it if it has changed.
     pub fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, view: &View, outbox: &mut Outbox) {
+        // G8: the previous owner may still have connections, and get its link back in a moment.
+        let was_backup = self.ownership.last_owner().is_some() && !self.leftovers.is_suspended();
+        if state.is_ok() && self.has_interface_failed() && was_backup {
+            self.candidacy.postpone(view.now + PORT_SPREAD);
+        }
+
         self.interface.is_reported = true;
         if std::mem::replace(&mut self.interface.state, state) == self.interface.state {
             return;
