@@ -241,3 +241,27 @@ fn answer_after_a_silence_does_not_revive_old_bids() {
     assert_eq!(watch(&mut world, 2 * SECOND).two, 0);
     assert_eq!(world.holders(world.vips()[0]), [1]);
 }
+
+#[test]
+fn handover_into_a_restarting_switch_resets_nothing() {
+    let mut world = running(one_vip(1, 2), 2);
+    let vip = world.vips()[0];
+    world.set_link(1, false);
+    world.feed(0, haclusterd_engine::Input::LinksDown(vec![(vip, "eth1 is down".into())]));
+    world.set_link(0, false);
+    world.run_until(world.now + 5 * SECOND);
+
+    world.feed(0, haclusterd_engine::Input::LinksDown(Vec::new()));
+    (0..2).for_each(|at| world.set_link(at, true));
+    world.run_until(world.now + SECOND);
+    assert_eq!((world.holders(vip), world.hosts[0].resets), (vec![0], 0));
+}
+
+#[test]
+fn stopping_node_resets_its_connections_if_the_next_owner_ends_too() {
+    let mut world = running(one_vip(1, 2), 2);
+    world.kill(1);
+    world.stop(0, false);
+    world.run_until(world.now + SECOND);
+    assert_eq!(world.hosts[0].resets, 1, "{}", world.log.join("\n"));
+}

@@ -63,7 +63,7 @@ const MAX_SUCCESSORS: usize = 4;
 pub(crate) struct Leftovers {
     /// This node still serves connections of the VIP, although it has handed the VIP over.
     finishing: Option<Finishing>,
-    /// Until when this node keeps the connections that it had when the VIP's interface failed. `None`: it keeps none.
+    /// Until when this node keeps the connections that it had when its network failed. `None`: it keeps none.
     #[serde(skip)] // the model's interfaces never change
     suspended_until: Option<Instant>,
     /// P7: the previous owner may still serve its connections.
@@ -87,6 +87,8 @@ pub(super) struct Conditions {
     pub is_down: bool,
     /// The owner may still balance new connections to this node.
     pub expects_connections: bool,
+    /// This node may get the VIP back: it neither stops nor is in standby.
+    pub may_return: bool,
 }
 
 /// This node finishes the connections of a VIP that it has handed over.
@@ -238,7 +240,15 @@ impl Leftovers {
         }
         let is_reset = finishing.reset_at.is_some_and(|at| now >= at + RESET_TIMEOUT);
         let is_done = finishing.remaining == Some(0) && !conditions.expects_connections;
-        let (Some(until), false) = (conditions.contact_until, is_done || is_reset) else {
+        if is_done || is_reset {
+            return self.end_finishing(&finishing, facts, outbox, now);
+        }
+        let Some(until) = conditions.contact_until else {
+            if conditions.may_return {
+                self.suspend(now);
+            } else {
+                outbox.push(Action::ResetConnections { vip, until: None });
+            }
             return self.end_finishing(&finishing, facts, outbox, now);
         };
 
@@ -307,7 +317,7 @@ impl Leftovers {
         let count = finishing.remaining.unwrap_or_default();
         if finishing.reset_at.is_some() {
             outbox.warn(VipNotice::ConnectionsReset.of(&facts.config.name), now);
-        } else if count > 0 {
+        } else if count > 0 && !self.is_suspended() {
             outbox.warn(VipNotice::ConnectionsLost(count).of(&facts.config.name), now);
         }
     }

@@ -182,6 +182,7 @@ impl Vip {
                 is_down: self.fitness(view).standing(view.me()).failure == Some(Degree::Down)
                     && !self.checks(view).is_closing(),
                 expects_connections: self.balancing.expects_connections(view.now),
+                may_return: !view.node.is_stopping() && !view.node.standby,
             };
             self.leftovers.continue_finishing(&conditions, &self.facts(view), view, outbox);
         }
