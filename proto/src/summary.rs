@@ -352,6 +352,7 @@ impl Snapshot {
                 recover: recover.as_deref(),
             }
         } else if contacts + failed < voters {
+            let quorum = if cluster.mode == Mode::TwoNode { 1 } else { quorum };
             ProblemKind::VoterOutOfContact { contacts, voters, quorum, absent, start }
         } else {
             return None;

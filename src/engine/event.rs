@@ -22,7 +22,7 @@ pub(crate) enum Notice {
     Lapsed(Lapse),
     #[error("configuration reloaded")]
     Reloaded,
-    #[error("restarting; the kernel keeps this node's VIPs until the daemon runs again")]
+    #[error("restarting; the kernel keeps this node's VIPs until their leases end")]
     Restarting,
     #[error("restarted; this node keeps its VIPs")]
     Restarted,

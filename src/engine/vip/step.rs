@@ -101,7 +101,7 @@ impl Vip {
         self.conflicts.set_pace(self.id(), view);
         // After `free_since`, because a free VIP may have to be probed at once.
         self.conflicts.probe(self.id(), self.probe_need(view), view, outbox);
-        if let Some(reason) = self.takeover_obstacle(view) {
+        if let Some(reason) = self.takeover_obstacle(view).filter(|_| !view.node.is_starting(now)) {
             outbox.warn_once(Notice::NoTakeover(reason), now);
         }
         self.note_contest(view, outbox);
