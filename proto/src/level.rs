@@ -41,6 +41,8 @@ impl Level {
     pub const OVERRULING: Level = Level(3);
     /// Adds `cluster.yield_votes`.
     pub const YIELD_VOTES: Level = Level(4);
+    /// Adds `cluster.forget_after` and `cluster.spread`, and the secret in a request to join.
+    pub const UNATTENDED: Level = Level(4);
     /// The level of this release.
     pub const NEWEST: Level = Level::YIELD_VOTES;
 

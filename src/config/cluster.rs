@@ -27,6 +27,10 @@ pub struct Cluster {
     pub pair_fallback: bool,
     /// A stopping voter gives its vote away if the others need that.
     pub yield_votes: bool,
+    /// A member that is absent for this long is removed. `None`: never.
+    pub forget_after: Option<Duration>,
+    /// Between equal nodes, the hash decides also against the owner.
+    pub spread: bool,
     pub timers: Timers,
     /// With two voters: a node takes over only while this address answers.
     pub gateway: Option<IpAddr>,
@@ -56,6 +60,12 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
     let gateway = section.read(problems, key::cluster::GATEWAY);
     let strict_health = section.get(problems, key::cluster::STRICT_HEALTH);
     let managed_from = section.read(problems, key::cluster::MANAGED_FROM).unwrap_or_default();
+    let forget_after = section.read(problems, key::cluster::FORGET_AFTER);
+    if forget_after.is_some() && !managed_from.is_empty() {
+        let fault = Fault::new("could remove all nodes of managed_from", "remove one of the two keys");
+        section.report(problems, key::cluster::FORGET_AFTER, fault);
+    }
+    let spread = section.get(problems, key::cluster::SPREAD);
     let level = section.read(problems, key::cluster::LEVEL).unwrap_or_default();
     let mut timers = timers(section, problems, profile, advert, lease);
     // The lab cannot write its long timers into a keepalived.conf, or into the recorded files of a release.
@@ -68,6 +78,8 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         strict_pair,
         pair_fallback,
         yield_votes,
+        forget_after,
+        spread,
         timers,
         gateway,
         strict_health,
@@ -132,6 +144,8 @@ impl Cluster {
             strict_pair,
             pair_fallback,
             yield_votes,
+            forget_after,
+            spread,
             timers,
             gateway,
             strict_health,
@@ -149,6 +163,10 @@ impl Cluster {
         }
         if !yield_votes {
             text += &line(key::cluster::YIELD_VOTES, false);
+        }
+        text.extend(forget_after.map(|time| text_line(key::cluster::FORGET_AFTER, show(time))));
+        if *spread {
+            text += &line(key::cluster::SPREAD, true);
         }
         if !strict_health {
             text += &line(key::cluster::STRICT_HEALTH, false);

@@ -23,6 +23,8 @@ impl Config {
             strict_pair,
             pair_fallback,
             yield_votes,
+            forget_after,
+            spread,
             timers: Timers { advert, lease },
             strict_health,
             release_if_all_failed,
@@ -42,6 +44,10 @@ impl Config {
         }
         if !yield_votes {
             text.push_str("yield_votes false\n");
+        }
+        text.extend(forget_after.map(|time| format!("forget_after_us {}\n", time.as_micros())));
+        if spread {
+            text.push_str("spread true\n");
         }
         if !strict_health {
             text.push_str("strict_health false\n");

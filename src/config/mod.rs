@@ -41,7 +41,9 @@ pub use node::Node;
 pub use parse::parsed::ParsedSettings;
 pub use parse::settled::{cluster_and_vips, counterparts, is_readable};
 pub(crate) use parse::values::profiles;
-pub use parse::values::{address, as_typed, interface, name, node_address, priority, url, vip_address};
+pub use parse::values::{
+    address, as_typed, forget_after, interface, name, node_address, priority, url, vip_address,
+};
 pub use place::{Address, is_link_local};
 pub use placement::Placement;
 pub use routing::{Action, Hop, Preference, Route, RouteKind, Rule};

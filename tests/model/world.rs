@@ -242,6 +242,8 @@ fn engine(
         strict_pair: voters.strict && !yields,
         pair_fallback: false,
         never_yields: false,
+        forget_after: None,
+        spread: false,
         // No walk is long enough for the real time, and the proof holds for any.
         veto_after: Duration::ZERO,
         gateway: false,

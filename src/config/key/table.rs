@@ -108,6 +108,12 @@ keys! {
         /// A stopping voter [yields its vote](operations.md#shutting-all-hosts-down), so that the last host serves.
         /// Values: `true`, `false`.
         YIELD_VOTES("yield_votes", Cluster): bool = boolean, default("true"), since(Level::YIELD_VOTES);
+        /// [Remove a member](../guide/unattended.md#replace-a-host) that is absent for this long.
+        /// Values: 10 s to 30 days. Default: never.
+        FORGET_AFTER("forget_after", Cluster): Duration = text(forget_after), since(Level::UNATTENDED);
+        /// Move VIPs between nodes of equal priority, so that they share them.
+        /// Values: `true`, `false`.
+        SPREAD("spread", Cluster): bool = boolean, default("false"), since(Level::UNATTENDED);
         /// Keep or release the VIPs when no node is healthy.
         /// Values: `hold`, `release`.
         ALL_FAILED("all_failed", Cluster, Caseless, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");

@@ -7,10 +7,11 @@ const NODE: &str = "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth
 
 /// Every key that a member can set on all hosts. Add one only if it names no path, user, command line or secret.
 const ALLOWED: [&str; 2] = [
-    "cluster = { profile = 'lan' }",
+    "cluster = { profile = 'lan', forget_after = '10m' }",
     "[cluster]
      voters_max = 3\n on_minority = 'hold'\n all_failed = 'hold'\n advert_interval = '1s'\n lease = '4s'
      gateway = '10.0.0.1'\n strict_health = true\n managed_from = 'lb1'\n level = 2\n pair_fallback = true\n yield_votes = false
+     spread = true
      [[vip]]
      name = 'web'\n addresses = '10.0.0.9'\n interface = 'eth0'\n label = 'eth0:v'\n routes = []\n rules = []
      preempt = true\n preempt_delay = '1s'\n announce_refresh = '1s'\n finish = '1s'\n balance = [80]

@@ -75,6 +75,11 @@ pub fn address(text: &str) -> Result<SocketAddr, Fault> {
     parsed.ok_or_else(|| Fault::expected("an address such as 10.0.0.11 or 10.0.0.11:7946", text))
 }
 
+/// Time after which an absent member is removed.
+pub fn forget_after(text: &str) -> Result<Duration, Fault> {
+    duration(text, &(Duration::from_secs(10)..=Duration::from_secs(30 * 86_400)))
+}
+
 /// IP address and UDP port on which this node listens.
 pub fn node_address(text: &str) -> Result<SocketAddr, Fault> {
     let parsed = address(text)?;

@@ -43,6 +43,7 @@ pub(in crate::daemon) fn engine_config(
         priority: vip.priority.map(|priority| priority.0),
         ignores_nginx: config.ignores_nginx(vip),
         ips: vip.ips().collect(),
+        has_routes: !vip.routes.is_empty(),
     });
     engine::Config {
         cluster,
@@ -54,6 +55,8 @@ pub(in crate::daemon) fn engine_config(
         strict_pair: config.cluster.strict_pair,
         pair_fallback: config.cluster.pair_fallback,
         never_yields: !config.cluster.yield_votes,
+        forget_after: config.cluster.forget_after,
+        spread: config.cluster.spread,
         veto_after: engine::Config::VETO_AFTER,
         gateway: config.cluster.gateway.is_some(),
         standby: false,

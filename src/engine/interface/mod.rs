@@ -66,6 +66,9 @@ pub struct VipConfig {
     /// The addresses in whose subnets nodes test each other's ports.
     #[serde(default)]
     pub ips: Vec<IpAddr>,
+    /// Routes move with it, so it can work on a node outside its subnet.
+    #[serde(default)]
+    pub has_routes: bool,
 }
 
 impl VipConfig {
@@ -110,6 +113,7 @@ impl VipConfig {
             priority: None,
             ignores_nginx: false,
             ips: Vec::new(),
+            has_routes: false,
         }
     }
 }
@@ -139,6 +143,12 @@ pub struct Config {
     /// `yield_votes = false`: a stopping voter keeps its vote (F2).
     #[serde(default)]
     pub never_yields: bool,
+    /// A member that is absent for this long is removed (F7). `None`: never.
+    #[serde(default)]
+    pub forget_after: Option<Duration>,
+    /// Between equal nodes, the hash decides also against the owner.
+    #[serde(default)]
+    pub spread: bool,
     /// For how long a member must have run before the only voter depends on it (F3).
     #[serde(default)]
     pub veto_after: Duration,
@@ -560,6 +570,8 @@ impl Config {
             strict_pair: false,
             pair_fallback: false,
             never_yields: false,
+            forget_after: None,
+            spread: false,
             veto_after: Config::VETO_AFTER,
             gateway: false,
             standby: false,
