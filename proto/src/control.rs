@@ -558,6 +558,9 @@ pub struct Cluster {
     /// The voters that only stand in for another member, each with that member's name.
     #[serde(default)]
     pub deputies: BTreeMap<String, String>,
+    /// With `forget_after`: whether two members that are left do without a majority. `None`: the key is not set.
+    #[serde(default)]
+    pub meant_as_pair: Option<bool>,
     /// Names of the only nodes that may change the cluster. Empty: all may.
     #[serde(default)]
     pub managed_from: Vec<String>,

@@ -33,6 +33,7 @@ pub fn three_nodes() -> Snapshot {
             voters_chosen: false,
             lacks_voters: false,
             deputies: Default::default(),
+            meant_as_pair: None,
             managed_from: vec![],
             voters_change: None,
             voters_change_canceled: None,

@@ -59,9 +59,17 @@ impl Engine {
 
         if let Some(roster) = &mut roster {
             self.election.take_attendance(roster, now);
+            if let Some(time) = self.node.config.forget_after {
+                roster.overdue = self.election.attendance.absent_for(time, now);
+            }
             // Any voter may have to yield, and must not begin to wait only then.
             self.election.voters.note_majority(&candidates, now);
-            if self.election.voters.set().is_some_and(|set| roster.has_fallen_back(set)) {
+            if self
+                .election
+                .voters
+                .set()
+                .is_some_and(|set| roster.has_fallen_back(set) || roster.succeeded_voter(set).is_some())
+            {
                 self.election.voters.settle_alone();
                 let view = self.view(now);
                 roster.other_may_serve = self.vips.iter().any(|vip| vip.takeover_obstacle(&view).is_some());

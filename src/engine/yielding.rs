@@ -61,6 +61,9 @@ impl<'a> Yielding<'a> {
             is_always_strict: config.strict_pair,
             falls_back: config.pair_fallback,
             never_yields: config.never_yields,
+            forgets: config.forget_after.is_some(),
+            // Only known once the attendance is taken.
+            overdue: Vec::new(),
             // Only the VIPs know that.
             other_may_serve: false,
         })

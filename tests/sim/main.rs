@@ -21,6 +21,7 @@ mod degrees;
 mod edges;
 mod failbacks;
 mod firewalls;
+mod forgetting;
 mod hostile;
 mod liveness;
 mod many_links;

@@ -215,6 +215,19 @@ fn list(socket: &Path) -> u8 {
 }
 
 fn describe(cluster: &Cluster) -> String {
+    let size = match cluster.meant_as_pair {
+        Some(true) => {
+            "forget_after: the cluster is meant as a pair, so two members that are left need no majority\n"
+        }
+        Some(false) => {
+            "forget_after: the cluster keeps its majority, so two members that are left need each other\n"
+        }
+        None => "",
+    };
+    describe_voters(cluster) + size
+}
+
+fn describe_voters(cluster: &Cluster) -> String {
     let name = |voter: &String| match (cluster.deputies.get(voter), cluster.witnesses.contains(voter)) {
         (Some(usual), _) => format!("{voter} (deputy for {usual})"),
         (None, true) => format!("{voter} (witness)"),

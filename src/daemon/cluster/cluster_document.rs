@@ -340,7 +340,10 @@ impl Keeper {
     /// Returns the change with its ID. The same set has the same ID, so that a repetition does not interrupt the change.
     fn change_of_voters(&self, set: VoterSet) -> (u64, Edit) {
         let names: Vec<String> = set.voters.iter().map(|node| self.newest.document.name_of(*node)).collect();
-        let (id, text) = (set.stamp().digest, format!("the voters are {}", names.join(", ")));
+        let (id, mut text) = (set.stamp().digest, format!("the voters are {}", names.join(", ")));
+        for member in self.newest.document.members.iter().filter(|it| set.removed.contains(&it.node())) {
+            text += &format!("; {} is no longer a member", member.name);
+        }
         (id, self.change(id, text, Box::new(move |document| membership::set_voters(document, &set))))
     }
 

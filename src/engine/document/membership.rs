@@ -1,6 +1,7 @@
 //! Changes of the cluster document: members, join tokens, voters and cluster settings. Each function makes the next version from the
 //! present one. `Ok(None)`: the document already has the change.
 
+use crate::election::marks::Mark;
 use crate::election::succession::{self, Roster};
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::SettingsVersion;
@@ -122,6 +123,17 @@ pub fn forget(document: &Document, left: &[NodeId]) -> Option<Document> {
     let mut next = document.clone();
     next.members.retain(stays);
     Some(next)
+}
+
+/// Whether the cluster has removed the node without an operator (F7), or has lost its join in a split.
+#[must_use]
+pub fn is_forgotten(document: &Document, node: NodeId) -> bool {
+    document.lacks(node) || Mark::Forgotten.is_on(node, &document.voters)
+}
+
+/// Notes how many members a new cluster with `forget_after` is meant to have.
+pub fn set_intended_size(document: &mut Document, members: usize) {
+    succession::forgetting::mean_as_pair(Some(members == 2), &mut document.voters);
 }
 
 /// Adds a join token. Old ones that have ended are removed.

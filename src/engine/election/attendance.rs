@@ -60,6 +60,12 @@ impl Attendance {
             .map_or(Duration::ZERO, |entry| now.since(entry.since))
     }
 
+    /// The members that have been absent for at least this time.
+    pub fn absent_for(&self, time: Duration, now: Instant) -> Vec<NodeId> {
+        let absent = self.0.iter().filter(|(_, entry)| !entry.is_present && now.since(entry.since) >= time);
+        absent.map(|(node, _)| *node).collect()
+    }
+
     /// Refines what the member's last adverts show by its past.
     pub fn judge(&self, node: NodeId, seen: Presence, now: Instant) -> Presence {
         let Some(entry) = self.0.get(&node) else { return seen };

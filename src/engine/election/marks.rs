@@ -8,6 +8,8 @@ use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{MAX_REMOVED, VoterSet};
 
 const PREFIX: &[u8; 5] = b"\0mark";
+/// Has the marks that concern no single member.
+pub(crate) const WHOLE_CLUSTER: NodeId = NodeId([0; 16]);
 
 /// The numbers are a part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +24,12 @@ pub(crate) enum Mark {
     Owed = 4,
     /// It is one of two voters that only do without a majority because of `pair_fallback`.
     FellBack = 5,
+    /// No operator has removed it, so it may join again.
+    Forgotten = 6,
+    /// On [`WHOLE_CLUSTER`]: it is meant to have two members.
+    Pair = 7,
+    /// On [`WHOLE_CLUSTER`]: it keeps its majority while it has too few members.
+    Majority = 8,
 }
 
 impl Mark {
@@ -76,7 +84,8 @@ pub(crate) fn is_choice(entry: NodeId) -> bool {
 pub(crate) fn add_removed(set: &mut VoterSet, new: NodeId) {
     set.removed.retain(|entry| *entry != new);
     if set.removed.len() >= MAX_REMOVED {
-        set.removed.remove(set.removed.iter().position(|entry| !is_mark(*entry)).unwrap_or(0));
+        let first = set.removed.remove(set.removed.iter().position(|entry| !is_mark(*entry)).unwrap_or(0));
+        Mark::Forgotten.put(first, false, set);
     }
     set.removed.push(new);
 }

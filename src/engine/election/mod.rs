@@ -213,7 +213,9 @@ impl Election {
             .members
             .iter()
             .map(|member| (member.node, member.presence, self.voters.is_voter(member.node)));
-        self.attendance.update(members, self.lease.in_contact(now), now);
+        // F7: one of a pair needs no majority.
+        let counts = self.lease.in_contact(now) || (roster.forgets && self.voters.other().is_some());
+        self.attendance.update(members, counts, now);
     }
 
     /// The other nodes, for the choice of the next voters.

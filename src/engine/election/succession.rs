@@ -1,8 +1,9 @@
 //! The voters follow the living: which voter set comes next, as a pure function of the present one and the members' states.
 //!
-//! Each step adds or removes one voter, and the present voters decide it. docs/development/protocol.md has the rules F1 to F6.
+//! Each step adds or removes one voter, and the present voters decide it. docs/development/protocol.md has the rules F1 to F7.
 
 mod deputies;
+pub(crate) mod forgetting;
 
 use super::marks::{self, Mark};
 use haclusterd_proto::NodeId;
@@ -69,6 +70,10 @@ pub(crate) struct Roster {
     pub falls_back: bool,
     /// `yield_votes = false`.
     pub never_yields: bool,
+    /// `forget_after` is set.
+    pub forgets: bool,
+    /// The members that have been absent for that long.
+    pub overdue: Vec<NodeId>,
     /// The other one of two voters sends no adverts, but answers for a VIP, or this node misses the gateway.
     pub other_may_serve: bool,
 }
@@ -88,10 +93,13 @@ impl Roster {
         if self.voters(set).any(|voter| voter.presence == Presence::Stopping) {
             return None;
         }
-        self.seat_witness(set)
+        self.forget_succeeded(set)
+            .or_else(|| self.note_size(set))
+            .or_else(|| self.seat_witness(set))
             .or_else(|| self.grow(set))
             .or_else(|| self.drop_departed(set))
             .or_else(|| self.give_back(set))
+            .or_else(|| self.forget_overdue(set))
             .or_else(|| self.change_promise(set))
             .or_else(|| self.with_absent_third(set))
     }
@@ -320,7 +328,11 @@ impl Roster {
 
     /// Whether two voters would only be a step on the way to another number.
     fn is_pair_passing(&self, set: &VoterSet) -> bool {
-        let members = self.eligible(set).count();
+        let mut members = self.eligible(set).count();
+        // F7: a successor is awaited.
+        if members == 2 && forgetting::is_meant_as_pair(set) == Some(false) {
+            members += 1;
+        }
         members > 1 && self.target(set).min(members) != 2
     }
 

@@ -414,7 +414,7 @@ impl Voters {
         }
     }
 
-    /// F6: two voters without a majority grant nothing, so the next version need not wait for the other one.
+    /// F6, F7: two voters without a majority grant nothing, so the next version need not wait for the other one.
     pub(crate) fn settle_alone(&mut self) {
         self.settled_since.get_or_insert(self.adopted_at);
     }

@@ -8,6 +8,7 @@ mod warnings;
 use crate::Engine;
 use crate::command::voter_requests::RequestJudge;
 use crate::election::marks::Mark;
+use crate::election::succession::forgetting;
 use crate::time::{Instant, ms};
 use haclusterd_proto::cluster::Step;
 use haclusterd_proto::control::{Cluster, Event, Health, Member, MemberState, Mode, SCHEMA, Snapshot};
@@ -143,6 +144,7 @@ impl Engine {
             },
             voters: names,
             deputies: votes.deputies,
+            meant_as_pair: self.election.voters.set().and_then(forgetting::is_meant_as_pair),
             voters_version: self.election.voters.stamp().version,
             settings_version: self.node.config.record.settings,
             witnesses: set
