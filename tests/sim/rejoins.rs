@@ -44,3 +44,17 @@ fn move_ends_when_its_target_leaves() {
     site.run(15 * SECOND);
     assert_eq!(site.status(0).moved_to, None);
 }
+
+#[test]
+fn member_that_was_lost_before_a_start_has_failed_there_too() {
+    let mut site = Site::on_lan(1);
+    let record = site.world.engine(2).record().clone();
+    site.world.power_off(2);
+    site.world.kill(1);
+    site.world.start(1);
+    site.world.feed(1, Input::Member(Box::new(record)));
+    site.run(5 * SECOND);
+
+    let state = |at| site.world.engine(at).snapshot(site.world.local(at)).members[2].state;
+    assert_eq!(state(1), state(0));
+}

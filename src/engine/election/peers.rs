@@ -606,6 +606,11 @@ impl Peer {
         self.record.as_ref()
     }
 
+    /// When this node first learned of it.
+    pub(crate) fn first_known_at(&self) -> Instant {
+        self.since
+    }
+
     /// When its state or its health last changed.
     #[must_use]
     pub fn changed_at(&self) -> Instant {

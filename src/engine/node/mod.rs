@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// A node that has just started waits this long for the first advert of the other one of two voters, and for the first
 /// results of its own checks.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The state `fault` is not reported within this time after the start, because interfaces and checks may not have
 /// reported yet.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(1);

@@ -14,6 +14,7 @@ use super::View;
 use crate::election::peers::Peer;
 use crate::interface::VipConfig;
 use crate::interface::checks::Track;
+use crate::node::STARTUP_TIMEOUT;
 use crate::node::health::Trust;
 use crate::node::ports::{self, TRY_INTERVAL};
 use crate::time::{self, Instant};
@@ -123,7 +124,9 @@ impl<'a> PeerFacts<'a> {
             return if may_connect { MemberState::Joining } else { MemberState::Failed };
         };
         match self.silence() {
-            None => MemberState::Joining,
+            None if self.view.now < peer.first_known_at() + STARTUP_TIMEOUT => MemberState::Joining,
+            // Gossip also brings the records of members that were lost before this daemon started.
+            None => MemberState::Failed,
             Some(_) if !self.is_alive() => MemberState::Failed,
             Some(silence) if silence >= peer.suspect_after(&self.view.election.timers) => {
                 MemberState::Suspect
