@@ -122,8 +122,10 @@ impl Engine {
         reach.links_down.extend(self.vips.iter().filter(|vip| vip.link_down().is_some()).map(Vip::id));
         reach.links_down.sort_unstable();
         let (last, at) = &self.node.ports.sent;
-        // A routed VIP is only observed while all nodes report.
-        let is_needed = has_content(&reach) || has_content(last) || self.vips.iter().any(Vip::is_routed);
+        // A routed VIP is only observed while all nodes report, and an empty report shows that a node is in no VIP's subnet.
+        let has_addresses = self.node.config.vips.iter().any(|vip| !vip.ips.is_empty());
+        let is_needed =
+            has_content(&reach) || has_content(last) || has_addresses || self.vips.iter().any(Vip::is_routed);
         if is_needed && (reach != *last || now.since(*at) >= TRY_INTERVAL) {
             self.outbox.send_to_all(self.election.listeners(), &Message::Reach(reach.clone()));
             self.node.ports.sent = (reach, now);
@@ -157,7 +159,7 @@ impl Engine {
             self.node.ports.hurry(now);
             self.outbox.due.members_must_know_soon();
         }
-        if has_vip_news || (has_changed && self.vips.switchovers().next().is_some()) {
+        if has_vip_news || has_moved || (has_changed && self.vips.switchovers().next().is_some()) {
             self.vips.mark_all();
         }
         if has_changed {

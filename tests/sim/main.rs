@@ -31,6 +31,7 @@ mod pairs;
 mod partitions;
 mod pasts;
 mod pauses;
+mod placement;
 mod ranking;
 mod recoveries;
 mod rejoins;

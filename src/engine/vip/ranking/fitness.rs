@@ -12,6 +12,7 @@ use crate::vip::reachability::{Reachability, VipPorts};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::findings::Standing;
+use haclusterd_proto::reach::Reach;
 
 /// How badly the checks of a node fail. Less is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,6 +87,18 @@ impl<'a> Fitness<'a> {
 
     pub(super) fn ports(&self) -> VipPorts<'a> {
         VipPorts::new(self.config, self.view)
+    }
+
+    /// Whether the node has an address in one of the VIP's subnets. `None`: that is unknown, or routes lead to the VIP.
+    pub(super) fn is_in_subnet(&self, node: NodeId) -> Option<bool> {
+        let peer = self.view.of(node);
+        if self.facts.is_routed || self.config.has_routes || (!peer.is_me() && peer.reach().is_none()) {
+            return None;
+        }
+
+        let subnets = peer.subnets();
+        let is_in = subnets.iter().any(|net| self.config.ips.iter().any(|ip| net.contains(ip)));
+        (is_in || subnets.len() < Reach::MAX_ADDRESSES).then_some(is_in)
     }
 
     /// Why the node could not serve all clients, by its ports and its links. `None`: nothing shows that, or an operator

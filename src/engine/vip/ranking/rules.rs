@@ -25,6 +25,10 @@ const RULES: &[Rule] = &[
     Rule { penalty: |it| it.cloud_refuses.into(), reason: why_unhealthy },
     Rule { penalty: |it| (!it.bid.is_pinned).into(), reason: |_| "an operator has moved the VIP".into() },
     Rule {
+        penalty: |it| (it.is_in_subnet == Some(false)).into(),
+        reason: |_| "it has no address in the VIP's subnet".into(),
+    },
+    Rule {
         penalty: |it| it.standing.is_held_down.into(),
         reason: |_| "it is in hold-down after repeated failures".into(),
     },
@@ -35,7 +39,7 @@ const RULES: &[Rule] = &[
     Rule { penalty: |it| it.preference as u64, reason: |_| "the VIP prefers that node".into() },
     Rule { penalty: |it| (u8::MAX - it.priority()).into(), reason: |_| "its priority is lower".into() },
     Rule {
-        penalty: |it| (!it.bid.is_incumbent).into(),
+        penalty: |it| (!it.wins_ties).into(),
         reason: |_| "between equal nodes, the owner keeps the VIP".into(),
     },
     Rule { penalty: |it| it.lot, reason: |_| "both are equal, and VIPs are spread over such nodes".into() },
@@ -93,6 +97,10 @@ pub(crate) struct Place {
     pub cloud_refuses: bool,
     /// It owns the VIP, which has `preempt = false`.
     keeps_vip: bool,
+    /// It owns the VIP, and `spread` is not set.
+    wins_ties: bool,
+    /// It has an address in one of the VIP's subnets. `None`: that is unknown, or does not matter.
+    is_in_subnet: Option<bool>,
     /// Its place among the nodes that the VIP prefers, from 0.
     pub preference: usize,
     /// Spreads VIPs over equal nodes (rendezvous hashing).
@@ -117,6 +125,8 @@ impl Place {
             severity: None,
             cloud_refuses: false,
             keeps_vip: bid.is_incumbent && !preempt,
+            wins_ties: bid.is_incumbent,
+            is_in_subnet: None,
             preference: 0,
             lot: rendezvous(tie_breaker, node),
         }
@@ -128,6 +138,8 @@ impl Place {
         place.blockage = fitness.blockage(node);
         place.cloud_refuses = fitness.cloud.obstacle(node, fitness.view).is_some();
         place.preference = fitness.preference(node);
+        place.wins_ties &= !fitness.view.node.config.spread;
+        place.is_in_subnet = fitness.is_in_subnet(node);
 
         // A blocked node ranks before one whose service is down, because a port test can be wrong.
         let of_ports =
@@ -224,6 +236,14 @@ pub(super) fn sort(places: &mut [Place]) {
             place.ranks_by_service = false;
             place.class = Service::Dead;
         }
+    }
+
+    // On some sites, only the VIP is in its subnet.
+    if !places
+        .iter()
+        .any(|it| it.is_in_subnet == Some(true) && it.bid.priority.is_some() && it.ranks_by_service)
+    {
+        places.iter_mut().for_each(|place| place.is_in_subnet = None);
     }
 
     places.sort_by_cached_key(Place::key);
