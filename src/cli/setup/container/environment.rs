@@ -115,11 +115,24 @@ impl Environment {
             name == "SERVERS" || name.starts_with("HACLUSTERD_") || name.starts_with("KEEPALIVED_")
         };
         // Docker Compose sets a variable to an empty value if the host does not have it.
-        let values = variables.filter(|(name, value)| is_own(name) && !value.trim().is_empty()).collect();
+        let values = variables
+            .filter(|(name, value)| is_own(name) && !is_service_link(name, value) && !value.trim().is_empty())
+            .collect();
         let mut reader = Reader { values, mistakes: Vec::new() };
         reader.refuse_unknown();
         let environment = reader.environment();
         if reader.mistakes.is_empty() { Ok(environment) } else { Err(reader.mistakes.join("\n")) }
+    }
+}
+
+/// Whether Kubernetes has added the variable for a Service, whose name comes first.
+fn is_service_link(name: &str, value: &str) -> bool {
+    let words: Vec<&str> = name.split('_').collect();
+    match words[..] {
+        [.., "SERVICE", "HOST"] | [.., "PORT", _, "TCP" | "UDP" | "SCTP", "PROTO" | "PORT" | "ADDR"] => true,
+        _ if name.contains("_SERVICE_PORT") => true,
+        [.., "PORT"] | [.., "PORT", _, "TCP" | "UDP" | "SCTP"] => value.contains("://"),
+        _ => false,
     }
 }
 
@@ -362,5 +375,19 @@ mod tests {
         for name in CLUSTER.into_iter().chain(VRRP).chain(BOTH) {
             assert!(DOCS.contains(&format!("`{name}`")), "{name}");
         }
+    }
+
+    #[test]
+    fn variables_of_kubernetes_services_are_ignored() {
+        let read = |name: &str, value: &str| Environment::read([(name.into(), value.into())].into_iter());
+        for ending in ["SERVICE_HOST", "SERVICE_PORT_WEB_UI", "PORT", "PORT_9100_TCP", "PORT_53_UDP_ADDR"] {
+            assert!(
+                read(&format!("KEEPALIVED_EXPORTER_{ending}"), "tcp://10.0.0.5:9100")
+                    .unwrap()
+                    .router
+                    .is_none()
+            );
+        }
+        assert!(read("HACLUSTERD_PORT", "7946").is_err());
     }
 }
