@@ -22,6 +22,8 @@ const FIRST_DIAL_DELAY: Duration = Duration::from_millis(50);
 /// A connection that ends within this time counts as a failed attempt. So a peer that accepts and then closes is not
 /// dialed more often.
 const MIN_CONNECTION_TIME: Duration = Duration::from_secs(1);
+/// A connection is silent if nothing arrives for this long after a message. Peers acknowledge much sooner.
+const SILENCE: Duration = Duration::from_secs(1);
 
 /// Why an attempt to connect has failed.
 #[derive(Debug, thiserror::Error)]
@@ -51,9 +53,15 @@ pub(super) async fn keep(shared: Arc<Shared>, peer: Peer) {
     loop {
         if connected(&shared, peer) {
             let since = Instant::now();
-            while connected(&shared, peer) {
-                // Never fails: `shared` keeps the sender.
-                let _ = changes.changed().await;
+            let lost = async {
+                while connected(&shared, peer) {
+                    // Never fails: `shared` keeps the sender.
+                    let _ = changes.changed().await;
+                }
+            };
+            tokio::select! {
+                () = lost => {}
+                () = replace_silent(&shared, peer) => {}
             }
             attempt = if since.elapsed() < MIN_CONNECTION_TIME { attempt.max(1) + 1 } else { 0 };
         }
@@ -80,13 +88,40 @@ pub(super) async fn keep(shared: Arc<Shared>, peer: Peer) {
     }
 }
 
-/// A connection to another address does not count. It may lead to a copy of the node that has ended, and only times out after a minute.
+/// Dials again whenever the connection is silent. A NAT router may have given this node another port, from which the peer
+/// only accepts a new handshake. Never returns.
+async fn replace_silent(shared: &Arc<Shared>, peer: Peer) {
+    // The connection, and its numbers of received packets and sent messages.
+    let counts = || {
+        let connection = link_to(shared, peer)?.connection;
+        let stats = connection.stats();
+        Some(((connection.stable_id(), stats.udp_rx.datagrams), stats.frame_tx.datagram))
+    };
+
+    let mut samples = [None; 3];
+    loop {
+        samples = [samples[1], samples[2], counts()];
+        if let [Some((received, sent)), Some((_, sent_later)), Some((received_now, _))] = samples
+            && sent_later > sent
+            && received_now == received
+        {
+            let _ = dial(shared, peer).await;
+        }
+        tokio::time::sleep(SILENCE).await;
+    }
+}
+
 fn connected(shared: &Shared, peer: Peer) -> bool {
+    link_to(shared, peer).is_some()
+}
+
+/// A connection to another address does not count. It may lead to a copy of the node that has ended, and only times out after a minute.
+fn link_to(shared: &Shared, peer: Peer) -> Option<link::Link> {
     let links = match peer.required() {
         Some(node) => shared.links.to_every_host(node),
         None => shared.links.to_host(peer.addr),
     };
-    links.iter().any(|link| link.path == peer.path && is_same_address(link.addr, peer.addr))
+    links.into_iter().find(|link| link.path == peer.path && is_same_address(link.addr, peer.addr))
 }
 
 /// Logs a failed attempt. Only the first one after each loss of the connection is a warning.
