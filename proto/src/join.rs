@@ -7,7 +7,7 @@
 //!    | <--- Accepted{welcome, proof}        |   the cluster has agreed that the token is used and the node is a member
 //!    | <--- or Refused(why)                 |
 //! ```
-//! The secret never crosses the network. The proofs are valid only on this connection, so they cannot be forwarded. The joiner uses
+//! Only a host with the token's key can read the secret. The proofs are valid only on this connection, so they cannot be forwarded. The joiner uses
 //! nothing from a reply without a proof.
 
 use crate::document::ProvenDocument;
@@ -195,6 +195,14 @@ pub fn prove_welcome(key: &TokenKey, exporter: &Exporter, welcome: &[u8]) -> Pro
 #[must_use]
 pub fn welcome_is_proven(key: &TokenKey, exporter: &Exporter, welcome: &[u8], proof: &Proof) -> bool {
     hmac::verify(&mac_key(key), &reply_bytes(exporter, welcome), proof).is_ok()
+}
+
+/// Hides a token's secret, or reveals it again. From level 4 on, the hidden secret follows the request, as in SCRAM (RFC 5802).
+/// A token that never expires needs it, because removed nodes can learn the keys in the cluster document.
+#[must_use]
+pub fn mask_secret(secret: [u8; 16], key: &TokenKey, exporter: &Exporter) -> [u8; 16] {
+    let mask = prove(key, &[b"haclusterd secret v1\0", &exporter[..]].concat());
+    std::array::from_fn(|at| secret[at] ^ mask[at])
 }
 
 fn prove(key: &TokenKey, bytes: &[u8]) -> Proof {

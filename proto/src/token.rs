@@ -3,7 +3,7 @@
 //! ```text
 //! hacl1.<id, 8>.<secret, 26>      base32, lower case, no padding
 //! ```
-//! The ID is public and names the token in lists and logs. The secret never crosses the network: with it, the new node and the
+//! The ID is public and names the token in lists and logs. With the secret, the new node and the
 //! cluster prove to each other that they belong together. Secret scanners can find the prefix.
 
 use crate::control::TokenSummary;
@@ -36,6 +36,10 @@ pub struct TokenKey(pub [u8; 32]);
 
 /// Maximum number of node names that a token lists, the latest ones.
 pub const MAX_USED_BY: usize = 8;
+/// [`TokenRecord::expires`] of a token that lasts until it is revoked.
+pub const NEVER: u64 = i64::MAX as u64;
+/// [`TokenRecord::uses_left`] of a token with which any number of nodes can join.
+pub const UNLIMITED: u32 = u32::MAX;
 
 /// A join token as the cluster document has it: what it allows, and how it was used. All times are in seconds since 1970, by the clock
 /// of the node that has noted them.
@@ -93,7 +97,7 @@ impl TokenRecord {
             node,
             role,
             created: now,
-            expires: now.saturating_add(ttl_s),
+            expires: now.saturating_add(ttl_s).min(NEVER),
             uses_left: uses,
             used_by: Vec::new(),
             last_used: None,
@@ -182,6 +186,12 @@ pub enum TokenError {
 }
 
 impl Token {
+    /// Whether the secret can be a random one. Fewer than one in a billion random secrets fail this test.
+    #[must_use]
+    pub fn looks_random(&self) -> bool {
+        std::collections::BTreeSet::from(self.secret).len() > self.secret.len() / 2
+    }
+
     /// Derives the key from the secret and the ID. The secret itself is never used as a key, and the key of one token
     /// reveals nothing about another.
     #[must_use]

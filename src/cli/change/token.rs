@@ -8,10 +8,12 @@ use crate::cli::output::{human, print};
 use crate::cli::{Paths, ask};
 use crate::config::{self, Kind};
 use crate::io::api::control;
+use crate::io::cluster::identity::random;
 use crate::io::cluster::state;
 use clap::Subcommand;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{Request, Response, Snapshot, TokenRequest, TokenSummary};
+use haclusterd_proto::token::{NEVER, UNLIMITED};
 use haclusterd_proto::token::{Token, TokenId};
 use std::path::Path;
 use std::time::Duration;
@@ -33,6 +35,16 @@ Exit codes:
   1  refused, or too few voters answer
   3  the daemon does not answer")]
     Create(Create),
+    /// Print a token for a cluster that does not exist yet.
+    #[command(after_help = "\
+This needs no daemon, and stores nothing. A cluster that `join --create-with` or
+`init --token-file` creates with the token accepts it until it is revoked.
+
+Example: haclusterd token generate
+
+Exit codes:
+  0  done")]
+    Generate,
     /// List the join tokens. Used, expired and revoked ones stay listed for a day.
     #[command(after_help = "\
 Example: haclusterd token list
@@ -63,11 +75,11 @@ Exit codes:
 
 #[derive(Debug, Clone, clap::Args)]
 pub(in crate::cli) struct Create {
-    /// How long the token is valid
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::config_parser(humantime::parse_duration))]
+    /// How long the token is valid, or never to let it last until it is revoked
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::config_parser(lifetime))]
     ttl: Duration,
-    /// Number of nodes that can join with it
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    /// Number of nodes that can join with it, or unlimited
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = uses)]
     uses: u32,
     /// Only let a node with this name join [default: any name]
     #[arg(long, value_name = "NAME", value_parser = crate::cli::config_parser(config::name))]
@@ -85,9 +97,26 @@ pub(in crate::cli) struct Create {
     quiet: bool,
 }
 
+fn lifetime(text: &str) -> Result<Duration, humantime::DurationError> {
+    if text == "never" { Ok(Duration::from_secs(NEVER)) } else { humantime::parse_duration(text) }
+}
+
+fn uses(text: &str) -> Result<u32, std::num::ParseIntError> {
+    if text == "unlimited" { Ok(UNLIMITED) } else { text.parse() }
+}
+
+fn describe_uses(uses: u32) -> String {
+    if uses == UNLIMITED { "unlimited".into() } else { uses.to_string() }
+}
+
+fn is_lasting(token: &TokenSummary) -> bool {
+    token.expires_s.unsigned_abs() > NEVER / 2
+}
+
 pub(in crate::cli) fn run(command: &Command, paths: &Paths) -> u8 {
     let result = match command {
         Command::Create(args) => create(args, paths),
+        Command::Generate => Ok(format!("{}\n", Token { id: TokenId(random()), secret: random() })),
         Command::List { output } => {
             let tokens = Stopped::find(paths).map_or_else(|| tokens(&paths.socket), |node| Ok(node.list()));
             tokens.map(|tokens| list(&tokens, *output))
@@ -131,6 +160,11 @@ pub(in crate::cli) fn after_removal(name: &str, must_revoke: bool, socket: &Path
         let revoke = Request::Tokens(TokenRequest::Revoke { id });
         if must_revoke && ask::request_change(socket, &revoke, ask::CHANGE_TIMEOUT).is_ok() {
             print::text(&format!("token {id} is revoked, because {name} could join again with it\n"));
+            if is_lasting(token) {
+                print::error(
+                    "warning: new hosts cannot join until they get another token: haclusterd token create --ttl never --uses unlimited",
+                );
+            }
         } else {
             print::error(&format!(
                 "{name} may know the valid token {id}; if you do not trust that host, run `haclusterd token revoke {id}`"
@@ -208,8 +242,12 @@ fn instructions(args: &Create, token: &Token, member: std::net::SocketAddr, ngin
         "Run this on the new node:\n\n\
          echo {token} | {sudo}haclusterd join {member} --token-file -{name}{role}{start}\n\n\
          Valid for: {}. Number of nodes: {}. To revoke the token: haclusterd token revoke {}\n",
-        humantime::format_duration(args.ttl),
-        args.uses,
+        if args.ttl.as_secs() >= NEVER {
+            "ever".into()
+        } else {
+            humantime::format_duration(args.ttl).to_string()
+        },
+        describe_uses(args.uses),
         token.id
     )
 }
@@ -221,7 +259,8 @@ fn list(tokens: &[TokenSummary], output: print::Output) -> String {
     let mut rows = vec![HEADER.map(Cell::from).to_vec()];
     for token in tokens {
         let node = token.node.clone().unwrap_or_else(|| "any".into());
-        let (uses, expires) = (token.uses_left.to_string(), human::remaining(token.expires_s));
+        let uses = describe_uses(token.uses_left);
+        let expires = if is_lasting(token) { "never".into() } else { human::remaining(token.expires_s) };
         let cells = [token.id.clone(), token.state.clone(), uses, node, token.role.to_string(), expires];
         rows.push(cells.map(Cell::from).to_vec());
     }

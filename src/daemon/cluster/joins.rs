@@ -10,7 +10,7 @@ use futures::FutureExt;
 use haclusterd_proto::Level;
 use haclusterd_proto::document::{Document, Member};
 use haclusterd_proto::join::JoinRefusal;
-use haclusterd_proto::token::TokenId;
+use haclusterd_proto::token::{NEVER, TokenId};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
@@ -18,10 +18,13 @@ use std::sync::{Arc, Mutex};
 pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) -> Arc<JoinServer> {
     let (document, directory) = (node.document.clone(), node.directory.clone());
     let (key_source, dir) = (document.clone(), node.state_dir.clone());
-    let key = move |id| {
+    let find = move |id| {
         let tokens = tokens::with_waiting(&key_source.newest().document, &dir).tokens;
-        tokens.into_iter().find(|token| token.id == id).map(|token| token.key)
+        tokens.into_iter().find(|token| token.id == id)
     };
+    let find_key = find.clone();
+    let key = move |id| find_key(id).map(|token| token.key);
+    let is_lasting = move |id| find(id).is_some_and(|token| token.expires == NEVER);
     let (left, dir) = (directory.clone(), node.state_dir.clone());
     let admit = move |member: Member, token: TokenId, level: Level| {
         let (document, left, levels, dir) = (document.clone(), left.left(), document.clone(), dir.clone());
@@ -62,5 +65,5 @@ pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) ->
         peers.extend(directory.addresses());
         Offer { peers, settings: locked(&for_file).clone() }
     };
-    Arc::new(JoinServer::new(Box::new(key), Box::new(admit), Box::new(offer)))
+    Arc::new(JoinServer::new(Box::new(key), Box::new(admit), Box::new(offer)).requiring_secret(is_lasting))
 }

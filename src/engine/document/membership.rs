@@ -10,6 +10,7 @@ use haclusterd_proto::join::JoinRefusal;
 use haclusterd_proto::key::PublicKey;
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::token::{MAX_USED_BY, TokenId, TokenRecord, TokenState};
+use haclusterd_proto::token::{NEVER, UNLIMITED};
 use haclusterd_proto::{NodeId, Role};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -47,7 +48,9 @@ pub fn admit(
     let mut next = forget(document, left).unwrap_or_else(|| document.clone());
     let record = next.tokens.iter_mut().find(|record| record.id == token).ok_or(JoinRefusal::UnknownToken)?;
     check_token(record, &new.name, new.role, now)?;
-    record.uses_left -= 1;
+    if record.uses_left != UNLIMITED {
+        record.uses_left -= 1;
+    }
     record.last_used = Some(now);
     record.used_by.push(new.name.clone());
     let surplus = record.used_by.len().saturating_sub(MAX_USED_BY);
@@ -142,11 +145,11 @@ pub fn set_intended_size(document: &mut Document, members: usize) {
 /// If there are too many tokens, or if an option has an invalid value.
 pub fn add_token(document: &Document, token: &TokenRecord, now: u64) -> Result<Option<Document>, String> {
     let ttl = token.expires.saturating_sub(now);
-    if ttl == 0 || ttl > MAX_TTL_S {
-        return Err(format!("--ttl must be from 1s to {}days", MAX_TTL_S / 86400));
+    if ttl == 0 || (ttl > MAX_TTL_S && token.expires != NEVER) {
+        return Err(format!("--ttl must be from 1s to {}days, or never", MAX_TTL_S / 86400));
     }
-    if !(1..=MAX_USES).contains(&token.uses_left) {
-        return Err(format!("--uses must be from 1 to {MAX_USES}"));
+    if !(1..=MAX_USES).contains(&token.uses_left) && token.uses_left != UNLIMITED {
+        return Err(format!("--uses must be from 1 to {MAX_USES}, or unlimited"));
     }
     if token.uses_left > 1 && token.node.is_some() {
         return Err("a token for one node name can only be used once: omit --uses or --node".into());

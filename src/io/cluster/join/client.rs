@@ -2,18 +2,18 @@
 
 use super::{BUSY, DONE, exporter};
 use crate::io::cluster::identity::store::StateDir;
-use crate::io::cluster::identity::tls::{SERVER_NAME, client_config_for_join};
+use crate::io::cluster::identity::tls::{SERVER_NAME, client_config_for_join, level_of};
 use crate::io::cluster::identity::{Identity, IdentityError, refuse_existing};
 use crate::io::cluster::state::{StoredCluster, keep_cluster};
 use crate::io::sys::netlink::vrf::Vrf;
-use haclusterd_proto::Role;
-use haclusterd_proto::codec;
 use haclusterd_proto::document::Document;
 use haclusterd_proto::join::{
-    JoinRefusal, JoinReply, JoinRequest, MAX_PEERS, MAX_REQUEST, MAX_SETTINGS, Welcome, welcome_is_proven,
+    JoinRefusal, JoinReply, JoinRequest, MAX_PEERS, MAX_REQUEST, MAX_SETTINGS, Welcome, mask_secret,
+    welcome_is_proven,
 };
 use haclusterd_proto::token::Token;
 use haclusterd_proto::units::check_name;
+use haclusterd_proto::{Level, Role, codec};
 use socket2::{Domain, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
@@ -193,7 +193,14 @@ async fn exchange(
     };
     let (key, exporter) = (token.key(), exporter(connection));
     let request = request.proven(&key, &exporter);
-    match ask(connection, &request).await? {
+    let mut bytes =
+        codec::encode(&request, MAX_REQUEST).map_err(|error| IdentityError::Ours(error.to_string()))?;
+    if level_of(connection) >= Level::UNATTENDED {
+        bytes.extend(mask_secret(token.secret, &key, &exporter));
+    }
+
+    let reply = codec::decode(&ask(connection, &bytes).await?);
+    match reply.map_err(|error| JoinError::BadAnswer { peer, what: error.to_string() })? {
         JoinReply::Accepted { welcome, proof } if welcome_is_proven(&key, &exporter, &welcome, &proof) => {
             let bad = |error: codec::DecodeError| JoinError::BadAnswer { peer, what: error.to_string() };
             codec::decode(&welcome).map_err(bad)
@@ -203,20 +210,17 @@ async fn exchange(
     }
 }
 
-async fn ask(connection: &quinn::Connection, request: &JoinRequest) -> Result<JoinReply, JoinError> {
+/// Sends one message, and returns the answer.
+pub(super) async fn ask(connection: &quinn::Connection, bytes: &[u8]) -> Result<Vec<u8>, JoinError> {
     let peer = connection.remote_address();
-    let bytes = codec::encode(request, MAX_REQUEST)
-        .map_err(|error| JoinError::Identity(IdentityError::Ours(error.to_string())))?;
     let exchange = async {
         let (mut send, mut receive) = connection.open_bi().await?;
-        send.write_all(&bytes).await?;
+        send.write_all(bytes).await?;
         send.finish()?;
         receive.read_to_end(codec::MAX).await.map_err(io::Error::other)
     };
     match exchange.await {
-        Ok(reply) => {
-            codec::decode(&reply).map_err(|error| JoinError::BadAnswer { peer, what: error.to_string() })
-        }
+        Ok(reply) => Ok(reply),
         Err(error) => Err(match connection.close_reason() {
             Some(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == BUSY => {
                 JoinError::Busy { peer }

@@ -7,9 +7,9 @@ use crate::io::sys::patience::timeout;
 use futures::future::BoxFuture;
 use haclusterd_proto::document::{Member, ProvenDocument};
 use haclusterd_proto::join::{
-    JoinRefusal, JoinReply, JoinRequest, MAX_PEERS, MAX_REQUEST, Welcome, prove_welcome,
+    JoinRefusal, JoinReply, JoinRequest, MAX_PEERS, MAX_REQUEST, Welcome, mask_secret, prove_welcome,
 };
-use haclusterd_proto::token::{TokenId, TokenKey};
+use haclusterd_proto::token::{Token, TokenId, TokenKey};
 use haclusterd_proto::units::check_name;
 use haclusterd_proto::{Level, codec};
 use std::net::{IpAddr, SocketAddr};
@@ -44,6 +44,7 @@ pub struct JoinServer {
     admit: Box<Admit>,
     offer: Box<MakeOffer>,
     slots: Arc<ConnectionLimit<IpAddr>>,
+    needs_secret: Box<dyn Fn(TokenId) -> bool + Send + Sync>,
 }
 
 impl JoinServer {
@@ -53,7 +54,22 @@ impl JoinServer {
         admit: Box<Admit>,
         offer: Box<MakeOffer>,
     ) -> JoinServer {
-        JoinServer { key, admit, offer, slots: ConnectionLimit::new(LIMITS) }
+        JoinServer {
+            key,
+            admit,
+            offer,
+            slots: ConnectionLimit::new(LIMITS),
+            needs_secret: Box::new(|_| false),
+        }
+    }
+
+    /// Names the tokens whose key is not enough: see [`mask_secret`].
+    #[must_use]
+    pub fn requiring_secret(
+        self,
+        needs_secret: impl Fn(TokenId) -> bool + Send + Sync + 'static,
+    ) -> JoinServer {
+        JoinServer { needs_secret: Box::new(needs_secret), ..self }
     }
 
     /// Serves one connection of the join protocol until its end.
@@ -101,11 +117,15 @@ impl JoinServer {
     }
 
     async fn reply(&self, connection: &quinn::Connection, bytes: Vec<u8>) -> JoinReply {
-        let request: JoinRequest = match codec::decode(&bytes) {
-            Ok(request) => request,
-            Err(error) => return JoinReply::Refused(JoinRefusal::BadRequest(error.to_string())),
-        };
-        let answer = self.answer(connection, &request).await;
+        let with_secret = bytes
+            .split_last_chunk()
+            .and_then(|(rest, secret)| Some((codec::decode(rest).ok()?, Some(*secret))));
+        let (request, secret) =
+            match with_secret.map_or_else(|| codec::decode(&bytes).map(|it| (it, None)), Ok) {
+                Ok(request) => request,
+                Err(error) => return JoinReply::Refused(JoinRefusal::BadRequest(error.to_string())),
+            };
+        let answer = self.answer(connection, &request, secret).await;
         log(&request, connection.remote_address(), &answer);
         answer.unwrap_or_else(JoinReply::Refused)
     }
@@ -115,6 +135,7 @@ impl JoinServer {
         &self,
         connection: &quinn::Connection,
         request: &JoinRequest,
+        masked: Option<[u8; 16]>,
     ) -> Result<JoinReply, JoinRefusal> {
         let exporter = exporter(connection);
         let key = (self.key)(request.token).ok_or(JoinRefusal::UnknownToken)?;
@@ -122,6 +143,14 @@ impl JoinServer {
             return Err(JoinRefusal::BadProof);
         }
         let bad_request = |what: String| JoinRefusal::BadRequest(what);
+        if (self.needs_secret)(request.token) {
+            let masked =
+                masked.ok_or_else(|| bad_request("a token that never expires needs 0.3.0".into()))?;
+            let token = Token { id: request.token, secret: mask_secret(masked, &key, &exporter) };
+            if token.key() != key {
+                return Err(JoinRefusal::BadProof);
+            }
+        }
         check_name(&request.name).map_err(|error| bad_request(error.to_string()))?;
         let public = tls::peer_key(connection).ok_or_else(|| bad_request("no key".into()))?;
         let state_id = u64::from_le_bytes(random());
