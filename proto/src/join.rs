@@ -211,7 +211,7 @@ fn prove(key: &TokenKey, bytes: &[u8]) -> Proof {
     proof
 }
 
-fn mac_key(key: &TokenKey) -> hmac::Key {
+pub(crate) fn mac_key(key: &TokenKey) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &key.0)
 }
 

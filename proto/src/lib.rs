@@ -12,6 +12,7 @@ pub mod control;
 pub mod document;
 pub mod ethernet;
 pub mod findings;
+pub mod founding;
 pub mod history;
 pub mod join;
 pub mod key;

@@ -23,6 +23,7 @@ mod place;
 mod placement;
 pub(crate) mod routing;
 pub mod secret;
+mod seed;
 pub mod service;
 pub mod settle;
 pub mod show;
@@ -47,6 +48,7 @@ pub use parse::values::{
 pub use place::{Address, is_link_local};
 pub use placement::Placement;
 pub use routing::{Action, Hop, Preference, Route, RouteKind, Rule};
+pub use seed::Seed;
 pub use source::{Membership, Source};
 pub use vip::Vip;
 pub use vrrp::{Hmac, VirtualMac, Vrrp};
@@ -130,6 +132,15 @@ pub struct Web {
 }
 
 impl Config {
+    /// The VIP with exactly these addresses.
+    #[must_use]
+    pub fn vip_with(&self, addresses: &[ipnet::IpNet]) -> Option<&Vip> {
+        self.vips.iter().find(|vip| {
+            vip.addresses.len() == addresses.len()
+                && vip.addresses.iter().all(|it| addresses.contains(&it.net))
+        })
+    }
+
     /// Reads and parses the file. `settings` are the cluster settings, if there are any.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! `[node]`: its values, and how they are read.
 
+use super::Seed;
 use super::error::{Fault, Problems};
 use super::key;
 use super::parse::section::Section;
@@ -22,6 +23,10 @@ pub struct Node {
     pub interface: Option<String>,
     /// Addresses to contact, besides those already known.
     pub seeds: Vec<SocketAddr>,
+    /// The seeds that must be looked up.
+    pub seed_names: Vec<Seed>,
+    /// File with the token with which this node joins again if the cluster has forgotten it.
+    pub token_file: Option<PathBuf>,
     /// The DSCP of packets to other nodes.
     pub dscp: u8,
     /// Run the threads that renew leases with real-time priority, before other work on this host.
@@ -51,6 +56,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         let fault = Fault::new(format!("{} seeds", seeds.len()), format!("the maximum is {MAX_SEEDS}"));
         section.report(problems, key::node::SEEDS, fault);
     }
+    let token_file = section.read(problems, key::node::TOKEN_FILE);
     let dscp = section.get(problems, key::node::DSCP);
     let realtime = section.get(problems, key::node::REALTIME);
     let track_connections = section.get(problems, key::node::TRACK_CONNECTIONS);
@@ -63,7 +69,9 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         role,
         priority,
         interface,
-        seeds,
+        seeds: seeds.iter().filter_map(Seed::address).collect(),
+        seed_names: seeds.into_iter().filter(|seed| seed.address().is_none()).collect(),
+        token_file,
         dscp,
         realtime,
         track_connections,
@@ -81,6 +89,8 @@ pub(super) fn any_node() -> Node {
         priority: Priority::DEFAULT,
         interface: None,
         seeds: Vec::new(),
+        seed_names: Vec::new(),
+        token_file: None,
         dscp: 0,
         realtime: false,
         track_connections: false,

@@ -59,7 +59,7 @@ pub mod vrrp;
 mod yielding;
 
 pub use command::{restart, voter_requests};
-pub use document::{consensus, membership};
+pub use document::{consensus, founding, membership};
 pub use election::{lease, owner, peers, terms, voter, voters};
 pub use interface::{Action, Config, Event, Input, NodeServer, Stale, StoredMove, VipConfig};
 pub use node::{health, hold_down};

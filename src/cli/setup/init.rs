@@ -1,25 +1,31 @@
 //! `haclusterd init`: creates a cluster, with this host as its first node.
 
+use super::existing::{self, Existing};
 use super::{bgp, new_node};
 use crate::cli::change::{new_vip, one_writer};
 use crate::cli::output::print;
 use crate::cli::{NodeArgs, Paths, fail};
 use crate::config::file::write_config;
 use crate::config::{self, Announce, Config, NewNode, Vip};
+use crate::engine::membership;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::identity::{self, Identity, IdentityError, random};
+use crate::io::cluster::join::token_file;
 use crate::io::cluster::state::applied::{self, Applied};
 use crate::io::cluster::state::{StateError, StoredCluster, keep_cluster};
+use crate::io::sys::clock;
 use crate::io::sys::local;
 use crate::io::{checks, cloud};
 use haclusterd_proto::document::{Change, Document, Member, ProvenDocument};
 use haclusterd_proto::settings::{MAX_TEXT, Settings};
+use haclusterd_proto::token::{NEVER, Token, TokenRecord, UNLIMITED};
 use haclusterd_proto::{ClusterId, Role};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::Duration;
 
 const UNWATCHED_NGINX: &str = "note: nginx runs on this host, but without --nginx, its failure moves no VIP; \
     to add the check once the daemon runs: haclusterd settings watch-nginx\n";
@@ -44,11 +50,45 @@ pub(in crate::cli) struct Args {
     /// With --bgp: also use BFD, which the routers must have enabled
     #[arg(long, requires = "bgp")]
     bgp_bfd: bool,
+    /// Remove members that are absent for this long, for example 10m [default: never]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::config_parser(config::forget_after))]
+    forget_after: Option<Duration>,
+    /// Let any number of hosts join with this token from `haclusterd token generate`
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<String>,
+    /// Succeed without a change if this host already has such a node
+    #[arg(long)]
+    if_needed: bool,
+}
+
+/// What a new cluster gets, besides its first node's options.
+#[derive(Default)]
+pub(in crate::cli) struct NewCluster {
+    pub balance: Vec<u16>,
+    pub announce: Announce,
+    pub forget_after: Option<Duration>,
+    /// Members can join with it until it is revoked.
+    pub token: Option<Token>,
+    /// The number of hosts that it is meant to have. `None`: unknown.
+    pub size: Option<usize>,
+}
+
+impl Args {
+    fn cluster(&self, announce: Announce) -> Result<NewCluster, String> {
+        let token = self.token_file.as_deref().map(|file| token_file::read(Some(file))).transpose()?;
+        Ok(NewCluster {
+            balance: self.balance.clone(),
+            announce,
+            forget_after: self.forget_after,
+            token,
+            size: None,
+        })
+    }
 }
 
 pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     args.node.warn_if_missing();
-    match if args.bgp.is_empty() { init_without_bgp(args, paths) } else { init_with_bgp(args, paths) } {
+    match init_if_needed(args, paths) {
         Ok(text) => {
             print::text(&text);
             0
@@ -57,16 +97,38 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     }
 }
 
-fn init_without_bgp(args: &Args, paths: &Paths) -> Result<String, String> {
-    let needs_cloud = !args.node.vip.is_empty() && args.node.interface.as_deref() != Some("lo");
-    let detected = if needs_cloud && args.cloud.is_none() { cloud::detect() } else { None };
+fn init_if_needed(args: &Args, paths: &Paths) -> Result<String, String> {
+    if args.if_needed
+        && let Some(node) = Existing::find(paths)?
+    {
+        let config = node.fulfills(&args.node, paths)?;
+        for vip in existing::vips(&args.node, &config)? {
+            existing::require("--cloud", args.cloud.is_none_or(|cloud| cloud == vip.announce))?;
+            existing::require("--bgp", args.bgp.is_empty() || vip.announce == Announce::Bgp)?;
+            existing::require("--balance", args.balance.iter().all(|port| vip.balance.contains(port)))?;
+        }
+        let forgets = args.forget_after.is_none() || args.forget_after == config.cluster.forget_after;
+        existing::require("--forget-after", forgets)?;
+        return Ok(node.describe());
+    }
+
+    if !args.bgp.is_empty() {
+        return init_with_bgp(args, paths);
+    }
+    let (announce, note) = choose_cloud(args.cloud, &args.node);
+    Ok(note + &init(&args.node, &args.cluster(announce)?, paths)?)
+}
+
+/// How the VIPs move, and a note if a cloud was detected. `chosen`: the value of `--cloud`.
+pub(super) fn choose_cloud(chosen: Option<Announce>, node: &NodeArgs) -> (Announce, String) {
+    let needs_cloud = !node.vip.is_empty() && node.interface.as_deref() != Some("lo");
+    let detected = if needs_cloud && chosen.is_none() { cloud::detect() } else { None };
     let note = detected.map(|cloud| {
         format!(
             "this host runs on {cloud}, whose API will move the VIPs; docs/reference/cloud.md lists the permissions\n"
         )
     });
-    let announce = args.cloud.or(detected.map(Announce::Cloud)).unwrap_or_default();
-    Ok(note.unwrap_or_default() + &init(&args.node, &args.balance, announce, paths)?)
+    (chosen.or(detected.map(Announce::Cloud)).unwrap_or_default(), note.unwrap_or_default())
 }
 
 /// Without `--vip`, creates nothing, and returns the configurations for the VIPs that this node already has.
@@ -83,51 +145,92 @@ fn init_with_bgp(args: &Args, paths: &Paths) -> Result<String, String> {
     if args.node.vip.is_empty() && !args.node.use_config {
         return Ok(configurations);
     }
-    Ok(init(&args.node, &[], Announce::Bgp, paths)? + "\n" + &configurations)
+    Ok(init(&args.node, &args.cluster(Announce::Bgp)?, paths)? + "\n" + &configurations)
+}
+
+/// A cluster that has passed all checks, but is not stored yet.
+pub(super) struct Draft {
+    /// `None`: the node uses an existing file.
+    new: Option<NewNode>,
+    file: String,
+    config: Config,
+    /// `None`: they are too long to be sent, so each node uses its file.
+    settings: Option<String>,
+    token: Option<TokenRecord>,
+    size: Option<usize>,
+}
+
+impl Draft {
+    pub fn new(new: Option<NewNode>, cluster: &NewCluster, paths: &Paths) -> Result<Draft, String> {
+        if cluster.token.as_ref().is_some_and(|token| !token.looks_random()) {
+            return Err("this token is easy to guess; make one with `haclusterd token generate`".into());
+        }
+        let now = clock::wall().unsigned_abs();
+        let token =
+            cluster.token.as_ref().map(|it| TokenRecord::new(it, now, NEVER, UNLIMITED, None, Role::Member));
+
+        let new = new.map(|mut new| {
+            new.by_subnet.retain(|_| !cluster.announce.is_routed());
+            NewNode { balance: cluster.balance.clone(), announce: cluster.announce, ..new }
+        });
+        let mut file = match &new {
+            Some(new) => new.to_toml(None),
+            None => config::read(&paths.config).map_err(|error| error.to_string())?,
+        };
+        let mut config = Config::parse(&file, &paths.config).map_err(|error| error.to_string())?;
+        config.find_interfaces(&local::networks().unwrap_or_default());
+        if cluster.forget_after.is_some() && !config.cluster.managed_from.is_empty() {
+            return Err(
+                "--forget-after could remove all nodes of cluster.managed_from; remove one of the two".into(),
+            );
+        }
+        config.cluster.forget_after = cluster.forget_after.or(config.cluster.forget_after);
+
+        let settings = config.first_settings(&new.as_ref().map(NewNode::shared_check).unwrap_or_default());
+        let settings = (settings.len() <= MAX_TEXT).then_some(settings);
+        if let Some(new) = &new {
+            file = new.to_toml_beside(None, settings.as_deref().unwrap_or_default());
+        }
+        Ok(Draft { new, file, config, settings, token, size: cluster.size })
+    }
+
+    /// Writes the state directory. Returns the first characters of the cluster's ID.
+    pub fn store(&self, dir: &Path) -> Result<String, String> {
+        let Config { node, cluster, .. } = &self.config;
+        create_cluster(dir, &node.name, node.role, |document| {
+            if let Some(text) = self.settings.clone() {
+                document.settings = Settings { version: 1, text };
+                document.changes[0].id = Change::settings_id(0);
+            }
+            // The node must be able to let the listed ones join.
+            if cluster.managed_from.contains(&node.name) {
+                document.managed_from.clone_from(&cluster.managed_from);
+            }
+            document.tokens.extend(self.token.clone());
+            if cluster.forget_after.is_some() {
+                membership::set_intended_size(document, self.size.unwrap_or(1));
+            }
+        })
+    }
 }
 
 /// Creates the cluster and, without `--use-config`, the configuration file. Returns what to print.
-pub(in crate::cli) fn init(
-    node: &NodeArgs,
-    balance: &[u16],
-    announce: Announce,
-    paths: &Paths,
-) -> Result<String, String> {
-    let new = node.new_node(Vec::new())?.map(|mut new| {
-        new.by_subnet.retain(|_| !announce.is_routed());
-        NewNode { balance: balance.into(), announce, ..new }
-    });
-    let mut text = match &new {
-        Some(new) => new.to_toml(None),
-        None => config::read(&paths.config).map_err(|error| error.to_string())?,
-    };
-    let mut config = Config::parse(&text, &paths.config).map_err(|error| error.to_string())?;
-    config.find_interfaces(&local::networks().unwrap_or_default());
-    new_node::refuse_used_host(paths, new.is_some())?;
-    let settings = config.first_settings(&new.as_ref().map(NewNode::shared_check).unwrap_or_default());
-    // Longer ones cannot be sent. Each node then uses its file.
-    let settings = (settings.len() <= MAX_TEXT).then_some(settings);
-    if let Some(new) = &new {
-        text = new.to_toml_beside(None, settings.as_deref().unwrap_or_default());
-        write_config(&paths.config, &text)?;
+pub(in crate::cli) fn init(args: &NodeArgs, cluster: &NewCluster, paths: &Paths) -> Result<String, String> {
+    let draft = Draft::new(args.new_node(Vec::new())?, cluster, paths)?;
+    new_node::refuse_used_host(paths, draft.new.is_some())?;
+    if draft.new.is_some() {
+        write_config(&paths.config, &draft.file)?;
     }
-    let Config { node, cluster, .. } = &config;
-    let created = create_cluster(&paths.state_dir, &node.name, node.role, |document| {
-        if let Some(settings) = settings {
-            document.settings = Settings { version: 1, text: settings };
-            document.changes[0].id = Change::settings_id(0);
-        }
-        // The node must be able to let the listed ones join.
-        if cluster.managed_from.contains(&node.name) {
-            document.managed_from.clone_from(&cluster.managed_from);
-        }
-    });
-    if created.is_err() && new.is_some() {
+    let created = draft.store(&paths.state_dir);
+    if created.is_err() && draft.new.is_some() {
         let _ = fs::remove_file(&paths.config);
     }
     let cluster = created?;
-    note_applied(&text, &paths.state_dir)?;
-    new_node::warn_if_fleeting(node);
+
+    let Draft { new, file, config, .. } = draft;
+    let node = &config.node;
+    note_applied(&file, &paths.state_dir)?;
+    args.note_address(node, &paths.state_dir);
     warn_of_vips(&config);
     let note = if new.is_some_and(|new| new.resets_connections()) { one_writer::RESETS } else { "" };
     let is_unwatched = node.role == Role::Member

@@ -1,39 +1,60 @@
 //! `haclusterd join`: makes this host a member of a cluster.
 
-pub(in crate::cli) mod member;
+mod search;
 
+use super::existing::{self, Existing};
 use super::{init, new_node};
 use crate::cli::change::new_vip;
-use crate::cli::output::print;
-use crate::cli::{FAILED, NodeArgs, Paths};
+use crate::cli::output::{print, prompt};
+use crate::cli::{FAILED, NodeArgs, Paths, config_parser};
 use crate::config::edit::{self, Shared};
-use crate::config::file::{replace_config, write_config};
-use crate::config::{self, Config, NewNode, Node, Vip};
+use crate::config::file::{replace_config, set_node_key};
+use crate::config::{self, Announce, Config, NewNode, Seed, Vip, key};
 use crate::engine::membership;
 use crate::io::cloud;
-use crate::io::cluster::join::{Joined, NodeRequest, join};
-use crate::io::sys::local;
+use crate::io::cluster::join::peers::Peers;
+use crate::io::cluster::join::{Joined, NodeRequest, join, token_file};
+use crate::io::cluster::state;
+use crate::io::sys::{command, local};
 use haclusterd_proto::Role;
 use haclusterd_proto::settings::Settings;
-use haclusterd_proto::token::{Token, TokenError};
-use member::Member;
-use std::io::Read;
+use haclusterd_proto::token::Token;
+use search::Search;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
-const TOKEN_VARIABLE: &str = "HACLUSTERD_TOKEN";
-const WHERE_FROM: &str = "`haclusterd token create` on a member prints the whole command with a token";
-/// Maximum number of bytes read from a token file. A token has 41 characters.
-const MAX_TOKEN_FILE: u64 = 4096;
+/// Maximum number of addresses, and of names, that a new node gets as seeds.
+const MAX_SEEDS: usize = 8;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
+#[command(group = clap::ArgGroup::new("waiting").args(["wait", "create_with"]).multiple(true))]
 pub(in crate::cli) struct Args {
-    /// Host name or address of any member of the cluster [default port: 7946]
-    #[arg(value_name = "MEMBER[:PORT]", value_parser = crate::cli::config_parser(str::parse::<Member>))]
-    pub peer: Member,
+    /// Host names or addresses of any members of the cluster [default port: 7946]
+    #[arg(required = true, value_name = "MEMBER[:PORT]", value_delimiter = ',')]
+    #[arg(value_parser = config_parser(str::parse::<Seed>))]
+    pub peers: Vec<Seed>,
     /// File with the token from `haclusterd token create`, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<String>,
+    /// Try again until this host is a member; on a member, succeed at once
+    #[arg(long)]
+    pub wait: bool,
+    /// Stop waiting after this time [default: never]
+    #[arg(long, value_name = "TIME", requires = "waiting", value_parser = config_parser(humantime::parse_duration))]
+    pub timeout: Option<Duration>,
+    /// Wait, and create the cluster if all of at least N hosts answer that they have none
+    #[arg(long, value_name = "N", conflicts_with = "role", value_parser = config_parser(cluster_size))]
+    pub create_with: Option<usize>,
+    /// In a new cluster, remove members that are absent for this long [default: never]
+    #[arg(long, value_name = "TIME", requires = "create_with", value_parser = config_parser(config::forget_after))]
+    pub forget_after: Option<Duration>,
+    /// In a new cluster, the cloud whose API moves the VIPs, or none [default: detected]
+    #[arg(long, value_name = "NAME", requires = "create_with", value_parser = config_parser(Announce::parse_cloud))]
+    pub cloud: Option<Announce>,
+    /// Succeed without a change if this host already is such a member
+    #[arg(long)]
+    pub if_needed: bool,
     /// Then run the daemon, in the foreground
     #[arg(long)]
     pub run: bool,
@@ -41,15 +62,26 @@ pub(in crate::cli) struct Args {
     pub node: NodeArgs,
 }
 
-/// Exit code if the member cannot be reached.
-pub(in crate::cli) const UNREACHABLE: u8 = 10;
+impl Args {
+    fn waits(&self) -> bool {
+        self.wait || self.create_with.is_some()
+    }
+}
+
+/// Parses the value of `--create-with`.
+pub(super) fn cluster_size(text: &str) -> Result<usize, String> {
+    use crate::io::cluster::join::peers::MAX_PEERS;
+    let size = text.trim().parse().ok().filter(|size| (1..=MAX_PEERS).contains(size));
+    size.ok_or_else(|| format!("expected a number of hosts from 1 to {MAX_PEERS}, got {text:?}"))
+}
 
 /// An exit code, and the message to print.
 pub(in crate::cli) type Failure = (u8, String);
 
 pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     args.node.warn_if_missing();
-    if let Err((code, message)) = join_cluster(args, paths) {
+    let is_restart = args.run && std::env::var_os(command::CONTINUES).is_some();
+    if !is_restart && let Err((code, message)) = join_cluster(args, paths) {
         print::error(&message);
         return code;
     }
@@ -60,41 +92,65 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     0
 }
 
-/// Joins the cluster, and writes the configuration. Does not start the daemon.
+/// Joins or creates the cluster, and writes the configuration. Does not start the daemon.
 pub(in crate::cli) fn join_cluster(args: &Args, paths: &Paths) -> Result<(), Failure> {
     let failed = |message: String| (FAILED, message);
+    if (args.waits() || args.if_needed)
+        && let Some(node) = Existing::find(paths).map_err(failed)?
+    {
+        return repeat(node, args, paths).map_err(failed);
+    }
+
+    if args.waits() && !args.node.use_config {
+        set_old_file_aside(&paths.config).map_err(failed)?;
+    }
     // These need no network, so that a mistake does not use up the token.
     new_node::refuse_used_host(paths, !args.node.use_config).map_err(failed)?;
-    let token = read_token(args.token_file.as_deref()).map_err(failed)?;
-    let mut first_failure = None;
-    for peer in args.peer.addresses().map_err(|message| (UNREACHABLE, message))? {
-        match join_through(peer, &token, args, paths) {
-            Err(failure @ (UNREACHABLE, _)) => drop(first_failure.get_or_insert(failure)),
-            result => return result,
-        }
-    }
-    first_failure.map_or(Ok(()), Err)
+    let (joined, new_node) = Search::run(args, paths)?;
+    finish(args, paths, &joined, new_node).map_err(failed)
 }
 
-fn join_through(peer: SocketAddr, token: &Token, args: &Args, paths: &Paths) -> Result<(), Failure> {
-    let failed = |message: String| (FAILED, message);
-    let new_node = args.node.new_node(vec![peer]).map_err(failed)?;
-    let config = match &new_node {
-        // The cluster's VIPs and timers are not known yet.
-        Some(new_node) => Config::parse(&new_node.to_toml(Some("")), &paths.config),
-        // A hook may name a VIP of the cluster settings.
-        None => Config::load(&paths.config, None).or_else(|error| {
-            let own = config::read(&paths.config).map(|file| Shared::extract(&file))?;
-            Config::load(&paths.config, Some(&Settings { version: 1, text: own })).map_err(|_| error)
-        }),
-    };
-    let Node { name, role, listen, second_listen, .. } =
-        config.map_err(|error| failed(error.to_string()))?.node;
-    let request = NodeRequest { name, role, listen, state_dir: paths.state_dir.clone() };
-    let second = second_listen.filter(|second| local::is_source_to(second.ip(), peer.ip()));
-    let bind = SocketAddr::new(second.unwrap_or(listen).ip(), 0);
-    let (joined, seeds) = ask_member(peer, bind, token, request)?;
-    finish(args, paths, &joined, new_node, seeds).map_err(failed)
+/// A boot script must also work on a host that has only lost its state directory.
+fn set_old_file_aside(path: &Path) -> Result<(), String> {
+    let file = config::read(path).ok().and_then(|text| config::settle::parse(&text).ok());
+    if file.is_some_and(|file| has_node_key(&file, key::node::TOKEN_FILE.name())) {
+        let copy = state::set_aside(path, "old").map_err(|error| format!("{}: {error}", path.display()))?;
+        print::error(&format!(
+            "warning: this host has lost its key; its old configuration is now {}",
+            copy.display()
+        ));
+    }
+    Ok(())
+}
+
+/// The command on a host that has a node.
+fn repeat(node: Existing, args: &Args, paths: &Paths) -> Result<(), String> {
+    // The first run was interrupted before its last step.
+    if !paths.config.exists()
+        && let Some(member) = node.document.member(node.identity.node)
+    {
+        let peers = Peers::look_up(&args.peers).addresses;
+        let new_node =
+            NodeArgs { name: Some(member.name.clone()), ..args.node.clone() }.new_node(peers.clone())?;
+        let joined =
+            Joined { identity: node.identity, document: node.document, peers, settings: String::new() };
+        return finish(args, paths, &joined, new_node);
+    }
+
+    if !args.waits() {
+        let config = node.fulfills(&args.node, paths)?;
+        let mut known = config.node.seeds;
+        known.extend(state::load_peers(&paths.state_dir).into_iter().map(|(_, address)| address));
+        known.push(config.node.listen);
+
+        let token = token_file::read(args.token_file.as_deref());
+        let has_token = token.is_ok_and(|token| node.document.tokens.iter().any(|it| it.id == token.id));
+        let is_same =
+            has_token || Peers::look_up(&args.peers).addresses.iter().any(|peer| known.contains(peer));
+        existing::require("the cluster of these members", is_same)?;
+    }
+    print::text(&node.describe());
+    Ok(())
 }
 
 /// Asks `peer` to add this node. Returns its answer, and the seeds for the next start.
@@ -105,63 +161,43 @@ pub(in crate::cli) fn ask_member(
     request: NodeRequest,
 ) -> Result<(Joined, Vec<SocketAddr>), Failure> {
     let listen = request.listen;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| (FAILED, error.to_string()))?;
-    let joined = crate::cli::output::prompt::waiting(&format!("for {peer}"), || {
-        runtime.block_on(join(peer, bind, token, request))
-    });
+    let runtime = search::runtime()?;
+    let joined =
+        prompt::waiting(&format!("for {peer}"), || runtime.block_on(join(peer, bind, token, request)));
     let joined = joined.map_err(|error| (error.exit_code(), error.to_string()))?;
-    let seeds = joined.peers.iter().copied().filter(|peer| *peer != listen).take(8).collect();
+    let seeds = seeds(&joined, Some(listen));
     Ok((joined, seeds))
 }
 
-/// Adds the addresses of the cluster's members to an existing configuration file, unless it has some. Returns the new text,
-/// and whether it was written.
-fn add_seeds(path: &Path, seeds: &[SocketAddr]) -> (String, Result<(), String>) {
-    let line = format!("seeds = {:?}\n", seeds.iter().map(ToString::to_string).collect::<Vec<_>>());
-    let text = match config::read(path) {
-        Ok(text) => text,
-        Err(error) => return (line, Err(error.to_string())),
-    };
-    let has_seeds = text.lines().any(|line| line.trim_start().starts_with("seeds"));
-    let text = if has_seeds { text } else { text.replacen("[node]\n", &format!("[node]\n{line}"), 1) };
-    let written = replace_config(path, &text);
-    (text, written)
+fn seeds(joined: &Joined, listen: Option<SocketAddr>) -> Vec<SocketAddr> {
+    joined.peers.iter().copied().filter(|peer| Some(*peer) != listen).take(MAX_SEEDS).collect()
 }
 
-pub(in crate::cli) fn read_token(file: Option<&str>) -> Result<Token, String> {
-    let text = match file {
-        Some("-") => read_from("standard input", std::io::stdin())?,
-        Some(path) => {
-            let opened = std::fs::File::open(Path::new(path)).map_err(|error| format!("{path}: {error}"))?;
-            read_from(path, opened)?
+fn has_node_key(file: &toml_edit::DocumentMut, key: &str) -> bool {
+    file.get("node").is_some_and(|node| node.get(key).is_some())
+}
+
+/// Adds what the node needs to find its cluster again, unless the file has it.
+fn with_way_back(text: &str, seeds: &[SocketAddr], args: &Args, joined: &Joined) -> Result<String, String> {
+    let mut file = config::settle::parse(text)?;
+    let mut seeds: toml_edit::Array = seeds.iter().map(ToString::to_string).collect();
+
+    // Otherwise, the file must stay readable for 0.2.0.
+    if args.create_with.is_some() || membership::forgets(&joined.document) {
+        let names = args.peers.iter().filter(|peer| peer.address().is_none());
+        seeds.extend(names.take(MAX_SEEDS).map(ToString::to_string));
+
+        let path = args.token_file.as_ref().and_then(|path| std::path::absolute(path).ok());
+        let key = key::node::TOKEN_FILE.name();
+        if let Some(path) = path.filter(|path| path.is_file() && !has_node_key(&file, key)) {
+            set_node_key(&mut file, key, &*path.to_string_lossy());
         }
-        None => std::env::var(TOKEN_VARIABLE).map_err(|_| {
-            format!(
-                "no join token: {WHERE_FROM}; pass it with --token-file FILE (- for standard input), or in {TOKEN_VARIABLE}"
-            )
-        })?,
-    };
-    token_in(&text).map_err(|error| format!("invalid join token: {error}; {WHERE_FROM}"))
-}
-
-/// Finds the token in a text, which may also have quotes, or be the whole output of `token create`.
-fn token_in(text: &str) -> Result<Token, TokenError> {
-    let text = text.to_ascii_lowercase();
-    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
-    let found = words.filter_map(|word| Some((word.parse::<Token>().ok()?, word)));
-    let mut found: Vec<(Token, &str)> = found.collect();
-    found.dedup_by_key(|(_, word)| *word);
-    match found.pop() {
-        Some((token, _)) if found.is_empty() => Ok(token),
-        _ => text.parse(),
     }
-}
 
-fn read_from(name: &str, source: impl Read) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    source.take(MAX_TOKEN_FILE).read_to_end(&mut bytes).map_err(|error| format!("{name}: {error}"))?;
-    config::decode(bytes).map_err(|_| format!("{name} is not a text with a join token; {WHERE_FROM}"))
+    if !has_node_key(&file, key::node::SEEDS.name()) {
+        set_node_key(&mut file, key::node::SEEDS.name(), seeds);
+    }
+    Ok(file.to_string())
 }
 
 /// `[cluster]` and `[[vip]]` for the new node's file. With routes or rules there, 0.2.0 would ignore later changes of them.
@@ -175,15 +211,10 @@ fn copy_for_file(config: &Config) -> String {
 }
 
 /// Writes the configuration file, checks it, and prints the result.
-fn finish(
-    args: &Args,
-    paths: &Paths,
-    joined: &Joined,
-    new_node: Option<NewNode>,
-    seeds: Vec<SocketAddr>,
-) -> Result<(), String> {
+fn finish(args: &Args, paths: &Paths, joined: &Joined, new_node: Option<NewNode>) -> Result<(), String> {
+    let seeds = seeds(joined, new_node.as_ref().map(|node| node.listen));
     let settings = Some(&joined.document.settings).filter(|settings| settings.version > 0);
-    let (text, written) = match new_node {
+    let text = match new_node {
         Some(new_node) => {
             // The VIPs are known now, and may be on another network than the member. Any interface will do to read them.
             let draft = NewNode { interface: Some("eth0".into()), ..new_node.clone() };
@@ -194,14 +225,16 @@ fn finish(
             let vips: Vec<_> = draft.iter().flat_map(|config| &config.vips).flat_map(Vip::ips).collect();
             let second_listen = args.node.second_for(&vips, new_node.listen);
             let interface = args.node.interface_for(vips, new_node.listen);
-            let text = NewNode { seeds, interface, second_listen, ..new_node }
+            let text = NewNode { seeds: Vec::new(), interface, second_listen, ..new_node }
                 .to_toml_beside(Some(&shared), &joined.document.settings.text);
-            let written = write_config(&paths.config, &text);
-            (text, written)
+            with_way_back(&text, &seeds, args, joined)?
         }
-        None => add_seeds(&paths.config, &seeds),
+        None => {
+            let text = config::read(&paths.config).map_err(|error| error.to_string())?;
+            with_way_back(&text, &seeds, args, joined)?
+        }
     };
-    written.map_err(|error| {
+    replace_config(&paths.config, &text).map_err(|error| {
         format!(
             "joined the cluster, but {error}\nWrite this text to {} yourself:\n{text}",
             paths.config.display()
@@ -225,7 +258,7 @@ fn finish(
     for warning in cloud::missing(&config).into_iter().chain(config.lacks.clone()).chain(unused) {
         print::error(&format!("warning: {warning}"));
     }
-    new_node::warn_if_fleeting(&config.node);
+    args.node.note_address(&config.node, &paths.state_dir);
     // Those that are placed by their subnet are in `lacks`.
     for vip in config.vips.iter().filter(|vip| config.node.role == Role::Member && !vip.is_placed_by_subnet())
     {
@@ -237,7 +270,7 @@ fn finish(
             }
         }
     }
-    if !args.node.vip.is_empty() {
+    if !args.node.vip.is_empty() && args.create_with.is_none() {
         print::error("warning: --vip was ignored, because the VIPs come from the cluster");
     }
     print::text(&format!(
@@ -262,35 +295,4 @@ fn describe_voters(joined: &Joined, voters_max: usize) -> String {
         None => "this node gets no vote".into(),
     };
     format!("voters: {}; {change}\n", names.join(", "))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TOKEN: &str = "hacl1.aaaaaaaa.aaaaaaaaaaaaaaaaaaaaaaaaaa";
-
-    #[test]
-    fn token_is_found_in_files_as_people_save_them() {
-        let wide: Vec<u8> =
-            format!("\u{feff}{TOKEN}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let texts = [
-            format!("\u{feff}{TOKEN}\r\n"),
-            format!("\"{TOKEN}\"\n\n"),
-            TOKEN.to_uppercase(),
-            format!(
-                "Run this on the new node:\n\necho {TOKEN} | haclusterd join 10.0.0.11:7946 --token-file -\n"
-            ),
-        ];
-        for bytes in texts.into_iter().map(String::into_bytes).chain([wide]) {
-            let text = read_from("file", bytes.as_slice()).unwrap();
-            assert_eq!(token_in(&text).unwrap().to_string(), TOKEN, "{text:?}");
-        }
-    }
-
-    #[test]
-    fn two_tokens_or_a_part_of_one_are_refused() {
-        assert!(token_in(&format!("{TOKEN}\n{}\n", TOKEN.replacen("aaaa", "bbbb", 1))).is_err());
-        assert!(token_in(&TOKEN[..30]).is_err());
-    }
 }

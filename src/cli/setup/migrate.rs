@@ -1,17 +1,17 @@
 //! `haclusterd migrate`: makes the daemon that runs a keepalived.conf a member of a cluster, or undoes that. The daemon takes
 //! the further steps itself: see [`migration`].
 
-use super::join::member::Member;
 use super::{import, init, join};
 use crate::cli::change::token;
 use crate::cli::output::{print, prompt};
 use crate::cli::{ANSWER_TIMEOUT, LEAVE_TIMEOUT, Paths, ask, fail};
+use crate::config::Seed;
 use crate::config::keepalived::Tolerated;
 use crate::config::key::vip::{ADDRESSES, CHECKS, PREEMPT, PREEMPT_DELAY};
 use crate::config::{self, Config, Membership, Source, Vip, edit};
 use crate::daemon::keepalived::migration::{self, Running};
 use crate::io::api::control;
-use crate::io::cluster::join::NodeRequest;
+use crate::io::cluster::join::{NodeRequest, peers, token_file};
 use crate::io::sys::local;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{MemberState, Request, Snapshot, TokenRequest};
@@ -37,8 +37,8 @@ Exit codes:
   3  the daemon does not answer")]
 pub(in crate::cli) struct Args {
     /// On the other hosts: a host that has already migrated [default port: 7946]
-    #[arg(value_name = "MEMBER[:PORT]", value_parser = crate::cli::config_parser(str::parse::<Member>))]
-    member: Option<Member>,
+    #[arg(value_name = "MEMBER[:PORT]", value_parser = crate::cli::config_parser(str::parse::<Seed>))]
+    member: Option<Seed>,
     /// File with the token for MEMBER, or - for standard input
     #[arg(long, value_name = "FILE", requires = "member")]
     token_file: Option<String>,
@@ -111,7 +111,7 @@ fn become_member(args: &Args, running: &Running, dir: &Path) -> Result<(), Strin
         tolerated: Tolerated::default(),
     })?;
     let peer =
-        args.member.as_ref().map(Member::addresses).transpose()?.and_then(|all| all.into_iter().next());
+        args.member.as_ref().map(peers::addresses_of).transpose()?.and_then(|all| all.into_iter().next());
     let listen =
         args.listen.or_else(|| own_address(&alone, peer)).ok_or("name this host's address with --listen")?;
     let peers = alone
@@ -137,7 +137,7 @@ fn become_member(args: &Args, running: &Running, dir: &Path) -> Result<(), Strin
     std::net::UdpSocket::bind(listen)
         .map_err(|error| format!("cannot listen on {listen}: {error}; choose another with --listen"))?;
     if let Some(peer) = peer {
-        let token = join::read_token(args.token_file.as_deref())?;
+        let token = token_file::read(args.token_file.as_deref())?;
         let request = NodeRequest { name, role: Role::Member, listen, state_dir: dir.into() };
         let (joined, seeds) = join::ask_member(peer, SocketAddr::new(listen.ip(), 0), &token, request)
             .map_err(|(_, error)| error)?;

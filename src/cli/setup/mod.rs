@@ -4,6 +4,7 @@ pub(super) mod bgp;
 pub(super) mod check;
 pub(super) mod container;
 pub(super) mod doctor;
+mod existing;
 pub(super) mod import;
 pub(super) mod init;
 pub(super) mod join;

@@ -5,6 +5,7 @@ use crate::cli::change::new_vip;
 use crate::cli::config_parser;
 use crate::cli::output::print;
 use crate::config::{self, NewNode};
+use crate::io::cluster::state::address::FoundAddress;
 use crate::io::cluster::{identity, state};
 use crate::io::sys::local;
 use crate::io::sys::netlink::lifetimes::{self, Fleeting};
@@ -178,6 +179,14 @@ impl NodeArgs {
         self.vip.iter().map(addresses).collect()
     }
 
+    /// Lets the new node follow its address, unless an operator has chosen that. Warns of addresses that may change.
+    pub fn note_address(&self, node: &config::Node, state_dir: &Path) {
+        let found = FoundAddress::new(node.listen.ip(), &local::networks().unwrap_or_default());
+        let follows =
+            self.listen.is_none() && !self.use_config && found.is_some_and(|it| it.store(state_dir).is_ok());
+        warn_if_fleeting(node, follows);
+    }
+
     /// Returns the interface of `--interface` if this host does not have it.
     fn missing_interface(&self) -> Option<&String> {
         self.interface.as_ref().filter(|name| !Path::new("/sys/class/net").join(name.as_str()).exists())
@@ -224,8 +233,8 @@ pub(in crate::cli) fn addresses_on(interface: &str, vips: &[IpAddr]) -> Vec<IpNe
     own
 }
 
-/// Warns of addresses of the node that may change.
-pub(in crate::cli) fn warn_if_fleeting(node: &config::Node) {
+/// `follows`: the node follows a change of `listen`.
+fn warn_if_fleeting(node: &config::Node, follows: bool) {
     let fleeting = lifetimes::fleeting();
     for ip in [Some(node.listen), node.second_listen].into_iter().flatten().map(|address| address.ip()) {
         let (what, remedy) = match fleeting.get(&ip) {
@@ -237,7 +246,11 @@ pub(in crate::cli) fn warn_if_fleeting(node: &config::Node) {
                 ("is a temporary address", "write a fixed address into the configuration")
             }
         };
-        print::error(&format!("warning: {ip} {what}; if it changes, this node loses the cluster: {remedy}"));
+        print::error(&if follows && ip == node.listen.ip() {
+            format!("note: {ip} {what}; if it changes, this node follows")
+        } else {
+            format!("warning: {ip} {what}; if it changes, this node loses the cluster: {remedy}")
+        });
     }
 }
 

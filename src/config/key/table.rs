@@ -16,7 +16,7 @@ use crate::config::parse::values::*;
 use crate::config::parse::{hmac, track, webhook};
 use crate::config::secret;
 use crate::config::service::Scheduling;
-use crate::config::{Address, Announce, Method, StatusSet, Url, place};
+use crate::config::{Address, Announce, Method, Seed, StatusSet, Url, place};
 use crate::engine::health::{Initial, Track};
 use crate::engine::routers::UnicastPeer;
 use crate::engine::time::{MAX_LEASE, MIN_LEASE, Timers};
@@ -171,9 +171,12 @@ keys! {
         /// The interface of VIPs that name none.
         /// Values: interface name.
         INTERFACE("interface", Host): String = text(interface);
-        /// Addresses to contact, besides those already known.
-        /// Values: list of `IP[:PORT]`.
-        SEEDS("seeds", Host): Vec<SocketAddr> = texts(address);
+        /// Hosts to contact, besides those already known. Names are looked up while a member is missing.
+        /// Values: list of `IP[:PORT]` or `NAME[:PORT]`.
+        SEEDS("seeds", Host): Vec<Seed> = texts(str::parse::<Seed>);
+        /// A join token, with which a [forgotten](../guide/unattended.md#replace-a-host) node joins again.
+        /// Values: absolute path.
+        TOKEN_FILE("token_file", Host): PathBuf = text(absolute);
         /// The [DSCP](host.md#ports) of packets to other nodes, such as 48 for CS6.
         /// Values: 0 to 63.
         DSCP("dscp", Host): u8 = count(0..=63), default("0"), restart(|old, new| old.node.dscp != new.node.dscp);

@@ -134,6 +134,12 @@ pub fn is_forgotten(document: &Document, node: NodeId) -> bool {
     document.lacks(node) || Mark::Forgotten.is_on(node, &document.voters)
 }
 
+/// Whether `forget_after` is in force.
+#[must_use]
+pub fn forgets(document: &Document) -> bool {
+    succession::forgetting::is_meant_as_pair(&document.voters).is_some()
+}
+
 /// Notes how many members a new cluster with `forget_after` is meant to have.
 pub fn set_intended_size(document: &mut Document, members: usize) {
     succession::forgetting::mean_as_pair(Some(members == 2), &mut document.voters);

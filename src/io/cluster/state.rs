@@ -18,11 +18,15 @@
 //! lease              the longest lease that this node may have granted, in microseconds (rule V0)
 //! standby            exists while an operator keeps the node from owning VIPs
 //! moves.json         the VIPs that operators have moved to this node
+//! promise.json       the host that may create this one's cluster (rule N2)
+//! address.json       how the node has found its address, which it then follows
+//! rejoined/          the key and the document of a forgotten node that has joined again
 //! left               exists from when the node begins to leave the cluster: it must not start again
 //! ```
 //! Earlier releases must be able to read these files after a rollback. `cluster.json` and `settings.json` name their level
 //! if they need more than the first one. The other files may only get fields whose loss does no harm.
 
+pub mod address;
 pub mod applied;
 mod ca_files;
 pub mod copies;
@@ -82,6 +86,8 @@ const TERM: &str = "term";
 const LEFT: &str = "left";
 const STANDBY: &str = "standby";
 const MOVES: &str = "moves.json";
+const PROMISE: &str = "promise.json";
+const ADDRESS: &str = "address.json";
 const LEASE: &str = "lease";
 const IDENTITY: &str = "identity.pem";
 
@@ -211,6 +217,8 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
         LEASE,
         STANDBY,
         MOVES,
+        PROMISE,
+        ADDRESS,
         OWNERS,
         OUTAGES,
         ALERTS,
@@ -344,6 +352,16 @@ pub fn load_peers(dir: &Path) -> Peers {
 /// Stores the members' addresses.
 pub fn store_peers(dir: &Path, peers: &[(NodeId, SocketAddr)]) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, PEERS, &json(&peers))
+}
+
+/// The host that may create this one's cluster.
+pub fn load_promise(dir: &Path) -> Result<Option<SocketAddr>, StateError> {
+    Ok(format::load(&dir.join(PROMISE))?.flatten())
+}
+
+/// Stores what [`load_promise`] returns.
+pub fn store_promise(dir: &Path, creator: Option<SocketAddr>) -> Result<(), StateError> {
+    Ok(StateDir::lock(dir)?.replace(PROMISE, &json(&creator))?)
 }
 
 /// Reads a file with one number. 0: the file does not exist.

@@ -1,17 +1,22 @@
 //! The environment variables of a container. All values are checked before anything is done, and all mistakes are reported
 //! together.
 
+use crate::cli::setup::join;
 use crate::config::secret::Secret;
-use crate::config::{self, Url};
+use crate::config::{self, Seed, Url};
+use crate::io::sys::command;
 use haclusterd_proto::{Priority, Role};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// Variables of a node of a cluster.
-const CLUSTER: [&str; 9] = [
+const CLUSTER: [&str; 11] = [
+    "HACLUSTERD_CREATE_WITH",
+    "HACLUSTERD_FORGET_AFTER",
     "HACLUSTERD_INTERFACE",
     "HACLUSTERD_INVITE",
     "HACLUSTERD_JOIN",
@@ -58,8 +63,10 @@ pub(super) struct Environment {
     pub role: Option<Role>,
     /// The VIPs. Each has one or more addresses that move together.
     pub vips: Vec<Vec<IpNet>>,
-    /// A member of the cluster to join: an address or a name, with or without a port.
-    pub join: Option<String>,
+    /// Members of the cluster to join.
+    pub join: Option<Vec<Seed>>,
+    pub create_with: Option<usize>,
+    pub forget_after: Option<Duration>,
     /// Whether `HACLUSTERD_TOKEN` is set. `join` reads its value.
     pub has_token: bool,
     pub token_file: Option<String>,
@@ -116,12 +123,34 @@ impl Environment {
         };
         // Docker Compose sets a variable to an empty value if the host does not have it.
         let values = variables
-            .filter(|(name, value)| is_own(name) && !is_service_link(name, value) && !value.trim().is_empty())
+            .filter(|(name, value)| {
+                is_own(name)
+                    && name != command::CONTINUES
+                    && !is_service_link(name, value)
+                    && !value.trim().is_empty()
+            })
             .collect();
         let mut reader = Reader { values, mistakes: Vec::new() };
         reader.refuse_unknown();
         let environment = reader.environment();
+        if environment.create_with.is_some()
+            && (environment.join.is_none() || environment.role == Some(Role::Witness))
+        {
+            reader
+                .mistakes
+                .push("HACLUSTERD_CREATE_WITH needs HACLUSTERD_JOIN, and is not for a witness".into());
+        }
         if reader.mistakes.is_empty() { Ok(environment) } else { Err(reader.mistakes.join("\n")) }
+    }
+}
+
+fn seeds(text: &str) -> Result<Vec<Seed>, config::Fault> {
+    let all: Vec<&str> =
+        text.split(|c: char| c == ',' || c.is_whitespace()).filter(|it| !it.is_empty()).collect();
+    if all.is_empty() {
+        text.parse().map(|seed| vec![seed])
+    } else {
+        all.into_iter().map(str::parse).collect()
     }
 }
 
@@ -170,7 +199,9 @@ impl Reader {
             priority: self.take("HACLUSTERD_PRIORITY", config::priority),
             role: self.take("HACLUSTERD_ROLE", str::parse),
             vips: self.take("HACLUSTERD_VIP", vips).unwrap_or_default(),
-            join: self.take("HACLUSTERD_JOIN", text),
+            join: self.take("HACLUSTERD_JOIN", seeds),
+            create_with: self.take("HACLUSTERD_CREATE_WITH", join::cluster_size),
+            forget_after: self.take("HACLUSTERD_FORGET_AFTER", config::forget_after),
             has_token: self.take("HACLUSTERD_TOKEN", text).is_some(),
             token_file: self.take("HACLUSTERD_TOKEN_FILE", text),
             invite: self.take("HACLUSTERD_INVITE", invited).unwrap_or_default(),
@@ -351,7 +382,7 @@ mod tests {
     #[test]
     fn each_mistake_names_its_variable() {
         let mistakes = [
-            ("HACLUSTERD_PRIORTY", "1", "known are HACLUSTERD_INTERFACE, "),
+            ("HACLUSTERD_PRIORTY", "1", "known are HACLUSTERD_CREATE_WITH, "),
             ("HACLUSTERD_PRIORITY", "300", "HACLUSTERD_PRIORITY: expected a number from 1 to 254, got 300"),
             ("HACLUSTERD_INVITE", "lb2:boss", "HACLUSTERD_INVITE: lb2:boss: "),
             ("HACLUSTERD_VIP", "10.0.0.0/24", "HACLUSTERD_VIP: "),

@@ -2,21 +2,18 @@
 
 use super::TOKEN_DIRECTORY;
 use super::environment::Environment;
+use crate::cli::change::new_vip;
 use crate::cli::output::print;
-use crate::cli::setup::join::{self, Failure, UNREACHABLE};
+use crate::cli::setup::join::{self, Failure};
 use crate::cli::setup::new_node::{self, SecondListen};
 use crate::cli::setup::{import, init};
 use crate::cli::{FAILED, NodeArgs, Paths};
 use crate::config;
+use crate::io::cluster::join::token_file;
 use haclusterd_proto::{Priority, Role};
-use std::fs;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 const DEFAULT_INTERFACE: &str = "eth0";
-/// Exit code of `join` if the member is busy.
-const BUSY: u8 = 14;
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Creates a cluster, or joins the one in `HACLUSTERD_JOIN`. Uses the configuration file if there is one.
 pub(super) fn create_or_join_cluster(
@@ -32,13 +29,16 @@ pub(super) fn create_or_join_cluster(
     let has_file = paths.config.exists();
     let listen = if has_file { None } else { Some(listen_address(environment).map_err(failed)?) };
     let interface = environment.interface.clone().unwrap_or_else(|| DEFAULT_INTERFACE.into());
+    let may_create = environment.join.is_none() || environment.create_with.is_some();
+    let vips =
+        environment.vips.iter().map(|vip| vip.iter().map(ToString::to_string).collect::<Vec<_>>().join(","));
     let node = NodeArgs {
         name: Some(name.clone()),
         listen,
         // A container's addresses can change at each start, and only `listen` follows them.
         second_listen: Some(SecondListen(None)),
-        interface: Some(interface),
-        vip: Vec::new(),
+        interface: Some(interface.clone()),
+        vip: if may_create { vips.collect() } else { Vec::new() },
         priority: environment.priority.unwrap_or(Priority::DEFAULT),
         role: environment.role.unwrap_or(Role::Member),
         nginx,
@@ -46,10 +46,22 @@ pub(super) fn create_or_join_cluster(
         nginx_url: None,
         use_config: has_file,
     };
-    if let Some(member) = &environment.join {
+    if let Some(peers) = environment.join.clone() {
         let file = environment.token_file.clone().unwrap_or_else(|| format!("{TOKEN_DIRECTORY}/{name}"));
         let token_file = (!environment.has_token || environment.token_file.is_some()).then_some(file);
-        return join_with_retries(member, token_file.as_ref(), &node, paths);
+        let args = join::Args {
+            peers,
+            token_file,
+            wait: true,
+            timeout: None,
+            create_with: environment.create_with,
+            forget_after: environment.forget_after,
+            cloud: Some(Default::default()),
+            if_needed: false,
+            run: false,
+            node,
+        };
+        return join::join_cluster(&args, paths);
     }
     let has_no_vip = environment.vips.is_empty() && environment.router.is_none();
     if has_no_vip && !has_file && node.role == Role::Member {
@@ -57,51 +69,31 @@ pub(super) fn create_or_join_cluster(
                        set HACLUSTERD_JOIN to the address of one of its nodes";
         return Err(failed(message.into()));
     }
-    let vip =
-        environment.vips.iter().map(|vip| vip.iter().map(ToString::to_string).collect::<Vec<_>>().join(","));
-    init::init(&NodeArgs { vip: vip.collect(), ..node }, &[], Default::default(), paths)
-        .map(drop)
-        .map_err(failed)
+
+    let addresses = environment.vips.iter().flatten().map(|net| net.addr()).collect();
+    if let Some(vip) = new_vip::in_use(addresses, &interface).first() {
+        wait_for_operator(*vip);
+    }
+
+    // The file may be one that this node writes for others.
+    let file = environment.token_file.as_deref().filter(|file| std::path::Path::new(file).exists());
+    let token = (environment.has_token || file.is_some())
+        .then(|| token_file::read(file))
+        .transpose()
+        .map_err(failed)?;
+    let cluster = init::NewCluster { token, forget_after: environment.forget_after, ..Default::default() };
+    init::init(&node, &cluster, paths).map(drop).map_err(failed)
 }
 
-/// Joins a cluster. Tries again until the member answers and the token file exists, so containers can be started in any order.
-fn join_with_retries(
-    member: &str,
-    token_file: Option<&String>,
-    node: &NodeArgs,
-    paths: &Paths,
-) -> Result<(), Failure> {
-    let mut last_message = String::new();
+/// Never returns: an automatic restart during a fault of the network would create a second cluster.
+fn wait_for_operator(vip: IpAddr) -> ! {
+    print::error(&format!(
+        "another host answers for {vip}, so this container creates no cluster; if that host runs haclusterd, set \
+         HACLUSTERD_JOIN to its address; otherwise, remove the VIP there, and restart this container"
+    ));
     loop {
-        match try_to_join(member, token_file, node, paths) {
-            Err((UNREACHABLE | BUSY, message)) => {
-                if message != last_message {
-                    print::error(&format!("{message}; trying again until this works"));
-                    last_message = message;
-                }
-                std::thread::sleep(RETRY_INTERVAL);
-            }
-            result => return result,
-        }
+        std::thread::park();
     }
-}
-
-fn try_to_join(
-    member: &str,
-    token_file: Option<&String>,
-    node: &NodeArgs,
-    paths: &Paths,
-) -> Result<(), Failure> {
-    let peer = member.parse().map_err(|message| (FAILED, format!("HACLUSTERD_JOIN: {message}")))?;
-    // An empty file is being written at this moment.
-    let is_missing = |file: &&String| !fs::metadata(file).is_ok_and(|file| file.len() > 0);
-    if let Some(file) = token_file.filter(is_missing) {
-        let message =
-            format!("no join token in {file}: create one on a member with `haclusterd token create`");
-        return Err((UNREACHABLE, message));
-    }
-    let args = join::Args { peer, token_file: token_file.cloned(), run: false, node: node.clone() };
-    join::join_cluster(&args, paths)
 }
 
 /// Returns the address on which the node listens: `HACLUSTERD_LISTEN`, or the first address of its interface, but no VIP. A VIP can

@@ -1,6 +1,6 @@
 //! The new node's side of a join. It uses nothing from an answer before the other side has proved that it knows the token.
 
-use super::{BUSY, DONE, exporter};
+use super::{BRIEF_TIMEOUT, BUSY, DONE, NO_CLUSTER, exporter};
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::identity::tls::{SERVER_NAME, client_config_for_join, level_of};
 use crate::io::cluster::identity::{Identity, IdentityError, refuse_existing};
@@ -16,7 +16,7 @@ use haclusterd_proto::units::check_name;
 use haclusterd_proto::{Level, Role, codec};
 use socket2::{Domain, Socket, Type};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,13 +55,15 @@ pub struct Joined {
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error(
-        "{peer} does not answer within {} s: check that haclusterd runs there and that no firewall blocks \
+        "{peer} does not answer: check that haclusterd runs there and that no firewall blocks \
          UDP port {}",
-        JOIN_TIMEOUT.as_secs(), peer.port()
+        peer.port()
     )]
     Unreachable { peer: SocketAddr },
     #[error("nothing listens on UDP {peer}: start haclusterd there, or check address and port")]
     NothingListens { peer: SocketAddr },
+    #[error("{peer} waits for a cluster too")]
+    NoCluster { peer: SocketAddr },
     #[error("cannot reach {peer} from {bind}: {what}; check the addresses")]
     NoPath { peer: SocketAddr, bind: SocketAddr, what: String },
     #[error("{peer} has not proved that it knows the token: check the address, or create a token there")]
@@ -93,7 +95,10 @@ impl JoinError {
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
-            JoinError::Unreachable { .. } | JoinError::NothingListens { .. } | JoinError::NoPath { .. } => 10,
+            JoinError::Unreachable { .. }
+            | JoinError::NothingListens { .. }
+            | JoinError::NoCluster { .. }
+            | JoinError::NoPath { .. } => 10,
             JoinError::WrongCluster { .. } => 11,
             JoinError::NotHaclusterd { .. } => 13,
             JoinError::Busy { .. } => 14,
@@ -151,24 +156,53 @@ async fn ask_to_join(
 ) -> Result<Welcome, JoinError> {
     let deadline = Instant::now() + JOIN_TIMEOUT;
     let config = client_config_for_join(identity)?;
-    let no_path = |what: String| JoinError::NoPath { peer, bind, what };
-    let runtime = Arc::new(quinn::TokioRuntime);
-    let endpoint =
-        open_socket(bind).and_then(|socket| quinn::Endpoint::new(Default::default(), None, socket, runtime));
-    let endpoint = endpoint.map_err(|error| no_path(error.to_string()))?;
-    let connecting =
-        endpoint.connect_with(config, peer, SERVER_NAME).map_err(|error| no_path(error.to_string()))?;
-    let connection = tokio::select! {
-        error = nothing_listens(peer, bind) => Err(error),
-        connected = timeout_at(deadline, connecting) => match connected {
-            Ok(connected) => connected.map_err(|error| not_connected(peer, error)),
-            Err(_) => Err(JoinError::Unreachable { peer }),
-        },
-    }?;
-    let welcome = timeout_at(deadline, exchange(&connection, token, request)).await;
-    connection.close(DONE, b"done");
-    endpoint.wait_idle().await;
+    let session = Session::open(peer, bind, config, deadline).await?;
+    let welcome = timeout_at(deadline, exchange(&session.connection, token, request)).await;
+    session.close().await;
     welcome.map_err(|_| JoinError::Lost { peer, what: "timed out".into() })?
+}
+
+/// A connection from a port of its own.
+pub(super) struct Session {
+    pub connection: quinn::Connection,
+    endpoint: quinn::Endpoint,
+}
+
+impl Session {
+    pub async fn open(
+        peer: SocketAddr,
+        bind: SocketAddr,
+        config: quinn::ClientConfig,
+        deadline: Instant,
+    ) -> Result<Session, JoinError> {
+        let no_path = |what: String| JoinError::NoPath { peer, bind, what };
+        let runtime = Arc::new(quinn::TokioRuntime);
+        let endpoint = open_socket(bind)
+            .and_then(|socket| quinn::Endpoint::new(Default::default(), None, socket, runtime));
+        let endpoint = endpoint.map_err(|error| no_path(error.to_string()))?;
+        let connecting =
+            endpoint.connect_with(config, peer, SERVER_NAME).map_err(|error| no_path(error.to_string()))?;
+
+        let connection = tokio::select! {
+            error = nothing_listens(peer, bind) => Err(error),
+            connected = timeout_at(deadline, connecting) => match connected {
+                Ok(connected) => connected.map_err(|error| not_connected(peer, error)),
+                Err(_) => Err(JoinError::Unreachable { peer }),
+            },
+        }?;
+        Ok(Session { connection, endpoint })
+    }
+
+    /// Opens a connection of the join protocol with a key that is not kept, for a caller that will try again.
+    pub async fn open_briefly(peer: SocketAddr, own: IpAddr) -> Result<Session, JoinError> {
+        let config = client_config_for_join(&Identity::generate()?)?;
+        Session::open(peer, (own, 0).into(), config, Instant::now() + BRIEF_TIMEOUT).await
+    }
+
+    pub async fn close(self) {
+        self.connection.close(DONE, b"done");
+        self.endpoint.wait_idle().await;
+    }
 }
 
 /// Checks that the identity can be saved, before the token is used.
@@ -225,6 +259,9 @@ pub(super) async fn ask(connection: &quinn::Connection, bytes: &[u8]) -> Result<
             Some(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == BUSY => {
                 JoinError::Busy { peer }
             }
+            Some(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == NO_CLUSTER => {
+                JoinError::NoCluster { peer }
+            }
             Some(reason) => JoinError::Lost { peer, what: reason.to_string() },
             None => JoinError::Lost { peer, what: error.to_string() },
         }),
@@ -239,7 +276,7 @@ fn keep(
     node: NodeRequest,
 ) -> Result<Joined, JoinError> {
     let bad = |what: &str| JoinError::BadAnswer { peer, what: what.into() };
-    let Welcome { document: newest, peers, settings } = welcome;
+    let Welcome { document: newest, mut peers, settings } = welcome;
     if peers.len() > MAX_PEERS || settings.len() > MAX_SETTINGS || !newest.document.is_sound() {
         return Err(bad("it exceeds a limit"));
     }
@@ -252,6 +289,11 @@ fn keep(
     let stored = keep_cluster(&state, &StoredCluster::new(newest, state_id));
     stored.map_err(|error| IdentityError::Ours(error.to_string()))?;
     identity.save(&state)?;
+
+    // With 1:1 NAT, members do not know the address at which this node reaches them.
+    if !peers.contains(&peer) {
+        peers.insert(0, peer);
+    }
     Ok(Joined { identity, document, peers, settings })
 }
 

@@ -2,18 +2,26 @@
 //! messages.
 
 mod client;
+pub mod founder;
+pub mod peers;
 mod server;
+pub mod token_file;
 
 pub use client::{JoinError, Joined, NodeRequest, join};
 pub use server::{Admit, JoinServer, Offer};
 
 use haclusterd_proto::join::{EXPORTER_LABEL, Exporter};
 use quinn::VarInt;
+use std::time::Duration;
 
 /// Application close codes of a join connection.
 const DONE: VarInt = VarInt::from_u32(0);
 pub(in crate::io) const BUSY: VarInt = VarInt::from_u32(1);
 const BROKEN: VarInt = VarInt::from_u32(2);
+const NO_CLUSTER: VarInt = VarInt::from_u32(8);
+
+/// Time for a step that is repeated anyway. It outlasts one lost packet.
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A secret that only the two ends of this TLS connection know.
 fn exporter(connection: &quinn::Connection) -> Exporter {
