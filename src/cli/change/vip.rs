@@ -82,6 +82,9 @@ Exit codes:
         announce: Option<Announce>,
         #[command(flatten)]
         placement: placement::Args,
+        /// Succeed without a change if the cluster already has such a VIP
+        #[arg(long)]
+        if_needed: bool,
         /// Continue even if a host already answers for an address, or no member has a check
         #[arg(long)]
         force: bool,
@@ -147,6 +150,46 @@ Exit codes:
 }
 
 pub(in crate::cli) fn run(command: &Command, paths: &Paths) -> u8 {
+    if !is_needless(command, paths) {
+        let code = execute(command, paths);
+        // Another host may have run the same script at the same time.
+        if code != crate::cli::FAILED || !is_needless(command, paths) {
+            return code;
+        }
+    }
+    ask::succeed("unchanged: the cluster already has this VIP")
+}
+
+/// Whether the command is `add --if-needed`, and all that it names holds.
+fn is_needless(command: &Command, paths: &Paths) -> bool {
+    let Command::Add {
+        if_needed: true,
+        addresses,
+        name,
+        interface,
+        preemption,
+        preempt_delay,
+        cloud,
+        announce,
+        placement,
+        ..
+    } = command
+    else {
+        return false;
+    };
+    let Ok(config) = paths.load() else { return false };
+    let Some(vip) = config.vip_with(addresses) else { return false };
+
+    let keys = vip.placement.to_toml();
+    name.as_ref().is_none_or(|name| *name == vip.name)
+        && (interface.is_none() || *interface == vip.interface)
+        && cloud.or(*announce).is_none_or(|announce| announce == vip.announce)
+        && preemption.value(&Placement::default()).is_none_or(|preempt| preempt == vip.preempt)
+        && (preempt_delay.is_zero() || *preempt_delay == vip.preempt_delay)
+        && placement.placement().to_toml().lines().all(|line| keys.lines().any(|key| key == line))
+}
+
+fn execute(command: &Command, paths: &Paths) -> u8 {
     let socket = &paths.socket;
     match command {
         Command::List { output } => {
@@ -166,6 +209,7 @@ pub(in crate::cli) fn run(command: &Command, paths: &Paths) -> u8 {
             placement,
             force,
             dry_run,
+            if_needed: _,
         } => {
             let config = paths.load().ok();
             let of_first_vip = || Some(config.as_ref()?.vips.first()?.announce);

@@ -15,6 +15,7 @@ use haclusterd_proto::summary::{Problem, State, Summary};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 const HEADER: [&str; 8] = ["VIP", "OWNER", "STATE", "ADDRESSES", "IF", "SINCE", "LEASE", "NEXT"];
 /// Further columns of `-o wide`.
@@ -51,6 +52,13 @@ Exit codes:
 pub struct Args {
     #[command(flatten)]
     snapshot: SnapshotArgs,
+    /// First wait until the daemon runs and the state is OK
+    #[arg(long, conflicts_with = "watch")]
+    wait: bool,
+    /// Stop waiting after this time
+    #[arg(long, value_name = "TIME", default_value = "60s", requires = "wait")]
+    #[arg(value_parser = crate::cli::config_parser(humantime::parse_duration))]
+    timeout: Duration,
 }
 
 pub fn run(args: &Args, socket: &Path) -> u8 {
@@ -59,12 +67,25 @@ pub fn run(args: &Args, socket: &Path) -> u8 {
         let snapshot = control::snapshot(socket, ANSWER_TIMEOUT).map_err(|error| absent::describe(&error));
         snapshot.map(|snapshot| formatted(&snapshot, output))
     });
-    let snapshot = match control::snapshot(socket, ANSWER_TIMEOUT) {
+    let snapshot = match until_ok(socket, if args.wait { args.timeout } else { Duration::ZERO }) {
         Ok(snapshot) => snapshot,
         Err(error) => return no_daemon(&error),
     };
     print::text(&formatted(&snapshot, output));
     exit_code(&snapshot)
+}
+
+/// The first snapshot that is OK while the voters do not change, or the answer at the end of this time.
+fn until_ok(socket: &Path, timeout: Duration) -> Result<Snapshot, control::ControlError> {
+    let began = Instant::now();
+    loop {
+        let answer = control::snapshot(socket, ANSWER_TIMEOUT);
+        let is_ok = answer.as_ref().is_ok_and(|it| exit_code(it) == 0 && !it.cluster.voters_settling);
+        if is_ok || began.elapsed() >= timeout {
+            return answer;
+        }
+        std::thread::sleep(crate::cli::ask::POLL_INTERVAL);
+    }
 }
 
 fn formatted(snapshot: &Snapshot, output: Output) -> String {
