@@ -1,6 +1,8 @@
 //! Lets new nodes join: connects the join server with the cluster document.
 
+use super::cluster_document::ClusterDocument;
 use super::{releases, tokens};
+use crate::daemon::core::queues::{QueueSender, ToCore};
 use crate::daemon::handles::Handles;
 use crate::engine::membership;
 use crate::io::cluster::join::{JoinServer, Offer};
@@ -8,11 +10,20 @@ use crate::io::locked;
 use crate::io::sys::clock;
 use futures::FutureExt;
 use haclusterd_proto::Level;
+use haclusterd_proto::NodeId;
+use haclusterd_proto::control::{MemberState, VoterRequest};
 use haclusterd_proto::document::{Document, Member};
 use haclusterd_proto::join::JoinRefusal;
 use haclusterd_proto::token::{NEVER, TokenId};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// A member must be silent for this long before a new host gets its name. A restart takes less time.
+const NAMESAKE_SILENCE: Duration = Duration::from_secs(5);
+/// The new host repeats its request after this time.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// `for_file`: what a new node gets for its configuration file.
 pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) -> Arc<JoinServer> {
@@ -26,8 +37,10 @@ pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) ->
     let key = move |id| find_key(id).map(|token| token.key);
     let is_lasting = move |id| find(id).is_some_and(|token| token.expires == NEVER);
     let (left, dir) = (directory.clone(), node.state_dir.clone());
+    let core = node.core.clone();
     let admit = move |member: Member, token: TokenId, level: Level| {
         let (document, left, levels, dir) = (document.clone(), left.left(), document.clone(), dir.clone());
+        let core = core.clone();
         let text = membership::describe_join(&member);
         let admit = move |document: &Document| {
             let need = levels.required_level(document);
@@ -41,6 +54,13 @@ pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) ->
         };
         async move {
             document.check_permission().map_err(JoinRefusal::NotAllowed)?;
+            let newest = document.newest();
+            if membership::forgets(&newest.document)
+                && let Err(JoinRefusal::NameTaken { by }) = admit(&newest.document)
+            {
+                remove_namesake(by, &core, &document).await?;
+            }
+
             let refusal = Arc::new(Mutex::new(None));
             let seen = refusal.clone();
             let edit = move |document: &Document| {
@@ -66,4 +86,38 @@ pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) ->
         Offer { peers, settings: locked(&for_file).clone() }
     };
     Arc::new(JoinServer::new(Box::new(key), Box::new(admit), Box::new(offer)).requiring_secret(is_lasting))
+}
+
+/// With `forget_after`, removes the failed member whose name a new host has.
+async fn remove_namesake(
+    old: NodeId,
+    core: &QueueSender<ToCore>,
+    document: &ClusterDocument,
+) -> Result<(), JoinRefusal> {
+    let began = Instant::now();
+    let mut obstacle = "the failed member with this name is not removed yet".to_owned();
+
+    while began.elapsed() < REPLACEMENT_TIMEOUT {
+        if document.newest().document.member(old).is_none() {
+            return Ok(());
+        }
+
+        let Some((snapshot, _)) = core.ask(ToCore::Snapshot).await else { break };
+        if let Some(member) = snapshot.members.iter().find(|member| member.id == old.to_string()) {
+            if member.state == MemberState::Alive {
+                return Err(JoinRefusal::NameTaken { by: old });
+            }
+
+            let silence = member.last_advert_ms.map_or(began.elapsed(), Duration::from_millis);
+            if silence >= NAMESAKE_SILENCE && snapshot.cluster.voters_change.is_none() {
+                let request = VoterRequest::Expel { name: old.to_string(), force: false, is_off: true };
+                if let Err(why) = core.ask_for_result(|answer| ToCore::Voters(request, answer)).await {
+                    obstacle = why;
+                    break;
+                }
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err(JoinRefusal::Undecided(obstacle))
 }
