@@ -275,12 +275,25 @@ impl Document {
     /// node that may change the cluster can recover it.
     #[must_use]
     pub fn replaces(&self, other: &Document) -> bool {
+        // Both sides must get the same result, although each knows only an old version of the other.
+        if let Some([own, rival]) = self.rivals(other) {
+            return own < rival;
+        }
+
         match (self.overrules(other), other.overrules(self)) {
             (true, false) => true,
             (false, true) => false,
             (false, false) => self.stamp > other.stamp,
             (true, true) => self.stamp.cmp_paths(&other.stamp).is_gt(),
         }
+    }
+
+    /// The nodes that have begun this history and the other one, if they have removed each other.
+    fn rivals(&self, other: &Document) -> Option<[NodeId; 2]> {
+        let own = self.stamp.branch_beside(&other.stamp).first()?.by;
+        let rival = other.stamp.branch_beside(&self.stamp).first()?.by;
+        (own != rival && self.voters.removed.contains(&rival) && other.voters.removed.contains(&own))
+            .then_some([own, rival])
     }
 
     /// Returns true if a node has decided a part of the other version's history alone, and had no right to by this document,
@@ -418,6 +431,32 @@ impl ProvenDocument {
     pub fn next(&self, document: Document, signatures: Vec<(NodeId, Vec<u8>)>) -> ProvenDocument {
         let proof = Proof { signatures, ..document.proof() };
         ProvenDocument { proofs: with_proof(self.proofs.clone(), proof), document }
+    }
+
+    /// The last node that the other one of two voters has removed alone. It may have done the same.
+    #[must_use]
+    pub fn possible_rival(&self) -> Option<NodeId> {
+        self.proofs.windows(2).rev().find_map(|step| {
+            let by = step[1].stamp.decided_alone_by()?;
+            let ([first, second], [_]) = (&step[0].deciders[..], &step[1].deciders[..]) else { return None };
+            let other = if first.node() == by { second.node() } else { first.node() };
+            self.document.voters.removed.contains(&other).then_some(other)
+        })
+    }
+
+    /// Like [`ProvenDocument::verify`], but also accepts the history of the [possible rival](ProvenDocument::possible_rival).
+    ///
+    /// # Errors
+    /// Why this node must not use it.
+    pub fn verify_with_rival(&self, other: ProvenDocument) -> Result<ProvenDocument, InvalidDocument> {
+        match self.document.rivals(&other.document) {
+            Some([_, rival]) if self.possible_rival() == Some(rival) => {
+                let mut lenient = self.clone();
+                lenient.document.voters.removed.retain(|node| *node != rival);
+                lenient.verify(other)
+            }
+            _ => self.verify(other),
+        }
     }
 
     /// Verifies another version that a node has sent, and returns it. This node's own proofs of the common history stay, so that the sender

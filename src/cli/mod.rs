@@ -401,8 +401,15 @@ pub fn main() -> u8 {
 }
 
 fn run(args: RunArgs, paths: &Paths) -> u8 {
+    run_and_then(args, paths, |_| ())
+}
+
+/// Runs the daemon. Before the process ends or starts again, calls `finish` with whether the daemon was told to stop.
+fn run_and_then(args: RunArgs, paths: &Paths, finish: impl FnOnce(bool)) -> u8 {
     let log = log::start(args.log);
-    match run_daemon(args, paths) {
+    let end = run_daemon(args, paths);
+    finish(matches!(end, Ok(End::Stopped | End::Restarted)));
+    match end {
         Ok(End::Continued) => {
             drop(log);
             fail(&start_again())

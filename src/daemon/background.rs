@@ -3,7 +3,8 @@
 
 use super::cluster::cluster_document::ClusterDocument;
 use super::cluster::directory::Directory;
-use super::cluster::{joins, remote, tokens};
+use super::cluster::own_address::OwnAddress;
+use super::cluster::{joins, remote, reunion, tokens};
 use super::control::api::{Change, ChangeSender, ControlApi};
 use super::control::new_key::NewKeys;
 use super::core::executor::Work;
@@ -286,6 +287,8 @@ impl Background {
         let mut migration_tick = tokio::time::interval(MIGRATION_INTERVAL);
         let has_keepalived_conf = !matches!(self.active.reader().source, Source::Toml(_));
         let mut sockets = Vec::new();
+        let mut own_address = OwnAddress::new(self.active.config(), &self.options);
+        let mut reunion = std::pin::pin!(reunion::run(self.node.clone()));
         loop {
             tokio::select! {
                 _ = comparison_tick.tick() => {
@@ -306,7 +309,14 @@ impl Background {
                 Ok(()) = abstaining.changed() => {
                     self.node.core.send(ToCore::Input(Input::Abstaining(abstaining.borrow().clone())));
                 }
+                () = &mut reunion, if self.ending.is_none() => {
+                    tracing::warn!("the cluster had forgotten this node; it has joined again, and restarts");
+                    self.start_again(Input::Shutdown { leave: false });
+                }
                 _ = sockets_tick.tick() => {
+                    if self.ending.is_none() && own_address.follow(self.active.config(), &self.options) {
+                        self.start_again(Input::Restart);
+                    }
                     self.reloader.watch_file(&mut self.active);
                     self.reloader.propose_found_edit(&mut self.active).await;
                     self.active.retry_missing_parts();
@@ -412,9 +422,14 @@ impl Background {
     async fn follow_migration(&mut self) {
         let is_ending = self.ending.is_some() || self.node.directory.leaving.load(Ordering::Relaxed);
         if !is_ending && migration::step(&self.options, &self.node, &self.status, &mut self.active).await {
-            self.ending = Some(End::Continued);
-            self.node.core.send(ToCore::Input(Input::Restart));
+            self.start_again(Input::Restart);
         }
+    }
+
+    /// Ends the engine with this input, and has the process start again.
+    fn start_again(&mut self, end: Input) {
+        self.ending = Some(End::Continued);
+        self.node.core.send(ToCore::Input(end));
     }
 
     /// How the daemon ends, if it does now. A host that leaves the cluster of `haclusterd migrate` returns to VRRP.
@@ -601,6 +616,7 @@ impl Background {
     /// Closes the connections to removed nodes and accepts no new ones. First, the nodes get some time to receive the cluster document,
     /// which tells them of their removal.
     fn dismiss(&self, nodes: Vec<NodeId>) {
+        self.node.directory.set_rival(self.node.document.newest().possible_rival());
         self.node.directory.remove_nodes(&nodes);
         let (transport, document) = (self.node.transport.clone(), self.node.document.clone());
         tokio::spawn(async move {

@@ -27,6 +27,6 @@ pub enum End {
     Stopped,
     /// It has left its VIPs to the next process.
     Restarted,
-    /// It has entered or left the cluster of `haclusterd migrate`. The caller must start it again at once.
+    /// It has a new key or address, or has entered or left the cluster of `haclusterd migrate`. The caller must start it again at once.
     Continued,
 }

@@ -225,6 +225,7 @@ impl Files {
 impl Start {
     /// Reads all files, migrates them if necessary, and notes this start in them.
     pub fn prepare(options: Options) -> Result<Start, DaemonError> {
+        state::rejoined::adopt(&options.state_dir)?;
         let Files { configured, identity, cluster, migration, unreadable, saved_state } =
             Files::read(&options)?;
         let Configured { config, advice, file, settings, reader, edited, applied, is_stored } = configured;

@@ -163,7 +163,7 @@ async fn joined_node_can_connect_as_a_member() {
     let (dir, joined) = first.join("lb2", &first.token(wanted())).await;
     let joined = joined.unwrap();
     assert_eq!(joined.settings, "ttl = \"500ms\"");
-    assert_eq!(joined.peers, ["10.0.0.1:7946".parse().unwrap()]);
+    assert_eq!(joined.peers, [first.address, "10.0.0.1:7946".parse().unwrap()]);
     let loaded = Identity::load(dir.path()).unwrap();
     assert_eq!(loaded.node, joined.identity.node);
     let stored = load_cluster(dir.path()).unwrap().newest;

@@ -468,9 +468,10 @@ impl Keeper {
         if !newer.document.replaces(&self.newest.document) {
             return self.receive_replaced(from, newer);
         }
-        match self.newest.verify(newer) {
+        let is_stranger = from == NodeId::default();
+        match if is_stranger { self.newest.verify(newer) } else { self.newest.verify_with_rival(newer) } {
             Ok(newer) => self.adopt(newer, false).await.unwrap_or_default(),
-            Err(why) if from == NodeId::default() => {
+            Err(why) if is_stranger => {
                 tracing::debug!("the cluster document of an unknown node is rejected: {why}");
                 Vec::new()
             }

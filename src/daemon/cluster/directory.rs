@@ -1,5 +1,6 @@
 //! The addresses of the members: from their records and connections, and from the state directory after a restart.
 
+use crate::config;
 use crate::daemon::start::Start;
 use crate::io::cluster::quic::{Path, Peer, Transport};
 use crate::io::cluster::state;
@@ -19,7 +20,12 @@ pub(in crate::daemon) struct Directory {
     /// This node's own address.
     me: SocketAddr,
     my_second: Option<SocketAddr>,
-    seeds: Mutex<Vec<SocketAddr>>,
+    /// This node's table `[node]`, which has the seeds.
+    own: Mutex<config::Node>,
+    /// The addresses that the seeds' names had at the last lookup.
+    named: Mutex<Vec<SocketAddr>>,
+    /// A removed node that may go on as a second cluster, and its last address.
+    rival: Mutex<Option<(NodeId, SocketAddr)>>,
     state_dir: PathBuf,
     transport: Transport,
     members: Mutex<BTreeMap<NodeId, Entry>>,
@@ -61,7 +67,9 @@ impl Directory {
             node: start.identity.node,
             me: start.config.node.listen,
             my_second: start.config.node.second_listen,
-            seeds: Mutex::new(start.config.node.seeds.clone()),
+            own: Mutex::new(start.config.node.clone()),
+            named: Mutex::default(),
+            rival: Mutex::default(),
             state_dir: start.options.state_dir.clone(),
             transport,
             members: Mutex::new(members),
@@ -114,9 +122,30 @@ impl Directory {
         }
     }
 
-    pub(in crate::daemon) fn set_seeds(&self, seeds: &[SocketAddr]) {
-        *locked(&self.seeds) = seeds.to_vec();
+    pub(in crate::daemon) fn reconfigure(&self, own: &config::Node) {
+        locked(&self.own).clone_from(own);
         self.update_connections();
+    }
+
+    pub(in crate::daemon) fn own(&self) -> config::Node {
+        locked(&self.own).clone()
+    }
+
+    /// Sets the addresses of the seeds' names.
+    pub(in crate::daemon) fn set_named(&self, addresses: Vec<SocketAddr>) {
+        *locked(&self.named) = addresses;
+        self.update_connections();
+    }
+
+    pub(in crate::daemon) fn rival(&self) -> Option<(NodeId, SocketAddr)> {
+        *locked(&self.rival)
+    }
+
+    /// Keeps the address of this node after its removal.
+    pub(in crate::daemon) fn set_rival(&self, node: Option<NodeId>) {
+        let known = self.rival();
+        *locked(&self.rival) =
+            node.and_then(|node| self.address_of(node).map(|address| (node, address)).or(known));
     }
 
     /// The nodes that have left the cluster for good since this one started.
@@ -172,7 +201,8 @@ impl Directory {
         if self.removed.load(Ordering::Relaxed) {
             return self.transport.set_peers(&[]);
         }
-        let seeds = locked(&self.seeds).clone();
+        let mut seeds = locked(&self.own).seeds.clone();
+        seeds.extend(locked(&self.named).iter());
         let mut peers = Vec::new();
         for (node, entry) in locked(&self.members).iter() {
             let second = self.my_second.and(self.second_of(*node)).map(|addr| (Path::Second, addr));
@@ -196,7 +226,7 @@ impl Directory {
 
     /// A member with two addresses has two entries. The first address comes last, because a03b87d keeps the last entry.
     fn store(&self) {
-        let mut peers = Vec::new();
+        let mut peers = Vec::from_iter(self.rival());
         for (node, entry) in locked(&self.members).iter() {
             peers.extend(self.second_of(*node).into_iter().chain([entry.addr]).map(|addr| (*node, addr)));
         }

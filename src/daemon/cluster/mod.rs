@@ -3,7 +3,9 @@
 pub(crate) mod cluster_document;
 pub(super) mod directory;
 pub(super) mod joins;
+pub(in crate::daemon) mod own_address;
 pub(crate) mod packed;
 pub(super) mod releases;
 pub(crate) mod remote;
+pub(in crate::daemon) mod reunion;
 pub(crate) mod tokens;

@@ -228,7 +228,7 @@ impl ActiveConfig {
         }
         self.node.core.send(ToCore::Reload(Box::new(config.clone())));
         self.workers.reconfigure(&config);
-        self.node.directory.set_seeds(&config.node.seeds);
+        self.node.directory.reconfigure(&config.node);
         self.node.document.set_shared_files(releases::shared_files(&config, self.settings()));
         self.config = config;
         self.publish();

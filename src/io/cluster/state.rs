@@ -33,6 +33,7 @@ pub mod copies;
 mod format;
 pub mod migration;
 pub mod moves;
+pub mod rejoined;
 pub mod side_files;
 pub mod tokens;
 

@@ -69,13 +69,13 @@ pub(in crate::cli) fn run(args: Args, paths: &Paths) -> u8 {
             "warning: a busy host can delay adverts: start the container with --cap-add SYS_NICE --cap-add IPC_LOCK",
         );
     }
-    let code = crate::cli::run(args.run, paths);
-    if let Some(nginx) = nginx {
-        // Waits for nginx's last request only if the container was told to stop: Docker then limits the time. After a failure,
-        // the container must end soon, so that it is restarted.
-        nginx.finish(code == 0);
-    }
-    code
+    crate::cli::run_and_then(args.run, paths, |is_stopped| {
+        if let Some(nginx) = nginx {
+            // Waits for nginx's last request only if the container was told to stop: Docker then limits the time. After a failure,
+            // the container must end soon, so that it is restarted.
+            nginx.finish(is_stopped);
+        }
+    })
 }
 
 fn has_capabilities(needed: CapabilitySet) -> bool {

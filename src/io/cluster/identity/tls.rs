@@ -69,6 +69,11 @@ pub fn client_config_for_join(identity: &Identity) -> Result<quinn::ClientConfig
     client(identity, AcceptedKeys::Any, Protocol::Join)
 }
 
+/// The client configuration with which a node asks any host whether it was removed.
+pub fn client_config_for_notice(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
+    client(identity, AcceptedKeys::Any, Protocol::Cluster)
+}
+
 fn client(
     identity: &Identity,
     accepted: AcceptedKeys,

@@ -3,6 +3,7 @@
 
 mod client;
 pub mod founder;
+pub mod notice;
 pub mod peers;
 mod server;
 pub mod token_file;

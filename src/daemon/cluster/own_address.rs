@@ -1,0 +1,81 @@
+//! Follows the host's address, if the node has found that itself.
+
+use crate::config::file::{replace_config, set_node_key};
+use crate::config::{self, Config, Vip, key};
+use crate::daemon::options::Options;
+use crate::daemon::start::Files;
+use crate::io::cluster::state::address::FoundAddress;
+use crate::io::sys::local;
+use crate::io::sys::netlink::lifetimes::{self, Fleeting};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+/// An address that returns within this time is not replaced.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+pub(in crate::daemon) struct OwnAddress {
+    /// `None`: the address is fixed.
+    found: Option<FoundAddress>,
+    /// When the host last had it. `None`: not since the start.
+    seen_at: Option<Instant>,
+    has_warned: bool,
+}
+
+impl OwnAddress {
+    pub fn new(config: &Config, options: &Options) -> OwnAddress {
+        OwnAddress {
+            found: FoundAddress::load(&options.state_dir, config.node.listen.ip()),
+            seen_at: None,
+            has_warned: false,
+        }
+    }
+
+    /// Returns true if the file has got a new `listen`, so that the daemon must start again.
+    pub fn follow(&mut self, config: &Config, options: &Options) -> bool {
+        let Some(next) = self.successor(config) else { return false };
+        let old = config.node.listen;
+        let new = SocketAddr::new(next.ip(), old.port());
+
+        let result = store(&next, old, new, options);
+        match &result {
+            Ok(()) => tracing::warn!("this host no longer has {old}, so this node restarts with {new}"),
+            Err(_) if std::mem::replace(&mut self.has_warned, true) => {}
+            Err(error) => tracing::error!("cannot change node.listen to {new}: {error}"),
+        }
+        result.is_ok()
+    }
+
+    fn successor(&mut self, config: &Config) -> Option<FoundAddress> {
+        let found = self.found.as_ref()?;
+        let listen = config.node.listen.ip();
+        let mut networks = local::networks().ok()?;
+        if networks.iter().any(|(_, net)| net.addr() == listen) {
+            self.seen_at = Some(Instant::now());
+        }
+        if self.seen_at.is_some_and(|at| at.elapsed() < PATIENCE) {
+            return None;
+        }
+
+        let fleeting = lifetimes::fleeting();
+        networks.retain(|(_, net)| {
+            let is_vip = config.all_vips().flat_map(Vip::all).any(|address| address.ip() == net.addr());
+            !is_vip && fleeting.get(&net.addr()) != Some(&Fleeting::Temporary)
+        });
+        found.successor(listen, &networks)
+    }
+}
+
+fn store(next: &FoundAddress, old: SocketAddr, new: SocketAddr, options: &Options) -> Result<(), String> {
+    let files = Files::read(options).map_err(|error| error.to_string())?;
+    if files.configured.config.node.listen != old {
+        return Err("the file already has another address; restart the daemon".into());
+    }
+
+    let mut file = config::settle::parse(&files.configured.file)?;
+    set_node_key(&mut file, key::node::LISTEN.name(), new.to_string());
+    next.store(&options.state_dir).map_err(|error| error.to_string())?;
+    replace_config(
+        &options.config.path().canonicalize().map_err(|error| error.to_string())?,
+        &file.to_string(),
+    )
+}
