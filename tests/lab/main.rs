@@ -68,6 +68,7 @@ mod succession;
 mod timing;
 mod truth;
 mod two_networks;
+mod unattended;
 mod voting;
 mod vrrp;
 mod watch;

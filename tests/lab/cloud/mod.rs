@@ -40,7 +40,7 @@ fn form_in(fake: Fake, vip: &str, prepare: impl Fn(&mut Node)) -> (Lab, Fake) {
 }
 
 /// Puts the node into the cloud, which starts with the first one.
-fn connect(node: &mut Node, fake: &Fake) {
+pub fn connect(node: &mut Node, fake: &Fake) {
     let cloud = fake.state().cloud;
     fake.state().nodes.insert(node.host);
     if node.host == 1 {

@@ -47,7 +47,8 @@ pub fn answer(state: &mut State, request: &Request) -> Response {
     let (address, holder) = (vip.to_string(), state.holders[&vip][0]);
     let (address_tag, block) =
         if vip.is_ipv4() { ("privateIpAddress", "CidrBlock") } else { ("ipv6Address", "Ipv6CidrBlock") };
-    let (target, net) = (host_in(&field("NetworkInterfaceId")), IpNet::from(vip).to_string());
+    let target = field("NetworkInterfaceId").trim_start_matches("eni-").parse::<usize>().ok();
+    let net = IpNet::from(vip).to_string();
     let (table, new) = match &*field("Action") {
         _ if request.header("x-amz-security-token") != token(state) => return error(400, "RequestExpired"),
         "DescribeNetworkInterfaces" if field("Filter.1.Value.1") == address => {

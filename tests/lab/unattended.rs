@@ -1,0 +1,129 @@
+//! Clusters that build and repair themselves.
+
+mod fleet;
+
+use crate::lab::{Lab, observe};
+use crate::net::{Net, STRANGER};
+use crate::orders::ends;
+use crate::{in_parallel, in_virtual_time};
+use fleet::Fleet;
+use std::time::Duration;
+
+const VIP: &str = "10.0.0.100/24";
+
+/// Boots the hosts, the lowest address last. Then replaces the oldest one this often.
+fn replace_hosts(size: usize, replacements: usize, is_in_aws: bool) {
+    let spares: Vec<usize> = (size + 1..).filter(|host| *host != STRANGER).take(replacements).collect();
+    let mut fleet = Fleet::new(size, spares[replacements - 1], is_in_aws);
+    for host in (1..=size).rev() {
+        assert!(fleet.lab.nodes.iter().all(|node| !node.state().join("identity.pem").exists()));
+        fleet.boot(host, &format!("lb{host}"));
+        std::thread::sleep(Duration::from_secs(2));
+    }
+    fleet.until_whole();
+
+    for (round, new) in spares.into_iter().enumerate() {
+        let hosts: Vec<usize> = fleet.names.keys().copied().chain([new]).collect();
+        let name = if round % 4 < 2 { format!("lb{new}") } else { fleet.names[&hosts[0]].clone() };
+        let seen = observe(Net, &hosts, &fleet.lab.vip.clone(), || {
+            fleet.terminate(hosts[0], round % 2 == 1);
+            fleet.boot(new, &name);
+            fleet.until_whole();
+        });
+
+        println!("round {round}: gap {:?}", seen.gap());
+        assert!(seen.never_two().gap() < Duration::from_secs(1), "{seen:?}");
+    }
+}
+
+#[test]
+fn three_hosts_are_replaced_three_times() {
+    in_virtual_time(|| replace_hosts(3, 9, false));
+}
+
+#[test]
+fn pair_is_replaced_three_times() {
+    in_virtual_time(|| replace_hosts(2, 6, false));
+}
+
+#[test]
+fn hosts_in_aws_are_replaced_three_times() {
+    in_virtual_time(|| replace_hosts(3, 9, true));
+}
+
+#[test]
+fn forgotten_host_joins_again_but_a_removed_one_does_not() {
+    in_virtual_time(|| {
+        let mut fleet = Fleet::new(3, 3, false);
+        (1..=3).for_each(|host| fleet.boot(host, &format!("lb{host}")));
+        fleet.until_whole();
+
+        let owner = fleet.owner();
+        Net.cut(owner);
+        fleet.until("it is forgotten", |fleet| fleet.lab.nodes[owner % 3].document().members.len() == 2);
+        Net.reconnect();
+        fleet.until_whole();
+
+        Net.cut(3);
+        fleet.until("it is removed", |fleet| fleet.lab.nodes[0].run(&["remove", "lb3"]).status.success());
+        Net.reconnect();
+        fleet.until("it knows that", |fleet| fleet.lab.nodes[2].document().members.len() == 2);
+        std::thread::sleep(Duration::from_secs(12));
+        assert_eq!(fleet.lab.nodes[0].document().members.len(), 2);
+    });
+}
+
+#[test]
+fn pair_whose_hosts_have_removed_each_other_gets_one_owner() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member"; 2], VIP);
+        let owners = |lab: &Lab| (1..=2).filter(|host| Net.has_address(*host, lab.vip[0])).count();
+        Net.cut(2);
+        lab.until("both own the VIP", |lab| owners(lab) == 2);
+        for (at, other) in [(0, "lb2"), (1, "lb1")] {
+            lab.until("it is removed", |lab| {
+                lab.nodes[at].run(&["remove", other, "--powered-off"]).status.success()
+            });
+            lab.nodes[at].restart();
+        }
+
+        Net.reconnect();
+        lab.until("one has given way", |lab| {
+            lab.nodes[0].document() == lab.nodes[1].document() && owners(lab) == 1
+        });
+    });
+}
+
+#[test]
+fn commands_can_be_repeated_and_a_node_follows_its_address() {
+    in_parallel(|| {
+        let mut lab = Lab::hosts(2, VIP);
+        lab.nodes.iter_mut().for_each(|node| node.variables.push(crate::timing::FORCE_LONG_TIMERS));
+        let init = format!("init --name lb1 --vip {VIP} --cloud none --token-file /run/token --if-needed");
+        std::fs::write("/run/token", "hacl1.aaaaaaaa.aaaaaaaaaaaaaaaaaaaaaaaaaa").unwrap();
+        ends(&lab, 1, &init, 1, "easy to guess");
+        std::fs::write("/run/token", lab.nodes[0].must(&["token", "generate"])).unwrap();
+        ends(&lab, 1, &init, 0, "created cluster");
+        ends(&lab, 1, &init, 0, "unchanged");
+        ends(&lab, 1, &init.replace(".100", ".101"), 1, "differs from --vip");
+
+        let join = "join 10.0.0.77 10.0.0.11 --name lb2 --token-file /run/token --wait";
+        ends(&lab, 2, &format!("{join} --timeout 1s"), 10, "10.0.0.11");
+        lab.node(1).start();
+        ends(&lab, 2, join, 0, "joined");
+        lab.nodes[1].delete_config();
+        ends(&lab, 2, join, 0, "joined");
+        ends(&lab, 2, "join nowhere.invalid --wait", 0, "unchanged");
+        lab.node(2).start();
+        ends(&lab, 2, "status --wait", 0, "OK");
+
+        let add = format!("vip add {VIP} --if-needed");
+        ends(&lab, 2, &add, 0, "unchanged");
+        ends(&lab, 2, &format!("{add} --name other"), 1, "");
+
+        Net.ip(2, "address delete 10.0.0.12/24 dev eth0");
+        Net.ip(2, "address add 10.0.0.32/24 dev eth0");
+        lab.until("lb1 knows the address", |lab| lab.nodes[0].must(&["members"]).contains("10.0.0.32"));
+        lab.until_ok(1..=2);
+    });
+}
