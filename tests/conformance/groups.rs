@@ -222,7 +222,7 @@ fn master_announces_its_addresses_after_the_advert_of_a_worse_one() {
     node.wait(SECOND * 30);
     node.announced.clear();
     node.receive(V4, "10.0.0.12", 50);
-    assert_eq!(node.announced, [V4]);
+    assert_eq!(node.announced, [V4, V6], "the whole group");
 }
 
 #[test]

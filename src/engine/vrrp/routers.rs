@@ -211,8 +211,11 @@ impl VirtualRouters {
         let (was_master, primary) = (router.leads(), router.primary);
         self.change(at, view, vips, outbox, |router| router.heard(&advert, primary, now));
         if was_master && self.list[at].leads() {
-            // Clients may still send to the other master.
-            self.list[at].used_mut(vips).addresses.announce_again(now);
+            // Clients may still send to the other master. The rest of its group stops without an advert.
+            let group: Vec<VipId> = self.group_of(at).map(RouterState::id).collect();
+            for router in self.iter_mut().filter(|router| group.contains(&router.id())) {
+                router.used_mut(vips).addresses.announce_again(now);
+            }
             if advert.priority != LEAVING {
                 self.list[at].second_master.advertised(advert, now);
                 self.list[at].log_conflict(outbox, now);
