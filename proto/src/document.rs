@@ -433,10 +433,15 @@ impl ProvenDocument {
         ProvenDocument { proofs: with_proof(self.proofs.clone(), proof), document }
     }
 
-    /// The last node that the other one of two voters has removed alone. It may have done the same.
+    /// The last node that the other one of two voters has removed alone. It may have done the same. The removal is final
+    /// with `managed_from`, and once three nodes have decided.
     #[must_use]
     pub fn possible_rival(&self) -> Option<NodeId> {
-        self.proofs.windows(2).rev().find_map(|step| {
+        if !self.document.managed_from.is_empty() {
+            return None;
+        }
+
+        self.proofs.windows(2).rev().take_while(|step| step[1].deciders.len() < 3).find_map(|step| {
             let by = step[1].stamp.decided_alone_by()?;
             let ([first, second], [_]) = (&step[0].deciders[..], &step[1].deciders[..]) else { return None };
             let other = if first.node() == by { second.node() } else { first.node() };
