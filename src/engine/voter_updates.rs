@@ -14,6 +14,13 @@ use haclusterd_proto::control::Mode;
 use haclusterd_proto::{Incarnation, NodeId, Term, VipId};
 
 impl Engine {
+    /// Whether the other one of two voters sends no adverts but answers for a VIP, or this node misses the gateway.
+    #[must_use]
+    pub fn other_voter_may_serve(&self, now: Instant) -> bool {
+        let view = self.view(now);
+        self.vips.iter().any(|vip| vip.takeover_obstacle(&view).is_some())
+    }
+
     /// Acts by a voter set that was decided, unless this node must wait until others have confirmed it (S3).
     pub(crate) fn adopt_voters(&mut self, set: VoterSet, now: Instant) {
         let was_two_node = self.view(now).needs_no_grants();
@@ -71,8 +78,7 @@ impl Engine {
                 .is_some_and(|set| roster.has_fallen_back(set) || roster.succeeded_voter(set).is_some())
             {
                 self.election.voters.settle_alone();
-                let view = self.view(now);
-                roster.other_may_serve = self.vips.iter().any(|vip| vip.takeover_obstacle(&view).is_some());
+                roster.other_may_serve = self.other_voter_may_serve(now);
             }
         }
         if self.node.is_stopping() && !is_leaving {

@@ -46,6 +46,8 @@ pub(in crate::daemon) enum ToCore {
     IsPremature(NodeCommand, oneshot::Sender<Option<Duration>>),
     /// See [`engine::Engine::is_copy`].
     IsCopy(oneshot::Sender<Option<bool>>),
+    /// See [`engine::Engine::other_voter_may_serve`].
+    OtherMayServe(oneshot::Sender<bool>),
     Forecast(Vec<String>, oneshot::Sender<Result<Forecast, String>>),
     Reload(Box<Config>),
 }

@@ -416,6 +416,9 @@ impl Core {
                 let is_premature = self.engine.is_premature(&command, clock::now());
                 let _ = answer.send(is_premature.then(|| self.engine.max_command_wait()));
             }
+            ToCore::OtherMayServe(answer) => {
+                drop(answer.send(self.engine.other_voter_may_serve(clock::now())))
+            }
             ToCore::IsCopy(answer) => drop(answer.send(self.engine.is_copy(clock::now()))),
             ToCore::Forecast(down, answer) => drop(answer.send(self.engine.forecast(&down, clock::now()))),
             ToCore::Reload(config) => {
