@@ -213,8 +213,12 @@ impl Election {
             .members
             .iter()
             .map(|member| (member.node, member.presence, self.voters.is_voter(member.node)));
-        // F7: one of a pair needs no majority.
-        let counts = self.lease.in_contact(now) || (roster.forgets && self.voters.other().is_some());
+        // F7: one of a pair needs no majority. Any other host that is alone may only be the first one to start.
+        let is_alone = self.active_peers(now).next().is_none();
+        let counts = match roster.forgets {
+            true => self.voters.other().is_some() || (self.lease.in_contact(now) && !is_alone),
+            false => self.lease.in_contact(now),
+        };
         self.attendance.update(members, counts, now);
     }
 
