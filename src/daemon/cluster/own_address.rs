@@ -16,18 +16,25 @@ const PATIENCE: Duration = Duration::from_secs(3);
 pub(in crate::daemon) struct OwnAddress {
     /// `None`: the address is fixed.
     found: Option<FoundAddress>,
-    /// When the host last had it. `None`: not since the start.
-    seen_at: Option<Instant>,
+    /// When the host last had it, or the daemon has started.
+    seen_at: Instant,
     has_warned: bool,
 }
 
 impl OwnAddress {
     pub fn new(config: &Config, options: &Options) -> OwnAddress {
-        OwnAddress {
-            found: FoundAddress::load(&options.state_dir, config.node.listen.ip()),
-            seen_at: None,
-            has_warned: false,
+        let listen = config.node.listen.ip();
+        let mut found = FoundAddress::load(&options.state_dir, listen);
+
+        // The interface may have got addresses for other purposes since the last start.
+        let present = FoundAddress::new(listen, &local::networks().unwrap_or_default());
+        if let Some(present) = present.filter(|present| found.as_ref().is_some_and(|old| old != present)) {
+            let (stored, dir) = (present.clone(), options.state_dir.clone());
+            tokio::task::spawn_blocking(move || stored.store(&dir));
+            found = Some(present);
         }
+
+        OwnAddress { found, seen_at: Instant::now(), has_warned: false }
     }
 
     /// Returns true if the file has got a new `listen`, so that the daemon must start again.
@@ -50,9 +57,9 @@ impl OwnAddress {
         let listen = config.node.listen.ip();
         let mut networks = local::networks().ok()?;
         if networks.iter().any(|(_, net)| net.addr() == listen) {
-            self.seen_at = Some(Instant::now());
+            self.seen_at = Instant::now();
         }
-        if self.seen_at.is_some_and(|at| at.elapsed() < PATIENCE) {
+        if self.seen_at.elapsed() < PATIENCE {
             return None;
         }
 

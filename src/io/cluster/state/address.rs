@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 /// Where a node has found its address.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundAddress {
     interface: String,
     own: IpNet,
