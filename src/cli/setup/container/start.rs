@@ -70,9 +70,15 @@ pub(super) fn create_or_join_cluster(
         return Err(failed(message.into()));
     }
 
-    let addresses = environment.vips.iter().flatten().map(|net| net.addr()).collect();
-    if let Some(vip) = new_vip::in_use(addresses, &interface).first() {
-        wait_for_operator(*vip);
+    let mut places = std::collections::BTreeMap::new();
+    places.insert(interface, environment.vips.iter().flatten().map(|net| net.addr()).collect::<Vec<_>>());
+    for vip in config::Config::load(&paths.config, None).map(|config| config.vips).unwrap_or_default() {
+        places.entry(vip.interface.clone().unwrap_or_default()).or_default().extend(vip.ips());
+    }
+    for (interface, addresses) in places {
+        if let Some(vip) = new_vip::in_use(addresses.into_iter().collect(), &interface).first() {
+            wait_for_operator(*vip);
+        }
     }
 
     // The file may be one that this node writes for others.
