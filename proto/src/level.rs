@@ -43,6 +43,8 @@ impl Level {
     pub const YIELD_VOTES: Level = Level(4);
     /// Adds `cluster.forget_after` and `cluster.spread`, and the secret in a request to join.
     pub const UNATTENDED: Level = Level(4);
+    /// `haclusterd migrate --finish`, and routes with `prepend` or `append`.
+    pub const MIGRATION_END: Level = Level(4);
     /// The level of this release.
     pub const NEWEST: Level = Level::YIELD_VOTES;
 

@@ -28,7 +28,16 @@ pub fn own() -> Level {
 pub fn of_parsed(settings: &ParsedSettings<'_>) -> Need {
     let made_up = MADE_UP_KEY.as_deref().map(|key| (own(), key));
     let new_keys = key::all().filter(|key| key.level() > Level::FIRST).map(|key| (key.level(), key.path()));
-    highest(settings, new_keys.chain(made_up))
+    highest(settings, new_keys.chain(made_up)).max(of_routes(settings))
+}
+
+fn of_routes(settings: &ParsedSettings<'_>) -> Need {
+    let parsed = settings.has(key::vip::ROUTES.path()).then(|| settings.cluster_and_vips().ok()).flatten();
+    let mut routes = parsed.iter().flat_map(|(_, vips)| vips).flat_map(|vip| &vip.routes);
+    match routes.any(|route| route.position.is_some()) {
+        true => Need { level: Level::MIGRATION_END, feature: "a route with prepend or append".into() },
+        false => Need::default(),
+    }
 }
 
 /// Like [`of_parsed`], for a text that is stored or was received.

@@ -47,7 +47,7 @@ pub use parse::values::{
 };
 pub use place::{Address, is_link_local};
 pub use placement::Placement;
-pub use routing::{Action, Hop, Preference, Route, RouteKind, Rule};
+pub use routing::{Action, Hop, Position, Preference, Route, RouteKind, Rule};
 pub use seed::Seed;
 pub use source::{Membership, Source};
 pub use vip::Vip;
@@ -244,6 +244,11 @@ impl Config {
             .filter(relies_on_arp)
             .map(warning)
             .collect()
+    }
+
+    #[must_use]
+    pub fn is_keepalived_conf(&self) -> bool {
+        self.program_rules != ProgramRules::Strict
     }
 
     /// The VIPs of the cluster and of all virtual routers.

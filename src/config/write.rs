@@ -179,11 +179,14 @@ impl Config {
     /// The text of `[cluster]` and `[[vip]]`, which a joining node gets because they must be the same on every node.
     #[must_use]
     pub fn shared_toml(&self) -> String {
-        // Each host takes `real_prefix` from its own keepalived.conf, so hosts with an earlier release can still join.
-        let is_toml = self.program_rules == super::ProgramRules::Strict;
         let mut text = self.cluster.to_toml();
-        for vip in &self.vips {
-            text += &shared_vip(&super::Vip { real_prefix: vip.real_prefix && is_toml, ..vip.clone() });
+        for mut vip in self.vips.iter().cloned() {
+            // Each host takes these from its own keepalived.conf, so hosts with an earlier release can still join.
+            if self.is_keepalived_conf() {
+                vip.real_prefix = false;
+                vip.routes.clear();
+            }
+            text += &shared_vip(&vip);
         }
         text
     }

@@ -254,6 +254,8 @@ pub struct RoutingEntry {
     pub text: String,
     /// It lacks `no_track`.
     pub is_tracked: bool,
+    /// The route comes after others with the same destination and metric, instead of before them.
+    pub is_appended: bool,
 }
 
 /// One line of `unicast_peer`.

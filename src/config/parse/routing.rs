@@ -8,7 +8,7 @@ use crate::config::{key, routing};
 
 /// Maximum number of routes of a VIP, and of rules. The kernel needs some microseconds for each, and the addresses are
 /// announced only afterwards.
-const MAX_ENTRIES: usize = 64;
+pub(in crate::config) const MAX_ENTRIES: usize = 64;
 
 /// Reads both keys into `vip`. `is_also_vip`: this is a virtual router with the addresses of a `[[vip]]`, whose routes and
 /// rules it may repeat.
@@ -32,7 +32,11 @@ pub(in crate::config) fn read(
             section.report(problems, key, fault);
         }
     }
-    let routes = vip.routes.iter().map(|route| (key::vip::ROUTES, &route.text, format!("{:?}", route.key())));
+    let routes = vip
+        .routes
+        .iter()
+        .filter(|route| route.position.is_none())
+        .map(|route| (key::vip::ROUTES, &route.text, format!("{:?}", route.key())));
     let rules = vip.rules.iter().map(|rule| (key::vip::RULES, &rule.text, rule.key()));
     for (key, text, unique) in routes.chain(rules).filter(|_| !is_also_vip) {
         if let Some(other) = seen.routing.insert(unique, vip.name.clone()) {
@@ -49,7 +53,10 @@ pub(in crate::config) fn read(
 pub(super) fn keep_unique(vips: &mut [Vip], seen: &mut Seen) {
     seen.routing.clear();
     for Vip { name, routes, rules, .. } in vips {
-        routes.retain(|route| seen.routing.insert(format!("{:?}", route.key()), name.clone()).is_none());
+        routes.retain(|route| {
+            route.position.is_some()
+                || seen.routing.insert(format!("{:?}", route.key()), name.clone()).is_none()
+        });
         rules.retain(|rule| seen.routing.insert(rule.key(), name.clone()).is_none());
     }
 }

@@ -5,7 +5,7 @@ mod route;
 mod rule;
 mod table;
 
-pub use route::{Hop, Preference, Route, RouteKind};
+pub use route::{Hop, Position, Preference, Route, RouteKind};
 pub use rule::{Action, Rule};
 
 use ipnet::IpNet;

@@ -49,6 +49,13 @@ pub enum Preference {
     High,
 }
 
+/// The place of a route among others with the same [key](Route::key), as with `ip route prepend` and `append`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Position {
+    First,
+    Last,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     /// As configured.
@@ -67,6 +74,8 @@ pub struct Route {
     pub metrics: Vec<(u16, u32)>,
     /// One bit for each metric that the kernel must not change (`lock`).
     pub locked: u32,
+    /// `None`: it must be the only one with its key.
+    pub position: Option<Position>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -81,7 +90,7 @@ pub struct Hop {
 }
 
 impl Route {
-    /// Two routes of a host must differ in this.
+    /// Two routes of a host must differ in this, unless the later one has a [`Position`].
     #[must_use]
     pub fn key(&self) -> (IpNet, u32, u32, u8) {
         (self.to, self.table, self.metric, self.tos)
@@ -101,6 +110,7 @@ struct Draft {
     preference: Option<Preference>,
     metrics: Vec<(u16, u32)>,
     locked: u32,
+    position: Option<Position>,
     /// The first one has the `via` and `dev` before any `nexthop`.
     hops: Vec<Hop>,
 }
@@ -137,6 +147,8 @@ impl Draft {
                 let value = words.value(word)?;
                 self.target(value, words)
             }
+            "prepend" => set_once(&mut self.position, "prepend or append", Position::First),
+            "append" => set_once(&mut self.position, "prepend or append", Position::Last),
             "table" => set_once(&mut self.table, word, table::table(words.value(word)?)?),
             "metric" | "preference" | "priority" => set_once(&mut self.metric, word, words.number(word)?),
             "src" => set_once(&mut self.source, word, words.address(word)?),
@@ -273,6 +285,7 @@ impl Draft {
             preference: self.preference,
             metrics: self.metrics,
             locked: self.locked,
+            position: self.position,
         })
     }
 }

@@ -140,6 +140,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
     let keep =
         resume::find(&config, args.saved_state.unwrap_or_default(), args.voters.stamp(), &kernel).await;
     // Routes and rules come first, so that no route points to an address that is gone.
+    keep.remove_coexisting_routes(&config, &kernel).await;
     match kernel.sweep_routing(&keep.routing).await {
         Ok((0, 0)) => {}
         Ok((routes, rules)) => {
@@ -566,7 +567,7 @@ impl Core {
         // Virtual routers have no lease.
         if self.engine.mode() != Mode::TwoNode && self.config.later.is_none() && !self.config.vips.is_empty()
         {
-            let is_migrated = self.config.program_rules != crate::config::ProgramRules::Strict;
+            let is_migrated = self.config.is_keepalived_conf();
             problems.extend(self.stalls.warning(&self.config.cluster.timers, is_migrated, clock::now()));
         }
         let late = self.lateness.p999().unwrap_or_default();

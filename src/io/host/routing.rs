@@ -162,6 +162,8 @@ impl RoutingEntries {
     pub async fn remove(&mut self, kernel: &Kernel, vip: VipId) {
         if let Some(mut current) = self.vips.remove(&vip) {
             current.record_pending().await;
+            let others = || self.vips.values().flat_map(|other| &other.entries);
+            current.entries.retain(|own| !(own.entry.coexists() && others().any(|it| it.entry == own.entry)));
             remove_added(kernel, current.entries).await;
         }
     }

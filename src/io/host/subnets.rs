@@ -105,6 +105,7 @@ fn wanted_routes(
 
 fn route(to: IpNet, dev: &str, source: IpAddr) -> RoutingEntry {
     RoutingEntry::Route(Route {
+        position: None,
         text: format!("{to} dev {dev} src {source} metric {}", u32::MAX),
         kind: RouteKind::Unicast,
         to,

@@ -158,6 +158,7 @@ impl<'s> Line<'s> {
             at: self.statement.at.clone(),
             text: words.join(" "),
             is_tracked,
+            is_appended: self.statement.args.iter().any(|word| word.text == "append"),
         })
     }
 }
@@ -177,7 +178,7 @@ pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEn
         after_nexthop |= word == "nexthop";
         match word {
             "no_track" => is_tracked = false,
-            "inet" | "inet6" | "append" => {}
+            "inet" | "inet6" | "append" | "prepend" => {}
             "track_group" => _ = line.value(word),
             "to" => match line.value(word) {
                 value if is_destination(value) => to = Some(value),

@@ -36,6 +36,7 @@ pub fn write_both(doc: &mut Doc<'_>, model: &Model) {
     let (instances, has_mail) = begin(doc, model, |instance| !stays_router(model, instance));
     let written = write_vips(doc, model, &instances, None);
     doc.addresses = [doc.node.listen.ip()].into();
+    doc.rules.clear();
     let of_vips: Vec<Track> = written.iter().flat_map(|vip| vip.tracks.clone()).collect();
     let (all, names) = vrrp::routers(doc, model, has_mail, Some(&of_vips));
     add_checks(doc, model, &written, &all, &names);

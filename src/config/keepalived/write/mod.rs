@@ -8,6 +8,7 @@ mod setup;
 mod tell;
 mod vrrp;
 
+use crate::config::parse::routing::MAX_ENTRIES;
 use crate::config::parse::values::show;
 use crate::config::{Config, key, place, routing};
 use ipnet::IpNet;
@@ -61,6 +62,7 @@ pub fn write(model: &Model, mode: Mode, node: &Node, findings: &mut Findings) ->
         addresses: BTreeSet::new(),
         link_local: None,
         names: BTreeSet::new(),
+        rules: BTreeSet::new(),
     };
     doc.addresses.insert(node.listen.ip());
     match mode {
@@ -95,6 +97,8 @@ struct Doc<'a> {
     link_local: Option<BTreeSet<(IpAddr, Option<String>)>>,
     /// Names of VIPs and virtual routers, or of checks, that are already in the file.
     names: BTreeSet<String>,
+    /// The keys of the routing rules that are already in the file.
+    rules: BTreeSet<String>,
 }
 
 impl Doc<'_> {
@@ -229,23 +233,31 @@ impl Doc<'_> {
 
     /// Writes `routes` and `rules`. `ipv6` is the family of those without an address.
     fn routing(&mut self, routes: &[RoutingEntry], rules: &[RoutingEntry], ipv6: bool) {
-        let check = |route: &RoutingEntry| routing::route(&route.text, ipv6).map(drop);
-        self.valid_entries(key::vip::ROUTES.name(), routes, check);
-        let check = |rule: &RoutingEntry| routing::rule(&rule.text, ipv6).map(drop);
-        self.valid_entries(key::vip::RULES.name(), rules, check);
+        self.valid_entries(key::vip::ROUTES.name(), routes, |route| {
+            routing::route(&route.text, ipv6)?;
+            Ok(format!("{} {}", route.text, if route.is_appended { "append" } else { "prepend" }))
+        });
+
+        let mut written = std::mem::take(&mut self.rules);
+        self.valid_entries(key::vip::RULES.name(), rules, |rule| {
+            let is_new = written.insert(routing::rule(&rule.text, ipv6)?.key());
+            is_new.then(|| rule.text.clone()).ok_or("it repeats another rule".into())
+        });
+        self.rules = written;
     }
 
-    /// Writes the entries that pass the check, and reports the others.
+    /// Writes the entries that can be translated, and reports the others.
     fn valid_entries(
         &mut self,
         key: &str,
         entries: &[RoutingEntry],
-        check: impl Fn(&RoutingEntry) -> Result<(), String>,
+        mut translate: impl FnMut(&RoutingEntry) -> Result<String, String>,
     ) {
         let mut valid = Vec::new();
         for entry in entries {
-            match check(entry) {
-                Ok(()) => valid.push(entry.text.clone()),
+            let is_full = valid.len() == MAX_ENTRIES;
+            match if is_full { Err(format!("the maximum is {MAX_ENTRIES}")) } else { translate(entry) } {
+                Ok(text) => valid.push(text),
                 Err(error) => {
                     let what = format!("`{}` is left out: {error}", entry.text);
                     let remedy = "change it, or run `ip` in notify_master and notify_backup";

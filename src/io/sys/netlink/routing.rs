@@ -8,10 +8,14 @@ mod removed;
 pub use removed::RemovedRouting;
 
 use super::{Errno, IFA_PROTO, Kernel, KernelError, errno};
-use crate::config::{Route, Rule};
-use futures::TryStreamExt;
+use crate::config::{Position, Route, Rule};
 use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt};
 use message::RouteKey;
+use rtnetlink::packet_core::{
+    NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+};
+use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::packet_route::rule::RuleMessage;
 use rtnetlink::{Handle, IpVersion};
@@ -51,6 +55,12 @@ pub enum RoutingError {
 pub(in crate::io) type PendingRouting = oneshot::Receiver<Vec<Result<(), RoutingError>>>;
 
 impl RoutingEntry {
+    /// Whether other routes may have its destination and metric. The kernel then only refuses an identical one.
+    #[must_use]
+    pub fn coexists(&self) -> bool {
+        matches!(self, RoutingEntry::Route(route) if route.position.is_some())
+    }
+
     /// The route or rule as it is written in the configuration.
     #[must_use]
     pub fn text(&self) -> &str {
@@ -80,7 +90,8 @@ impl Kernel {
         let mut outcomes = join_all(routing.iter().map(|(entry, _)| add(&handle, entry))).await;
         for (outcome, (entry, known)) in outcomes.iter_mut().zip(routing) {
             if matches!(outcome, Err(Failure::Errno(Errno::EXIST))) {
-                *outcome = if *known { Ok(()) } else { replace(&handle, entry, routing).await };
+                *outcome =
+                    if *known || entry.coexists() { Ok(()) } else { replace(&handle, entry, routing).await };
             }
         }
         let to_error = |(outcome, (entry, _)): (Result<(), Failure>, &(&RoutingEntry, bool))| {
@@ -222,7 +233,7 @@ async fn add(handle: &Handle, entry: &RoutingEntry) -> Result<(), Failure> {
     match entry {
         RoutingEntry::Route(route) => {
             let message = message::route(route).map_err(Failure::NoInterface)?;
-            await_answer(handle.route().add(message).execute()).await
+            await_answer(add_route(handle.clone(), message, route.position)).await
         }
         RoutingEntry::Rule(rule) => {
             let mut request = handle.rule().add();
@@ -232,9 +243,35 @@ async fn add(handle: &Handle, entry: &RoutingEntry) -> Result<(), Failure> {
     }
 }
 
+async fn add_route(
+    mut handle: Handle,
+    route: RouteMessage,
+    position: Option<Position>,
+) -> Result<(), rtnetlink::Error> {
+    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewRoute(route));
+    request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
+    request.header.flags |= match position {
+        None => NLM_F_EXCL,
+        Some(Position::First) => 0,
+        Some(Position::Last) => NLM_F_APPEND,
+    };
+
+    match handle.request(request)?.next().await.map(|answer| answer.payload) {
+        Some(NetlinkPayload::Error(error)) if error.code.is_some() => {
+            Err(rtnetlink::Error::NetlinkError(error))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns false if there was no such entry of the daemon.
 async fn remove(handle: &Handle, entry: &RoutingEntry) -> Result<bool, Failure> {
     let answer = match entry {
+        // With its gateway, because the kernel merges IPv6 routes, and would remove them all.
+        RoutingEntry::Route(route) if entry.coexists() => {
+            let Ok(message) = message::route(route) else { return Ok(false) };
+            await_answer(handle.route().del(message).execute()).await
+        }
         RoutingEntry::Route(route) => {
             await_answer(handle.route().del(RouteKey::from(route).message()).execute()).await
         }
