@@ -457,15 +457,17 @@ impl Interfaces {
     /// The MAC address of the VIP's interface, or why the interface cannot be used.
     fn state_for(&self, vip: &Vip) -> (VipId, Result<MacAddr, String>) {
         let name = vip.interface.as_deref().unwrap_or("none");
-        let state = match self.links.get(name) {
+        // Adverts also pass a tunnel.
+        let mac = |link: &Link| link.mac.or(self.is_only_router(vip.id).then_some(MacAddr([0; 6])));
+        let state = match self.links.get(name).map(|link| (link, mac(link))) {
             None => Err(format!("interface {name} does not exist")),
-            Some(Link { up: false, mac: Some(mac), .. }) if self.ignores_link(vip) => Ok(*mac),
-            Some(Link { up: false, .. }) => Err(format!("interface {name} is down or has no carrier")),
-            Some(Link { mac: None, .. }) => Err(format!("interface {name} has no MAC address")),
-            Some(link) if !self.has_sockets(name, link) => {
+            Some((Link { up: false, .. }, Some(mac))) if self.ignores_link(vip) => Ok(mac),
+            Some((Link { up: false, .. }, _)) => Err(format!("interface {name} is down or has no carrier")),
+            Some((_, None)) => Err(format!("interface {name} has no MAC address")),
+            Some((link, _)) if !self.has_sockets(name, link) => {
                 Err(format!("cannot receive packets on interface {name}; see the log"))
             }
-            Some(Link { mac: Some(mac), .. }) => Ok(*mac),
+            Some((_, Some(mac))) => Ok(mac),
         };
         (vip.id, state)
     }
@@ -539,7 +541,7 @@ impl Interfaces {
     /// Whether all sockets that this interface needs are open.
     fn has_sockets(&self, name: &str, link: &Link) -> bool {
         // If all addresses of its VIPs are on other interfaces, it needs no packet socket.
-        let needs = self.vips.iter().any(|vip| is_on(vip, name));
+        let needs = link.mac.is_some() && self.vips.iter().any(|vip| is_on(vip, name));
         (link.neighbor.is_some() || !needs) && self.adverts.has_sockets(name, link.index)
     }
 
