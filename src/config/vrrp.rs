@@ -78,6 +78,14 @@ pub struct VirtualMac {
     pub mac: MacAddr,
 }
 
+/// Whether the senders tell the adverts of two virtual routers apart. Both lists of peers may also name the `source`.
+pub(super) fn have_other_peers([one, other]: [Vec<IpAddr>; 2], source: Option<IpAddr>) -> bool {
+    one != other
+        && !one.is_empty()
+        && !other.is_empty()
+        && one.iter().all(|peer| Some(*peer) == source || !other.contains(peer))
+}
+
 impl Vrrp {
     /// Whether its adverts are sent by IPv6. If they name no address, the source or the peers decide that.
     #[must_use]

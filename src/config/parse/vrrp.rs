@@ -4,6 +4,7 @@ use super::section::Section;
 use super::{MAX_NODE_ADDRESSES, Seen};
 use crate::config::error::{Fault, Problems};
 use crate::config::key::{self, KeySpec};
+use crate::config::vrrp::have_other_peers;
 use crate::config::{Address, Node, Vip, VirtualMac, Vrrp, vip};
 use crate::engine::vrrp::{ADDRESS_OWNER, Version};
 use haclusterd_proto::VipId;
@@ -91,10 +92,14 @@ fn split_families(router: Vrrp) -> Vec<Vrrp> {
     if both { vec![part(false), part(true)] } else { vec![router] }
 }
 
-/// Reports a VRID that another virtual router uses on the same interface.
+/// Reports a VRID that another virtual router uses on the same interface, unless their peers differ.
 fn check_vrid(section: &Section<'_>, problems: &mut Problems<'_>, others: &[Vrrp], router: &Vrrp) {
     let key = |router: &Vrrp| (router.vrid, router.is_ipv6(), router.vip.interface.clone());
-    if let Some(other) = others.iter().find(|other| key(other) == key(router)) {
+    let peers = |router: &Vrrp| router.peers.iter().map(|peer| peer.addr).collect();
+    let is_apart = |other: &Vrrp| {
+        other.vip.id != router.vip.id && have_other_peers([router, other].map(peers), router.source)
+    };
+    if let Some(other) = others.iter().find(|other| key(other) == key(router) && !is_apart(other)) {
         let what = format!("{} is already used by {} on this interface", other.vrid, other.vip.name);
         section.report(problems, key::vrrp::VRID, Fault::new(what, "choose another VRID"));
     }

@@ -244,8 +244,9 @@ pub fn heard(routers: &[Vrrp], packet: &VrrpPacket) -> Result<Option<ReceivedAdv
             || !packet.destination.is_multicast()
             || packet.destination == destination(router).address(packet.source)
     };
-    let ours = routers.iter().find(|router| router.vrid == advert.vrid.get() && is_its_group(router));
-    let Some(router) = ours else { return Ok(None) };
+    let ours = routers.iter().filter(|router| router.vrid == advert.vrid.get() && is_its_group(router));
+    let lacks_sender = |router: &&Vrrp| router.peers.iter().all(|peer| peer.addr != packet.source);
+    let Some(router) = ours.min_by_key(lacks_sender) else { return Ok(None) };
     if advert.addresses.is_empty() && !router.listed.is_empty() {
         return Err(Flaw::Count);
     }

@@ -8,6 +8,7 @@ use crate::config::parse::MAX_NODE_ADDRESSES;
 use crate::config::parse::hmac::key;
 use crate::config::parse::vrrp::MAX_EXCLUDED;
 use crate::config::vrrp::ROUTER_END;
+use crate::config::vrrp::have_other_peers;
 use crate::engine::routers::UnicastPeer;
 use haclusterd_proto::vrrp::{GROUP_V4, GROUP_V6};
 use keepalived_conf::Kind;
@@ -88,11 +89,15 @@ fn usable<'m>(doc: &mut Doc<'_>, instances: &'m [Instance]) -> Vec<&'m Instance>
     let mut kept: Vec<&Instance> = Vec::new();
     for instance in instances {
         let key = |instance: &Instance| (instance.vrid, instance.is_ipv6(), instance.interface.clone());
+        let peers = |instance: &Instance| instance.peers.iter().map(|peer| peer.address).collect();
+        let source = instance.source.as_ref().map(|(_, source)| *source);
+        let is_apart = |other: &Instance| have_other_peers([instance, other].map(peers), source);
         let (problem, remedy) = if instance.vrid.is_none() {
             continue; // Reported when the file was read.
         } else if instance.interface.is_none() {
             (format!("{} has no interface", instance.name), "write interface NAME in it")
-        } else if let Some(other) = kept.iter().find(|other| key(other) == key(instance)) {
+        } else if let Some(other) = kept.iter().find(|other| key(other) == key(instance) && !is_apart(other))
+        {
             let problem = format!("{} has the same VRID and interface as {}", instance.name, other.name);
             (problem, "give it another virtual_router_id")
         } else {
