@@ -29,6 +29,8 @@ pub struct Node {
     pub token_file: Option<PathBuf>,
     /// The DSCP of packets to other nodes.
     pub dscp: u8,
+    /// For how long a notify program holds the next one back. `None`: until it ends.
+    pub notify_wait: Option<std::time::Duration>,
     /// Run the threads that renew leases with real-time priority, before other work on this host.
     pub realtime: bool,
     /// Report the connections of owned VIPs to their next owner, and store the reports of other owners.
@@ -57,6 +59,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         section.report(problems, key::node::SEEDS, fault);
     }
     let token_file = section.read(problems, key::node::TOKEN_FILE);
+    let notify_wait = section.read(problems, key::node::NOTIFY_WAIT);
     let dscp = section.get(problems, key::node::DSCP);
     let realtime = section.get(problems, key::node::REALTIME);
     let track_connections = section.get(problems, key::node::TRACK_CONNECTIONS);
@@ -73,6 +76,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         seed_names: seeds.into_iter().filter(|seed| seed.address().is_none()).collect(),
         token_file,
         dscp,
+        notify_wait,
         realtime,
         track_connections,
         cloud_token_file,
@@ -92,6 +96,7 @@ pub(super) fn any_node() -> Node {
         seed_names: Vec::new(),
         token_file: None,
         dscp: 0,
+        notify_wait: None,
         realtime: false,
         track_connections: false,
         cloud_token_file: PathBuf::new(),

@@ -180,6 +180,9 @@ keys! {
         /// The [DSCP](host.md#ports) of packets to other nodes, such as 48 for CS6.
         /// Values: 0 to 63.
         DSCP("dscp", Host): u8 = count(0..=63), default("0"), restart(|old, new| old.node.dscp != new.node.dscp);
+        /// A [notify program](hooks.md) holds the next one back for at most this long, and then runs beside it.
+        /// Values: 0s to 60s. Default: it is ended after 60 s.
+        NOTIFY_WAIT("notify_wait", Host): Duration = time(ZERO..=SECOND * 60);
         /// Run before other work on this host.
         /// Values: `true`, `false`.
         REALTIME("realtime", Host, Switch): bool = boolean, default("true"),

@@ -152,7 +152,11 @@ impl Dispatcher {
     fn start_due(&mut self, now: Instant) {
         for (key, changed) in self.notifies.start(MAX_RUNS - self.running, now) {
             let notify = message::notify_of(&self.config, &changed);
-            let run = notify.map(|notify| run::of_programs(message::programs(notify, &changed)));
+            let programs = notify.map(|notify| message::programs(notify, &changed));
+            let run = programs.map(|programs| match self.config.node.notify_wait {
+                Some(wait) => run::of_overlapping(programs, wait, changed.name),
+                None => run::of_programs(programs),
+            });
             self.spawn(key, run, Event::NotifyDone);
         }
         for (key, changed) in self.hooks.start(MAX_RUNS - self.running, now) {

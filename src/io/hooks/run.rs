@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// After this time, a notify program is ended. keepalived does not wait for its programs, but here they run one after the other.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same for one that holds no other back. It only keeps programs that hang from piling up.
+const OVERLAPPING_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a hook waits until the ledger is on the disk. A disk that takes longer hangs.
 const LEDGER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -20,6 +22,26 @@ pub(super) type Run = Box<dyn FnOnce(&dyn Fn(&str)) -> Result<(), String> + Send
 /// The run of keepalived's notify programs, one after the other.
 pub(super) fn of_programs(all: Vec<Program>) -> Run {
     Box::new(move |timed_out| run_programs(&all, timed_out))
+}
+
+/// Like [`of_programs`], but a program that takes longer than `wait` goes on in the background. `name`: that of the VIP.
+pub(super) fn of_overlapping(all: Vec<Program>, wait: Duration, name: String) -> Run {
+    Box::new(move |_| {
+        for program in all {
+            let (name, (sender, ended)) = (name.clone(), std::sync::mpsc::channel());
+            let work = move || {
+                if let Err(reason) = run_notify(&program, OVERLAPPING_TIMEOUT, &|_| ()) {
+                    tracing::warn!("{name}: a notify program failed: {reason}");
+                }
+                let _ = sender.send(());
+            };
+
+            let thread = std::thread::Builder::new().name("hook".into()).spawn(work);
+            thread.map_err(|error| format!("cannot start a thread: {error}"))?;
+            let _ = ended.recv_timeout(wait);
+        }
+        Ok(())
+    })
 }
 
 /// The run of a hook. It first waits until this version of the ledger is on the disk. That says that the hook must
@@ -49,13 +71,19 @@ pub(super) fn run_command(
 
 /// Runs all programs, even if some of them fail.
 pub(crate) fn run_programs(all: &[Program], timed_out: &dyn Fn(&str)) -> Result<(), String> {
-    let run = |Program { words, user }: &Program| {
-        let invocation = Invocation { read_output: false, ..Invocation::new(words, None, NOTIFY_TIMEOUT) };
-        run_program(invocation, user.as_deref(), timed_out)
-            .map_err(|reason| format!("{}: {reason}", shown_command(words)))
-    };
-    let failures: Vec<String> = all.iter().filter_map(|words| run(words).err()).collect();
+    let failures: Vec<String> =
+        all.iter().filter_map(|program| run_notify(program, NOTIFY_TIMEOUT, timed_out).err()).collect();
     if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
+}
+
+fn run_notify(
+    Program { words, user }: &Program,
+    timeout: Duration,
+    timed_out: &dyn Fn(&str),
+) -> Result<(), String> {
+    let invocation = Invocation { read_output: false, ..Invocation::new(words, None, timeout) };
+    run_program(invocation, user.as_deref(), timed_out)
+        .map_err(|reason| format!("{}: {reason}", shown_command(words)))
 }
 
 pub(super) fn run_program(

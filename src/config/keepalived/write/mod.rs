@@ -26,6 +26,8 @@ const PROGRAM_DIRS: [&str; 6] =
     ["/usr/sbin", "/usr/bin", "/sbin", "/bin", "/usr/local/sbin", "/usr/local/bin"];
 /// Maximum length of the name of a VIP or virtual router.
 const MAX_NAME: usize = 63;
+/// keepalived waits for no notify program. This keeps the order of those that are quick.
+const NOTIFY_WAIT: Duration = Duration::from_secs(2);
 
 /// What to write. These texts also appear in the help of `haclusterd import`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -298,6 +300,12 @@ impl Doc<'_> {
         self.table("[node]", &model.global.comments);
         self.key("name", self.node.name.clone());
         self.key("listen", self.node.listen.to_string());
+
+        let of_groups = model.groups.iter().map(|group| &group.notify);
+        let mut notifies = model.instances.iter().map(|instance| &instance.notify).chain(of_groups);
+        if notifies.any(|notify| !notify.programs.is_empty()) {
+            self.time(key::node::NOTIFY_WAIT.name(), NOTIFY_WAIT);
+        }
     }
 }
 
