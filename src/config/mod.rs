@@ -82,8 +82,10 @@ pub struct Config {
     pub vips: Vec<Vip>,
     /// `[[vrrp]]`: VRRP elects their masters.
     pub routers: Vec<Vrrp>,
-    /// Virtual routers that send no adverts, because the cluster has taken over. Their notifications follow their VIPs.
+    /// Virtual routers that elect no master, because the cluster has taken over. Their notifications follow their VIPs.
     pub followers: Vec<Vrrp>,
+    /// The followers before `haclusterd migrate --finish`, until all hosts have finished.
+    pub former_routers: Vec<Vrrp>,
     pub checks: Vec<Check>,
     /// Shared, because there can be thousands.
     pub services: Arc<[Service]>,

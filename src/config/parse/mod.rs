@@ -105,6 +105,7 @@ pub(super) fn config(
         fifo,
         setups,
         followers: Vec::new(),
+        former_routers: Vec::new(),
         program_rules: super::ProgramRules::Strict,
         never_finishes: false,
         hooks,

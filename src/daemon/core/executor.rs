@@ -35,6 +35,7 @@ use crate::io::host::strays::{Stray, Strays};
 use crate::io::host::verify::{self, Verifier};
 use crate::io::sys::clock;
 use crate::io::sys::netlink::{self, Kernel};
+use crate::io::vrrp::former_routers::FormerRouters;
 use crate::io::vrrp::no_accept;
 use crate::io::vrrp::virtual_macs::{InterfaceResult, VirtualMacs};
 use haclusterd_proto::cluster::{Message, VoterSet};
@@ -81,6 +82,7 @@ pub struct Executor {
     strays: Strays,
     finisher: Finisher,
     announcer: Announcer,
+    former_routers: FormerRouters,
     real_server: RealServer,
     tester: Tester,
     clients: ClientWatcher,
@@ -117,6 +119,7 @@ impl Executor {
         Executor {
             real_server,
             announcer: Announcer { verifier: Verifier::new(kernel.clone(), responses.clone()), unsent: 0 },
+            former_routers: FormerRouters::new(config),
             clouds: Clouds::new(config, inputs.clone()),
             tester: Tester { kernel: kernel.clone(), inputs: inputs.clone(), responses: responses.clone() },
             clients: ClientWatcher::new(inputs.clone()),
@@ -294,9 +297,15 @@ impl Executor {
         self.installer.restore_routing(&self.interfaces);
     }
 
-    /// Asks the neighbors that the engine wants to ask now whether they know this node as the owner of a VIP.
+    /// Sends the packets that are due: questions to neighbors, and the adverts of former virtual routers.
     pub fn verify(&mut self) {
         self.announcer.verify(&self.interfaces);
+        self.former_routers.advertise(|vip| self.installer.is_served(vip), &self.interfaces, clock::now());
+    }
+
+    /// When [`Executor::verify`] must be called again.
+    pub(super) fn deadline(&self) -> Option<haclusterd_engine::time::Instant> {
+        self.former_routers.deadline()
     }
 
     /// Applies a new configuration. `continued`: the old and the new IDs of virtual routers that stay master. `moved`: those whose
@@ -305,6 +314,7 @@ impl Executor {
     pub async fn reconfigure(&mut self, config: &Config, continued: BTreeMap<VipId, VipId>, moved: &[VipId]) {
         self.installer.withdraw(moved, &mut self.interfaces).await;
         self.interfaces.reconfigure(config);
+        self.former_routers = FormerRouters::new(config);
         self.real_server.reconfigure(config);
         self.clouds.reconfigure(config);
         self.strays.reconfigure();

@@ -265,7 +265,8 @@ impl Core {
         let watchdog_interval = sd_notify::watchdog_enabled().map(|limit| limit / 3);
         let mut watchdog_notified_at = clock::now();
         while !self.done {
-            let deadline = self.engine.deadline(clock::now());
+            let deadline =
+                self.engine.deadline(clock::now()).into_iter().chain(self.executor.deadline()).min();
             let message = tokio::select! {
                 biased;
                 () = self.alarm.ring(deadline) => ToCore::Input(Input::Deadline),

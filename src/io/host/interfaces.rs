@@ -228,7 +228,7 @@ impl Interfaces {
     /// The source address for the adverts of a virtual router: the first address of its interface, and for IPv6 its
     /// link-local address (RFC 9568 5.1.1.1 and 5.1.2.1).
     pub fn source_address(&self, router: &Vrrp) -> Option<IpAddr> {
-        let index = self.vip_and_link(router.vip.id)?.1.index;
+        let index = self.links.get(router.vip.interface.as_ref()?)?.index;
         let fits = |addr: &IpAddr| match addr {
             IpAddr::V4(_) => !router.is_ipv6(),
             IpAddr::V6(addr) => router.is_ipv6() && addr.is_unicast_link_local(),
