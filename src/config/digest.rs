@@ -25,13 +25,14 @@ impl Config {
             yield_votes,
             forget_after,
             spread,
-            timers: Timers { advert, lease },
+            timers,
             strict_health,
             release_if_all_failed,
             level,
             gateway: _,
             managed_from: _,
         } = self.cluster;
+        let Timers { advert, lease } = self.compared_timers.unwrap_or(timers);
         let (advert, lease) = (advert.as_micros(), lease.as_micros());
         let mut text = format!(
             "haclusterd configuration v1\nvoters_max {voters_max}\nadvert_us {advert}\nlease_us {lease}\n"

@@ -2,6 +2,7 @@
 
 use super::keepalived::{self, Node, Tolerated};
 use super::{Config, ConfigError, Copies, ParsedSettings, error, parse};
+use crate::engine::time::Timers;
 use haclusterd_proto::settings::Settings;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -35,6 +36,9 @@ pub struct Membership {
     pub hosts: usize,
     /// All of them have joined, so the cluster elects the owners. Otherwise VRRP does.
     pub is_complete: bool,
+    /// `None`: those of the profile `lan`, which releases before 0.3.0 always use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timers: Option<Timers>,
 }
 
 impl Source {

@@ -1,6 +1,8 @@
 //! `haclusterd migrate`: makes the daemon that runs a keepalived.conf a member of a cluster, or undoes that. The daemon takes
 //! the further steps itself: see [`migration`].
 
+mod site;
+
 use super::{import, init, join};
 use crate::cli::change::token;
 use crate::cli::output::{print, prompt};
@@ -10,8 +12,10 @@ use crate::config::keepalived::Tolerated;
 use crate::config::key::vip::{ADDRESSES, CHECKS, PREEMPT, PREEMPT_DELAY};
 use crate::config::{self, Config, Membership, Source, Vip, edit};
 use crate::daemon::keepalived::migration::{self, Running};
+use crate::engine::time::Timers;
 use crate::io::api::control;
 use crate::io::cluster::join::{NodeRequest, peers, token_file};
+use crate::io::cluster::state::address::FoundAddress;
 use crate::io::sys::local;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{MemberState, Request, Snapshot, TokenRequest};
@@ -22,6 +26,10 @@ use std::time::{Duration, Instant};
 /// How long the daemon may take for a step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 const TOKEN_TTL: Duration = Duration::from_secs(3600);
+const OTHER_TIMERS: &str = "For other timers, go back, and add an option such as --profile lan (lease 500ms).\n\
+                            A host that joins with a release before 0.3.0 shortens the lease to 500ms.\n\n";
+/// A step can take this many leases longer than [`STEP_TIMEOUT`].
+const LEASES_PER_STEP: u32 = 8;
 
 /// Move hosts that run a keepalived.conf from VRRP to a cluster.
 #[derive(Debug, clap::Args)]
@@ -51,6 +59,10 @@ pub(in crate::cli) struct Args {
     /// This host's own address, UDP [default: on the first instance's interface, port 7946]
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = crate::cli::config_parser(config::node_address))]
     listen: Option<SocketAddr>,
+    /// On the first host: timers of this profile [default: a lease of 3 × advert_int]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["member", "undo"])]
+    #[arg(value_parser = clap::builder::PossibleValuesParser::new(config::profiles().map(|(name, _)| name)))]
+    profile: Option<String>,
     /// Leave the cluster. All hosts then use VRRP again
     #[arg(long, conflicts_with_all = ["member", "hosts", "name", "listen"])]
     undo: bool,
@@ -64,7 +76,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         match (args.undo, running.state_dir == migration::directory(&running.state_dir)) {
             (true, true) => undo(&running, &before, &paths.socket),
             (true, false) => Ok("this host uses VRRP alone; there is nothing to undo\n".into()),
-            (false, true) => set_hosts(args.hosts, &paths.socket).and_then(|()| next_step(&paths.socket)),
+            (false, true) => correct(args, &paths.socket).and_then(|()| next_step(&paths.socket)),
             (false, false) => migrate(args, &running, &before, &paths.socket),
         }
     });
@@ -119,7 +131,7 @@ fn become_member(args: &Args, running: &Running, dir: &Path) -> Result<(), Strin
         .iter()
         .map(|router| router.peers.iter().filter(|peer| !local::has_address(peer.addr)).count());
     let hosts = args.hosts.map_or(1 + peers.max().unwrap_or(0).max(1), usize::from);
-    let mut membership = Membership { listen, seeds: Vec::new(), hosts, is_complete: false };
+    let mut membership = Membership { listen, seeds: Vec::new(), hosts, is_complete: false, timers: None };
     let (config, warnings) = parse(Source::Migrated {
         path,
         id,
@@ -127,9 +139,11 @@ fn become_member(args: &Args, running: &Running, dir: &Path) -> Result<(), Strin
         tolerated: Tolerated::default(),
         membership: membership.clone(),
     })?;
+    site::check(&config)?;
     warnings
-        .iter()
+        .into_iter()
         .filter(|warning| !known.contains(warning))
+        .chain(site::warnings(&config))
         .for_each(|warning| print::error(&format!("warning: {warning}")));
     if config.vips.is_empty() {
         return Err("no instance can become a VIP of a cluster; nothing has changed".into());
@@ -142,9 +156,22 @@ fn become_member(args: &Args, running: &Running, dir: &Path) -> Result<(), Strin
         let (joined, seeds) = join::ask_member(peer, SocketAddr::new(listen.ip(), 0), &token, request)
             .map_err(|(_, error)| error)?;
         membership.seeds = seeds;
+        membership.timers = config::cluster_and_vips(&joined.settings, dir).ok().map(|(it, _)| it.timers);
         warn_of_differences(&config, &joined.settings);
     } else {
         init::create_cluster(dir, &name, Role::Member, |_| ())?;
+        let profile = config::profiles().find(|(name, _)| Some(*name) == args.profile.as_deref());
+        membership.timers = Some(profile.map_or_else(|| site::timers(&config), |(_, timers)| timers));
+    }
+
+    print::text(&site::describe(membership.timers.unwrap_or(config.cluster.timers)));
+    if peer.is_none() {
+        print::text(OTHER_TIMERS);
+    }
+
+    let found = FoundAddress::new(listen.ip(), &local::networks().unwrap_or_default());
+    if let Some(found) = found.filter(|_| args.listen.is_none()) {
+        found.store(dir).map_err(|error| error.to_string())?;
     }
     migration::store(dir, &membership)
 }
@@ -176,16 +203,34 @@ fn warn_of_differences(config: &Config, theirs: &str) {
     }
 }
 
-/// Corrects the number of hosts on a member.
-fn set_hosts(hosts: Option<u8>, socket: &Path) -> Result<(), u8> {
-    let Some((hosts, (membership, dir))) = hosts.map(usize::from).zip(membership(socket)) else {
-        return Ok(());
-    };
-    if hosts != membership.hosts {
-        migration::store(&dir, &Membership { hosts, ..membership }).map_err(|error| fail(&error))?;
+/// Corrects the number of hosts or the address on a member.
+fn correct(args: &Args, socket: &Path) -> Result<(), u8> {
+    let Some((old, dir)) = membership(socket) else { return Ok(()) };
+    let profile = config::profiles().find(|(name, _)| Some(*name) == args.profile.as_deref());
+    if profile.is_some_and(|(_, timers)| Some(timers) != old.timers) {
+        return Err(fail(
+            &"this cluster already has its timers; you can change them after `haclusterd migrate --finish`",
+        ));
+    }
+
+    let hosts = args.hosts.map_or(old.hosts, usize::from);
+    let listen = args.listen.unwrap_or(old.listen);
+    if listen != old.listen && !local::has_address(listen.ip()) {
+        return Err(fail(&format!("--listen: this host does not have {}; see `ip address`", listen.ip())));
+    }
+
+    let new = Membership { hosts, listen, ..old.clone() };
+    if new != old {
+        migration::store(&dir, &new).map_err(|error| fail(&error))?;
+    }
+    if hosts != old.hosts {
         print::text(&format!("On each other member, also run: haclusterd migrate --hosts {hosts}\n"));
     }
-    Ok(())
+    wait(socket, "the daemon uses that address", |now| {
+        now.members.iter().any(|it| it.is_self && it.address == listen)
+    })
+    .map(drop)
+    .ok_or_else(|| fail(&"the daemon does not use that address yet; its log says why"))
 }
 
 /// Says how far the migration is, and what to run next.
@@ -254,7 +299,10 @@ fn undo(running: &Running, before: &Snapshot, socket: &Path) -> Result<String, u
 
 /// Waits for a state of the daemon, which may start again meanwhile. `None`: that takes too long.
 fn wait(socket: &Path, what: &str, is_done: impl Fn(&Snapshot) -> bool) -> Option<Snapshot> {
-    let limit = Instant::now() + STEP_TIMEOUT;
+    let timers = membership(socket).and_then(|(membership, _)| membership.timers);
+    let limit = Instant::now()
+        + STEP_TIMEOUT
+        + timers.map_or(Duration::ZERO, |Timers { lease, .. }| lease * LEASES_PER_STEP);
     prompt::waiting(&format!("until {what}"), || {
         while Instant::now() < limit {
             if let Some(snapshot) = control::snapshot(socket, ANSWER_TIMEOUT).ok().filter(&is_done) {

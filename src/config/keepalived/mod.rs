@@ -43,6 +43,7 @@ pub(super) fn load_as_member(
     let node = Node { listen: membership.listen, ..node.clone() };
     let (mut config, warnings) = load_in(Mode::Both, read(path, id), &node, tolerated)?;
     config.node.seeds.clone_from(&membership.seeds);
+    config.compared_timers = membership.timers.map(|own| std::mem::replace(&mut config.cluster.timers, own));
     // As in keepalived, only priorities decide, and a host in fault has no VIP even if no other one can have it.
     config.cluster.strict_health = false;
     config.cluster.release_if_all_failed = true;

@@ -108,6 +108,7 @@ pub(super) fn config(
         former_routers: Vec::new(),
         program_rules: super::ProgramRules::Strict,
         never_finishes: false,
+        compared_timers: None,
         hooks,
         mail,
         web,

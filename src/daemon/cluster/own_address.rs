@@ -2,6 +2,7 @@
 
 use crate::config::file::{replace_config, set_node_key};
 use crate::config::{self, Config, Vip, key};
+use crate::daemon::keepalived::migration;
 use crate::daemon::options::Options;
 use crate::daemon::start::Files;
 use crate::io::cluster::state::address::FoundAddress;
@@ -78,9 +79,13 @@ fn store(next: &FoundAddress, old: SocketAddr, new: SocketAddr, options: &Option
         return Err("the file already has another address; restart the daemon".into());
     }
 
+    next.store(&options.state_dir).map_err(|error| error.to_string())?;
+    if files.configured.config.is_keepalived_conf() {
+        return migration::set_listen(&options.state_dir, new);
+    }
+
     let mut file = config::settle::parse(&files.configured.file)?;
     set_node_key(&mut file, key::node::LISTEN.name(), new.to_string());
-    next.store(&options.state_dir).map_err(|error| error.to_string())?;
     replace_config(
         &options.config.path().canonicalize().map_err(|error| error.to_string())?,
         &file.to_string(),

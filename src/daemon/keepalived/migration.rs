@@ -127,6 +127,26 @@ fn is_ready(snapshot: &Snapshot, hosts: usize, vips: usize) -> bool {
     members.len() >= hosts && owned.count() >= vips
 }
 
+/// Whether a membership is stored with which the daemon could start.
+fn can_start_as_member(options: &Options) -> bool {
+    let (Source::Keepalived { path, id, node, .. } | Source::Migrated { path, id, node, .. }) =
+        &options.config
+    else {
+        return false;
+    };
+    let Ok(Some((config, state_dir))) = as_member(path, id, node, &options.state_dir) else { return false };
+
+    Files::read(&Options { config, state_dir, ..options.clone() })
+        .inspect_err(|error| tracing::error!("cannot start as a member of the cluster: {error}"))
+        .is_ok()
+}
+
+/// Changes the address in the stored membership.
+pub(in crate::daemon) fn set_listen(dir: &Path, listen: std::net::SocketAddr) -> Result<(), String> {
+    let stored = state::load(&dir.join(MEMBERSHIP)).map_err(|error| error.to_string())?;
+    store(dir, &Membership { listen, ..stored.ok_or("this host has left the cluster")? })
+}
+
 /// Takes the next step of a migration, if one is due. Returns true if the daemon must start again.
 pub(in crate::daemon) async fn step(
     options: &Options,
@@ -136,17 +156,11 @@ pub(in crate::daemon) async fn step(
 ) -> bool {
     let mut membership = match &active.reader().source {
         Source::Toml(_) => return false,
-        Source::Keepalived { path, id, node, .. } => {
-            let Ok(Some((config, state_dir))) = as_member(path, id, node, &options.state_dir) else {
-                return false;
-            };
-            return Files::read(&Options { config, state_dir, ..options.clone() })
-                .inspect_err(|error| tracing::error!("cannot become a member of the cluster: {error}"))
-                .is_ok();
-        }
+        Source::Keepalived { .. } => return can_start_as_member(options),
         Source::Migrated { membership, .. } => membership.clone(),
     };
     match state::load::<Membership>(&options.state_dir.join(MEMBERSHIP)) {
+        Ok(Some(stored)) if stored.listen != membership.listen => return can_start_as_member(options),
         Ok(Some(stored)) => membership.hosts = stored.hosts,
         Ok(None) => return true,
         Err(_) => {}

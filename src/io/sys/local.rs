@@ -41,6 +41,13 @@ pub(crate) fn networks() -> nix::Result<Vec<(String, IpNet)>> {
     Ok(getifaddrs()?.filter_map(network).collect())
 }
 
+/// Whether an interface exists, and has no MAC address, like most tunnels.
+pub(crate) fn lacks_mac(name: &str) -> bool {
+    let entries: Vec<_> = getifaddrs().into_iter().flatten().filter(|it| it.interface_name == name).collect();
+    let mut lengths = entries.iter().filter_map(|entry| Some(entry.address?.as_link_addr()?.halen()));
+    !entries.is_empty() && lengths.all(|length| length != 6)
+}
+
 /// Whether an interface is known to be down, or to have no carrier.
 #[must_use]
 pub fn is_down(name: &str) -> bool {
