@@ -594,6 +594,9 @@ pub struct Cluster {
     /// A sentence for each difference between the nodes' files, waiting edit, and unused part. These may be intended.
     #[serde(default)]
     pub differences: Vec<String>,
+    /// The nodes that are known to run a keepalived.conf. The cluster can have no settings until there are none.
+    #[serde(default)]
+    pub keepalived_nodes: Vec<String>,
 }
 
 /// What keeps a VIP from having two owners.

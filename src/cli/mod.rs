@@ -320,10 +320,25 @@ struct SourceArgs {
 }
 
 impl SourceArgs {
+    /// On a host without a haclusterd.toml, the keepalived.conf that its daemon runs.
+    fn or_running(self, paths: &Paths) -> SourceArgs {
+        match migration::Running::load(&paths.socket) {
+            Some(running) if self.keepalived_conf.is_none() && !paths.config.exists() => {
+                SourceArgs { keepalived_conf: Some(running.path), config_id: Some(running.id) }
+            }
+            _ => self,
+        }
+    }
+
     /// The files with which the daemon starts.
     fn options(self, paths: &Paths) -> Result<Options, String> {
         let Paths { config, state_dir, socket } = paths.clone();
         let (config, state_dir) = match self.keepalived_conf {
+            None if !config.exists() && migration::has_member(&state_dir) => {
+                return Err("this host's configuration is its keepalived.conf, until `haclusterd migrate --finish`: add \
+                            --keepalived-conf /etc/keepalived/keepalived.conf"
+                    .into());
+            }
             None => (Source::Toml(config), state_dir),
             Some(file) => import::source(file, self.config_id, &state_dir)?,
         };

@@ -44,6 +44,7 @@ pub fn three_nodes() -> Snapshot {
             roles: vec![],
             shared_failures: vec![],
             differences: vec![],
+            keepalived_nodes: vec![],
             level: Level::FIRST,
         },
         members: vec![member(1, 150), member(2, 100), member(3, 100)],

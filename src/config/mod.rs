@@ -232,7 +232,7 @@ impl Config {
         let place = match (self.program_rules, self.settings) {
             (ProgramRules::Strict, 0) => "on all nodes",
             (ProgramRules::Strict, _) => "with `haclusterd settings edit`",
-            _ => "in a haclusterd.toml (`haclusterd import --mode cluster` writes one from keepalived.conf)",
+            _ => "after `haclusterd migrate --finish`",
         };
         let warning = |vip: &Vip| {
             format!(

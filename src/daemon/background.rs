@@ -363,11 +363,12 @@ impl Background {
     }
 
     async fn change(&mut self, change: Change, answer: oneshot::Sender<CommandResult>) {
+        if let Some(why) = self.refusal(&change) {
+            return drop(answer.send(Err(why)));
+        }
+
         let result = match change {
             Change::Reload(caution) => return self.reloader.reload(&mut self.active, caution, answer).await,
-            Change::ShowConfig(_) if self.active.file().is_empty() => {
-                Err("this node runs a keepalived.conf; to see its values, run `haclusterd import`".into())
-            }
             Change::ShowConfig(tables) => return drop(tables.send(self.active.sources().tables())),
             Change::ApplySettings => return self.apply_own_change(answer),
             Change::ClearFailures => {
@@ -380,9 +381,6 @@ impl Background {
             }
             Change::DryRun(request, caution) => {
                 requests::dry_run(&self.node, &self.active.checker(), &request, caution).await
-            }
-            Change::EditSettings(..) if self.active.file().is_empty() => {
-                Err("this node runs a keepalived.conf, and uses no cluster settings; change that file".into())
             }
             Change::EditSettings(request, caution) => {
                 let (node, checker) = (self.node.clone(), self.active.checker());
@@ -403,6 +401,23 @@ impl Background {
             }
         };
         let _ = answer.send(result);
+    }
+
+    /// Why a keepalived.conf, here or on another member, rules the change out.
+    fn refusal(&self, change: &Change) -> Option<String> {
+        let is_own = self.active.config().is_keepalived_conf();
+        let remedy = match change {
+            Change::ShowConfig(_) if is_own => "to see its values, run `haclusterd import`",
+            Change::Priority(_) if is_own => "change the priority in that file, and reload",
+            Change::EditSettings(..) | Change::DryRun(..) if is_own => {
+                "change that file, or get cluster settings with `haclusterd migrate --finish`"
+            }
+            Change::EditSettings(..) | Change::DryRun(..) if self.active.settings().is_none() => {
+                return self.reports.file_kinds().refusal();
+            }
+            _ => return None,
+        };
+        Some(format!("this node runs a keepalived.conf; {remedy}"))
     }
 
     /// Applies the settings that an operator has changed on this node. Answers once they are stored.

@@ -3,6 +3,7 @@
 use super::effect;
 use crate::cli::{ANSWER_TIMEOUT, Paths, ask, complete, fail};
 use crate::config::{self, file};
+use crate::daemon::keepalived::migration::Running;
 use crate::io::api::control;
 use clap::Subcommand;
 use haclusterd_proto::Priority;
@@ -45,7 +46,7 @@ fn set(node: Option<&str>, priority: Priority, paths: &Paths) -> u8 {
         Ok(snapshot) => snapshot.node,
         Err(error) => return crate::cli::no_daemon(&error),
     };
-    if node.is_some_and(|node| node != own_name) {
+    if node.is_some_and(|node| node != own_name) || Running::load(&paths.socket).is_some() {
         return ask::request_and_print(
             &paths.socket,
             &ask::on(node, Request::Priority(priority.0)),

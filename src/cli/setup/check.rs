@@ -61,7 +61,7 @@ pub struct Args {
 pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     let daemon = |pid| Ok::<_, String>((running::options(pid)?, running::take_user(pid)?));
     let (options, user) = match args.daemon.map(daemon) {
-        None => (args.source.clone().options(paths), None),
+        None => (args.source.clone().or_running(paths).options(paths), None),
         Some(Ok(((paths, run), user))) => (run.source.options(&paths), user),
         Some(Err(error)) => return fail(&error),
     };

@@ -57,7 +57,9 @@ impl Stalls {
             None => format!("lease = \"{}s\"", ((longest * 2).as_secs() + 1).min(MAX_LEASE.as_secs())),
         };
         let remedy = match is_migrated {
-            true => "VRRP waits longer: run `haclusterd migrate --undo` on each host".to_owned(),
+            true => format!(
+                "on each host, run `haclusterd migrate --finish` and then set {setting}, or return to VRRP with `haclusterd migrate --undo`"
+            ),
             false => {
                 format!("run `haclusterd settings edit`, and replace the timers in [cluster] by {setting}")
             }

@@ -65,6 +65,12 @@ pub fn directory(other: &Path) -> PathBuf {
     other.with_file_name(AS_MEMBER)
 }
 
+/// Whether a member has its directory below this state directory.
+#[must_use]
+pub fn has_member(state_dir: &Path) -> bool {
+    state_dir.join(AS_MEMBER).join(MEMBERSHIP).exists()
+}
+
 /// The node's name in this state directory. `None`: it cannot be read.
 #[must_use]
 pub fn stored_name(dir: &Path) -> Option<String> {

@@ -220,6 +220,13 @@ impl Receivers {
     /// Sends a test alert to each receiver of this node. Returns a line for each, as an error if one has failed.
     pub async fn test(&self, status: &Status) -> Result<String, String> {
         let receivers = self.0.load_full();
+        let snapshot = status.snapshot().await.ok_or("the daemon's core thread does not answer")?;
+        if receivers.is_empty() && !snapshot.cluster.keepalived_nodes.is_empty() {
+            return Err(
+                "a keepalived.conf has no alerts; first run `haclusterd migrate --finish` on each host"
+                    .into(),
+            );
+        }
         if receivers.is_empty() {
             return Err(
                 "this node has no receiver of alerts: add [mail], or a [[hook]] with alerts = true, with \
@@ -227,7 +234,6 @@ impl Receivers {
                     .into(),
             );
         }
-        let snapshot = status.snapshot().await.ok_or("the daemon's core thread does not answer")?;
         let alert = Alert { is_test: true, ..Alert::new(u64::from_le_bytes(random()), &snapshot) };
         let results = join_all(receivers.iter().map(async |receiver| {
             match tokio::time::timeout(TEST_TIMEOUT, deliver(receiver, alert.clone())).await {

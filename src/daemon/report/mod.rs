@@ -2,6 +2,7 @@
 
 pub(super) mod alerts;
 pub(super) mod command_log;
+mod file_kinds;
 pub(super) mod offers;
 mod outages;
 pub(crate) mod owners;

@@ -3,6 +3,7 @@
 //! A report is one QUIC stream: the byte `N`, and JSON that is compressed with zstd. A node sends it to all members when it
 //! changes, to each one that connects, and from time to time. No grant depends on it.
 
+use super::file_kinds::FileKinds;
 use super::offers::{Offered, OwnOffer};
 use super::problems;
 use super::problems::{InheritedAges, ProblemAges};
@@ -59,6 +60,8 @@ pub(crate) struct Report {
     pub alerts: BTreeMap<String, Told>,
     /// The ports and certificates of the node's nginx.
     pub nginx: Offered,
+    /// The node runs a keepalived.conf. `None`: its release does not say.
+    pub has_keepalived_conf: Option<bool>,
 }
 
 impl Report {
@@ -77,6 +80,7 @@ impl Report {
         let is_sound = |(label, told): &(String, Told)| label.len() <= MAX_LABEL && told.is_sound();
         Report {
             asks: self.asks,
+            has_keepalived_conf: self.has_keepalived_conf,
             nginx: self.nginx.bounded(),
             digests: digests.collect(),
             overrides: bound(self.overrides, MAX_LABEL),
@@ -112,7 +116,16 @@ impl Report {
     /// All that the other nodes must learn of at once if it changes.
     fn news(&self) -> impl PartialEq + use<'_> {
         let warnings: Vec<String> = self.warnings.iter().map(Problem::id).collect();
-        (&self.digests, &self.overrides, &self.problems, &self.notes, warnings, &self.alerts, &self.nginx)
+        (
+            &self.digests,
+            &self.overrides,
+            &self.problems,
+            &self.notes,
+            warnings,
+            &self.alerts,
+            &self.nginx,
+            self.has_keepalived_conf,
+        )
     }
 
     pub fn encode(&self) -> Option<Vec<u8>> {
@@ -186,6 +199,15 @@ impl Reports {
         });
     }
 
+    pub fn set_has_keepalived_conf(&self, has: bool) {
+        self.change(|report| report.has_keepalived_conf = Some(has));
+    }
+
+    pub fn file_kinds(&self) -> FileKinds {
+        let (document, reports) = (&self.node.document.newest().document, locked(&self.by_node));
+        FileKinds::new(document, |node| reports.get(&node)?.has_keepalived_conf)
+    }
+
     /// Reports the ports and certificates of this node's nginx.
     pub fn set_offer(&self, offer: OwnOffer) {
         self.change(|report| report.nginx = offer.offered());
@@ -230,6 +252,7 @@ impl Reports {
     /// Reports this node's `own` problems, and puts those of all nodes into the snapshot.
     pub fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot) {
         own.extend(self.offer_problems(snapshot));
+        self.file_kinds().correct(snapshot, &mut own);
         let [own_ages, other_ages] = &mut *locked(&self.ages);
         own_ages.fill(&mut own);
         own.retain(Problem::is_visible);
@@ -341,10 +364,16 @@ impl Reports {
                 .map(|(why, nodes)| ProblemKind::NotInForce { nodes: &nodes, why }.into()),
         );
         let owners = all.iter().filter(|(member, _)| member.role == Role::Member);
+        // A keepalived.conf has no tables to compare.
+        let is_migrating = !snapshot.cluster.keepalived_nodes.is_empty();
+        let own_kind = reports.get(&self.node.identity.node).map(|own| own.has_keepalived_conf);
+        let owners =
+            owners.filter(|(_, report)| !is_migrating || Some(report.has_keepalived_conf) == own_kind);
         let mut lines =
             differences(&owners.map(|(member, report)| (&*member.name, *report)).collect::<Vec<_>>());
         let notes =
             all.iter().flat_map(|(member, report)| report.notes.iter().map(|text| (text, &*member.name)));
+        let notes = notes.filter(|(text, _)| !is_migrating || !text.contains("`haclusterd settings"));
         lines.extend(grouped(notes).iter().map(|(text, nodes)| format!("{nodes}: {text}")));
         snapshot.cluster.differences.extend(lines);
         merged

@@ -165,7 +165,8 @@ impl Engine {
             quorum: set.map_or(0, haclusterd_proto::cluster::VoterSet::quorum),
             members_alive: members.iter().filter(|m| m.state == MemberState::Alive).count(),
             roles: roles.into_iter().cloned().collect(),
-            // The daemon fills this in.
+            // The daemon fills these in.
+            keepalived_nodes: Vec::new(),
             differences: self
                 .vips
                 .iter()

@@ -64,6 +64,13 @@ fn unknown_nodes(snapshot: &Snapshot) -> Option<String> {
 
 /// Advice that would make the cluster safer. It does not count as a problem.
 pub(super) fn suggestions(snapshot: &Snapshot) -> Vec<String> {
+    let hosts = snapshot.cluster.keepalived_nodes.join(", ");
+    if !hosts.is_empty() && snapshot.members.len() > 1 {
+        return vec![format!(
+            "to get alerts and cluster settings, run `haclusterd migrate --finish` on {hosts}"
+        )];
+    }
+
     higher_level(snapshot).into_iter().chain(voters_in_rooms(snapshot)).collect()
 }
 
