@@ -37,6 +37,15 @@ pub struct Group {
     pub notify: Notify,
 }
 
+/// `[[instance]]`: a name under which programs are notified about a VIP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Instance {
+    pub name: String,
+    pub vip: String,
+    pub group: Option<String>,
+    pub notify: Notify,
+}
+
 /// `[notify]`: a FIFO that gets a line for each change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fifo {

@@ -92,6 +92,7 @@ pub struct Config {
     pub ipvs: Ipvs,
     /// `[[group]]`: virtual routers that are also notified about as a whole.
     pub groups: Vec<Group>,
+    pub vip_instances: Vec<hooks::Instance>,
     pub fifo: Option<Fifo>,
     pub setups: Vec<Setup>,
     pub program_rules: ProgramRules,
@@ -202,7 +203,9 @@ impl Config {
 
     /// Warnings about groups without members, and about `smtp_alert` without a mail server.
     fn unused_notifications(&self) -> Vec<String> {
-        let has_members = |group: &&Group| self.routers.iter().any(|r| r.group.as_ref() == Some(&group.name));
+        let used =
+            || self.routers.iter().map(|it| &it.group).chain(self.vip_instances.iter().map(|it| &it.group));
+        let has_members = |group: &&Group| used().flatten().any(|name| *name == group.name);
         let empty = self.groups.iter().filter(|group| !has_members(group));
         let no_members = |Group { name, .. }: &Group| {
             format!(

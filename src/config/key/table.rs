@@ -85,6 +85,7 @@ keys! {
         HOOK("hook", HostOverrides), since(Level::ONE_PLACE);
         MAIL("mail", HostOverrides), since(Level::ONE_PLACE);
         GROUP("group", Host, RefusedFirst);
+        INSTANCE("instance", Host, RefusedFirst);
         NOTIFY("notify", Host, RefusedFirst);
         SETUP("setup", Host);
         SERVICE("service", Host, RefusedFirst);
@@ -601,6 +602,20 @@ keys! {
         /// The `group` of the virtual routers.
         /// Values: 1 to 63 letters, digits, `- _ . :`. Default: required.
         NAME("name", Host): String = text(vip_name), example(r#""G1""#);
+    }
+
+    /// `[[instance]]`: A name under which a VIP runs notify programs and appears in the FIFO, instead of its own.
+    /// `migrate --finish` writes these for a sync group. It also has `notify…` and `smtp_alert` of [`[[vip]]`](#vip).
+    instance "instance." {
+        /// The name that the programs get.
+        /// Values: 1 to 63 letters, digits, `- _ . :`. Default: required.
+        NAME("name", Host): String = text(vip_name), example(r#""VI_1""#);
+        /// The VIP whose state it has.
+        /// Values: name. Default: required.
+        VIP("vip", Host): String = text(vip_name), example(r#""web""#);
+        /// A [`[[group]]`](#group) that has this state too.
+        /// Values: name.
+        GROUP("group", Host): String = text(vip_name);
     }
 
     /// `[notify]`: A FIFO that gets the changes of state, as in keepalived.

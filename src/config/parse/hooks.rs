@@ -4,6 +4,7 @@ use super::section::Section;
 use super::types::texts;
 use super::values::vip_name;
 use crate::config::error::{Fault, Problems};
+use crate::config::hooks::Instance;
 use crate::config::hooks::{
     AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Proxy, Setup, Webhook,
 };
@@ -40,6 +41,26 @@ pub(super) fn groups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec
         s.report_unknown_keys(problems);
     }
     groups
+}
+
+pub(super) fn instances(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Instance> {
+    let mut instances: Vec<Instance> = Vec::new();
+    for mut s in file.tables(problems, key::root::INSTANCE) {
+        let name = s.require(problems, key::instance::NAME);
+        let vip = s.require(problems, key::instance::VIP);
+        let group = s.read(problems, key::instance::GROUP);
+        let notify = notify(&mut s, problems);
+
+        if let Some((name, vip)) = name.zip(vip) {
+            if instances.iter().any(|other| other.name == name) {
+                let fault = Fault::new(format!("{name} is used twice"), "give each instance its own name");
+                s.report(problems, key::instance::NAME, fault);
+            }
+            instances.push(Instance { name, vip, group, notify });
+        }
+        s.report_unknown_keys(problems);
+    }
+    instances
 }
 
 pub(super) fn fifo(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Fifo> {

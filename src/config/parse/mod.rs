@@ -64,7 +64,7 @@ pub(super) fn config(
     let routers = vrrp::routers(&mut file, &mut problems, node.as_ref(), &mut seen);
     let is_member = node.as_ref().is_some_and(|node| node.role == Role::Member);
     let needs_bgp = is_member && vips.iter().any(|vip| vip.announce == Announce::Bgp);
-    let (merged, lacks) = shared::merge(&root, &shared_tables, !is_member, past, &mut copies);
+    let (merged, mut lacks) = shared::merge(&root, &shared_tables, !is_member, past, &mut copies);
     let mut merged = Section::of_file(&merged);
     // These are read from `merged`.
     for table in key::root::ALL.iter().filter(|table| table.scope() == Scope::HostOverrides) {
@@ -81,6 +81,14 @@ pub(super) fn config(
     seen.tracked.retain(|(_, name)| !shared_checks.iter().flatten().any(|(shared, _)| shared == name));
     track::report_unknown(&mut problems, &seen.tracked, &checks);
     let groups = hooks::groups(&mut file, &mut problems);
+    let vip_instances = hooks::instances(&mut file, &mut problems);
+    // No error, because the cluster settings may remove or rename a VIP at any time.
+    for own in vip_instances.iter().filter(|own| vips.iter().all(|vip| vip.name != own.vip)) {
+        lacks.push(format!(
+            "instance {}: there is no VIP {}; correct or remove this [[instance]]",
+            own.name, own.vip
+        ));
+    }
     let fifo = hooks::fifo(&mut file, &mut problems);
     let setups = hooks::setups(&mut file, &mut problems);
     let names: Vec<String> =
@@ -102,6 +110,7 @@ pub(super) fn config(
         services,
         ipvs,
         groups,
+        vip_instances,
         fifo,
         setups,
         followers: Vec::new(),

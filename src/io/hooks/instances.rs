@@ -5,7 +5,7 @@
 
 use crate::config::{Config, Vrrp};
 use crate::engine::hooks::{HookState, Kind, StateChange};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The last state of each instance (false) and group (true), and what has caused it.
 #[derive(Default)]
@@ -24,31 +24,39 @@ impl Told {
 }
 
 fn of_instances(config: &Config, changed: &StateChange) -> Vec<StateChange> {
-    let as_instance = |router: &Vrrp| StateChange {
-        kind: Kind::Router,
-        name: router.instance_name().to_owned(),
-        ..changed.clone()
-    };
+    let as_instance =
+        |name: &str| StateChange { kind: Kind::Router, name: name.to_owned(), ..changed.clone() };
     match changed.kind {
         Kind::Group => vec![changed.clone()],
-        Kind::Router => {
-            config.routers.iter().filter(|router| router.vip.name == changed.name).map(as_instance).collect()
-        }
+        Kind::Router => config
+            .routers
+            .iter()
+            .filter(|router| router.vip.name == changed.name)
+            .map(Vrrp::instance_name)
+            .map(as_instance)
+            .collect(),
         Kind::Vip => {
             let id = config.vips.iter().find(|vip| vip.name == changed.name).map(|vip| vip.id);
             let is_part = |router: &&Vrrp| id.is_some() && router.part_of == id;
             if config.routers.iter().any(|router| is_part(&router)) {
                 return Vec::new();
             }
-            let followers: Vec<&Vrrp> = config.followers.iter().filter(is_part).collect();
-            let Some(first) = followers.first() else { return vec![changed.clone()] };
-            let group = first.group.clone().map(|name| StateChange {
+
+            let followers = config.followers.iter().filter(is_part).map(|it| (it.instance_name(), &it.group));
+            let configured = config.vip_instances.iter().filter(|it| it.vip == changed.name);
+            let (names, groups): (Vec<_>, BTreeSet<_>) =
+                followers.chain(configured.map(|it| (&*it.name, &it.group))).unzip();
+            if names.is_empty() {
+                return vec![changed.clone()];
+            }
+
+            let groups = groups.into_iter().flatten().cloned().map(|name| StateChange {
                 kind: Kind::Group,
                 name,
                 priority: 0,
                 ..changed.clone()
             });
-            followers.into_iter().map(as_instance).chain(group).collect()
+            names.into_iter().map(as_instance).chain(groups).collect()
         }
     }
 }

@@ -111,7 +111,10 @@ pub(super) fn notify_of<'c>(config: &'c Config, changed: &StateChange) -> Option
     let named = |name: &String| *name == changed.name;
     match changed.kind {
         Kind::Vip => config.vips.iter().find(|vip| named(&vip.name)).map(|vip| &vip.notify),
-        Kind::Router => config.instances().find(|r| r.instance_name() == changed.name).map(|r| &r.vip.notify),
+        Kind::Router => match config.instances().find(|router| router.instance_name() == changed.name) {
+            Some(router) => Some(&router.vip.notify),
+            None => config.vip_instances.iter().find(|it| named(&it.name)).map(|it| &it.notify),
+        },
         Kind::Group => config.groups.iter().find(|group| named(&group.name)).map(|group| &group.notify),
     }
 }

@@ -29,7 +29,9 @@ pub(in crate::cli) fn problems(config: &Config) -> Vec<String> {
         }
     }
     let groups = config.groups.iter().map(|group| (&group.name, &group.notify));
-    for (name, notify) in config.all_vips().map(|vip| (&vip.name, &vip.notify)).chain(groups) {
+    let instances = config.vip_instances.iter().map(|instance| (&instance.name, &instance.notify));
+    for (name, notify) in config.all_vips().map(|vip| (&vip.name, &vip.notify)).chain(groups).chain(instances)
+    {
         needs.extend(of_notify(notify).map(|need| (format!("notify program of {name}"), need)));
     }
     if let Some((fifo, words)) = config.fifo.as_ref().and_then(|fifo| Some((fifo, fifo.script.as_ref()?))) {
