@@ -31,6 +31,7 @@ use crate::daemon::start::Configured;
 use crate::daemon::{self, End, Options};
 use crate::io::api::{control, web};
 use crate::io::checks;
+use crate::io::cluster::state::finished::Finished;
 use crate::io::sys::command;
 use crate::old_names::{self, CommandLine};
 use clap::{Args, Parser, Subcommand};
@@ -340,7 +341,10 @@ impl SourceArgs {
                     .into());
             }
             None => (Source::Toml(config), state_dir),
-            Some(file) => import::source(file, self.config_id, &state_dir)?,
+            Some(file) => match Finished::load(&state_dir) {
+                Some(finished) => (Source::Toml(finished.config().into()), state_dir),
+                None => import::source(file, self.config_id, &state_dir)?,
+            },
         };
         Ok(Options { config, state_dir, socket, journal: None })
     }
@@ -441,7 +445,13 @@ fn run_and_then(args: RunArgs, paths: &Paths, finish: impl FnOnce(bool)) -> u8 {
 }
 
 fn run_daemon(args: RunArgs, paths: &Paths) -> Result<End, String> {
+    let has_finished = migration::complete_finish(&paths.state_dir)?;
     if args.source.keepalived_conf.is_some() {
+        if has_finished {
+            tracing::warn!(
+                "since `haclusterd migrate --finish`, this host runs its haclusterd.toml instead of keepalived.conf"
+            );
+        }
         migration::remove_ended(&paths.state_dir.join(migration::ALONE));
     }
     let mut options = Options { journal: args.journal, ..args.source.options(paths)? };

@@ -12,6 +12,7 @@ use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::identity::{Identity, random};
 use crate::io::cluster::saved_state;
 use crate::io::cluster::state::applied::Applied;
+use crate::io::cluster::state::finished::Finished;
 use crate::io::cluster::state::migration::{self, Migration};
 use crate::io::cluster::state::side_files;
 use crate::io::cluster::state::{self, StateError, StoredCluster};
@@ -97,6 +98,9 @@ impl Configured {
         };
         let mut reader = Reader::new(source.clone(), &applied);
         reader.copies = state::copies::load(state_dir);
+        if let Some(finished) = Finished::load(state_dir).filter(|_| settings.is_none()) {
+            reader.former_routers = finished.former_routers();
+        }
         let mut parsed = reader.parse(&file, settings.as_ref());
         if let Err(error) = &parsed
             && settings.as_ref().is_some_and(|settings| !config::is_readable(settings))

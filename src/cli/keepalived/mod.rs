@@ -8,6 +8,7 @@ use super::output::{log, print};
 use super::setup::import;
 use super::{Cli, FAILED, Paths, RunArgs, SourceArgs};
 use crate::daemon::End;
+use crate::daemon::keepalived::migration;
 use crate::daemon::keepalived::{AS_KEEPALIVED, Parts};
 use crate::io::sys::signals;
 use crate::release::VERSION;
@@ -197,8 +198,11 @@ fn start(args: &Args, file: PathBuf) -> u8 {
         Ok(files) => files,
         Err(error) => return fail(&error, FAILED),
     };
-    let _ = AS_KEEPALIVED
-        .set(Parts { instances: args.vrrp || !args.check, virtual_servers: args.check || !args.vrrp });
+    let paths = paths(has_own_pid_file.then_some(&args.pid));
+    if migration::complete_finish(&paths.state_dir) == Ok(false) {
+        let _ = AS_KEEPALIVED
+            .set(Parts { instances: args.vrrp || !args.check, virtual_servers: args.check || !args.vrrp });
+    }
     tracing::info!("Starting haclusterd {VERSION} as keepalived, with {}", file.display());
     if args.unused.dont_release_vrrp || args.unused.dont_release_ipvs || args.unused.snmp {
         tracing::warn!(
@@ -209,10 +213,7 @@ fn start(args: &Args, file: PathBuf) -> u8 {
         config_test::log_translation(&file, &args.config_id.clone().unwrap_or_else(import::host_name));
     }
     let source = SourceArgs { keepalived_conf: Some(file), config_id: args.config_id.clone() };
-    match super::run_daemon(
-        RunArgs { source, ..RunArgs::default() },
-        &paths(has_own_pid_file.then_some(&args.pid)),
-    ) {
+    match super::run_daemon(RunArgs { source, ..RunArgs::default() }, &paths) {
         Ok(End::Continued) => {
             drop(log);
             super::fail(&super::start_again())

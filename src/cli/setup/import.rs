@@ -83,7 +83,7 @@ pub(in crate::cli) fn run(args: &Args) -> u8 {
     let node = node(name, args.listen.unwrap_or(LOCAL_ONLY));
     let mut read = read_input(&args.file, &id);
     let text = to_toml(&mut read, args.mode, &node);
-    check_programs(&mut read);
+    check_programs(&mut read, INSTEAD_OF_STOPPING);
     let warnings = report(&read.findings, args.quiet);
     if read.findings.is_fatal() || args.strict && warnings > 0 {
         print::error("nothing was written");
@@ -116,14 +116,14 @@ fn read_input(path: &Path, id: &str) -> Read {
 }
 
 /// Adds a finding for each script that would not work with the written file on this host.
-fn check_programs(read: &mut Read) {
+pub(super) fn check_programs(read: &mut Read, instead_of_stopping: &str) {
     for command in read.model.all_commands() {
         if let Some(script) = stops_keepalived(&command.words) {
             read.findings.add(
                 Kind::Differs,
                 &command.at,
                 format!("{script} {STOPS_KEEPALIVED}"),
-                INSTEAD_OF_STOPPING,
+                instead_of_stopping,
             );
         }
         // Others are looked for in the system's directories.

@@ -1,7 +1,10 @@
 //! `haclusterd migrate`: makes the daemon that runs a keepalived.conf a member of a cluster, or undoes that. The daemon takes
 //! the further steps itself: see [`migration`].
 
+mod finish;
+mod plan;
 mod site;
+mod unit;
 
 use super::{import, init, join};
 use crate::cli::change::token;
@@ -16,9 +19,10 @@ use crate::engine::time::Timers;
 use crate::io::api::control;
 use crate::io::cluster::join::{NodeRequest, peers, token_file};
 use crate::io::cluster::state::address::FoundAddress;
+use crate::io::cluster::state::finished::Finished;
 use crate::io::sys::local;
-use haclusterd_proto::Role;
 use haclusterd_proto::control::{MemberState, Request, Snapshot, TokenRequest};
+use haclusterd_proto::{Level, Role};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -35,7 +39,8 @@ const LEASES_PER_STEP: u32 = 8;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Run it on one host first. It prints the command for the others. VRRP decides until
-all have joined. The keepalived.conf stays the configuration.
+all have joined. The keepalived.conf stays the configuration until --finish, which
+you run on one host at a time.
 
 Example: haclusterd migrate
 
@@ -66,9 +71,24 @@ pub(in crate::cli) struct Args {
     /// Leave the cluster. All hosts then use VRRP again
     #[arg(long, conflicts_with_all = ["member", "hosts", "name", "listen"])]
     undo: bool,
+    /// Make this host an ordinary node, with a haclusterd.toml
+    #[arg(long, conflicts_with_all = ["member", "hosts", "name", "listen", "profile", "undo"])]
+    finish: bool,
+    /// Only list what --finish would change, and print the file
+    #[arg(long, requires = "finish")]
+    dry_run: bool,
+    #[command(flatten)]
+    confirmation: prompt::Confirmation,
 }
 
 pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
+    if args.finish {
+        return ask::print_or_fail(finish::run(args, paths));
+    }
+    if Finished::load(&paths.state_dir).is_some() {
+        return fail(&"this host has finished its migration; to go back, see docs/guide/from-keepalived.md");
+    }
+
     let result = ask::snapshot(&paths.socket, None).and_then(|before| {
         let running = Running::load(&paths.socket).ok_or_else(|| {
             fail(&"the daemon runs no keepalived.conf: install haclusterd-keepalived, or see docs/guide/from-keepalived.md")
@@ -85,7 +105,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
 
 /// The configuration source and the state directory of the daemon, if it has migrated.
 pub(in crate::cli) fn member(socket: &Path) -> Option<(Source, PathBuf)> {
-    let Running { path, id, name, state_dir } = Running::load(socket)?;
+    let Running { path, id, name, state_dir, .. } = Running::load(socket)?;
     migration::as_member(&path, &id, &import::node(name, import::LOCAL_ONLY), &state_dir).ok()?
 }
 
@@ -268,7 +288,7 @@ fn next_step(socket: &Path) -> Result<String, u8> {
         _ => "",
     };
     Ok(format!(
-        "All {hosts} hosts are in the cluster, which now elects the owners.\n{witness}To go back: haclusterd migrate --undo\n"
+        "All {hosts} hosts are in the cluster, which now elects the owners.\n{witness}For alerts and cluster settings, run on each host: haclusterd migrate --finish\nTo go back: haclusterd migrate --undo\n"
     ))
 }
 
@@ -284,6 +304,14 @@ fn undo(running: &Running, before: &Snapshot, socket: &Path) -> Result<String, u
     {
         return Err(fail(&format!(
             "{name} would not learn that VRRP decides again, and become a second owner: start it first. If it is gone for good: haclusterd remove {name}"
+        )));
+    }
+    let mut known = others.iter().filter(|member| member.level >= Some(Level::MIGRATION_END));
+    let unfinished = &before.cluster.keepalived_nodes;
+    if let Some(other) = known.find(|member| !unfinished.is_empty() && !unfinished.contains(&member.name)) {
+        return Err(fail(&format!(
+            "{} runs no keepalived.conf, so it must go back first: see docs/guide/from-keepalived.md",
+            other.name
         )));
     }
     if !others.is_empty() {

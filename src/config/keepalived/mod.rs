@@ -1,8 +1,10 @@
 //! Translates a keepalived.conf into a haclusterd.toml. The crate `keepalived-conf` reads it.
 
 mod defaults;
+mod finish;
 mod write;
 
+pub use finish::{FINISHED_HEADER, finished_toml};
 pub use keepalived_conf::{Finding, Findings, Kind, Read, read, read_stream, read_text};
 pub use write::{Mode, Node};
 

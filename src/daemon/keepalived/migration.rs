@@ -2,7 +2,8 @@
 //!
 //! `haclusterd migrate` creates a second state directory, with a [`Membership`]. The daemon notices that, and starts again
 //! as a member, without releasing its addresses. VRRP still decides then. Once all hosts have joined and each VIP has an
-//! owner, the virtual routers end. They return if a host leaves, because that one uses VRRP again.
+//! owner, the virtual routers end. They return if a host leaves, because that one uses VRRP again. For
+//! the last step, see [`finished`].
 
 use crate::config::keepalived::{Node, Tolerated};
 use crate::config::{Membership, Source};
@@ -14,6 +15,7 @@ use crate::daemon::start::Files;
 use crate::io::cluster::identity::Identity;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::state;
+use crate::io::cluster::state::finished::{self, Finished};
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{MemberState, Snapshot, VipState};
 use serde::{Deserialize, Serialize};
@@ -33,6 +35,9 @@ pub struct Running {
     pub name: String,
     /// One of the two state directories.
     pub state_dir: PathBuf,
+    /// The daemon has the option `--vrrp`.
+    #[serde(default)]
+    pub skips_services: bool,
 }
 
 impl Running {
@@ -53,6 +58,7 @@ impl Running {
                 id: id.clone(),
                 name: node.name.clone(),
                 state_dir: absolute(state_dir),
+                skips_services: super::AS_KEEPALIVED.get().is_some_and(|parts| !parts.virtual_servers),
             };
             let _ = std::fs::write(file, serde_json::to_vec(&running).unwrap_or_default());
         }
@@ -115,6 +121,13 @@ pub fn end(dir: &Path) -> std::io::Result<()> {
     std::fs::remove_file(dir.join(MEMBERSHIP))
 }
 
+/// Completes `haclusterd migrate --finish` in this state directory. Returns true if the host is an ordinary node by that command.
+pub fn complete_finish(state_dir: &Path) -> Result<bool, String> {
+    finished::adopt(&state_dir.join(AS_MEMBER), state_dir)
+        .map_err(|error| format!("cannot move the node's files to {}: {error}", state_dir.display()))?;
+    Ok(Finished::load(state_dir).is_some())
+}
+
 /// Removes the member's state directory if its membership has ended. No daemon may use it.
 pub fn remove_ended(other_dir: &Path) {
     let dir = directory(other_dir);
@@ -163,6 +176,7 @@ pub(in crate::daemon) async fn step(
     let mut membership = match &active.reader().source {
         Source::Toml(_) => return false,
         Source::Keepalived { .. } => return can_start_as_member(options),
+        Source::Migrated { .. } if Finished::load(&options.state_dir).is_some() => return true,
         Source::Migrated { membership, .. } => membership.clone(),
     };
     match state::load::<Membership>(&options.state_dir.join(MEMBERSHIP)) {

@@ -63,25 +63,34 @@ pub const INSTEAD_OF_STOPPING: &str =
 /// The word of a command that seems to stop keepalived, by its own text or as a script.
 #[must_use]
 pub fn stops_keepalived(words: &[String]) -> Option<&str> {
-    let is_stop = |line: &str| {
+    uses_keepalived(words, &["stop", "restart", "kill", "killall", "pkill"], &["-0"])
+}
+
+/// Like [`stops_keepalived`], for a command that starts, reloads or looks for it.
+#[must_use]
+pub fn needs_keepalived(words: &[String]) -> Option<&str> {
+    uses_keepalived(words, &["systemctl", "service", "pidof", "pgrep", "ps", "-0"], &[])
+}
+
+/// Looks for a line with keepalived's name and one of the `verbs`, but none of the `exceptions`.
+fn uses_keepalived<'w>(words: &'w [String], verbs: &[&str], exceptions: &[&str]) -> Option<&'w str> {
+    let is_use = |line: &str| {
         let code = line.split('#').next().unwrap_or_default();
         let words: Vec<&str> = code.split(|c: char| c.is_whitespace() || ";&|()`'\"$".contains(c)).collect();
         let has = |names: &[&str]| {
             words.iter().any(|word| names.contains(&word.rsplit('/').next().unwrap_or(word)))
         };
-        has(&["keepalived", "keepalived.service", "keepalived.pid"])
-            && has(&["stop", "restart", "kill", "killall", "pkill"])
-            && !has(&["-0"])
+        has(&["keepalived", "keepalived.service", "keepalived.pid"]) && has(verbs) && !has(exceptions)
     };
-    let has_stop = |path: &&String| {
+    let has_use = |path: &&String| {
         let file = std::path::Path::new(path).is_file().then(|| std::fs::File::open(path).ok()).flatten();
         let mut text = Vec::new();
         file.is_some_and(|file| file.take(MAX_SCRIPT).read_to_end(&mut text).is_ok())
             && !text.starts_with(b"\x7fELF")
-            && String::from_utf8_lossy(&text).lines().any(is_stop)
+            && String::from_utf8_lossy(&text).lines().any(is_use)
     };
-    let script = words.iter().filter(|word| word.starts_with('/')).find(has_stop);
-    script.or(words.first().filter(|_| is_stop(&words.join(" ")))).map(String::as_str)
+    let script = words.iter().filter(|word| word.starts_with('/')).find(has_use);
+    script.or(words.first().filter(|_| is_use(&words.join(" ")))).map(String::as_str)
 }
 
 #[cfg(test)]

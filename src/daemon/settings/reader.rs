@@ -13,6 +13,8 @@ pub struct Reader {
     pub source: Source,
     /// Those of the configuration that is in force.
     pub copies: Copies,
+    /// See [`Config::former_routers`]. The last host to finish creates the cluster settings, which ends them.
+    pub former_routers: Vec<config::Vrrp>,
     /// The VIPs of the cluster settings that an earlier release has used on this node.
     inherited: Vec<Vip>,
 }
@@ -31,7 +33,12 @@ pub struct Edited {
 impl Reader {
     #[must_use]
     pub fn new(source: Source, applied: &Applied) -> Reader {
-        Reader { source, copies: Copies::default(), inherited: earlier::vips_of(&applied.inherited) }
+        Reader {
+            source,
+            former_routers: Vec::new(),
+            copies: Copies::default(),
+            inherited: earlier::vips_of(&applied.inherited),
+        }
     }
 
     /// Returns the configuration and warnings about it. `settings` are the cluster settings, if there are any.
@@ -55,6 +62,9 @@ impl Reader {
     ) -> Result<(Config, Vec<String>), ConfigError> {
         let (mut config, mut advice) = self.source.combine(file, settings, &self.copies)?;
         crate::daemon::keepalived::fit_to_host(&mut config, &mut advice);
+        if settings.is_none() {
+            config.former_routers.clone_from(&self.former_routers);
+        }
         earlier::allow_programs(&mut config, &self.inherited);
         earlier::keep_interfaces(&mut config, &self.inherited, file);
         if config.vips.iter().any(Vip::is_placed_by_subnet) {

@@ -20,6 +20,7 @@
 //! moves.json         the VIPs that operators have moved to this node
 //! promise.json       the host that may create this one's cluster (rule N2)
 //! address.json       how the node has found its address, which it then follows
+//! finished.json      exists after `haclusterd migrate --finish`
 //! rejoined/          the key and the document of a forgotten node that has joined again
 //! left               exists from when the node begins to leave the cluster: it must not start again
 //! ```
@@ -30,6 +31,7 @@ pub mod address;
 pub mod applied;
 mod ca_files;
 pub mod copies;
+pub mod finished;
 mod format;
 pub mod migration;
 pub mod moves;
@@ -89,6 +91,7 @@ const STANDBY: &str = "standby";
 const MOVES: &str = "moves.json";
 const PROMISE: &str = "promise.json";
 const ADDRESS: &str = "address.json";
+const FINISHED: &str = "finished.json";
 const LEASE: &str = "lease";
 const IDENTITY: &str = "identity.pem";
 
@@ -206,6 +209,7 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
     let names = [
         IDENTITY,
         NEXT_IDENTITY,
+        FINISHED,
         CLUSTER,
         SETTINGS,
         APPLIED,

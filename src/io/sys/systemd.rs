@@ -44,7 +44,7 @@ async fn systemctl(arguments: &[&str]) -> Option<String> {
 
 /// Returns the service that a process belongs to, from its `/proc/PID/cgroup`, or `None` if it belongs to none.
 /// The line is `0::/system.slice/haclusterd.service`, or with cgroups v1 `1:name=systemd:/system.slice/haclusterd.service`.
-fn service_of(cgroup: &str) -> Option<String> {
+pub(crate) fn service_of(cgroup: &str) -> Option<String> {
     let paths = cgroup.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     let unit = |path: &str| path.rsplit('/').find(|part| part.ends_with(".service")).map(str::to_owned);
     paths.filter_map(unit).next()

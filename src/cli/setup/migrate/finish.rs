@@ -1,0 +1,103 @@
+//! `haclusterd migrate --finish`. The host serves after each step, and a repeated command takes those that are left:
+//!
+//! 1. The daemon starts again with a haclusterd.toml and the usual state directory.
+//! 2. `haclusterd.service` replaces `keepalived.service`.
+//! 3. The last host creates the cluster settings, which also reach a witness.
+
+use super::plan::Plan;
+use super::{Args, unit, wait};
+use crate::cli::output::{print, prompt};
+use crate::cli::{Paths, ask, fail};
+use crate::config::Config;
+use crate::daemon::keepalived::migration::Running;
+use crate::io::cluster::state::{self, finished::Finished};
+use haclusterd_proto::Level;
+use haclusterd_proto::control::{MemberState, Request, SettingsRequest, Snapshot};
+
+pub(super) fn run(args: &Args, paths: &Paths) -> Result<String, u8> {
+    if Finished::load(&paths.state_dir).is_none() {
+        let plan = list_changes(paths)?;
+        if args.dry_run {
+            return Ok(format!("\n{}", plan.text()));
+        }
+        if !args.confirmation.agrees("Make these changes?") {
+            return Err(fail(&prompt::CANCELED));
+        }
+
+        plan.store().map_err(|error| fail(&error))?;
+        wait(&paths.socket, "the daemon runs the new file", |_| Running::load(&paths.socket).is_none())
+            .ok_or_else(|| {
+                fail(&"the daemon does not run the new file yet; see its log, and repeat this command")
+            })?;
+    } else if args.dry_run {
+        return Ok("This host already runs its haclusterd.toml.\n".into());
+    }
+
+    let config = paths.load().map_err(|error| fail(&error))?;
+    // Rule V0: the next restart, here or on another host, must wait until this voter grants again.
+    prompt::waiting("until this node votes again", || std::thread::sleep(config.cluster.timers.silence()));
+    if unit::is_keepalived(paths) {
+        unit::replace(&paths.socket)
+            .map_err(|error| fail(&format!("{error}; correct that, and repeat this command")))?;
+    }
+
+    let snapshot = wait(&paths.socket, "all members are in contact", |now| check_members(now).is_ok())
+        .ok_or_else(|| {
+            fail(&"not all members are in contact; see `haclusterd status`, and repeat this command")
+        })?;
+    if let Some(next) = snapshot.cluster.keepalived_nodes.first() {
+        return Ok(format!(
+            "This host is an ordinary node. Next, run this on {next}: haclusterd migrate --finish\n"
+        ));
+    }
+
+    create_settings(&config, paths)?;
+    Ok("All hosts are ordinary nodes. To add alerts or change the timers: haclusterd settings edit\n".into())
+}
+
+fn list_changes(paths: &Paths) -> Result<Plan, u8> {
+    let snapshot = ask::snapshot(&paths.socket, None)?;
+    let running = Running::load(&paths.socket)
+        .ok_or_else(|| fail(&"the daemon runs no keepalived.conf, so there is no migration to finish"))?;
+    let plan = Plan::new(running, &snapshot, paths).map_err(|error| fail(&error))?;
+
+    // A restart keeps no lease across a change of the voters.
+    let is_calm = |now: &Snapshot| now.cluster.voters_change.is_none() && !now.cluster.voters_settling;
+    check_members(&snapshot).map_err(|error| fail(&error))?;
+    wait(&paths.socket, "the voters have settled", is_calm)
+        .ok_or_else(|| fail(&"the voters are changing; see `haclusterd voter list`"))?;
+
+    print::text("This changes on this host:\n");
+    for change in plan.changes().into_iter().chain([unit::describe(paths)]) {
+        print::text(&format!("- {change}\n"));
+    }
+    Ok(plan)
+}
+
+fn check_members(snapshot: &Snapshot) -> Result<(), String> {
+    for member in snapshot.members.iter().filter(|member| member.state != MemberState::Left) {
+        let name = &member.name;
+        if member.state != MemberState::Alive {
+            return Err(format!(
+                "{name} is not in contact, so a restart could interrupt a VIP; start or remove it first"
+            ));
+        }
+        if member.level < Some(Level::MIGRATION_END) {
+            return Err(format!("{name} runs a release before 0.3.0; upgrade and restart it first"));
+        }
+    }
+    Ok(())
+}
+
+/// Does nothing if the cluster has settings.
+fn create_settings(config: &Config, paths: &Paths) -> Result<(), u8> {
+    if state::load_settings(&paths.state_dir).is_none() {
+        let text = format!("version = 0\n{}", config.first_settings(""));
+        ask::request_change(
+            &paths.socket,
+            &Request::Settings(SettingsRequest::Apply { text }),
+            ask::CHANGE_TIMEOUT,
+        )?;
+    }
+    Ok(())
+}
