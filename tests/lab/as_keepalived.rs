@@ -1,5 +1,8 @@
 //! Hosts whose keepalived was replaced by haclusterd under that name: its command line, its files, and `haclusterd migrate`.
 
+mod migration;
+mod sites;
+
 use crate::lab::{self, Observation};
 use crate::net::Net;
 use crate::node::{Node, own_program};
@@ -94,6 +97,13 @@ impl Site {
             assert!(Instant::now() < limit, "never: {what}\n{}", self.about());
             sleep(Duration::from_millis(100));
         }
+    }
+
+    /// Asserts that the command fails, and names the remedy.
+    fn refuses(&self, host: usize, command: &str, remedy: &str) {
+        let done = self.nodes[host - 1].run(&command.split(' ').collect::<Vec<_>>());
+        let error = String::from_utf8_lossy(&done.stderr);
+        assert!(done.status.code() == Some(1) && error.contains(remedy), "{command}: {done:?}");
     }
 
     fn about(&self) -> String {

@@ -1,0 +1,142 @@
+//! Migrated clusters, and `haclusterd migrate --finish`.
+
+use super::{Site, instance};
+use crate::{in_parallel, in_virtual_time};
+use std::fs;
+use std::thread::sleep;
+use std::time::Duration;
+
+impl Site {
+    /// Two hosts with a sync group and a single instance. lb1 is the owner. A third host is a witness.
+    fn migrated(hosts: usize) -> Site {
+        let mut site = Site::new(hosts);
+        // The second host must get the timers of the first.
+        site.nodes[1].variables.retain(|it| *it != crate::timing::FORCE_LONG_TIMERS);
+        for (host, priority) in [(1, 150), (2, 100)] {
+            let script = format!("#!/bin/sh\necho $* >>{}\n", site.path(host, "told").display());
+            let notify = format!("notify \"{} own\"", site.write(host, "notify", 0o755, &script));
+            let routes =
+                "virtual_routes {\n10.5.0.0/16 via 10.0.0.1 dev eth0\n10.5.0.0/16 via 10.0.0.2 dev eth0\n}";
+            let conf = [
+                format!("vrrp_sync_group G {{\n group {{\n A\n B\n}}\n {notify}\n}}\n"),
+                instance("A", 51, priority, "10.0.0.100/24", &notify),
+                instance("B", 52, priority, "10.0.0.101/24", routes),
+                instance("C", 53, priority, "10.0.0.102/24", &notify),
+            ];
+            site.start(host, &conf.concat().replace("advert_int 1", "advert_int 2"));
+            site.until_vip_on(1);
+        }
+
+        let printed = site.nodes[0].must(&["migrate", "--name", "lb1"]);
+        assert!(printed.contains("lease 6s, advert interval 1s"), "{printed}");
+        let token = site.write(2, "token", 0o600, &printed);
+        site.nodes[1].must(&["migrate", "10.0.0.11", "--name", "lb2", "--token-file", &token]);
+
+        if hosts == 3 {
+            let token =
+                site.write(3, "token", 0o600, &site.nodes[0].must(&["token", "create", "--role", "witness"]));
+            site.nodes[2].must(&[
+                "join",
+                "10.0.0.11",
+                "--role",
+                "witness",
+                "--name",
+                "lb3",
+                "--token-file",
+                &token,
+            ]);
+            site.nodes[2].start();
+        }
+        site.until("all vote", || {
+            let cluster = &site.nodes[0].ask("status").unwrap_or_default()["cluster"];
+            cluster["voters_in_contact"] == hosts && cluster["voters_settling"] == false
+        });
+        site.until_ok();
+        site
+    }
+
+    fn until_ok(&self) {
+        self.until("all are OK", || self.nodes.iter().all(|node| node.run(&["status"]).status.success()));
+    }
+
+    fn assert_stays_on(&self, host: usize, case: &str, steps: impl FnOnce()) {
+        assert_eq!(self.observe(case, steps).holding.order, [host], "{case}: {}", self.about());
+    }
+
+    fn stop(&self, host: usize) {
+        self.signal(host, "STOP");
+        self.until("it has ended", || !self.path(host, "pid").exists());
+    }
+}
+
+#[test]
+fn hosts_finish_one_by_one_and_keep_their_scripts() {
+    in_parallel(|| {
+        let site = Site::migrated(3);
+        site.nodes[0].must(&["check"]);
+        site.refuses(1, "priority set 160", "keepalived.conf");
+        site.refuses(1, "alert test", "migrate --finish");
+
+        let script = site.read(1, "notify");
+        site.write(1, "notify", 0o755, &format!("{script}[ $1 = own ] || systemctl stop keepalived\n"));
+        site.refuses(1, "migrate --finish", "stops keepalived");
+        site.write(1, "notify", 0o755, &script);
+        assert!(site.nodes[0].must(&["migrate", "--finish", "--dry-run"]).contains("[[instance]]"));
+        assert!(!site.path(1, "haclusterd.toml").exists());
+
+        for host in [1, 1, 2] {
+            site.refuses(3, "vip add 10.0.0.103/24", "migrate --finish");
+            site.assert_stays_on(1, "a host finishes", || {
+                drop(site.nodes[host - 1].must(&["migrate", "--finish"]))
+            });
+            site.until_ok();
+        }
+
+        site.nodes[2].must(&["vip", "add", "10.0.0.103/24"]);
+        site.until("the new VIP is served", || site.net.has_address(1, "10.0.0.103".parse().unwrap()));
+        site.write(2, "told", 0o644, "");
+        site.stop(1);
+        for line in ["own GROUP G MASTER 0\n", "own INSTANCE A MASTER 100\n", "own INSTANCE C MASTER 100\n"] {
+            site.until(line, || site.read(2, "told").contains(line));
+        }
+        assert_eq!(site.net.must(2, "ip route list 10.5.0.0/16").lines().count(), 2);
+
+        // The old command starts the ordinary node.
+        site.start(1, &site.read(1, "conf"));
+        site.until_ok();
+    });
+}
+
+#[test]
+fn host_that_is_installed_again_stays_a_backup_of_a_finished_one() {
+    in_parallel(|| {
+        let site = Site::migrated(2);
+        site.nodes[1].must(&["migrate", "--finish"]);
+        site.refuses(1, "migrate --undo", "lb2 runs no keepalived.conf");
+        site.stop(1);
+        site.until_vip_on(2);
+
+        fs::remove_dir_all(site.path(1, "state")).unwrap();
+        site.assert_stays_on(2, "the preferred host is installed again", || {
+            site.start(1, &site.read(1, "conf"));
+            sleep(Duration::from_secs(8));
+        });
+    });
+}
+
+#[test]
+fn pair_keeps_its_patience_and_follows_an_address() {
+    in_virtual_time(|| {
+        let site = Site::migrated(2);
+        site.assert_stays_on(1, "the owner is silent", || {
+            site.net.cut(1);
+            sleep(Duration::from_secs(3));
+            site.net.reconnect();
+        });
+
+        site.net.ip(2, "address delete 10.0.0.12/24 dev eth0");
+        site.net.ip(2, "address add 10.0.0.32/24 dev eth0");
+        site.until("lb1 knows the address", || site.nodes[0].must(&["members"]).contains("10.0.0.32"));
+        site.until_ok();
+    });
+}
