@@ -17,6 +17,14 @@ pub enum System {
     SameFile,
     /// The same after `haclusterd migrate`.
     Migrated,
+    /// The same after `haclusterd migrate --finish`.
+    Finished,
+}
+
+impl System {
+    pub fn is_cluster(self) -> bool {
+        matches!(self, System::Migrated | System::Finished)
+    }
 }
 
 pub struct Hosts {
@@ -43,6 +51,7 @@ impl Hosts {
                     .variables
                     .extend(timers.into_iter().chain([layout]).map(|(name, value)| (name, value.into())));
                 daemon.variables.push(("HACLUSTERD_STATE_DIR", dir.join("state").into()));
+                daemon.variables.push(("HACLUSTERD_CONFIG", dir.join("haclusterd.toml").into()));
                 daemon.variables.push(("HACLUSTERD_SOCKET", dir.join("socket").into()));
             }
             daemon.start_again();
@@ -52,8 +61,12 @@ impl Hosts {
         timing::until("the others are backups", || {
             hosts.all[1..].iter().all(|(_, daemon)| daemon.log().contains("Entering BACKUP STATE"))
         });
-        if system == System::Migrated {
+        if system.is_cluster() {
             hosts.migrate();
+        }
+        for host in (1..=plan.hosts).filter(|_| system == System::Finished) {
+            let done = hosts.shell(host, "haclusterd migrate --finish");
+            assert!(done.status.success(), "lb{host} does not finish: {done:?}");
         }
         timing::until("only lb1 has the VIP", || Net.has_address_alone(plan.hosts, 1, vip));
         let net = plan.addresses().pop().unwrap().1.pop().unwrap();

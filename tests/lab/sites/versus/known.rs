@@ -28,7 +28,7 @@ const ALL: [Loss; 3] = [
         max_wait: 2200,
         applies: |plan, system| match plan.event {
             Event::HostPause(1, time) | Event::DaemonPause(1, time) | Event::CutOff(1, time) => {
-                system == System::Migrated && (300..3000).contains(&time.as_millis())
+                system.is_cluster() && (1800..3700).contains(&time.as_millis())
             }
             _ => false,
         },
@@ -38,7 +38,7 @@ const ALL: [Loss; 3] = [
         measures: &["unserved", "failed", "broken", "wait ms"],
         max_wait: u64::MAX,
         applies: |plan, system| {
-            system == System::Migrated && plan.hosts == 3 && matches!(plan.event, Event::SecondHostDown(_))
+            system.is_cluster() && plan.hosts == 3 && matches!(plan.event, Event::SecondHostDown(_))
         },
     },
 ];

@@ -17,7 +17,7 @@ use plan::Plan;
 use std::fs::{self, File};
 use std::path::Path;
 
-const SYSTEMS: [System; 3] = [System::Keepalived, System::SameFile, System::Migrated];
+const SYSTEMS: [System; 4] = [System::Keepalived, System::SameFile, System::Migrated, System::Finished];
 /// A difference is noise unless haclusterd's best run of this many is worse than keepalived's worst.
 const MAX_RUNS: usize = 5;
 /// Gives [`one_system`] its seed and its system.
@@ -67,7 +67,7 @@ fn compare_outcomes(description: &str) {
         return;
     }
     let plan = (0..1_000_000).map(Plan::draw).find(|plan| plan.to_string().ends_with(description)).unwrap();
-    for (harm, output) in &run(&plan, &SYSTEMS, 1, true)[1..] {
+    for (harm, output) in &run(&plan, &SYSTEMS[..3], 1, true)[1..] {
         assert!(matches!(harm, Some(Harm([0, .., 0]))), "clients are not served, or lose writes:\n{output}");
     }
 }
@@ -75,7 +75,8 @@ fn compare_outcomes(description: &str) {
 /// Returns a line for each loss that the manual does not name.
 fn compare(plan: &Plan) -> Vec<String> {
     println!("\n{plan}");
-    let (mut systems, mut runs, mut losses) = (SYSTEMS.to_vec(), [const { Vec::new() }; 3], Vec::new());
+    let (mut systems, mut runs, mut losses) =
+        (SYSTEMS.to_vec(), [const { Vec::new() }; SYSTEMS.len()], Vec::new());
     for number in 1..=MAX_RUNS {
         losses.clear();
         for (system, (harm, _)) in systems.clone().into_iter().zip(run(plan, &systems, number, false)) {

@@ -22,6 +22,8 @@ pub struct Plan {
     pub has_weight: bool,
     /// Each interface has an instance of its own, in one sync group. Otherwise, one instance has all addresses.
     pub has_group: bool,
+    /// `notify_backup` takes 40 s.
+    pub has_slow_script: bool,
     pub event: Event,
 }
 
@@ -41,12 +43,14 @@ impl Plan {
             preempts: rng.u8(..3) > 0,
             has_weight: false,
             has_group: false,
+            has_slow_script: false,
             event: Event::Nothing,
         };
         plan.has_group = rng.bool() && plan.addresses().len() > 1;
         // Otherwise, keepalived would ignore the check.
         plan.has_weight = rng.bool() && plan.preempts && !plan.has_group;
         plan.event = Event::draw(rng, &plan);
+        plan.has_slow_script = rng.u8(..6) == 0;
         plan
     }
 
@@ -91,7 +95,10 @@ impl Plan {
             "global_defs {{\n router_id lb{host}\n script_user root\n}}\n\
              vrrp_script service {{\n script \"{dir}/check\"\n interval 1\n timeout 5\n fall 2\n {weight}\n}}\n"
         );
-        let scripts = format!("track_script {{\n service\n }}\n notify \"{dir}/hook\"\n");
+        let mut scripts = format!("track_script {{\n service\n }}\n notify \"{dir}/hook\"\n");
+        if self.has_slow_script {
+            scripts += " notify_backup \"/bin/sleep 40\"\n";
+        }
         let addresses = self.addresses();
         if !self.has_group {
             return text + &self.instance(host, 1, &addresses, &scripts);
@@ -126,6 +133,7 @@ impl fmt::Display for Plan {
             (!self.preempts, "nopreempt"),
             (self.has_weight, "weight"),
             (self.has_group, "sync group"),
+            (self.has_slow_script, "slow script"),
         ] {
             if is_set {
                 write!(f, "{word}, ")?;
