@@ -6,7 +6,7 @@ pub use outages::{MIN_OUTAGE_MS, Note};
 
 use crate::io::locked;
 use haclusterd_proto::history::{Outage, OwnerChange};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 /// Maximum number of changes. The oldest ones are forgotten.
@@ -20,6 +20,8 @@ pub struct History(Mutex<Changes>);
 struct Changes {
     /// By VIP, term and new owner.
     all: BTreeMap<(String, u64, String), OwnerChange>,
+    /// The keys of `all`, the oldest change first.
+    by_time: BTreeSet<(u64, (String, u64, String))>,
     notes: outages::Notes,
     /// Rises whenever `all` or `notes` changes.
     version: u64,
@@ -47,17 +49,19 @@ impl History {
                 quality(old) < quality(&change)
                     || (quality(old) == quality(&change) && was_delayed(old.unix_ms, change.unix_ms))
             }) {
-                known.all.insert(key, change);
+                let unix_ms = change.unix_ms;
+                if let Some(old) = known.all.insert(key.clone(), change) {
+                    known.by_time.remove(&(old.unix_ms, key.clone()));
+                }
+                known.by_time.insert((unix_ms, key));
                 known.version += 1;
             }
         }
-        if let Some(excess) = known.all.len().checked_sub(MAX_CHANGES).filter(|excess| *excess > 0) {
-            let mut oldest: Vec<_> =
-                known.all.iter().map(|(key, change)| (change.unix_ms, key.clone())).collect();
-            oldest.sort_unstable();
-            for (_, key) in &oldest[..excess] {
-                known.all.remove(key);
-            }
+
+        while known.all.len() > MAX_CHANGES
+            && let Some((_, oldest)) = known.by_time.pop_first()
+        {
+            known.all.remove(&oldest);
         }
     }
 
@@ -129,9 +133,8 @@ impl History {
     #[must_use]
     pub fn as_noted(&self, count: usize) -> Vec<OwnerChange> {
         let known = locked(&self.0);
-        let mut all: Vec<&OwnerChange> = known.all.values().collect();
-        all.sort_by_key(|change| change.unix_ms);
-        all[all.len().saturating_sub(count)..].iter().copied().cloned().collect()
+        let newest = known.by_time.iter().skip(known.all.len().saturating_sub(count));
+        newest.map(|(_, key)| known.all[key].clone()).collect()
     }
 
     /// Rises with each change of the history.
