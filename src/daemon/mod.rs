@@ -48,9 +48,9 @@ const MAX_CHECKED_LEASE: Duration = Duration::from_millis(200);
 const FINAL_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Messages from peers that can wait for the background thread. Gossip repeats what is lost.
 const BACKGROUND_NETWORK_QUEUE_SIZE: usize = 256;
-/// Messages from the core thread that can wait for the background thread. They are not repeated: when a link fails,
-/// each of hundreds of virtual routers and sync groups sends a notification.
-const BACKGROUND_LOCAL_QUEUE_SIZE: usize = 4096;
+/// Messages from the core thread that can wait for the background thread. They are not repeated, and each VIP causes up to
+/// five in a move. So this is enough for six moves of all VIPs.
+const BACKGROUND_LOCAL_QUEUE_SIZE: usize = 32 * 1024;
 
 /// Runs the daemon until a signal or `haclusterd leave` ends it.
 ///

@@ -44,7 +44,7 @@ pub(super) struct Dispatcher {
     /// State changes for hooks.
     hooks: Queue<Key, StateChange>,
     /// The last change for each hook and VIP, as stored in the ledger.
-    records: BTreeMap<Key, HookRecord>,
+    records: BTreeMap<Key, Arc<HookRecord>>,
     /// The last change of each VIP, virtual router and group.
     last_changes: BTreeMap<Key, StateChange>,
     told: Told,
@@ -83,7 +83,8 @@ impl Dispatcher {
         let is_configured = |record: &HookRecord| {
             config.hooks.iter().any(|h| h.name == record.hook && applies_to(&config, h, &record.changed.name))
         };
-        let with_key = |record: HookRecord| ((record.hook.clone(), record.changed.name.clone()), record);
+        let with_key =
+            |record: HookRecord| ((record.hook.clone(), record.changed.name.clone()), Arc::new(record));
         let records = records.into_iter().filter(is_configured).map(with_key).collect();
         let dispatcher = Dispatcher {
             config: Arc::new(config),
@@ -224,7 +225,7 @@ impl Dispatcher {
         self.hooks.end(key, result, now);
         let succeeded = !self.hooks.owes(key);
         if let Some(record) = self.records.get_mut(key).filter(|record| record.owed && succeeded) {
-            record.owed = false;
+            Arc::make_mut(record).owed = false;
             self.ledger_version = self.ledger.put(self.records.values());
         }
         self.update_failing(now);

@@ -14,9 +14,8 @@ pub(super) struct Ledger(Arc<(Mutex<Contents>, Condvar)>);
 
 #[derive(Default)]
 struct Contents {
-    /// All records as JSON.
-    json: Vec<u8>,
-    /// Number of the version in `json`.
+    records: Vec<Arc<HookRecord>>,
+    /// Number of the version in `records`.
     version: u64,
     /// Number of the version on the disk.
     stored_version: u64,
@@ -46,10 +45,9 @@ impl Ledger {
     }
 
     /// Replaces all records, and returns the number of this version for [`Ledger::wait`].
-    pub fn put<'r>(&self, records: impl Iterator<Item = &'r HookRecord>) -> u64 {
-        let records: Vec<&HookRecord> = records.collect();
+    pub fn put<'r>(&self, records: impl Iterator<Item = &'r Arc<HookRecord>>) -> u64 {
         let mut contents = self.contents();
-        contents.json = serde_json::to_vec(&records).unwrap_or_default();
+        contents.records = records.cloned().collect();
         contents.version += 1;
         self.0.1.notify_all();
         contents.version
@@ -77,8 +75,11 @@ impl Ledger {
             if contents.stored_version == contents.version {
                 return; // closed, and the newest version is stored
             }
-            let (json, version) = (contents.json.clone(), contents.version);
+            let (records, version) = (contents.records.clone(), contents.version);
             drop(contents);
+
+            let records: Vec<&HookRecord> = records.iter().map(Arc::as_ref).collect();
+            let json = serde_json::to_vec(&records).unwrap_or_default();
             let state = StateDir::lock(dir).map_err(StateError::from);
             if let Err(error) = state.and_then(|state| side_files::replace(&state, FILE, &json)) {
                 tracing::warn!(
@@ -112,9 +113,9 @@ mod tests {
         assert_eq!(load(dir.path()), []);
         let ledger = Ledger::open(dir.path());
         for epoch in 0..20 {
-            ledger.put([&record(epoch)].into_iter());
+            ledger.put([&Arc::new(record(epoch))].into_iter());
         }
-        let version = ledger.put([&record(20)].into_iter());
+        let version = ledger.put([&Arc::new(record(20))].into_iter());
         ledger.wait(version, Duration::from_secs(10));
         assert_eq!(load(dir.path()), [record(20)]);
         let mode = std::fs::metadata(dir.path().join(FILE)).unwrap().permissions().mode();

@@ -39,8 +39,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// Maximum number of requests waiting for the dispatcher: several for each of the virtual routers and groups that a node can have.
-const MAX_QUEUED: usize = 4096;
+/// Maximum number of requests waiting for the dispatcher: 16 for each VIP that a node can have.
+const MAX_QUEUED: usize = 16 * 1024;
 /// Maximum length of a reason in bytes. It can have the output of a check.
 const MAX_REASON: usize = 2048;
 /// How long a stopping daemon waits for hooks.

@@ -65,12 +65,12 @@ impl Dispatcher {
         let key = (hook.name.clone(), changed.name.clone());
         let again = hook.reconcile.filter(|_| changed.part == HookState::Owner);
         let policy = Policy { retry: true, again };
-        let has_succeeded = |record: &HookRecord| !record.owed && record.changed.is_as(changed);
+        let has_succeeded = |record: &Arc<HookRecord>| !record.owed && record.changed.is_as(changed);
         if self.records.get(&key).is_some_and(has_succeeded) {
             return self.hooks.has_heard(key, changed.clone(), policy, now);
         }
         let record = HookRecord { hook: hook.name.clone(), changed: changed.clone(), owed: true };
-        self.records.insert(key.clone(), record);
+        self.records.insert(key.clone(), Arc::new(record));
         self.ledger_version = self.ledger.put(self.records.values());
         self.hooks.tell(key, changed.clone(), policy, now);
     }
