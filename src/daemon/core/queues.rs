@@ -74,6 +74,7 @@ pub(in crate::daemon) enum ToBackground {
 pub(in crate::daemon) struct QueueSender<T> {
     local: mpsc::Sender<T>,
     network: mpsc::Sender<T>,
+    bulk: mpsc::Sender<T>,
     dropped: Arc<AtomicU64>,
 }
 
@@ -81,6 +82,7 @@ pub(in crate::daemon) struct QueueSender<T> {
 pub(in crate::daemon) struct QueueReceiver<T> {
     local: mpsc::Receiver<T>,
     network: mpsc::Receiver<T>,
+    bulk: mpsc::Receiver<T>,
 }
 
 impl<T> Clone for QueueSender<T> {
@@ -88,6 +90,7 @@ impl<T> Clone for QueueSender<T> {
         QueueSender {
             local: self.local.clone(),
             network: self.network.clone(),
+            bulk: self.bulk.clone(),
             dropped: self.dropped.clone(),
         }
     }
@@ -95,11 +98,12 @@ impl<T> Clone for QueueSender<T> {
 
 impl<T> QueueSender<T> {
     pub fn new(local: usize, network: usize) -> (QueueSender<T>, QueueReceiver<T>) {
+        let (bulk, bulk_receiver) = mpsc::channel(local);
         let (local, local_receiver) = mpsc::channel(local);
         let (network, network_receiver) = mpsc::channel(network);
         (
-            QueueSender { local, network, dropped: Arc::default() },
-            QueueReceiver { local: local_receiver, network: network_receiver },
+            QueueSender { local, network, bulk, dropped: Arc::default() },
+            QueueReceiver { local: local_receiver, network: network_receiver, bulk: bulk_receiver },
         )
     }
 
@@ -111,6 +115,11 @@ impl<T> QueueSender<T> {
     /// Queues a message from this host.
     pub fn send(&self, message: T) {
         self.dropped.fetch_add(self.local.try_send(message).is_err().into(), Ordering::Relaxed);
+    }
+
+    /// Queues a message of which each VIP may cause several at once. It neither displaces nor delays the others.
+    pub fn send_in_bulk(&self, message: T) {
+        self.dropped.fetch_add(self.bulk.try_send(message).is_err().into(), Ordering::Relaxed);
     }
 
     /// Queues a message from a peer. Peers repeat what matters.
@@ -131,6 +140,7 @@ impl<T> QueueReceiver<T> {
             biased;
             Some(message) = self.local.recv() => Some(message),
             Some(message) = self.network.recv() => Some(message),
+            Some(message) = self.bulk.recv() => Some(message),
             else => None,
         }
     }

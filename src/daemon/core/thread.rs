@@ -92,6 +92,8 @@ struct Core {
     next_config: Option<Config>,
     /// The commands that wait for the result of `standby`, each with the message for a success.
     standby_answers: Vec<(String, oneshot::Sender<CommandResult>)>,
+    /// When the engine got its last input.
+    decided_at: engine::time::Instant,
     /// The engine has ended.
     done: bool,
 }
@@ -182,7 +184,10 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
             keep.virtual_macs,
             Arc::new(move |result| result_sender.send(ToCore::InterfaceResult(result))),
         ),
-        Arc::new(move |input| inputs.send_from_network(ToCore::Input(input))),
+        Arc::new(move |input| match input {
+            Input::Vrrp(_) => inputs.send_from_network(ToCore::Input(input)),
+            _ => inputs.send_in_bulk(ToCore::Input(input)),
+        }),
         Box::new(move |job| work.send(ToBackground::Work(job))),
     );
     let engine = engine::Config { fenced: has_fence, ..args.engine };
@@ -208,6 +213,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
         fence_late: false,
         next_config: None,
         standby_answers: Vec::new(),
+        decided_at: clock::now(),
         done: false,
     };
     Ok((core, transport))
@@ -269,8 +275,9 @@ impl Core {
                 self.engine.deadline(clock::now()).into_iter().chain(self.executor.deadline()).min();
             let message = tokio::select! {
                 biased;
-                () = self.alarm.ring(deadline) => ToCore::Input(Input::Deadline),
+                // A waiting message may renew a lease. The engine does what is due after each one.
                 Some(message) = inbox.recv() => message,
+                () = self.alarm.ring(deadline) => ToCore::Input(Input::Deadline),
                 Some(events) = self.kernel_events.next() => ToCore::Kernel(events),
             };
             let now = clock::now();
@@ -286,6 +293,10 @@ impl Core {
                 self.decide(stall).await;
             }
             self.process(message).await;
+            // Not every message reaches the engine.
+            if deadline.is_some_and(|due| due <= now) && self.decided_at < now && !self.done {
+                self.decide(Input::Deadline).await;
+            }
             if clock::now().since(now) >= LONG_STEP {
                 // The transport runs on this thread too.
                 tokio::task::yield_now().await;
@@ -419,7 +430,7 @@ impl Core {
                 let _ = answer.send(is_premature.then(|| self.engine.max_command_wait()));
             }
             ToCore::OtherMayServe(answer) => {
-                drop(answer.send(self.engine.other_voter_may_serve(clock::now())))
+                let _ = answer.send(self.engine.other_voter_may_serve(clock::now()));
             }
             ToCore::IsCopy(answer) => drop(answer.send(self.engine.is_copy(clock::now()))),
             ToCore::Forecast(down, answer) => drop(answer.send(self.engine.forecast(&down, clock::now()))),
@@ -449,6 +460,7 @@ impl Core {
         let mut todo = VecDeque::from([input]);
         while let Some(input) = todo.pop_front() {
             let now = clock::now();
+            self.decided_at = now;
             self.journal.input(now, &input);
             let actions = tracing::debug_span!("decide").in_scope(|| self.engine.handle(input, now));
             self.journal.actions(&actions);
