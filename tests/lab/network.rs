@@ -158,7 +158,8 @@ fn every_node_reports_a_member_that_answers_without_owning_the_vip() {
                 lab.vip_status(host)["state"] == "conflict" && status(lab, host).contains("conflict: lb3 (")
             })
         });
-        assert!(timing::is_timely(added.elapsed(), SECOND * 10), "{:?}", added.elapsed());
+        // Each of three nodes probes a calm VIP every 30 s at the latest.
+        assert!(timing::is_timely(added.elapsed(), SECOND * 35), "{:?}", added.elapsed());
         change_address(lab.net, 3, "del", VIP);
         lab.until_owned_by(1);
     });

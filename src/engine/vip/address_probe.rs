@@ -10,9 +10,10 @@ pub use crate::time::FAST_PROBE as FAST;
 use crate::time::{ANSWER_TTL, Instant};
 use haclusterd_proto::MacAddr;
 use serde::Serialize;
+use std::cmp::Ordering;
 use std::time::Duration;
 
-/// Interval between two probes of a VIP that this node does not take over, if there are few VIPs and members.
+/// Shortest interval between two probes of a VIP that this node does not take over.
 pub const SLOW: Duration = Duration::from_secs(2);
 /// Number of probes without an answer after which no host has the VIP. If 20 % of the packets are lost in each
 /// direction, five probes fail in 0.6 % of all cases.
@@ -36,6 +37,10 @@ pub struct AddressProber {
     /// Number of probes in a row without an answer.
     unanswered: u32,
     probed_at: Option<Instant>,
+    /// When the next such probe is due.
+    watch_at: Instant,
+    /// The VIP has had an owner without a conflict, and this node has watched it since.
+    was_calm: bool,
     /// The hosts that answered recently, the last one first.
     responders: Vec<Responder>,
 }
@@ -63,15 +68,41 @@ pub enum Need {
 
 impl Default for AddressProber {
     fn default() -> AddressProber {
-        AddressProber { watch_interval: SLOW, unanswered: 0, probed_at: None, responders: Vec::new() }
+        AddressProber {
+            watch_interval: SLOW,
+            unanswered: 0,
+            probed_at: None,
+            watch_at: Instant::default(),
+            was_calm: false,
+            responders: Vec::new(),
+        }
     }
 }
 
 impl AddressProber {
-    /// Sets the interval between two probes of a VIP that this node does not take over. It is longer if there are
-    /// many VIPs or members.
-    pub fn set_pace(&mut self, interval: Duration) {
-        self.watch_interval = interval;
+    /// Sets the interval between two probes of a VIP that this node does not take over. A shorter one counts from now, because all VIPs
+    /// may get it at once.
+    pub fn set_pace(&mut self, interval: Duration, now: Instant) {
+        match (interval.cmp(&self.watch_interval), self.probed_at) {
+            (Ordering::Less, _) => self.watch_at = self.watch_at.min(now + interval),
+            (Ordering::Greater, Some(last)) => self.watch_at = self.watch_at.max(last + interval),
+            _ => {}
+        }
+
+        // Silence counts for nothing if it is from before a conflict, or from this node's own time as the owner.
+        if std::mem::replace(&mut self.watch_interval, interval) != interval && self.was_calm {
+            self.unanswered = 0;
+        }
+    }
+
+    /// Notes that the VIP has an owner, and no other host answers. So no takeover has to wait for a probe.
+    pub fn note_calm(&mut self) {
+        self.was_calm = true;
+    }
+
+    /// The hosts that have answered last, however long ago.
+    pub fn last_macs(&self) -> impl Iterator<Item = MacAddr> {
+        self.responders.iter().map(|host| host.mac)
     }
 
     /// Notes that a host has answered for the VIP, or announced it.
@@ -118,18 +149,24 @@ impl AddressProber {
         recent.filter(|host| host.last.since(host.since) >= span).map(|host| host.mac).min()
     }
 
-    /// When the last answer no longer counts. `None`: there is none.
+    /// When the next answer no longer counts. `None`: there is none.
     #[must_use]
-    pub fn forgets(&self) -> Option<Instant> {
-        self.responders.first().map(|host| host.last + ANSWER_TTL)
+    pub fn forgets(&self, now: Instant) -> Option<Instant> {
+        self.responders.iter().map(|host| host.last + ANSWER_TTL).filter(|at| *at > now).min()
     }
 
     /// Returns true if another probe must be sent now, and counts it.
     pub fn probe(&mut self, need: Need, now: Instant) -> bool {
+        // Other hosts may take the VIP while this one does not look.
+        if need == Need::None {
+            (self.unanswered, self.was_calm) = (0, false);
+        }
+
         let due = self.next_probe(need).is_some_and(|at| at <= now);
         if due {
             self.unanswered = if self.probes_are_old(now) { 1 } else { self.unanswered + 1 };
             self.probed_at = Some(now);
+            self.watch_at = now + self.watch_interval;
         }
         due
     }
@@ -137,12 +174,11 @@ impl AddressProber {
     /// When the next probe must be sent. `None`: no probes are needed.
     #[must_use]
     pub fn next_probe(&self, need: Need) -> Option<Instant> {
-        let interval = match need {
-            Need::None => return None,
-            Need::Watch => self.watch_interval,
-            Need::Take => FAST,
-        };
-        Some(self.probed_at.map_or(Instant::default(), |at| at + interval))
+        match need {
+            Need::None => None,
+            Need::Watch => Some(self.watch_at),
+            Need::Take => Some(self.probed_at.map_or(Instant::default(), |at| at + FAST)),
+        }
     }
 
     /// The host that has answered within the last five probes, member or not.
@@ -172,6 +208,10 @@ impl AddressProber {
     /// takeover.
     #[must_use]
     pub fn recently_probed(&self, now: Instant) -> bool {
+        if self.was_calm {
+            return true;
+        }
+
         let recent = |at: Instant| now.since(at) < self.watch_interval * 2;
         let answered = self.responders.first().is_some_and(|host| recent(host.last));
         self.probed_at.is_some_and(recent)

@@ -11,17 +11,18 @@ use crate::reason::Ineligible;
 use crate::schedule::{Next, spread};
 use crate::time::Instant;
 use crate::view::View;
+use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::{MacAddr, VipId};
 use serde::Serialize;
 use std::time::Duration;
 
-/// Minimum average interval between two probes of VIPs that other nodes own. With more than 50 VIPs, each is therefore
-/// probed less often than every 2 s.
+/// Minimum interval between two tests of any VIPs by observers, or by probes during a conflict.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(40);
-/// With 20 other members, a node probes each VIP only every 4 s instead of 2 s, with 30 every 6 s, and so on. Every
-/// probe reaches all hosts of the network, so they would get too many otherwise.
-const PEERS_PER_PROBE_INTERVAL: usize = 10;
+/// The same for probes while no other host answers. Each one is a broadcast.
+pub(crate) const QUIET_PROBE_INTERVAL: Duration = Duration::from_millis(800);
+/// Interval at which all nodes together probe a VIP that has one owner.
+pub(crate) const CALM_INTERVAL: Duration = Duration::from_secs(9);
 
 /// The hosts that answer for a VIP.
 #[derive(Clone, Default, Serialize)]
@@ -39,11 +40,25 @@ impl Conflicts {
         &self.prober
     }
 
-    /// Adapts the interval of regular probes to the number of VIPs and members.
-    pub(super) fn set_pace(&mut self, vip: VipId, view: &View) {
-        let members = u32::try_from(view.election.peers.len() / PEERS_PER_PROBE_INTERVAL).unwrap_or(u32::MAX);
-        let longest = (PROBE_INTERVAL * view.vip_factor()).max(address_probe::SLOW * members);
-        self.prober.set_pace(spread(vip, longest).max(address_probe::SLOW));
+    /// Adapts the interval of regular probes to the VIP's state, and to the number of VIPs and members.
+    pub(super) fn set_pace(&mut self, vip: VipId, owner: Option<NodeId>, view: &View) {
+        let View { election, now, .. } = *view;
+        let nodes = u32::try_from(election.peers.len() + 1).unwrap_or(u32::MAX);
+        let quiet = spread(vip, QUIET_PROBE_INTERVAL * view.vip_factor());
+
+        let interval = if self.stranger(view).is_some() {
+            spread(vip, PROBE_INTERVAL * view.vip_factor()).max(address_probe::SLOW)
+        } else if owner.is_none()
+            || view.other_voter_is_suspect()
+            || self.prober.macs(now).any(|mac| election.member_of(mac, now) != owner)
+        {
+            quiet.max(address_probe::SLOW)
+        } else {
+            self.prober.note_calm();
+            // Each VIP has another interval, so that their probes drift apart.
+            (quiet + CALM_INTERVAL) * nodes
+        };
+        self.prober.set_pace(interval, now);
     }
 
     /// Probes the VIP if that is due.
@@ -51,9 +66,9 @@ impl Conflicts {
         if !self.prober.probe(need, view.now) {
             return;
         }
-        if self.only_suspect_answers(view) {
+        if self.only_suspect_answers(need, view) {
             // P5: a switch may answer a broadcast from its cache, in the name of a host that has failed.
-            for mac in self.prober.macs(view.now) {
+            for mac in self.prober.last_macs() {
                 outbox.push(Action::ProbeHost(vip, mac));
             }
         } else {
@@ -61,12 +76,13 @@ impl Conflicts {
         }
     }
 
-    /// Whether the other one of two voters may have failed, and is the only host that has answered recently.
-    fn only_suspect_answers(&self, view: &View) -> bool {
+    /// Whether the other one of two voters may have failed, and is the only host that has answered last.
+    fn only_suspect_answers(&self, need: Need, view: &View) -> bool {
         let View { election, now, .. } = *view;
         view.other_voter_is_suspect()
-            && self.prober.macs(now).next().is_some()
-            && self.prober.macs(now).all(|mac| election.member_of(mac, now) == election.voters.other())
+            && self.prober.last_macs().next().is_some()
+            && (need == Need::Take || self.prober.macs(now).next().is_some())
+            && self.prober.last_macs().all(|mac| election.member_of(mac, now) == election.voters.other())
     }
 
     /// When the next probe is due, or the result of the earlier ones changes.
@@ -74,7 +90,7 @@ impl Conflicts {
         let at = self.prober.next_probe(need);
         let probe = if need == Need::Take { Next::urgent(at, now) } else { Next::routine(at, now) };
         let silent_at = if is_owned_here { None } else { self.prober.silent_at() };
-        probe.min(Next::changes(&[self.prober.forgets(), silent_at], now))
+        probe.min(Next::changes(&[self.prober.forgets(now), silent_at], now))
     }
 
     /// Notes that the host with this MAC address has answered for the VIP.

@@ -36,7 +36,7 @@ mod status;
 mod step;
 mod two_node;
 
-pub(crate) use conflicts::PROBE_INTERVAL;
+pub(crate) use conflicts::{CALM_INTERVAL, QUIET_PROBE_INTERVAL};
 pub(crate) use list::Vips;
 pub(crate) use local::Local;
 pub(crate) use notify::LastNotified;

@@ -98,7 +98,7 @@ impl Vip {
                 outbox.effects.push(Effect::NeedsPortTests);
             }
         }
-        self.conflicts.set_pace(self.id(), view);
+        self.conflicts.set_pace(self.id(), self.owner_and_term(view).map(|(node, _)| node), view);
         // After `free_since`, because a free VIP may have to be probed at once.
         self.conflicts.probe(self.id(), self.probe_need(view), view, outbox);
         if let Some(reason) = self.takeover_obstacle(view).filter(|_| !view.node.is_starting(now)) {

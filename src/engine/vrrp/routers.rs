@@ -20,7 +20,7 @@ use crate::reason::{Ineligible, RouterReason};
 use crate::schedule::spread;
 use crate::time::Instant;
 use crate::view::View;
-use crate::vip::{LastNotified, Local, PROBE_INTERVAL, RouterLink, Vip, Vips};
+use crate::vip::{LastNotified, Local, QUIET_PROBE_INTERVAL, RouterLink, Vip, Vips};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::readiness::RouterRank;
 use haclusterd_proto::{MacAddr, NodeId, Priority, Term, VipId};
@@ -283,7 +283,7 @@ impl VirtualRouters {
 
     /// Lets each master ask whether another host has its addresses. The regular adverts wake this node often enough for that.
     fn probe(&mut self, vips: &Vips, outbox: &mut Outbox, now: Instant) {
-        let longest = PROBE_INTERVAL * u32::try_from(self.list.len()).unwrap_or(u32::MAX);
+        let longest = QUIET_PROBE_INTERVAL * u32::try_from(self.list.len()).unwrap_or(u32::MAX);
         for router in self.iter_mut().filter(|router| router.leads()) {
             let id = router.id();
             // A VIP has probes of its own.

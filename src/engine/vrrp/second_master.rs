@@ -6,6 +6,7 @@
 use super::router::Advert;
 use crate::reason::OtherMaster;
 use crate::time::Instant;
+use crate::vip::CALM_INTERVAL;
 use crate::vip::address_probe::{AddressProber, DOUBT, Need, SLOW};
 use haclusterd_proto::MacAddr;
 use std::time::Duration;
@@ -43,7 +44,10 @@ impl SecondMaster {
     /// Returns true if a probe must be sent now. `interval`: that between two probes while no host answers.
     pub fn probe(&mut self, interval: Duration, now: Instant) -> bool {
         let is_answered = self.prober.macs(now).next().is_some();
-        self.prober.set_pace(if is_answered { SLOW } else { interval.max(SLOW) });
+        // Of two masters, one is new.
+        let usual =
+            if now < self.settled_at + CALM_INTERVAL { interval.max(SLOW) } else { interval + CALM_INTERVAL };
+        self.prober.set_pace(if is_answered { SLOW } else { usual }, now);
         self.settled_at <= now && self.prober.probe(Need::Watch, now)
     }
 
