@@ -316,7 +316,8 @@ impl Engine {
         {
             return self.node.host.forget_gateway();
         }
-        let is_urgent = self.view(now).other_voter_is_suspect();
+        let is_urgent =
+            self.view(now).other_voter_is_suspect() && !self.vips.iter().all(|vip| vip.is_owned_here());
         if self.node.host.probe_gateway(is_urgent, now) {
             self.outbox.push(Action::ProbeGateway);
         }

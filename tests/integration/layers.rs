@@ -215,7 +215,7 @@ fn no_new_topic_extends_vip() {
         "step",
         "two_node",
     ];
-    let only_use = ["decider", "guard", "list"];
+    let only_use = ["decider", "guard", "list", "scouts"];
     for (name, text) in read_sources("src/engine") {
         let is_in = |files: &[&str]| files.iter().any(|file| name == format!("src/engine/vip/{file}.rs"));
         let (mut extends_vip, mut names_vip) = (false, false);

@@ -44,6 +44,7 @@ pub(in crate::daemon) fn engine_config(
         ignores_nginx: config.ignores_nginx(vip),
         ips: vip.ips().collect(),
         has_routes: !vip.routes.is_empty(),
+        networks: vip.all().filter_map(|it| Some((vip.link_of(it)?.to_owned(), it.ip().is_ipv6()))).collect(),
     });
     engine::Config {
         cluster,

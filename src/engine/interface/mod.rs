@@ -69,6 +69,9 @@ pub struct VipConfig {
     /// Routes move with it, so it can work on a node outside its subnet.
     #[serde(default)]
     pub has_routes: bool,
+    /// The interfaces of its addresses, each with whether it is for IPv6.
+    #[serde(default)]
+    pub networks: std::collections::BTreeSet<(String, bool)>,
 }
 
 impl VipConfig {
@@ -114,6 +117,7 @@ impl VipConfig {
             ignores_nginx: false,
             ips: Vec::new(),
             has_routes: false,
+            networks: Default::default(),
         }
     }
 }

@@ -65,7 +65,11 @@ impl Host {
 
     /// Returns true if the caller must probe the gateway now. `is_urgent`: the other voter is suspect.
     pub fn probe_gateway(&mut self, is_urgent: bool, now: Instant) -> bool {
-        let interval = if is_urgent { FAST_PROBE } else { GATEWAY_INTERVAL };
+        let interval = match (is_urgent, self.gateway_awaited.is_none() && self.gateway_answers(now)) {
+            (false, _) => GATEWAY_INTERVAL,
+            (true, true) => GATEWAY_TIMEOUT / 2,
+            (true, false) => FAST_PROBE,
+        };
         let is_due = now.since(self.gateway_probed) >= interval;
         if is_due {
             self.gateway_probed = now;

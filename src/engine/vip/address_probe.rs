@@ -18,6 +18,8 @@ pub const SLOW: Duration = Duration::from_secs(2);
 /// Number of probes without an answer after which no host has the VIP. If 20 % of the packets are lost in each
 /// direction, five probes fail in 0.6 % of all cases.
 const SILENT_AFTER_PROBES: u32 = 5;
+/// Time that these probes take.
+pub(super) const PROBING_TIME: Duration = FAST.saturating_mul(SILENT_AFTER_PROBES);
 /// Number of probes before a takeover, if the VIP has not been probed recently.
 const PROBES_BEFORE_TAKEOVER: u32 = 2;
 /// Time for which a host must have answered before it is a conflict. The record of a new member may arrive this much
@@ -103,6 +105,25 @@ impl AddressProber {
     /// The hosts that have answered last, however long ago.
     pub fn last_macs(&self) -> impl Iterator<Item = MacAddr> {
         self.responders.iter().map(|host| host.mac)
+    }
+
+    /// Whether the last probe has no answer so far.
+    pub fn awaits_answer(&self) -> bool {
+        self.unanswered > 0
+    }
+
+    /// Whether the VIP is silent unless the probe that was sent last gets an answer.
+    pub fn has_sent_last_probe(&self) -> bool {
+        self.unanswered >= SILENT_AFTER_PROBES
+    }
+
+    /// P10: if the scout is silent so far, lets one more probe decide, which is due at once. Otherwise, takes that back.
+    pub fn follow_scout(&mut self, is_silent: bool) {
+        if !is_silent {
+            self.unanswered = 0;
+        } else if !self.has_sent_last_probe() {
+            (self.unanswered, self.probed_at) = (SILENT_AFTER_PROBES - 1, None);
+        }
     }
 
     /// Notes that a host has answered for the VIP, or announced it.
@@ -226,7 +247,7 @@ impl AddressProber {
     }
 
     fn probes_are_old(&self, now: Instant) -> bool {
-        self.probed_at.is_none_or(|at| now.since(at) >= self.watch_interval * 2)
+        self.probed_at.is_some_and(|at| now.since(at) >= self.watch_interval * 2)
     }
 }
 

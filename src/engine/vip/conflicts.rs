@@ -98,6 +98,11 @@ impl Conflicts {
         self.prober.heard(mac, now);
     }
 
+    /// See [`AddressProber::follow_scout`].
+    pub(super) fn follow_scout(&mut self, is_silent: bool) {
+        self.prober.follow_scout(is_silent);
+    }
+
     /// Forgets the answers of a host that does not have the VIP.
     pub fn forget(&mut self, mac: MacAddr) {
         self.prober.forget(mac);

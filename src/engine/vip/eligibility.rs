@@ -189,14 +189,17 @@ impl Vip {
         if expects_owner && self.is_owned_here() && !self.has_router() {
             return Need::Take;
         }
-        if self.checks(view).candidate_priority().is_none()
-            || self.held_term().is_some()
-            || self.exclusion(view).is_some()
-        {
+        if !self.could_take_over(view) {
             return Need::Watch;
         }
         let is_unprobed = self.free_since.is_some() && !self.conflicts.prober().recently_probed(view.now);
-        if is_unprobed || view.other_voter_is_suspect() { Need::Take } else { Need::Watch }
+        if is_unprobed || self.must_probe_other_voter(view) { Need::Take } else { Need::Watch }
+    }
+
+    pub(super) fn could_take_over(&self, view: &View) -> bool {
+        self.held_term().is_none()
+            && self.checks(view).candidate_priority().is_some()
+            && self.exclusion(view).is_none()
     }
 
     // Handovers.

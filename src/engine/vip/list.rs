@@ -4,6 +4,7 @@
 
 use super::decider::Decider;
 use super::guard::Guard;
+use super::scouts::Scouts;
 use super::shared::SharedConditions;
 use super::{Local, RouterLink, Vip};
 use crate::addresses::FENCE_STEP;
@@ -46,6 +47,8 @@ pub(crate) struct Vips {
     common_end: Instant,
     #[serde(skip)]
     guard: Guard,
+    #[serde(skip)]
+    scouts: Scouts,
 }
 
 impl Vips {
@@ -61,6 +64,7 @@ impl Vips {
             first_lease_end: None,
             common_end: now,
             guard: Guard::default(),
+            scouts: Scouts::default(),
         };
         vips.reconfigure(configs, first_term, &mut Outbox::new(now), now);
         vips
@@ -93,6 +97,7 @@ impl Vips {
         self.positions = self.list.iter().map(|vip| (vip.id(), vip.position)).collect();
         self.configured = configs.iter().map(|config| self.positions[&config.id]).collect();
         self.schedule = Schedule::new(self.list.len());
+        self.scouts = Scouts::default();
     }
 
     pub fn len(&self) -> usize {
@@ -235,6 +240,7 @@ impl Vips {
         }
         let shared = SharedConditions::of(view);
         if shared != self.shared {
+            self.scouts.expire();
             self.mark_all();
         }
         if shared.unhealthy != self.shared.unhealthy {
@@ -252,6 +258,7 @@ impl Vips {
     /// Steps the VIPs that are due. Then extends the fence for all owned VIPs at once, if the leases now last longer.
     pub fn step(&mut self, view: &View, outbox: &mut Outbox) {
         self.mark_leases(|end| end <= view.now);
+        self.scouts.choose(&mut self.list, view).into_iter().for_each(|at| self.schedule.mark(at));
         let are_all_due = self.are_all_due();
         let mut have_leases_changed = are_all_due;
         for at in self.schedule.take_due(view.now) {
@@ -264,6 +271,7 @@ impl Vips {
             self.schedule.set(at, next);
             have_leases_changed |= self.list[at].lease_end() != lease_end;
         }
+        self.scouts.warn(&mut self.list).into_iter().for_each(|at| self.schedule.mark(at));
         outbox.extend_fence();
         outbox.send_takeovers(|| view.election.listeners());
         let end = Decider::of(view).common_end(view);

@@ -31,6 +31,7 @@ pub(crate) mod pin;
 pub(crate) mod ranking;
 pub mod reachability;
 mod router;
+mod scouts;
 mod shared;
 mod status;
 mod step;
@@ -73,6 +74,8 @@ pub(crate) struct Vip {
     /// This node's lease has ended, and the VIP has had no owner since.
     #[serde(skip)] // only the time of a request depends on it
     has_lapsed: bool,
+    /// P10: another VIP is probed in its place.
+    has_scout: bool,
     /// Since when the VIP has no owner, as far as this node knows.
     free_since: Option<Instant>,
     /// While this node owns the VIP: the candidate that ranks before it, and since when.
@@ -116,6 +119,7 @@ impl Vip {
             until: None,
             resumed: false,
             has_lapsed: false,
+            has_scout: false,
             free_since: None,
             better_candidate: None,
             bid: None,

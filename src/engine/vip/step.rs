@@ -252,6 +252,7 @@ impl Vip {
             .min(self.cloud.next(is_owned_here, view))
             .min(self.pin.next(now))
             .min(self.second_owner.next(now))
+            .min(Next::changes(&[super::two_node::probing_begins(view)], now))
             .min(self.doubt.next(now))
             .min(self.interlude.next(now))
     }

@@ -1,4 +1,4 @@
-//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P9).
+//! Two-node mode: two voters decide without a majority, by adverts, ARP probes and the gateway (rules P1 to P10).
 //!
 //! Both can own a VIP while the network is split. Afterwards, the lower-ranked one stops. With `preempt = false`, the
 //! VIP must stay where clients have used it. So a *blind* owner stops instead (P4): one that took the VIP over without
@@ -6,6 +6,7 @@
 //! Without adverts, each may believe that it ranks first. Then they stop in turns (P6).
 
 use super::Vip;
+use super::address_probe::PROBING_TIME;
 use super::decider::Decider;
 use super::doubt::Doubt;
 use super::interlude::Interlude;
@@ -94,6 +95,13 @@ impl View<'_> {
     pub fn other_voter_is_suspect(&self) -> bool {
         Conditions::of(self).is_some_and(|conditions| conditions.is_suspect)
     }
+}
+
+/// When probes must begin, so that they end when the other voter counts as failed. `None`: it is not suspect.
+pub(super) fn probing_begins(view: &View) -> Option<Instant> {
+    let other = Conditions::of(view).filter(|conditions| conditions.is_suspect)?.other;
+    let delay = view.election.timers.silent_after().saturating_sub(PROBING_TIME);
+    Some(view.election.last_advert_at(other).map_or(Instant::default(), |at| at + delay))
 }
 
 /// Why this node owns no VIP. `None`: it is one of the two voters, or there is a majority.
@@ -211,6 +219,22 @@ impl Vip {
                     && self.conflicts.prober().is_silent(view.now)
             }
         }
+    }
+
+    /// Whether the other voter is suspect and has owned the VIP, which this node would take over.
+    pub(super) fn misses_owner(&self, view: &View) -> bool {
+        let Some(Conditions { other, is_suspect: true, .. }) = Conditions::of(view) else { return false };
+        self.bids(view).of(view.of(other)).is_some_and(|bid| bid.holds.is_some())
+            && self.could_take_over(view)
+    }
+
+    /// Whether a takeover waits for probes of this VIP.
+    pub(super) fn must_probe_other_voter(&self, view: &View) -> bool {
+        let prober = self.conflicts.prober();
+        let is_settled = self.free_since.is_some() && prober.is_silent(view.now);
+        probing_begins(view).is_some_and(|at| at <= view.now)
+            && !is_settled
+            && (!self.has_scout || prober.awaits_answer())
     }
 
     /// Why this node does not take over the VIP although no adverts arrive from the other node. `None`: nothing
