@@ -14,6 +14,8 @@ pub const MAX_ROUND: usize = 128;
 /// Maximum number of neighbors on one interface that are waited for, except gateways, for all VIPs together. If there
 /// are many VIPs, they only ask gateways.
 const MAX_OTHERS: usize = 64;
+/// Number of packets for which questions leave room, so that announcements can be repeated.
+const RESERVE: usize = 3;
 /// Number of rounds in which neighbors are still added. Later, no more will become known.
 const DISCOVERY_ROUNDS: u8 = 3;
 /// Number of questions to the known hardware address of a neighbor. Later ones go to all hosts, because the address
@@ -165,6 +167,11 @@ impl Acks {
 
     /// The questions of the next round of these VIPs: first to gateways, then to the neighbors that were asked least.
     pub fn ask(&mut self, due_vips: &[VipId]) -> Vec<Question> {
+        self.ask_within(due_vips, |_| usize::MAX)
+    }
+
+    /// Like [`Acks::ask`]. `room`: how many packets may be sent on an interface.
+    pub fn ask_within(&mut self, due_vips: &[VipId], room: impl Fn(u32) -> usize) -> Vec<Question> {
         let mut due = Vec::new();
         for vip in due_vips {
             let Some(vip_pings) = self.vips.get_mut(vip) else { continue };
@@ -176,11 +183,15 @@ impl Acks {
         let mut used: BTreeMap<u32, usize> = BTreeMap::new();
         let mut questions = Vec::new();
         for (_, _, vip, at) in due {
+            let has_ended = self.vips.get(&vip).is_some_and(|vip_pings| vip_pings.summary.is_some());
             let Some(ping) = self.vips.get_mut(&vip).and_then(|vip_pings| vip_pings.pings.get_mut(at)) else {
                 continue;
             };
             let used = used.entry(ping.ifindex).or_default();
-            if *used < MAX_ROUND {
+            // A gateway's first question goes before the repeated announcements, and so does one after their end.
+            let is_urgent = ping.peer.gateway && (ping.sent == 0 || has_ended);
+            let reserve = if is_urgent { 0 } else { RESERVE };
+            if *used < room(ping.ifindex).saturating_sub(reserve).min(MAX_ROUND) {
                 *used += 1;
                 questions.push(ping.next_question());
             }

@@ -118,6 +118,8 @@ pub enum AddressAction {
     },
     /// Announce the addresses to all hosts of the network.
     Announce,
+    /// Repeat that, once the network has room for it.
+    AnnounceAgain,
     /// Ask individual neighbors whether they know the new place of the VIP.
     Verify(Verify),
 }
@@ -211,7 +213,11 @@ impl VipAddresses {
                 }
                 let refresh = (!self.refresh.is_zero()).then_some(self.refresh);
                 if announcing.is_due(&ANNOUNCEMENT_TIMES, refresh, now) {
-                    actions.push(AddressAction::Announce);
+                    actions.push(if announcing.done == 1 {
+                        AddressAction::Announce
+                    } else {
+                        AddressAction::AnnounceAgain
+                    });
                 }
                 if verifying.is_due(&VERIFY_TIMES, None, now) {
                     actions.push(AddressAction::Verify(match verifying {
@@ -412,7 +418,9 @@ mod tests {
     /// Milliseconds of every announcement until `end`.
     fn announcements(vip: &mut VipAddresses, end: u64) -> Vec<u64> {
         let announces = |vip: &mut VipAddresses, ms| {
-            vip.follow(Target::Held(END), RENEW, at(ms)).contains(&AddressAction::Announce)
+            vip.follow(Target::Held(END), RENEW, at(ms))
+                .iter()
+                .any(|it| matches!(it, AddressAction::Announce | AddressAction::AnnounceAgain))
         };
         (0..end).filter(|ms| announces(vip, *ms)).collect()
     }

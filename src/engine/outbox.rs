@@ -120,6 +120,7 @@ impl Outbox {
                     self.push(Action::Finish { vip, until });
                 }
                 AddressAction::Announce => self.push(Action::Announce(vip)),
+                AddressAction::AnnounceAgain => self.push(Action::AnnounceAgain(vip)),
                 AddressAction::Verify(what) => self.push(Action::Verify { vip, what }),
             }
         }

@@ -95,7 +95,7 @@ impl Node {
                         self.installs += 1;
                         inputs.push(Input::Installed(vec![(vip, Ok(()))]));
                     }
-                    Action::Announce(vip) => self.announced.push(vip),
+                    Action::Announce(vip) | Action::AnnounceAgain(vip) => self.announced.push(vip),
                     Action::Notify(changed) => self.changes.push(*changed),
                     Action::Remove(vip) => {
                         self.installed.retain(|other| *other != vip);

@@ -59,6 +59,7 @@ fn is_urgent(action: &Action) -> bool {
             | Action::ResetConnections { .. }
             | Action::StopForwarding { .. }
             | Action::Announce(_)
+            | Action::AnnounceAgain(_)
             | Action::Notify(_)
             | Action::Publish(_)
             | Action::SaveState(_)

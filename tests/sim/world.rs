@@ -963,7 +963,9 @@ impl World {
             Action::StoreMoves(moves) => self.hosts[at].moves = moves,
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
-            Action::Announce(_) => self.cached_owner = self.cached_owner.and(Some(at)),
+            Action::Announce(_) | Action::AnnounceAgain(_) => {
+                self.cached_owner = self.cached_owner.and(Some(at))
+            }
             Action::Notify(change) if change.part == HookState::Owner => self.owner_hooks.push(at),
             Action::Notify(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
             Action::Guard(_) | Action::Record(_) => {}

@@ -31,6 +31,7 @@ use crate::io::host::copies;
 use crate::io::host::installer::{InstallRequest, Installer};
 use crate::io::host::interfaces::{Interfaces, Link};
 use crate::io::host::reach::{Tester, VipTest};
+use crate::io::host::repeats::Repeats;
 use crate::io::host::strays::{Stray, Strays};
 use crate::io::host::verify::{self, Verifier};
 use crate::io::sys::clock;
@@ -82,6 +83,7 @@ pub struct Executor {
     strays: Strays,
     finisher: Finisher,
     announcer: Announcer,
+    repeats: Repeats,
     former_routers: FormerRouters,
     real_server: RealServer,
     tester: Tester,
@@ -120,6 +122,7 @@ impl Executor {
             real_server,
             announcer: Announcer { verifier: Verifier::new(kernel.clone(), responses.clone()), unsent: 0 },
             former_routers: FormerRouters::new(config),
+            repeats: Repeats::default(),
             clouds: Clouds::new(config, inputs.clone()),
             tester: Tester { kernel: kernel.clone(), inputs: inputs.clone(), responses: responses.clone() },
             clients: ClientWatcher::new(inputs.clone()),
@@ -297,9 +300,10 @@ impl Executor {
         self.installer.restore_routing(&self.interfaces);
     }
 
-    /// Sends the packets that are due: questions to neighbors, and the adverts of former virtual routers.
+    /// Sends the packets that are due: questions to neighbors, repeated announcements, and the adverts of former virtual routers.
     pub fn verify(&mut self) {
         self.announcer.verify(&self.interfaces);
+        self.announcer.unsent += self.repeats.send(|vip| self.installer.is_served(vip), &self.interfaces);
         self.former_routers.advertise(|vip| self.installer.is_served(vip), &self.interfaces, clock::now());
     }
 
@@ -459,6 +463,11 @@ impl Executor {
                 let _span = tracing::debug_span!("announce").entered();
                 if let Some((vip, _)) = interfaces.vip_and_link(vip) {
                     announcer.announce(vip, interfaces, |_| true);
+                }
+            }
+            Action::AnnounceAgain(vip) => {
+                if let Some(vip) = interfaces.vip(vip) {
+                    self.repeats.add(vip, interfaces);
                 }
             }
             Action::Verify { vip, what } => announcer.verifier.request(vip, what),

@@ -457,6 +457,8 @@ pub enum Action {
     },
     /// Send gratuitous ARP or unsolicited neighbor advertisements for the VIP.
     Announce(VipId),
+    /// Like [`Action::Announce`], but it can wait until the network has room for it.
+    AnnounceAgain(VipId),
     /// Ask individual neighbors whether they know where the VIP is.
     Verify {
         /// The VIP, which this node owns.

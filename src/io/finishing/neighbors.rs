@@ -20,6 +20,8 @@ use tokio::task::JoinHandle;
 
 /// Maximum number of clients that are asked on an interface, and of hosts that the kernel knows.
 const MAX_ASKED: usize = 8;
+/// The next host is only asked after this time, because one answer is enough.
+const TURN: Duration = Duration::from_millis(2);
 /// Time for an answer. It ends before the engine requests the next round.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(80);
 
@@ -107,14 +109,20 @@ async fn any_answers(
     let notify = answered.clone();
     let neighbor =
         Neighbor::open(ifindex, mac, hosts.clone(), Arc::new(move |_: Claim| notify.notify_one()))?;
-    for to in hosts {
-        // A question that cannot be sent gets no answer.
-        match own.iter().find(|net| net.contains(&to)) {
-            Some(net) => _ = neighbor.ask(&[Question { ifindex, from: net.addr(), to, mac: None }]),
-            None => _ = neighbor.probe(to),
+    let ask_in_turn = async {
+        for to in hosts {
+            // A question that cannot be sent gets no answer.
+            match own.iter().find(|net| net.contains(&to)) {
+                Some(net) => _ = neighbor.ask(&[Question { ifindex, from: net.addr(), to, mac: None }]),
+                None => _ = neighbor.probe(to),
+            }
+            if tokio::time::timeout(TURN, answered.notified()).await.is_ok() {
+                return;
+            }
         }
-    }
-    let has_answered = tokio::time::timeout(ANSWER_TIMEOUT, answered.notified()).await.is_ok();
+        answered.notified().await;
+    };
+    let has_answered = tokio::time::timeout(ANSWER_TIMEOUT, ask_in_turn).await.is_ok();
 
     // The core thread must not wait until the kernel has closed the packet sockets.
     let sockets = neighbor.sockets();

@@ -11,6 +11,7 @@ mod own_addresses;
 mod prefixes;
 pub(crate) mod reach;
 mod renewals;
+pub(crate) mod repeats;
 mod routing;
 mod source_rules;
 pub(crate) mod strays;

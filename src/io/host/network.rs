@@ -61,6 +61,11 @@ impl Network {
         neighbor::answers(self.ifindex, self.mac, from, addr, ANSWER_TIMEOUT).await.unwrap_or(false)
     }
 
+    /// Whether a regular question for this address should wait for room in the budget.
+    pub fn can_skip(&self, addr: IpAddr) -> bool {
+        neighbor::budget::room(self.ifindex) == 0 && neighbor::known::is_steady(self.ifindex, addr)
+    }
+
     /// Whether a neighbor answers that is not the host with the address `except`.
     pub async fn has_neighbor(&self, except: Option<IpAddr>, kernel: &Kernel) -> bool {
         let known = kernel.neighbors(self.ifindex).await.unwrap_or_default();

@@ -156,6 +156,9 @@ impl Address {
         if !is_missed && results.contains(&Access::Accepted) {
             return Attempt::Reached;
         }
+        if self.sockets.is_empty() && self.network.can_skip(self.ip) {
+            return Attempt::Unknown;
+        }
         if self.sockets.is_empty() && self.network.answers(self.ip).await {
             return Attempt::Answered;
         }

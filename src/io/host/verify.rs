@@ -11,6 +11,7 @@ use crate::engine::acks::{Acks, Peer, Question};
 use crate::engine::addresses::Verify;
 use crate::engine::time::Instant;
 use crate::io::sys::clock;
+use crate::io::sys::neighbor::budget;
 use crate::io::sys::neighbor::{Claim, ClaimKind, Ears};
 use crate::io::sys::netlink::Kernel;
 use crate::io::{Inputs, locked};
@@ -212,7 +213,7 @@ impl Verifier {
         self.add_neighbors(&due, interfaces.gateway);
         self.real_servers.iter().for_each(|(vip, addrs)| self.acks.leave_out(*vip, addrs));
         let asking = due.iter().filter(|due| due.what != Verify::End).map(|due| due.vip.id);
-        let mut questions = self.acks.ask(&asking.collect::<Vec<_>>());
+        let mut questions = self.acks.ask_within(&asking.collect::<Vec<_>>(), budget::room);
         for DueVip { vip, what, .. } in &due {
             if let Some(news) = self.acks.news(vip.id, *what == Verify::End) {
                 tracing::info!("{}: {news}", vip.name);

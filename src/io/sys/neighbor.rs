@@ -6,6 +6,8 @@
 //! Each call sends once. The caller repeats it as needed. While the interface is down, calls fail, but the sockets stay
 //! open and work again afterwards. If the interface is deleted, they stop working for good.
 
+pub(crate) mod budget;
+pub(crate) mod known;
 mod packet_socket;
 mod proxies;
 
@@ -175,11 +177,23 @@ impl Neighbor {
     /// Tells all hosts on the link that `addr` is here. For IPv4, sends both an ARP request and an ARP reply, because
     /// some hosts only accept one of them.
     pub fn announce(&self, addr: IpAddr) -> Result<(), NeighborError> {
+        budget::note_takeover(self.ifindex);
+        self.announce_once(addr, false)?;
+        if addr.is_ipv4() { self.announce_once(addr, true) } else { Ok(()) }
+    }
+
+    /// See [`budget::room`].
+    pub(crate) fn room(&self) -> usize {
+        budget::room(self.ifindex)
+    }
+
+    /// Like [`Neighbor::announce`], with a single packet.
+    pub(crate) fn announce_once(&self, addr: IpAddr, as_reply: bool) -> Result<(), NeighborError> {
         match addr {
-            IpAddr::V4(addr) => {
-                self.send(&self.arp, &arp::Repr::gratuitous_request(self.mac, addr).emit())?;
+            IpAddr::V4(addr) if as_reply => {
                 self.send(&self.arp, &arp::Repr::gratuitous_reply(self.mac, addr).emit())
             }
+            IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::gratuitous_request(self.mac, addr).emit()),
             IpAddr::V6(addr) => {
                 let mut advertisement = ndp::Repr::unsolicited(self.mac, addr);
                 // Without this flag, hosts remove their default route by this address (RFC 4861, 7.2.5).
@@ -222,6 +236,7 @@ impl Neighbor {
                 _ => {} // the addresses are not of the same family
             }
         }
+        budget::note_sent(self.ifindex, questions.len());
         send_all(&self.arp, &arp) + send_all(&self.ndp, &ndp)
     }
 
@@ -240,6 +255,7 @@ impl Neighbor {
     }
 
     fn send(&self, socket: &AsyncFd<Socket>, frame: &[u8]) -> Result<(), NeighborError> {
+        budget::note_sent(self.ifindex, 1);
         let sent = socket.get_ref().send(frame);
         sent.map(drop).map_err(|source| NeighborError::of("send", self.ifindex, source))
     }
@@ -260,15 +276,27 @@ pub async fn answers(
     // A host that receives nothing still sends questions of its own. Only the answer to a probe can look like one.
     let note = move |claim: Claim| {
         if claim.kind == ClaimKind::Answer || from.is_none() {
+            known::note_answer(ifindex, addr, claim.mac);
             answer_notify.notify_one();
         }
     };
     let neighbor = Neighbor::open(ifindex, mac, [addr].into(), Arc::new(note))?;
-    match from {
-        Some(from) => _ = neighbor.ask(&[Question { ifindex, from, to: addr, mac: None }]),
-        None => neighbor.probe(addr)?,
+    let ask = async |mac: Option<MacAddr>, wait: Duration| {
+        match (from, mac) {
+            (Some(from), _) => _ = neighbor.ask(&[Question { ifindex, from, to: addr, mac }]),
+            (None, Some(mac)) => neighbor.probe_host(addr, mac)?,
+            (None, None) => neighbor.probe(addr)?,
+        }
+        Ok::<_, NeighborError>(timeout(wait, answered.notified()).await.is_ok())
+    };
+    let has_answered = match known::mac(ifindex, addr) {
+        Some(mac) => ask(Some(mac), max_wait / 5).await? || ask(None, max_wait * 4 / 5).await?,
+        None => ask(None, max_wait).await?,
+    };
+    if !has_answered {
+        known::note_silence(ifindex, addr);
     }
-    let has_answered = timeout(max_wait, answered.notified()).await.is_ok();
+
     // Closing a packet socket takes the kernel about 10 ms, and the core thread must not wait for that. So another thread closes the last
     // descriptors, after the tasks that read them have ended.
     let sockets = neighbor.sockets();
@@ -337,6 +365,7 @@ impl Reader {
         let mut proxies = locked(&self.proxies);
         let addresses = proxies.claimed(mac, addr, Instant::now());
         let probes: Vec<_> = addresses.into_iter().map(|addr| unicast_probe(self.mac, mac, addr)).collect();
+        budget::note_sent(self.ifindex, probes.len());
         send_all(&self.socket, &probes);
         proxies.contains(mac, addr)
     }

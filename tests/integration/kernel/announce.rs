@@ -205,7 +205,7 @@ impl Owner {
     fn step(&mut self, now: Moment) {
         for act in self.vip.follow(Target::Held(END), Duration::from_secs(3600), now) {
             match act {
-                AddressAction::Announce => {
+                AddressAction::Announce | AddressAction::AnnounceAgain => {
                     VIPS.iter().for_each(|vip| self.neighbor.announce(ip(vip)).unwrap())
                 }
                 AddressAction::Verify(what) if self.verifies => self.verify(what),

@@ -283,7 +283,9 @@ impl Names {
                 let text = format!("stop forwarding connections of {} to {}", self.vip(*vip), self.node(*to));
                 (Some(*vip), false, text)
             }
-            Action::Announce(vip) => (Some(*vip), false, format!("announce {}", self.vip(*vip))),
+            Action::Announce(vip) | Action::AnnounceAgain(vip) => {
+                (Some(*vip), false, format!("announce {}", self.vip(*vip)))
+            }
             Action::Verify { vip, what } => {
                 let text = match what {
                     Verify::Begin => "ask neighbors whether they know the new owner of",

@@ -1,0 +1,63 @@
+//! Counts the ARP and neighbor discovery packets of all sockets on an interface. A switch with ARP inspection shuts a port
+//! down at more than 15 in a second. Packets that can wait ask for [`room`] first.
+
+use crate::io::locked;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+/// Packets in a second without a takeover. The answers of an owner to three observers must fit too.
+const AT_REST: usize = 3;
+/// Packets in a second for each address of a takeover.
+const PER_ADDRESS: usize = 4;
+/// The same for a small takeover as a whole. The kernel needs some packets too.
+const MIN_IN_TAKEOVER: usize = 12;
+const SWITCH_LIMIT: usize = 15;
+const TAKEOVER_TIME: Duration = Duration::from_secs(7);
+const WINDOW: Duration = Duration::from_secs(1);
+
+static BUDGETS: Mutex<BTreeMap<u32, Budget>> = Mutex::new(BTreeMap::new());
+
+#[derive(Default)]
+struct Budget {
+    sent: VecDeque<Instant>,
+    /// The first announcements of addresses.
+    takeovers: VecDeque<Instant>,
+}
+
+impl Budget {
+    fn limit(&self) -> usize {
+        match self.takeovers.len() {
+            0 => AT_REST,
+            addresses => (addresses * PER_ADDRESS).max(MIN_IN_TAKEOVER),
+        }
+    }
+}
+
+fn with_budget<T>(ifindex: u32, action: impl FnOnce(&mut Budget, Instant) -> T) -> T {
+    let mut all = locked(&BUDGETS);
+    let (budget, now) = (all.entry(ifindex).or_default(), Instant::now());
+    for (times, span) in [(&mut budget.sent, WINDOW), (&mut budget.takeovers, TAKEOVER_TIME)] {
+        times.drain(..times.partition_point(|at| now - *at >= span));
+    }
+    action(budget, now)
+}
+
+pub(super) fn note_sent(ifindex: u32, packets: usize) {
+    with_budget(ifindex, |budget, now| budget.sent.extend(std::iter::repeat_n(now, packets)));
+}
+
+pub(super) fn note_takeover(ifindex: u32) {
+    with_budget(ifindex, |budget, now| {
+        // The probes before it have shown that the port takes more.
+        if budget.takeovers.is_empty() && budget.sent.len() > SWITCH_LIMIT {
+            budget.sent.clear();
+        }
+        budget.takeovers.push_back(now);
+    });
+}
+
+/// How many packets may be sent now.
+pub(crate) fn room(ifindex: u32) -> usize {
+    with_budget(ifindex, |budget, _| budget.limit().saturating_sub(budget.sent.len()))
+}
