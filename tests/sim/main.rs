@@ -32,6 +32,7 @@ mod partitions;
 mod pasts;
 mod pauses;
 mod placement;
+mod probes;
 mod ranking;
 mod recoveries;
 mod rejoins;

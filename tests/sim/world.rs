@@ -144,6 +144,8 @@ pub struct Host {
     pub resets: u32,
     /// When it has challenged the clients of another owner.
     pub challenges: Vec<Micros>,
+    /// Number of its ARP probes.
+    pub probes: u64,
     /// The switch drops all its frames. Unlike with [`World::cut`], it reaches no neighbor either.
     pub is_cut_off: bool,
     /// It knows a host outside the cluster that answers.
@@ -350,6 +352,7 @@ impl World {
                 alarms: 0,
                 resets: 0,
                 challenges: Vec::new(),
+                probes: 0,
                 is_cut_off: false,
                 has_neighbors: true,
                 link: true,
@@ -1151,6 +1154,7 @@ impl World {
     }
 
     fn probe(&mut self, at: usize, vip: VipId, to: Option<MacAddr>) {
+        self.hosts[at].probes += 1;
         if let (Some(cached), None) = (self.cached_owner, to) {
             if cached != at {
                 self.schedule_input(at, 60, Input::AddressAnswered { vip, mac: mac(cached) });

@@ -1,0 +1,47 @@
+//! How many ARP probes a cluster needs.
+
+use super::edges::{isolate, one_vip, running};
+use super::*;
+use haclusterd_proto::cluster::Message;
+
+fn probes_in(world: &mut World, span: u64) -> u64 {
+    world.hosts.iter_mut().for_each(|host| host.probes = 0);
+    world.run_until(world.now + span);
+    world.hosts.iter().map(|host| host.probes).sum()
+}
+
+#[test]
+fn healthy_cluster_probes_rarely() {
+    for (vips, most) in [(1, 12), (30, 180)] {
+        let mut world = running(Plan { vips, ..one_vip(1, 3) }, 3);
+        let probes = probes_in(&mut world, 90 * SECOND);
+        assert!((vips..=most).contains(&probes), "{probes} probes for {vips} VIPs");
+    }
+}
+
+#[test]
+fn pair_takes_many_vips_over_with_one_probe_each() {
+    let mut world = running(Plan { vips: 40, ..one_vip(1, 2) }, 2);
+    isolate(&mut world, 0);
+    let probes = probes_in(&mut world, 380 * MS);
+
+    assert!(world.vips().into_iter().all(|vip| world.holders(vip).contains(&1)));
+    assert!((44..55).contains(&probes), "{probes}");
+}
+
+#[test]
+fn vips_that_still_answer_do_not_follow_their_scout() {
+    for lost in 0..3 {
+        let mut world = running(Plan { vips: 3, ..one_vip(1, 2) }, 2);
+        let vips = world.vips();
+        world.loses = |message| matches!(message, Message::Advert(_));
+        world.run_until(world.now + SECOND);
+
+        world.feed(0, haclusterd_engine::Input::Interfaces(vec![(vips[lost], Err("it is down".into()))]));
+        for _ in 0..3000 {
+            world.run_until(world.now + MS);
+            assert!(vips.iter().all(|vip| *vip == vips[lost] || world.holders(*vip) == [0]));
+        }
+        assert_eq!(world.holders(vips[lost]), [1]);
+    }
+}
