@@ -39,12 +39,30 @@ pub(super) fn services(file: &mut Section<'_>, problems: &mut Problems<'_>, vips
         }
         services.push(service);
     }
-    let count: usize = services.iter().map(|service| service.targets.len() * service.servers.len()).sum();
+    let count = count_servers(&services);
     if count > MAX_SERVERS {
         let what = format!("{count} real servers for all addresses together");
         file.report(problems, key::root::SERVICE, Fault::new(what, format!("the maximum is {MAX_SERVERS}")));
     }
     services
+}
+
+fn count_servers(services: &[Service]) -> usize {
+    services.iter().map(|service| service.targets.len() * service.servers.len()).sum()
+}
+
+/// The services in these texts, which have no `name`. `None`: they have a mistake.
+pub(in crate::config) fn of_parts(texts: &[String], path: &std::path::Path) -> Option<Vec<Service>> {
+    let mut all = Vec::new();
+    for text in texts {
+        let (root, mut problems) = (super::syntax(text, path).ok()?, Problems::new(text, path));
+        let part = services(&mut Section::of_file(&root), &mut problems, &[]);
+        all.extend(problems.into_result(Some(part)).ok()?);
+    }
+
+    let mut targets = BTreeSet::new();
+    let are_distinct = all.iter().flat_map(|service| &service.targets).all(|target| targets.insert(*target));
+    (are_distinct && count_servers(&all) <= MAX_SERVERS).then_some(all)
 }
 
 pub(super) fn ipvs(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Ipvs {

@@ -1,5 +1,6 @@
 //! Removes what [`Config::parse`] rejects, if no other module has recognized it, and reports it.
 
+use crate::config::parse::service;
 use crate::config::{Config, ConfigError, Problem};
 use keepalived_conf::{At, Findings, Kind};
 use std::collections::BTreeSet;
@@ -14,7 +15,7 @@ const MAX_ROUNDS: usize = 30;
 pub fn remove_invalid(mut text: String, file: &Path, findings: &mut Findings) -> (String, Option<Config>) {
     let at = At { file: Rc::new(file.to_owned()), line: 0 };
     for _ in 0..MAX_ROUNDS {
-        let problems = match Config::parse(&text, file) {
+        let problems = match parse_in_parts(&text, file).map_or_else(|| Config::parse(&text, file), Ok) {
             Ok(config) => return (text, Some(config)),
             Err(ConfigError::Bad { problems, .. }) => problems,
             Err(ConfigError::Unreadable { .. } | ConfigError::Keepalived(_)) => break, // No file is read here.
@@ -31,6 +32,23 @@ pub fn remove_invalid(mut text: String, file: &Path, findings: &mut Findings) ->
     }
     findings.add(Kind::Fatal, &at, "too much cannot be translated", "start with a smaller file");
     (text, None)
+}
+
+/// Parses each `[[service]]` alone, because the parser needs many times the size of a text. `None`: there is a
+/// mistake, which only the whole text can locate.
+fn parse_in_parts(text: &str, file: &Path) -> Option<Config> {
+    let (mut rest, mut parts, mut is_service) = (String::new(), Vec::new(), false);
+    for line in text.split_inclusive('\n') {
+        if line.starts_with('[') {
+            is_service = line.trim_start_matches('[').starts_with("service");
+        }
+        if line.starts_with("[[service]]") {
+            parts.push(String::new());
+        }
+        parts.last_mut().filter(|_| is_service).unwrap_or(&mut rest).push_str(line);
+    }
+
+    Some(Config { services: service::of_parts(&parts, file)?.into(), ..Config::parse(&rest, file).ok()? })
 }
 
 /// The part of the text that must be removed because of the problem: its description, and its lines. It is the line with the
