@@ -24,6 +24,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+/// The largest cluster in docs/development/benchmarks/growth.md.
+const MEASURED_NODES: usize = 30;
+
 /// Maximum number of addresses, and of names, that a new node gets as seeds.
 const MAX_SEEDS: usize = 8;
 
@@ -269,6 +272,12 @@ fn finish(args: &Args, paths: &Paths, joined: &Joined, new_node: Option<NewNode>
                 new_vip::warn_of_subnets(&[address.net], on);
             }
         }
+    }
+    let nodes = joined.document.members.len();
+    if nodes > MEASURED_NODES {
+        print::error(&format!(
+            "warning: the cluster has {nodes} nodes, but only {MEASURED_NODES} are measured; after a power failure, start them in groups"
+        ));
     }
     if !args.node.vip.is_empty() && args.create_with.is_none() {
         print::error("warning: --vip was ignored, because the VIPs come from the cluster");
