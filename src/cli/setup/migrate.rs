@@ -86,7 +86,9 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         return ask::print_or_fail(finish::run(args, paths));
     }
     if Finished::load(&paths.state_dir).is_some() {
-        return fail(&"this host has finished its migration; to go back, see docs/guide/from-keepalived.md");
+        return fail(
+            &"this host has finished its migration; to add a host, run `haclusterd token create`; to go back, see docs/guide/from-keepalived.md",
+        );
     }
 
     let result = ask::snapshot(&paths.socket, None).and_then(|before| {

@@ -35,7 +35,9 @@ pub fn finished_toml(both: &str, config: &Config) -> Result<String, String> {
 
         for follower in config.followers.iter().filter(|follower| follower.part_of == Some(vip.id)) {
             let notify = take_notify(&mut routers, &follower.vip.name);
-            if follower.group.is_none() && follower.instance_name() == vip.name {
+            // Another host may have another name for the VIP, and write that into the cluster settings.
+            let passes_name = follower.vip.notify.any.is_some() || config.fifo.is_some();
+            if follower.group.is_none() && !passes_name {
                 table.extend(notify);
             } else {
                 let mut instance = Table::new();

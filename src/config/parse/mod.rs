@@ -56,8 +56,16 @@ pub(super) fn config(
     let mut vips = vips(&mut file, &mut problems, node.as_ref(), &mut seen);
     let (mut shared_tables, mut withheld) = (DeTable::new(), Vec::new());
     let mut copies = Copies::default();
+    let mut vip_instances = hooks::instances(&mut file, &mut problems);
     if let Some((settings, node)) = settings.zip(node.as_ref()) {
         let shared = settled::read(settings, node, &vips, &super::programs_beside(path), past)?;
+        // The settings may have another name for a VIP than the file.
+        for instance in &mut vip_instances {
+            let id = vips.iter().find(|own| own.name == instance.vip).map(|own| own.id);
+            if let Some(vip) = shared.vips.iter().find(|vip| Some(vip.id) == id) {
+                instance.vip.clone_from(&vip.name);
+            }
+        }
         (cluster, vips, seen) = (Some(shared.cluster), shared.vips, shared.seen);
         (shared_tables, withheld, copies) = (shared.tables, shared.withheld, shared.copies);
     }
@@ -81,7 +89,6 @@ pub(super) fn config(
     seen.tracked.retain(|(_, name)| !shared_checks.iter().flatten().any(|(shared, _)| shared == name));
     track::report_unknown(&mut problems, &seen.tracked, &checks);
     let groups = hooks::groups(&mut file, &mut problems);
-    let vip_instances = hooks::instances(&mut file, &mut problems);
     // No error, because the cluster settings may remove or rename a VIP at any time.
     for own in vip_instances.iter().filter(|own| vips.iter().all(|vip| vip.name != own.vip)) {
         lacks.push(format!(

@@ -209,7 +209,6 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
     let names = [
         IDENTITY,
         NEXT_IDENTITY,
-        FINISHED,
         CLUSTER,
         SETTINGS,
         APPLIED,
@@ -234,7 +233,7 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
 /// The paths of all files that a node has written to the directory, the identity first.
 #[must_use]
 pub fn files(dir: &Path) -> Vec<PathBuf> {
-    let names = files_of_member().chain([HOOKS, events::CURRENT_FILE, events::OLDER_FILE]);
+    let names = files_of_member().chain([HOOKS, FINISHED, events::CURRENT_FILE, events::OLDER_FILE]);
     names.filter(|name| exists(dir, name)).map(|name| dir.join(name)).collect()
 }
 

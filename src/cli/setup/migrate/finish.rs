@@ -51,7 +51,7 @@ pub(super) fn run(args: &Args, paths: &Paths) -> Result<String, u8> {
         ));
     }
 
-    create_settings(&config, paths)?;
+    create_settings(config, paths)?;
     Ok("All hosts are ordinary nodes. To add alerts or change the timers: haclusterd settings edit\n".into())
 }
 
@@ -60,6 +60,7 @@ fn list_changes(paths: &Paths) -> Result<Plan, u8> {
     let running = Running::load(&paths.socket)
         .ok_or_else(|| fail(&"the daemon runs no keepalived.conf, so there is no migration to finish"))?;
     let plan = Plan::new(running, &snapshot, paths).map_err(|error| fail(&error))?;
+    unit::check_overrides(paths).map_err(|error| fail(&error))?;
 
     // A restart keeps no lease across a change of the voters.
     let is_calm = |now: &Snapshot| now.cluster.voters_change.is_none() && !now.cluster.voters_settling;
@@ -90,8 +91,13 @@ fn check_members(snapshot: &Snapshot) -> Result<(), String> {
 }
 
 /// Does nothing if the cluster has settings.
-fn create_settings(config: &Config, paths: &Paths) -> Result<(), u8> {
+fn create_settings(mut config: Config, paths: &Paths) -> Result<(), u8> {
     if state::load_settings(&paths.state_dir).is_none() {
+        // Each host's file has its own.
+        for vip in &mut config.vips {
+            (vip.routes, vip.rules) = Default::default();
+        }
+
         let text = format!("version = 0\n{}", config.first_settings(""));
         ask::request_change(
             &paths.socket,

@@ -5,7 +5,7 @@ use crate::cli::Paths;
 use crate::cli::setup::import;
 use crate::config::file::replace_config;
 use crate::config::keepalived::{self, FINISHED_HEADER, Findings, Kind, Mode, Node, Read};
-use crate::config::{Config, Source};
+use crate::config::{Config, Source, edit};
 use crate::daemon::keepalived::migration::Running;
 use crate::daemon::keepalived::{needs_keepalived, stops_keepalived};
 use crate::io::cluster::identity::store::StateDir;
@@ -86,6 +86,13 @@ impl Plan {
             all.push(
                 "notify scripts run again for the present state; a check script that cannot start fails"
                     .into(),
+            );
+        }
+        if let Some(settings) = state::load_settings(state_dir) {
+            all.push("the cluster already has settings, which override the new file".into());
+            let own = edit::Shared::of_file(&self.text, self.finished.config());
+            all.extend(
+                own.ok().and_then(|own| edit::differences(&own, &settings.text).ok()).unwrap_or_default(),
             );
         }
         if self.config.mail.is_some() {

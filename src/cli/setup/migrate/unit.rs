@@ -27,6 +27,22 @@ pub(super) fn is_keepalived(paths: &Paths) -> bool {
     is_old && paths.config == Path::new(DEFAULT_CONFIG) && systemctl(&["cat", NEW]).is_ok()
 }
 
+/// Fails if the old unit has a drop-in that the new one lacks. It may bind the daemon to a service.
+pub(super) fn check_overrides(paths: &Paths) -> Result<(), String> {
+    let old = fs::read_dir(format!("/etc/systemd/system/{OLD}.d")).into_iter().flatten().flatten();
+    for file in old.filter(|file| file.path().extension().is_some_and(|it| it == "conf")) {
+        let new = Path::new(DROP_IN).with_file_name(file.file_name());
+        if !new.exists() && is_keepalived(paths) {
+            return Err(format!(
+                "{} would no longer apply; write what you need of it to {}, which may be empty",
+                file.path().display(),
+                new.display()
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// What changes about the start of the daemon.
 pub(super) fn describe(paths: &Paths) -> String {
     match is_keepalived(paths) {
