@@ -4,6 +4,7 @@ pub(crate) mod announcer;
 pub(crate) mod batch;
 pub(crate) mod clients;
 pub(crate) mod copies;
+pub(crate) mod former_routers;
 pub(crate) mod installer;
 pub(crate) mod interfaces;
 mod network;

@@ -6,7 +6,6 @@
 //! deleted, a listener no longer receives anything and a sender fails: open both again.
 
 pub mod adverts;
-pub(crate) mod former_routers;
 pub mod no_accept;
 pub(crate) mod packet;
 pub mod source_mac;

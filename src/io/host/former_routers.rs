@@ -1,11 +1,11 @@
 //! During a migration, the owner of a VIP goes on sending the adverts of its former virtual routers. They elect nobody, but a
 //! host that is installed again with the old keepalived.conf stays a backup.
 
-use super::Sender;
-use super::adverts::wire_of;
+use super::interfaces::Interfaces;
 use crate::config::{Config, Vrrp};
 use crate::engine::time::Instant;
-use crate::io::host::interfaces::Interfaces;
+use crate::io::vrrp::Sender;
+use crate::io::vrrp::adverts::wire_of;
 use haclusterd_proto::VipId;
 use haclusterd_proto::vrrp::VrrpPriority;
 
