@@ -346,7 +346,7 @@ impl Vip {
             }
         }
 
-        let answers = self.second_owner.is_active() && self.is_first_owner();
+        let answers = conditions.is_suspect && self.second_owner.is_active() && self.is_first_owner();
         if answers || self.bids(view).claim(other) >= Some(own) {
             self.interlude.note(view.now);
         } else if self.interlude.take_end(view.now) {
