@@ -71,7 +71,7 @@ impl Site {
 
 #[test]
 fn hosts_finish_one_by_one_and_keep_their_scripts() {
-    in_parallel(|| {
+    in_virtual_time(|| {
         let site = Site::migrated(3);
         site.nodes[0].must(&["check"]);
         site.refuses(1, "priority set 160", "keepalived.conf");

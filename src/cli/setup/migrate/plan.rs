@@ -2,7 +2,7 @@
 
 use super::site;
 use crate::cli::Paths;
-use crate::cli::setup::import;
+use crate::cli::setup::{import, init};
 use crate::config::file::replace_config;
 use crate::config::keepalived::{self, FINISHED_HEADER, Findings, Kind, Mode, Node, Read};
 use crate::config::{Config, Source, edit};
@@ -104,10 +104,11 @@ impl Plan {
         all
     }
 
-    /// The daemon does the rest, once it finds the second file.
+    /// The daemon does the rest, once it finds the last file.
     pub fn store(&self) -> Result<(), String> {
         StateDir::lock(&self.state_dir).map_err(|error| error.to_string())?;
         replace_config(self.finished.config(), &self.text)?;
+        init::note_applied(&self.text, &self.running.state_dir)?;
         self.finished.store(&self.running.state_dir).map_err(|error| error.to_string())
     }
 }

@@ -2,7 +2,7 @@
 //! files to the usual state directory. There, it lets a daemon that is started with a keepalived.conf run the haclusterd.toml.
 
 use super::format::{self, json};
-use super::{APPLIED, FINISHED, StateError, exists, files};
+use super::{FINISHED, StateError, exists, files};
 use crate::config::{Config, Vrrp};
 use crate::io::cluster::identity::store::StateDir;
 use serde::{Deserialize, Serialize};
@@ -48,9 +48,7 @@ impl Finished {
 /// Moves the member's files if it has finished. After a crash, the next call completes that.
 pub fn adopt(member_dir: &Path, state_dir: &Path) -> std::io::Result<()> {
     if exists(member_dir, FINISHED) {
-        // With the record of the applied file, the whole haclusterd.toml would look like an edit.
         let mut all = files(member_dir);
-        all.retain(|file| !file.ends_with(APPLIED));
         all.sort_by_key(|file| file.ends_with(FINISHED));
         for file in all {
             fs::rename(&file, state_dir.join(file.file_name().unwrap_or_default()))?;
