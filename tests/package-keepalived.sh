@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Sourced by package.sh. Two hosts with Debian run its keepalived, nginx, and a check script that stops the service. Under a
-# client, they get haclusterd-keepalived, lose nginx, move to a cluster, and go back.
+# client, they get haclusterd-keepalived, lose nginx, move to a cluster, finish that, and go back.
 
 # configure HOST PRIORITY
 configure() {
@@ -73,5 +73,26 @@ observe lb1 at lb2 haclusterd migrate --undo
 no_request_failed
 observe lb1 at lb1 haclusterd migrate --undo
 no_request_failed
+until_master lb1 lb2
+
+say "Finishing"
+observe lb1 migrate
+at lb1 haclusterd migrate --finish && fail "the check script stops keepalived"
+for host in lb1 lb2; do
+    sed -i 's/systemctl stop keepalived/exit 1/' "$host/root/etc/keepalived/check.sh"
+    observe lb1 at "$host" haclusterd migrate --finish --yes
+    no_request_failed
+    at "$host" systemctl is-active haclusterd || fail "haclusterd.service must run"
+    at "$host" systemctl is-enabled keepalived && fail "keepalived.service must not start at boot"
+done
+at lb1 haclusterd check
+at lb1 haclusterd status
+observe 'lb1, then lb2' kill_nginx
+at lb1 systemctl restart nginx
+until_master lb1 lb2
+
+say "Going back from there"
+for host in lb2 lb1; do at "$host" bash -ec 'haclusterd reset --yes; systemctl disable haclusterd'; done
+for host in lb1 lb2; do at "$host" systemctl enable --now keepalived; done
 until_master lb1 lb2
 say "All is as expected"
