@@ -407,6 +407,7 @@ impl Engine {
         if all.iter().all(|(_, result)| result.is_ok()) {
             self.outbox.due.fence_updated();
         }
+        self.outbox.slices.kernel_answered(now);
         self.outbox.due.state_changed();
         for (id, result) in all {
             apply(self, id, result, now);

@@ -51,6 +51,7 @@ pub mod reason;
 mod relays;
 mod report;
 mod schedule;
+mod slices;
 pub mod time;
 mod view;
 mod vip;
@@ -207,6 +208,7 @@ impl Engine {
             self.exit_for_restart(now);
             return self.outbox.take();
         }
+        self.vips.mark(self.outbox.slices.next(matches!(input, Input::Deadline), now));
         self.apply_input(input, now);
         self.review_standby(now);
         self.refresh(now);
@@ -265,6 +267,7 @@ impl Engine {
             self.election.voter.deadline(now),
             self.node.health.deadline(),
             self.pacing.deadline(),
+            self.outbox.slices.deadline().map(|at| at.max(now)),
             self.standby_trial.as_ref().map(|trial| trial.review_at),
             self.routers.deadline(&self.vips),
             self.shutdown_deadline(now),

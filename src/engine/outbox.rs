@@ -5,6 +5,7 @@ use crate::due::Due;
 use crate::event::Notice;
 use crate::interface::{Action, Event, SavedState};
 use crate::reason::OwnerReason;
+use crate::slices::Slices;
 use crate::time::Instant;
 use haclusterd_proto::cluster::{Answer, Message, Release, Takeover};
 use haclusterd_proto::member::MemberRecord;
@@ -23,6 +24,8 @@ pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Outbox {
     /// The adverts and reports that must follow.
     pub due: Due,
+    #[serde(skip)] // the model has too few VIPs
+    pub slices: Slices,
     #[serde(skip)] // empty between two calls
     pub effects: Vec<Effect>,
     #[serde(skip)] // no decision depends on them
@@ -75,6 +78,7 @@ impl Outbox {
     pub fn new(now: Instant) -> Outbox {
         Outbox {
             due: Due::new(now),
+            slices: Slices::default(),
             effects: Vec::new(),
             counters: Counters::default(),
             actions: Vec::new(),

@@ -39,13 +39,14 @@ const SUBJECTS: [(&str, &[&str]); 2] = [
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all.
-const ENGINE_MODULES: [&str; 20] = [
+const ENGINE_MODULES: [&str; 21] = [
     "time",
     "reason",
     "event",
     "addresses",
     "hooks",
     "schedule",
+    "slices",
     "due",
     "interface",
     "outbox",

@@ -45,3 +45,11 @@ fn vips_that_still_answer_do_not_follow_their_scout() {
         assert_eq!(world.holders(vips[lost]), [1]);
     }
 }
+
+#[test]
+fn all_slices_of_a_large_takeover_follow_at_once() {
+    let mut world = running(Plan { vips: 300, ..one_vip(1, 2) }, 2);
+    isolate(&mut world, 0);
+    world.run_until(world.now + 380 * MS);
+    assert!(world.vips().into_iter().all(|vip| world.holders(vip).contains(&1)));
+}

@@ -174,7 +174,10 @@ impl Executor {
         if !batch.installs.is_empty() {
             inputs.push(self.install(&batch.installs).await);
         }
-        self.finisher.forget_ended(&self.installer);
+        // This looks at all VIPs, and each of them may cause an input.
+        if !inputs.is_empty() || !batch.resets.is_empty() || batch.finish_end.is_some() {
+            self.finisher.forget_ended(&self.installer);
+        }
         self.update_routing().await;
         inputs
     }

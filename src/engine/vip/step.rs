@@ -124,6 +124,13 @@ impl Vip {
             (Phase::Releasing { quiesce: true, .. }, Some(_)) if resets => Target::Quiesce,
             _ => Target::Gone,
         };
+        let is_new = matches!(target, Target::Held(_))
+            && self.local.addresses.is_absent()
+            && !(self.resumed && view.node.is_resuming(view.now));
+        if is_new && !outbox.slices.admit(self.id()) {
+            return;
+        }
+
         let slack = self.slack(view);
         let mut actions = self.local.addresses.follow(target, view.renewal_interval() + slack, view.now);
         if let Some(until) = until
