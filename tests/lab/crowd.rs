@@ -44,13 +44,14 @@ impl Drop for IdleClients {
 
 fn hold_connections(web: SocketAddr, stop: &AtomicBool, full: &SyncSender<()>) {
     let mut open: Vec<TcpStream> = Vec::new();
-    let mut turned_away = 0;
+    let (mut turned_away, mut most) = (0, 0);
     while !stop.load(Ordering::Relaxed) {
-        let before = open.len();
         open.extend(start_request(web));
         sleep(CONNECT_INTERVAL);
         open.retain(is_open);
-        turned_away = if open.len() > before { 0 } else { turned_away + 1 };
+        // On a busy machine, nginx may close a connection some rounds late.
+        turned_away = if open.len() > most { 0 } else { turned_away + 1 };
+        most = most.max(open.len());
         if turned_away == MAX_REJECTED {
             let _ = full.try_send(());
         }
