@@ -136,14 +136,16 @@ pub fn remove_ended(other_dir: &Path) {
     }
 }
 
-/// Whether the cluster can take over: all hosts are there and agree, and a member owns each VIP.
+/// Whether the cluster can take over: all hosts are there and agree, they vote, and a member owns each VIP.
 fn is_ready(snapshot: &Snapshot, hosts: usize, vips: usize) -> bool {
     let members = snapshot.members.iter().filter(|member| member.role == Role::Member);
     let members: Vec<_> =
         members.filter(|member| member.state == MemberState::Alive && !member.config_differs).collect();
     // A master of VRRP has no term.
     let owned = snapshot.vips.iter().filter(|vip| vip.state == VipState::Active && vip.term > 0);
-    members.len() >= hosts && owned.count() >= vips
+    // While the first host is the only voter, the cluster would not survive its failure.
+    let has_voters = snapshot.cluster.voters.len() >= hosts.min(3) || snapshot.cluster.voters_chosen;
+    members.len() >= hosts && has_voters && owned.count() >= vips
 }
 
 /// Whether a membership is stored with which the daemon could start.
