@@ -9,12 +9,17 @@ use super::{Args, unit, wait};
 use crate::cli::output::{print, prompt};
 use crate::cli::{Paths, ask, fail};
 use crate::config::Config;
-use crate::daemon::keepalived::migration::Running;
+use crate::daemon::keepalived::migration::{self, Running};
 use crate::io::cluster::state::{self, finished::Finished};
 use haclusterd_proto::Level;
 use haclusterd_proto::control::{MemberState, Request, SettingsRequest, Snapshot};
 
 pub(super) fn run(args: &Args, paths: &Paths) -> Result<String, u8> {
+    // An interrupted command may just have made the daemon restart.
+    if Finished::load(&migration::directory(&paths.state_dir.join(migration::ALONE))).is_some() {
+        await_new_file(paths)?;
+    }
+
     if Finished::load(&paths.state_dir).is_none() {
         let plan = list_changes(paths)?;
         if args.dry_run {
@@ -25,10 +30,7 @@ pub(super) fn run(args: &Args, paths: &Paths) -> Result<String, u8> {
         }
 
         plan.store().map_err(|error| fail(&error))?;
-        wait(&paths.socket, "the daemon runs the new file", |_| Running::load(&paths.socket).is_none())
-            .ok_or_else(|| {
-                fail(&"the daemon does not run the new file yet; see its log, and repeat this command")
-            })?;
+        await_new_file(paths)?;
     } else if args.dry_run {
         return Ok("This host already runs its haclusterd.toml.\n".into());
     }
@@ -53,6 +55,13 @@ pub(super) fn run(args: &Args, paths: &Paths) -> Result<String, u8> {
 
     create_settings(config, paths)?;
     Ok("All hosts are ordinary nodes. To add alerts or change the timers: haclusterd settings edit\n".into())
+}
+
+fn await_new_file(paths: &Paths) -> Result<Snapshot, u8> {
+    wait(&paths.socket, "the daemon runs the new file", |_| Running::load(&paths.socket).is_none())
+        .ok_or_else(|| {
+            fail(&"the daemon does not run the new file yet; see its log, and repeat this command")
+        })
 }
 
 fn list_changes(paths: &Paths) -> Result<Plan, u8> {

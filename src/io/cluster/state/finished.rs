@@ -2,7 +2,7 @@
 //! files to the usual state directory. There, it lets a daemon that is started with a keepalived.conf run the haclusterd.toml.
 
 use super::format::{self, json};
-use super::{FINISHED, StateError, exists, files};
+use super::{FINISHED, StateError, exists, files, is_unused};
 use crate::config::{Config, Vrrp};
 use crate::io::cluster::identity::store::StateDir;
 use serde::{Deserialize, Serialize};
@@ -47,7 +47,8 @@ impl Finished {
 
 /// Moves the member's files if it has finished. After a crash, the next call completes that.
 pub fn adopt(member_dir: &Path, state_dir: &Path) -> std::io::Result<()> {
-    if exists(member_dir, FINISHED) {
+    // A repeated command can store the file again after the move, where `haclusterd reset` does not find it.
+    if exists(member_dir, FINISHED) && !(is_unused(member_dir) && is_unused(state_dir)) {
         let mut all = files(member_dir);
         all.sort_by_key(|file| file.ends_with(FINISHED));
         for file in all {
