@@ -15,7 +15,7 @@ struct Loss {
     applies: fn(&Plan, System) -> bool,
 }
 
-const ALL: [Loss; 3] = [
+const ALL: [Loss; 4] = [
     Loss {
         situation: "the daemon hangs",
         measures: &["failed", "wait ms"],
@@ -31,6 +31,15 @@ const ALL: [Loss; 3] = [
                 system.is_cluster() && (1800..3700).contains(&time.as_millis())
             }
             _ => false,
+        },
+    },
+    Loss {
+        situation: "in a cluster, the owner returns",
+        measures: &["failed", "broken"],
+        max_wait: 4200,
+        applies: |plan, system| {
+            system.is_cluster()
+                && matches!(plan.event, Event::HostPause(1, time) | Event::CutOff(1, time) if time.as_secs() == 5)
         },
     },
     Loss {
