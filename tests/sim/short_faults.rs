@@ -265,3 +265,16 @@ fn stopping_node_resets_its_connections_if_the_next_owner_ends_too() {
     world.run_until(world.now + SECOND);
     assert_eq!(world.hosts[0].resets, 1, "{}", world.log.join("\n"));
 }
+
+#[test]
+fn returning_host_of_a_pair_with_a_long_lease_gets_the_vip_without_a_gap() {
+    let mut plan = one_vip(1, 2);
+    (plan.timers.advert, plan.timers.lease) = (plan.timers.advert * 10, plan.timers.lease * 6);
+    let mut world = running(plan, 2);
+    world.stop(0, false);
+    world.run_until(world.now + 10 * SECOND);
+
+    world.start(0);
+    let seen = watch(&mut world, 10 * SECOND);
+    assert!(seen.moves == 1 && seen.gap < 20, "{} moves, gap {} ms", seen.moves, seen.gap);
+}

@@ -127,6 +127,7 @@ impl Vip {
         Offer {
             priority: self.advertised_priority(view),
             is_ready: Decider::of(view).is_ready(view)
+                && !self.waits_after_start(view)
                 && !self.candidacy.is_postponed(view.now)
                 && self.local.accepts_handover(view.now),
             is_pinned: self.pin.is_here(view.now),

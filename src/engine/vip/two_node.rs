@@ -228,6 +228,15 @@ impl Vip {
             && self.could_take_over(view)
     }
 
+    /// P1: whether this node has just started, so that the other voter must not hand the VIP over yet.
+    pub(super) fn waits_after_start(&self, view: &View) -> bool {
+        let Some(Conditions { other, may_have_grants: true, .. }) = Conditions::of(view) else {
+            return false;
+        };
+        let may_own = self.bids(view).of(view.of(other)).is_none_or(|bid| bid.holds.is_some());
+        may_own && self.held_term().is_none() && view.election.voters.adopted_at() <= view.node.started
+    }
+
     /// Whether a takeover waits for probes of this VIP.
     pub(super) fn must_probe_other_voter(&self, view: &View) -> bool {
         let prober = self.conflicts.prober();
