@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::daemon::keepalived::migration::{self, Running};
 use crate::io::cluster::state::{self, finished::Finished};
 use haclusterd_proto::Level;
-use haclusterd_proto::control::{MemberState, Request, SettingsRequest, Snapshot};
+use haclusterd_proto::control::{MemberState, Mode, Request, SettingsRequest, Snapshot};
 
 pub(super) fn run(args: &Args, paths: &Paths) -> Result<String, u8> {
     // An interrupted command may just have made the daemon restart.
@@ -29,6 +29,7 @@ pub(super) fn run(args: &Args, paths: &Paths) -> Result<String, u8> {
             return Err(fail(&prompt::CANCELED));
         }
 
+        await_voters(paths)?;
         plan.store().map_err(|error| fail(&error))?;
         await_new_file(paths)?;
     } else if args.dry_run {
@@ -57,6 +58,23 @@ pub(super) fn run(args: &Args, paths: &Paths) -> Result<String, u8> {
     Ok("All hosts are ordinary nodes. To add alerts or change the timers: haclusterd settings edit\n".into())
 }
 
+/// A restart only keeps leases that the present voters have granted.
+fn await_voters(paths: &Paths) -> Result<(), u8> {
+    let is_calm = |Snapshot { cluster, .. }: &Snapshot| {
+        let awaits_third = cluster.voters.len() > 2 || (cluster.members_alive > 2 && !cluster.voters_chosen);
+        (cluster.mode == Mode::Quorum || !awaits_third)
+            && cluster.voters_in_contact == cluster.voters.len()
+            && cluster.voters_change.is_none()
+            && !cluster.voters_settling
+    };
+    wait(&paths.socket, "the voters have settled", is_calm)
+        .ok_or_else(|| fail(&"the voters are changing; see `haclusterd voter list`"))?;
+
+    let lease = paths.load().map_err(|error| fail(&error))?.cluster.timers.lease;
+    prompt::waiting("until they have renewed the leases", || std::thread::sleep(lease));
+    Ok(())
+}
+
 fn await_new_file(paths: &Paths) -> Result<Snapshot, u8> {
     wait(&paths.socket, "the daemon runs the new file", |_| Running::load(&paths.socket).is_none())
         .ok_or_else(|| {
@@ -71,11 +89,7 @@ fn list_changes(paths: &Paths) -> Result<Plan, u8> {
     let plan = Plan::new(running, &snapshot, paths).map_err(|error| fail(&error))?;
     unit::check_overrides(paths).map_err(|error| fail(&error))?;
 
-    // A restart keeps no lease across a change of the voters.
-    let is_calm = |now: &Snapshot| now.cluster.voters_change.is_none() && !now.cluster.voters_settling;
     check_members(&snapshot).map_err(|error| fail(&error))?;
-    wait(&paths.socket, "the voters have settled", is_calm)
-        .ok_or_else(|| fail(&"the voters are changing; see `haclusterd voter list`"))?;
 
     print::text("This changes on this host:\n");
     for change in plan.changes().into_iter().chain([unit::describe(paths)]) {
