@@ -17,9 +17,25 @@ const fn ms(ms: u64) -> Duration {
 const ANNOUNCEMENT_TIMES: [Duration; 9] =
     [ms(5), ms(20), ms(50), ms(120), ms(1000), ms(2000), ms(3000), ms(4000), ms(5000)];
 /// Times of the verify pings after the first one. Each neighbor is asked until it answers. The last time is the end:
-/// missing answers are then no longer waited for.
-const VERIFY_TIMES: [Duration; 11] =
-    [ms(5), ms(10), ms(20), ms(40), ms(80), ms(1000), ms(2000), ms(3000), ms(4000), ms(5000), ms(6000)];
+/// missing answers are then no longer waited for. The early ones may find no room in the budget for ARP.
+const VERIFY_TIMES: [Duration; 16] = [
+    ms(5),
+    ms(10),
+    ms(20),
+    ms(40),
+    ms(80),
+    ms(1000),
+    ms(1500),
+    ms(2000),
+    ms(2500),
+    ms(3000),
+    ms(3500),
+    ms(4000),
+    ms(4500),
+    ms(5000),
+    ms(5500),
+    ms(6000),
+];
 /// Delay before a failed kernel request is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum time by which the fence is extended. It counts in jiffies of the kernel, so less would have no effect.
@@ -446,7 +462,8 @@ mod tests {
                 _ => None,
             }));
         }
-        let again = [5, 10, 20, 40, 80, 1000, 2000, 3000, 4000, 5000].map(|ms| (ms, Verify::Again));
+        let again =
+            [5, 10, 20, 40, 80].into_iter().chain((1000..6000).step_by(500)).map(|ms| (ms, Verify::Again));
         let all: Vec<_> =
             [(0, Verify::Begin)].into_iter().chain(again).chain([(6000, Verify::End)]).collect();
         assert_eq!(verified, all);

@@ -154,7 +154,7 @@ fn host_that_never_answers_is_not_asked_again() {
         tokio::time::sleep(SOON).await;
         let heard = std::mem::take(&mut counter.0.lock().unwrap().questions);
         let times = |addr: &str| heard.iter().filter(|(wanted, ..)| *wanted == ip(addr)).count();
-        assert_eq!((times("10.9.0.2"), times("10.9.0.77")), (1, 11), "{heard:?}");
+        assert_eq!((times("10.9.0.2"), times("10.9.0.77")), (1, 16), "{heard:?}");
         assert_eq!(
             owner.said,
             ["1 of 2 neighbors acknowledged its location; no answer from 10.0.0.77".replace("10.0", "10.9")]
