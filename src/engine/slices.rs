@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const SIZE: usize = 128;
-/// The next slice waits until the daemon has no more messages, but at most for this long.
+/// The next slice waits until the daemon's queues are empty, but at most for this long.
 const MAX_PAUSE: Duration = Duration::from_millis(30);
 
 #[derive(Clone, Default)]
