@@ -8,11 +8,11 @@
 //!   The exception is an IPv6 address with `real_prefix` that the fence guards.
 //!
 //! Each command opens a new socket, which takes about 30 µs. So no command has to reconnect, none gets another one's
-//! answer, and no flood of events can displace an answer. Only adding and renewing addresses, which is frequent and must be quick, has a
+//! answer, and no flood of events can displace an answer. Only changes of addresses, which are frequent and must be quick, have a
 //! socket that stays open.
 
-mod adder;
 pub(in crate::io) mod attributes;
+mod batches;
 pub(in crate::io) mod blocking;
 pub mod lifetimes;
 pub mod macvlan;
@@ -26,7 +26,7 @@ pub mod vrf;
 
 use crate::io::locked;
 use blocking::{BlockingSocket, NETLINK_ROUTE};
-use futures::{StreamExt, TryStream, TryStreamExt, future, stream};
+use futures::{StreamExt, TryStream, TryStreamExt};
 use haclusterd_proto::MacAddr;
 use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
@@ -197,7 +197,7 @@ pub struct Kernel {
     _monitor: Arc<JoinSet<()>>,
     /// An open connection for times when no file descriptor is left, so that a VIP can still be removed.
     spare: rtnetlink::Handle,
-    adder: Arc<Mutex<BlockingSocket>>,
+    socket: Arc<Mutex<BlockingSocket>>,
     resyncs: Arc<AtomicU64>,
     /// A list can take seconds, so it has another thread than the renewals.
     lister: Upkeep,
@@ -217,11 +217,11 @@ impl Kernel {
         // A removal waits for it.
         drop(renewer.run(async { super::realtime::raise() }));
         let monitor = monitor::start(events, resyncs.clone(), lister.clone()).await?;
-        let adder = Arc::new(Mutex::new(BlockingSocket::open(NETLINK_ROUTE)?));
+        let socket = Arc::new(Mutex::new(BlockingSocket::open(NETLINK_ROUTE)?));
         Ok(Kernel {
             _monitor: Arc::new(monitor),
             spare: connect()?,
-            adder,
+            socket,
             resyncs,
             lister,
             renewer,
@@ -241,12 +241,14 @@ impl Kernel {
         &self,
         requests: &[AddressRequest],
     ) -> Result<Vec<Result<(), KernelError>>, KernelError> {
+        // The transport runs on this thread too. Its adverts must not wait while another program keeps the kernel busy.
+        tokio::task::yield_now().await;
+
         let host_addresses = if requests.iter().all(|request| request.present) {
-            // The transport runs on this thread too. Its adverts must not wait while another program keeps the kernel busy.
-            tokio::task::yield_now().await;
             HostAddresses::default()
         } else {
-            HostAddresses::new(list(&self.connect()).await?)
+            let wanted = requests.iter().flat_map(|request| &request.addresses).map(|it| it.net.addr());
+            HostAddresses::new(batches::find(&mut locked(&self.socket), &wanted.collect())?)
         };
         let is_present = |request: &AddressRequest, address| request.present || host_addresses.has(address);
         let mut results: Vec<_> = requests.iter().map(|request| host_addresses.allow(request)).collect();
@@ -261,9 +263,9 @@ impl Kernel {
         if !resized.is_empty() {
             self.await_renewals().await;
             // If this fails, the kernel refuses the addition.
-            let _ = remove(&self.connect(), &resized).await;
+            let _ = self.remove(&resized);
         }
-        let outcomes = adder::add(&mut locked(&self.adder), &additions);
+        let outcomes = batches::add(&mut locked(&self.socket), &additions);
         let mut added = Vec::new();
         for ((at, (address, present)), outcome) in positions.into_iter().zip(additions).zip(outcomes) {
             match outcome {
@@ -276,7 +278,7 @@ impl Kernel {
             added.iter().filter(|(at, _)| results[*at].is_err()).map(|(_, place)| *place).collect();
         if !undo.is_empty() {
             // If this fails too, the kernel removes the addresses when their lifetime ends.
-            let _ = remove(&self.connect(), &undo).await;
+            let _ = self.remove(&undo);
         }
         Ok(results)
     }
@@ -303,10 +305,10 @@ impl Kernel {
                 .extend(failed.flat_map(|(request, _)| &request.addresses).map(|address| address.net));
             return Ok(results);
         }
-        let (adder, unrenewed) = (self.adder.clone(), self.unrenewed.clone());
+        let (socket, unrenewed) = (self.socket.clone(), self.unrenewed.clone());
         self.renew_later(async move {
             let renewals: Vec<_> = addresses.iter().map(|address| (address, true)).collect();
-            let outcomes = adder::add(&mut locked(&adder), &renewals);
+            let outcomes = batches::add(&mut locked(&socket), &renewals);
             let failed = addresses.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_err());
             locked(&unrenewed).extend(failed.map(|(address, _)| address.net));
         });
@@ -356,12 +358,21 @@ impl Kernel {
             return Ok(Vec::new());
         }
         self.await_renewals().await;
-        let handle = self.connect();
-        let ours: BTreeSet<_> = ours(&handle).await?.into_iter().collect();
+        // Adverts leave first, as in `install`.
+        tokio::task::yield_now().await;
+
+        let wanted = addresses.iter().map(|(_, net)| net.addr()).collect();
+        let found = batches::find(&mut locked(&self.socket), &wanted)?;
+        let ours: BTreeSet<_> = found.iter().filter(|it| it.ours).map(|it| (it.ifindex, it.net)).collect();
+
         // The last ones come first: without a subnet's first address, the kernel rebuilds the routes of all others.
         let present: Vec<_> =
             addresses.iter().rev().copied().filter(|address| ours.contains(address)).collect();
-        Ok(remove(&handle, &present).await)
+        Ok(self.remove(&present))
+    }
+
+    fn remove(&self, addresses: &[(u32, IpNet)]) -> Vec<((u32, IpNet), KernelError)> {
+        batches::remove(&mut locked(&self.socket), addresses)
     }
 
     fn connect(&self) -> rtnetlink::Handle {
@@ -370,23 +381,23 @@ impl Kernel {
 
     /// All addresses that the daemon or an earlier incarnation has added, each with the index of its interface.
     pub async fn own_addresses(&self) -> Result<Vec<(u32, IpNet)>, KernelError> {
-        ours(&self.connect()).await
+        let ours = list(&self.connect()).await?.into_iter().filter(|address| address.ours);
+        Ok(ours.map(|address| (address.ifindex, address.net)).collect())
     }
 
     /// Removes all addresses of the daemon except those for which `keep` is true, by interface and address.
     /// Returns the removed ones.
     pub async fn sweep(&self, keep: impl Fn(u32, IpAddr) -> bool) -> Result<Vec<(u32, IpNet)>, KernelError> {
-        let handle = self.connect();
-        let mut ours = ours(&handle).await?;
+        let mut ours = self.own_addresses().await?;
         ours.retain(|(ifindex, net)| !keep(*ifindex, net.addr()));
-        match remove(&handle, &ours).await.pop() {
+        match self.remove(&ours).pop() {
             Some((_, error)) => Err(error),
             None => Ok(ours),
         }
     }
 }
 
-/// All addresses of this host.
+/// Addresses of this host.
 #[derive(Debug, Default)]
 struct HostAddresses(BTreeMap<IpAddr, Vec<HostAddress>>);
 
@@ -506,29 +517,6 @@ async fn list_all<T>(
         all.push(entry.map_err(|why| KernelError::NoList { what, why: why.to_string() })?);
     }
     Ok(all)
-}
-
-/// The addresses that the daemon has added.
-async fn ours(handle: &rtnetlink::Handle) -> Result<Vec<(u32, IpNet)>, KernelError> {
-    let ours = list(handle).await?.into_iter().filter(|address| address.ours);
-    Ok(ours.map(|address| (address.ifindex, address.net)).collect())
-}
-
-/// Removes these addresses. Returns those that are still there, each with the reason.
-async fn remove(handle: &rtnetlink::Handle, addresses: &[(u32, IpNet)]) -> Vec<((u32, IpNet), KernelError)> {
-    let removals = addresses.iter().copied().map(|(ifindex, net)| async move {
-        let reason = match answer(handle.address().del(message(ifindex, net)).execute()).await {
-            Ok(Ok(())) => return None,
-            // The address was already removed, perhaps together with its interface.
-            Ok(Err(error)) if matches!(errno(&error), Errno::ADDRNOTAVAIL | Errno::NODEV | Errno::NXIO) => {
-                return None;
-            }
-            Ok(Err(error)) => refusal(errno(&error), "remove", ifindex, net),
-            Err(error) => error,
-        };
-        Some(((ifindex, net), reason))
-    });
-    stream::iter(removals).buffered(MAX_CONCURRENT_REQUESTS).filter_map(future::ready).collect().await
 }
 
 fn message(ifindex: u32, net: IpNet) -> AddressMessage {

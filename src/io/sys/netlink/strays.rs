@@ -1,7 +1,8 @@
 //! Removes addresses that another program has added.
 
+use super::blocking::{BlockingSocket, NETLINK_ROUTE};
 use super::neighbors::gateways;
-use super::{HostAddress, Kernel, KernelError, connect, list_all, name_of, remove};
+use super::{HostAddress, Kernel, KernelError, batches, connect, list_all, name_of};
 use ipnet::IpNet;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
 use std::collections::BTreeMap;
@@ -37,7 +38,7 @@ async fn remove_unneeded(strays: &BTreeMap<(u32, IpNet), String>) -> Result<(), 
         }
 
         let place = format!("{net} dev {}", name_of(ifindex).unwrap_or_default());
-        match remove(&handle, &[(ifindex, net)]).await.pop() {
+        match batches::remove(&mut BlockingSocket::open(NETLINK_ROUTE)?, &[(ifindex, net)]).pop() {
             None => tracing::warn!("{vip}: removed the leftover address {place}: another host owns the VIP"),
             Some((_, error)) => tracing::warn!("{vip}: {error}"),
         }
