@@ -1,9 +1,9 @@
 //! Everyday tasks, as an operator types them into a shell.
 
+use crate::in_parallel;
 use crate::lab::{JOINS_LATER, Lab};
 use crate::nemesis::clocks;
 use crate::node::Node;
-use crate::{in_parallel, timing};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::time::Duration;
@@ -220,34 +220,6 @@ fn shells_complete_names() {
                 ),
                 name,
             );
-        }
-    });
-}
-
-/// The kernel and the fence's thread must get their changes together, not one by one.
-#[test]
-fn host_with_three_hundred_vips_is_drained() {
-    in_parallel(|| {
-        // Three unoptimized daemons need longer than the default lease for so many.
-        let lab = Lab::form_with(THREE, VIP, |node| {
-            node.config_changes = vec![(timing::DEFAULT_TIMERS, "profile = \"wan\"".into())];
-        });
-        let more: String = (0..299)
-            .map(|n| format!("\n[[vip]]\naddresses = [\"10.2.{}.{}/32\"]\n", n / 100, n % 100 + 1))
-            .collect();
-        for node in &lab.nodes {
-            node.set_config(&(node.config() + &more));
-            node.must(&["reload"]);
-        }
-        let has = |node: &Node, count| {
-            shell(node, &format!("[ $(ip address | grep -c 'inet 10.2') = {count} ]")).is_ok()
-        };
-        lab.until("lb1 has all VIPs", |lab| has(&lab.nodes[0], 299));
-        lab.until("another node can own them", |lab| lab.nodes[0].run(&["standby"]).status.success());
-        lab.until("lb2 has all VIPs", |lab| has(&lab.nodes[0], 0) && has(&lab.nodes[1], 299));
-        for node in &lab.nodes {
-            let events = node.must(&["events", "-n", "1000"]);
-            assert!(!events.contains("were reset") && !events.contains("lease expired"), "{events}");
         }
     });
 }

@@ -34,6 +34,7 @@ mod hooks;
 mod hostile;
 mod hosts;
 mod lab;
+mod many_vips;
 mod membership;
 mod memory;
 mod migrate;

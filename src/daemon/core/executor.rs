@@ -160,7 +160,7 @@ impl Executor {
         if !batch.resets.is_empty() {
             inputs.extend(finisher.reset(&mut batch, installer, interfaces).await);
         }
-        batch.removals.append(&mut batch.ended);
+        batch.removals.extend(finisher.end(batch.ended));
         for vip in batch.removals.iter().chain(batch.finishes.iter().map(|(vip, _)| vip)) {
             announcer.verifier.forget(*vip);
         }

@@ -123,6 +123,11 @@ impl FenceThread {
         self.thread.as_ref().err().map(String::as_str)
     }
 
+    /// Whether the fence still guards an address after it was removed.
+    pub(in crate::io) fn guards_absent_addresses(&self) -> bool {
+        self.thread.as_ref().is_ok_and(|thread| thread.first_features.match_local)
+    }
+
     /// How often the fence was rebuilt, because another program had removed or changed it.
     #[must_use]
     pub fn repairs(&self) -> u64 {
@@ -149,7 +154,7 @@ impl FenceThread {
     /// renewal of its lifetime. `Ok(false)`: it takes too long, and will be done later.
     pub async fn open(&self, fence_entries: Vec<FenceEntry>) -> Result<bool, String> {
         let (sender, answer) = oneshot::channel();
-        let max_wait = timeout_for(&fence_entries);
+        let max_wait = timeout_for(fence_entries.len());
         if self.try_directly(|fence| fence.try_open(&fence_entries))
             || !self.queue_open(fence_entries, Some(sender))
         {
@@ -227,7 +232,7 @@ impl FenceThread {
         let now = clock::now();
         let remaining = fence_entries.iter().map(|entry| entry.until.since(now)).min().unwrap_or_default();
         let affordable = FINISH_TIMEOUT.min(remaining / 4).saturating_sub(self.busy_for(now));
-        affordable.max(timeout_for(fence_entries))
+        affordable.max(timeout_for(fence_entries.len()))
     }
 
     /// See [`Fence::extend_finish`]. Does not wait.
@@ -281,12 +286,13 @@ impl FenceThread {
         self.queue(None, move |fence| fence.close(&addrs));
     }
 
-    /// Does the same for addresses that cannot be removed from this host, and waits for the result. Returns true if all
+    /// Does the same, and waits for the result. Returns true if all
     /// their packets are dropped now.
     pub async fn silence(&self, addrs: Vec<IpAddr>) -> bool {
         let (sender, answer) = oneshot::channel();
+        let max_wait = timeout_for(addrs.len());
         self.queue(Some(sender), move |fence| fence.close(&addrs))
-            && matches!(patience::timeout(OPEN_TIMEOUT, answer).await, Ok(Ok(Ok(()))))
+            && matches!(patience::timeout(max_wait, answer).await, Ok(Ok(Ok(()))))
     }
 
     /// See [`Fence::release`].
@@ -335,8 +341,8 @@ impl FenceThread {
     }
 }
 
-fn timeout_for(fence_entries: &[FenceEntry]) -> Duration {
-    OPEN_TIMEOUT + OPEN_TIMEOUT_PER_ENTRY * u32::try_from(fence_entries.len()).unwrap_or(u32::MAX)
+fn timeout_for(entries: usize) -> Duration {
+    OPEN_TIMEOUT + OPEN_TIMEOUT_PER_ENTRY * u32::try_from(entries).unwrap_or(u32::MAX)
 }
 
 /// Starts a thread that has the fence repaired as soon as a table was deleted. Without it, that happens at the next renewal.

@@ -27,8 +27,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-/// Maximum number of queued commands: two for each of 1,024 VIPs. Further ones are dropped, and the clients that they concern are reset.
-const MAX_QUEUED_COMMANDS: usize = 2048;
+/// Maximum number of queued commands: four for each of 1,024 VIPs. Further ones are dropped, and the clients that they concern are reset.
+const MAX_QUEUED_COMMANDS: usize = 4096;
 /// The pause between two lists is at least this long, and so many times as long as a list takes: it uses 1 % of a core.
 const STEADY_PACE: (Duration, u32) = (Duration::from_secs(1), 100);
 /// The same while clients depend on the next list: during a handover, and while stale connections are reset.
@@ -43,6 +43,8 @@ const MAX_STORED: usize = 100_000;
 const PART_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum number of connections that the core thread resets itself, which takes it about 15 ms.
 const MAX_RESET_AT_ONCE: usize = 500;
+/// Maximum number of connections that the core thread reads to find unused addresses.
+const MAX_READ_AT_ONCE: usize = 4096;
 /// A request is unread if nothing has happened on its connection for this long.
 const UNREAD_TIME: Duration = Duration::from_millis(500);
 /// How long the table of an earlier incarnation stays, until the nodes that finish connections have listed them again.
@@ -146,6 +148,15 @@ impl ConnectionThread {
         } else {
             Balanced::default()
         }));
+    }
+
+    /// Those of the addresses that certainly have no connection to finish.
+    pub(super) fn unused(&self, addrs: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+        // The connections of IPVS have no sockets.
+        if self.balanced.load().has_services {
+            return BTreeSet::new();
+        }
+        sockets::unused(addrs, MAX_READ_AT_ONCE).unwrap_or_default()
     }
 
     /// Resets all connections with these addresses. Returns false if there are so many that a thread still works on it. The addresses must

@@ -31,6 +31,8 @@ pub(crate) struct Finisher {
     to_move: BTreeMap<VipId, Vec<IpAddr>>,
     /// VIPs whose addresses are on the loopback interface.
     moved: BTreeSet<VipId>,
+    /// VIPs whose addresses were removed instead, because they had no connections.
+    unused: BTreeSet<VipId>,
     /// Until when the fence lets their connections pass.
     until: Instant,
     /// VIPs whose many connections are being reset, and since when.
@@ -49,6 +51,7 @@ impl Finisher {
             loopback_arp: LoopbackArp::default(),
             to_move: BTreeMap::new(),
             moved: BTreeSet::new(),
+            unused: BTreeSet::new(),
             until: Instant::default(),
             resetting: BTreeMap::new(),
             last_addresses: BTreeMap::new(),
@@ -218,21 +221,66 @@ impl Finisher {
         installer: &mut Installer,
         interfaces: &mut Interfaces,
     ) -> Vec<Input> {
-        let to_move = std::mem::take(&mut self.to_move);
-        if to_move.is_empty() {
+        if self.to_move.is_empty() {
             return Vec::new();
         }
         // The transport runs on this thread too, and must first send the advert that releases the VIPs.
         tokio::task::yield_now().await;
+
+        self.remove_unused(installer, interfaces).await;
+        let to_move = std::mem::take(&mut self.to_move);
+        if to_move.is_empty() {
+            return Vec::new();
+        }
+
         self.loopback_arp.silence(interfaces.fenced_links());
         self.moved.extend(to_move.keys());
         let failed = installer.move_to_loopback(to_move, self.until, interfaces).await;
         if failed.is_empty() {
             return Vec::new();
         }
+
         // These VIPs are already released, so their addresses cannot stay until the last connection is reset.
         let _ = self.connections.reset(failed.iter().flat_map(|id| installer.addresses_of(*id)).collect());
         self.remove_unfinished(&failed, installer, interfaces).await
+    }
+
+    /// Removes the VIPs that need not move, because they have no connections. The engine learns that from their first report.
+    ///
+    /// The fence must drop their packets from then on. A router would answer the next owner's copies with ICMP errors.
+    async fn remove_unused(&mut self, installer: &mut Installer, interfaces: &mut Interfaces) {
+        if !installer.fence.guards_absent_addresses() {
+            return;
+        }
+
+        let unused = self.connections.unused(self.to_move.values().flatten().copied().collect());
+        let mut to_remove = self.to_move.clone();
+        to_remove.retain(|id, addrs| {
+            // Until the next owner has announced a gateway, its clients need this host's routes.
+            let is_plain =
+                interfaces.vip(*id).is_some_and(|vip| vip.routes.is_empty() && vip.rules.is_empty());
+            is_plain && addrs.iter().all(|addr| unused.contains(addr))
+        });
+        if to_remove.is_empty()
+            || !installer.fence.silence(to_remove.values().flatten().copied().collect()).await
+        {
+            return;
+        }
+
+        let ids: Vec<VipId> = to_remove.into_keys().collect();
+        installer.remove(&ids, interfaces).await;
+        for id in ids.into_iter().filter(|id| installer.addresses_of(*id).is_empty()) {
+            self.to_move.remove(&id);
+            self.unused.insert(id);
+        }
+    }
+
+    /// Ends the finishing of these VIPs. Returns those that must still be removed.
+    pub fn end(&mut self, mut ids: Vec<VipId>) -> Vec<VipId> {
+        for id in ids.extract_if(.., |id| self.unused.remove(id)) {
+            self.connections.send(Command::End(id));
+        }
+        ids
     }
 
     /// Removes the addresses of VIPs whose connections this host cannot finish. Returns the engine's inputs that result.
@@ -260,7 +308,7 @@ impl Finisher {
 
     /// This node owns the VIP, so its addresses must not move to the loopback interface.
     pub fn cancel_move(&mut self, id: VipId) {
-        if self.to_move.remove(&id).is_some() {
+        if self.to_move.remove(&id).is_some() || self.unused.remove(&id) {
             self.connections.send(Command::End(id));
         }
     }

@@ -53,6 +53,21 @@ pub fn connections(of: &BTreeSet<IpAddr>) -> io::Result<Vec<Connection>> {
     Ok(found)
 }
 
+/// Those of the addresses that no open connection uses. Empty if this host has more than `max` connections.
+pub(in crate::io) fn unused(mut addrs: BTreeSet<IpAddr>, max: usize) -> io::Result<BTreeSet<IpAddr>> {
+    let mut count = 0;
+    dump(open_states(), |answer| {
+        count += 1;
+        if count > max {
+            addrs.clear();
+        } else if let Some(connection) = connection(answer) {
+            addrs.remove(&connection.server.ip());
+        }
+        if addrs.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    Ok(addrs)
+}
+
 /// A socket that listens for TCP connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::io) struct Listener {
