@@ -19,6 +19,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// How long a request waits for an answer of the core thread.
 const CORE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A slow question waits for at most this many messages from peers, so that an overloaded node still shows its status.
+const MAX_OVERTAKING: usize = 32;
 pub(in crate::daemon) const NO_ANSWER: &str =
     "the daemon's core thread does not answer; unless the daemon is stopping, see its log";
 
@@ -75,6 +77,7 @@ pub(in crate::daemon) struct QueueSender<T> {
     local: mpsc::Sender<T>,
     network: mpsc::Sender<T>,
     bulk: mpsc::Sender<T>,
+    slow: mpsc::Sender<T>,
     dropped: Arc<AtomicU64>,
 }
 
@@ -83,6 +86,9 @@ pub(in crate::daemon) struct QueueReceiver<T> {
     local: mpsc::Receiver<T>,
     network: mpsc::Receiver<T>,
     bulk: mpsc::Receiver<T>,
+    slow: mpsc::Receiver<T>,
+    /// Number of messages from peers since the last slow question.
+    overtaking: usize,
 }
 
 impl<T> Clone for QueueSender<T> {
@@ -91,6 +97,7 @@ impl<T> Clone for QueueSender<T> {
             local: self.local.clone(),
             network: self.network.clone(),
             bulk: self.bulk.clone(),
+            slow: self.slow.clone(),
             dropped: self.dropped.clone(),
         }
     }
@@ -99,11 +106,18 @@ impl<T> Clone for QueueSender<T> {
 impl<T> QueueSender<T> {
     pub fn new(local: usize, network: usize) -> (QueueSender<T>, QueueReceiver<T>) {
         let (bulk, bulk_receiver) = mpsc::channel(local);
+        let (slow, slow_receiver) = mpsc::channel(local);
         let (local, local_receiver) = mpsc::channel(local);
         let (network, network_receiver) = mpsc::channel(network);
         (
-            QueueSender { local, network, bulk, dropped: Arc::default() },
-            QueueReceiver { local: local_receiver, network: network_receiver, bulk: bulk_receiver },
+            QueueSender { local, network, bulk, slow, dropped: Arc::default() },
+            QueueReceiver {
+                local: local_receiver,
+                network: network_receiver,
+                bulk: bulk_receiver,
+                slow: slow_receiver,
+                overtaking: 0,
+            },
         )
     }
 
@@ -122,6 +136,11 @@ impl<T> QueueSender<T> {
         self.dropped.fetch_add(self.bulk.try_send(message).is_err().into(), Ordering::Relaxed);
     }
 
+    /// Queues a question that takes long. With many VIPs, a few in a row would keep the voters' answers waiting for a lease.
+    fn send_slow(&self, message: T) {
+        self.dropped.fetch_add(self.slow.try_send(message).is_err().into(), Ordering::Relaxed);
+    }
+
     /// Queues a message from a peer. Peers repeat what matters.
     pub fn send_from_network(&self, message: T) {
         self.dropped.fetch_add(self.network.try_send(message).is_err().into(), Ordering::Relaxed);
@@ -136,10 +155,18 @@ impl<T> QueueReceiver<T> {
 
     /// Returns the next message; those from this host come first. `None`: all senders are gone. Safe to cancel.
     pub async fn recv(&mut self) -> Option<T> {
+        let may_be_slow = self.network.is_empty() || self.overtaking >= MAX_OVERTAKING;
         tokio::select! {
             biased;
             Some(message) = self.local.recv() => Some(message),
-            Some(message) = self.network.recv() => Some(message),
+            Some(message) = self.slow.recv(), if may_be_slow => {
+                self.overtaking = 0;
+                Some(message)
+            }
+            Some(message) = self.network.recv() => {
+                self.overtaking = self.overtaking.saturating_add(1);
+                Some(message)
+            }
             Some(message) = self.bulk.recv() => Some(message),
             else => None,
         }
@@ -151,7 +178,10 @@ impl QueueSender<ToCore> {
     /// not answer.
     pub async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> ToCore) -> Option<T> {
         let (answer_sender, answer) = oneshot::channel();
-        self.send(question(answer_sender));
+        match question(answer_sender) {
+            slow @ (ToCore::Snapshot(_) | ToCore::Forecast(..)) => self.send_slow(slow),
+            other => self.send(other),
+        }
         patience::timeout(CORE_ANSWER_TIMEOUT, answer).await.ok()?.ok()
     }
 
@@ -161,5 +191,24 @@ impl QueueSender<ToCore> {
         question: impl FnOnce(oneshot::Sender<Result<T, String>>) -> ToCore,
     ) -> Result<T, String> {
         self.ask(question).await.unwrap_or_else(|| Err(NO_ANSWER.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn slow_questions_and_messages_from_peers_take_turns() {
+        let (sender, mut receiver) = QueueSender::new(100, 100);
+        (0..2).for_each(|_| sender.send_slow('s'));
+        (0..=MAX_OVERTAKING).for_each(|_| sender.send_from_network('n'));
+        drop(sender);
+
+        let mut order = String::new();
+        while let Some(message) = receiver.recv().await {
+            order.push(message);
+        }
+        assert_eq!(order, "n".repeat(MAX_OVERTAKING) + "sns");
     }
 }

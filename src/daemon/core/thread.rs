@@ -298,7 +298,9 @@ impl Core {
                 self.decide(Input::Deadline).await;
             }
             if clock::now().since(now) >= LONG_STEP {
-                // The transport runs on this thread too.
+                // The transport runs on this thread too. It sends in the first turn, at whose end tokio finds the waiting
+                // packets. It reads those in the second one.
+                tokio::task::yield_now().await;
                 tokio::task::yield_now().await;
             }
             if !self.executor.is_resetting()
