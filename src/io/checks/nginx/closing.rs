@@ -4,7 +4,8 @@
 
 use super::super::worker::BlockingWorker;
 use super::processes;
-use std::path::PathBuf;
+use crate::io::sys::clock::{self, Alarm};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -33,15 +34,26 @@ pub(super) async fn until_closed(master: u32) {
         match worker.run((), PROC_TIMEOUT).await {
             Ok(Ports::Closed) => return,
             Ok(Ports::Open(descriptor, inode)) => {
-                while processes::socket_inode(&descriptor) == Some(inode) {
-                    sleep(POLL_INTERVAL).await;
-                }
+                until_replaced(&descriptor, inode).await;
                 pause = FIRST_PAUSE;
             }
             Ok(Ports::Unknown) | Err(_) => {
                 sleep(pause).await;
                 pause = MAX_PAUSE.min(pause * 2);
             }
+        }
+    }
+}
+
+/// Returns once the descriptor no longer has this socket.
+async fn until_replaced(descriptor: &Path, inode: u32) {
+    // tokio's timer wakes the thread twice for each interval of this length.
+    let mut alarm = Alarm::new();
+
+    while processes::socket_inode(descriptor) == Some(inode) {
+        match &mut alarm {
+            Ok(alarm) => alarm.ring(Some(clock::now() + POLL_INTERVAL)).await,
+            Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }
