@@ -347,6 +347,14 @@ impl VipAddresses {
         self.state = State::Removing { retry_at: Some(now), silent: false };
     }
 
+    /// Delays the further announcements and questions to neighbors.
+    pub(crate) fn delay_repetitions(&mut self, delay: Duration) {
+        if let State::Held { announcing, verifying, .. } = &mut self.state {
+            announcing.next = announcing.next.map(|at| at + delay);
+            verifying.next = verifying.next.map(|at| at + delay);
+        }
+    }
+
     /// Starts the announcements again: after the link has returned, or after a conflict.
     pub fn announce_again(&mut self, now: Instant) {
         if let State::Held { announcing, verifying, .. } = &mut self.state {

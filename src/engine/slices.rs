@@ -8,6 +8,8 @@ use std::time::Duration;
 const SIZE: usize = 128;
 /// The next slice waits until the daemon's queues are empty, but at most for this long.
 const MAX_PAUSE: Duration = Duration::from_millis(30);
+/// About the time in which a host adds and announces a VIP.
+const TIME_PER_VIP: Duration = Duration::from_micros(200);
 
 #[derive(Clone, Default)]
 pub(crate) struct Slices {
@@ -49,6 +51,11 @@ impl Slices {
         // These may all have been released, so that the kernel has nothing to answer.
         self.next_at = (!self.waiting.is_empty()).then(|| now + MAX_PAUSE);
         vips
+    }
+
+    /// How long the waiting VIPs will take. Their first announcements matter more than the repetitions of others.
+    pub fn remaining_time(&self) -> Duration {
+        TIME_PER_VIP * u32::try_from(self.waiting.len()).unwrap_or(u32::MAX)
     }
 
     pub fn deadline(&self) -> Option<Instant> {

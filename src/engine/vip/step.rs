@@ -133,6 +133,10 @@ impl Vip {
 
         let slack = self.slack(view);
         let mut actions = self.local.addresses.follow(target, view.renewal_interval() + slack, view.now);
+        if actions.contains(&AddressAction::Announce) {
+            self.local.addresses.delay_repetitions(outbox.slices.remaining_time());
+        }
+
         if let Some(until) = until
             && actions.contains(&AddressAction::Remove)
             && self.finish_or_reset(view, outbox)
