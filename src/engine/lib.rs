@@ -236,9 +236,13 @@ impl Engine {
         vips.guard(outbox, now);
         self.probe_gateway(now);
         self.do_housekeeping(now);
-        if self.outbox.due.take_report() || self.node.is_stopping() {
+
+        let must_report = self.outbox.due.take_report();
+        if must_report {
             self.publish(now);
-            self.continue_shutdown(now);
+        }
+        self.continue_shutdown(now);
+        if must_report {
             self.save_state();
             self.stored_moves.update(&self.vips, &mut self.outbox, now);
         }

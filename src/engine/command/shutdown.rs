@@ -47,9 +47,11 @@ impl Engine {
     pub(crate) fn continue_shutdown(&mut self, now: Instant) {
         let Some(shutdown) = &self.node.shutdown else { return };
         // All addresses are removed, and an advert that says so was sent.
-        let is_released = self.vips.iter().all(Vip::is_released)
-            && self.routers.iter().all(|router| router.local.addresses.is_absent())
-            && !self.outbox.due.is_any_advert_due(now);
+        let is_released = || {
+            self.vips.iter().all(Vip::is_released)
+                && self.routers.iter().all(|router| router.local.addresses.is_absent())
+                && !self.outbox.due.is_any_advert_due(now)
+        };
         let has_listeners = !self.election.listeners().is_empty();
         match shutdown {
             // The connections have a time limit of their own, which is shorter.
@@ -57,7 +59,8 @@ impl Engine {
                 if now < *since + MAX_FINISH_TIME
                     && self.vips.iter().any(|vip| vip.leftovers.is_finishing()) => {}
             ShutdownPhase::Stopping { .. } if Yielding::new(&self.view(now)).is_yielding() => {}
-            ShutdownPhase::Stopping { since } if is_released || now >= *since + SHUTDOWN_TIMEOUT => {
+            ShutdownPhase::Stopping { since } if is_released() || now >= *since + SHUTDOWN_TIMEOUT => {
+                let is_released = is_released();
                 if !self.node.is_leaving() && Yielding::new(&self.view(now)).has_failed_to_yield() {
                     self.outbox.warn(Notice::NotYielded, now);
                 }

@@ -82,8 +82,8 @@ impl Vip {
     fn obstacle_besides_checks(&self, view: &View) -> Option<Ineligible> {
         // An owner keeps the VIP although a host outside the cluster answers for it. A VRRP master may be such a host.
         let ignores_strangers = self.held_term().is_some() || self.has_router();
-        let stranger = if ignores_strangers { None } else { self.conflicts.stranger(view) };
-        self.exclusion(view).or(stranger).or_else(|| self.local.fault(view.now))
+        let stranger = || if ignores_strangers { None } else { self.conflicts.stranger(view) };
+        self.exclusion(view).or_else(stranger).or_else(|| self.local.fault(view.now))
     }
 
     /// Why this node must not own the VIP, by its configuration, interfaces and checks. `None`: it may.

@@ -31,8 +31,13 @@ impl<'a> VipPorts<'a> {
 
     /// The node's ports that matter for the VIP.
     fn of(&self, node: NodeId) -> impl Iterator<Item = &Port> {
-        let matters = |port: &&Port| (port.port == 0 || !self.config.ignores_nginx) && self.is_in(&port.net);
-        self.table.of(node).iter().filter(matters).filter(|port| !self.is_unused(port.net, port.port))
+        self.table.of(node).iter().filter(|port| self.matters(port))
+    }
+
+    fn matters(&self, port: &Port) -> bool {
+        (port.port == 0 || !self.config.ignores_nginx)
+            && self.is_in(&port.net)
+            && !self.is_unused(port.net, port.port)
     }
 
     fn is_unused(&self, net: IpNet, port: u16) -> bool {
@@ -101,7 +106,7 @@ impl<'a> VipPorts<'a> {
 
     /// Whether a test of the node was refused, dropped or unanswered.
     pub fn is_any_closed(&self, node: NodeId) -> bool {
-        self.of(node).any(|port| !port.access.is_open())
+        self.table.of(node).iter().any(|port| !port.access.is_open() && self.matters(port))
     }
 
     /// Whether the node's service has tested ports, and none of them is open.
