@@ -16,7 +16,8 @@ impl Engine {
         let listeners = self.election.listeners();
         self.pacing.choose(self.can_be_spare(now), &self.node, &mut self.election, now);
         let to_all = self.outbox.due.advertised(
-            listeners.len(),
+            listeners.len().max(self.election.listed_peers()),
+            self.pacing.pace == Pace::Spare,
             self.pacing.interval(&self.election.renewal_timers()),
             now,
         );

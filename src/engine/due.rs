@@ -25,6 +25,9 @@ pub(crate) struct Due {
     next_idle_advert: Instant,
     /// Seconds between two regular adverts to members with which this node renews no lease.
     idle_pause: u8,
+    /// Until when a spare member collects the news that can wait. If many nodes start, each has news all the time.
+    #[serde(skip)] // the model loses adverts anyway
+    collects_until: Instant,
     /// The next regular advert is due a tenth of an interval later than usual, so that another voter sends first and this node can follow.
     /// See [`Due::voter_advertised`].
     delay_next_advert: bool,
@@ -45,6 +48,7 @@ impl Due {
             next_advert: now,
             next_idle_advert: now,
             idle_pause: 1,
+            collects_until: now,
             delay_next_advert: false,
             fence_outlasts_lease: false,
         }
@@ -99,20 +103,36 @@ impl Due {
         self.fence_outlasts_lease = false;
     }
 
+    /// The cluster document has this number of other members.
+    pub fn members_listed(&mut self, members: usize) {
+        self.idle_pause = self.idle_pause.max(time::idle_pause(members));
+    }
+
     /// An advert goes out now. Returns true if it must go to all `members`, not only to the voters.
-    pub fn advertised(&mut self, members: usize, interval: Duration, now: Instant) -> bool {
+    pub fn advertised(&mut self, members: usize, is_spare: bool, interval: Duration, now: Instant) -> bool {
         assert!(
             !self.fence_outlasts_lease,
             "S8: an advert is sent before the kernel knows the shorter lease"
         );
-        let news = std::mem::take(&mut self.advertise_now) | std::mem::take(&mut self.advertise_to_all);
-        let to_all = news || self.next_idle_advert <= now;
+        if !is_spare {
+            self.collects_until = now;
+        }
+
+        let is_urgent = std::mem::take(&mut self.advertise_now);
+        let to_all = is_urgent || self.must_members_know(now) || self.next_idle_advert <= now;
         if to_all {
             self.idle_pause = time::idle_pause(members);
+            let pause = Duration::from_secs(self.idle_pause.into());
+            let has_news = std::mem::take(&mut self.advertise_to_all);
+            if is_spare && has_news {
+                self.collects_until = now + pause;
+            }
+
             // News is repeated after a second, because a packet may be lost.
-            let seconds = if news { 1 } else { self.idle_pause };
-            self.next_idle_advert = now + Duration::from_secs(seconds.into());
+            let repeats = is_urgent || (has_news && !is_spare);
+            self.next_idle_advert = now + if repeats { Duration::from_secs(1) } else { pause };
         }
+
         let delay_percent = if std::mem::take(&mut self.delay_next_advert) { 10 } else { 0 };
         self.next_advert = now + interval * (100 + delay_percent) / 100;
         to_all
@@ -127,8 +147,8 @@ impl Due {
     }
 
     /// Whether the next regular advert has news for all members.
-    pub fn must_members_know(&self) -> bool {
-        self.advertise_to_all
+    pub fn must_members_know(&self, now: Instant) -> bool {
+        self.advertise_to_all && self.collects_until <= now
     }
 
     /// Whether the regular advert is due.
@@ -155,7 +175,7 @@ impl Due {
         self.idle_pause
     }
 
-    /// Whether there were more than ten other members at the last advert to all of them.
+    /// Whether there are more than ten other members.
     pub fn is_large_cluster(&self) -> bool {
         self.idle_pause > 1
     }

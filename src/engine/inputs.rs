@@ -144,6 +144,7 @@ impl Engine {
             Input::Names(names) => {
                 self.election.joined = names.iter().map(|(node, _)| *node).collect();
                 self.election.names = names.into_iter().collect();
+                self.outbox.due.members_listed(self.election.listed_peers());
             }
             Input::NewWitnesses(nodes) => self.election.new_witnesses = nodes,
             Input::Unwritable(nodes) => self.election.unwritable = nodes,
@@ -352,15 +353,12 @@ impl Engine {
         if self.election.voters.is_removed(node) {
             return;
         }
-        if self
-            .election
-            .peers
-            .get(node)
-            .and_then(Peer::record)
-            .is_none_or(|old| old.sockets != record.sockets)
-        {
-            self.node.ports.hurry(now);
+
+        let old = self.election.peers.get(node).and_then(Peer::record);
+        if old.is_none_or(|old| old.sockets != record.sockets) {
+            self.hurry_tests_of(node, now);
         }
+
         let name = record.name.clone();
         let before = self.election.peers.get(node).map(|p| (p.record().is_some(), p.left()));
         let has_name = |peer: &Peer| !peer.left() && peer.record().is_some_and(|record| record.name == name);
@@ -379,7 +377,9 @@ impl Engine {
             Some((true, false)) if leaving => self.outbox.info(Notice::Left(name), now),
             None | Some((false, _)) if !leaving => {
                 self.outbox.info(Notice::Joined(name), now);
-                self.send_advert(node, now);
+                if !(self.outbox.due.is_large_cluster() && self.election.is_alive(node, now)) {
+                    self.send_advert(node, now);
+                }
             }
             _ => {}
         }

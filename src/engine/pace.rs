@@ -117,7 +117,7 @@ impl Engine {
                 .find(self.election.bids())
                 .is_none_or(|last| public_parts(last) != public_parts(&vip.make_bid(vip.offer(&view), &view)))
         };
-        let has_news = || self.outbox.due.must_members_know() || self.vips.iter().any(is_new);
+        let has_news = || self.outbox.due.must_members_know(now) || self.vips.iter().any(is_new);
         if is_spare && self.outbox.due.must_report() && (has_news() || !self.can_be_spare(now)) {
             return self.outbox.due.voters_must_know(now);
         }
@@ -139,7 +139,11 @@ impl Engine {
 
     pub(crate) fn can_be_spare(&self, now: Instant) -> bool {
         let (me, election) = (self.me(), &self.election);
-        let is_needed = |vip: &Vip| vip.needs_attention(NEXT_IN_LINE, &self.view(now));
+        // Otherwise, all members would take themselves for the next ones when they start together.
+        let has_met_most = election.peers.len() * 2 >= election.listed_peers();
+        let line = if has_met_most { NEXT_IN_LINE } else { 0 };
+
+        let is_needed = |vip: &Vip| vip.needs_attention(line, &self.view(now));
         self.outbox.due.is_large_cluster()
             && election.timers.steady_advert() < SPARE_INTERVAL
             && election.voters.mode() == Mode::Quorum

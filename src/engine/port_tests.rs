@@ -39,6 +39,14 @@ impl Engine {
         }
     }
 
+    /// Makes the tests due soon, because the node has new addresses or ports. In a large cluster, few nodes test it.
+    pub(crate) fn hurry_tests_of(&mut self, node: NodeId, now: Instant) {
+        let is_target = |net: &IpNet| self.targets(*net, now).iter().any(|target| target.node == node);
+        if !self.outbox.due.is_large_cluster() || self.node.ports.subnets.iter().any(is_target) {
+            self.node.ports.hurry(now);
+        }
+    }
+
     /// The next nodes after this one, in the order of their IDs. So the cost for a node does not grow with the cluster.
     /// A node that balances connections tests all, and an owner also tests the node that will get its VIP.
     fn targets(&self, own: IpNet, now: Instant) -> Vec<PortTarget> {
@@ -80,8 +88,15 @@ impl Engine {
         let waiting: Vec<_> = self.vips.switchovers().map(|(vip, _)| vip).collect();
         self.vips.mark(waiting);
 
-        if self.node.ports.results(me) != self.node.ports.sent.0.tests {
-            self.outbox.due.members_must_know();
+        let results = self.node.ports.results(me);
+        let sent = &self.node.ports.sent.0.tests;
+        if results != *sent {
+            let are_all_open = results.iter().chain(sent).all(|test| test.access.is_open());
+            if are_all_open && self.outbox.due.is_large_cluster() {
+                self.outbox.due.members_must_know_soon();
+            } else {
+                self.outbox.due.members_must_know();
+            }
             self.update_port_table(now);
         }
     }
@@ -156,7 +171,10 @@ impl Engine {
         }
         self.election.peers.set_reach(from, reach, now);
         if has_moved {
-            self.node.ports.hurry(now);
+            self.hurry_tests_of(from, now);
+        }
+        // In a large cluster, each node that starts would make all others send to all. It has got the reports when it connected.
+        if has_moved && !self.outbox.due.is_large_cluster() {
             self.outbox.due.members_must_know_soon();
         }
         if has_vip_news || has_moved || (has_changed && self.vips.switchovers().next().is_some()) {

@@ -95,6 +95,35 @@ fn all_nodes_notice_a_failed_spare_member_and_no_restart_disturbs_them() {
     assert_eq!(world.log.iter().filter(|line| line.contains(" has failed: ")).count(), MANY - 1);
 }
 
+/// After a power failure, frequent adverts of all members would keep the voters from doing anything else.
+#[test]
+fn member_that_has_met_few_of_many_is_spare() {
+    let mut world = at_rest(0, 4);
+    let member = (0..4).find(|at| !world.hosts[0].voter_set().unwrap().contains(world.id(*at))).unwrap();
+    let names = (0..64).map(|at| (haclusterd_sim::world::node(at), format!("n{at}")));
+    world.feed(member, haclusterd_engine::Input::Names(names.collect()));
+    world.run_until(world.now + SECOND);
+    assert!(messages_per_second(&mut world, member) < 12);
+
+    (0..4).filter(|at| *at != member).for_each(|at| world.set_health(at, false));
+    world.run_until(world.now + 100 * MS);
+    assert_eq!(world.holders(world.vips()[0]), [member]);
+}
+
+#[test]
+fn spare_member_collects_its_news() {
+    let mut world = at_rest(0, MANY);
+    let spare = spare_members(&mut world)[0];
+    let before = world.hosts[spare].messages;
+    for change in 0..20 {
+        world.feed(spare, haclusterd_engine::Input::Subnets(vec![([10, 9, change, 1].into(), 24)]));
+        world.run_until(world.now + 50 * MS);
+    }
+
+    let sent = world.hosts[spare].messages - before;
+    assert!((12..100).contains(&sent), "{sent} messages");
+}
+
 #[test]
 fn random_faults_with_spare_members_cause_no_second_owner() {
     for seed in 0..8 {

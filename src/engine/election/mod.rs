@@ -145,6 +145,11 @@ impl Election {
         self.peers.iter().filter(|(_, peer)| !peer.left()).map(|(node, _)| node).collect()
     }
 
+    /// Number of the other members in the cluster document, which this node need not have met.
+    pub fn listed_peers(&self) -> usize {
+        self.names.len().saturating_sub(1)
+    }
+
     /// Whether messages of this incarnation count for the node, in case two hosts use its key. See [`Peer::speaks`]. Always true for this
     /// node.
     pub fn speaks(&self, node: NodeId, incarnation: Incarnation, now: Instant) -> bool {

@@ -462,7 +462,8 @@ impl<'a> PeerFacts<'a> {
 
     /// How long a message counts that is repeated with the first advert to all members after this pause.
     fn lifetime(self, pause: Duration) -> Duration {
-        let between_adverts = Duration::from_secs(time::idle_pause(self.view.election.peers.len()).into());
+        let peers = self.view.election.peers.len().max(self.view.election.listed_peers());
+        let between_adverts = Duration::from_secs(time::idle_pause(peers).into());
         (between_adverts + pause) * VALID_REPETITIONS
     }
 }
