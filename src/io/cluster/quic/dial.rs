@@ -8,7 +8,7 @@ use crate::io::cluster::identity::tls::SERVER_NAME;
 use haclusterd_proto::NodeId;
 use quinn::{ConnectError, Connection, ConnectionError};
 use std::hash::Hasher;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -107,8 +107,14 @@ async fn replace_silent(shared: &Arc<Shared>, peer: Peer) {
         {
             let _ = dial(shared, peer).await;
         }
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep_until(next_sample()).await;
     }
+}
+
+/// The next multiple of [`SILENCE`] that is at least half of it away. So the thread wakes up once for all peers.
+fn next_sample() -> Instant {
+    static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
+    *FIRST + SILENCE.mul_f64(FIRST.elapsed().div_duration_f64(SILENCE).round() + 1.0)
 }
 
 fn connected(shared: &Shared, peer: Peer) -> bool {
