@@ -223,7 +223,7 @@ impl Receivers {
         let snapshot = status.snapshot().await.ok_or("the daemon's core thread does not answer")?;
         if receivers.is_empty() && !snapshot.cluster.keepalived_nodes.is_empty() {
             return Err(
-                "a keepalived.conf has no alerts; first run `haclusterd migrate --finish` on each host"
+                "a keepalived.conf has no alerts; after `haclusterd migrate`, run `haclusterd migrate --finish` on each host"
                     .into(),
             );
         }
