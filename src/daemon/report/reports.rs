@@ -295,20 +295,25 @@ impl Reports {
 
     /// Sends this node's report to all connected members.
     pub fn send_to_all(&self) {
-        for (node, _) in self.node.transport.connected() {
-            self.send(node, true);
-        }
+        self.send_to(self.node.transport.connected().into_iter().map(|(node, _)| node), true);
     }
 
     /// `may_ask`: also asks for that node's report, if it is missing.
     pub fn send(&self, to: NodeId, may_ask: bool) {
+        self.send_to([to], may_ask);
+    }
+
+    fn send_to(&self, nodes: impl IntoIterator<Item = NodeId>, may_ask: bool) {
         let reports = locked(&self.by_node);
         let Some(own) = reports.get(&self.node.identity.node) else { return };
-        let asks = may_ask && !reports.contains_key(&to);
-        if self.node.transport.level(to) >= Some(Level::ONE_PLACE)
-            && let Some(bytes) = (Report { asks, ..own.aged() }).encode()
-        {
-            let _ = self.node.transport.stream_to(to, bytes);
+
+        let mut encoded = BTreeMap::new();
+        for to in nodes.into_iter().filter(|to| self.node.transport.level(*to) >= Some(Level::ONE_PLACE)) {
+            let asks = may_ask && !reports.contains_key(&to);
+            if let Some(bytes) = encoded.entry(asks).or_insert_with(|| Report { asks, ..own.aged() }.encode())
+            {
+                let _ = self.node.transport.stream_to(to, bytes.clone());
+            }
         }
     }
 
@@ -323,8 +328,9 @@ impl Reports {
         report.warnings.retain(|problem| !problem.is_removal());
 
         let (document, me) = (&self.node.document.newest().document, self.node.identity.node);
+        let members: BTreeSet<NodeId> = document.members.iter().map(|member| member.node()).collect();
         let mut reports = locked(&self.by_node);
-        reports.retain(|node, _| *node == me || document.member(*node).is_some());
+        reports.retain(|node, _| *node == me || members.contains(node));
         reports.insert(from, report);
         drop(reports);
         self.tell_unwritable();
