@@ -160,7 +160,7 @@ fn servers(service: &mut Section<'_>, problems: &mut Problems<'_>, targets: &[Ta
         let remedy = "add [[service.server]] with address = \"10.0.0.21\"";
         service.report(problems, key::service::SERVER, Fault::new("missing", remedy));
     }
-    let (mut servers, mut seen) = (Vec::new(), BTreeSet::new());
+    let (mut servers, mut seen) = (Vec::with_capacity(sections.len()), BTreeSet::new());
     for mut s in sections {
         let Some(address) = s.require(problems, key::server::ADDRESS) else {
             continue;
@@ -232,6 +232,8 @@ fn checks<'a>(
             check.name = format!("{} #{}", check.name, checks.len() + 1);
         }
         s.report_unknown_keys(problems);
+        // Most of the many servers have one check, and a list would reserve room for four.
+        checks.reserve_exact(1);
         checks.push(check);
     }
     checks
