@@ -72,8 +72,13 @@ pub(super) fn create_or_join_cluster(
 
     let mut places = std::collections::BTreeMap::new();
     places.insert(interface, environment.vips.iter().flatten().map(|net| net.addr()).collect::<Vec<_>>());
-    for vip in config::Config::load(&paths.config, None).map(|config| config.vips).unwrap_or_default() {
-        places.entry(vip.interface.clone().unwrap_or_default()).or_default().extend(vip.ips());
+    if let Ok(config) = config::Config::load(&paths.config, None) {
+        for vip in &config.vips {
+            // The master of its virtual router may be a keepalived.
+            if config.routers.iter().all(|router| router.vip.id != vip.id && router.part_of != Some(vip.id)) {
+                places.entry(vip.interface.clone().unwrap_or_default()).or_default().extend(vip.ips());
+            }
+        }
     }
     for (interface, addresses) in places {
         if let Some(vip) = new_vip::in_use(addresses.into_iter().collect(), &interface).first() {
