@@ -125,7 +125,9 @@ pub fn peer_of(connection: &quinn::Connection, members: &Members) -> Option<Node
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    crate::io::crypto_provider()
+    // Handshakes run on the core thread. If P-384 is offered, rustls chooses it, and each one takes milliseconds.
+    let kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
+    CryptoProvider { kx_groups, ..Arc::unwrap_or_clone(crate::io::crypto_provider()) }.into()
 }
 
 /// Which keys a handshake accepts.
