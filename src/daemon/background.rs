@@ -551,8 +551,8 @@ impl Background {
                 self.wake_watch.notify_one();
             }
             ToBackground::Work(Work::Record(change)) => self.owners.note(*change),
-            ToBackground::Stream { bytes, .. } if bytes.first() == Some(&owners::OWNERS) => {
-                self.owners.receive(&bytes);
+            ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&owners::OWNERS) => {
+                self.owners.receive(from, &bytes);
             }
             ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&remote::COMMAND) => {
                 self.control_api.receive_command(from, &bytes, &self.active.config().cluster.managed_from);
@@ -591,6 +591,7 @@ impl Background {
             }
         }
         self.node.core.send(ToCore::Input(Input::Voters(newest.document.voters.clone())));
+        self.reports.forget_removed();
         self.new_keys.follow(&newest.document);
         let of_file = self.active.settings().is_none().then(|| self.active.config().shared_toml());
         self.node.writer.store("the history of the cluster settings", move |dir| {

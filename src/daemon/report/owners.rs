@@ -152,18 +152,27 @@ impl Owners {
     }
 
     /// Handles a message that begins with [`OWNERS`].
-    pub fn receive(&self, bytes: &[u8]) {
+    pub fn receive(&self, from: NodeId, bytes: &[u8]) {
         let Some(Message { changes, outages, .. }) = Message::decode_all(bytes, clock::wall_ms()) else {
             return;
         };
+
+        // All nodes have got the message. If each one corrected it for all, the traffic would grow with the cube of their number.
+        let voters = &self.node.document.newest().document.voters;
+        let is_voter = voters.contains(self.node.identity.node);
+
         // The sender may have missed the end of an outage.
-        self.spread_notes(&self.history.shorter_than(&outages));
+        if is_voter || voters.contains(from) {
+            self.send_notes(from, &self.history.shorter_than(&outages));
+        }
         self.history.add_notes(outages);
 
         // A new owner that has just started does not know what was before.
         let better = self.history.better_than(&changes);
         for (node, _) in self.node.transport.connected() {
-            self.send(node, &better);
+            if is_voter || node == from {
+                self.send(node, &better);
+            }
         }
         self.history.add(changes);
     }

@@ -327,13 +327,15 @@ impl Reports {
         // Only this node's own removal may end its alerts.
         report.warnings.retain(|problem| !problem.is_removal());
 
-        let (document, me) = (&self.node.document.newest().document, self.node.identity.node);
-        let members: BTreeSet<NodeId> = document.members.iter().map(|member| member.node()).collect();
-        let mut reports = locked(&self.by_node);
-        reports.retain(|node, _| *node == me || members.contains(node));
-        reports.insert(from, report);
-        drop(reports);
+        locked(&self.by_node).insert(from, report);
         self.tell_unwritable();
+    }
+
+    /// Forgets the reports of nodes that are no longer members.
+    pub fn forget_removed(&self) {
+        let document = &self.node.document.newest().document;
+        let members: BTreeSet<NodeId> = document.members.iter().map(|member| member.node()).collect();
+        locked(&self.by_node).retain(|node, _| *node == self.node.identity.node || members.contains(node));
     }
 
     /// Tells the engine which nodes cannot store their state, if that has changed.

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 const CALM_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two snapshots otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(400);
-/// A snapshot costs more with each pair of a VIP and a member, and its news with each pair of members. The intervals double at
+/// A snapshot costs more with each pair of a VIP and a member, and its news twice as much with each pair of members. The intervals double at
 /// this number of pairs.
 const PAIRS_PER_INTERVAL: usize = 1000;
 
@@ -75,7 +75,7 @@ pub(in crate::daemon) fn start(
             if std::mem::replace(&mut stored, owners.history().version()) != stored {
                 owners.store();
             }
-            let pairs = (snapshot.vips.len() + snapshot.members.len()) * snapshot.members.len();
+            let pairs = (snapshot.vips.len() + 2 * snapshot.members.len()) * snapshot.members.len();
             factor = 1 + u32::try_from(pairs / PAIRS_PER_INTERVAL).unwrap_or(0).min(10);
             if !is_busy && !outages.is_busy() && snapshot.summary().problems.is_empty() {
                 let _ =
