@@ -53,3 +53,11 @@ fn all_slices_of_a_large_takeover_follow_at_once() {
     world.run_until(world.now + 380 * MS);
     assert!(world.vips().into_iter().all(|vip| world.holders(vip).contains(&1)));
 }
+
+/// The first attempt for each VIP needs an ARP broadcast.
+#[test]
+fn observers_begin_with_few_of_many_vips() {
+    let world = running(Plan { vips: 200, ..one_vip(1, 3) }, 3);
+    let attempts: u64 = world.hosts.iter().map(|host| host.attempts).sum();
+    assert!((8..=60).contains(&attempts), "{attempts} attempts in 12 s");
+}

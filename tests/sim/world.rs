@@ -146,6 +146,8 @@ pub struct Host {
     pub challenges: Vec<Micros>,
     /// Number of its ARP probes.
     pub probes: u64,
+    /// Number of its attempts to connect to VIPs.
+    pub attempts: u64,
     /// The switch drops all its frames. Unlike with [`World::cut`], it reaches no neighbor either.
     pub is_cut_off: bool,
     /// It knows a host outside the cluster that answers.
@@ -353,6 +355,7 @@ impl World {
                 resets: 0,
                 challenges: Vec::new(),
                 probes: 0,
+                attempts: 0,
                 is_cut_off: false,
                 has_neighbors: true,
                 link: true,
@@ -973,7 +976,10 @@ impl World {
             Action::Notify(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
             Action::Guard(_) | Action::Record(_) => {}
             Action::TestPorts { from, targets } => self.test_ports(at, from, targets),
-            Action::TryVip { vip, members, open, .. } => self.try_vip(at, vip, &members, !open.is_empty()),
+            Action::TryVip { vip, members, open, .. } => {
+                self.hosts[at].attempts += 1;
+                self.try_vip(at, vip, &members, !open.is_empty())
+            }
             Action::WatchClients { vip, sockets, nodes } => {
                 if self.hosts[at].clients.watch(vip, &sockets, nodes, self.now) {
                     self.schedule_sample(at);

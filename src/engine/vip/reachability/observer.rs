@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// Maximum number of observers of a VIP. So the cost for the owner does not grow with the cluster.
 const MAX_OBSERVERS: usize = 3;
+/// So many VIPs get their first attempt together. It can need an ARP broadcast, so the others follow one by one.
+const FIRST_AT_ONCE: u32 = 4;
 
 /// This node as an observer of one VIP.
 #[derive(Clone, Default)]
@@ -72,7 +74,10 @@ impl Observer {
     /// Begins to observe a new owner. VIPs that have moved together are tried in the order of their positions.
     pub fn restart(&mut self, position: usize, now: Instant) {
         self.forget_failures();
-        self.next = now + TRY_INTERVAL + PROBE_INTERVAL * u32::try_from(position).unwrap_or(u32::MAX);
+
+        let position = u32::try_from(position).unwrap_or(u32::MAX);
+        let turn = 1 + position.saturating_sub(FIRST_AT_ONCE - 1);
+        self.next = now + TRY_INTERVAL * turn + PROBE_INTERVAL * position;
     }
 
     /// Stops treating closed ports as failures, until the VIP accepts a connection of this node again.
