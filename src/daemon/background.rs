@@ -591,6 +591,7 @@ impl Background {
             }
         }
         self.node.core.send(ToCore::Input(Input::Voters(newest.document.voters.clone())));
+        self.node.transport.set_voters(&newest.document.voters.voters);
         self.reports.forget_removed();
         self.new_keys.follow(&newest.document);
         let of_file = self.active.settings().is_none().then(|| self.active.config().shared_toml());

@@ -57,6 +57,8 @@ struct Entry {
 
 impl Directory {
     pub(in crate::daemon) fn new(start: &Start, transport: Transport) -> Directory {
+        transport.set_voters(&start.cluster.newest.document.voters.voters);
+
         let (mut members, mut seconds) = (BTreeMap::new(), BTreeMap::new());
         for (node, addr) in state::load_peers(&start.options.state_dir) {
             if let Some(earlier) = members.insert(node, Entry { addr, dial_key: None }) {

@@ -74,6 +74,8 @@ pub(super) async fn keep(shared: Arc<Shared>, peer: Peer) {
                 _ = changes.changed() => {}
             }
         }
+
+        let _turn = shared.turns.wait(peer.node).await;
         if connected(&shared, peer) {
             continue;
         }
@@ -105,7 +107,10 @@ async fn replace_silent(shared: &Arc<Shared>, peer: Peer) {
             && sent_later > sent
             && received_now == received
         {
-            let _ = dial(shared, peer).await;
+            let _turn = shared.turns.wait(peer.node).await;
+            if counts().is_some_and(|(received_since, _)| received_since == received) {
+                let _ = dial(shared, peer).await;
+            }
         }
         tokio::time::sleep_until(next_sample()).await;
     }

@@ -26,6 +26,7 @@ pub(crate) mod paths;
 mod socket;
 mod tally;
 mod timer_slack;
+mod turns;
 
 use super::identity::{Identity, IdentityError, tls};
 use crate::io::locked;
@@ -209,6 +210,7 @@ struct Shared {
     handshakes: Arc<ConnectionLimit<IpAddr>>,
     joins: Arc<Semaphore>,
     notices: Semaphore,
+    turns: turns::Turns,
     /// Sent to removed nodes when they connect.
     notice: Mutex<Bytes>,
     /// Sent to nodes that are not known as members when they connect.
@@ -238,6 +240,7 @@ impl Transport {
             dialers: Mutex::default(),
             handshakes: ConnectionLimit::new(accept::MAX_HANDSHAKES),
             joins: Arc::new(Semaphore::new(accept::MAX_JOINS)),
+            turns: turns::Turns::new(),
             notices: Semaphore::new(link::MAX_NOTICES),
             notice: Mutex::default(),
             question: Mutex::default(),
@@ -270,6 +273,11 @@ impl Transport {
         }
         let dropped = std::mem::replace(&mut *dialers, kept);
         dropped.values().for_each(AbortHandle::abort);
+    }
+
+    /// Names the peers that are always dialed at once.
+    pub fn set_voters(&self, voters: &[NodeId]) {
+        self.0.turns.set_voters(voters);
     }
 
     /// Closes all connections to these nodes. From now on, a node that connects again is only sent `notice`, and is
