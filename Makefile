@@ -129,7 +129,7 @@ bench-clients bench-cost:
 	$(CARGO) test --locked --test lab $(if $(filter bench-cost,$@),bench::cost,bench::felt) -- --ignored --nocapture --test-threads 1
 
 # bench-course: how long each step of a failover takes.
-# bench-scale: the cost of more nodes and VIPs. SCALE='NODES VIPS': only this size.
+# bench-scale: the cost of more nodes and VIPs. SCALE='NODES VIPS [keepalived]': only this size.
 # bench-busy: whether a busy owner keeps its VIP, compared with keepalived.
 # bench-load: that, and how late adverts are while the processors and the disk are busy, for LOAD_MINUTES (10).
 # bench-finish: the cost of connections that outlast a switchover. FINISH_CONNECTIONS (8000).

@@ -124,6 +124,12 @@ impl Keepalived {
         Pid::from_child(self.child.as_ref().unwrap())
     }
 
+    /// Both processes of keepalived.
+    pub fn pids(&self) -> Vec<Pid> {
+        let child = fs::read_to_string(self.dir.join("vrrp.pid")).unwrap();
+        vec![self.pid(), Pid::from_raw(child.trim().parse().unwrap()).unwrap()]
+    }
+
     /// Sends a signal to both processes of keepalived.
     pub fn signal(&self, signal: Signal) {
         kill_process_group(self.pid(), signal).unwrap();

@@ -1,11 +1,13 @@
 //! Writes the results of `make bench-scale` as a table and a chart.
 
+use super::meter::Cost;
 use super::results_directory;
-use super::scale::{Cost, Figures};
+use super::scale::Figures;
 use plotters::prelude::*;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 const SIZE: (u32, u32) = (960, 420);
 const BLUE: RGBColor = RGBColor(0, 114, 178);
@@ -24,23 +26,48 @@ pub fn write(all: &[Figures], whole: bool) {
 fn table(all: &[Figures]) -> String {
     let mut text = "# Clusters of different sizes\n\nWritten by `make bench-scale`: one cluster at a time on two processors, at rest for 20 s.\n\n\
         - *voter*: a voter that owns no VIP. *member*: a member that does not vote.\n\
-        - All nodes have the default timers (`lan`).\n\
+        - Both programs have their default timers. keepalived has all addresses in one instance, and no check of nginx.\n\
         - The packets are adverts, answers, QUIC acknowledgments, gossip and ARP.\n\n\
         ![CPU by nodes and by VIPs](growth.svg)\n\n"
         .to_owned();
     text += &costs(all);
-    text += "\nTime from a stop or a cut of the owner until the next node has announced the VIPs, and from `haclusterd vip add` \
-        until all nodes use the new VIP, in ms:\n\n\
-        | nodes | VIPs | stop: first VIP | all | cut: first VIP | all | VIP added |\n|---|---|---|---|---|---|---|\n";
-    for Figures { nodes, vips, vip_added, stopped, cut_off, .. } in all {
-        writeln!(
-            text,
-            "| {nodes} | {vips} | {:.0} | {:.0} | {:.0} | {:.0} | {vip_added:.0} |",
-            stopped.first, stopped.last, cut_off.first, cut_off.last
-        )
-        .unwrap();
+    text += "\n## Moves\nTime in ms from a stop or a cut of the owner until the next node has announced the VIPs. *Broadcasts*: \
+        ARP broadcasts of all hosts in 20 s at rest. *Peak*: the most ARP packets of one host in a second of these takeovers.\n\n";
+    text += &moves(all);
+    text += "\n## Changes\nTimes in ms:\n\n\
+        - *VIP added*: until `haclusterd vip add` returns.\n\
+        - *Start*: all daemons start together, until `status` has shown no problem on each, apart from the busy processors.\n\
+        - *Pause*: the owner of a pair has paused for 0.5 s, until each VIP is on one host.\n\n";
+    text + &times(all)
+}
+
+pub fn moves(all: &[Figures]) -> String {
+    let mut text =
+        "| nodes | VIPs | program | stop: first VIP | all | cut: first VIP | all | broadcasts | peak |\n\
+        |---|---|---|---|---|---|---|---|---|\n"
+            .to_owned();
+    for Figures { nodes, vips, broadcasts, stopped, cut_off, cluster, .. } in all {
+        let program = if cluster.is_some() { "haclusterd" } else { "keepalived" };
+        let times = [stopped.first, stopped.last, cut_off.first, cut_off.last].map(millis).join(" | ");
+        let peak = stopped.arp_peak.max(cut_off.arp_peak);
+        writeln!(text, "| {nodes} | {vips} | {program} | {times} | {broadcasts} | {peak} |").unwrap();
     }
     text
+}
+
+pub fn times(all: &[Figures]) -> String {
+    let mut text = "| nodes | VIPs | VIP added | start | pause |\n|---|---|---|---|---|\n".to_owned();
+    for Figures { nodes, vips, cluster, .. } in all {
+        let Some(times) = cluster else { continue };
+        let [added, started] = [times.vip_added, times.started].map(millis);
+        let paused = times.paused.map_or("-".into(), millis);
+        writeln!(text, "| {nodes} | {vips} | {added} | {started} | {paused} |").unwrap();
+    }
+    text
+}
+
+fn millis(time: Duration) -> String {
+    time.as_millis().to_string()
 }
 
 /// Returns a table of what each node uses at rest.
@@ -49,7 +76,9 @@ pub fn costs(all: &[Figures]) -> String {
         |---|---|---|---|---|---|---|---|---|\n"
         .to_owned();
     for of in all {
-        let rows = [("owner", Some(of.owner)), ("voter", Some(of.another)), ("member", of.last)];
+        let [owner, another] =
+            if of.cluster.is_some() { ["owner", "voter"] } else { ["keepalived's master", "its backup"] };
+        let rows = [(owner, Some(of.owner)), (another, Some(of.another)), ("member", of.last)];
         for (role, cost) in rows.into_iter().filter_map(|(role, cost)| Some((role, cost?))) {
             let Cost { cpu_percent, resident_mb, packets_out, packets_in, kbit_out, wakeups } = cost;
             writeln!(
@@ -66,7 +95,8 @@ pub fn costs(all: &[Figures]) -> String {
 
 #[allow(clippy::cast_precision_loss)]
 fn points(all: &[Figures], x: fn(&Figures) -> usize, y: impl Fn(&Figures) -> Option<Cost>) -> Points {
-    let mut points: Points = all.iter().filter_map(|of| Some((x(of) as f64, y(of)?.cpu_percent))).collect();
+    let clusters = all.iter().filter(|of| of.cluster.is_some());
+    let mut points: Points = clusters.filter_map(|of| Some((x(of) as f64, y(of)?.cpu_percent))).collect();
     points.sort_by(|a, b| a.0.total_cmp(&b.0));
     points
 }

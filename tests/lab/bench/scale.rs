@@ -1,30 +1,31 @@
 //! Measures how the cost of a node and the time of a failover depend on the number of nodes and VIPs. Run
 //! `make bench-scale`, which writes docs/development/benchmarks/growth.
 
+use super::arp::Recording;
 use super::growth;
+use super::meter::{Cost, Meter};
 use super::system::System;
 use crate::lab::Lab;
-use crate::nemesis::packet::{Capture, Frame};
-use crate::nemesis::question::Condition;
 use crate::net::{CLIENT, Net};
+use crate::node::Node;
+use crate::rival::Keepalived;
 use crate::{PID_NAMESPACE, netns};
-use haclusterd_proto::arp;
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::fs;
 use std::net::Ipv4Addr;
 use std::process::Stdio;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{JoinHandle, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const TEST_NAME: &str = "bench::scale::growth";
 const PART_VARIABLE: &str = "SCALE_PART";
 const RESULT_PREFIX: &str = "SCALE ";
-/// Numbers of nodes and VIPs. All nodes share the processors, and 50 that start together overload two.
-const SIZES: [(usize, usize); 7] = [(3, 1), (3, 10), (3, 100), (3, 1000), (5, 1), (10, 1), (30, 1)];
+/// Numbers of nodes and VIPs. All nodes share the processors, and 40 that start together overload two.
+const SIZES: [&str; 8] =
+    ["3 1", "3 1 keepalived", "3 100", "3 1000", "3 1000 keepalived", "2 600", "10 1", "30 1"];
+/// Longer than any failover.
+const TAKEOVER_TIME: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(500);
 /// Duration of the measurement at rest.
 const MEASURED_TIME: Duration = Duration::from_secs(20);
 /// Time for the cluster to settle before a measurement.
@@ -33,23 +34,13 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Address of the first VIP. The others follow it.
 const FIRST_VIP: u32 = u32::from_be_bytes([10, 2, 0, 0]);
 
-/// What a node uses at rest. Rates are per second.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Cost {
-    pub cpu_percent: f64,
-    pub resident_mb: f64,
-    pub packets_out: f64,
-    pub packets_in: f64,
-    pub kbit_out: f64,
-    pub wakeups: f64,
-}
-
-/// Milliseconds from the fault until the first and the last VIP was announced.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Takeover {
-    pub first: f64,
-    pub last: f64,
-    pub announced: usize,
+    /// Time from the fault until the first and the last VIP was announced.
+    pub first: Duration,
+    pub last: Duration,
+    /// The most ARP packets of one host within a second.
+    pub arp_peak: usize,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,86 +48,121 @@ pub struct Figures {
     pub nodes: usize,
     pub vips: usize,
     pub owner: Cost,
-    /// A voter that owns no VIP.
+    /// A voter that owns no VIP, or keepalived's backup.
     pub another: Cost,
     /// The last node that has joined and does not vote.
     pub last: Option<Cost>,
-    /// Milliseconds until all nodes use a VIP that one node has added.
-    pub vip_added: f64,
+    /// ARP broadcasts of all hosts during the measurement at rest.
+    pub broadcasts: usize,
     pub stopped: Takeover,
     pub cut_off: Takeover,
+    /// `None`: the program is keepalived.
+    pub cluster: Option<ClusterTimes>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ClusterTimes {
+    /// Until all nodes use a VIP that one node has added.
+    pub vip_added: Duration,
+    pub started: Duration,
+    /// Only for a pair.
+    pub paused: Option<Duration>,
 }
 
 #[test]
 #[ignore = "it measures: make bench-scale"]
 fn growth() {
     if netns::is_inside() {
-        let part: Vec<usize> =
-            std::env::var(PART_VARIABLE).unwrap().split(' ').map(|number| number.parse().unwrap()).collect();
-        return measure(part[0], part[1]);
+        let part = std::env::var(PART_VARIABLE).unwrap();
+        let size: Vec<usize> = part.split(' ').filter_map(|word| word.parse().ok()).collect();
+        let measure = if part.ends_with("keepalived") { measure_keepalived } else { measure };
+        return println!("\n{RESULT_PREFIX}{}", serde_json::to_string(&measure(size[0], size[1])).unwrap());
     }
-    let sizes = SIZES.map(|(nodes, vips)| format!("{nodes} {vips}"));
+
     let mut all: Vec<Figures> = Vec::new();
-    for part in std::env::var("SCALE").map_or(sizes.to_vec(), |size| vec![size]) {
+    for part in std::env::var("SCALE").map_or(SIZES.map(String::from).to_vec(), |size| vec![size]) {
         let mut command = netns::test_command(TEST_NAME, &PID_NAMESPACE);
         let output = command.env(PART_VARIABLE, part).stderr(Stdio::inherit()).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{text}");
+
         let line = text.lines().find_map(|line| line.strip_prefix(RESULT_PREFIX)).unwrap();
-        let figures: Figures = serde_json::from_str(line).unwrap();
-        print(&figures);
-        all.push(figures);
+        all.push(serde_json::from_str(line).unwrap());
+        let newest = &all[all.len() - 1..];
+        println!("\n{}\n{}\n{}", growth::costs(newest), growth::moves(newest), growth::times(newest));
     }
     growth::write(&all, all.len() == SIZES.len());
 }
 
-fn print(of: &Figures) {
-    let Figures { vips, vip_added, stopped, cut_off, .. } = of;
-    println!("\n{}", growth::costs(std::slice::from_ref(of)));
-    println!("vip add: in force on all nodes after {vip_added:.0} ms");
-    for (name, seen) in [("stop", stopped), ("cut", cut_off)] {
-        println!(
-            "{name}: first announced after {:.1} ms, last {:.1} ms later ({} of {vips})",
-            seen.first,
-            seen.last - seen.first,
-            seen.announced
-        );
-    }
-}
-
-fn measure(nodes: usize, vips: usize) {
-    println!();
+fn measure(nodes: usize, vips: usize) -> Figures {
     let mut lab = Lab::create(&vec!["member"; nodes], "10.2.0.0/32", |_| ());
-    lab.nodes[1..].iter_mut().for_each(|node| node.start());
+    lab.nodes[1..].iter_mut().for_each(Node::start);
     lab.net.ip(CLIENT, "route add 10.2.0.0/16 dev eth0");
     wait_for_one_owner(&lab, 1);
+    lab.until("the voters are complete", |lab| voters(lab).len() == nodes.min(3));
     add_vips(&lab, vips);
     wait_for_one_owner(&lab, vips);
+
+    let started = measure_start(&mut lab);
     sleep(SETTLE_TIME);
     let first = wait_for_one_owner(&lab, vips);
+
     let voters = voters(&lab);
     let voter = voters.iter().copied().find(|host| *host != first).unwrap();
     let last = (1..=nodes).rfind(|host| !voters.contains(host)).unwrap_or(voter);
-    let [owner, voter, last] = [first, voter, last].map(|host| Meter::start(&lab, host));
-    sleep(MEASURED_TIME);
-    let (owner, voter, last) = (owner.read(&lab), voter.read(&lab), last.read(&lab));
+    let meters = [first, voter, last].map(|host| Meter::start(host, vec![lab.nodes[host - 1].pid()]));
+    let broadcasts = Recording::during(lab.net, None, || sleep(MEASURED_TIME)).broadcasts();
+    let [owner, another, last] = meters.map(|meter| meter.read());
+
     let began = Instant::now();
     lab.nodes[0].must(&["vip", "add", "10.3.0.1/32", "--name", "extra", "--force"]);
-    let vip_added = began.elapsed().as_secs_f64() * 1000.0;
+    let vip_added = began.elapsed();
     // Each node tells all others of each change, and here they share the processors.
     let news_time = Duration::from_millis((nodes * nodes) as u64);
     sleep(news_time);
     lab.nodes[0].must(&["vip", "remove", "extra"]);
     sleep(news_time);
-    let stopped = measure_takeover(&mut lab, vips, first, |lab| lab.stop(first));
-    lab.start(first);
+
+    let paused = (nodes == 2).then(|| measure_pause(&lab, vips, first));
+    let second = wait_for_one_owner(&lab, vips);
+    let stopped = measure_takeover(lab.net, vips, second, || lab.stop(second));
+    lab.start(second);
     wait_for_one_owner(&lab, vips);
     sleep(SETTLE_TIME);
-    let second = wait_for_one_owner(&lab, vips);
-    let cut_off = measure_takeover(&mut lab, vips, second, |lab| lab.net.cut(second));
+    let third = wait_for_one_owner(&lab, vips);
+    let cut_off = measure_takeover(lab.net, vips, third, || lab.net.cut(third));
+
     let last = (nodes > 3).then_some(last);
-    let figures = Figures { nodes, vips, owner, another: voter, last, vip_added, stopped, cut_off };
-    println!("{RESULT_PREFIX}{}", serde_json::to_string(&figures).unwrap());
+    let cluster = Some(ClusterTimes { vip_added, started, paused });
+    Figures { nodes, vips, owner, another, last, broadcasts, stopped, cut_off, cluster }
+}
+
+/// With all addresses in one instance, and without a check.
+fn measure_keepalived(nodes: usize, vips: usize) -> Figures {
+    let dir = tempfile::tempdir().unwrap();
+    let net = Net::new(nodes);
+    let further: Vec<_> =
+        (FIRST_VIP..).take(vips).skip(1).map(|bits| Ipv4Addr::from_bits(bits).to_string()).collect();
+
+    let mut hosts = Vec::new();
+    for host in 1..=nodes {
+        let config = format!(
+            "vrrp_instance web {{\n interface eth0\n virtual_router_id 51\n priority {}\n \
+             virtual_ipaddress {{\n 10.2.0.0\n }}\n virtual_ipaddress_excluded {{\n{}\n }}\n}}\n",
+            200 / host,
+            further.join("\n")
+        );
+        hosts.push(Keepalived::start(net, dir.path().join(format!("lb{host}")), host, &config));
+    }
+    sleep(SETTLE_TIME);
+
+    let meters = [1, 2].map(|host| Meter::start(host, hosts[host - 1].pids()));
+    let broadcasts = Recording::during(net, None, || sleep(MEASURED_TIME)).broadcasts();
+    let [owner, another] = meters.map(|meter| meter.read());
+
+    let stopped = measure_takeover(net, vips, 1, || hosts[0].stop());
+    let cut_off = measure_takeover(net, vips, 2, || net.cut(2));
+    Figures { nodes, vips, owner, another, last: None, broadcasts, stopped, cut_off, cluster: None }
 }
 
 fn voters(lab: &Lab) -> Vec<usize> {
@@ -182,114 +208,61 @@ fn wait_for_one_owner(lab: &Lab, vips: usize) -> usize {
 }
 
 /// Measures when another host than `owner` announces each VIP for the first time after the fault.
-fn measure_takeover(lab: &mut Lab, vips: usize, owner: usize, inject: impl FnOnce(&mut Lab)) -> Takeover {
-    // The owner repeats its own announcements every 30 s. Each frame also reaches the bridge itself.
-    let ignored_ports = [Some(owner), None].map(|host| lab.net.port_index(host));
-    let stop: Arc<AtomicBool> = Arc::default();
-    let end = stop.clone();
-    let recorder: JoinHandle<Vec<Frame>> = lab.net.inside_switch(move || record_announcements(&end));
-    sleep(Duration::from_millis(100));
-    let injected_at = Instant::now();
-    inject(lab);
-    // Longer than the longest lease.
-    sleep(Duration::from_secs(4));
-    stop.store(true, Ordering::Relaxed);
-    let mut since: BTreeMap<u32, Instant> = BTreeMap::new();
-    for frame in recorder.join().unwrap().into_iter().filter(|frame| !ignored_ports.contains(&frame.ifindex))
-    {
-        let vip = u32::from_be_bytes(frame.bytes[28..32].try_into().unwrap());
-        if vip.wrapping_sub(FIRST_VIP) < u32::try_from(vips).unwrap() && frame.at > injected_at {
-            since.entry(vip).or_insert(frame.at);
+fn measure_takeover(net: Net, vips: usize, owner: usize, inject: impl FnOnce()) -> Takeover {
+    let mut injected_at = Instant::now();
+    let recording = Recording::during(net, Some(owner), || {
+        injected_at = Instant::now();
+        inject();
+        sleep(TAKEOVER_TIME);
+    });
+
+    let times = recording.first_announcements();
+    assert_eq!(times.len(), vips, "announced VIPs");
+    Takeover {
+        first: times[0] - injected_at,
+        last: times[vips - 1] - injected_at,
+        arp_peak: recording.peak(),
+    }
+}
+
+/// Pauses the owner's daemon. Returns for how long after that the hosts had too many or too few addresses.
+fn measure_pause(lab: &Lab, vips: usize, owner: usize) -> Duration {
+    lab.nodes[owner - 1].signal(Signal::STOP);
+    sleep(PAUSE);
+    lab.nodes[owner - 1].signal(Signal::CONT);
+
+    let began = Instant::now();
+    let mut wrong_for = Duration::ZERO;
+    while began.elapsed() < wrong_for + TAKEOVER_TIME {
+        let count = |host| lab.net.must(host, "ip address show eth0").matches("inet 10.2.").count();
+        if (1..=lab.nodes.len()).map(count).sum::<usize>() != vips {
+            wrong_for = began.elapsed();
+        }
+        assert!(wrong_for < SETTLE_TIMEOUT, "not within {SETTLE_TIMEOUT:?}: each VIP has one owner");
+        sleep(Duration::from_millis(50));
+    }
+    wrong_for
+}
+
+/// Kills all daemons, and starts them together. Returns the time until each has settled.
+fn measure_start(lab: &mut Lab) -> Duration {
+    lab.nodes.iter_mut().for_each(Node::kill);
+    sleep(TAKEOVER_TIME);
+
+    let began = Instant::now();
+    lab.nodes.iter_mut().for_each(Node::start);
+    for node in &lab.nodes {
+        while !has_settled(node) {
+            assert!(began.elapsed() < SETTLE_TIMEOUT, "not within {SETTLE_TIMEOUT:?}: all nodes settle");
+            sleep(Duration::from_millis(200));
         }
     }
-    let mut times: Vec<f64> = since.values().map(|at| (*at - injected_at).as_secs_f64() * 1000.0).collect();
-    times.sort_by(f64::total_cmp);
-    assert!(!times.is_empty(), "nothing was announced");
-    Takeover { first: times[0], last: times[times.len() - 1], announced: times.len() }
+    began.elapsed()
 }
 
-/// Records gratuitous ARP messages: those whose sender and target address are the same.
-fn record_announcements(stop: &AtomicBool) -> Vec<Frame> {
-    let announced: Vec<Condition> = vec![(2, 12, arp::ETHERTYPE.into())];
-    let mut capture = Capture::open(&[announced]);
-    let mut frames = Vec::new();
-    while !stop.load(Ordering::Relaxed) {
-        frames.extend(
-            capture
-                .read()
-                .filter(|frame| frame.bytes.len() >= 42 && frame.bytes[28..32] == frame.bytes[38..42]),
-        );
-    }
-    assert_eq!(capture.lost(), 0, "frames were lost, so the measurement is incomplete");
-    frames
-}
-
-/// What a node had used at the start of a measurement.
-struct Meter {
-    host: usize,
-    at: Instant,
-    usage: Usage,
-}
-
-#[derive(Clone, Copy)]
-struct Usage {
-    cpu: f64,
-    packets: [f64; 2],
-    bytes: f64,
-    wakeups: f64,
-}
-
-impl Meter {
-    fn start(lab: &Lab, host: usize) -> Meter {
-        Meter { host, at: Instant::now(), usage: usage(lab, host) }
-    }
-
-    fn read(&self, lab: &Lab) -> Cost {
-        let (now, before, seconds) = (usage(lab, self.host), self.usage, self.at.elapsed().as_secs_f64());
-        Cost {
-            cpu_percent: (now.cpu - before.cpu) / seconds * 100.0,
-            resident_mb: resident_mb(lab.nodes[self.host - 1].pid()),
-            packets_out: (now.packets[0] - before.packets[0]) / seconds,
-            packets_in: (now.packets[1] - before.packets[1]) / seconds,
-            kbit_out: (now.bytes - before.bytes) * 8.0 / 1000.0 / seconds,
-            wakeups: (now.wakeups - before.wakeups) / seconds,
-        }
-    }
-}
-
-fn usage(lab: &Lab, host: usize) -> Usage {
-    let pid = lab.nodes[host - 1].pid().as_raw_nonzero();
-    let [packets_in, bytes, packets_out] = counters(lab.net, host);
-    Usage {
-        // In nanoseconds. The hundredths of a second in `stat` are too coarse for a daemon at rest.
-        cpu: sum_of_threads(pid.get(), "schedstat", "") / 1e9,
-        packets: [packets_out, packets_in],
-        bytes,
-        wakeups: sum_of_threads(pid.get(), "status", "voluntary_ctxt_switches:"),
-    }
-}
-
-/// Returns the packets in, bytes out and packets out of the host's eth0.
-fn counters(net: Net, host: usize) -> [f64; 3] {
-    let text = net.inside(host, || fs::read_to_string("/proc/thread-self/net/dev")).join().unwrap().unwrap();
-    let line = text.lines().find_map(|line| line.trim().strip_prefix("eth0:")).unwrap();
-    let numbers: Vec<f64> = line.split_whitespace().map(|word| word.parse().unwrap()).collect();
-    [numbers[1], numbers[8], numbers[9]]
-}
-
-/// Adds up the number after `name` in this file of each thread of the process.
-fn sum_of_threads(pid: i32, file: &str, name: &str) -> f64 {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
-    let texts = tasks.filter_map(|task| fs::read_to_string(task.path().join(file)).ok());
-    texts.map(|text| field(&text, name)).sum()
-}
-
-fn resident_mb(pid: Pid) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap();
-    field(&status, "VmRSS:") / 1024.0
-}
-
-fn field(text: &str, name: &str) -> f64 {
-    let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-    line.split_whitespace().next().unwrap().parse().unwrap()
+/// Daemons that share the processors delay each other, and warn of that for minutes.
+fn has_settled(node: &Node) -> bool {
+    let status = node.ask("status").unwrap_or_default();
+    let Some(problems) = status["health"]["problems"].as_array() else { return false };
+    problems.iter().all(|problem| problem["code"] == "host_paused" || problem["code"] == "host_overloaded")
 }
