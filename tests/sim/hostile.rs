@@ -4,36 +4,44 @@ use super::edges::{one_vip, running, watch};
 use super::*;
 use haclusterd_engine::Input;
 use haclusterd_proto::cluster::{Advert, Bid, Message};
-use haclusterd_proto::{AddrId, Incarnation, Term};
+use haclusterd_proto::{AddrId, Incarnation, Priority, Term};
 use haclusterd_sim::world::node;
+
+fn bid(vip: VipId) -> Bid {
+    Bid {
+        vip,
+        priority: None,
+        ready: true,
+        want: false,
+        holds: None,
+        pinned: false,
+        term: Term::default(),
+        addresses: vec![AddrId(vip.0)].into(),
+    }
+}
+
+/// An advert of host 3.
+fn advert(world: &World, bid: Bid) -> Advert {
+    Advert {
+        incarnation: Incarnation(3),
+        seq: 0,
+        voters: world.hosts[0].voters().unwrap(),
+        session: 0,
+        resumes: None,
+        held_down_ms: 0,
+        unhealthy: false,
+        pause_s: 1,
+        bids: [bid].into(),
+    }
+}
 
 /// Sends adverts of host 3 to the hosts 0 to 2. Host 3 runs no engine. It requests the VIP under every session number
 /// that it may have.
 fn send_adverts(world: &mut World, seq: u64, term: Term, requests: bool) {
-    let vip = world.vips()[0];
-    let bid = Bid {
-        vip,
-        priority: None,
-        ready: true,
-        want: requests,
-        holds: None,
-        pinned: false,
-        term,
-        addresses: vec![AddrId(vip.0)].into(),
-    };
+    let bid = Bid { want: requests, term, ..bid(world.vips()[0]) };
     for at in 0..3 {
         for session in 0..10 {
-            let advert = Advert {
-                incarnation: Incarnation(3),
-                seq: seq * 10 + session,
-                voters: world.hosts[0].voters().unwrap(),
-                session,
-                resumes: None,
-                held_down_ms: 0,
-                unhealthy: false,
-                pause_s: 1,
-                bids: [bid.clone()].into(),
-            };
+            let advert = Advert { seq: seq * 10 + session, session, ..advert(world, bid.clone()) };
             world.feed(at, Input::Message { from: node(3), message: Message::Advert(advert) });
         }
     }
@@ -99,4 +107,24 @@ fn voters_agree_on_a_term_after_a_member_has_raised_one() {
     world.run_until(world.now + 10 * SECOND);
     let term = world.term(world.vips()[0]);
     assert!(term > Some(1 << 44) && term < Some(1 << 45), "{term:?}: {}", world.log.join("\n"));
+}
+
+/// A node that is stuck in Prepare calls itself ready.
+#[test]
+fn owner_hands_nothing_to_a_node_with_an_earlier_voter_set() {
+    for (versions_behind, hands_over) in [(0, true), (1, false)] {
+        let mut world = running(one_vip(0, 4), 3);
+        let vip = world.vips()[0];
+        let mut voters = world.hosts[0].voters().unwrap();
+        voters.version -= versions_behind;
+        let bid = Bid { priority: Some(Priority(254)), ..bid(vip) };
+
+        world.log.clear();
+        for seq in 1..200 {
+            let advert = Advert { seq, voters, ..advert(&world, bid.clone()) };
+            world.feed(0, Input::Message { from: node(3), message: Message::Advert(advert) });
+            world.run_until(world.now + 50 * MS);
+        }
+        assert_eq!(world.log.concat().contains("handed over"), hands_over);
+    }
 }

@@ -86,6 +86,12 @@ impl<'a> PeerFacts<'a> {
         }
     }
 
+    /// Whether it still acts by an earlier voter set, so that the voters refuse its requests (S1).
+    pub fn has_old_voters(self) -> bool {
+        let own = self.view.election.voters.stamp().version;
+        self.peer.is_some_and(|peer| peer.voters().version < own) && self.is_alive()
+    }
+
     fn is_relayed(self) -> bool {
         self.peer.is_some_and(|peer| peer.relayed_by(self.view.now).is_some())
     }

@@ -127,7 +127,7 @@ impl<'a> Switchover<'a> {
     }
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
-    /// an operator moved the VIP. `None`: not until a test has reached it (G7).
+    /// an operator moved the VIP. `None`: not until it has the present voter set, and a test has reached it (G7).
     pub fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
         let own = self.ranking.own();
         if own.severity.is_some() || own.cloud_refuses || self.fitness.moved_to() == Some(target) {
@@ -135,6 +135,10 @@ impl<'a> Switchover<'a> {
         }
 
         let view = self.fitness.view;
+        if view.of(target).has_old_voters() {
+            return None;
+        }
+
         let ports = self.fitness.ports();
         let mut delay = self.fitness.config.preempt_delay;
         if ports.is_untested(target) {
