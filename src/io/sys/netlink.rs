@@ -566,9 +566,10 @@ fn new_address_message(address: &Address) -> AddressMessage {
 /// Waits for the kernel's answer, for at most [`ANSWER_TIMEOUT`].
 async fn answer<T>(request: impl Future<Output = T>) -> Result<T, KernelError> {
     let mut request = pin!(request);
-    // On a busy host, this process may get no processor time for so long that the first wait is over before the answer is read.
-    for _ in 0..2 {
-        if let Ok(answer) = tokio::time::timeout(ANSWER_TIMEOUT / 2, &mut request).await {
+    // On a busy host, each system call of the connection may outlast a whole wait, before the answer is passed on.
+    const WAITS: u32 = 10;
+    for _ in 0..WAITS {
+        if let Ok(answer) = tokio::time::timeout(ANSWER_TIMEOUT / WAITS, &mut request).await {
             return Ok(answer);
         }
     }
