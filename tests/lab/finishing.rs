@@ -392,6 +392,9 @@ fn connections_survive_if_nginx_listens_only_on_the_vip() {
 fn connections_survive_standby_a_failed_check_a_lower_priority_and_a_stop() {
     in_parallel(|| {
         let mut lab = form();
+        // An unhealthy node resets the requests that its nginx leaves unread, so other tests must not keep that waiting.
+        lab.nodes[0].nginx.raise_priority();
+
         switch_over(&mut lab, "standby", 1, |lab| drop(lab.nodes[0].must(&["standby"])));
         switch_over(&mut lab, "preemption", 2, |lab| drop(lab.nodes[0].must(&["unstandby"])));
         switch_over(&mut lab, "failed check", 1, |lab| fs::write(failure_file(&lab.nodes[0]), "1").unwrap());

@@ -152,6 +152,12 @@ impl Nginx {
         self.root.join("nginx.pid")
     }
 
+    /// Gives the workers real-time priority, if this machine allows that.
+    pub fn raise_priority(&self) {
+        let script = r#"pgrep -P "$(cat "$0")" | xargs -n 1 chrt --rr --pid 1"#;
+        std::process::Command::new("sh").args(["-c", script]).arg(self.pid_file()).status().unwrap();
+    }
+
     pub fn error_log(&self) -> String {
         fs::read_to_string(self.root.join("logs/error.log")).unwrap_or_default()
     }
