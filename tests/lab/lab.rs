@@ -128,7 +128,7 @@ impl Lab {
     fn appoint_voters(&mut self, members: usize) {
         self.nodes[0].stop();
 
-        // If the joins took longer than a lease, lb1 has already had the VIP. That move is no part of the case.
+        // If the joins took longer than a lease, lb1 has already had the VIP. The case must not count that move.
         let log = self.nodes[0].log();
         let is_move = |line: &str| line.contains(": taken over") || line.contains(": handed over");
         let rest: String = log.split_inclusive('\n').filter(|line| !is_move(line)).collect();

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 /// Maximum number of observers of a VIP. So the cost for the owner does not grow with the cluster.
 const MAX_OBSERVERS: usize = 3;
-/// So many VIPs get their first attempt together. It can need an ARP broadcast, so the others follow one by one.
+/// Number of VIPs that get their first attempt together. It can need an ARP broadcast, so the others follow one by one.
 const FIRST_AT_ONCE: u32 = 4;
 
 /// This node as an observer of one VIP.

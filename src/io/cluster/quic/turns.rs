@@ -1,5 +1,5 @@
 //! Limits the peers that a node dials at a time. If many nodes start together and each one dials all, their handshakes can
-//! take so long that none completes.
+//! all time out.
 
 use crate::io::locked;
 use haclusterd_proto::NodeId;
