@@ -35,6 +35,7 @@ mod due;
 mod election;
 mod event;
 mod findings;
+mod first_attempts;
 mod forecast;
 pub mod hooks;
 mod inputs;

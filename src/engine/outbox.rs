@@ -3,6 +3,7 @@
 use crate::addresses::AddressAction;
 use crate::due::Due;
 use crate::event::Notice;
+use crate::first_attempts::FirstAttempts;
 use crate::interface::{Action, Event, SavedState};
 use crate::reason::OwnerReason;
 use crate::slices::Slices;
@@ -26,6 +27,8 @@ pub(crate) struct Outbox {
     pub due: Due,
     #[serde(skip)] // the model has too few VIPs
     pub slices: Slices,
+    #[serde(skip)] // the model has too few VIPs
+    pub first_attempts: FirstAttempts,
     #[serde(skip)] // empty between two calls
     pub effects: Vec<Effect>,
     #[serde(skip)] // no decision depends on them
@@ -79,6 +82,7 @@ impl Outbox {
         Outbox {
             due: Due::new(now),
             slices: Slices::default(),
+            first_attempts: FirstAttempts::default(),
             effects: Vec::new(),
             counters: Counters::default(),
             actions: Vec::new(),

@@ -2,7 +2,9 @@
 
 use super::edges::{isolate, one_vip, running};
 use super::*;
+use haclusterd_engine::Input;
 use haclusterd_proto::cluster::Message;
+use haclusterd_proto::control::NodeCommand;
 
 fn probes_in(world: &mut World, span: u64) -> u64 {
     world.hosts.iter_mut().for_each(|host| host.probes = 0);
@@ -37,7 +39,7 @@ fn vips_that_still_answer_do_not_follow_their_scout() {
         world.loses = |message| matches!(message, Message::Advert(_));
         world.run_until(world.now + SECOND);
 
-        world.feed(0, haclusterd_engine::Input::Interfaces(vec![(vips[lost], Err("it is down".into()))]));
+        world.feed(0, Input::Interfaces(vec![(vips[lost], Err("it is down".into()))]));
         for _ in 0..3000 {
             world.run_until(world.now + MS);
             assert!(vips.iter().all(|vip| *vip == vips[lost] || world.holders(*vip) == [0]));
@@ -60,4 +62,30 @@ fn observers_begin_with_few_of_many_vips() {
     let world = running(Plan { vips: 200, ..one_vip(1, 3) }, 3);
     let attempts: u64 = world.hosts.iter().map(|host| host.attempts).sum();
     assert!((8..=60).contains(&attempts), "{attempts} attempts in 12 s");
+}
+
+fn attempts_in(world: &mut World, at: usize, span: u64) -> u64 {
+    world.hosts[at].attempts = 0;
+    world.run_until(world.now + span);
+    world.hosts[at].attempts
+}
+
+#[test]
+fn vip_that_moves_alone_is_observed_at_once() {
+    let mut world = running(Plan { vips: 30, ..one_vip(1, 3) }, 3);
+    let vip = format!("vip{}", world.vips()[29].0);
+    world.feed(0, Input::NodeCommand(NodeCommand::Move { vip, to: Some("n1".into()), for_s: None }));
+
+    assert!(attempts_in(&mut world, 0, 4 * SECOND) > 0);
+}
+
+#[test]
+fn observer_goes_on_with_all_vips_after_a_failover() {
+    let mut world = running(Plan { vips: 30, ..one_vip(1, 3) }, 3);
+    world.run_until(70 * SECOND);
+    world.power_off(0);
+    world.run_until(world.now + SECOND);
+
+    let attempts = attempts_in(&mut world, 2, 4 * SECOND);
+    assert!(attempts >= 30, "{attempts}");
 }

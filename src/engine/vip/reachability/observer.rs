@@ -24,14 +24,16 @@ use std::time::Duration;
 
 /// Maximum number of observers of a VIP. So the cost for the owner does not grow with the cluster.
 const MAX_OBSERVERS: usize = 3;
-/// Number of VIPs that get their first attempt together. It can need an ARP broadcast, so the others follow one by one.
-const FIRST_AT_ONCE: u32 = 4;
+/// The kernel keeps an unused neighbor for this long (`gc_stale_time`). A new owner's announcement updates it.
+const NEIGHBOR_LIFETIME: Duration = Duration::from_secs(60);
 
 /// This node as an observer of one VIP.
 #[derive(Clone, Default)]
 pub(super) struct Observer {
     /// When the next attempt is due.
     next: Instant,
+    /// Until when an attempt needs no broadcast.
+    known_until: Instant,
     /// Number of attempts in a row that have failed, and when the first one did.
     failures: u32,
     missed_since: Option<Instant>,
@@ -54,6 +56,15 @@ impl Observer {
             // Up to 255 ms, which depend on the node's ID, keep the observers of a VIP from trying it at the same time.
             let offset = Duration::from_millis(view.me().0[15].into());
             self.next = view.now + interval * 3 / 4 + offset;
+
+            // If another observer misses the VIP, this one may have to contradict it.
+            let may_wait =
+                !facts.is_routed && self.known_until <= view.now && reports.missed_by(view.now) == 0;
+            if may_wait && !outbox.first_attempts.admit(view.now) {
+                return;
+            }
+
+            self.known_until = view.now + NEIGHBOR_LIFETIME;
             outbox.push(try_vip(owner, &facts.config, view));
         } else {
             self.forget_failures();
@@ -74,10 +85,7 @@ impl Observer {
     /// Begins to observe a new owner. VIPs that have moved together are tried in the order of their positions.
     pub fn restart(&mut self, position: usize, now: Instant) {
         self.forget_failures();
-
-        let position = u32::try_from(position).unwrap_or(u32::MAX);
-        let turn = 1 + position.saturating_sub(FIRST_AT_ONCE - 1);
-        self.next = now + TRY_INTERVAL * turn + PROBE_INTERVAL * position;
+        self.next = now + TRY_INTERVAL + PROBE_INTERVAL * u32::try_from(position).unwrap_or(u32::MAX);
     }
 
     /// Stops treating closed ports as failures, until the VIP accepts a connection of this node again.
