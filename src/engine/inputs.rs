@@ -246,11 +246,6 @@ impl Engine {
         {
             self.vips.mark_all();
         }
-        // G7: a switchover may wait for the sender's voter set.
-        if self.election.peers.get(from).is_some_and(|peer| peer.voters() != advert.voters) {
-            let waiting: Vec<_> = self.vips.switchovers().map(|(vip, _)| vip).collect();
-            self.vips.mark(waiting);
-        }
         match self.election.peers.advert(from, advert, &self.election.timers, now) {
             Receipt::Stale => return,
             Receipt::Duplicate => {

@@ -112,12 +112,12 @@ fn voters_agree_on_a_term_after_a_member_has_raised_one() {
 /// A node that is stuck in Prepare calls itself ready.
 #[test]
 fn owner_hands_nothing_to_a_node_with_an_earlier_voter_set() {
-    for (versions_behind, hands_over) in [(0, true), (1, false)] {
+    for (versions_behind, pinned) in [(0, false), (1, false), (0, true), (1, true)] {
         let mut world = running(one_vip(0, 4), 3);
         let vip = world.vips()[0];
         let mut voters = world.hosts[0].voters().unwrap();
         voters.version -= versions_behind;
-        let bid = Bid { priority: Some(Priority(254)), ..bid(vip) };
+        let bid = Bid { priority: Some(Priority(254)), pinned, ..bid(vip) };
 
         world.log.clear();
         for seq in 1..200 {
@@ -125,6 +125,6 @@ fn owner_hands_nothing_to_a_node_with_an_earlier_voter_set() {
             world.feed(0, Input::Message { from: node(3), message: Message::Advert(advert) });
             world.run_until(world.now + 50 * MS);
         }
-        assert_eq!(world.log.concat().contains("handed over"), hands_over);
+        assert_eq!(world.log.concat().contains("handed over"), versions_behind == 0, "pinned: {pinned}");
     }
 }

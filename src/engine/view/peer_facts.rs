@@ -47,7 +47,7 @@ pub(crate) struct PeerFacts<'a> {
 
 /// The facts that can change without a message, in a form that is quick to compare.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Fingerprint([bool; 8]);
+pub(crate) struct Fingerprint([bool; 9]);
 
 impl<'a> PeerFacts<'a> {
     pub(super) fn new(node: NodeId, peer: Option<&'a Peer>, view: &'a View<'a>) -> PeerFacts<'a> {
@@ -68,6 +68,7 @@ impl<'a> PeerFacts<'a> {
             self.is_alive(),
             self.is_relayed(),
             self.has_left(),
+            self.has_old_voters(),
             self.peer.is_some_and(Peer::is_unhealthy),
             !self.held_down().is_zero(),
             self.findings().is_some(),

@@ -49,8 +49,10 @@ impl<'a> Switchover<'a> {
     /// The first candidate that is worth considering now.
     fn first_choice(&self) -> Option<&Place> {
         let Fitness { view, pin, bids, .. } = self.fitness;
+        // G7: such a node calls itself ready, but would get no lease.
+        let mut ready = self.ranking.ready().filter(|place| !view.of(place.node).has_old_voters());
         if self.has_problem() {
-            return self.ranking.ready().next();
+            return ready.next();
         }
 
         // Otherwise, a second move could lead the VIP over the node with the highest priority.
@@ -59,9 +61,7 @@ impl<'a> Switchover<'a> {
         }
 
         // A node that this one cannot reach could not forward its connections. A higher priority is not worth that.
-        self.ranking
-            .ready()
-            .find(|place| view.is_alive(place.node) || self.fitness.moved_to() == Some(place.node))
+        ready.find(|place| view.is_alive(place.node) || self.fitness.moved_to() == Some(place.node))
     }
 
     /// Whether a candidate that could own the VIP at once would serve it better than this node, which has no priority.
@@ -127,7 +127,7 @@ impl<'a> Switchover<'a> {
     }
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
-    /// an operator moved the VIP. `None`: not until it has the present voter set, and a test has reached it (G7).
+    /// an operator moved the VIP. `None`: not until a test has reached it (G7).
     pub fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
         let own = self.ranking.own();
         if own.severity.is_some() || own.cloud_refuses || self.fitness.moved_to() == Some(target) {
@@ -135,10 +135,6 @@ impl<'a> Switchover<'a> {
         }
 
         let view = self.fitness.view;
-        if view.of(target).has_old_voters() {
-            return None;
-        }
-
         let ports = self.fitness.ports();
         let mut delay = self.fitness.config.preempt_delay;
         if ports.is_untested(target) {
