@@ -75,12 +75,14 @@ pub(super) async fn keep(shared: Arc<Shared>, peer: Peer) {
             }
         }
 
-        let _turn = shared.turns.wait(peer.node).await;
-        if connected(&shared, peer) {
-            continue;
-        }
-        attempt += 1;
-        if let Err(error) = dial(&shared, peer).await {
+        let dial_if_needed = async {
+            if connected(&shared, peer) {
+                return Ok(());
+            }
+            attempt += 1;
+            dial(&shared, peer).await
+        };
+        if let Err(error) = shared.turns.run(peer.node, dial_if_needed).await {
             shared.tally.dials_failed.add();
             if matches!(&error, DialError::Lost(error) if code::is_expulsion(error)) {
                 shared.tally.expelled.add();
@@ -107,10 +109,12 @@ async fn replace_silent(shared: &Arc<Shared>, peer: Peer) {
             && sent_later > sent
             && received_now == received
         {
-            let _turn = shared.turns.wait(peer.node).await;
-            if counts().is_some_and(|(received_since, _)| received_since == received) {
-                let _ = dial(shared, peer).await;
-            }
+            let dial_if_needed = async {
+                if counts().is_some_and(|(received_since, _)| received_since == received) {
+                    let _ = dial(shared, peer).await;
+                }
+            };
+            shared.turns.run(peer.node, dial_if_needed).await;
         }
         tokio::time::sleep_until(next_sample()).await;
     }

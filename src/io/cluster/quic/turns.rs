@@ -3,10 +3,15 @@
 
 use crate::io::locked;
 use haclusterd_proto::NodeId;
+use std::pin::pin;
 use std::sync::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 const MAX_AT_ONCE: usize = 4;
+/// An attempt that takes longer goes on, but no longer delays others. Its peer is probably off.
+const MAX_TURN: Duration = Duration::from_millis(250);
 
 pub(super) struct Turns {
     places: Semaphore,
@@ -22,33 +27,40 @@ impl Turns {
         *locked(&self.voters) = voters.to_vec();
     }
 
-    /// Returns when the node may be dialed. Its turn lasts until the result is dropped. Leases depend on voters, so these
-    /// never wait, and neither does an unknown node.
-    pub async fn wait(&self, node: Option<NodeId>) -> Option<SemaphorePermit<'_>> {
-        if locked(&self.voters).contains(&node?) {
-            return None;
+    /// Runs `dial` when it is the node's turn. Leases depend on voters, so these never wait, and neither does an unknown node.
+    pub async fn run<T>(&self, node: Option<NodeId>, dial: impl Future<Output = T>) -> T {
+        if node.is_none_or(|node| locked(&self.voters).contains(&node)) {
+            return dial.await;
         }
-        self.places.acquire().await.ok()
+
+        let mut dial = pin!(dial);
+        let place = self.places.acquire().await;
+        if let Ok(result) = timeout(MAX_TURN, &mut dial).await {
+            return result;
+        }
+
+        drop(place);
+        dial.await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::FutureExt;
+    use futures::future::{join, join_all};
+    use tokio::time::{Instant, sleep};
 
-    #[test]
-    fn peers_that_do_not_answer_delay_no_voter() {
+    #[tokio::test(start_paused = true)]
+    async fn peers_that_do_not_answer_only_delay_members_and_not_for_long() {
         let [voter, member] = [1, 2].map(|n| NodeId([n; 16]));
         let turns = Turns::new();
         turns.set_voters(&[voter]);
-        let ask = |node| turns.wait(node).now_or_never();
 
-        let mut running: Vec<_> = (0..MAX_AT_ONCE).map(|_| ask(Some(member)).unwrap()).collect();
-        assert!(ask(Some(member)).is_none());
-        assert!(ask(Some(voter)).is_some() && ask(None).is_some());
+        let began = Instant::now();
+        let dead = (0..MAX_AT_ONCE).map(|_| turns.run(Some(member), sleep(MAX_TURN * 8)));
+        let alive = [Some(voter), None, Some(member)].map(|node| turns.run(node, async { began.elapsed() }));
+        let (_, waits) = join(join_all(dead), join_all(alive)).await;
 
-        running.pop();
-        assert!(ask(Some(member)).is_some());
+        assert_eq!(waits, [Duration::ZERO, Duration::ZERO, MAX_TURN]);
     }
 }
