@@ -19,8 +19,10 @@ use std::time::Duration;
 /// sent again. The kernel gets a relative time, so an entry can end too late by this much. That is safe, because it is
 /// half of `LEASE_MARGIN` in `src/engine/time.rs`, by which an owner's lease ends earlier than its voters' grants.
 const MAX_SEND_TIME: Duration = Duration::from_millis(5);
-/// Maximum number of addresses in one transaction. Even a slow host must send it within [`MAX_SEND_TIME`].
-const MAX_ADDRESSES_PER_TRANSACTION: usize = 8;
+/// Maximum number of addresses with their own ends in one transaction. Even a slow host must send it within [`MAX_SEND_TIME`].
+const MAX_ENDS_PER_TRANSACTION: usize = 8;
+/// The same for other addresses. Their transaction contains no end of a lease, so it cannot be too late.
+const MAX_ADDRESSES_PER_TRANSACTION: usize = 128;
 
 #[derive(Debug)]
 pub struct Writer {
@@ -155,26 +157,27 @@ impl Writer {
     /// Sends the changes of these addresses, in transactions that are small enough to be quick. If one fails, the
     /// others are still sent.
     pub fn write(&mut self, wanted: &mut Wanted, addrs: &[IpAddr]) -> Result<(), FenceError> {
+        let (own, others): (Vec<_>, Vec<_>) =
+            wanted.unsent(addrs).into_iter().partition(|addr| matches!(wanted.access(addr), Access::Own(_)));
+
         let mut outcome = Ok(());
-        for part in wanted.unsent(addrs).chunks(MAX_ADDRESSES_PER_TRANSACTION) {
-            outcome = outcome.and(self.write_part(wanted, part));
+        for part in own.chunks(MAX_ENDS_PER_TRANSACTION) {
+            outcome = outcome.and(self.write_own_ends(wanted, part));
+        }
+        for part in others.chunks(MAX_ADDRESSES_PER_TRANSACTION) {
+            // This error must not hide behind `Late`, because only it makes the caller build the table.
+            outcome = self.replace_elements(wanted, part).and(outcome);
         }
         outcome
     }
 
     /// Sends the elements of these addresses in one transaction. If that takes too long every time, closes their
-    /// own entries, because they would end too late.
-    fn write_part(&mut self, wanted: &mut Wanted, addrs: &[IpAddr]) -> Result<(), FenceError> {
-        let own: Vec<IpAddr> =
-            addrs.iter().copied().filter(|addr| matches!(wanted.access(addr), Access::Own(_))).collect();
-        if own.is_empty() {
-            // The transaction contains no end of a lease, so it cannot be too late.
-            return self.replace_elements(wanted, addrs);
-        }
+    /// entries, because they would end too late.
+    fn write_own_ends(&mut self, wanted: &mut Wanted, addrs: &[IpAddr]) -> Result<(), FenceError> {
         let outcome = send_in_time(clock::now, |_| self.replace_elements(wanted, addrs));
         if let Err(FenceError::Late { .. }) = outcome {
-            wanted.close(&own, clock::now());
-            self.replace_elements(wanted, &own)?;
+            wanted.close(addrs, clock::now());
+            self.replace_elements(wanted, addrs)?;
         }
         outcome
     }
