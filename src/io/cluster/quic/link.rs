@@ -10,17 +10,22 @@ use crate::io::cluster::identity::tls;
 use crate::io::locked;
 use futures::StreamExt;
 use futures::future::join_all;
+use haclusterd_proto::cluster::MAX_VIPS;
 use haclusterd_proto::{NodeId, Role};
 use quinn::{Connection, ReadToEndError, RecvStream, SendStream, VarInt};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
-/// Maximum number of messages that wait for the peer. Gossip repeats those that do not fit.
-const MAX_QUEUED: usize = 64;
+/// Maximum number of messages that wait for the peer. All VIPs can report their connections at once, and do not repeat that.
+const MAX_QUEUED: usize = 2 * MAX_VIPS;
+/// Maximum size of those messages together.
+const MAX_QUEUED_BYTES: usize = MAX_IN_FLIGHT * STREAM_MAX;
+/// Maximum number of streams that a peer has not read yet.
+const MAX_IN_FLIGHT: usize = 64;
 /// Maximum number of one peer's streams that are read at a time. The others wait in QUIC's windows. This limits the
 /// memory that a peer can use.
 const MAX_OPEN_STREAMS: usize = 8;
@@ -46,11 +51,13 @@ pub(super) struct Link {
     pub addresses: Arc<OnceLock<Addresses>>,
     pub origin: Origin,
     /// Messages to send, in order.
-    pub outbox: mpsc::Sender<Outgoing>,
+    outbox: mpsc::Sender<Outgoing>,
+    /// One permit for each byte that still fits into the outbox.
+    room: Arc<Semaphore>,
 }
 
-pub(super) enum Outgoing {
-    Message(Vec<u8>),
+enum Outgoing {
+    Message(Vec<u8>, OwnedSemaphorePermit),
     /// Answered once the peer has acknowledged everything that was queued before it.
     Flush(oneshot::Sender<()>),
 }
@@ -73,13 +80,14 @@ pub(super) fn start(
         connection.close(code::UNEXPECTED_NODE, b"this release cannot use a second address");
         return Err(Refusal::FirstLevel);
     }
-    if knows_paths {
-        let own = Addresses { first: shared.config.bind, second: shared.config.second_bind };
-        let _ = outbox.try_send(Outgoing::Message(own.encode()));
-    }
     let addresses = if knows_paths { addresses } else { Some(Addresses { first: addr, second: None }) };
     let addresses = Arc::new(addresses.map_or_else(OnceLock::new, OnceLock::from));
-    let link = Link { connection, node, role, addr, path, knows_paths, addresses, origin, outbox };
+    let room = Arc::new(Semaphore::new(MAX_QUEUED_BYTES));
+    let link = Link { connection, node, role, addr, path, knows_paths, addresses, origin, outbox, room };
+    if knows_paths {
+        link.queue(&Addresses { first: shared.config.bind, second: shared.config.second_bind }.encode());
+    }
+
     match shared.links.insert(shared, &link) {
         Ok(()) => drop(shared.runtime.spawn(run(shared.clone(), link, messages))),
         Err(Refusal::Forbidden) => {
@@ -109,6 +117,13 @@ impl Link {
         self.connection.close_reason().is_none()
     }
 
+    /// Sends the message as a stream, after those that wait. Returns false if there is no room for it.
+    pub fn queue(&self, message: &[u8]) -> bool {
+        let size = u32::try_from(message.len()).unwrap_or(u32::MAX);
+        let Ok(room) = self.room.clone().try_acquire_many_owned(size) else { return false };
+        self.outbox.try_send(Outgoing::Message(message.to_vec(), room)).is_ok()
+    }
+
     /// Returns once the peer has acknowledged all queued messages, or when the connection has ended.
     pub async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
@@ -129,7 +144,7 @@ pub(super) async fn hear_stranger(shared: &Shared, connection: &Connection) -> O
         let _ = empty_stream(connection).await; // tells the client that it is connected
         let question = locked(&shared.question).clone();
         send(connection, &question).await?;
-        for _ in 0..MAX_QUEUED {
+        for _ in 0..MAX_IN_FLIGHT {
             if (shared.identify)(connection).is_some() {
                 break;
             }
@@ -221,10 +236,10 @@ async fn write(shared: Arc<Shared>, link: Link, mut messages: mpsc::Receiver<Out
     if link.origin.dialer != shared.me {
         let _ = empty_stream(&link.connection).await;
     }
-    let mut sent = VecDeque::with_capacity(MAX_QUEUED);
+    let mut sent = VecDeque::with_capacity(MAX_IN_FLIGHT);
     while let Some(next) = messages.recv().await {
         match next {
-            Outgoing::Message(bytes) => match send(&link.connection, &bytes).await {
+            Outgoing::Message(bytes, _room) => match send(&link.connection, &bytes).await {
                 Some(stream) => keep_for_flush(&mut sent, stream),
                 None => drop(shared.tally.streams_dropped.add()),
             },
@@ -248,7 +263,7 @@ async fn empty_stream(connection: &Connection) -> Option<SendStream> {
 /// Keeps the latest streams for a flush, which must wait for each of them: after a packet loss, a later stream can
 /// arrive first. The peer has received older ones long ago.
 fn keep_for_flush(sent: &mut VecDeque<SendStream>, stream: SendStream) {
-    if sent.len() == MAX_QUEUED {
+    if sent.len() == MAX_IN_FLIGHT {
         sent.pop_front();
     }
     sent.push_back(stream);

@@ -368,7 +368,7 @@ impl Transport {
                 Some(numbered) if link.knows_paths => numbered,
                 _ => bytes,
             };
-            sent |= link.outbox.try_send(link::Outgoing::Message(message.to_vec())).is_ok();
+            sent |= link.queue(message);
         }
         sent || tally.streams_dropped.add()
     }
