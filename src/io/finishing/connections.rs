@@ -309,8 +309,13 @@ impl State {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            // One list is enough for all VIPs that move together.
+            // One list and one write are enough for all VIPs that move together.
             commands.try_iter().take(MAX_QUEUED_COMMANDS).for_each(|command| self.carry_out(command));
+            self.forwarder.write(Instant::now());
+            if let Err(error) = self.hangs.update_tap() {
+                tracing::warn!("cannot watch whether forwarded connections hang: {error}");
+            }
+
             self.list_connections();
             if !self.removed.is_empty() {
                 reset_own(&std::mem::take(&mut self.removed));
@@ -398,9 +403,7 @@ impl State {
                 let open = self.import(connections.open);
                 let report = Connections { open, ..connections };
                 self.forwarder.apply(to, way, &report);
-                if let Err(error) = self.hangs.watch((report.vip, to), &report.open) {
-                    tracing::warn!("cannot watch whether forwarded connections hang: {error}");
-                }
+                self.hangs.watch((report.vip, to), &report.open);
             }
             Command::StopForwarding(vip, to) => {
                 self.hangs.forget((vip, to));
@@ -414,6 +417,7 @@ impl State {
         let hanging = self.hangs.find(|connection| self.forwarder.source_of(connection), now);
         if !hanging.is_empty() {
             self.forwarder.abandon(&hanging);
+            self.forwarder.write(now);
             self.challenges.add(hanging, now);
         }
     }

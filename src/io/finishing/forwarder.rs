@@ -17,6 +17,9 @@ pub(super) const MAX_FORWARDED: usize = 256 * 1024;
 /// For how long a node gets copies of ICMP errors, unless it has finished earlier.
 const ERROR_TIME: Duration = Duration::from_secs(24 * 3600);
 
+/// Reports without news renew the tables at most this often. After each transaction, the fence sends all its entries again.
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A VIP, and a node that finishes its connections.
 pub(super) type Source = (VipId, NodeId);
 
@@ -29,12 +32,33 @@ pub struct Way {
     pub is_neighbor: bool,
 }
 
-/// Forwards packets to the nodes that finish connections.
+/// What the kernel does not know yet. Each connection has the address of its node.
+#[derive(Default)]
+struct Changes {
+    added: BTreeMap<Connection, IpAddr>,
+    removed: Vec<(Connection, IpAddr)>,
+    has_new_way: bool,
+}
+
+impl Changes {
+    fn remove(&mut self, connections: impl IntoIterator<Item = (Connection, IpAddr)>) {
+        for (connection, hop) in connections {
+            if self.added.remove(&connection).is_none() {
+                self.removed.push((connection, hop));
+            }
+        }
+    }
+}
+
+/// Forwards packets to the nodes that finish connections. Changes take effect with [`Forwarder::write`].
 #[derive(Default)]
 pub(super) struct Forwarder {
     /// Empty: there is none, or only that of an earlier incarnation.
     tables: Vec<ForwardingTable>,
     ways: BTreeSet<Way>,
+    /// `None`: nothing has happened since the last write, not even a report without news.
+    changes: Option<Changes>,
+    written_at: Option<Instant>,
     /// The connections that each node finishes for a VIP, with that node's address.
     connections: BTreeMap<Source, BTreeMap<Connection, IpAddr>>,
     /// Number of the latest list of each node.
@@ -61,7 +85,7 @@ impl Forwarder {
         let is_new_list = self.lists.insert(source, report.list) != Some(report.list);
         // A client can have a connection to two hosts from the same port, if it has repeated its first packet during a
         // switchover. The map has room for one.
-        let others = self.connections.iter().filter(|(other, _)| **other != source);
+        let others = self.connections.iter().filter(|((vip, node), _)| *vip == report.vip && *node != to);
         let elsewhere: BTreeSet<Connection> = others
             .flat_map(|(_, others)| report.open.iter().filter(|one| others.contains_key(one)))
             .copied()
@@ -80,24 +104,41 @@ impl Forwarder {
         let removed: Vec<_> =
             known.iter().filter(|(one, _)| is_over(one)).map(|(one, hop)| (*one, *hop)).collect();
         known.retain(|one, _| !is_over(one));
-        let mut added: Vec<_> = open
+        let added: Vec<_> = open
             .into_iter()
             .filter(|(one, _)| !known.contains_key(one) && !elsewhere.contains(one))
             .take(room)
             .collect();
         known.extend(added.iter().copied());
+
+        let changes = self.changes.get_or_insert_default();
+        changes.remove(removed);
+        changes.added.extend(added);
+        changes.has_new_way |= self.ways.insert(way);
+        self.remove_at = None;
+    }
+
+    /// Sends the changes of all VIPs to the kernel together. That can take tens of milliseconds, even for one connection.
+    pub fn write(&mut self, now: Instant) {
+        let Some(Changes { added, removed, has_new_way }) = self.changes.take() else { return };
+        let has_news = has_new_way || !added.is_empty() || !removed.is_empty();
+        if !has_news && self.written_at.is_some_and(|at| now < at + MIN_RENEWAL_INTERVAL) {
+            return;
+        }
+        self.written_at = Some(now);
+
+        let mut added = Vec::from_iter(added);
         if added.is_empty() {
             // Adding a known connection again changes nothing, but shows whether the table still exists.
-            added.extend(known.first_key_value().map(|(one, hop)| (*one, *hop)));
+            added.extend(self.connections.values().flatten().next().map(|(one, hop)| (*one, *hop)));
         }
-        self.remove_at = None;
-        let is_known = !self.ways.insert(way);
         let change = |table: &mut ForwardingTable| {
             table.change(&removed, false).and_then(|()| table.change(&added, true)).is_ok()
         };
-        if !is_known || self.tables.is_empty() || !self.tables.iter_mut().all(change) {
+        if has_new_way || self.tables.is_empty() || !self.tables.iter_mut().all(change) {
             self.build();
         }
+
         let before = self.error_copies.len();
         self.error_copies.extend(added.iter().map(|(one, hop)| (*hop, one.server.ip())));
         if self.error_copies.len() > before {
@@ -127,7 +168,7 @@ impl Forwarder {
         if self.connections.is_empty() {
             self.remove();
         } else {
-            self.remove_from_tables(&left);
+            self.changes.get_or_insert_default().remove(left.iter().copied());
         }
         left.into_iter().map(|(connection, _)| connection).collect()
     }
@@ -139,18 +180,9 @@ impl Forwarder {
 
     /// Stops forwarding the packets of these connections, so that this host resets them.
     pub fn abandon(&mut self, connections: &[Connection]) {
-        let mut removed = Vec::new();
+        let changes = self.changes.get_or_insert_default();
         for known in self.connections.values_mut() {
-            removed.extend(connections.iter().filter_map(|connection| known.remove_entry(connection)));
-        }
-        self.remove_from_tables(&removed);
-    }
-
-    fn remove_from_tables(&mut self, connections: &[(Connection, IpAddr)]) {
-        if self.tables.is_empty()
-            || self.tables.iter_mut().any(|table| table.change(connections, false).is_err())
-        {
-            self.build();
+            changes.remove(connections.iter().filter_map(|connection| known.remove_entry(connection)));
         }
     }
 
@@ -182,6 +214,7 @@ impl Forwarder {
     /// Removes the table, also that of an earlier incarnation.
     pub fn remove(&mut self) {
         self.remove_at = None;
+        self.changes = None;
         self.ways.clear();
         self.tables.clear();
         self.error_copies.clear();

@@ -10,6 +10,7 @@ use crate::io::sys::segment::Numbers;
 use haclusterd_proto::cluster::Connection;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -25,6 +26,8 @@ const WORK_TIME: Duration = Duration::from_secs(1);
 pub(super) struct Hangs {
     /// With the time of the next read. `None`: nothing is watched.
     tap: Option<(Tap, Instant)>,
+    /// The addresses that the tap may not have yet.
+    new_addrs: BTreeSet<IpAddr>,
     watched: BTreeMap<Source, BTreeMap<Connection, Course>>,
     working: BTreeSet<Source>,
     /// Number of connections that have hung since one has worked.
@@ -33,21 +36,37 @@ pub(super) struct Hangs {
 
 impl Hangs {
     pub fn new(count: Arc<AtomicU64>) -> Hangs {
-        Hangs { tap: None, watched: BTreeMap::new(), working: BTreeSet::new(), count }
+        Hangs {
+            tap: None,
+            new_addrs: BTreeSet::new(),
+            watched: BTreeMap::new(),
+            working: BTreeSet::new(),
+            count,
+        }
     }
 
     /// Notes that this host forwards these connections too.
-    pub fn watch(&mut self, source: Source, connections: &[Connection]) -> io::Result<()> {
+    pub fn watch(&mut self, source: Source, connections: &[Connection]) {
         if connections.is_empty() || self.working.contains(&source) {
-            return Ok(());
+            return;
         }
 
         self.watched.entry(source).or_default();
+        self.new_addrs.extend(connections.iter().map(|connection| connection.server.ip()));
+    }
+
+    /// Begins to receive the packets of all that is watched. The kernel compiles a new filter for that.
+    pub fn update_tap(&mut self) -> io::Result<()> {
+        let addrs = std::mem::take(&mut self.new_addrs);
+        if addrs.is_empty() {
+            return Ok(());
+        }
+
         let (tap, _) = match &mut self.tap {
             Some(open) => open,
             closed => closed.insert((Tap::open()?, Instant::now())),
         };
-        tap.add(connections.iter().map(|connection| connection.server.ip()))
+        tap.add(addrs.into_iter())
     }
 
     /// Notes that this host no longer forwards packets there.
