@@ -37,9 +37,9 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Messages from peers that can wait for the core thread: about 50 ms of work. Older ones are worth little. Messages
-/// that do not fit are dropped and counted.
-const CORE_NETWORK_QUEUE_SIZE: usize = 1024;
+/// Messages from peers that can wait for the core thread: a report of connections for each VIP, and as many others.
+/// That is about 100 ms of work. Messages that do not fit are dropped and counted.
+const CORE_NETWORK_QUEUE_SIZE: usize = 2048;
 /// Messages from this host that can wait for the core thread: several for each VIP of the largest configuration.
 const CORE_LOCAL_QUEUE_SIZE: usize = 8192;
 /// If the lease is at most this long, the daemon checks before it starts whether this host wakes threads in time.
