@@ -454,11 +454,15 @@ impl Executor {
         match action {
             Action::Send { to, message }
                 if message.level() > Level::FIRST && self.transport.level(to) < Some(message.level()) => {}
-            Action::Send { to, message } => match self.lists.pack(to, message) {
-                Ok(Parcel::Datagram(bytes)) => drop(self.transport.datagram(to, bytes)),
-                Ok(Parcel::Stream(bytes)) => drop(self.transport.stream_to(to, bytes)),
-                Err(_) => self.oversize += 1,
-            },
+            Action::Send { to, message } => {
+                let is_bulk = matches!(message, Message::Connections(_));
+                match self.lists.pack(to, message) {
+                    Ok(Parcel::Stream(bytes)) if is_bulk => drop(self.transport.stream_in_bulk(to, bytes)),
+                    Ok(Parcel::Datagram(bytes)) => drop(self.transport.datagram(to, bytes)),
+                    Ok(Parcel::Stream(bytes)) => drop(self.transport.stream_to(to, bytes)),
+                    Err(_) => self.oversize += 1,
+                }
+            }
             Action::Extend(ends) => installer.extend(&ends, interfaces),
             Action::ExtendAll(until) => installer.fence.extend_all(until),
             Action::Guard(vips) => installer.guard(&vips, interfaces),

@@ -5,27 +5,20 @@
 
 use super::links::{Origin, Refusal};
 use super::paths::{self, Addresses, Frame, NUMBER_LEN, is_same_address};
+use super::queue::{self, MAX_QUEUED, Outgoing};
 use super::{Event, Member, Path, STREAM_MAX, Shared, code};
 use crate::io::cluster::identity::tls;
 use crate::io::locked;
 use futures::StreamExt;
 use futures::future::join_all;
-use haclusterd_proto::cluster::MAX_VIPS;
 use haclusterd_proto::{NodeId, Role};
 use quinn::{Connection, ReadToEndError, RecvStream, SendStream, VarInt};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
-/// Maximum number of messages that wait for the peer. All VIPs can report their connections at once, and do not repeat that.
-const MAX_QUEUED: usize = 2 * MAX_VIPS;
-/// Maximum size of those messages together.
-const MAX_QUEUED_BYTES: usize = MAX_IN_FLIGHT * STREAM_MAX;
-/// Maximum number of streams that a peer has not read yet.
-const MAX_IN_FLIGHT: usize = 64;
 /// Maximum number of one peer's streams that are read at a time. The others wait in QUIC's windows. This limits the
 /// memory that a peer can use.
 const MAX_OPEN_STREAMS: usize = 8;
@@ -50,16 +43,7 @@ pub(super) struct Link {
     /// The addresses that the peer has named on this connection. Empty until they arrive.
     pub addresses: Arc<OnceLock<Addresses>>,
     pub origin: Origin,
-    /// Messages to send, in order.
-    outbox: mpsc::Sender<Outgoing>,
-    /// One permit for each byte that still fits into the outbox.
-    room: Arc<Semaphore>,
-}
-
-enum Outgoing {
-    Message(Vec<u8>, OwnedSemaphorePermit),
-    /// Answered once the peer has acknowledged everything that was queued before it.
-    Flush(oneshot::Sender<()>),
+    pub outbox: queue::Sender,
 }
 
 /// Starts the tasks of a connection after its handshake. `dialer` is the node that has opened it. `addresses` are
@@ -71,7 +55,7 @@ pub(super) fn start(
     (path, dialer): (Path, NodeId),
     addresses: Option<Addresses>,
 ) -> Result<(), Refusal> {
-    let (outbox, messages) = mpsc::channel(MAX_QUEUED);
+    let (outbox, messages) = queue::new();
     let addr = connection.remote_address();
     let origin = Origin { dialer, since: Instant::now() };
     let knows_paths = tls::level_of(&connection) >= paths::LEVEL;
@@ -80,14 +64,13 @@ pub(super) fn start(
         connection.close(code::UNEXPECTED_NODE, b"this release cannot use a second address");
         return Err(Refusal::FirstLevel);
     }
+    if knows_paths {
+        let own = Addresses { first: shared.config.bind, second: shared.config.second_bind };
+        outbox.send(own.encode());
+    }
     let addresses = if knows_paths { addresses } else { Some(Addresses { first: addr, second: None }) };
     let addresses = Arc::new(addresses.map_or_else(OnceLock::new, OnceLock::from));
-    let room = Arc::new(Semaphore::new(MAX_QUEUED_BYTES));
-    let link = Link { connection, node, role, addr, path, knows_paths, addresses, origin, outbox, room };
-    if knows_paths {
-        link.queue(&Addresses { first: shared.config.bind, second: shared.config.second_bind }.encode());
-    }
-
+    let link = Link { connection, node, role, addr, path, knows_paths, addresses, origin, outbox };
     match shared.links.insert(shared, &link) {
         Ok(()) => drop(shared.runtime.spawn(run(shared.clone(), link, messages))),
         Err(Refusal::Forbidden) => {
@@ -116,21 +99,6 @@ impl Link {
     pub fn is_open(&self) -> bool {
         self.connection.close_reason().is_none()
     }
-
-    /// Sends the message as a stream, after those that wait. Returns false if there is no room for it.
-    pub fn queue(&self, message: &[u8]) -> bool {
-        let size = u32::try_from(message.len()).unwrap_or(u32::MAX);
-        let Ok(room) = self.room.clone().try_acquire_many_owned(size) else { return false };
-        self.outbox.try_send(Outgoing::Message(message.to_vec(), room)).is_ok()
-    }
-
-    /// Returns once the peer has acknowledged all queued messages, or when the connection has ended.
-    pub async fn flush(&self) {
-        let (done, flushed) = oneshot::channel();
-        if self.outbox.send(Outgoing::Flush(done)).await.is_ok() {
-            let _ = flushed.await;
-        }
-    }
 }
 
 /// Lets a node that is not known as a member prove that it is one. That is possible if it joined while this node was off, or if this node was
@@ -144,7 +112,7 @@ pub(super) async fn hear_stranger(shared: &Shared, connection: &Connection) -> O
         let _ = empty_stream(connection).await; // tells the client that it is connected
         let question = locked(&shared.question).clone();
         send(connection, &question).await?;
-        for _ in 0..MAX_IN_FLIGHT {
+        for _ in 0..MAX_QUEUED {
             if (shared.identify)(connection).is_some() {
                 break;
             }
@@ -179,7 +147,7 @@ async fn notify_and_close(shared: Arc<Shared>, link: Link) {
 }
 
 /// Runs the connection until it ends.
-async fn run(shared: Arc<Shared>, link: Link, messages: mpsc::Receiver<Outgoing>) {
+async fn run(shared: Arc<Shared>, link: Link, messages: queue::Receiver) {
     let writer = tokio::spawn(write(shared.clone(), link.clone(), messages));
     let streams = tokio::spawn(read_streams(shared.clone(), link.clone()));
     // The readers end after the connection has ended and everything that had arrived has been read.
@@ -232,14 +200,14 @@ async fn read_stream(shared: &Shared, link: &Link, mut stream: RecvStream) {
 }
 
 /// Sends the queued messages. If the peer has dialed, first tells it that it was accepted.
-async fn write(shared: Arc<Shared>, link: Link, mut messages: mpsc::Receiver<Outgoing>) {
+async fn write(shared: Arc<Shared>, link: Link, mut messages: queue::Receiver) {
     if link.origin.dialer != shared.me {
         let _ = empty_stream(&link.connection).await;
     }
-    let mut sent = VecDeque::with_capacity(MAX_IN_FLIGHT);
+    let mut sent = VecDeque::with_capacity(MAX_QUEUED);
     while let Some(next) = messages.recv().await {
         match next {
-            Outgoing::Message(bytes, _room) => match send(&link.connection, &bytes).await {
+            Outgoing::Message(bytes) => match send(&link.connection, &bytes).await {
                 Some(stream) => keep_for_flush(&mut sent, stream),
                 None => drop(shared.tally.streams_dropped.add()),
             },
@@ -263,7 +231,7 @@ async fn empty_stream(connection: &Connection) -> Option<SendStream> {
 /// Keeps the latest streams for a flush, which must wait for each of them: after a packet loss, a later stream can
 /// arrive first. The peer has received older ones long ago.
 fn keep_for_flush(sent: &mut VecDeque<SendStream>, stream: SendStream) {
-    if sent.len() == MAX_IN_FLIGHT {
+    if sent.len() == MAX_QUEUED {
         sent.pop_front();
     }
     sent.push_back(stream);

@@ -23,6 +23,7 @@ pub(crate) mod first_packets;
 mod link;
 mod links;
 pub(crate) mod paths;
+mod queue;
 mod socket;
 mod tally;
 mod timer_slack;
@@ -347,16 +348,27 @@ impl Transport {
     /// [`STREAM_MAX`].
     #[must_use]
     pub fn stream(&self, to: SocketAddr, bytes: Vec<u8>) -> bool {
-        self.send_stream(&self.0.links.to_host(to), &bytes)
+        self.send_stream(&self.0.links.to_host(to), &bytes, queue::Sender::send)
     }
 
     /// Like [`Transport::stream`], but to the node with this ID.
     #[must_use]
     pub fn stream_to(&self, node: NodeId, bytes: Vec<u8>) -> bool {
-        self.send_stream(&self.0.links.to_every_host(node), &bytes)
+        self.send_stream(&self.0.links.to_every_host(node), &bytes, queue::Sender::send)
     }
 
-    fn send_stream(&self, links: &[link::Link], bytes: &[u8]) -> bool {
+    /// Like [`Transport::stream_to`], for a message that all VIPs may cause at once. It neither displaces nor delays others.
+    #[must_use]
+    pub fn stream_in_bulk(&self, node: NodeId, bytes: Vec<u8>) -> bool {
+        self.send_stream(&self.0.links.to_every_host(node), &bytes, queue::Sender::send_in_bulk)
+    }
+
+    fn send_stream(
+        &self,
+        links: &[link::Link],
+        bytes: &[u8],
+        send: fn(&queue::Sender, Vec<u8>) -> bool,
+    ) -> bool {
         let tally = &self.0.tally;
         if bytes.len() > STREAM_MAX {
             return tally.oversize.add();
@@ -368,7 +380,7 @@ impl Transport {
                 Some(numbered) if link.knows_paths => numbered,
                 _ => bytes,
             };
-            sent |= link.queue(message);
+            sent |= send(&link.outbox, message.to_vec());
         }
         sent || tally.streams_dropped.add()
     }
@@ -412,7 +424,8 @@ impl Transport {
         shared.closing.store(true, Ordering::Relaxed);
         locked(&shared.dialers).drain().for_each(|(_, task)| task.abort());
         let links = shared.links.all();
-        let _ = timeout_at(deadline, futures::future::join_all(links.iter().map(link::Link::flush))).await;
+        let _ = timeout_at(deadline, futures::future::join_all(links.iter().map(|link| link.outbox.flush())))
+            .await;
         let endpoints = std::mem::take(&mut *locked(&shared.endpoints));
         for endpoint in endpoints.values() {
             endpoint.close(code::LEAVING, b"this node leaves");

@@ -30,13 +30,15 @@ async fn datagrams_and_streams_arrive_in_both_directions() {
 #[tokio::test]
 async fn queue_has_room_for_a_short_message_of_each_vip() {
     let (a, mut b) = pair(&Ca::new()).await;
-    assert!((0..1024).all(|_| a.transport.stream(b.addr, vec![1; 100])));
+    assert!((0..1024).all(|_| a.transport.stream_in_bulk(b.id, vec![1; 100])));
+    assert!(a.transport.stream_to(b.id, vec![2]));
 
+    assert_eq!(b.next_stream().await.1, [2], "an ordinary message goes first");
     for _ in 0..1024 {
         assert_eq!(b.next_stream().await.1, [1; 100]);
     }
 
-    let long_ones = (0..1024).filter(|_| a.transport.stream(b.addr, vec![1; STREAM_MAX])).count();
+    let long_ones = (0..1024).filter(|_| a.transport.stream_in_bulk(b.id, vec![1; STREAM_MAX])).count();
     assert_eq!(long_ones, 64);
 }
 
