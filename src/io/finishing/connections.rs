@@ -29,6 +29,8 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of queued commands: four for each of 1,024 VIPs. Further ones are dropped, and the clients that they concern are reset.
 const MAX_QUEUED_COMMANDS: usize = 4096;
+/// Commands are collected for at most this long. Giving connections to IPVS is slow, and must not delay the forwarding of others.
+const MAX_BATCH_TIME: Duration = Duration::from_millis(50);
 /// The pause between two lists is at least this long, and so many times as long as a list takes: it uses 1 % of a core.
 const STEADY_PACE: (Duration, u32) = (Duration::from_secs(1), 100);
 /// The same while clients depend on the next list: during a handover, and while stale connections are reset.
@@ -310,7 +312,12 @@ impl State {
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             // One list and one write are enough for all VIPs that move together.
-            commands.try_iter().take(MAX_QUEUED_COMMANDS).for_each(|command| self.carry_out(command));
+            let began = Instant::now();
+            while began.elapsed() < MAX_BATCH_TIME
+                && let Ok(command) = commands.try_recv()
+            {
+                self.carry_out(command);
+            }
             self.forwarder.write(Instant::now());
             if let Err(error) = self.hangs.update_tap() {
                 tracing::warn!("cannot watch whether forwarded connections hang: {error}");
