@@ -49,10 +49,9 @@ impl<'a> Switchover<'a> {
     /// The first candidate that is worth considering now.
     fn first_choice(&self) -> Option<&Place> {
         let Fitness { view, pin, bids, .. } = self.fitness;
-        // G7: such a node calls itself ready, but would get no lease.
-        let mut ready = self.ranking.ready().filter(|place| !view.of(place.node).has_old_voters());
+        let mut ready = self.ranking.ready();
         if self.has_problem() {
-            return ready.next();
+            return ready.find(|place| self.would_get_lease(place));
         }
 
         // Otherwise, a second move could lead the VIP over the node with the highest priority.
@@ -61,7 +60,18 @@ impl<'a> Switchover<'a> {
         }
 
         // A node that this one cannot reach could not forward its connections. A higher priority is not worth that.
-        ready.find(|place| view.is_alive(place.node) || self.fitness.moved_to() == Some(place.node))
+        let first =
+            ready.find(|place| view.is_alive(place.node) || self.fitness.moved_to() == Some(place.node));
+        first.filter(|place| self.would_get_lease(place))
+    }
+
+    /// G7: the voters refuse a node with an earlier voter set, although it calls itself ready.
+    fn would_get_lease(&self, place: &Place) -> bool {
+        !self.fitness.view.of(place.node).has_old_voters()
+    }
+
+    fn rivals(&self) -> impl Iterator<Item = &Place> {
+        self.ranking.rivals().filter(|rival| self.would_get_lease(rival))
     }
 
     /// Whether a candidate that could own the VIP at once would serve it better than this node, which has no priority.
@@ -77,7 +87,8 @@ impl<'a> Switchover<'a> {
                 .ranking
                 .ahead()
                 .iter()
-                .any(|rival| rival.bid.is_ready && rival.health() < (class, Some(severity)))
+                .filter(|rival| rival.bid.is_ready && self.would_get_lease(rival))
+                .any(|rival| rival.health() < (class, Some(severity)))
             && (severity.degree == Degree::Down || self.is_own_fault())
     }
 
@@ -90,10 +101,8 @@ impl<'a> Switchover<'a> {
     /// Whether clients that do not reach this node might be served by another one.
     pub fn has_reachable_host(&self) -> bool {
         let Fitness { reachability, facts, view, .. } = &self.fitness;
-        let mut answering = self
-            .ranking
-            .rivals()
-            .filter(|rival| rival.severity.is_none() || rival.class == Service::Impaired);
+        let mut answering =
+            self.rivals().filter(|rival| rival.severity.is_none() || rival.class == Service::Impaired);
         answering.any(|rival| reachability.may_help(rival.node, facts, view))
     }
 
@@ -108,7 +117,7 @@ impl<'a> Switchover<'a> {
         let mut failed: Vec<(&str, &History)> = health.histories(config.tracks()).collect();
         failed.retain(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page));
 
-        for rival in self.ranking.rivals() {
+        for rival in self.rivals() {
             if rival.severity.is_some() && rival.health() >= self.ranking.own().health() {
                 continue;
             }
