@@ -44,6 +44,10 @@ pub(super) struct Observer {
 impl Observer {
     /// Asks the daemon to connect to the VIP, if this node is one of its observers and the next attempt is due.
     pub fn step(&mut self, reports: &mut Reports, facts: &Facts, view: &View, outbox: &mut Outbox) {
+        // The kernel forgets the neighbors of a link that is down.
+        if facts.link_down.is_some() || !(facts.has_interface || view.is_witness()) {
+            self.known_until = view.now;
+        }
         if view.now < self.next {
             return;
         }
