@@ -95,3 +95,20 @@ fn observer_goes_on_with_all_vips_after_a_failover() {
     let attempts = attempts_in(&mut world, 2, 4 * SECOND);
     assert!(observed > 8 && attempts >= observed, "{attempts} attempts for {observed} VIPs");
 }
+
+/// The new owner must answer each probe, and its switch counts the answers.
+#[test]
+fn only_voters_watch_the_previous_owner_closely() {
+    let mut world = running(one_vip(1, 8), 8);
+    let vip = world.vips()[0];
+    for at in 1..8 {
+        world.feed(at, Input::AddressAnswered { vip, mac: haclusterd_sim::world::mac(0) });
+    }
+    world.set_health(0, false);
+    probes_in(&mut world, 8 * SECOND);
+
+    for at in 1..8 {
+        let probes = world.hosts[at].probes;
+        assert_eq!(probes >= 3, world.votes(at), "n{at} has sent {probes} probes");
+    }
+}

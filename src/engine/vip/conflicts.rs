@@ -41,17 +41,18 @@ impl Conflicts {
     }
 
     /// Adapts the interval of regular probes to the VIP's state, and to the number of VIPs and members.
-    pub(super) fn set_pace(&mut self, vip: VipId, owner: Option<NodeId>, view: &View) {
+    pub(super) fn set_pace(&mut self, vip: VipId, owner: Option<NodeId>, ownership: &Ownership, view: &View) {
         let View { election, now, .. } = *view;
         let nodes = u32::try_from(election.peers.len() + 1).unwrap_or(u32::MAX);
         let quiet = spread(vip, QUIET_PROBE_INTERVAL * view.vip_factor());
 
+        // After a move, all members remember the previous owner's announcements. The new one would have to answer them all.
+        let suspects_member = self.prober.macs(now).any(|mac| election.member_of(mac, now) != owner)
+            && (election.voters.is_voter(view.me()) || self.lasting(ownership, view).is_some());
+
         let interval = if self.stranger(view).is_some() {
             spread(vip, PROBE_INTERVAL * view.vip_factor()).max(address_probe::SLOW)
-        } else if owner.is_none()
-            || view.other_voter_is_suspect()
-            || self.prober.macs(now).any(|mac| election.member_of(mac, now) != owner)
-        {
+        } else if owner.is_none() || view.other_voter_is_suspect() || suspects_member {
             quiet.max(address_probe::SLOW)
         } else {
             self.prober.note_calm();

@@ -98,7 +98,8 @@ impl Vip {
                 outbox.effects.push(Effect::NeedsPortTests);
             }
         }
-        self.conflicts.set_pace(self.id(), self.owner_and_term(view).map(|(node, _)| node), view);
+        let owner = self.owner_and_term(view).map(|(node, _)| node);
+        self.conflicts.set_pace(self.id(), owner, &self.ownership, view);
         // After `free_since`, because a free VIP may have to be probed at once.
         self.conflicts.probe(self.id(), self.probe_need(view), view, outbox);
         if let Some(reason) = self.takeover_obstacle(view).filter(|_| !view.node.is_starting(now)) {
