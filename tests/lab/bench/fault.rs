@@ -85,7 +85,11 @@ pub static FAULTS: [Fault; 9] = [
         two_paths: true,
         is_planned: false,
         inject: |system, host| system.net().set_carrier(host, false),
-        undo: |system, host| system.net().set_carrier(host, true),
+        undo: |system, host| {
+            system.net().set_carrier(host, true);
+            // G8: for this long, the host would take the next round for the restart of a switch.
+            std::thread::sleep(std::time::Duration::from_secs(2));
+        },
     },
 ];
 

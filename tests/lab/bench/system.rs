@@ -150,7 +150,10 @@ impl System for Lab {
             let healthy =
                 members["members"].as_array().is_some_and(|all| all.iter().all(|one| one["health"] == "ok"));
             let cluster = &status["cluster"];
-            healthy && cluster["voters_in_contact"] == HOSTS && cluster["members_alive"] == HOSTS
+            healthy
+                && cluster["voters_in_contact"] == HOSTS
+                && cluster["members_alive"] == HOSTS
+                && cluster["voters_settling"] != true
         })
     }
 }
