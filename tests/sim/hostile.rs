@@ -3,6 +3,7 @@
 use super::edges::{one_vip, running, watch};
 use super::*;
 use haclusterd_engine::Input;
+use haclusterd_engine::health::Outcome;
 use haclusterd_proto::cluster::{Advert, Bid, Message};
 use haclusterd_proto::{AddrId, Incarnation, Priority, Term};
 use haclusterd_sim::world::node;
@@ -126,5 +127,40 @@ fn owner_hands_nothing_to_a_node_with_an_earlier_voter_set() {
             world.run_until(world.now + 50 * MS);
         }
         assert_eq!(world.log.concat().contains("handed over"), versions_behind == 0, "pinned: {pinned}");
+    }
+}
+
+/// Host 3 is the only healthy one, and the pages of the hosts 1 and 2 fail. Then the owner loses its nginx, or dies.
+#[test]
+fn healthy_node_with_an_earlier_voter_set_keeps_no_other_from_the_vip() {
+    for owner_dies in [false, true] {
+        let mut world = running(one_vip(0, 4), 3);
+        let vip = world.vips()[0];
+        let owner = world.holders(vip)[0];
+        let backups: Vec<usize> = (0..3).filter(|at| *at != owner).collect();
+        let mut voters = world.hosts[0].voters().unwrap();
+        voters.version -= 1;
+        let bid = Bid { priority: Some(Priority(254)), ..bid(vip) };
+        let stuck = Advert { voters, ..advert(&world, bid) };
+
+        for seq in 1..400 {
+            match (seq, owner_dies) {
+                (200, true) => world.kill(owner),
+                (200, false) => world.set_health(owner, false),
+                _ => {}
+            }
+            for &at in &backups {
+                let outcome = Outcome::BadPage("502".into());
+                world.feed(at, Input::Check { name: "nginx".into(), part: String::new(), outcome });
+            }
+            for at in 0..3 {
+                let message = Message::Advert(Advert { seq, ..stuck.clone() });
+                world.feed(at, Input::Message { from: node(3), message });
+            }
+            world.run_until(world.now + 50 * MS);
+        }
+
+        let holders = world.holders(vip);
+        assert!(backups.iter().any(|at| holders == [*at]), "{holders:?}: {}", world.log.join("\n"));
     }
 }

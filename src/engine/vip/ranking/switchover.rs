@@ -74,6 +74,10 @@ impl<'a> Switchover<'a> {
         self.ranking.rivals().filter(|rival| self.would_get_lease(rival))
     }
 
+    fn ahead(&self) -> impl Iterator<Item = &Place> {
+        self.ranking.ahead().iter().filter(|rival| self.would_get_lease(rival))
+    }
+
     /// Whether a candidate that could own the VIP at once would serve it better than this node, which has no priority.
     pub fn has_better_host(&self) -> bool {
         let view = self.fitness.view;
@@ -83,19 +87,14 @@ impl<'a> Switchover<'a> {
         };
 
         view.admits_new_owners()
-            && self
-                .ranking
-                .ahead()
-                .iter()
-                .filter(|rival| rival.bid.is_ready && self.would_get_lease(rival))
-                .any(|rival| rival.health() < (class, Some(severity)))
+            && self.ahead().any(|rival| rival.bid.is_ready && rival.health() < (class, Some(severity)))
             && (severity.degree == Degree::Down || self.is_own_fault())
     }
 
     /// Whether this node is a candidate, and no other one is healthier. Those that are not ready may be in a moment.
     pub fn is_last_hope(&self) -> bool {
         let own = self.ranking.own();
-        own.bid.priority.is_some() && self.ranking.ahead().iter().all(|place| place.health() >= own.health())
+        own.bid.priority.is_some() && self.ahead().all(|place| place.health() >= own.health())
     }
 
     /// Whether clients that do not reach this node might be served by another one.
