@@ -96,6 +96,18 @@ fn observer_goes_on_with_all_vips_after_a_failover() {
     assert!(observed > 8 && attempts >= observed, "{attempts} attempts for {observed} VIPs");
 }
 
+#[test]
+fn observer_keeps_its_pace_while_a_further_link_is_down() {
+    let mut world = running(Plan { vips: 30, ..one_vip(1, 3) }, 3);
+    let down = world.vips().into_iter().map(|vip| (vip, "eth1 is down".into())).collect();
+    world.feed(2, Input::LinksDown(down));
+    world.run_until(world.now + 70 * SECOND);
+
+    let observed = world.vips().into_iter().filter(|vip| world.holders(*vip) != [2]).count() as u64;
+    let attempts = attempts_in(&mut world, 2, 4 * SECOND);
+    assert!(observed > 8 && attempts >= observed, "{attempts} attempts for {observed} VIPs");
+}
+
 /// The new owner must answer each probe, and its switch counts the answers.
 #[test]
 fn only_voters_watch_the_previous_owner_closely() {

@@ -34,6 +34,8 @@ pub(super) struct Observer {
     next: Instant,
     /// Until when an attempt needs no broadcast.
     known_until: Instant,
+    /// All interfaces of the VIP were usable at the last step.
+    had_links: bool,
     /// Number of attempts in a row that have failed, and when the first one did.
     failures: u32,
     missed_since: Option<Instant>,
@@ -45,9 +47,11 @@ impl Observer {
     /// Asks the daemon to connect to the VIP, if this node is one of its observers and the next attempt is due.
     pub fn step(&mut self, reports: &mut Reports, facts: &Facts, view: &View, outbox: &mut Outbox) {
         // The kernel forgets the neighbors of a link that is down.
-        if facts.link_down.is_some() || !(facts.has_interface || view.is_witness()) {
+        let has_links = facts.link_down.is_none() && (facts.has_interface || view.is_witness());
+        if std::mem::replace(&mut self.had_links, has_links) != has_links {
             self.known_until = view.now;
         }
+
         if view.now < self.next {
             return;
         }
