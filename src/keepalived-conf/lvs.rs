@@ -310,6 +310,8 @@ fn real(s: &Statement, findings: &mut Findings) -> Option<RealServer> {
             None => setting(&mut server.settings, "real_server", &[REAL, COMMON], inner, findings),
         }
     }
+
+    server.checkers.shrink_to_fit();
     Some(server)
 }
 

@@ -143,7 +143,11 @@ impl Builder<'_> {
                 "remove it; keepalived ignores it too",
             );
         }
-        let body = self.levels.pop();
+
+        // A large file has many blocks with a single statement, and each has room for four.
+        let mut body = self.levels.pop();
+        body.iter_mut().for_each(Vec::shrink_to_fit);
+
         if let Some(owner) = self.levels.last_mut().and_then(|level| level.last_mut()) {
             // Comments at the end of a block belong to its owner.
             owner.comments.append(&mut self.comments);
