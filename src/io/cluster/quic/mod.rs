@@ -357,7 +357,7 @@ impl Transport {
         self.send_stream(&self.0.links.to_every_host(node), &bytes, queue::Sender::send)
     }
 
-    /// Like [`Transport::stream_to`], for a message that all VIPs may cause at once. It neither displaces nor delays others.
+    /// Like [`Transport::stream_to`], for a message that all VIPs may cause at once. Other messages are sent first.
     #[must_use]
     pub fn stream_in_bulk(&self, node: NodeId, bytes: Vec<u8>) -> bool {
         self.send_stream(&self.0.links.to_every_host(node), &bytes, queue::Sender::send_in_bulk)
