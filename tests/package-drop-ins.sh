@@ -49,6 +49,23 @@ say "The daemon logs more"
 printf '[Service]\n%s\n' "$(grep -o 'Environment=RUST_LOG=[a-z]*' "$manual")" | edit_unit
 wait_for has_debug_lines
 
+say "A start that always fails is repeated once a second, until its cause is gone"
+restarts() { quietly_at lb1 systemctl show --value --property NRestarts haclusterd; }
+has_restarted() { [ "$(restarts)" -ge 3 ]; }
+for mistake in Environment=HACLUSTERD_LOG=jsno User=nobody-here; do
+    quietly_at lb1 systemctl stop haclusterd
+    quietly_at lb1 systemctl reset-failed haclusterd
+    began=$SECONDS
+    printf '[Service]\n%s\n' "$mistake" | edit_unit || true
+    wait_for has_restarted
+    [ "$(restarts)" -le $((SECONDS - began + 1)) ] || fail "$(restarts) restarts in $((SECONDS - began)) s with $mistake"
+
+    at lb1 rm "$override"
+    at lb1 systemctl daemon-reload
+    wait_for quietly_at lb1 systemctl --quiet is-active haclusterd
+    wait_for vip_answers
+done
+
 say "A daemon that ran as root goes on as its own user"
 at lb1 bash -ec "$(sed -n '/^### Run the daemon without root/,/^#/s/^    //p' "$manual")"
 pid=$(quietly_at lb1 systemctl show --value --property MainPID haclusterd)

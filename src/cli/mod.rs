@@ -46,7 +46,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to wait for the answer to `leave`. Before the daemon answers, it hands over its VIPs and gives up its vote.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Delay before a daemon that could not start exits under systemd. systemd restarts the daemon at once, so that its VIPs
-/// can stay. Without this delay, it would log the same error ten times a second.
+/// can stay. Without this delay, it would log the same error many times a second.
 const FAILED_START_DELAY: Duration = Duration::from_secs(1);
 
 /// Exit code of most commands if they fail.
