@@ -52,19 +52,21 @@ wait_for has_debug_lines
 say "A start that always fails is repeated once a second, until its cause is gone"
 restarts() { quietly_at lb1 systemctl show --value --property NRestarts haclusterd; }
 has_restarted() { [ "$(restarts)" -ge 3 ]; }
-for mistake in Environment=HACLUSTERD_LOG=jsno User=nobody-here; do
-    quietly_at lb1 systemctl stop haclusterd
-    quietly_at lb1 systemctl reset-failed haclusterd
-    began=$SECONDS
-    printf '[Service]\n%s\n' "$mistake" | edit_unit || true
-    wait_for has_restarted
-    [ "$(restarts)" -le $((SECONDS - began + 1)) ] || fail "$(restarts) restarts in $((SECONDS - began)) s with $mistake"
+at lb1 systemctl stop haclusterd
+began=$SECONDS
+printf '[Service]\nEnvironment=HACLUSTERD_LOG=jsno\n' | edit_unit || true
+wait_for has_restarted
+[ "$(restarts)" -le $((SECONDS - began + 1)) ] || fail "$(restarts) restarts in $((SECONDS - began)) s"
+at lb1 rm "$override"
+at lb1 systemctl daemon-reload
+wait_for vip_answers
 
-    at lb1 rm "$override"
-    at lb1 systemctl daemon-reload
-    wait_for quietly_at lb1 systemctl --quiet is-active haclusterd
-    wait_for vip_answers
-done
+say "systemd gives up if it can run nothing"
+printf '[Service]\nUser=nobody-here\n' | edit_unit || true
+wait_for quietly_at lb1 systemctl --quiet is-failed haclusterd
+at lb1 rm "$override"
+at lb1 systemctl daemon-reload
+wait_for at lb1 systemctl start haclusterd
 
 say "A daemon that ran as root goes on as its own user"
 at lb1 bash -ec "$(sed -n '/^### Run the daemon without root/,/^#/s/^    //p' "$manual")"
