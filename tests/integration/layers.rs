@@ -39,7 +39,7 @@ const SUBJECTS: [(&str, &[&str]); 2] = [
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all.
-const ENGINE_MODULES: [&str; 21] = [
+const ENGINE_MODULES: [&str; 22] = [
     "time",
     "reason",
     "event",
@@ -47,6 +47,7 @@ const ENGINE_MODULES: [&str; 21] = [
     "hooks",
     "schedule",
     "slices",
+    "first_attempts",
     "due",
     "interface",
     "outbox",
