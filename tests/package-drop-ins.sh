@@ -52,14 +52,17 @@ wait_for has_debug_lines
 say "A start that always fails is repeated once a second, until its cause is gone"
 restarts() { quietly_at lb1 systemctl show --value --property NRestarts haclusterd; }
 has_restarted() { [ "$(restarts)" -ge 3 ]; }
-at lb1 systemctl stop haclusterd
-began=$SECONDS
-printf '[Service]\nEnvironment=HACLUSTERD_LOG=jsno\n' | edit_unit || true
-wait_for has_restarted
-[ "$(restarts)" -le $((SECONDS - began + 1)) ] || fail "$(restarts) restarts in $((SECONDS - began)) s"
-at lb1 rm "$override"
-at lb1 systemctl daemon-reload
-wait_for vip_answers
+for mistake in Environment=HACLUSTERD_LOG=jsno ExecStartPre=/bin/false SystemCallFilter=~socket; do
+    at lb1 systemctl stop haclusterd
+    began=$SECONDS
+    printf '[Service]\n%s\n' "$mistake" | edit_unit || true
+    wait_for has_restarted
+    [ "$(restarts)" -le $((SECONDS - began + 1)) ] || fail "$(restarts) restarts in $((SECONDS - began)) s with $mistake"
+
+    at lb1 rm "$override"
+    at lb1 systemctl daemon-reload
+    wait_for vip_answers
+done
 
 say "systemd gives up if it can run nothing"
 printf '[Service]\nUser=nobody-here\n' | edit_unit || true
