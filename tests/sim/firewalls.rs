@@ -54,6 +54,24 @@ fn owner_that_serves_no_client_loses_the_vip() {
 }
 
 #[test]
+fn vip_is_only_logged_as_reachable_again_if_its_owner_has_recovered() {
+    for seed in 1..=4 {
+        for recovers in [false, true] {
+            let mut site = Site::on_lan(seed);
+            site.set_firewall([0], Firewall::Closed);
+            site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));
+            if recovers {
+                site.set_firewall([0], Firewall::Open);
+            }
+            site.run(10 * SECOND);
+
+            let log = site.world.log.join("\n");
+            assert_eq!(log.matches("reachable again").count(), if recovers { 3 } else { 0 }, "{log}");
+        }
+    }
+}
+
+#[test]
 fn firewalls_that_only_admit_clients_are_no_outage_until_they_lose_one() {
     let mut site = Site::on_lan(1);
     // One host after the other, as a configuration tool does it.

@@ -56,7 +56,8 @@ pub(crate) struct Reachability {
     verdict: Option<Serving>,
     /// Since when the owner does not serve clients.
     unreachable_since: Option<Instant>,
-    /// When that last ended, without a change of the owner.
+    /// When that has ended, until it is logged. An owner also withdraws its verdict when it hands the VIP over, and that can
+    /// arrive before its advert. So a recovery only counts if the owner stays for [`VERDICT_TIME`].
     recovered_at: Option<Instant>,
     /// When an owner last handed the VIP over because it was unreachable.
     handed_over_at: Option<Instant>,
@@ -103,7 +104,6 @@ impl Reachability {
     pub(super) fn note_new_owner(&mut self, position: usize, now: Instant) {
         self.observer.restart(position, now);
         self.reports = Reports::default();
-        // An owner withdraws its verdict when it hands the VIP over, and that can arrive before its advert.
         let has_just_recovered = self.recovered_at.take().is_some_and(|at| now.since(at) < VERDICT_TIME);
         if self.unreachable_since.take().is_some() || has_just_recovered {
             self.handed_over_at = Some(now);
@@ -164,25 +164,29 @@ impl Reachability {
         if serving == Some(Serving::Yes) && self.reports.missed_for(now) >= INTENDED_AFTER {
             self.observer.accept_closed_ports();
         }
+
+        if self.recovered_at.take_if(|at| now.since(*at) >= VERDICT_TIME).is_some() {
+            outbox.info(VipNotice::Reachable.of(&facts.config.name), now);
+        }
+
         let is_unreachable = serving == Some(Serving::No);
         if self.unreachable_since.is_some() == is_unreachable {
             return false;
         }
+
         self.unreachable_since = is_unreachable.then_some(now);
         self.recovered_at = (!is_unreachable).then_some(now);
-        match self.unreachable(view) {
-            Some(problem) => {
-                outbox.counters.unreachable += 1;
-                outbox.warn(VipNotice::Problem(problem).of(&facts.config.name), now);
-            }
-            None => outbox.info(VipNotice::Reachable.of(&facts.config.name), now),
+        if let Some(problem) = self.unreachable(view) {
+            outbox.counters.unreachable += 1;
+            outbox.warn(VipNotice::Problem(problem).of(&facts.config.name), now);
         }
         is_unreachable
     }
 
     /// When [`Reachability::step`] must be called again, or a handover becomes due.
     pub(super) fn next(&self, now: Instant) -> Next {
-        self.observer.next(now).min(self.clients.next(now)).min(Next::changes(&[self.handover_at()], now))
+        let changes = [self.handover_at(), self.recovered_at.map(|at| at + VERDICT_TIME)];
+        self.observer.next(now).min(self.clients.next(now)).min(Next::changes(&changes, now))
     }
 
     // The owner.
