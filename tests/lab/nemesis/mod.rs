@@ -280,6 +280,7 @@ impl Run<'_> {
             sleep(round.pause.saturating_sub(FAILED_START_TIME));
             let ended = self.faults.unexpected_exits();
             assert!(ended.is_empty(), "the daemons of these hosts have exited unexpectedly: {ended:?}");
+            self.wait_for_yielded_votes();
             if round.wait_for_owner {
                 self.wait_for_owner();
                 // With three nodes, only two voters would be left for a while.
@@ -348,6 +349,24 @@ impl Run<'_> {
         if round.faults.len() > 1 && round.faults.iter().any(|fault| fault.kind == Kind::NewMac) {
             self.faults.forget_neighbors();
         }
+    }
+
+    /// A stop during another fault can leave a single voter (F2). Nothing is promised if that one is lost or copied.
+    fn wait_for_yielded_votes(&mut self) {
+        let lab = &*self.faults.lab;
+        let usual = lab.nodes.len().min(3);
+        let too_few = |lab: &Lab| {
+            let mut lists = lab
+                .nodes
+                .iter()
+                .filter_map(|node| node.ask("status")?["cluster"]["voters"].as_array().cloned());
+            lists.find(|voters| voters.len() < usual)
+        };
+        let Some(voters) = too_few(lab) else { return };
+
+        self.print(&format!("only {} vote", Value::from(voters)));
+        lab.until("the yielded votes are back", |lab| too_few(lab).is_none());
+        self.faults.read_voters();
     }
 
     /// Waits until one node owns the VIP and all nodes agree on it. After repeated failures, this may not be the
