@@ -131,6 +131,21 @@ fn voter_that_only_reaches_the_copy_for_some_seconds_forms_no_majority_with_it()
     }
 }
 
+#[test]
+fn copy_believes_one_report_if_it_has_only_just_met_the_other_voter() {
+    let mut world = running(one_vip(1, 4), 3);
+    world.cut = [(1, 2), (2, 1)].into();
+    world.run_until(world.now + 2 * SECOND);
+
+    // Host 2 misses the original, so it accepts the copy.
+    world.copy(1, COPY);
+    world.start(COPY);
+    world.run_until(world.now + SECOND);
+
+    let abstains = world.log.iter().any(|line| line.contains(" n3: ") && line.contains("does not vote"));
+    assert!(abstains, "{}", world.log.join("\n"));
+}
+
 /// While the network is split, each part has a majority, and nothing can prevent two owners.
 #[test]
 fn two_majorities_end_when_the_network_is_repaired() {

@@ -5,7 +5,9 @@ use super::*;
 use haclusterd_engine::restart::ResumeState;
 use haclusterd_engine::{Action, Input};
 use haclusterd_proto::cluster::{Advert, Message};
+use haclusterd_proto::control::NodeCommand;
 use haclusterd_sim::connections::Firewall;
+use haclusterd_sim::world::mac;
 use std::sync::Arc;
 
 const WAN: Timers = Timers { advert: Duration::from_millis(200), lease: Duration::from_millis(2000) };
@@ -235,11 +237,16 @@ fn vip_does_not_keep_moving_to_a_node_whose_kernel_refuses_it() {
         let mut world = running(one_vip(3, nodes), nodes);
         world.set_health(0, false);
         world.run_until(world.now + 2 * SECOND);
-        world.hosts[0].kernel_refuses = true;
+        world.hosts[0].kernel_adds_nothing = true;
         world.set_health(0, true);
+        world.log.clear();
+
         let seen = watch(&mut world, 300 * SECOND);
-        assert!(seen.moves <= 3 && seen.gap < 300, "{nodes} nodes: {seen:?} {}", world.log.join("\n"));
-        world.hosts[0].kernel_refuses = false;
+        let log = world.log.join("\n");
+        assert!(seen.moves <= 3 && seen.gap < 300, "{nodes} nodes: {seen:?} {log}");
+        assert_eq!(log.matches("handed over: n0 has").count(), 3, "after 0, 1 and 3 minutes: {log}");
+
+        world.hosts[0].kernel_adds_nothing = false;
         world.reload(0);
         world.run_until(world.now + 5 * SECOND);
         assert_eq!(world.holders(world.vips()[0]), [0], "{}", world.log.join("\n"));
@@ -255,6 +262,16 @@ fn owner_that_cannot_remove_its_address_hands_over() {
         let seen = watch(&mut world, 10 * SECOND);
         let seen = (seen.gap < 300, seen.two, seen.moves);
         assert_eq!(seen, (true, 0, 1), "{nodes} nodes: {}", world.log.join("\n"));
+
+        world.log.clear();
+        world.set_health(0, true);
+        world.run_until(world.now + 10 * SECOND);
+        let log = world.log.join("\n");
+        assert!(!log.contains("handed over"), "the old address is still there: {log}");
+
+        let command = NodeCommand::Move { vip: "vip1000".into(), to: Some("n0".into()), for_s: None };
+        let refusal = world.engine(0).validate_command(&command, world.local(0)).unwrap_err();
+        assert!(refusal.contains("does not remove the VIP's old address"), "{refusal}");
     }
 }
 
@@ -278,6 +295,12 @@ fn removed_owner_is_replaced_within_a_lease() {
     world.set_health(0, false);
     world.run_until(world.now + 6 * SECOND);
     let owner = world.holders(world.vips()[0])[0];
+
+    // Probes are rare, so the owner must have answered one just now.
+    for at in (0..5).filter(|at| *at != owner) {
+        world.feed(at, Input::AddressAnswered { vip: world.vips()[0], mac: mac(owner) });
+    }
+
     world.ask_voters(VoterRequest::Expel { name: format!("n{owner}"), force: true, is_off: false });
     let seen = watch(&mut world, 10 * SECOND);
     assert!(seen.gap < 700 && seen.two == 0 && seen.moves > 0, "{seen:?} {}", world.log.join("\n"));

@@ -57,11 +57,11 @@ fn node_whose_link_returns_does_not_act_on_adverts_from_before() {
         world.cut.insert((1, 0));
         world.set_link(0, false);
         world.hosts[0].link = true;
-        world.run_until(world.now + (150 + 5 * seed) * MS);
+        world.run_until(world.now + (80 + 15 * seed) * MS);
         assert_eq!(world.holders(world.vips()[0]), [1]);
 
         world.set_link(0, true);
-        assert_eq!(watch(&mut world, 40 * MS).two, 0);
+        assert_eq!(watch(&mut world, (145 - 15 * seed) * MS).two, 0);
         world.cut.clear();
         assert_eq!(watch(&mut world, 3 * SECOND).two, 0);
     }

@@ -88,6 +88,8 @@ pub struct Host {
     pub has_extra_address: bool,
     /// Its kernel neither adds nor removes addresses.
     pub kernel_refuses: bool,
+    /// Its kernel refuses new addresses, but removes them.
+    pub kernel_adds_nothing: bool,
     /// Until then, its nftables ruleset is locked: the fence cannot be opened, renewed or closed.
     locked_until: Micros,
     /// Commands for the fence that wait for the ruleset.
@@ -321,6 +323,7 @@ impl World {
                 granted: Duration::ZERO,
                 has_extra_address: false,
                 kernel_refuses: false,
+                kernel_adds_nothing: false,
                 locked_until: 0,
                 waiting_fence_commands: Vec::new(),
                 disk_delay: 0,
@@ -900,7 +903,9 @@ impl World {
                 self.hosts[at].messages += 1;
                 self.send(at, to, message);
             }
-            Action::Install { vip, .. } if self.hosts[at].kernel_refuses => {
+            Action::Install { vip, .. }
+                if self.hosts[at].kernel_refuses || self.hosts[at].kernel_adds_nothing =>
+            {
                 let why = "the kernel refuses it".to_string();
                 self.schedule_input(at, 200, Input::Installed(vec![(vip, Err(why))]));
             }

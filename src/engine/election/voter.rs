@@ -530,6 +530,21 @@ mod tests {
     }
 
     #[test]
+    fn after_a_commit_a_new_owner_waits_for_a_lease() {
+        let mut voter = granted();
+        voter.commit(TIMERS.lease, at(1100));
+
+        let steps =
+            [(3, false, 1200, Grant::Free), (4, true, 1599, Grant::Free), (5, true, 1900, Grant::Granted)];
+        for (seq, want, ms, expected) in steps {
+            let advert = advert(7, seq, 1);
+            let bids = [Bid { want, ..advert.bids[0].clone() }].into();
+            let (answer, _) = voter.advert(OWNER, &Advert { bids, ..advert }, &RULES, at(ms));
+            assert_eq!(answer.unwrap().verdicts[0].grant, expected, "at {ms} ms");
+        }
+    }
+
+    #[test]
     fn after_a_recovery_nothing_is_granted_for_a_lease() {
         let mut voter = granted();
         voter.recover(TIMERS.lease, at(1100));

@@ -118,3 +118,33 @@ impl History {
 fn millis(age: u32) -> Duration {
     Duration::from_millis(age.into())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use haclusterd_proto::Incarnation;
+    use haclusterd_proto::findings::Standing;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_micros(seconds * 1_000_000)
+    }
+
+    #[test]
+    fn page_must_have_passed_on_the_other_node_since_it_failed_here() {
+        let mut here = History::default();
+        here.note("page", Some(Degree::Page), true, at(10));
+
+        for (passed_at, expected) in [(9, false), (11, true)] {
+            let mut other = History::default();
+            other.note("page", None, false, at(passed_at));
+            let findings = Findings {
+                incarnation: Incarnation(1),
+                standing: Standing::default(),
+                vips: Vec::new(),
+                checks: vec![other.finding("nginx", None, at(12))],
+            };
+
+            assert_eq!(here.is_outlasted_by("nginx", Some((&findings, at(12)))), expected);
+        }
+    }
+}

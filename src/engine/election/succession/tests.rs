@@ -75,6 +75,24 @@ fn voters_follow_the_living() {
 }
 
 #[test]
+fn only_voter_shares_its_vote_with_a_host_that_has_run_for_a_while() {
+    let mut roster = roster(&[Steady, Steady, Gone]);
+    for (is_proven, expected) in [(false, ""), (true, "01 012")] {
+        roster.members[1].is_proven = is_proven;
+        assert_eq!(text(&way(&roster, &set(1))), expected);
+    }
+}
+
+#[test]
+fn host_that_cannot_store_is_no_heir() {
+    let mut roster = roster(&[Stopping, Steady, Steady]);
+    roster.members[1].stores = false;
+
+    let heirs: Vec<NodeId> = roster.heirs(&set(1)).map(|heir| heir.node).collect();
+    assert_eq!(heirs, [node(2)]);
+}
+
+#[test]
 fn choice_of_an_earlier_release_names_all_its_voters() {
     let single = VoterSet { chosen: true, strict: false, ..set(1) };
     assert_eq!([2, 3].map(|members| text(&way(&roster(&vec![Steady; members]), &single))), ["", "01 012"]);
