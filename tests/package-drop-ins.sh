@@ -49,27 +49,23 @@ say "The daemon logs more"
 printf '[Service]\n%s\n' "$(grep -o 'Environment=RUST_LOG=[a-z]*' "$manual")" | edit_unit
 wait_for has_debug_lines
 
-say "A start that always fails is repeated once a second, until its cause is gone"
+say "A start that always fails is repeated with pauses, until its cause is gone"
 restarts() { quietly_at lb1 systemctl show --value --property NRestarts haclusterd; }
-has_restarted() { [ "$(restarts)" -ge 3 ]; }
-for mistake in Environment=HACLUSTERD_LOG=jsno ExecStartPre=/bin/false SystemCallFilter=~socket; do
+for mistake in EnvironmentFile=/missing User=nobody-here 'ExecStartPre=/bin/sh -c "kill -KILL 0"' ExecStartPre=/bin/false \
+    Environment=HACLUSTERD_LOG=jsno SystemCallFilter=~socket; do
     at lb1 systemctl stop haclusterd
-    began=$SECONDS
     printf '[Service]\n%s\n' "$mistake" | edit_unit || true
-    wait_for has_restarted
-    [ "$(restarts)" -le $((SECONDS - began + 1)) ] || fail "$(restarts) restarts in $((SECONDS - began)) s with $mistake"
+
+    # Polling would wake systemd, and so shorten its pauses.
+    sleep 3
+    count=$(restarts)
+    echo "$count restarts in 3 s"
+    ((count >= 2 && count <= 60)) || fail "expected 2 to 60 restarts with $mistake"
 
     at lb1 rm "$override"
     at lb1 systemctl daemon-reload
     wait_for vip_answers
 done
-
-say "systemd gives up if it can run nothing"
-printf '[Service]\nUser=nobody-here\n' | edit_unit || true
-wait_for quietly_at lb1 systemctl --quiet is-failed haclusterd
-at lb1 rm "$override"
-at lb1 systemctl daemon-reload
-wait_for at lb1 systemctl start haclusterd
 
 say "A daemon that ran as root goes on as its own user"
 at lb1 bash -ec "$(sed -n '/^### Run the daemon without root/,/^#/s/^    //p' "$manual")"

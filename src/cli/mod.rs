@@ -45,7 +45,7 @@ use std::time::Duration;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to wait for the answer to `leave`. Before the daemon answers, it hands over its VIPs and gives up its vote.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(35);
-/// Delay before a daemon that could not start exits under systemd. systemd restarts the daemon at once, so that its VIPs
+/// Delay before a daemon that could not start exits under systemd. systemd restarts the daemon quickly, so that its VIPs
 /// can stay. Without this delay, it would log the same error many times a second.
 const FAILED_START_DELAY: Duration = Duration::from_secs(1);
 
