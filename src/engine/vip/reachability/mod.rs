@@ -56,9 +56,11 @@ pub(crate) struct Reachability {
     verdict: Option<Serving>,
     /// Since when the owner does not serve clients.
     unreachable_since: Option<Instant>,
-    /// When that has ended, until it is logged. An owner also withdraws its verdict when it hands the VIP over, and that can
-    /// arrive before its advert. So a recovery only counts if the owner stays for [`VERDICT_TIME`].
+    /// When that last ended, without a change of the owner. An owner also withdraws its verdict when it hands the VIP over,
+    /// and that can arrive before its advert.
     recovered_at: Option<Instant>,
+    /// When the recovery is logged, if the owner stays until then.
+    all_clear_at: Option<Instant>,
     /// When an owner last handed the VIP over because it was unreachable.
     handed_over_at: Option<Instant>,
 }
@@ -104,6 +106,8 @@ impl Reachability {
     pub(super) fn note_new_owner(&mut self, position: usize, now: Instant) {
         self.observer.restart(position, now);
         self.reports = Reports::default();
+        self.all_clear_at = None;
+
         let has_just_recovered = self.recovered_at.take().is_some_and(|at| now.since(at) < VERDICT_TIME);
         if self.unreachable_since.take().is_some() || has_just_recovered {
             self.handed_over_at = Some(now);
@@ -165,7 +169,7 @@ impl Reachability {
             self.observer.accept_closed_ports();
         }
 
-        if self.recovered_at.take_if(|at| now.since(*at) >= VERDICT_TIME).is_some() {
+        if self.all_clear_at.take_if(|at| *at <= now).is_some() {
             outbox.info(VipNotice::Reachable.of(&facts.config.name), now);
         }
 
@@ -176,6 +180,7 @@ impl Reachability {
 
         self.unreachable_since = is_unreachable.then_some(now);
         self.recovered_at = (!is_unreachable).then_some(now);
+        self.all_clear_at = self.recovered_at.map(|at| at + VERDICT_TIME);
         if let Some(problem) = self.unreachable(view) {
             outbox.counters.unreachable += 1;
             outbox.warn(VipNotice::Problem(problem).of(&facts.config.name), now);
@@ -185,7 +190,7 @@ impl Reachability {
 
     /// When [`Reachability::step`] must be called again, or a handover becomes due.
     pub(super) fn next(&self, now: Instant) -> Next {
-        let changes = [self.handover_at(), self.recovered_at.map(|at| at + VERDICT_TIME)];
+        let changes = [self.handover_at(), self.all_clear_at];
         self.observer.next(now).min(self.clients.next(now)).min(Next::changes(&changes, now))
     }
 
