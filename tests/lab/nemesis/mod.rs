@@ -364,7 +364,7 @@ impl Run<'_> {
         };
         let Some(voters) = too_few(lab) else { return };
 
-        self.print(&format!("only {} vote", Value::from(voters)));
+        self.print(&format!("voters after a yield: {}", Value::from(voters)));
         lab.until("the yielded votes are back", |lab| too_few(lab).is_none());
         self.faults.read_voters();
     }
