@@ -2,7 +2,10 @@
 
 use super::edges::{one_vip, running, watch};
 use super::*;
+use haclusterd_engine::Input;
 use haclusterd_proto::cluster::Message;
+use haclusterd_proto::control::VipState;
+use haclusterd_sim::world::mac;
 
 fn without_switch(nodes: usize) -> World {
     let mut world = running(one_vip(1, nodes), nodes);
@@ -277,4 +280,29 @@ fn returning_host_of_a_pair_with_a_long_lease_gets_the_vip_without_a_gap() {
     world.start(0);
     let seen = watch(&mut world, 10 * SECOND);
     assert!(seen.moves == 1 && seen.gap < 20, "{} moves, gap {} ms", seen.moves, seen.gap);
+}
+
+#[test]
+fn last_answer_of_a_second_owner_is_no_conflict_after_it_has_stopped() {
+    for (cut, keeps_answering) in [(0, false), (1, false), (0, true)] {
+        for mut world in [running(one_vip(1, 2), 2), pair_without_preemption(1, "0.3.0")] {
+            let vip = world.vips()[0];
+            world.compare_every = Some(7);
+            cut_off(&mut world, cut, 4 * SECOND);
+            for at in 0..2 {
+                world.feed(at, Input::AddressAnswered { vip, mac: mac(1 - at) });
+            }
+            world.run_until(world.now + 4 * SECOND);
+
+            let [owner] = world.holders(vip)[..] else { panic!("{}", world.log.join("\n")) };
+            if keeps_answering {
+                world.feed(owner, Input::AddressAnswered { vip, mac: mac(1 - owner) });
+            }
+
+            let state = world.engine(owner).snapshot(world.local(owner)).vips[0].state;
+            let expected = if keeps_answering { VipState::Conflict } else { VipState::Active };
+            assert_eq!(state, expected, "{}", world.log.join("\n"));
+            assert!(world.violations.is_empty(), "{:?}", world.violations);
+        }
+    }
 }

@@ -33,6 +33,12 @@ pub(crate) struct Conflicts {
     reported_at: Option<Instant>,
     /// The `place` of the last [`Input::UnmanagedAddress`](crate::Input::UnmanagedAddress).
     unmanaged: Option<String>,
+    /// Another member may own the VIP too.
+    #[serde(skip)] // no takeover depends on it
+    may_have_rival: bool,
+    /// When adverts last showed that this has ended.
+    #[serde(skip)]
+    rival_stopped_at: Instant,
 }
 
 impl Conflicts {
@@ -97,6 +103,14 @@ impl Conflicts {
     /// Notes that the host with this MAC address has answered for the VIP.
     pub(super) fn answered(&mut self, mac: MacAddr, now: Instant) {
         self.prober.heard(mac, now);
+    }
+
+    /// Notes whether another member may own the VIP too. Once that has ended, its earlier answers are no conflict.
+    pub(super) fn note_rival(&mut self, may_have_rival: bool, now: Instant) {
+        if self.may_have_rival && !may_have_rival {
+            self.rival_stopped_at = now;
+        }
+        self.may_have_rival = may_have_rival;
     }
 
     /// See [`AddressProber::follow_scout`].
@@ -179,7 +193,7 @@ impl Conflicts {
             return Some(Ineligible::Stranger(mac));
         }
         let owner = ownership.node()?;
-        let since = ownership.since() + address_probe::DOUBT;
+        let since = ownership.since().max(self.rival_stopped_at) + address_probe::DOUBT;
         let mac =
             self.prober.conflict(|mac| member_of(mac).is_none_or(|node| node == owner), since, view.now)?;
         Some(Ineligible::MemberAnswers(view.name_of(member_of(mac)?), mac))

@@ -186,6 +186,8 @@ impl Vip {
     /// may still send to the other one.
     pub(super) fn note_contest(&mut self, view: &View, outbox: &mut Outbox) {
         let contested = self.is_owned_here() && self.bids(view).claims().next().is_some();
+        self.conflicts.note_rival(contested || view.other_voter_is_suspect(), view.now);
+
         if std::mem::replace(&mut self.ownership.contested, contested) && self.is_owned_here() && !contested {
             self.local.addresses.announce_again(view.now);
             self.cloud.check_by(view.now);
