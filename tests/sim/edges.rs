@@ -272,6 +272,12 @@ fn owner_that_cannot_remove_its_address_hands_over() {
         let command = NodeCommand::Move { vip: "vip1000".into(), to: Some("n0".into()), for_s: None };
         let refusal = world.engine(0).validate_command(&command, world.local(0)).unwrap_err();
         assert!(refusal.contains("does not remove the VIP's old address"), "{refusal}");
+
+        world.hosts[0].kernel_refuses = false;
+        let seen = watch(&mut world, 10 * SECOND);
+        let log = world.log.join("\n");
+        assert_eq!((seen.gap < 300, seen.two), (true, 0), "{nodes} nodes: {log}");
+        assert_eq!(world.holders(world.vips()[0]), [0], "{nodes} nodes: {log}");
     }
 }
 
