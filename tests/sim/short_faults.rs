@@ -97,6 +97,20 @@ fn suspended_connections_are_reset_once_they_cannot_continue() {
     }
 }
 
+#[test]
+fn finishing_node_that_loses_the_voters_resets_at_once_if_it_hears_the_owner() {
+    let mut world = running(one_vip(1, 3), 3);
+    world.compare_every = Some(1);
+    world.set_health(0, false);
+    world.run_until(world.now + 100 * MS);
+    assert_eq!(world.hosts[0].resets, 0);
+
+    world.cut.extend([(0, 1), (0, 2)]);
+    world.run_until(world.now + SECOND);
+    assert_eq!(world.hosts[0].resets, 1, "{}", world.log.join("\n"));
+    assert!(world.violations.is_empty(), "{:?}", world.violations);
+}
+
 /// Two voters. Host 1 has this version and owns the VIP, although host 0 has the higher priority.
 fn pair_without_preemption(seed: u64, version: &'static str) -> World {
     let mut world = World::new(Plan { preempt: false, ..one_vip(seed, 2) });

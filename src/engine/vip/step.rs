@@ -174,9 +174,6 @@ impl Vip {
     /// Takes the next step with the connections that this node forwards, shares and finishes.
     fn step_leftovers(&mut self, view: &View, outbox: &mut Outbox) {
         self.leftovers.expire_forwarding(self.id(), view, outbox);
-        if self.leftovers.is_suspended() {
-            self.leftovers.review_suspension(self.has_lost_role(view), &self.facts(view), view, outbox);
-        }
         if self.leftovers.set_doubt(self.doubt.is_open())
             && self.is_owned_here()
             && self.local.addresses.is_held()
@@ -197,6 +194,11 @@ impl Vip {
                 may_return: !view.node.is_stopping() && !view.node.standby,
             };
             self.leftovers.continue_finishing(&conditions, &self.facts(view), view, outbox);
+        }
+
+        // Last, because the end of finishing can suspend the connections.
+        if self.leftovers.is_suspended() {
+            self.leftovers.review_suspension(self.has_lost_role(view), &self.facts(view), view, outbox);
         }
     }
 
