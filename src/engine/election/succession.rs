@@ -36,7 +36,7 @@ pub(crate) struct Member {
     pub node: NodeId,
     pub presence: Presence,
     pub is_witness: bool,
-    /// It has run for long enough to become the second of two voters that need each other.
+    /// It has run for long enough that a majority may depend on it.
     pub is_proven: bool,
     /// It can store the cluster document. Otherwise, it grants VIPs, but helps with no change of the voters.
     pub stores: bool,
@@ -140,8 +140,8 @@ impl Roster {
         let may_serve =
             self.voters(set).any(|voter| voter.presence > Presence::Stopping && !voter.is_witness);
         let gets_veto = (next.voters.len() == 2 && next.strict) || (is_alone && may_serve);
-        let is_needed =
-            gets_veto || is_alone || set.voters.len() > 2 && !self.has_running(set, next.quorum());
+        let completes_majority = set.voters.len() > 2 && !self.has_running(set, next.quorum());
+        let is_needed = gets_veto || is_alone || completes_majority;
         // Without a third member, a second voter only adds a host that must not fail.
         let is_only_a_risk = staying == 1 && self.spares(set).count() == 1 && !self.falls_back;
         // A voter that has left grants nothing, and only takes part in decisions for a short time.
@@ -152,7 +152,8 @@ impl Roster {
             (true, true) => Presence::Steady,
         };
         // A new cluster has yielded nothing, and somebody is just setting it up.
-        let is_too_new = gets_veto && can_wait && (set.strict || is_alone) && !spare.is_proven;
+        let needs_proof = completes_majority || (gets_veto && (set.strict || is_alone));
+        let is_too_new = needs_proof && can_wait && !spare.is_proven;
         (spare.presence >= least && !is_too_new).then_some(next)
     }
 

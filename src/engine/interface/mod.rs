@@ -153,7 +153,7 @@ pub struct Config {
     /// Between equal nodes, the hash decides also against the owner.
     #[serde(default)]
     pub spread: bool,
-    /// For how long a member must have run before the only voter depends on it (F3).
+    /// For how long a member must have run before a majority depends on it (F3).
     #[serde(default)]
     pub veto_after: Duration,
     /// A gateway is configured: in two-node mode, this node takes over only while the gateway answers.

@@ -84,6 +84,16 @@ fn only_voter_shares_its_vote_with_a_host_that_has_run_for_a_while() {
 }
 
 #[test]
+fn larger_majority_only_depends_on_a_host_that_has_run_for_a_while() {
+    for (third, is_proven, expected) in [(Absent, false, ""), (Absent, true, "0123"), (Steady, false, "0123")]
+    {
+        let mut roster = Roster { voters_max: 5, ..roster(&[Steady, Steady, third, Steady, Gone]) };
+        roster.members[3].is_proven = is_proven;
+        assert_eq!(text(&way(&roster, &set(3))), expected, "{third:?}, {is_proven}");
+    }
+}
+
+#[test]
 fn host_that_cannot_store_is_no_heir() {
     let mut roster = roster(&[Stopping, Steady, Steady]);
     roster.members[1].stores = false;
