@@ -1,6 +1,6 @@
 //! The VIP goes where clients get the most, and the verdict and the ranking say what will happen.
 
-use super::edges::one_vip;
+use super::edges::{one_vip, running};
 use super::number;
 use super::sites::{PRIVATE, Site};
 use super::verdicts::{command, status};
@@ -10,7 +10,7 @@ use haclusterd_engine::{Config, Input};
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_proto::summary::State;
 use haclusterd_sim::connections::Firewall;
-use haclusterd_sim::world::{MS, Plan, SECOND};
+use haclusterd_sim::world::{MS, Plan, SECOND, World};
 
 /// Checks that can fail while nginx answers, with their weights.
 const FLAWS: [(&str, Subject, i16); 5] = [
@@ -209,6 +209,24 @@ fn dead_node_that_the_weights_put_next_is_no_promise() {
 
     assert_eq!(site.status(2).next_owner, None);
     assert!(command(&mut site.world, 0, NodeCommand::Standby { on: true, force: false }).is_err());
+}
+
+#[test]
+fn no_preemption_is_promised_over_a_broken_path() {
+    let mut world = running(one_vip(1, 3), 3);
+    world.compare_every = Some(1);
+    let next: usize = status(&world, 0).vips[0].ranking[1].node[1..].parse().unwrap();
+    let is_promised = |world: &World| status(world, 3 - next).vips[0].ranking[1].preemption.is_some();
+    assert!(is_promised(&world));
+
+    world.cut.extend([(0, next), (next, 0)]);
+    world.run_until(world.now + 2 * SECOND);
+    assert!(!is_promised(&world));
+
+    world.cut.clear();
+    world.run_until(world.now + 4 * SECOND);
+    assert!(is_promised(&world));
+    assert!(world.violations.is_empty(), "{:?}", world.violations);
 }
 
 #[test]

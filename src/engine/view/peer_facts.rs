@@ -47,7 +47,10 @@ pub(crate) struct PeerFacts<'a> {
 
 /// The facts that can change without a message, in a form that is quick to compare.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Fingerprint([bool; 9]);
+pub(crate) struct Fingerprint {
+    flags: [bool; 9],
+    broken_paths: Vec<NodeId>,
+}
 
 impl<'a> PeerFacts<'a> {
     pub(super) fn new(node: NodeId, peer: Option<&'a Peer>, view: &'a View<'a>) -> PeerFacts<'a> {
@@ -64,7 +67,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     pub fn fingerprint(self) -> Fingerprint {
-        Fingerprint([
+        let flags = [
             self.is_alive(),
             self.is_relayed(),
             self.has_left(),
@@ -74,7 +77,8 @@ impl<'a> PeerFacts<'a> {
             self.findings().is_some(),
             self.reach().is_some(),
             self.readiness().is_some_and(|readiness| !readiness.answers.is_empty()),
-        ])
+        ];
+        Fingerprint { flags, broken_paths: self.broken_paths().collect() }
     }
 
     // Presence.
@@ -165,11 +169,15 @@ impl<'a> PeerFacts<'a> {
     /// Whether it is known to get no adverts of `other`.
     pub fn misses(self, other: NodeId) -> bool {
         match self.peer {
-            Some(peer) => {
-                peer.misses(self.view.now).any(|(missed, time)| missed == other && time >= BROKEN_PATH)
-            }
+            Some(_) => self.broken_paths().any(|missed| missed == other),
             None => !self.view.is_alive(other),
         }
+    }
+
+    /// The members for whose adverts another node keeps asking this voter.
+    fn broken_paths(self) -> impl Iterator<Item = NodeId> {
+        let misses = self.peer.into_iter().flat_map(move |peer| peer.misses(self.view.now));
+        misses.filter(|(_, time)| *time >= BROKEN_PATH).map(|(missed, _)| missed)
     }
 
     /// Whether it runs, but may be about to become a candidate, because a check has no result or has only just passed, or
