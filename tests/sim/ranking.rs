@@ -211,6 +211,23 @@ fn dead_node_that_the_weights_put_next_is_no_promise() {
     assert!(command(&mut site.world, 0, NodeCommand::Standby { on: true, force: false }).is_err());
 }
 
+/// G5: only the owner, which is in hold-down, keeps the dead node behind the third one.
+#[test]
+fn dead_node_that_would_be_first_without_the_owner_is_no_promise() {
+    let mut site = site(Plan { weight: -25, strict_health: false, ..one_vip(1, 3) }, None);
+    report(&mut site, 2, "uplink", Outcome::Certain("broken".into()));
+    hold_down(&mut site, 1);
+    kill_nginx(&mut site, 0);
+    site.run(5 * SECOND);
+    assert_eq!(site.answered_by(), Some(1));
+
+    assert_eq!(site.status(2).next_owner, None);
+    assert!(command(&mut site.world, 1, NodeCommand::Standby { on: true, force: false }).is_err());
+
+    site.world.power_off(1);
+    site.until(2 * SECOND, |site| owner(site) == 0);
+}
+
 #[test]
 fn no_preemption_is_promised_over_a_broken_path() {
     let mut world = running(one_vip(1, 3), 3);

@@ -147,19 +147,14 @@ impl<'a> Outlook<'a> {
     }
 
     /// The same, for any node that gives way.
-    pub fn first_without<'r>(
-        &self,
-        node: Option<NodeId>,
-        ranking: &'r Ranking,
-        ready: bool,
-    ) -> Option<&'r Place> {
-        for place in ranking.places().iter().filter(|place| Some(place.node) != node) {
+    pub fn first_without(&self, node: Option<NodeId>, ranking: &Ranking, ready: bool) -> Option<Place> {
+        for place in &ranking.without(|other| Some(other) == node || self.lost.contains(&other)) {
             // The operator's weights can put a dead node first. It takes a free VIP even if it accepts no handover.
             if place.service == Service::Dead && self.could_take_over(place, false) {
                 return None;
             }
             if ranking.would_serve(place) && self.could_take_over(place, ready) {
-                return Some(place);
+                return Some(*place);
             }
         }
         None

@@ -68,6 +68,18 @@ impl Ranking {
         &self.places
     }
 
+    /// The order that the candidates would have without some of them.
+    pub fn without(&self, is_gone: impl Fn(NodeId) -> bool) -> Vec<Place> {
+        let mut places: Vec<Place> =
+            self.places.iter().filter(|place| !is_gone(place.node)).copied().collect();
+
+        // G5: a failed node may only have ranked low because of one that is gone.
+        if places.iter().any(Place::has_ignored_failure) {
+            rules::sort(&mut places);
+        }
+        places
+    }
+
     /// `None`: the node is no candidate.
     pub fn place(&self, node: NodeId) -> Option<&Place> {
         self.places.iter().find(|place| place.node == node)

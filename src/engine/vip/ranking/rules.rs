@@ -186,6 +186,11 @@ impl Place {
         self.ranks_by_service && self.service < other.service
     }
 
+    /// G5: whether clients would get less there than its key says.
+    pub(super) fn has_ignored_failure(&self) -> bool {
+        self.service > self.class
+    }
+
     /// G5: whether this node may serve better than `other`, and only ranks after it because of a flaw or hold-down.
     fn overtakes(&self, other: &Place) -> bool {
         (self.service < other.service || other.service == Service::Dead)
@@ -250,7 +255,7 @@ pub(super) fn sort(places: &mut [Place]) {
 
     // G5: only the operator's own order may keep a failed node first.
     for at in 0..places.len() {
-        while places[at].service > places[at].class
+        while places[at].has_ignored_failure()
             && let Some(better) = places[at..].iter().position(|place| place.overtakes(&places[at]))
         {
             places[at..=at + better].rotate_left(1);
