@@ -151,8 +151,10 @@ impl Roster {
             (true, false) => Presence::Flapping,
             (true, true) => Presence::Steady,
         };
-        // A new cluster has yielded nothing, and somebody is just setting it up.
-        let needs_proof = completes_majority || (gets_veto && (set.strict || is_alone));
+        // If another member follows, the larger majority only depends on this one for two leases.
+        let stays_needed = completes_majority && self.spares(set).count() == 1;
+        // A new pair has yielded nothing, and somebody is just setting it up.
+        let needs_proof = stays_needed || (gets_veto && (set.strict || is_alone));
         let is_too_new = needs_proof && can_wait && !spare.is_proven;
         (spare.presence >= least && !is_too_new).then_some(next)
     }

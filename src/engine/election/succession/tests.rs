@@ -85,11 +85,16 @@ fn only_voter_shares_its_vote_with_a_host_that_has_run_for_a_while() {
 
 #[test]
 fn larger_majority_only_depends_on_a_host_that_has_run_for_a_while() {
-    for (third, is_proven, expected) in [(Absent, false, ""), (Absent, true, "0123"), (Steady, false, "0123")]
-    {
-        let mut roster = Roster { voters_max: 5, ..roster(&[Steady, Steady, third, Steady, Gone]) };
-        roster.members[3].is_proven = is_proven;
-        assert_eq!(text(&way(&roster, &set(3))), expected, "{third:?}, {is_proven}");
+    for (third, fifth, is_proven, expected) in [
+        (Absent, Gone, false, ""),
+        (Absent, Gone, true, "0123"),
+        (Steady, Gone, false, "0123"),
+        (Gone, Gone, false, "01 013"),
+        (Absent, Steady, false, "0123 01234"),
+    ] {
+        let mut roster = Roster { voters_max: 5, ..roster(&[Steady, Steady, third, Steady, fifth]) };
+        roster.members[3..].iter_mut().for_each(|member| member.is_proven = is_proven);
+        assert_eq!(text(&way(&roster, &set(3))), expected, "{third:?}, {fifth:?}, {is_proven}");
     }
 }
 
