@@ -233,16 +233,16 @@ fn no_preemption_is_promised_over_a_broken_path() {
     let mut world = running(one_vip(1, 3), 3);
     world.compare_every = Some(1);
     let next: usize = status(&world, 0).vips[0].ranking[1].node[1..].parse().unwrap();
-    let is_promised = |world: &World| status(world, 3 - next).vips[0].ranking[1].preemption.is_some();
-    assert!(is_promised(&world));
+    let is_promised = |world: &World, at| status(world, at).vips[0].ranking[1].preemption.is_some();
+    assert!((0..3).all(|at| is_promised(&world, at)));
 
     world.cut.extend([(0, next), (next, 0)]);
     world.run_until(world.now + 2 * SECOND);
-    assert!(!is_promised(&world));
+    assert!(!(0..3).any(|at| is_promised(&world, at)));
 
     world.cut.clear();
     world.run_until(world.now + 4 * SECOND);
-    assert!(is_promised(&world));
+    assert!((0..3).all(|at| is_promised(&world, at)));
     assert!(world.violations.is_empty(), "{:?}", world.violations);
 }
 

@@ -41,7 +41,8 @@ impl Ranking {
         let next = *self.ready().find(|place| place.node != owner.node)?;
 
         // No owner hands over to a node with a problem, or to one that it cannot reach, only for its priority.
-        let is_reached = !fitness.view.of(owner.node).misses(next.node);
+        let view = fitness.view;
+        let is_reached = !view.of(owner.node).misses(next.node) && !view.of(next.node).misses(owner.node);
         if next.service != Service::Serves
             || !is_reached
             || next.priority() <= 1
