@@ -247,6 +247,27 @@ fn no_preemption_is_promised_over_a_broken_path() {
 }
 
 #[test]
+fn owner_behind_a_broken_path_is_only_called_silent_if_it_has_failed() {
+    for (seed, has_failed) in (0..8).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let mut world = running(one_vip(seed, 3), 3);
+        command(&mut world, 2, NodeCommand::Standby { on: true, force: false }).unwrap();
+        world.cut.extend([(0, 1), (1, 0)]);
+        world.run_until(world.now + 3 * SECOND);
+
+        if has_failed {
+            world.power_off(0);
+        } else {
+            command(&mut world, 0, NodeCommand::Standby { on: true, force: false }).unwrap();
+        }
+        world.run_until(world.now + 2 * SECOND);
+
+        let vip = &status(&world, 1).vips[0];
+        assert!(vip.owned_here, "seed {seed}: {}", world.log.join("\n"));
+        assert_eq!(vip.reason.contains("n0 stopped answering"), has_failed, "seed {seed}: {}", vip.reason);
+    }
+}
+
+#[test]
 fn priorities_and_reasons_are_the_present_ones() {
     let mut site = site(Plan { preempt: false, ..one_vip(1, 3) }, None);
     site.set_firewall([2], Firewall::Closed);

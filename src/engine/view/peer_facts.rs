@@ -97,7 +97,8 @@ impl<'a> PeerFacts<'a> {
         self.peer.is_some_and(|peer| peer.voters().version < own) && self.is_alive()
     }
 
-    fn is_relayed(self) -> bool {
+    /// Whether its adverts arrive through a voter.
+    pub fn is_relayed(self) -> bool {
         self.peer.is_some_and(|peer| peer.relayed_by(self.view.now).is_some())
     }
 

@@ -149,7 +149,9 @@ impl Vip {
     /// Notes that the last known owner, if there is one, no longer owns the VIP.
     pub(super) fn note_loss(&mut self, view: &View) {
         let Some(owner @ (node, term)) = self.ownership.owner() else { return };
-        let peer = view.election.peers.get(node);
+
+        // The voters' answers can bring a release sooner than a relayed advert.
+        let peer = view.election.peers.get(node).filter(|_| !view.of(node).is_relayed());
         let silent =
             peer.filter(|_| self.bids(view).of(view.of(node)).is_some_and(|bid| bid.holds == Some(term)));
         self.last_loss.note(owner, silent, view);
