@@ -56,6 +56,8 @@ const LOOPBACK: u32 = 1;
 const TICK: Duration = Duration::from_millis(100);
 /// Enough for a second in which a monitor gets no processor. An event that it has missed lets all of them fail.
 const MAX_COMPARISONS: u32 = 20;
+/// A monitor must lose no event, even if one system call removes 10,000 interfaces.
+const BUFFER_SIZE: usize = 64 * 1024 * 1024;
 
 impl AddressMonitor {
     pub fn new(net: Net, hosts: &[usize], addresses: &[IpAddr]) -> AddressMonitor {
@@ -187,7 +189,7 @@ fn monitor(
                 recorded.lock().unwrap().push(Change { at, delay: Duration::ZERO, host, address, has });
             }
         };
-        let kernel = Kernel::start(Arc::new(record)).await.unwrap();
+        let kernel = Kernel::start_with_buffer(Arc::new(record), BUFFER_SIZE).await.unwrap();
         starting.send(()).unwrap();
         // One processor can be stuck in the kernel while daemons run on another one. In virtual time, nothing is late.
         let tick = if Machine::here() == Machine::Host { TICK } else { Duration::from_secs(3600) };

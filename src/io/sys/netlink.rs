@@ -212,11 +212,16 @@ impl Kernel {
     /// Starts to report events: first all interfaces and addresses, then each change. If events are lost or the socket
     /// fails, a new list is compared with what was reported, and the differences are reported.
     pub async fn start(events: Events) -> Result<Kernel, KernelError> {
+        Kernel::start_with_buffer(events, monitor::RECEIVE_BUFFER_SIZE).await
+    }
+
+    /// Like [`Kernel::start`], with room for this many bytes of unread events.
+    pub async fn start_with_buffer(events: Events, size: usize) -> Result<Kernel, KernelError> {
         let resyncs = Arc::new(AtomicU64::new(0));
         let (lister, renewer) = (Upkeep::start("lists")?, Upkeep::start("renewals")?);
         // A removal waits for it.
         drop(renewer.run(async { super::realtime::raise() }));
-        let monitor = monitor::start(events, resyncs.clone(), lister.clone()).await?;
+        let monitor = monitor::start(events, resyncs.clone(), lister.clone(), size).await?;
         let socket = Arc::new(Mutex::new(BlockingSocket::open(NETLINK_ROUTE)?));
         Ok(Kernel {
             _monitor: Arc::new(monitor),

@@ -31,7 +31,7 @@ const RESYNC_DELAY: Duration = Duration::from_millis(100);
 const ROUTING_DELAY: Duration = Duration::from_millis(20);
 /// Size of the receive buffer in bytes, which the kernel doubles. It must have room for the messages about 2,048 new addresses, because
 /// nothing is read while the daemon adds them.
-const RECEIVE_BUFFER_SIZE: usize = 1024 * 1024;
+pub(super) const RECEIVE_BUFFER_SIZE: usize = 1024 * 1024;
 
 type Messages = UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, rtnetlink::sys::SocketAddr)>;
 
@@ -52,14 +52,17 @@ struct Monitor {
     events: Events,
     resyncs: Arc<AtomicU64>,
     lister: Upkeep,
+    buffer_size: usize,
 }
 
 pub(super) async fn start(
     events: Events,
     resyncs: Arc<AtomicU64>,
     lister: Upkeep,
+    buffer_size: usize,
 ) -> Result<JoinSet<()>, KernelError> {
-    let mut monitor = Monitor { links: BTreeMap::new(), addresses: BTreeMap::new(), events, resyncs, lister };
+    let mut monitor =
+        Monitor { links: BTreeMap::new(), addresses: BTreeMap::new(), events, resyncs, lister, buffer_size };
     let messages = monitor.open().await?;
     let mut task = JoinSet::new();
     task.spawn(monitor.run(messages));
@@ -102,8 +105,8 @@ impl Monitor {
             tracing::debug!(%error, "cannot filter the kernel's messages about routes");
         }
         // If neither is allowed, a large takeover is followed by a new list.
-        let _ = set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER_SIZE)
-            .or_else(|_| set_socket_recv_buffer_size(socket, RECEIVE_BUFFER_SIZE));
+        let _ = set_socket_recv_buffer_size_force(socket, self.buffer_size)
+            .or_else(|_| set_socket_recv_buffer_size(socket, self.buffer_size));
         // This task ends with the first message after `messages` is dropped.
         tokio::spawn(connection);
         // The lists need a second socket. In its messages about changes, the kernel repeats the sequence number of the
