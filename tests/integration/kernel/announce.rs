@@ -178,6 +178,7 @@ fn within<T: Send + 'static>(
 
 /// Simulates a new owner: the engine decides what to send and when, and the adapter sends it.
 struct Owner {
+    ifindex: u32,
     neighbor: Neighbor,
     recorder: Recorder,
     vip: VipAddresses,
@@ -190,7 +191,16 @@ struct Owner {
 impl Owner {
     fn new(neighbor: Neighbor, recorder: Recorder, verifies: bool) -> Owner {
         let (vip, acks) = (VipAddresses::new(Duration::ZERO), Acks::default());
-        Owner { neighbor, recorder, vip, acks, peers: Vec::new(), verifies, said: Vec::new() }
+        Owner {
+            ifindex: index("v0"),
+            neighbor,
+            recorder,
+            vip,
+            acks,
+            peers: Vec::new(),
+            verifies,
+            said: Vec::new(),
+        }
     }
 
     /// Takes the VIP over.
@@ -221,7 +231,7 @@ impl Owner {
         if what == Verify::Begin {
             self.acks.begin(VIP);
             let fits = |vip: &IpAddr, peer: &Peer| vip.is_ipv4() == peer.addr.is_ipv4();
-            let each = self.peers.iter().flat_map(|peer| VIPS.map(|vip| (VIP, index("v0"), ip(vip), *peer)));
+            let each = self.peers.iter().flat_map(|peer| VIPS.map(|vip| (VIP, self.ifindex, ip(vip), *peer)));
             let each: Vec<_> = each.filter(|(_, _, vip, peer)| fits(vip, peer)).collect();
             self.acks.meet(each);
         }
