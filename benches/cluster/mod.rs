@@ -87,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// The messages that a node sends at its next advert interval, with their receivers.
+    /// The adverts that a node sends at its next advert interval, with their receivers.
     pub fn adverts(&mut self, at: usize) -> Vec<(usize, Message)> {
         self.run(TIMERS.advert * 2);
         loop {
@@ -95,7 +95,7 @@ impl Cluster {
             self.now = self.now.max(next);
             if due == at {
                 let actions = self.engines[at].handle(Input::Deadline, self.now);
-                let sent: Vec<_> = actions.into_iter().filter_map(message).collect();
+                let sent: Vec<_> = actions.into_iter().filter_map(advert).collect();
                 if !sent.is_empty() {
                     return sent;
                 }
@@ -111,9 +111,11 @@ impl Cluster {
     }
 }
 
-fn message(action: Action) -> Option<(usize, Message)> {
+fn advert(action: Action) -> Option<(usize, Message)> {
     match action {
-        Action::Send { to, message } => Some((usize::from(to.0[0]) - 1, message)),
+        Action::Send { to, message: message @ Message::Advert(_) } => {
+            Some((usize::from(to.0[0]) - 1, message))
+        }
         _ => None,
     }
 }
