@@ -18,6 +18,8 @@ engine=$target/tree/src/engine
 cp -r "$engine" "$target/whole"
 trap 'rm -rf "$target/whole" "$target/tree"' EXIT
 cd "$target/tree"
+# In seconds. It must let the whole simulation end on two slow cores.
+limit=1800
 
 # Sets `result` to found, MISSED, TIMEOUT or ERROR, and `detail` to the first test that fails or to the cause.
 run_tests() {
@@ -28,13 +30,14 @@ run_tests() {
             return
         fi
         status=0
-        timeout 300 cargo test --locked -p haclusterd-engine "$tests" >"$target/log" 2>&1 || status=$?
+        # One failure is enough. The tests end when nothing reads their output.
+        timeout $limit cargo test --locked -p haclusterd-engine "$tests" 2>&1 | sed '/^test .* FAILED$/q' >"$target/log" || status=$?
         [ $status != 0 ] || continue
         detail=$(sed -n '/^test \(.*\) \.\.\. FAILED$/{s//\1/p;q}' "$target/log")
         if [ -n "$detail" ]; then
             result=found
         elif [ $status = 124 ]; then
-            result=TIMEOUT detail="cargo test $tests did not end within 300 s"
+            result=TIMEOUT detail="cargo test $tests did not end within $limit s"
         else
             result=ERROR detail="cargo test $tests ended with status $status, but no test failed"
         fi
