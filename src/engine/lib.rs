@@ -283,6 +283,7 @@ impl Engine {
     /// Updates what follows from the input and the time for the whole node, and makes the VIPs due that this affects.
     fn refresh(&mut self, now: Instant) {
         self.pacing.expect_adverts(&mut self.election, now);
+        self.expire_subnets(now);
         let Parts { view, vips, outbox, .. } = self.parts(now);
         vips.compare(&view, outbox);
         if vips.are_all_due() {

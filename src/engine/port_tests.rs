@@ -18,7 +18,21 @@ const TARGETS: usize = 3;
 impl Engine {
     /// Handles [`Input::Subnets`](crate::Input::Subnets).
     pub(crate) fn set_subnets(&mut self, addresses: &[(IpAddr, u8)], now: Instant) {
-        self.node.ports.subnets = ports::subnets(addresses).take(Reach::MAX_ADDRESSES).collect();
+        let vips: Vec<IpAddr> =
+            self.node.config.vips.iter().flat_map(|vip| vip.ips.iter().copied()).collect();
+        self.node.ports.subnets.update(ports::subnets(addresses).collect(), &vips, now);
+        self.subnets_changed(now);
+    }
+
+    /// Ends the time for which missing addresses count. The regular adverts wake this node often enough for that.
+    pub(crate) fn expire_subnets(&mut self, now: Instant) {
+        if self.node.ports.subnets.expire(now) {
+            self.subnets_changed(now);
+        }
+    }
+
+    fn subnets_changed(&mut self, now: Instant) {
+        self.vips.mark_all();
         self.node.ports.next = now;
         self.outbox.due.members_must_know_soon();
     }
@@ -26,7 +40,8 @@ impl Engine {
     /// Begins the tests if they are due. The regular adverts wake this node often enough for that.
     pub(crate) fn test_ports(&mut self, now: Instant) {
         if self.node.ports.next <= now && !self.node.is_stopping() {
-            let subnets = self.node.ports.subnets.iter().map(|net| (net.addr(), self.targets(*net, now)));
+            let subnets =
+                self.node.ports.subnets.all().iter().map(|net| (net.addr(), self.targets(*net, now)));
             let targets: Vec<_> = subnets.filter(|(_, targets)| !targets.is_empty()).collect();
             self.node.ports.keep(self.election.me, &targets);
             self.node.ports.next = now + TRY_INTERVAL;
@@ -42,7 +57,7 @@ impl Engine {
     /// Makes the tests due soon, because the node has new addresses or ports. In a large cluster, few nodes test it.
     pub(crate) fn hurry_tests_of(&mut self, node: NodeId, now: Instant) {
         let is_target = |net: &IpNet| self.targets(*net, now).iter().any(|target| target.node == node);
-        if !self.outbox.due.is_large_cluster() || self.node.ports.subnets.iter().any(is_target) {
+        if !self.outbox.due.is_large_cluster() || self.node.ports.subnets.all().iter().any(is_target) {
             self.node.ports.hurry(now);
         }
     }
@@ -120,7 +135,14 @@ impl Engine {
     fn own_port_tests(&self) -> Reach {
         Reach {
             incarnation: self.node.config.record.incarnation,
-            addresses: self.node.ports.subnets.iter().map(|net| (net.addr(), net.prefix_len())).collect(),
+            addresses: self
+                .node
+                .ports
+                .subnets
+                .all()
+                .iter()
+                .map(|net| (net.addr(), net.prefix_len()))
+                .collect(),
             tests: self.node.ports.results(self.me()),
             is_fenced: self.node.config.fenced,
             ..Reach::default()

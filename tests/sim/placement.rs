@@ -4,6 +4,7 @@ use super::edges::one_vip;
 use super::sites::Site;
 use super::*;
 use haclusterd_engine::Input;
+use haclusterd_sim::world::address;
 
 #[test]
 fn node_outside_the_subnet_comes_last() {
@@ -14,6 +15,25 @@ fn node_outside_the_subnet_comes_last() {
 
     site.world.power_off(0);
     site.until_served_by(2, SECOND);
+}
+
+#[test]
+fn owner_keeps_the_vip_for_10_s_without_its_own_address() {
+    let mut site = Site::on_lan(1);
+    let own = || Input::Subnets(vec![(address(0), 24)]);
+
+    // Each absence counts by itself.
+    for absence in [20 * MS, SECOND, 9 * SECOND, 9 * SECOND] {
+        site.world.feed(0, Input::Subnets(Vec::new()));
+        site.stays_served_by(0, absence);
+        site.world.feed(0, own());
+        site.stays_served_by(0, 2 * SECOND);
+        assert!(site.is_ok());
+    }
+
+    site.world.feed(0, Input::Subnets(Vec::new()));
+    site.stays_served_by(0, 9 * SECOND);
+    site.until_served_by(1, 2 * SECOND);
 }
 
 #[test]

@@ -302,7 +302,7 @@ pub fn mac(at: usize) -> MacAddr {
     MacAddr([2, 0, 0, 0, 0, u8::try_from(at).unwrap() + 1])
 }
 
-pub(crate) fn address(at: usize) -> IpAddr {
+pub fn address(at: usize) -> IpAddr {
     [10, 0, 0, u8::try_from(at).unwrap()].into()
 }
 

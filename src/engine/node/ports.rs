@@ -3,6 +3,7 @@
 //! Only the owner has a VIP. So nodes test each other's *own* addresses, to learn whether a node could serve clients
 //! before it has to.
 
+mod subnets;
 mod used;
 
 use crate::interface::reach::PortTarget;
@@ -27,8 +28,7 @@ const HURRY_DELAY: Duration = Duration::from_millis(50);
 /// This node's tests, and what it knows from all others.
 #[derive(Clone, Default)]
 pub(crate) struct Ports {
-    /// This host's own address in each subnet of the VIPs.
-    pub subnets: Vec<IpNet>,
+    pub subnets: subnets::OwnSubnets,
     /// When the next tests are due.
     pub next: Instant,
     /// By node and socket. Those of this node say whether it reaches any host.
@@ -95,7 +95,7 @@ impl Ports {
     pub fn note(&mut self, me: NodeId, from: IpAddr, tests: Option<Vec<PortTest>>, now: Instant) {
         // No host has answered in this subnet, so its earlier answers prove nothing now.
         if tests.is_none()
-            && let Some(net) = self.subnets.iter().find(|net| net.addr() == from)
+            && let Some(net) = self.subnets.all().iter().find(|net| net.addr() == from)
         {
             for (socket, test) in self.tests.values_mut().flatten() {
                 if net.contains(&socket.ip()) {
@@ -124,6 +124,7 @@ impl Ports {
     pub fn has_tested(&self, me: NodeId, address: IpAddr) -> bool {
         let Some(own) = self.tests.get(&me) else { return false };
         self.subnets
+            .all()
             .iter()
             .any(|net| net.contains(&address) && own.contains_key(&SocketAddr::new(net.addr(), 0)))
     }
@@ -131,7 +132,7 @@ impl Ports {
     /// The results that count. In a subnet where this node reaches no host, it knows nothing about the others.
     pub fn results(&self, me: NodeId) -> Vec<PortTest> {
         let is_cut_off = |ip: IpAddr| {
-            let own = self.subnets.iter().find(|net| net.contains(&ip));
+            let own = self.subnets.all().iter().find(|net| net.contains(&ip));
             let test = own.and_then(|net| self.tests.get(&me)?.get(&SocketAddr::new(net.addr(), 0)));
             test.is_some_and(|test| test.access == Some(Access::Silent))
         };

@@ -437,7 +437,7 @@ impl<'a> PeerFacts<'a> {
     pub fn subnets(self) -> Vec<IpNet> {
         match self.reach() {
             Some(reach) => ports::subnets(&reach.addresses).collect(),
-            None if self.is_me() => self.view.node.ports.subnets.clone(),
+            None if self.is_me() => self.view.node.ports.subnets.all().to_vec(),
             None => Vec::new(),
         }
     }

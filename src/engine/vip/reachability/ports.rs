@@ -99,7 +99,7 @@ impl<'a> VipPorts<'a> {
     pub fn unreached_since(&self, node: NodeId, since: Instant) -> Vec<IpAddr> {
         let ports = &self.view.node.ports;
         let mut addresses = self.addresses_of(node);
-        addresses.retain(|address| ports.subnets.iter().any(|net| net.contains(address)));
+        addresses.retain(|address| ports.subnets.all().iter().any(|net| net.contains(address)));
         addresses.retain(|address| ports.reached_at(node, *address) < Some(since));
         addresses
     }
