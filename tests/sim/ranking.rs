@@ -202,6 +202,23 @@ fn flaw_and_hold_down_keep_no_vip_on_a_dead_service() {
 }
 
 #[test]
+fn script_with_a_weight_alone_shows_no_outage() {
+    for strict_health in [true, false] {
+        let mut site = Site::new(Plan { weight: -5, strict_health, ..one_vip(1, 2) }, None, PRIVATE);
+        for at in [1, 0] {
+            report(&mut site, at, "nginx", Outcome::Certain("exit code 1".into()));
+            site.stays_served_by(0, 3 * SECOND);
+        }
+
+        for at in 0..2 {
+            assert_eq!(status(&site.world, at).summary().state, State::Degraded, "n{at}");
+        }
+        command(&mut site.world, 0, NodeCommand::Standby { on: true, force: false }).unwrap();
+        site.until_served_by(1, SECOND);
+    }
+}
+
+#[test]
 fn dead_node_that_the_weights_put_next_is_no_promise() {
     let mut site = site(Plan { weight: -5, strict_health: false, ..one_vip(1, 3) }, None);
     kill_nginx(&mut site, 1);

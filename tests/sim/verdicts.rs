@@ -257,7 +257,10 @@ fn virtual_router_with_a_small_weight_is_not_served_by_a_dead_service() {
     let mut world = started(2, |world| {
         world.routers.push(ROUTER);
         world.plan.weight = -1;
-        world.adjust = |_, config| config.vips.clear();
+        world.adjust = |_, config| {
+            config.vips.clear();
+            config.checks[0].subjects = vec![haclusterd_engine::health::Subject::Nginx];
+        };
     });
 
     world.set_health(1, false);

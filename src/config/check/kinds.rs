@@ -340,6 +340,17 @@ pub enum Programs {
     Called(Vec<String>),
 }
 
+impl Programs {
+    /// The name of the program, without its directory.
+    pub(crate) fn name(&self) -> &str {
+        let path = match self {
+            Programs::Named(name) => name,
+            Programs::Called(words) => words.first().map_or("", String::as_str),
+        };
+        path.rsplit('/').next().unwrap_or(path)
+    }
+}
+
 fn process(s: &mut Section<'_>, problems: &mut Problems<'_>, _: Option<SocketAddr>) -> Option<Kind> {
     let name = s.read(problems, key::check::PROGRAM);
     let command = s.read(problems, key::check::COMMAND);

@@ -28,7 +28,7 @@ pub struct CheckConfig {
     pub subjects: Vec<Subject>,
 }
 
-/// What a check tests. The results of a greater one say more about whether clients get an answer.
+/// What a check tests. Up to [`Subject::Network`], the results of a greater one say more about whether clients get an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Subject {
     /// A disk, a file, a process, or whatever a script tests.
@@ -39,6 +39,8 @@ pub enum Subject {
     Nginx,
     /// The way to the clients.
     Network,
+    /// The process of a web server or proxy. It says no more than [`Subject::Other`] while it runs, but its absence is never only a flaw.
+    ServerProcess,
 }
 
 /// The state of a check before its first result.

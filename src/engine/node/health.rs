@@ -178,7 +178,8 @@ impl CheckSet {
         self.counted(tracks).any(|(check, ..)| check.is_closing())
     }
 
-    /// Whether a check is down, but the service answers anyway: each test that fails is outweighed by one that passes.
+    /// Whether a check is down, but the service answers anyway: each test that fails is a side task, or is outweighed by one
+    /// that passes.
     pub(crate) fn shows_answers(&self, tracks: Option<&[Track]>, trust: Trust) -> bool {
         if self.worst_degree(tracks) != Some(Degree::Down) {
             return false;
@@ -193,6 +194,9 @@ impl CheckSet {
             }
 
             if check.failure_as(reverse) == Some(Degree::Down) {
+                if check.is_side_task(weight, reverse) {
+                    continue;
+                }
                 failing.push(Test { subject: Subject::Other, importance });
             }
             for (subject, works) in check.evidence(trust) {

@@ -31,6 +31,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout_at};
 
+/// The programs whose absence shows that the service is down, whatever the weight of their check.
+const SERVERS: [&str; 6] = ["nginx", "openresty", "angie", "haproxy", "apache2", "httpd"];
+
 /// Called with each result: the names of the check and of its part, and the outcome. Must not block.
 pub type Report = Arc<dyn Fn(&str, &str, Outcome) + Send + Sync>;
 
@@ -81,6 +84,7 @@ fn subject(kind: &Kind, part: &str) -> Subject {
         Kind::Nginx(_) if part != nginx::LOGS => Subject::Nginx,
         Kind::Http(_) | Kind::Tcp(_) | Kind::Udp(_) => Subject::Port,
         Kind::Interface(_) | Kind::Gateway(_) | Kind::Bgp => Subject::Network,
+        Kind::Process(process) if SERVERS.contains(&process.programs.name()) => Subject::ServerProcess,
         _ => Subject::Other,
     }
 }

@@ -204,15 +204,22 @@ impl Check {
         !reverse.unwrap_or(self.config.reverse) && !self.config.subjects.contains(&Subject::Network)
     }
 
+    /// Whether it is a script or the like that only changes the priority. Its failure says nothing about the service.
+    pub fn is_side_task(&self, weight: Option<i16>, reverse: Option<bool>) -> bool {
+        self.config.subjects.iter().all(|subject| *subject == Subject::Other)
+            && self.effect_as(weight, reverse, Trust::Nothing) != Effect::Ineligible
+    }
+
     /// What each part with a result tests, and whether that works. With [`Trust::All`], the other parts work too.
     pub fn evidence(&self, trust: Trust) -> impl Iterator<Item = (Subject, bool)> {
         let parts = if self.config.reverse || self.config.numeric { &[] } else { &self.parts[..] };
 
         self.config.subjects.iter().zip(parts).filter_map(move |(subject, part)| {
+            let subject = if *subject == Subject::ServerProcess { Subject::Other } else { *subject };
             if !part.has_result {
-                return (trust == Trust::All).then_some((*subject, true));
+                return (trust == Trust::All).then_some((subject, true));
             }
-            Some((*subject, part.counter >= self.config.rise || part.degree == Some(Degree::Page)))
+            Some((subject, part.counter >= self.config.rise || part.degree == Some(Degree::Page)))
         })
     }
 

@@ -239,6 +239,7 @@ fn service_answers_if_its_test_outweighs_those_that_fail() {
         (Port, Port, false),
         (Network, Other, false),
         (Other, Other, false),
+        (Subject::ServerProcess, Other, false),
     ] {
         let (parts, subjects) = (vec!["a".into(), "b".into()], vec![passing, failing]);
         let mut health = CheckSet::new(&[CheckConfig { parts, subjects, ..check(1, 1, 0) }]);
@@ -253,17 +254,50 @@ fn service_answers_if_its_test_outweighs_those_that_fail() {
 }
 
 #[test]
-fn script_without_a_weight_outweighs_one_with_a_weight_also_during_a_restart() {
-    let script =
-        |name, weight| CheckConfig { subjects: vec![Subject::Other], ..CheckConfig::new(name, 1, 1, weight) };
-    let mut health = CheckSet::new(&[script("nginx", 0), script("preference", 20)]);
+fn script_without_a_weight_outweighs_a_port_with_a_weight_also_during_a_restart() {
+    let check = |name, subject, weight| CheckConfig {
+        subjects: vec![subject],
+        ..CheckConfig::new(name, 1, 1, weight)
+    };
+    let mut health = CheckSet::new(&[check("nginx", Subject::Other, 0), check("cache", Subject::Port, 20)]);
 
-    health.report("preference", "", &Outcome::Fail("exit code 1".into()));
+    health.report("cache", "", &Outcome::Fail("connection refused".into()));
     assert!(!health.shows_answers(None, Trust::Nothing));
     assert!(health.shows_answers(None, Trust::All));
 
     health.report("nginx", "", &Outcome::Pass);
     assert!(health.shows_answers(None, Trust::Nothing));
+}
+
+#[test]
+fn script_with_a_weight_is_a_flaw_unless_another_check_shows_a_dead_service() {
+    let check = |name, subject, weight| CheckConfig {
+        subjects: vec![subject],
+        ..CheckConfig::new(name, 1, 1, weight)
+    };
+    for weight in [-10, -200, 10] {
+        for (subject, other_weight, answers) in [
+            (Subject::Other, -5, true),
+            (Subject::Other, 0, false),
+            (Subject::ServerProcess, -5, false),
+            (Subject::Port, -5, false),
+            (Subject::Nginx, -5, false),
+        ] {
+            let mut health = CheckSet::new(&[
+                check("side", Subject::Other, weight),
+                check("other", subject, other_weight),
+            ]);
+            health.report("side", "", &outcome('f'));
+            assert!(health.shows_answers(None, Trust::Nothing), "{weight}");
+
+            health.report("other", "", &outcome('f'));
+            assert_eq!(
+                health.shows_answers(None, Trust::Nothing),
+                answers,
+                "{subject:?} with {other_weight}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -274,7 +308,8 @@ fn minor_check_is_only_a_flaw_unless_it_tests_nginx() {
         (Other, 10, true),
         (Port, -5, true),
         (Network, -90, true),
-        (Other, -50, false),
+        (Other, -50, true),
+        (Port, -50, false),
         (Nginx, -5, false),
     ] {
         let web = CheckConfig { subjects: vec![Other], ..CheckConfig::new("web", 1, 1, -50) };
