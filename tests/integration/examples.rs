@@ -1,4 +1,4 @@
-//! Compiles and runs the examples that a03b87d showed for its crates. If one fails, fix the crate, for example
+//! Compiles and runs programs that were written for the crates of earlier releases. If one fails, fix the crate, for example
 //! with `pub use`: the copies in `tests/released` are never edited.
 
 #![allow(warnings, reason = "later lints do not apply to the copies")]
@@ -17,4 +17,22 @@ fn engine_example_of_a03b87d_runs() {
 #[test]
 fn keepalived_conf_example_of_a03b87d_runs() {
     include!("../released/a03b87d/examples/keepalived_conf.rs");
+}
+
+#[test]
+fn driver_of_1d7c95e_announces_as_often_as_with_that_release() {
+    mod driver {
+        include!("../released/1d7c95e/examples/driver.rs");
+        pub const MAIN: fn() = main;
+    }
+    (driver::MAIN)();
+}
+
+#[test]
+fn driver_of_a9a3312_announces_as_often_as_with_that_release() {
+    mod driver {
+        include!("../released/a9a3312/examples/driver.rs");
+        pub const MAIN: fn() = main;
+    }
+    (driver::MAIN)();
 }

@@ -246,6 +246,7 @@ fn engine(
         spread: false,
         // No walk is long enough for the real time, and the proof holds for any.
         veto_after: Duration::ZERO,
+        marks_repetitions: true,
         gateway: false,
         standby: false,
         moves: Vec::new(),

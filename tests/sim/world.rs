@@ -559,6 +559,7 @@ impl World {
             vips: vips.collect(),
             routers: if host.is_witness { Vec::new() } else { routers.collect() },
             checks: vec![check],
+            marks_repetitions: true,
             ..Config::new(CLUSTER, record, host.timers)
         };
         (self.adjust)(at, &mut config);

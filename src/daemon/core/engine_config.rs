@@ -59,6 +59,7 @@ pub(in crate::daemon) fn engine_config(
         forget_after: config.cluster.forget_after,
         spread: config.cluster.spread,
         veto_after: engine::Config::VETO_AFTER,
+        marks_repetitions: true,
         gateway: config.cluster.gateway.is_some(),
         standby: false,
         moves: Vec::new(),

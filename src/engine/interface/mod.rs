@@ -156,6 +156,9 @@ pub struct Config {
     /// For how long a member must have run before a majority depends on it (F3).
     #[serde(default)]
     pub veto_after: Duration,
+    /// Repeated announcements are [`Action::AnnounceAgain`] instead of [`Action::Announce`].
+    #[serde(default = "marked_in_journals")]
+    pub marks_repetitions: bool,
     /// A gateway is configured: in two-node mode, this node takes over only while the gateway answers.
     pub gateway: bool,
     /// An operator put this node in standby before the daemon started.
@@ -175,6 +178,11 @@ pub struct Config {
     pub routers: Vec<RouterConfig>,
     /// The checks of this node. Without checks, it always counts as healthy.
     pub checks: Vec<CheckConfig>,
+}
+
+/// The journals of 0.3.0 lack [`Config::marks_repetitions`], but have such actions.
+fn marked_in_journals() -> bool {
+    true
 }
 
 /// What has happened, for [`Engine::handle`].
@@ -457,7 +465,7 @@ pub enum Action {
     },
     /// Send gratuitous ARP or unsolicited neighbor advertisements for the VIP.
     Announce(VipId),
-    /// Like [`Action::Announce`], but it can wait until the network has room for it.
+    /// Like [`Action::Announce`], but it can wait until the network has room for it. Needs [`Config::marks_repetitions`].
     AnnounceAgain(VipId),
     /// Ask individual neighbors whether they know where the VIP is.
     Verify {
@@ -579,6 +587,7 @@ impl Config {
             forget_after: None,
             spread: false,
             veto_after: Config::VETO_AFTER,
+            marks_repetitions: false,
             gateway: false,
             standby: false,
             moves: Vec::new(),
