@@ -113,9 +113,10 @@ test-docker:
 	tests/docker.sh $(TARGET)
 
 # Compares haclusterd with keepalived for each fault, in about 25 minutes, and writes the results to docs/development/benchmarks.
-# BENCH_ROUNDS (20). BENCH_SYSTEM, BENCH_FAULT: part of a name.
+# BENCH_ROUNDS (20). BENCH_SYSTEM, BENCH_FAULT: part of a name. `bench-quick` runs one round, and writes to the target directory.
 # Uses the release build. Run it on an idle machine. Needs keepalived.
-bench:
+bench-quick: export BENCH_ROUNDS = 1
+bench bench-quick:
 	$(CARGO) build --release --locked --bin haclusterd
 	LAB_HACLUSTERD=$(TARGET)/release/haclusterd \
 	$(CARGO) test --locked --test lab bench::failover -- --exact --ignored --nocapture

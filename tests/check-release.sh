@@ -23,7 +23,7 @@ list_targets() {
     grep -xE 'lint|test|demo|deb' <<<"$names"
     grep -xE '(test-|lab-|fuzz|muta).*' <<<"$names"
     # `bench` and `bench-load` include these.
-    grep '^bench' <<<"$names" | grep -vxE 'bench-(clients|cost|busy)'
+    grep '^bench' <<<"$names" | grep -vxE 'bench-(clients|cost|busy|quick)'
 }
 
 # A hash of the source, without the files that a run writes or in which its results are noted.

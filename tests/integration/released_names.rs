@@ -172,3 +172,16 @@ fn import_reads_pipes_and_standard_input() {
     }
     assert!(errors(&shell("yes | import -")).contains("larger than 8 MiB"));
 }
+
+#[test]
+fn make_targets_of_the_releases_still_exist() {
+    let makefile = include_str!("../../Makefile");
+    let rules = makefile.lines().filter(|line| line.starts_with(char::is_lowercase));
+    let present: BTreeSet<&str> =
+        rules.filter_map(|rule| rule.split_once(':')).flat_map(|(names, _)| names.split(' ')).collect();
+
+    let lists = glob::glob(&format!("{RELEASED}/*/make-targets.txt")).unwrap();
+    let released: String = lists.map(|list| fs::read_to_string(list.unwrap()).unwrap()).collect();
+    let gone: BTreeSet<&str> = released.lines().filter(|name| !present.contains(name)).collect();
+    assert!(!released.is_empty() && gone.is_empty(), "{gone:?}");
+}
