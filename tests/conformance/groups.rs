@@ -333,3 +333,29 @@ fn previous_master_that_is_slow_to_remove_its_addresses_is_no_conflict() {
     }
     assert_eq!(node.installed, [V4, V6]);
 }
+
+#[test]
+fn master_ignores_the_adverts_that_it_sends_to_its_own_address() {
+    let mut node = Node::new([100, 100]);
+    node.config.routers[0].peers = ["10.0.0.11", "10.0.0.12"].map(|peer| peer.parse().unwrap()).into();
+    node.feed(Input::Reconfigure(Box::new(node.config.clone())));
+    node.wait(SECOND * 12);
+    node.sent.clear();
+    node.announced.clear();
+
+    // The priority may have changed since the advert was sent.
+    for priority in [100, 150, 50, 0, 100] {
+        node.feed(Input::Vrrp(Box::new(ReceivedAdvert {
+            vip: V4,
+            source: "10.0.0.11".parse().unwrap(),
+            hops: 255,
+            multicast: false,
+            version: Version::V3,
+            priority,
+            interval: SECOND,
+            addresses: node.config.routers[0].addresses.clone(),
+            authentic: true,
+        })));
+    }
+    assert_eq!((node.sent, node.announced, node.installed), (vec![], vec![], vec![V4, V6]));
+}

@@ -306,3 +306,19 @@ fn master_stops_answering_before_a_backup_can_take_over() {
     case.receive(200);
     assert_eq!(case.router.until(), None);
 }
+
+#[test]
+fn master_answers_one_advert_of_each_kind_in_an_interval() {
+    let mut case = Case::master(100);
+    for round in 1..=3 {
+        // Each of them could be the reply to this router's answer.
+        for (host, priority) in [(12, 50), (10, 100), (11, 100), (12, LEAVING)].repeat(20) {
+            case.receive_from(host, priority, SECOND);
+            case.wait(MS);
+        }
+        assert_eq!(std::mem::take(&mut case.sent), [100, 100], "round {round}");
+
+        case.wait(SECOND);
+        assert_eq!(std::mem::take(&mut case.sent), [100]);
+    }
+}

@@ -71,6 +71,9 @@ pub struct Router {
     lower_master_since: Option<Instant>,
     /// When the last advert was sent.
     advertised_at: Instant,
+    /// Until when this master answers no further advert of a master that stops, and of one with a lower priority.
+    answered_leaving_until: Instant,
+    answered_lower_until: Instant,
     /// An earlier incarnation was the master, and no other router takes over before this time.
     resumes_until: Instant,
     /// When the daemon has started.
@@ -91,6 +94,8 @@ impl Router {
             takeover_due: false,
             lower_master_since: None,
             advertised_at: Instant::default(),
+            answered_leaving_until: Instant::default(),
+            answered_lower_until: Instant::default(),
             resumes_until: Instant::default(),
             started_at: Instant::default(),
         }
@@ -285,7 +290,17 @@ impl Router {
             return Some(Send(self.priority));
         }
         // Another master is stopping, or has a lower priority. Its backups and the switches must learn at once which
-        // master counts.
+        // master counts. But the answer can cause another advert, for example if NAT lets both masters win a tie. So it is
+        // sent once in an interval.
+        let answered_until = match advert.priority {
+            LEAVING => &mut self.answered_leaving_until,
+            _ => &mut self.answered_lower_until,
+        };
+        if now < *answered_until {
+            return None;
+        }
+
+        *answered_until = now + self.settings.interval;
         Some(self.advertise(now))
     }
 

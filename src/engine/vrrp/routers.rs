@@ -193,6 +193,12 @@ impl VirtualRouters {
     pub fn receive(&mut self, heard: &ReceivedAdvert, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
         let Some(at) = self.iter().position(|router| router.id() == heard.vip) else { return };
         let (router, now) = (&mut self.list[at], view.now);
+
+        // Hosts often share one list of peers, so that each one sends to itself too.
+        if !heard.multicast && router.primary == Some(heard.source) {
+            return;
+        }
+
         let verdict = router.config.validate(heard);
         router.counts.received += 1;
         if let Some(text) = router.config.misconfiguration(heard, verdict) {
