@@ -320,8 +320,6 @@ impl Background {
                     self.reloader.watch_file(&mut self.active);
                     self.reloader.propose_found_edit(&mut self.active).await;
                     self.active.retry_missing_parts();
-                    // `sysctl --system` may have reset it. A failure was logged with the configuration.
-                    let _ = crate::io::checks::try_listening_on_vips(self.active.config());
                     let offers = self.active.workers().checks().nginx_offers();
                     self.reports.set_offer(OwnOffer::new(&offers, self.active.config()));
                     let endpoints = self.active.workers().checks().nginx_endpoints();

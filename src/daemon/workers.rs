@@ -10,6 +10,7 @@ use crate::engine::hooks::StateChange;
 use crate::io::api::web;
 use crate::io::checks;
 use crate::io::hooks::Hooks;
+use crate::io::sys::local;
 use futures::FutureExt;
 use std::sync::Arc;
 
@@ -44,6 +45,9 @@ impl Workers {
         checks::allow_listening_on_vips(config);
         checks.update(config, &report);
         web.update(config.web.as_ref(), &view);
+        if let Some(warning) = local::missing_web_address(config) {
+            tracing::warn!("{warning}");
+        }
         Workers { checks, report, hooks, web, view }
     }
 

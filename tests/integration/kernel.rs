@@ -539,3 +539,29 @@ fn routes_of_other_programs_displace_no_events() {
         });
     });
 }
+
+#[test]
+fn only_assigned_addresses_are_local_also_with_nonlocal_bind() {
+    use haclusterd::io::sys::netlink::local_route::is_local;
+
+    isolated(&[], || {
+        run("ip link add d0 type veth");
+        run("ip link set lo up");
+        run("ip link set d0 up");
+        run("sysctl -qw net.ipv4.ip_nonlocal_bind=1 net.ipv6.ip_nonlocal_bind=1");
+        for (address, length, neighbor) in [("10.7.0.1", 24, "10.7.0.2"), ("fd07::1", 64, "fd07::2")] {
+            let has = |address: &str| is_local(address.parse().unwrap());
+            assert!(!has(address));
+
+            run(&format!("ip address add {address}/{length} dev d0 nodad"));
+            let began = std::time::Instant::now();
+            while !has(address) {
+                assert!(began.elapsed() < EVENT_TIMEOUT, "{address}");
+            }
+            assert!(!has(neighbor));
+
+            run(&format!("ip address delete {address}/{length} dev d0"));
+            assert!(!has(address));
+        }
+    });
+}

@@ -3,6 +3,7 @@
 use crate::lab::Lab;
 use crate::nginx::Options;
 use crate::node::Node;
+use crate::orders::ends;
 use crate::{in_parallel, timed, timing};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -259,5 +260,30 @@ fn nginx_that_listens_only_on_the_vip_starts_on_every_host() {
         // On other nodes than the owner, the check must not connect to the VIP: the owner would answer.
         lab.node(3).nginx.signal_workers(Signal::STOP);
         lab.observe("workers of another node hang", SECOND * 2, |_| ()).ends_with(2);
+    });
+}
+
+#[test]
+fn nonlocal_bind_follows_the_admin_until_a_reload_and_hides_no_wrong_address() {
+    in_parallel(|| {
+        let lab = Lab::form_with(&["member"], "10.0.0.100/24", |node| {
+            node.extra_config = "\n[web]\nlisten = '10.0.0.42:9746'\n".into();
+        });
+        let is_set = |lab: &Lab| lab.net.must(1, "sysctl -n net.ipv4.ip_nonlocal_bind") == "1\n";
+        let warning = "web.listen: 10.0.0.42 is not assigned to this host";
+        assert!(is_set(&lab));
+        ends(&lab, 1, "check", 0, warning);
+        lab.until("the log has the warning", |lab| lab.nodes[0].log().contains(warning));
+
+        // The daemon notices this edit in its regular round.
+        lab.net.must(1, "sysctl -w net.ipv4.ip_nonlocal_bind=0");
+        lab.nodes[0].edit("10.0.0.42", "10.0.0.100");
+        lab.until("the edit waits", |lab| {
+            lab.nodes[0].must(&["status", "-o", "json"]).contains("edit of the file waits")
+        });
+        assert!(!is_set(&lab));
+
+        assert!(!lab.nodes[0].must(&["reload"]).contains("web.listen"), "the server may listen on a VIP");
+        assert!(is_set(&lab));
     });
 }

@@ -156,6 +156,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         config.lacks.clone(),
         local::missing_interfaces(&config),
         local::missing_addresses(&config.node),
+        Vec::from_iter(local::missing_web_address(&config)),
         kernel_lacks(&config),
         programs::problems(&config),
     ]

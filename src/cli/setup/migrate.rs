@@ -170,6 +170,8 @@ fn become_member(args: &Args, running: &Running, dir: &Path) -> Result<(), Strin
     if config.vips.is_empty() {
         return Err("no instance can become a VIP of a cluster; nothing has changed".into());
     }
+    check_listen(listen)?;
+    // Another program may use the port.
     std::net::UdpSocket::bind(listen)
         .map_err(|error| format!("cannot listen on {listen}: {error}; choose another with --listen"))?;
     if let Some(peer) = peer {
@@ -225,6 +227,14 @@ fn warn_of_differences(config: &Config, theirs: &str) {
     }
 }
 
+fn check_listen(listen: SocketAddr) -> Result<(), String> {
+    let ip = listen.ip();
+    if ip.is_loopback() || local::has_address(ip) {
+        return Ok(());
+    }
+    Err(format!("--listen: this host does not have {ip}; see `ip address`"))
+}
+
 /// Corrects the number of hosts or the address on a member.
 fn correct(args: &Args, socket: &Path) -> Result<(), u8> {
     let Some((old, dir)) = membership(socket) else { return Ok(()) };
@@ -237,8 +247,8 @@ fn correct(args: &Args, socket: &Path) -> Result<(), u8> {
 
     let hosts = args.hosts.map_or(old.hosts, usize::from);
     let listen = args.listen.unwrap_or(old.listen);
-    if listen != old.listen && !local::has_address(listen.ip()) {
-        return Err(fail(&format!("--listen: this host does not have {}; see `ip address`", listen.ip())));
+    if listen != old.listen {
+        check_listen(listen).map_err(|error| fail(&error))?;
     }
 
     let new = Membership { hosts, listen, ..old.clone() };

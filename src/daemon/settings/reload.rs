@@ -204,6 +204,7 @@ impl Reloader {
             }
             checked.advice.extend(verdict?.into_iter().chain(local::missing_interfaces(&checked.config)));
         }
+        checked.advice.extend(local::missing_web_address(&checked.config));
         if let Some(key) = active.config().needs_restart(&checked.config) {
             let path = active.reader().source.path().display();
             let mut text = format!("{path}: {key} can only change when the daemon restarts");

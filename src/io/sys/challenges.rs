@@ -3,6 +3,7 @@
 //! A *challenge* is a TCP packet with wrong numbers. The client answers it with the right ones (RFC 9293, 3.10.7.4), and this
 //! host's kernel, which does not know the connection, replies with a reset.
 
+use super::netlink::local_route::is_local;
 use super::segment::{ACK, TCP};
 use haclusterd_proto::checksum::Sum;
 use haclusterd_proto::cluster::Connection;
@@ -96,7 +97,8 @@ fn send(connections: &[Connection], numbers: Numbers) -> io::Result<()> {
     for of_address in connections.chunk_by(|a, b| a.server.ip() == b.server.ip()) {
         let source = SocketAddr::new(of_address[0].server.ip(), 0);
         let socket = Socket::new(Domain::for_address(source), Type::RAW.nonblocking(), Some(Protocol::TCP))?;
-        if socket.bind(&source.into()).is_err() {
+        // With `ip_nonlocal_bind`, the socket accepts any address.
+        if !is_local(source.ip()) || socket.bind(&source.into()).is_err() {
             continue; // this host no longer has the VIP
         }
         for connection in of_address {

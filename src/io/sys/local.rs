@@ -95,6 +95,20 @@ pub fn missing_addresses(node: &Node) -> Vec<String> {
     missing_addresses_by(node, has_address).into_iter().map(|problem| problem.text).collect()
 }
 
+/// The warning that no client can reach the web server, because its address is neither assigned to this host nor a VIP.
+#[must_use]
+pub fn missing_web_address(config: &Config) -> Option<String> {
+    let ip = config.web.as_ref()?.listen.ip().to_canonical();
+    let is_vip = config.all_vips().flat_map(Vip::all).any(|address| address.ip() == ip);
+    if ip.is_unspecified() || ip.is_loopback() || is_vip || has_address(ip) {
+        return None;
+    }
+
+    Some(format!(
+        "web.listen: {ip} is not assigned to this host, so nobody gets the status page or metrics: add the address, or correct the key"
+    ))
+}
+
 /// Like [`missing_addresses`], for a caller that knows the host's addresses.
 pub(crate) fn missing_addresses_by(node: &Node, has_address: impl Fn(IpAddr) -> bool) -> Vec<Problem> {
     let has_two = node.second_listen.is_some();

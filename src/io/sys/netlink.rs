@@ -15,6 +15,7 @@ pub(in crate::io) mod attributes;
 mod batches;
 pub(in crate::io) mod blocking;
 pub mod lifetimes;
+pub mod local_route;
 pub mod macvlan;
 mod monitor;
 pub(in crate::io) mod namespaces;

@@ -22,6 +22,7 @@ pub(super) fn problems(config: &Config, state_dir: &Path) -> Vec<String> {
     capabilities
         .into_iter()
         .chain(local::missing_addresses(&config.node))
+        .chain(local::missing_web_address(config))
         .chain(state_dir)
         .chain(check::kernel_lacks(config))
         .chain(firewall::saved_fence())
