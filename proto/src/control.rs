@@ -82,6 +82,8 @@ pub enum Request {
         /// ID of the last event that is already known. 0: list all stored events.
         after: u64,
     },
+    /// Asks whether the last request on this node to change the cluster settings has changed nothing, and no version has followed.
+    WasUnchanged,
 }
 
 impl Request {
@@ -115,6 +117,7 @@ impl Request {
             | Request::History
             | Request::Owners
             | Request::Outages
+            | Request::WasUnchanged
             | Request::Ranking { .. }
             | Request::Config => {
                 return None;
@@ -450,6 +453,8 @@ pub enum Response {
     Done(String),
     /// The request was refused. The text says why, and what to do.
     Error(String),
+    /// The answer to [`Request::WasUnchanged`].
+    WasUnchanged(bool),
 }
 
 /// The owners of all VIPs if some members failed.

@@ -22,7 +22,7 @@ use super::report::reports::{self, Reports};
 use super::report::status::Status;
 use super::settings::active_config::ActiveConfig;
 use super::settings::reload::Reloader;
-use super::settings::requests;
+use super::settings::{requests, versions};
 use super::start::{Files, Start};
 use super::state_writer::StateWriter;
 use super::workers::Workers;
@@ -387,6 +387,7 @@ impl Background {
                     let version = node.document.newest().document.settings.version;
                     match requests::change(&node, checker, request, caution).await {
                         Ok(()) if node.document.newest().document.settings.version == version => {
+                            versions::note_unchanged(&node, version).await;
                             let text =
                                 format!("unchanged: version {version} of the cluster settings is in force");
                             let _ = answer.send(Ok(text));
@@ -594,7 +595,7 @@ impl Background {
         self.new_keys.follow(&newest.document);
         let of_file = self.active.settings().is_none().then(|| self.active.config().shared_toml());
         self.node.writer.store("the history of the cluster settings", move |dir| {
-            super::settings::versions::record(dir, &newest.document, of_file.clone())
+            versions::record(dir, &newest.document, of_file.clone())
         });
         if !self.reloader.is_proposing() {
             self.reloader.watch_file(&mut self.active);

@@ -18,7 +18,7 @@ const NOBODY_USER: u32 = 65534;
 const GROUP: u32 = 4711;
 
 /// Returns the output and the error messages of a command.
-fn said(output: &Output) -> String {
+pub fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 

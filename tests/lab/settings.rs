@@ -91,6 +91,33 @@ fn file_without_a_version_can_be_applied_again_and_again_and_is_still_tried() {
 }
 
 #[test]
+fn undo_of_a_command_without_a_change_takes_no_older_change_back() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&THREE[..1], VIP);
+        let file = lab.nodes[0].log_file().with_file_name("settings.toml");
+        let apply_unchanged = |lab: &Lab| {
+            std::fs::write(&file, lab.nodes[0].must(&["settings", "show"])).unwrap();
+            ends(lab, 1, &format!("settings apply {}", file.display()), 0, "unchanged");
+        };
+
+        apply_unchanged(&lab);
+        ends(&lab, 1, "settings undo", 0, "nothing to undo");
+
+        ends(&lab, 1, "vip add 10.0.0.101/24 --name shop", 0, "version 2");
+        apply_unchanged(&lab);
+        ends(&lab, 1, "settings undo", 0, "nothing to undo");
+        lab.node(1).restart();
+        lab.until_owned_by(1);
+        ends(&lab, 1, "settings undo", 0, "`haclusterd settings undo --to 1`");
+        assert_eq!(known(&lab, 1).0.len(), 2);
+
+        ends(&lab, 1, "settings undo --to 1", 0, "version 3");
+        ends(&lab, 1, "settings undo", 0, "version 4");
+        assert_eq!(known(&lab, 1).0.len(), 2);
+    });
+}
+
+#[test]
 fn settings_can_only_be_replaced_if_based_on_the_current_version() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);

@@ -118,12 +118,13 @@ Exit codes:
     /// Undo the last change of the cluster settings on all nodes.
     #[command(after_help = "\
 This makes a new version, so a second undo brings the change back. To go further
-back, use --to.
+back, use --to. If the last command on this node has printed \"unchanged\", there is
+nothing to undo, except with --to.
 
 Example: haclusterd settings undo
 
 Exit codes:
-  0  all alive members use the earlier settings
+  0  all alive members use the earlier settings, or there is nothing to undo
   1  refused, or not done within 30 s
   3  the daemon does not answer")]
     Undo {
@@ -262,6 +263,22 @@ fn undo(to: Option<u64>, confirmation: &Confirmation, force: Force, socket: &Pat
     // Scripts of earlier releases call the settings of `init` version 0.
     let first =
         all.first().filter(|first| first.version == 1 && first.text.starts_with(config::SETTINGS_HEADER));
+
+    // A daemon of an earlier release refuses this request.
+    if to.is_none()
+        && let Ok(Response::WasUnchanged(true)) = control::ask(socket, &Request::WasUnchanged, ANSWER_TIMEOUT)
+    {
+        let mut text =
+            "nothing to undo: the last command on this node has not changed the cluster settings".to_owned();
+        if let [.., before, _] = &all[..] {
+            text += &format!(
+                "; to take the change before it back, run `haclusterd settings undo --to {}`",
+                before.version
+            );
+        }
+        return Ok(ask::succeed(&text));
+    }
+
     let to = to.unwrap_or(present.version.saturating_sub(1)).max(first.map_or(0, |first| first.version));
     if first == Some(present) {
         return Err(fail(&"the cluster settings were never changed"));

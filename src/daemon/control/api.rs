@@ -106,6 +106,7 @@ impl ControlApi {
             Request::DryRun(request) => self.change(Change::DryRun(request, caution)).await,
             Request::Forced(_) => Response::Error("this request cannot be forced".into()),
             Request::History => Response::History(versions::completed(&self.node, &self.remote).await),
+            Request::WasUnchanged => Response::WasUnchanged(versions::was_unchanged(&self.node)),
             Request::Ranking { vip } => {
                 let Some(snapshot) = self.status.snapshot().await else {
                     return Response::Error(NO_ANSWER.into());

@@ -53,6 +53,17 @@ pub(in crate::daemon) fn record(
     state::store_history(dir, &history)
 }
 
+/// Notes that a command has left this version as it was. A script that then runs `undo` means that command, not an older change.
+pub(in crate::daemon) async fn note_unchanged(node: &Handles, version: u64) {
+    node.writer.store("that the settings are unchanged", move |dir| state::store_unchanged(dir, version));
+    node.writer.flush().await;
+}
+
+/// Whether [`note_unchanged`] was called for the present version.
+pub(in crate::daemon) fn was_unchanged(node: &Handles) -> bool {
+    state::load_unchanged(&node.state_dir) == Some(node.document.newest().document.settings.version)
+}
+
 /// The versions that this node has stored.
 pub(in crate::daemon) fn own(node: &Handles) -> Vec<SettingsVersion> {
     state::load_history(&node.state_dir).into_iter().map(|(_, version)| version).collect()

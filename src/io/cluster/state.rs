@@ -7,6 +7,8 @@
 //! applied.json       the shared keys of the node's file when it was last applied
 //! copies.json        the values of the node's file that are copies of the cluster settings
 //! history.json       the last versions of the cluster settings
+//! unchanged          the last version of the cluster settings that a command on this node has left as it was
+//! removals.json      the versions of the cluster document that have removed nodes
 //! peers.json         last known addresses of the members, to find the cluster again after a restart
 //! tokens.json        join tokens that wait for the daemon
 //! hooks.json         which hooks must still run
@@ -36,6 +38,7 @@ mod format;
 pub mod migration;
 pub mod moves;
 pub mod rejoined;
+pub mod removals;
 pub mod side_files;
 pub mod tokens;
 
@@ -74,6 +77,8 @@ const SETTINGS: &str = "settings.json";
 const APPLIED: &str = "applied.json";
 const COPIES: &str = "copies.json";
 const HISTORY: &str = "history.json";
+const UNCHANGED: &str = "unchanged";
+const REMOVALS: &str = "removals.json";
 const PEERS: &str = "peers.json";
 const TOKENS: &str = "tokens.json";
 pub(in crate::io) const HOOKS: &str = "hooks.json";
@@ -214,6 +219,8 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
         APPLIED,
         COPIES,
         HISTORY,
+        UNCHANGED,
+        REMOVALS,
         PEERS,
         TOKENS,
         GENERATION,
@@ -312,6 +319,17 @@ pub fn load_history(dir: &Path) -> History {
 /// Stores what [`load_history`] returns.
 pub fn store_history(dir: &Path, history: &[(Stamp, SettingsVersion)]) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, HISTORY, &json(&history))
+}
+
+/// Returns the last version of the cluster settings that a command on this node has left as it was.
+#[must_use]
+pub fn load_unchanged(dir: &Path) -> Option<u64> {
+    read_number(&dir.join(UNCHANGED)).ok().filter(|version| *version > 0)
+}
+
+/// Stores what [`load_unchanged`] returns.
+pub fn store_unchanged(dir: &Path, version: u64) -> Result<(), StateError> {
+    side_files::replace(&StateDir::lock(dir)?, UNCHANGED, format!("{version}\n").as_bytes())
 }
 
 /// Returns the history of owners, or an empty list if the file is missing or damaged.

@@ -3,9 +3,10 @@
 
 use super::applied::Applied;
 use super::migration::{self, Record};
+use super::removals::Removal;
 use super::{
     ALERTS, APPLIED, Alerts, COPIES, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, OUTAGES,
-    OWNERS, PEERS, Peers, StateError, TERM, TOKENS, format,
+    OWNERS, PEERS, Peers, REMOVALS, StateError, TERM, TOKENS, UNCHANGED, format,
 };
 use crate::config::Copies;
 use crate::io::api::events;
@@ -51,6 +52,10 @@ fn inspect(dir: &Path, name: &'static str) -> Option<Unreadable> {
         OWNERS => (format::load::<Vec<OwnerChange>>(path).map(drop), "the other nodes send their history"),
         OUTAGES => (format::load::<Vec<Note>>(path).map(drop), "the other nodes send their outages"),
         ALERTS => (format::load::<Alerts>(path).map(drop), "an alert may be sent once more"),
+        UNCHANGED => (super::read_number(path).map(drop), "`settings undo` takes the last version back"),
+        REMOVALS => {
+            (format::load::<Vec<Removal>>(path).map(drop), "removed hosts may learn of their removal later")
+        }
         GENERATION => (super::read_number(path).map(drop), "the clock numbers this start"),
         TERM => (super::read_term(dir).map(drop), "the clock and the other nodes set the next epoch"),
         LEASE => (super::read_lease(dir).map(drop), "this voter waits for the longest lease, over a minute"),
@@ -71,8 +76,16 @@ pub fn unreadable(dir: &Path) -> Result<Vec<Unreadable>, StateError> {
     let settings = migration::settings_file(dir);
     let names =
         [settings, APPLIED, HISTORY, PEERS, HOOKS, TOKENS, GENERATION, TERM, LEASE, MOVES, migration::RECORD];
-    let names =
-        names.into_iter().chain([COPIES, OWNERS, OUTAGES, ALERTS, events::CURRENT_FILE, events::OLDER_FILE]);
+    let names = names.into_iter().chain([
+        COPIES,
+        UNCHANGED,
+        REMOVALS,
+        OWNERS,
+        OUTAGES,
+        ALERTS,
+        events::CURRENT_FILE,
+        events::OLDER_FILE,
+    ]);
     let refuse_later = |file: Unreadable| match file.error {
         StateError::LaterRelease { .. } => Err(file.error),
         _ => Ok(file),
