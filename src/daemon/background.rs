@@ -593,6 +593,8 @@ impl Background {
         self.node.transport.set_voters(&newest.document.voters.voters);
         self.reports.forget_removed();
         self.new_keys.follow(&newest.document);
+        let removals = self.node.document.removals();
+        self.node.writer.store("the removals", move |dir| state::removals::store(dir, &removals));
         let of_file = self.active.settings().is_none().then(|| self.active.config().shared_toml());
         self.node.writer.store("the history of the cluster settings", move |dir| {
             versions::record(dir, &newest.document, of_file.clone())
@@ -634,10 +636,10 @@ impl Background {
     fn dismiss(&self, nodes: Vec<NodeId>) {
         self.node.directory.set_rival(self.node.document.newest().possible_rival());
         self.node.directory.remove_nodes(&nodes);
-        let (transport, document) = (self.node.transport.clone(), self.node.document.clone());
+        let transport = self.node.transport.clone();
         tokio::spawn(async move {
             tokio::time::sleep(FINAL_MESSAGE_TIME).await;
-            transport.forbid(&nodes, document.notice().into());
+            transport.forbid(&nodes);
         });
     }
 }

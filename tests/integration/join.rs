@@ -8,7 +8,7 @@ use haclusterd::io::cluster::join::{JoinError, JoinServer, Joined, NodeRequest, 
 use haclusterd::io::cluster::state::load_cluster;
 use haclusterd_proto::codec;
 use haclusterd_proto::document::{Document, Member, ProvenDocument};
-use haclusterd_proto::join::{EXPORTER_LABEL, JoinRefusal, JoinReply, JoinRequest};
+use haclusterd_proto::join::{EXPORTER_LABEL, JoinRefusal, JoinReply, JoinRequest, mask_secret};
 use haclusterd_proto::token::{Token, TokenId, TokenRecord};
 use haclusterd_proto::{ClusterId, Role};
 use std::net::SocketAddr;
@@ -255,10 +255,19 @@ async fn existing_identity_is_noticed_before_the_token_is_used() {
     first.join("lb2", &token).await.1.unwrap();
 }
 
-/// Sends a join request without the normal client, after `change` has changed it, and returns the reply.
 async fn send_changed_request(
     first: &Node,
     token: &Token,
+    change: impl FnOnce(&mut JoinRequest),
+) -> JoinReply {
+    send_request(first, token, Some(token.secret), change).await
+}
+
+/// Sends a join request without the normal client, after `change` has changed it, and returns the reply.
+async fn send_request(
+    first: &Node,
+    token: &Token,
+    secret: Option<[u8; 16]>,
     change: impl FnOnce(&mut JoinRequest),
 ) -> JoinReply {
     let config = tls::client_config_for_join(&Identity::generate().unwrap()).unwrap();
@@ -276,7 +285,10 @@ async fn send_changed_request(
     };
     let mut request = request.proven(&token.key(), &exporter);
     change(&mut request);
-    send_raw(&connection, &codec::encode(&request, codec::MAX).unwrap()).await
+
+    let mut bytes = codec::encode(&request, codec::MAX).unwrap();
+    bytes.extend(secret.into_iter().flat_map(|secret| mask_secret(secret, &token.key(), &exporter)));
+    send_raw(&connection, &bytes).await
 }
 
 async fn send_raw(connection: &quinn::Connection, bytes: &[u8]) -> JoinReply {
@@ -295,6 +307,18 @@ async fn changed_request_is_refused_and_does_not_use_the_token() {
     assert!(refused(send_changed_request(&first, &token, |request| request.name = "lb3".into()).await));
     assert_eq!(first.document.lock().unwrap().document.tokens[0].uses_left, 1);
     assert!(matches!(send_changed_request(&first, &token, |_| {}).await, JoinReply::Accepted { .. }));
+}
+
+#[tokio::test]
+async fn key_of_a_token_is_not_enough_to_join() {
+    let first = Node::first().await;
+    let token = first.token(wanted());
+
+    for secret in [None, Some([0; 16])] {
+        let reply = send_request(&first, &token, secret, |_| {}).await;
+        assert!(matches!(reply, JoinReply::Refused(_)), "{reply:?}");
+    }
+    assert_eq!(first.document.lock().unwrap().document.tokens[0].uses_left, 1);
 }
 
 #[tokio::test]

@@ -55,6 +55,7 @@ mod placement;
 mod proxy;
 mod proxy_arp;
 mod releases;
+mod removed;
 mod renewals;
 mod rival;
 mod routers;

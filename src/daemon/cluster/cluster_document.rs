@@ -4,9 +4,11 @@ mod branches;
 mod disk;
 mod drafts;
 pub(in crate::daemon) mod messages;
+mod notices;
 
 use self::messages::question;
 pub(crate) use self::messages::{CONSENSUS, DOCUMENT, QUESTION, Question, RESTORED, decode, encode};
+use self::notices::Notices;
 use super::releases;
 use crate::config::level::Need;
 use crate::daemon::start::Start;
@@ -15,6 +17,7 @@ use crate::engine::membership;
 use crate::io::api::events::Events;
 use crate::io::cluster::identity::{Identity, random};
 use crate::io::cluster::quic::Transport;
+use crate::io::cluster::state::removals::{self, Removal};
 use crate::io::cluster::state::{self, StoredCluster};
 use crate::io::cluster::unreadable::{Part, Unreadable};
 use crate::io::locked;
@@ -62,6 +65,7 @@ pub(in crate::daemon) struct ClusterDocument {
     write_failure: Arc<Mutex<Option<String>>>,
     /// See [`releases::shared_files`].
     shared_files: Arc<Mutex<String>>,
+    notices: Arc<Mutex<Notices>>,
     transport: Transport,
     node: NodeId,
     /// The numbers of this node's present and its last start.
@@ -88,6 +92,15 @@ impl ClusterDocument {
         let consensus = Consensus::new(identity.node, stored.newest.document.clone(), stored.votes, proposer);
         let (abstaining_sender, abstaining) = watch::channel(Vec::new());
         let write_failure = Arc::<Mutex<_>>::default();
+
+        let message = encode(DOCUMENT, &stored.newest).ok();
+        let notices =
+            Notices::new(removals::load(&options.state_dir), &stored.newest.document, message.as_deref());
+        let notices = Arc::new(Mutex::new(notices));
+        let for_transport = notices.clone();
+        transport
+            .set_notices(move |node| locked(&for_transport).for_node(node, clock::wall().unsigned_abs()));
+
         let keeper = Keeper {
             changes: ChangeQueue::new(consensus, clock::now()),
             write: None,
@@ -96,7 +109,8 @@ impl ClusterDocument {
             abstaining: abstaining_sender,
             compared: HashMap::new(),
             unified_at: None,
-            message: encode(DOCUMENT, &stored.newest).ok(),
+            message,
+            notices: notices.clone(),
             newest: stored.newest,
             identity,
             state_dir: options.state_dir.clone(),
@@ -120,6 +134,7 @@ impl ClusterDocument {
             abstaining,
             write_failure,
             shared_files,
+            notices,
             transport,
             node,
             generations,
@@ -235,9 +250,9 @@ impl ClusterDocument {
         let _ = self.transport.stream(peer, question);
     }
 
-    /// What a removed node is sent when it connects.
-    pub fn notice(&self) -> Vec<u8> {
-        encode(DOCUMENT, &*self.newest()).unwrap_or_default()
+    /// The versions that removed nodes are sent. They must be stored after each new version.
+    pub fn removals(&self) -> Vec<Removal> {
+        locked(&self.notices).removals().to_vec()
     }
 }
 
@@ -246,6 +261,7 @@ struct Keeper {
     newest: ProvenDocument,
     /// The same as a message, which every member gets.
     message: Option<Vec<u8>>,
+    notices: Arc<Mutex<Notices>>,
     identity: Arc<Identity>,
     state_dir: PathBuf,
     write: Option<Write>,
@@ -563,6 +579,7 @@ impl Keeper {
     fn publish(&mut self, newer: ProvenDocument) -> ProvenDocument {
         let old = std::mem::replace(&mut self.newest, newer);
         self.message = encode(DOCUMENT, &self.newest).ok();
+        locked(&self.notices).follow(&old.document, &self.newest.document, self.message.as_deref());
         let newest = Arc::new(self.newest.clone());
         self.identity.follow(&newest);
         self.transport.allow(&newest.document.members.iter().map(Member::node).collect::<Vec<_>>());
@@ -582,8 +599,14 @@ impl Keeper {
         if to == self.identity.node || is_recent {
             return;
         }
-        if let Some(message) = &self.message
-            && self.transport.stream_to(to, message.clone())
+
+        // A removed node stays connected for a moment, also after this node's start.
+        let message = match self.identity.members.belongs(to) {
+            true => self.message.clone(),
+            false => locked(&self.notices).for_node(to, clock::wall().unsigned_abs()).map(Vec::from),
+        };
+        if let Some(message) = message
+            && self.transport.stream_to(to, message)
         {
             self.sent.insert(to, Instant::now());
             self.changes.shared();

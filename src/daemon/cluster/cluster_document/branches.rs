@@ -1,8 +1,9 @@
 //! Brings the parts of a cluster together again whose cluster documents have different histories: after a split of two voters, a
 //! recovery, or the restore of a majority from backups.
 
-use super::{DOCUMENT, Keeper, encode};
+use super::Keeper;
 use crate::engine::consensus::Output;
+use crate::io::locked;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::EventKind;
 use haclusterd_proto::document::{Change, Document, MAX_MEMBERS, Member, ProvenDocument, Stamp};
@@ -97,7 +98,12 @@ impl Keeper {
         let strays: Vec<NodeId> =
             strays.filter(|node| *node != self.identity.node).take(MAX_MEMBERS).collect();
         if !strays.is_empty() && members.add_strays(&strays) {
-            self.transport.forbid(&strays, encode(DOCUMENT, &self.newest).unwrap_or_default().into());
+            let mut notices = locked(&self.notices);
+            let new = strays.iter().copied().filter(|node| !notices.has(*node)).collect();
+            notices.keep_newest_for(new, own);
+            drop(notices);
+
+            self.transport.forbid(&strays);
         }
     }
 

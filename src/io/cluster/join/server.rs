@@ -143,9 +143,10 @@ impl JoinServer {
             return Err(JoinRefusal::BadProof);
         }
         let bad_request = |what: String| JoinRefusal::BadRequest(what);
-        if (self.needs_secret)(request.token) {
+        // Every host of this level sends the secret. So a cluster that needs the level accepts no key alone.
+        if (self.needs_secret)(request.token) || tls::level_of(connection) >= Level::UNATTENDED {
             let masked =
-                masked.ok_or_else(|| bad_request("a token that never expires needs 0.3.0".into()))?;
+                masked.ok_or_else(|| bad_request("this token needs haclusterd 0.3.0 or later".into()))?;
             let token = Token { id: request.token, secret: mask_secret(masked, &key, &exporter) };
             if token.key() != key {
                 return Err(JoinRefusal::BadProof);

@@ -137,7 +137,7 @@ async fn notify_and_close(shared: Arc<Shared>, link: Link) {
     if let Ok(_place) = shared.notices.try_acquire() {
         let notify = async {
             let _ = empty_stream(&link.connection).await; // tells the client that it is connected
-            let notice = locked(&shared.notice).clone();
+            let notice = shared.notice_for.get()?(link.node)?;
             let stream = send(&link.connection, &notice).await?;
             stream.stopped().await.ok()
         };

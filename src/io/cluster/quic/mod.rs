@@ -198,6 +198,9 @@ pub enum TransportError {
 #[derive(Clone)]
 pub struct Transport(Arc<Shared>);
 
+/// Returns what a removed node is sent when it connects. `None`: nothing.
+type NoticeFor = dyn Fn(NodeId) -> Option<Bytes> + Send + Sync;
+
 /// State that the tasks of a transport share.
 struct Shared {
     me: NodeId,
@@ -212,8 +215,7 @@ struct Shared {
     joins: Arc<Semaphore>,
     notices: Semaphore,
     turns: turns::Turns,
-    /// Sent to removed nodes when they connect.
-    notice: Mutex<Bytes>,
+    notice_for: std::sync::OnceLock<Box<NoticeFor>>,
     /// Sent to nodes that are not known as members when they connect.
     question: Mutex<Bytes>,
     closing: AtomicBool,
@@ -243,7 +245,7 @@ impl Transport {
             joins: Arc::new(Semaphore::new(accept::MAX_JOINS)),
             turns: turns::Turns::new(),
             notices: Semaphore::new(link::MAX_NOTICES),
-            notice: Mutex::default(),
+            notice_for: Default::default(),
             question: Mutex::default(),
             closing: AtomicBool::new(false),
             tally: Tally::default(),
@@ -281,10 +283,14 @@ impl Transport {
         self.0.turns.set_voters(voters);
     }
 
-    /// Closes all connections to these nodes. From now on, a node that connects again is only sent `notice`, and is
-    /// then disconnected. `notice` replaces the one of the last call.
-    pub fn forbid(&self, nodes: &[NodeId], notice: Bytes) {
-        *locked(&self.0.notice) = notice;
+    /// Says what each removed node is sent when it connects. Only the first call counts.
+    pub fn set_notices(&self, notice_for: impl Fn(NodeId) -> Option<Bytes> + Send + Sync + 'static) {
+        let _ = self.0.notice_for.set(Box::new(notice_for));
+    }
+
+    /// Closes all connections to these nodes. From now on, a node that connects again is only sent its
+    /// [notice](Transport::set_notices), and is then disconnected.
+    pub fn forbid(&self, nodes: &[NodeId]) {
         self.0.links.forbid(nodes);
     }
 

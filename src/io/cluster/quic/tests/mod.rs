@@ -260,7 +260,8 @@ async fn newest_connection_is_written_to_and_the_oldest_is_closed() {
 #[tokio::test]
 async fn removed_node_is_disconnected_and_sent_the_notice_when_it_returns() {
     let (mut a, b) = pair(&Ca::new()).await;
-    b.transport.forbid(&[a.id], Bytes::from_static(b"who votes"));
+    b.transport.set_notices(|_| Some(Bytes::from_static(b"who votes")));
+    b.transport.forbid(&[a.id]);
     assert!(a.wait_until_disconnected(b.id).await.contains("removed from the cluster"));
     let notice = a.wait_for("the notice", |event| match event {
         Event::Stream { bytes, .. } => Some(bytes),

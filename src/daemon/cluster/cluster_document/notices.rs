@@ -1,0 +1,164 @@
+//! Which version of the cluster document a removed node is sent.
+//!
+//! A removed node must learn of its removal, and only believes a whole, signed version. But later versions have the keys of later
+//! tokens, and a key can be enough to join. So each node keeps the version that has removed it. If this node has missed that
+//! version, it sends the newest one, but only while no key in it is enough to join.
+
+use crate::config::level;
+use crate::io::cluster::state::removals::Removal;
+use bytes::Bytes;
+use haclusterd_proto::document::{Document, Member};
+use haclusterd_proto::token::NEVER;
+use haclusterd_proto::{Level, NodeId};
+
+/// Maximum number of versions that are kept, and their size together in bytes.
+const MAX_REMOVALS: usize = 32;
+const MAX_BYTES: usize = 512 * 1024;
+
+pub(super) struct Notices {
+    /// The oldest one first.
+    removals: Vec<Removal>,
+    /// The message with the newest version.
+    newest: Option<Bytes>,
+    /// Until this time, a key in the newest version is enough to join. In seconds since 1970.
+    secret_until: u64,
+}
+
+impl Notices {
+    /// `message`: that with the `newest` version.
+    pub fn new(stored: Vec<Removal>, newest: &Document, message: Option<&[u8]>) -> Notices {
+        let mut notices = Notices { removals: stored, newest: None, secret_until: 0 };
+        notices.follow(newest, newest, message);
+        notices
+    }
+
+    /// Notes that the version `new`, with this message, has replaced `old`.
+    pub fn follow(&mut self, old: &Document, new: &Document, message: Option<&[u8]>) {
+        self.newest = message.map(Bytes::copy_from_slice);
+        self.secret_until = keys_suffice_until(new);
+
+        // After a split, a removal can be lost.
+        self.removals.retain_mut(|removal| {
+            removal.nodes.retain(|node| new.member(*node).is_none());
+            !removal.nodes.is_empty() && removal.stamp.leads_to(&new.stamp)
+        });
+
+        // If this node has skipped versions, a new token may be later than the removal.
+        let has_new_token =
+            new.tokens.iter().any(|token| old.tokens.iter().all(|known| known.id != token.id));
+        if !has_new_token {
+            let removed =
+                old.members.iter().map(Member::node).filter(|node| new.voters.removed.contains(node));
+            self.keep_newest_for(removed.collect(), new);
+        }
+    }
+
+    /// From now on, sends these nodes the version that is the `newest` one now.
+    pub fn keep_newest_for(&mut self, nodes: Vec<NodeId>, newest: &Document) {
+        let Some(message) = self.newest.as_ref().filter(|_| !nodes.is_empty()) else { return };
+        self.removals.push(Removal::new(nodes, newest.stamp.clone(), message));
+
+        while self.removals.len() > MAX_REMOVALS
+            || self.removals.iter().map(Removal::size).sum::<usize>() > MAX_BYTES
+        {
+            self.removals.remove(0);
+        }
+    }
+
+    /// Whether a version is kept for this node.
+    pub fn has(&self, node: NodeId) -> bool {
+        self.removals.iter().any(|removal| removal.nodes.contains(&node))
+    }
+
+    /// The message for a node that is no longer a member. `None`: there is none at this time, in seconds since 1970.
+    pub fn for_node(&self, node: NodeId, now: u64) -> Option<Bytes> {
+        match self.removals.iter().find(|removal| removal.nodes.contains(&node)) {
+            Some(removal) => removal.message(),
+            None => self.newest.clone().filter(|_| self.secret_until <= now),
+        }
+    }
+
+    pub fn removals(&self) -> &[Removal] {
+        &self.removals
+    }
+}
+
+/// When the last token expires whose key is enough to join. That only concerns hosts below level 4: all others must prove the secret,
+/// and so must all hosts for a token that never expires.
+fn keys_suffice_until(document: &Document) -> u64 {
+    let unused = document.tokens.iter().filter(|token| token.revoked.is_none() && token.uses_left > 0);
+    let last = unused.map(|token| token.expires).filter(|expires| *expires != NEVER).max();
+    last.filter(|_| level::of_document(document).level < Level::UNATTENDED).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::cluster::identity::Identity;
+    use haclusterd_proto::token::{Token, TokenId, TokenRecord};
+    use haclusterd_proto::{ClusterId, Role};
+
+    /// A document with two members, and the second one.
+    fn pair() -> (Document, NodeId) {
+        let member = |name: &str| {
+            let key = Identity::generate().unwrap().public_key();
+            Member { key, name: name.into(), role: Role::Member, state_id: 0 }
+        };
+        let mut document = Document::first(ClusterId([1; 16]), member("lb1"));
+        document.members.push(member("lb2"));
+
+        let second = document.members[1].node();
+        (document, second)
+    }
+
+    fn without(document: &Document, node: NodeId) -> Document {
+        let mut next = Document { stamp: document.stamp.next(), ..document.clone() };
+        next.members.retain(|member| member.node() != node);
+        next.voters.removed.push(node);
+        next
+    }
+
+    /// The next version, with a token that expires at 100.
+    fn with_token(document: &Document) -> Document {
+        let token = Token { id: TokenId([7; 5]), secret: [0; 16] };
+        let tokens = vec![TokenRecord::new(&token, 0, 100, 1, None, Role::Member)];
+        Document { stamp: document.stamp.next(), tokens, ..document.clone() }
+    }
+
+    #[test]
+    fn node_gets_the_version_that_has_removed_it_until_that_is_lost() {
+        let (first, node) = pair();
+        let mut notices = Notices::new(Vec::new(), &first, Some(b"first"));
+        let removal = Document {
+            stamp: first.stamp.next_alone(first.members[0].node(), false),
+            ..without(&first, node)
+        };
+        notices.follow(&first, &removal, Some(b"removal"));
+
+        let later = with_token(&removal);
+        notices.follow(&removal, &later, Some(b"later"));
+        assert_eq!([0, 200].map(|now| notices.for_node(node, now).unwrap()), ["removal"; 2]);
+
+        notices.follow(&later, &with_token(&first), Some(b"other history"));
+        assert!(!notices.has(node));
+    }
+
+    #[test]
+    fn later_version_is_only_sent_while_no_key_in_it_is_enough_to_join() {
+        let (first, node) = pair();
+        let notice = |change: fn(&mut Document), now| {
+            let mut later = with_token(&without(&first, node));
+            change(&mut later);
+
+            let mut notices = Notices::new(Vec::new(), &first, Some(b"first"));
+            notices.follow(&first, &later, Some(b"later"));
+            notices.for_node(node, now)
+        };
+
+        assert_eq!(notice(|_| (), 99), None);
+        assert!(notice(|_| (), 100).is_some());
+        assert!(notice(|later| later.tokens[0].revoked = Some(1), 99).is_some());
+        assert!(notice(|later| later.tokens[0].expires = NEVER, 99).is_some());
+        assert!(notice(|later| later.settings.text = "[cluster]\nforget_after = '1h'".into(), 99).is_some());
+    }
+}
