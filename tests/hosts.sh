@@ -11,6 +11,8 @@ ip -n switch link set br0 up
 # plug NAME ADDRESS: adds a host and connects it to the switch.
 plug() {
     ip netns add "$1"
+    # A machine with Docker passes its forwarding on, which would hide outdated ARP entries.
+    ip netns exec "$1" sh -c 'echo 0 >/proc/sys/net/ipv4/ip_forward'
     ip -n switch link add "to-$1" type veth peer name eth0 netns "$1"
     ip -n switch link set "to-$1" master br0 up
     ip -n "$1" link set lo up

@@ -611,7 +611,7 @@ fn download_survives_a_path_with_a_lower_mtu() {
         let ip = |command: &str| {
             assert!(Command::new("ip").args(command.split(' ')).status().unwrap().success(), "{command}");
         };
-        ip("netns add far");
+        crate::net::add_namespaces(&["far".into()]);
         lab.net.ip(STRANGER, "link add far0 type veth peer name eth0 netns far");
         lab.net.ip(STRANGER, "address add 10.9.0.1/24 dev far0");
         lab.net.ip(STRANGER, "link set far0 up");

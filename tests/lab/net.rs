@@ -30,8 +30,9 @@ impl Net {
         let _ = std::fs::write("/proc/sys/net/ipv4/tcp_child_ehash_entries", "16384");
         // With nine hosts or more, the number of `STRANGER` belongs to a node.
         let hosts: Vec<usize> = (0..=hosts).chain((hosts < STRANGER).then_some(STRANGER)).collect();
-        let names = hosts.iter().map(|host| Net.host(*host)).chain([SWITCH.to_owned()]);
-        ip_batch(&[], names.map(|name| format!("netns add {name}")));
+        let names: Vec<String> =
+            hosts.iter().map(|host| Net.host(*host)).chain([SWITCH.to_owned()]).collect();
+        add_namespaces(&names);
         let bridge = "link add br0 type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set br0 up"
             .to_owned();
         let cable = |host: &usize| {
@@ -79,7 +80,7 @@ impl Net {
     /// Creates the host `inner` at 172.17.0.2 and fd17::2, whose only way out is `router`. That one masquerades it.
     pub fn add_behind(self, router: usize, inner: usize) {
         let name = self.host(inner);
-        ip(&format!("netns add {name}"));
+        add_namespaces(std::slice::from_ref(&name));
         self.ip(router, &format!("link add inside type veth peer name eth0 netns {name}"));
         for (host, link, number) in [(router, "inside", 1), (inner, "eth0", 2)] {
             self.must(host, &format!("sysctl -qw net.ipv6.conf.{link}.accept_dad=0"));
@@ -258,6 +259,41 @@ impl Net {
         body: impl FnOnce() -> T + Send + 'static,
     ) -> JoinHandle<T> {
         run_in_namespace(SWITCH, body)
+    }
+}
+
+/// Creates network namespaces with the kernel's default settings.
+pub fn add_namespaces(names: &[String]) {
+    ip_batch(&[], names.iter().map(|name| format!("netns add {name}")));
+    for name in names {
+        run_in_namespace(name, use_kernel_defaults).join().unwrap();
+    }
+}
+
+/// Gives this thread's new network namespace the kernel's default settings. It has inherited those for IPv4 from the machine. With Docker,
+/// that includes forwarding, by which a previous owner would hide outdated ARP entries.
+fn use_kernel_defaults() {
+    let off = [
+        "forwarding",
+        "rp_filter",
+        "proxy_arp",
+        "arp_accept",
+        "arp_announce",
+        "arp_filter",
+        "arp_ignore",
+        "arp_notify",
+        "accept_local",
+        "route_localnet",
+        "promote_secondaries",
+    ];
+    let on = ["accept_redirects", "secure_redirects", "send_redirects"];
+
+    for scope in ["all", "default"] {
+        for (keys, value) in [(&off[..], "0"), (&on[..], "1")] {
+            for key in keys {
+                std::fs::write(format!("/proc/sys/net/ipv4/conf/{scope}/{key}"), value).unwrap();
+            }
+        }
     }
 }
 
