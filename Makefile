@@ -86,8 +86,10 @@ lab-nemesis:
 	NEMESIS_SEED=$${NEMESIS_SEED:-$$(shuf -i 0-999999 -n 1)} NEMESIS_SECONDS=$${NEMESIS_SECONDS:-600} \
 	tests/run.sh -v $(if $(filter balanced,$(NEMESIS_SITES)),--vm) '^lab $(or $(NEMESIS_TEST_$(NEMESIS_SITES)),$(error NEMESIS_SITES: write plain or balanced))$$'
 
-# NEMESIS_SECONDS (3600), NEMESIS_SEED and NEMESIS_FAULTS: as above. Uses the debug build, which can choose the fence's layout.
+# NEMESIS_SECONDS (3600), NEMESIS_SEED and NEMESIS_FAULTS: as above. AGAINST: the commit of a release, to compare with that instead.
+# Uses the debug build, which can choose the fence's layout.
 lab-compare: ## Compare what clients suffer with keepalived, on random sites, for an hour (root)
+	$(if $(AGAINST),tests/released/build.sh $(AGAINST))
 	tests/run.sh '^lab sites::versus::known'
 	bash -c '. tests/need.sh conntrackd:conntrackd dnsmasq:dnsmasq-base'
 	NEMESIS_SEED=$${NEMESIS_SEED:-$$(shuf -i 0-999999 -n 1)} NEMESIS_SECONDS=$${NEMESIS_SECONDS:-3600} \

@@ -21,7 +21,7 @@ const LONG_CONNECTIONS: usize = 4;
 /// Interval at which the hosts' addresses are listed.
 const SAMPLE: Duration = Duration::from_millis(100);
 
-/// The name of each measure, and by how much it may exceed keepalived's.
+/// The name of each measure, and by how much it may exceed the baseline's.
 pub const MEASURES: [(&str, u64); 7] = [
     ("unserved", 0),
     ("failed", 5),

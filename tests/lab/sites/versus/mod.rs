@@ -1,5 +1,5 @@
-//! Random sites on which clients must not suffer more than with keepalived: `make lab-compare`. tests/README.md explains the
-//! measures and the output.
+//! Random sites on which clients must not suffer more than with keepalived, or with an earlier release: `make lab-compare`.
+//! tests/README.md explains the measures and the output.
 
 mod event;
 mod harm;
@@ -14,15 +14,53 @@ use crate::{PID_NAMESPACE, netns, timing};
 use harm::{Harm, MEASURES};
 use hosts::System;
 use plan::Plan;
+use std::fmt;
 use std::fs::{self, File};
 use std::path::Path;
 
 const SYSTEMS: [System; 4] = [System::Keepalived, System::SameFile, System::Migrated, System::Finished];
-/// A difference is noise unless haclusterd's best run of this many is worse than keepalived's worst.
+/// A difference is noise unless haclusterd's best run of this many is worse than the baseline's worst.
 const MAX_RUNS: usize = 5;
 /// Gives [`one_system`] its seed and its system.
 const PART: &str = "COMPARE_PART";
 const RESULT_PREFIX: &str = "HARM ";
+
+/// One copy of a site.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Variant {
+    system: System,
+    /// It runs the release that `AGAINST` names, instead of this build.
+    is_earlier: bool,
+}
+
+impl Variant {
+    fn of(system: System) -> Variant {
+        Variant { system, is_earlier: false }
+    }
+
+    /// The copy with which this one is compared.
+    fn baseline(self) -> Variant {
+        match earlier_release() {
+            Some(_) => Variant { is_earlier: true, ..self },
+            None => Variant::of(System::Keepalived),
+        }
+    }
+
+    fn release(self) -> Option<String> {
+        earlier_release().filter(|_| self.is_earlier)
+    }
+}
+
+impl fmt::Display for Variant {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let release = self.release().map(|commit| format!("-{commit}")).unwrap_or_default();
+        f.pad(&format!("{:?}{release}", self.system))
+    }
+}
+
+fn earlier_release() -> Option<String> {
+    std::env::var("AGAINST").ok().filter(|commit| !commit.is_empty())
+}
 
 #[test]
 #[ignore = "takes as long as asked: make lab-compare"]
@@ -67,7 +105,7 @@ fn compare_outcomes(description: &str) {
         return;
     }
     let plan = (0..1_000_000).map(Plan::draw).find(|plan| plan.to_string().ends_with(description)).unwrap();
-    for (harm, output) in &run(&plan, &SYSTEMS[..3], 1, true)[1..] {
+    for (harm, output) in &run(&plan, &SYSTEMS.map(Variant::of)[..3], 1, true)[1..] {
         assert!(matches!(harm, Some(Harm([0, .., 0]))), "clients are not served, or lose writes:\n{output}");
     }
 }
@@ -75,21 +113,35 @@ fn compare_outcomes(description: &str) {
 /// Returns a line for each loss that the manual does not name.
 fn compare(plan: &Plan) -> Vec<String> {
     println!("\n{plan}");
-    let (mut systems, mut runs, mut losses) =
-        (SYSTEMS.to_vec(), [const { Vec::new() }; SYSTEMS.len()], Vec::new());
+    let mut suspects: Vec<Variant> = SYSTEMS[1..].iter().copied().map(Variant::of).collect();
+    let mut runs: Vec<(Variant, Harm)> = Vec::new();
+    let mut losses = Vec::new();
+
     for number in 1..=MAX_RUNS {
-        losses.clear();
-        for (system, (harm, _)) in systems.clone().into_iter().zip(run(plan, &systems, number, false)) {
-            let Some(harm) = harm else { return vec![format!("LOSS {plan}: {system:?} has no result")] };
-            runs[system as usize].push(harm);
-            let measures = known::unexcused(plan, system, harm, worse(&runs[system as usize], &runs[0]));
-            if !measures.is_empty() {
-                losses.push(format!("LOSS {plan}: {system:?}: {}", measures.join(", ")));
-            } else if system != System::Keepalived {
-                systems.retain(|other| *other != system);
-            }
+        let mut variants: Vec<Variant> = suspects.iter().map(|ours| ours.baseline()).collect();
+        variants.dedup();
+        variants.extend(&suspects);
+        for (variant, (harm, _)) in variants.iter().zip(run(plan, &variants, number, false)) {
+            let Some(harm) = harm else { return vec![format!("LOSS {plan}: {variant} has no result")] };
+            runs.push((*variant, harm));
         }
-        if losses.is_empty() {
+
+        let runs_of = |wanted| -> Vec<Harm> {
+            runs.iter().filter(|(of, _)| *of == wanted).map(|(_, harm)| *harm).collect()
+        };
+        losses.clear();
+        suspects.retain(|ours| {
+            let own = runs_of(*ours);
+            let mut measures = worse(&own, &runs_of(ours.baseline()));
+            if earlier_release().is_none() {
+                measures = known::unexcused(plan, ours.system, own[own.len() - 1], measures);
+            }
+            if !measures.is_empty() {
+                losses.push(format!("LOSS {plan}: {ours}: {}", measures.join(", ")));
+            }
+            !measures.is_empty()
+        });
+        if suspects.is_empty() {
             break;
         }
     }
@@ -97,40 +149,45 @@ fn compare(plan: &Plan) -> Vec<String> {
     losses
 }
 
-/// The measures in which each of our runs is worse than each of keepalived's.
-fn worse(ours: &[Harm], keepalived: &[Harm]) -> Vec<&'static str> {
+/// The measures in which each of our runs is worse than each of the baseline's.
+fn worse(ours: &[Harm], baseline: &[Harm]) -> Vec<&'static str> {
     let mut names = Vec::new();
     for (at, (name, margin)) in MEASURES.into_iter().enumerate() {
-        if ours.iter().map(|harm| harm.0[at]).min() > keepalived.iter().map(|harm| harm.0[at] + margin).max()
-        {
+        if ours.iter().map(|harm| harm.0[at]).min() > baseline.iter().map(|harm| harm.0[at] + margin).max() {
             names.push(name);
         }
     }
     names
 }
 
-/// Runs the systems at the same time, so that they share the machine's stalls. Returns the result and the output of each.
-fn run(plan: &Plan, systems: &[System], number: usize, is_patient: bool) -> Vec<(Option<Harm>, String)> {
+/// Runs the copies at the same time, so that they share the machine's stalls. Returns the result and the output of each.
+fn run(plan: &Plan, variants: &[Variant], number: usize, is_patient: bool) -> Vec<(Option<Harm>, String)> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("compare");
     fs::create_dir_all(&dir).unwrap();
     let mut children = Vec::new();
-    for system in systems {
-        let path = dir.join(format!("{}-{system:?}-{number}", plan.seed));
+    for variant in variants {
+        let path = dir.join(format!("{}-{variant}-{number}", plan.seed));
         let log = File::create(&path).unwrap();
         let mut command = netns::test_command("sites::versus::one_system", &PID_NAMESPACE);
         command
-            .env(PART, format!("[{}, {}]", plan.seed, *system as usize))
+            .env(PART, format!("[{}, {}]", plan.seed, variant.system as usize))
             .envs(is_patient.then_some((timing::PATIENT, "1")));
-        children.push((system, path, command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()));
+        if let Some(commit) = variant.release() {
+            command.env(
+                "LAB_HACLUSTERD",
+                format!("{}/target/released/{commit}/haclusterd", env!("CARGO_MANIFEST_DIR")),
+            );
+        }
+        children.push((variant, path, command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()));
     }
     let mut results = Vec::new();
-    for (system, path, mut child) in children {
+    for (variant, path, mut child) in children {
         child.wait().unwrap();
         let output = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
         let harm: Option<Harm> =
             output.lines().find_map(|line| serde_json::from_str(line.strip_prefix(RESULT_PREFIX)?).ok());
         let text = harm.map_or(format!(" has no result: {}", path.display()), |harm| harm.to_string());
-        println!("  {:10}{text}", format!("{system:?}"));
+        println!("  {variant:16}{text}");
         results.push((harm, output));
     }
     results
