@@ -67,8 +67,8 @@ lab-releases: ## Test clusters that also have nodes of earlier releases (root)
 	$(if $(and $(VM_KERNEL),$(filter 1d7c95e,$(RELEASES))),tests/run.sh --vm '^lab releases::mixed::.*deputy')
 
 # Runs the lab's main cases on Linux 5.10, in qemu. CASES: parts of other cases' names.
-CASES = hosts:: cases::killed_daemon cases::paused_daemon cases::isolated_owner cases::planned_stop \
-	cases::restart_within cases::fence_is_restored cases::ipv4_and_ipv6 finishing::connections_survive_several finishing::download clients::waiting
+CASES = hosts:: failures::three_hosts::daemon failures::three_hosts::host failures::three_hosts::harmless \
+	cases::fence_is_restored cases::ipv4_and_ipv6 finishing::connections_survive_several finishing::download clients::waiting
 lab-old-kernel:
 	$(CARGO) test --locked --config 'target."cfg(all())".runner = "tests/vm/old-kernel.sh"' --test lab -- --test-threads 1 $(CASES)
 

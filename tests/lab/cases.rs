@@ -1,10 +1,6 @@
-//! Basic failover cases. Each one asserts which hosts have the VIP at every moment.
-//!
-//! If a daemon is killed or paused, the kernel removes the VIP's address only when its lifetime ends, and counts that
-//! in whole seconds. Until then, two hosts may have the address, although the fence already drops the packets of one of
-//! them.
+//! Basic cases beyond the table in failures.rs. Each one asserts which hosts have the VIP at every moment.
 
-use crate::lab::{Lab, Observation, TIME_BEFORE_FAULT};
+use crate::lab::{Lab, TIME_BEFORE_FAULT};
 use crate::net::STRANGER;
 use crate::{in_parallel, timed, timing};
 use rustix::process::Signal;
@@ -14,17 +10,9 @@ use std::time::Duration;
 const THREE: &[&str] = &["member", "member", "member"];
 const TWO: &[&str] = &["member", "member"];
 const VIP: &str = "10.0.0.100/24";
-/// How much longer than a lease of 500 ms an address may stay, behind the fence: its lifetime is 9 s, and the kernel rounds.
-const MAX_ADDRESS_OVERLAP: Duration = Duration::from_millis(10_200);
-/// Time limit for a failover from a hung nginx: two checks, one second apart, fail after one second each.
-const HUNG_NGINX_TIMEOUT: Duration = Duration::from_secs(5);
 
 const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
-}
-
-fn assert_overlap_until_address_expires(seen: &Observation) {
-    assert!(timing::is_timely(seen.holding.overlap, MAX_ADDRESS_OVERLAP), "{seen:?}");
 }
 
 #[test]
@@ -50,62 +38,6 @@ fn three_nodes_form_a_quorum_of_three_voters() {
 }
 
 #[test]
-fn nginx_killed_moves_the_vip() {
-    in_parallel(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        lab.observe_move("nginx killed", 2, |lab| lab.node(1).kill_nginx()).never_two();
-        lab.node(1).start_nginx();
-        lab.until_owned_by(1);
-    });
-}
-
-#[test]
-fn hung_nginx_moves_the_vip() {
-    timed(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        let seen = lab.observe_during("nginx hangs", |lab| {
-            lab.node(1).signal_nginx(Signal::STOP);
-            lab.until_only_at(2);
-        });
-        seen.never_two();
-        assert_eq!(seen.holding.holders, [2], "{seen:?}");
-        assert!(timing::is_timely(seen.gap(), HUNG_NGINX_TIMEOUT), "{seen:?}");
-        lab.node(1).signal_nginx(Signal::CONT);
-        lab.until_owned_by(1);
-    });
-}
-
-#[test]
-fn killed_daemon_loses_the_vip_and_gets_it_back_after_a_restart() {
-    timed(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        let seen = lab.observe_move("daemon killed", 2, |lab| lab.node(1).kill());
-        assert_overlap_until_address_expires(&seen);
-        lab.observe_move("daemon started again", 1, |lab| lab.node(1).start()).never_two();
-    });
-}
-
-#[test]
-fn paused_daemon_loses_the_vip_and_gets_it_back_after_resuming() {
-    timed(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        let stop = |lab: &mut Lab| lab.node(1).signal(Signal::STOP);
-        assert_overlap_until_address_expires(&lab.observe_move("daemon stopped", 2, stop));
-        let resume = |lab: &mut Lab| lab.node(1).signal(Signal::CONT);
-        lab.observe_move("daemon resumed", 1, resume).never_two();
-    });
-}
-
-#[test]
-fn isolated_owner_releases_the_vip_before_another_node_takes_over() {
-    timed(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        lab.observe_move("host silently cut off", 2, |lab| lab.net.cut(1)).never_two();
-        lab.observe_move("host back on the network", 1, |lab| lab.net.reconnect()).never_two();
-    });
-}
-
-#[test]
 fn owner_without_a_majority_releases_the_vip() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
@@ -120,67 +52,6 @@ fn owner_without_a_majority_releases_the_vip() {
         assert_eq!(lab.node(1).run(&["status"]).status.code(), Some(2));
         lab.node(3).start();
         lab.until_owned_by(1);
-    });
-}
-
-#[test]
-fn link_down_moves_the_vip() {
-    timed(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        let down = |lab: &mut Lab| lab.net.set_carrier(1, false);
-        lab.observe_move("link down", 2, down).never_two();
-        lab.net.set_carrier(1, true);
-        lab.until_owned_by(1);
-    });
-}
-
-#[test]
-fn interface_set_down_moves_the_vip() {
-    in_parallel(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        let down = |lab: &mut Lab| drop(lab.net.ip(1, "link set eth0 down"));
-        lab.observe_move("interface set down", 2, down).never_two();
-    });
-}
-
-#[test]
-fn planned_stop_hands_over_the_vip() {
-    timed(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        let stop = |lab: &mut Lab| {
-            lab.node(1).signal(Signal::TERM);
-            lab.node(1).reap();
-        };
-        let seen = lab.observe_move("planned stop", 2, stop);
-        seen.never_two();
-        assert!(seen.failed() <= 1, "{seen:?}");
-        lab.observe_move("started again", 1, |lab| lab.node(1).start()).never_two();
-        let restart = |lab: &mut Lab| {
-            stop(lab);
-            lab.node(1).start();
-        };
-        lab.observe_move("stop and start of the owner", 1, restart).never_two();
-    });
-}
-
-/// A new incarnation resumes the lease if it starts in time. No client notices.
-#[test]
-fn restart_within_the_lease_does_not_move_the_vip() {
-    timed(|| {
-        let mut lab = Lab::form(THREE, "10.0.0.100/24,fd00::100/64");
-        for (what, signal) in
-            [("restart for an upgrade", Signal::USR2), ("killed and started at once", Signal::KILL)]
-        {
-            let restart = |lab: &mut Lab| {
-                lab.node(1).signal(signal);
-                lab.node(1).reap();
-                lab.node(1).start();
-            };
-            let seen = lab.observe(what, seconds(3), restart);
-            seen.never_two().ends_with(1);
-            assert_eq!((seen.failed(), &seen.holding.order[..]), (0, &[1][..]), "{seen:?}");
-            assert!(lab.node(1).log().contains("this node keeps its VIPs"), "{}", lab.node(1).log());
-        }
     });
 }
 
@@ -214,42 +85,6 @@ fn fence_is_restored_after_a_flush_and_removed_by_a_clean_stop() {
         lab.node(1).signal(Signal::TERM);
         lab.node(1).reap();
         assert_eq!(lab.net.nft(1, "list ruleset").trim(), "table inet others {\n}");
-    });
-}
-
-#[test]
-fn address_deleted_by_hand_is_restored() {
-    in_parallel(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        let seen = lab.observe("address deleted by hand", seconds(2), |lab| {
-            lab.net.ip(1, "address del 10.0.0.100/32 dev eth0");
-        });
-        seen.never_two().ends_with(1);
-        assert_eq!(seen.holding.order, [1, 1], "{seen:?}");
-    });
-}
-
-#[test]
-fn two_nodes_survive_the_loss_of_either_nginx_or_link() {
-    in_parallel(|| {
-        let mut lab = Lab::form(TWO, VIP);
-        let nginx = |lab: &mut Lab| lab.node(1).kill_nginx();
-        lab.observe_move("two nodes: nginx killed", 2, nginx).never_two();
-        lab.node(1).start_nginx();
-        lab.until_owned_by(1);
-        let down = |lab: &mut Lab| lab.net.set_carrier(1, false);
-        lab.observe_move("two nodes: link down", 2, down).never_two();
-    });
-}
-
-#[test]
-fn with_two_nodes_a_paused_owner_keeps_the_vip_until_its_address_expires() {
-    timed(|| {
-        let mut lab = Lab::form(TWO, VIP);
-        let stop = |lab: &mut Lab| lab.node(1).signal(Signal::STOP);
-        let seen = lab.observe_move("two nodes: daemon stopped", 2, stop);
-        // The fence silences lb1 when its lease ends. The kernel removes the address at the end of its lifetime.
-        assert_overlap_until_address_expires(&seen);
     });
 }
 

@@ -147,34 +147,13 @@ fn saturated_nginx_keeps_the_vip_but_hung_workers_lose_it() {
 }
 
 #[test]
-fn reload_and_upgrade_of_nginx_do_not_move_the_vip() {
+fn upgrade_of_nginx_does_not_move_the_vip() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
-        for (case, renew) in [
-            ("nginx reloaded", (|lab: &mut Lab| lab.node(1).nginx.reload()) as fn(&mut Lab)),
-            ("nginx upgraded", |lab| lab.node(1).nginx.upgrade()),
-        ] {
-            let seen = lab.observe(case, SECOND * 2, renew);
-            assert_eq!(
-                (seen.never_two().ends_with(1).holding.order.as_slice(), seen.failed()),
-                (&[1][..], 0),
-                "{seen:?}"
-            );
-        }
+        let seen = lab.observe("nginx upgraded", SECOND * 2, |lab| lab.node(1).nginx.upgrade());
+        seen.never_two().ends_with(1);
+        assert_eq!((&seen.holding.order[..], seen.failed()), (&[1][..], 0), "{seen:?}");
         assert_eq!(member(&lab, 2, 1)["health"], "ok");
-    });
-}
-
-#[test]
-fn vip_moves_when_its_host_loses_power() {
-    in_parallel(|| {
-        let mut lab = Lab::form(THREE, VIP);
-        let off = |lab: &mut Lab| {
-            lab.net.cut(1);
-            lab.node(1).kill();
-            lab.node(1).kill_nginx();
-        };
-        lab.observe_move("host powered off", 2, off);
     });
 }
 

@@ -23,6 +23,7 @@ mod disk;
 mod edges;
 mod edits;
 mod everyday;
+mod failures;
 mod finishing;
 mod first_day;
 mod frr;

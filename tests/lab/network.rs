@@ -165,17 +165,6 @@ fn every_node_reports_a_member_that_answers_without_owning_the_vip() {
     });
 }
 
-#[test]
-fn new_mac_address_is_announced_immediately() {
-    timed(|| {
-        let mut lab = Lab::form(THREE, BOTH);
-        let change = |lab: &mut Lab| drop(lab.net.ip(1, "link set eth0 address 02:00:00:00:77:01"));
-        let seen = lab.observe("new MAC address", SECOND * 4, change);
-        assert_eq!(seen.never_two().ends_with(1).holding.order, [1], "{seen:?}");
-        assert!(!lab.nodes.iter().any(|node| node.log().contains("conflict")));
-    });
-}
-
 /// Linux answers ARP requests for each of its addresses on every interface, also on an interface without addresses.
 #[test]
 fn second_interface_without_addresses_causes_no_conflict() {

@@ -256,9 +256,10 @@ fn config(root: &Path, host: usize, options: Options) -> String {
          events {{ worker_connections {}; }}\n\
          http {{\n\
            access_log {access_log};\n\
-           client_header_timeout 1h;\n\
+           client_header_timeout 1h; keepalive_timeout 1h; keepalive_requests 1000000;\n\
            proxy_buffering off; proxy_request_buffering off;\n\
            server {{ {listen}; location / {{ return 200 'lb{host}'; }}\n\
+             location = /download {{ root {root}; limit_rate 50k; }}\n\
              location /slow/ {{ proxy_pass http://127.0.0.1:8080/; }}\n\
              location /socket {{ proxy_pass http://127.0.0.1:8080; proxy_http_version 1.1;\n\
                proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection upgrade; }} }}\n\

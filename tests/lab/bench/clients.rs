@@ -43,7 +43,7 @@ pub struct Request {
     pub was_repeated: bool,
 }
 
-enum Connection {
+pub enum Connection {
     Tcp(TcpStream),
     Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
     Udp(UdpSocket),
@@ -116,7 +116,7 @@ impl Client {
     }
 
     /// Sends a request and reads its answer. Connects first if there is no connection.
-    fn ask(&self, connection: Option<Connection>) -> io::Result<(Connection, usize)> {
+    pub fn ask(&self, connection: Option<Connection>) -> io::Result<(Connection, usize)> {
         let mut connection = connection.map_or_else(|| self.connect(), Ok)?;
         connection.write(match self.protocol {
             Protocol::Http | Protocol::Https(_) => b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n",
