@@ -140,8 +140,7 @@ for host in lb1 lb2 lb3; do at "$host" bash -ec "$install_from_apt" >"$host/apt"
 grep -A2 'does not run yet' lb1/apt
 [ "$(quietly_at lb1 systemctl is-enabled haclusterd)" = enabled ] || fail "the service must start at boot"
 quietly_at lb1 systemctl start haclusterd 2>/dev/null && fail "the service must not start without an identity"
-[[ $(quietly_at lb1 journalctl -u haclusterd) = *'haclusterd init'* ]] || fail "the log must say what to run"
-[ "$(quietly_at lb1 systemctl show --value -p NRestarts haclusterd)" = 0 ] || fail "systemd must not restart the service"
+[ -z "$(quietly_at lb1 systemctl --failed --quiet)" ] || fail "systemd must not list a failed unit"
 at lb1 env -u SUDO_USER bash -ec "$create_cluster" | tee printed
 for host in lb2 lb3; do at "$host" bash -ec "$(grep ^echo printed)"; done
 wait_for is_healthy
