@@ -37,21 +37,8 @@ fi
 mount -t tmpfs tmpfs /run
 . "$(dirname "$0")/hosts.sh"
 cd /run
-# The control groups of each systemd must be removed after it has ended.
-cgroups() { find /sys/fs/cgroup -path "*/package-test-*" "$@"; }
-tidy() {
-    kill -KILL $(jobs -p) $(cat ./*/pid)
-    wait
-    for _ in $(seq 50); do cgroups -depth -type d -exec rmdir {} + && break; sleep 0.1; done
-}
-trap 'tidy 2>/dev/null' EXIT
-trap 'exit 130' INT TERM
-
-quietly_at() { nsenter -a -t "$(cat "$1/pid")" -- "${@:2}"; }
-# Prints a command as typed on that host, and runs it there.
-at() { printf '%s$ %s\n' "$1" "${*:2}" >&3; quietly_at "$@"; }
+. "$tests/containers.sh"
 fail() { printf 'FAILED: %s\n' "$*"; quietly_at lb1 journalctl -u haclusterd -n 40 --no-pager -o short-precise || true; exit 1; }
-wait_for() { for _ in $(seq 150); do "$@" && return; sleep 0.1; done; fail "not within 15 s: $*"; }
 
 # configure_network ROOT ADDRESS MANAGER
 configure_network() {
@@ -82,15 +69,7 @@ boot() {
     # The existing file is a link. Writing to it from here would change this machine's own nginx.
     rm "$1/root/etc/nginx/sites-enabled/default"
     echo "server { listen 80; location / { return 200 $1; } }" >"$1/root/etc/nginx/sites-enabled/default"
-    (
-        for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
-            [ ! -e "$tree/cgroup.procs" ] || { mkdir -p "$tree/package-test-$1" && echo "$BASHPID" >"$tree/package-test-$1/cgroup.procs"; }
-        done
-        exec systemd-nspawn --quiet --boot --directory "$1/root" --hostname "$1" --network-namespace-path "/run/netns/$1" \
-            --capability CAP_NET_ADMIN,CAP_IPC_LOCK --register no --keep-unit --console pipe
-    ) </dev/null >"$1/console" 2>&1 &
-    wait_for eval "pgrep -x systemd -P $! >$1/pid"
-    wait_for eval "{ quietly_at $1 systemctl is-system-running 2>/dev/null || true; } | grep -qE 'running|degraded'"
+    power_on "$1"
 }
 apt() { at "$1" apt-get -qq "${@:2}" >"$1/apt" 2>&1 || { cat "$1/apt"; fail "apt-get ${*:2}"; }; }
 
