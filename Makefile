@@ -242,6 +242,11 @@ test-package: release
 	PACKAGE_CASE=keepalived $(TEST_PACKAGE)
 	for case in '' drop-ins keepalived; do PACKAGE_SUITE=trixie PACKAGE_CASE=$$case $(TEST_PACKAGE) || exit; done
 
+# Installs the Debian packages on hosts with systemd, with and without nginx and haclusterd-keepalived, and reboots them. Needs root.
+test-units:
+	$(CARGO) build --locked --bin haclusterd
+	tests/units.sh $(TARGET)/debug/haclusterd
+
 # Validates the Grafana dashboard, and tests its queries and the alerts with two clusters. Needs PyPI.
 test-dashboard:
 	python3 -m venv target/test-dashboard

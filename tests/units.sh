@@ -1,0 +1,258 @@
+#!/usr/bin/env bash
+# units.sh BINARY: builds the Debian packages with this binary, installs them in containers with systemd, and reboots those after each
+# step. No unit may fail, and commands must reach the daemon. lb1 has no nginx, and lb2 has. The first pair of hosts also has
+# haclusterd-keepalived.
+#
+#   UNITS_ROOT  a Debian system with systemd and nginx, whose /usr the containers get [default: this machine]
+#
+# Needs root. All changes stay in memory.
+set -euo pipefail
+PATH=$PATH:/usr/sbin:/sbin
+
+if [ "$(id -u)" -ne 0 ]; then
+    echo "this test starts containers and creates network namespaces: run it as root (sudo make test-units)" >&2
+    exit 1
+fi
+binary=$(realpath "${1:?usage: units.sh BINARY}") source=$(dirname "$(realpath "$0")")/.. base=$(realpath "${UNITS_ROOT:-/}")
+
+# shellcheck source=/dev/null
+. "$source/tests/need.sh" systemd-nspawn:systemd-container nginx:nginx-light ip:iproute2 pgrep:procps strip:binutils
+
+# Runs in its own namespaces, so its processes, networks and mounts always end with it.
+if [ -z "${UNITS_INSIDE-}" ]; then
+    UNITS_INSIDE=yes exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$binary"
+fi
+mount -t tmpfs tmpfs /run
+cd /run
+# shellcheck source=/dev/null
+. "$source/tests/hosts.sh"
+# shellcheck source=/dev/null
+. "$source/tests/containers.sh"
+# Lets the hosts change the kernel's settings for their own network namespace.
+export SYSTEMD_NSPAWN_API_VFS_WRITABLE=network
+
+units=(haclusterd.service haclusterd-nginx.service keepalived.service nginx.service)
+vip=10.0.0.100
+# Most functions act on this host.
+host=lb1
+on() { local host=$1; "${@:2}"; }
+on_both() { on lb1 "$@"; on lb2 "$@"; }
+
+# Both run a command without this machine's variables. `run` shows the command, and writes its output to the file `output`.
+quietly() { quietly_at "$host" env -i PATH=/usr/sbin:/usr/bin "$@"; }
+run() {
+    echo "$host\$ $*"
+    quietly "$@" >output 2>&1 </dev/null || { cat output; fail "$*"; }
+}
+fail() {
+    quietly journalctl --boot --lines 40 --no-pager --output short-precise "${units[@]/#/--unit=}" || cat "$host/console"
+    quietly haclusterd status || true
+    echo "FAILED on $host: $*"
+    exit 1
+}
+property() { quietly systemctl show --value --property "$2" "$1"; }
+# write PATH TEXT
+write() { install -D -m 644 /dev/stdin "$host/root$1" <<<"$2"; }
+
+build_packages() {
+    mkdir -p packages "$source/target/packaging"
+    mount -t tmpfs tmpfs "$source/target/packaging"
+    : >"$source/target/packaging/THIRD-PARTY-NOTICES.txt"
+    strip -o stripped "$binary"
+    "$source/deploy/packaging.sh" /run/stripped
+    # xz would take seconds here, and at each installation.
+    # shellcheck disable=SC2317 # build.sh calls it.
+    dpkg-deb() { command dpkg-deb "${@/-Zxz/-Znone}"; }
+    export -f dpkg-deb
+    "$source/deploy/debian/build.sh" stripped "$(dpkg --print-architecture)" packages/haclusterd.deb
+    "$source/deploy/keepalived/build.sh" "$(cat "$source/target/packaging/version")" packages
+    mv packages/haclusterd-keepalived_*.deb packages/haclusterd-keepalived.deb
+}
+
+# dpkg does not know the packages that /usr comes from.
+install_packages() { run dpkg --force-depends --install "${@/#//packages/}"; }
+
+# Boots a new host. Its /etc and /var are almost empty, so it runs none of this machine's services.
+create() {
+    local root=$host/root directory
+    mkdir -p "$host"/{upper,work} "$root"/{usr,etc/rc{0..6}.d,var/{lib/dpkg,log}}
+    mount -t overlay overlay -o "lowerdir=$base/usr,upperdir=$PWD/$host/upper,workdir=$PWD/$host/work" "$root/usr"
+    for directory in bin sbin lib lib64; do ln -s "usr/$directory" "$root/$directory"; done
+    cp -a "$base/etc/alternatives" "$root/etc"
+    cp "$base/usr/share/base-passwd/passwd.master" "$root/etc/passwd"
+    cp "$base/usr/share/base-passwd/group.master" "$root/etc/group"
+    systemd-id128 new >"$root/etc/machine-id"
+    cp -r packages "$root"
+    rm -f "$root"/usr/sbin/{policy-rc.d,keepalived,haclusterd} "$root"/usr/lib/systemd/system/{keepalived,haclusterd*,systemd-firstboot}.service
+
+    if [ "$host" = lb2 ]; then
+        mkdir -p "$root"/var/{lib,log}/nginx
+        configure_nginx 127.0.0.1
+        systemctl --quiet --root "$root" enable nginx
+    else
+        rm "$root"/usr/{sbin/nginx,lib/systemd/system/nginx.service}
+    fi
+    boot
+}
+configure_nginx() { write /etc/nginx/nginx.conf "pid /run/nginx.pid; events {} http { server { listen $1:80; return 200; } }"; }
+destroy() {
+    shut_down
+    umount "$host/root/usr"
+    rm -r "$host"
+}
+
+boot() {
+    plug "$host" "10.0.0.1${host#lb}"
+    power_on "$host"
+    spawner[$host]=$!
+}
+declare -A spawner
+# Also deletes the network namespace, with its addresses, nftables and kernel settings.
+shut_down() {
+    kill -s RTMIN+4 "$(cat "$host/pid")"
+    wait_for test ! -e "/proc/${spawner[$host]}"
+    ip -n switch link delete "to-$host"
+    ip netns delete "$host"
+}
+
+verdicts=OK
+has_verdict() { [[ $(quietly haclusterd status 2>&1) =~ ^($verdicts) ]]; }
+
+# expect UNIT: only this unit runs a daemon, and `status` gets one of the verdicts from it. "none": no daemon runs.
+expect() {
+    local unit wanted state
+    [ "$1" = none ] || wait_for has_verdict
+    for unit in "${units[@]}"; do
+        wanted=inactive state=$(property "$unit" ActiveState)
+        case $host:$unit in *:"$1.service" | lb2:nginx.service) wanted=active ;; esac
+        [ "$state" = "$wanted" ] || fail "$unit is $state, expected $wanted"
+    done
+}
+
+# has_only_started UNIT: since the boot, only this daemon's unit has started, and only once. A unit that restarts never counts as failed.
+has_only_started() {
+    local unit
+    for unit in haclusterd keepalived; do
+        if [ $unit = "$1" ]; then
+            [ "$(property $unit NRestarts)" = 0 ] || fail "$unit.service was restarted"
+        else
+            # When haclusterd.service ends, systemd deletes /run/haclusterd. Only some boots have the other daemon's socket there by then.
+            [ "$(property $unit InactiveExitTimestampMonotonic)" = 0 ] || fail "$unit.service must not start at this boot"
+        fi
+    done
+}
+
+# reboot_to UNIT: reboots both hosts, which must then run this unit.
+reboot_to() {
+    echo "rebooting both hosts"
+    on_both shut_down
+    on_both boot
+    on_both has_only_started "$1"
+    on_both expect "$1"
+}
+
+start_is_refused() {
+    echo "$host\$ systemctl start haclusterd"
+    ! quietly systemctl start haclusterd 2>output || fail "haclusterd.service must not start without an identity"
+    grep -q 'Assertion failed' output || fail "expected \"Assertion failed\", as in the manual, got: $(cat output)"
+}
+has_refused_restart() { [ "$(property haclusterd AssertResult)" = no ] && [ "$(property haclusterd ActiveState)" = inactive ]; }
+
+# Runs the line for other hosts, which the last command has printed.
+paste_line() { run bash -ec "$(grep ^echo output)"; }
+
+build_packages
+
+say "Hosts with haclusterd-keepalived"
+on_both create
+on_both write /etc/keepalived/keepalived.conf "vrrp_instance VI_1 {
+    interface eth0
+    virtual_router_id 51
+    version 3
+    advert_int 0.5
+    virtual_ipaddress {
+        $vip/24
+    }
+}"
+on_both install_packages haclusterd.deb haclusterd-keepalived.deb
+on_both expect keepalived
+reboot_to keepalived
+
+say "Either unit may start first"
+order=/etc/systemd/system/keepalived.service.d/order.conf
+for key in Before After; do
+    on_both write $order $'[Unit]\n'"$key=haclusterd.service"
+    reboot_to keepalived
+done
+on_both run rm $order
+
+say "An upgrade, and commands for the wrong unit"
+on_both install_packages haclusterd.deb haclusterd-keepalived.deb
+on_both start_is_refused
+on_both run systemctl stop haclusterd
+on_both expect keepalived
+
+say "After migrate"
+on lb1 run haclusterd migrate
+on lb2 paste_line
+on_both expect keepalived
+reboot_to keepalived
+
+say "After migrate --finish, and an upgrade"
+on_both run haclusterd migrate --finish --yes
+on_both expect haclusterd
+on_both install_packages haclusterd.deb haclusterd-keepalived.deb
+on_both expect haclusterd
+reboot_to haclusterd
+
+say "After going back"
+on_both run haclusterd reset --yes
+on_both wait_for has_refused_restart
+on_both run systemctl disable haclusterd
+on_both run systemctl enable --now keepalived
+on_both run systemctl daemon-reload
+on_both expect keepalived
+reboot_to keepalived
+on_both destroy
+
+say "Hosts before init"
+on_both create
+on_both install_packages haclusterd.deb
+reboot_to none
+on_both start_is_refused
+on_both expect none
+[[ $(quietly haclusterd status 2>&1) = *'haclusterd init'* ]] || fail "status must say what to run"
+
+say "After init and join"
+on lb1 run haclusterd init --vip $vip/24
+on lb1 run systemctl start haclusterd
+on lb1 run haclusterd token create
+sed -i 's/haclusterd join/& --nginx/' output
+on lb2 paste_line
+# lb2 reports that lb1 has no check.
+verdicts='OK|DEGRADED'
+on_both expect haclusterd
+# This nginx can only start after haclusterd-nginx.service.
+on lb2 configure_nginx $vip
+reboot_to haclusterd
+
+say "After leave"
+on lb2 run haclusterd leave
+on lb2 wait_for has_refused_restart
+on lb2 expect none
+on lb2 shut_down
+on lb2 boot
+on lb2 has_only_started none
+on lb2 expect none
+
+say "With the manual's drop-in for another state directory"
+run systemctl stop haclusterd
+run install -d /srv
+run mv /var/lib/haclusterd /srv/haclusterd
+write /etc/systemd/system/haclusterd.service.d/override.conf \
+    "$(sed -n '/^### Use another state directory/,/^#/s/^    //p' "$source/docs/guide/install.md")"
+shut_down
+boot
+has_only_started haclusterd
+expect haclusterd
+say "All checks passed in $SECONDS s."
