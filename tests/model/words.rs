@@ -161,15 +161,15 @@ impl StateEncoder {
         let (meaning, by_key) = (self.meaning, self.by_key);
         let field = (of, name);
         self.by_key = match field {
-            _ if BY_SENDER.contains(&field) => Some(Meaning::Advert),
+            _ if has_field(&BY_SENDER, field) => Some(Meaning::Advert),
             BY_VOTER => Some(Meaning::Session),
             _ => None,
         };
         self.meaning = match field {
-            _ if COUNTED_TO_THREE.contains(&field) => Meaning::CountedToThree,
+            _ if has_field(&COUNTED_TO_THREE, field) => Meaning::CountedToThree,
             PROBED_AT => Meaning::ProbeTime,
-            _ if ADVERTS.contains(&name) => Meaning::Advert,
-            _ if SESSIONS.contains(&name) => Meaning::Session,
+            _ if has_name(&ADVERTS, name) => Meaning::Advert,
+            _ if has_name(&SESSIONS, name) => Meaning::Session,
             _ => Meaning::Plain,
         };
         self.node = 0;
@@ -189,6 +189,43 @@ pub fn holder(engine: &impl Serialize) -> Option<u64> {
     encoder.holder
 }
 
+// A debug build inlines no iterator, so `contains` and `find` would take half of a search's time here.
+
+fn has_name(mut names: &[&str], name: &str) -> bool {
+    while let [first, rest @ ..] = names {
+        if is_same(first, name) {
+            return true;
+        }
+        names = rest;
+    }
+    false
+}
+
+fn has_field(mut fields: &[(&str, &str)], (of, name): (&str, &str)) -> bool {
+    while let [first, rest @ ..] = fields {
+        if is_same(first.0, of) && is_same(first.1, name) {
+            return true;
+        }
+        fields = rest;
+    }
+    false
+}
+
+fn left_out(of: &str) -> &'static [&'static str] {
+    let mut rows = &LEFT_OUT[..];
+    while let [(owner, names), rest @ ..] = rows {
+        if is_same(owner, of) {
+            return names;
+        }
+        rows = rest;
+    }
+    &[]
+}
+
+fn is_same(one: &str, other: &str) -> bool {
+    one.len() == other.len() && one == other
+}
+
 fn index(node: u64) -> usize {
     usize::try_from(node - 1).unwrap()
 }
@@ -202,8 +239,7 @@ pub struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     fn new(encoder: &'a mut StateEncoder, of: &'static str) -> Fields<'a> {
-        let left_out = LEFT_OUT.iter().find(|(from, _)| *from == of).map_or(&[][..], |(_, names)| *names);
-        Fields { encoder, of, left_out }
+        Fields { encoder, of, left_out: left_out(of) }
     }
 }
 
@@ -418,7 +454,7 @@ macro_rules! fields {
                 name: &'static str,
                 value: &T,
             ) -> Result<(), Error> {
-                if self.left_out.contains(&name) {
+                if has_name(self.left_out, name) {
                     return Ok(());
                 }
                 self.encoder.field(self.of, name, value)
