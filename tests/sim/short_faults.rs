@@ -5,7 +5,7 @@ use super::*;
 use haclusterd_engine::Input;
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::VipState;
-use haclusterd_sim::world::mac;
+use haclusterd_sim::world::{THIS_RELEASE, mac};
 
 fn without_switch(nodes: usize) -> World {
     let mut world = running(one_vip(1, nodes), nodes);
@@ -136,7 +136,7 @@ fn cut_off(world: &mut World, at: usize, span: u64) {
 fn backup_that_was_cut_off_gives_way_and_the_owner_repeats_its_hooks() {
     for seed in 0..16 {
         for (mut world, owner) in
-            [(running(one_vip(seed, 2), 2), 0), (pair_without_preemption(seed, "0.3.0"), 1)]
+            [(running(one_vip(seed, 2), 2), 0), (pair_without_preemption(seed, THIS_RELEASE), 1)]
         {
             let backup = 1 - owner;
             let term = world.term(world.vips()[0]);
@@ -165,7 +165,7 @@ fn backup_that_was_cut_off_gives_way_and_the_owner_repeats_its_hooks() {
 
 #[test]
 fn owner_waits_for_a_backup_whose_adverts_arrive_first() {
-    let mut world = pair_without_preemption(1, "0.3.0");
+    let mut world = pair_without_preemption(1, THIS_RELEASE);
     cut_off(&mut world, 0, SECOND);
     world.hosts[0].has_neighbors = false;
     world.cut.insert((1, 0));
@@ -178,7 +178,7 @@ fn owner_waits_for_a_backup_whose_adverts_arrive_first() {
 
 #[test]
 fn neighbor_that_answers_just_before_the_owner_settles_nothing() {
-    let mut world = pair_without_preemption(1, "0.3.0");
+    let mut world = pair_without_preemption(1, THIS_RELEASE);
     cut_off(&mut world, 0, SECOND);
     world.feed(0, haclusterd_engine::Input::NeighborAnswered(world.vips()));
     world.run_until(world.now + SECOND);
@@ -188,7 +188,7 @@ fn neighbor_that_answers_just_before_the_owner_settles_nothing() {
 
 #[test]
 fn rank_decides_if_the_owner_was_cut_off_or_has_an_earlier_release() {
-    for (version, at) in [("0.3.0", 1), ("0.2.0", 0)] {
+    for (version, at) in [(THIS_RELEASE, 1), ("0.2.0", 0)] {
         let mut world = pair_without_preemption(1, version);
         cut_off(&mut world, at, SECOND);
         assert_eq!(watch(&mut world, 2 * SECOND).gap, 0);
@@ -235,7 +235,7 @@ fn absence_without_a_takeover_repeats_no_hook() {
 
 #[test]
 fn clients_are_challenged_if_only_the_rebooted_owner_ends_the_doubt() {
-    let mut world = pair_without_preemption(1, "0.3.0");
+    let mut world = pair_without_preemption(1, THIS_RELEASE);
     world.hosts[0].has_neighbors = false;
     world.power_off(1);
     world.run_until(world.now + 3 * SECOND);
@@ -299,7 +299,7 @@ fn returning_host_of_a_pair_with_a_long_lease_gets_the_vip_without_a_gap() {
 #[test]
 fn last_answer_of_a_second_owner_is_no_conflict_after_it_has_stopped() {
     for (cut, keeps_answering) in [(0, false), (1, false), (0, true)] {
-        for mut world in [running(one_vip(1, 2), 2), pair_without_preemption(1, "0.3.0")] {
+        for mut world in [running(one_vip(1, 2), 2), pair_without_preemption(1, THIS_RELEASE)] {
             let vip = world.vips()[0];
             world.compare_every = Some(7);
             cut_off(&mut world, cut, 4 * SECOND);

@@ -38,6 +38,8 @@ pub const LAN: Timers = Timers { advert: Duration::from_millis(50), lease: Durat
 pub type Micros = u64;
 pub const MS: Micros = 1000;
 pub const SECOND: Micros = 1_000_000;
+/// The release of each host, unless a test names another one.
+pub const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 const GOSSIP_INTERVAL: Micros = 250 * MS;
 /// Stands for any incarnation. The first one has number 1.
@@ -317,7 +319,7 @@ impl World {
             .map(|at| Host {
                 engine: None,
                 identity: at,
-                version: "0.3.0",
+                version: THIS_RELEASE,
                 timers: plan.timers,
                 lease: plan.timers.lease,
                 granted: Duration::ZERO,
