@@ -640,10 +640,13 @@ fn with_prepare(set: &VoterSet, next: VoterSet, change: Option<&VoterChange>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::election::succession::{Member, Presence};
     use haclusterd_proto::ClusterId;
+    use std::collections::BTreeSet;
 
     const LEASE: Duration = Duration::from_millis(500);
     const CLUSTER: ClusterId = ClusterId([1; 16]);
+    const PLAN: Plan = Plan { voters_max: 3, leaves: false, strict: false };
 
     fn node(n: u8) -> NodeId {
         NodeId([n; 16])
@@ -657,10 +660,46 @@ mod tests {
         VoterCandidate { node: node(n), alive: true, left: false, stamp }
     }
 
+    /// The node itself, the `others`, and the remaining voters, which are absent.
+    fn roster(voters: &Voters, plan: &Plan, others: &[VoterCandidate]) -> Roster {
+        let mut nodes = BTreeSet::from([voters.me]);
+        nodes.extend(&voters.set().unwrap().voters);
+        nodes.extend(others.iter().map(|other| other.node));
+
+        let member = |node| {
+            let presence = match others.iter().find(|other| other.node == node) {
+                _ if node == voters.me => Presence::Steady,
+                Some(other) if other.left => Presence::Left,
+                Some(other) if other.alive && other.stamp == voters.stamp => Presence::Steady,
+                Some(other) if other.alive => Presence::Changing,
+                _ => Presence::Absent,
+            };
+            Member { presence, ..Member::steady(node, voters.is_witness(node)) }
+        };
+
+        Roster {
+            members: nodes.into_iter().map(member).collect(),
+            voters_max: plan.voters_max,
+            is_always_strict: plan.strict,
+            ..Roster::default()
+        }
+    }
+
+    fn proposal(voters: &mut Voters, plan: &Plan, others: &[VoterCandidate], ms: u64) -> Option<VoterSet> {
+        let roster = roster(voters, plan, others);
+        voters.next_by(Some(&roster), plan, others, LEASE, at(ms))
+    }
+
     /// Has the node propose its next version, if there is one, which is then decided.
     fn advance(voters: &mut Voters, others: &[VoterCandidate], ms: u64) -> Option<VoterSet> {
-        let plan = Plan { voters_max: 3, leaves: false, strict: false };
-        let set = voters.next(&plan, others, LEASE, at(ms))?;
+        let set = proposal(voters, &PLAN, others, ms)?;
+        voters.adopt(set.clone(), at(ms));
+        Some(set)
+    }
+
+    /// Like [`advance`], while a member has release 0.1.
+    fn advance_beside_0_1(voters: &mut Voters, others: &[VoterCandidate], ms: u64) -> Option<VoterSet> {
+        let set = voters.next(&PLAN, others, LEASE, at(ms))?;
         voters.adopt(set.clone(), at(ms));
         Some(set)
     }
@@ -723,15 +762,16 @@ mod tests {
 
     #[test]
     fn voter_that_left_is_replaced_or_removed() {
-        let set = three();
-        let stamp = set.stamp();
+        let stamp = three().stamp();
         let gone = VoterCandidate { left: true, ..other(3, stamp) };
-        let mut voters = Voters::new(node(1), Some(set), at(0));
-        assert_eq!(advance(&mut voters, &[other(2, stamp), gone], 0), None, "not settled yet");
-        let four = advance(&mut voters.clone(), &[other(2, stamp), gone, other(4, stamp)], 2000).unwrap();
-        assert_eq!(four.voters.len(), 4);
-        let two = advance(&mut voters, &[other(2, stamp), gone], 2000).unwrap();
-        assert_eq!(two.voters, [node(1), node(2)]);
+        for advance in [advance, advance_beside_0_1] {
+            let mut voters = Voters::new(node(1), Some(three()), at(0));
+            assert_eq!(advance(&mut voters, &[other(2, stamp), gone], 0), None, "not settled yet");
+            let four = advance(&mut voters.clone(), &[other(2, stamp), gone, other(4, stamp)], 2000).unwrap();
+            assert_eq!(four.voters.len(), 4);
+            let two = advance(&mut voters, &[other(2, stamp), gone], 2000).unwrap();
+            assert_eq!(two.voters, [node(1), node(2)]);
+        }
     }
 
     #[test]
@@ -752,14 +792,14 @@ mod tests {
     }
 
     #[test]
-    fn no_voter_is_added_to_those_that_an_operator_chose() {
+    fn beside_0_1_no_voter_is_added_to_those_that_an_operator_chose() {
         let set = VoterSet { voters: vec![node(1)], chosen: true, ..three() };
         let stamp = set.stamp();
         let mut voters = Voters::new(node(1), Some(set), at(0));
-        assert_eq!(advance(&mut voters, &[other(2, stamp)], 0), None);
-        assert_eq!(advance(&mut voters, &[other(2, stamp)], 2000), None);
+        assert_eq!(advance_beside_0_1(&mut voters, &[other(2, stamp)], 0), None);
+        assert_eq!(advance_beside_0_1(&mut voters, &[other(2, stamp)], 2000), None);
         voters.request_change(VoterChange::Automatic, String::new(), at(2000));
-        assert!(!advance(&mut voters, &[other(2, stamp)], 2001).unwrap().chosen);
+        assert!(!advance_beside_0_1(&mut voters, &[other(2, stamp)], 2001).unwrap().chosen);
     }
 
     #[test]
@@ -767,10 +807,9 @@ mod tests {
         let mut voters = Voters::new(node(1), Some(three()), at(0));
         voters.request_change(VoterChange::Remove(node(3)), "lb3".into(), at(0));
         assert_eq!(advance(&mut voters, &[], 20_000), None, "no adverts from a majority");
-        let plan = Plan { voters_max: 3, leaves: false, strict: false };
-        assert_eq!(voters.give_up(&plan, &[], LEASE, at(24_999)), None);
+        assert_eq!(voters.give_up(&PLAN, &[], LEASE, at(24_999)), None);
         assert!(
-            voters.give_up(&plan, &[], LEASE, at(25_000)).unwrap().ends_with("too few voters have agreed")
+            voters.give_up(&PLAN, &[], LEASE, at(25_000)).unwrap().ends_with("too few voters have agreed")
         );
     }
 
@@ -778,11 +817,10 @@ mod tests {
     #[test]
     fn last_voter_is_never_removed() {
         let pair = VoterSet { voters: vec![node(1), node(2)], ..three() };
-        let plan = Plan { voters_max: 3, leaves: false, strict: false };
         for change in [VoterChange::Remove(node(1)), VoterChange::Expel(node(1))] {
             let mut voters = Voters::new(node(2), Some(pair.clone()), at(0));
             voters.request_change(change, "lb1".into(), at(0));
-            assert_eq!(voters.give_up(&plan, &[], LEASE, at(1)), None);
+            assert_eq!(voters.give_up(&PLAN, &[], LEASE, at(1)), None);
             let first = VoterSet { version: 5, voters: vec![node(1)], proposer: node(1), ..three() };
             let stamp = first.stamp();
             voters.adopt(first, at(1));
@@ -790,7 +828,7 @@ mod tests {
             assert_eq!(advance(&mut voters, &[other(1, stamp)], 9000), None);
             assert!(
                 voters
-                    .give_up(&plan, &[], LEASE, at(9000))
+                    .give_up(&PLAN, &[], LEASE, at(9000))
                     .unwrap()
                     .ends_with("another change of the voters came first")
             );
@@ -814,26 +852,41 @@ mod tests {
     }
 
     #[test]
-    fn removed_voter_is_replaced_first() {
+    fn two_voters_need_each_other_until_a_removed_one_is_replaced() {
         let mut voters = Voters::new(node(1), Some(three()), at(0));
         let others = |stamp| [other(2, stamp), other(4, stamp)];
         advance(&mut voters, &others(three().stamp()), 0);
         voters.request_change(VoterChange::Expel(node(3)), "lb3 is removed".into(), at(0));
-        let four = advance(&mut voters, &others(three().stamp()), 1000).unwrap();
+
+        let two = advance(&mut voters, &others(three().stamp()), 1000).unwrap();
+        assert_eq!((&two.voters[..], &two.removed[..]), (&[node(1), node(2)][..], &[node(3)][..]));
+        assert_eq!((voters.mode(), voters.pending_change()), (Mode::Quorum, None));
+
+        assert_eq!(advance(&mut voters, &others(two.stamp()), 1500), None);
+        let next = advance(&mut voters, &others(two.stamp()), 2500).unwrap();
+        assert_eq!((next.step, next.voters), (Step::Plain, vec![node(1), node(2), node(4)]));
+    }
+
+    #[test]
+    fn beside_0_1_removed_voter_is_replaced_first() {
+        let mut voters = Voters::new(node(1), Some(three()), at(0));
+        let others = |stamp| [other(2, stamp), other(4, stamp)];
+        advance_beside_0_1(&mut voters, &others(three().stamp()), 0);
+        voters.request_change(VoterChange::Expel(node(3)), "lb3 is removed".into(), at(0));
+        let four = advance_beside_0_1(&mut voters, &others(three().stamp()), 1000).unwrap();
         assert_eq!(
             (four.voters.len(), voters.mode(), voters.pending_change().is_some()),
             (4, Mode::Quorum, true)
         );
-        assert_eq!(advance(&mut voters, &others(four.stamp()), 1500), None);
-        let next = advance(&mut voters, &others(four.stamp()), 2500).unwrap();
+        assert_eq!(advance_beside_0_1(&mut voters, &others(four.stamp()), 1500), None);
+        let next = advance_beside_0_1(&mut voters, &others(four.stamp()), 2500).unwrap();
         assert_eq!((&next.voters[..], &next.removed[..]), (&[node(1), node(2), node(4)][..], &[node(3)][..]));
         assert_eq!((voters.mode(), voters.pending_change()), (Mode::Quorum, None));
     }
 
     #[test]
     fn removed_nodes_stay_removed_after_240_more_removals() {
-        let plan = Plan { voters_max: 3, leaves: false, strict: false };
-        let expel = |set: VoterSet, n| with_change(&set, &VoterChange::Expel(node(n)), &plan);
+        let expel = |set: VoterSet, n| with_change(&set, &VoterChange::Expel(node(n)), &PLAN);
         let set = (10..=250).fold(three(), expel);
         assert!(set.is_sound() && set.removed.len() == 241 && set.removed[0] == node(10));
     }
@@ -851,13 +904,15 @@ mod tests {
         let pair = VoterSet { voters: vec![node(1), node(2)], ..three() };
         let stamp = pair.stamp();
         let mut voters = Voters::new(node(1), Some(pair), at(0));
-        let plan = Plan { voters_max: 3, leaves: false, strict: true };
-        voters.next(&plan, &[other(2, stamp)], LEASE, at(0));
-        let prepare = voters.next(&plan, &[other(2, stamp)], LEASE, at(2000)).unwrap();
+        let plan = Plan { strict: true, ..PLAN };
+        proposal(&mut voters, &plan, &[other(2, stamp)], 0);
+        let mut beside_0_1 = voters.clone();
+        let prepare = proposal(&mut voters, &plan, &[other(2, stamp)], 2000).unwrap();
         assert_eq!((prepare.step, prepare.strict), (Step::Prepare, true));
+        assert_eq!(beside_0_1.next(&plan, &[other(2, stamp)], LEASE, at(2000)).as_ref(), Some(&prepare));
         voters.adopt(prepare.clone(), at(2001));
         assert_eq!(voters.mode(), Mode::TwoNode);
-        let commit = voters.next(&plan, &[other(2, prepare.stamp())], LEASE, at(2002)).unwrap();
+        let commit = proposal(&mut voters, &plan, &[other(2, prepare.stamp())], 2002).unwrap();
         voters.adopt(commit, at(2003));
         assert_eq!(voters.mode(), Mode::Quorum);
     }
@@ -877,14 +932,14 @@ mod tests {
         assert_eq!((next.step, &next.voters, voters.mode()), (Step::Plain, &pair.voters, Mode::TwoNode));
 
         let confirms = [other(2, prepare.stamp())];
-        let plan = Plan { voters_max: 3, leaves: false, strict: false };
         let mut voters = Voters::new(node(1), Some(prepare.clone()), at(0));
-        let steps = [1, 19_000, 20_000].map(|ms| voters.next(&plan, &confirms, LEASE, at(ms)).unwrap().step);
+        let steps = [1, 19_000, 20_000].map(|ms| proposal(&mut voters, &PLAN, &confirms, ms).unwrap().step);
         assert_eq!(steps, [Step::Commit, Step::Commit, Step::Plain], "also if Commit is never decided");
 
         let new_witness = VoterSet { witnesses: vec![node(3)], ..prepare.clone() };
         let mut voters = Voters::new(node(1), Some(new_witness), at(0));
         assert!(advance(&mut voters, &[], 1).is_some_and(|next| next.witnesses.is_empty()));
+        assert!(voters.is_witness(node(3)), "also without a vote");
         assert_eq!(voters.set().unwrap().voters, pair.voters);
 
         let mut other = Voters::new(node(2), Some(prepare), at(0));
@@ -913,8 +968,7 @@ mod tests {
         let mut voters = Voters::new(node(1), Some(three()), at(0));
         voters.request_change(VoterChange::Add { node: node(4), witness: false }, String::new(), at(0));
         advance(&mut voters, &others(stamp), 0);
-        let plan = Plan { voters_max: 3, leaves: false, strict: false };
-        assert!(voters.next(&plan, &others(stamp), LEASE, at(2000)).is_some());
+        assert!(proposal(&mut voters, &PLAN, &others(stamp), 2000).is_some());
         let first = VoterSet {
             version: 5,
             voters: vec![node(1), node(2), node(3), node(5)],
