@@ -18,13 +18,15 @@ use dice::StepChooser;
 use mutation::Mutation;
 use stateright::{Checker, HasDiscoveries, Model, Path, Property};
 use std::time::Instant;
-use world::{Budget, Fault, HOSTS, Plan, Start, Step, World};
+use world::{Budget, Fault, HOSTS, Plan, Start, Step, THIS_RELEASE, World};
 
 /// What must always be true.
 const INVARIANTS: [&str; 3] = [ONE_OWNER, IN_CONTACT, SPARE_IS_IDLE];
 const ONE_OWNER: &str = "one owner";
 const IN_CONTACT: &str = "a host that finishes connections is in contact with the voters";
 const SPARE_IS_IDLE: &str = "a spare member serves nothing";
+/// F2, F3: no step that the cluster takes by itself gives up the majority.
+const NEEDS_MAJORITY: &str = "two voters need each other";
 
 /// Number of states to explore unless `MODEL_STATES` says otherwise: some seconds. `make model` explores eighty times as many.
 const STATES: usize = 25_000;
@@ -32,7 +34,7 @@ const STATES: usize = 25_000;
 const SEED: u64 = 3;
 /// If no walk has found two owners within this number of steps, the model does not cover the removed rule.
 const MAX_WALK_TOTAL: usize = 8_000_000;
-/// Maximum number of steps in a walk. Eight to ten steps take one tick.
+/// Maximum number of steps in a walk. Eight to ten steps take one tick, and half as many more with W's adverts.
 const MAX_WALK_STEPS: usize = 400;
 
 #[derive(Clone)]
@@ -65,6 +67,7 @@ impl Model for Cluster {
             Property::always(SPARE_IS_IDLE, |_, world: &World| {
                 world.hosts.iter().all(|host| !host.is_spare || host.serves_until.is_none())
             }),
+            Property::always(NEEDS_MAJORITY, |_, world: &World| world.needs_majority()),
             Property::sometimes("A owns", |_, world: &World| world.hosts[0].serves_until.is_some()),
             Property::sometimes("B owns", |_, world: &World| world.hosts[1].serves_until.is_some()),
             Property::sometimes("handed over", |_, world: &World| world.was_said("handed over")),
@@ -105,7 +108,8 @@ fn random_walks(
     let began = Instant::now();
     let chooser = StepChooser::default();
     let walks = chooser.walks.clone();
-    let checker = Cluster(start).checker().target_state_count(max_states).target_max_depth(MAX_WALK_STEPS);
+    let depth = if start.has_witness_adverts { MAX_WALK_STEPS * 3 / 2 } else { MAX_WALK_STEPS };
+    let checker = Cluster(start).checker().target_state_count(max_states).target_max_depth(depth);
     let broken = HasDiscoveries::AnyOf(invariants.iter().copied().collect());
     let checker = checker.finish_when(broken).spawn_simulation(SEED, chooser).join();
     let walks = walks.load(std::sync::atomic::Ordering::Relaxed);
@@ -128,7 +132,7 @@ fn describe_path(path: Path<World, Step>) -> String {
 }
 
 fn plan(start: Start, budget: Budget, mutation: Option<Mutation>, walk: bool) -> Plan {
-    Plan { start, budget, mutation, walk, finish: false }
+    Plan { start, budget, mutation, walk, finish: false, release: THIS_RELEASE }
 }
 
 /// More faults than a walk can use.
@@ -243,6 +247,17 @@ fn no_change_of_voters_gives_the_vip_two_owners() {
     }
 }
 
+/// A member of release 0.1 selects the earlier voter policy.
+#[test]
+fn no_change_of_voters_beside_release_0_1_gives_the_vip_two_owners() {
+    let budget = Budget { changes: 9, ..ALL_FAULTS };
+    let world = World::new(&Plan { release: "0.1.1", ..plan(Start::Owned, budget, None, true) });
+
+    let (found, seen) = random_walks("walks with release 0.1", world, states() * 2, &INVARIANTS);
+    assert!(found.is_none(), "two owners:\n{}", describe_path(found.unwrap()));
+    assert!(seen.contains(&"voters changed"), "no walk changes the voters");
+}
+
 /// F2, F3: daemons stop and yield their votes, and return with the voter sets that they had.
 #[test]
 fn no_yielded_vote_gives_the_vip_two_owners() {
@@ -250,8 +265,9 @@ fn no_yielded_vote_gives_the_vip_two_owners() {
     let few = Budget { stops: 2, cuts: 4, restarts: 1, ..ONE_LATE_PACKET };
     let mut seen = Vec::new();
     for budget in [few, Budget { stops: 4, ..ALL_FAULTS }, Budget { stops: 3, slow_disks: true, ..few }] {
-        let (found, also) = random_walks("walks with stops", start(budget, None), states() * 2, &[ONE_OWNER]);
-        assert!(found.is_none(), "two owners:\n{}", describe_path(found.unwrap()));
+        let (found, also) =
+            random_walks("walks with stops", start(budget, None), states() * 2, &[ONE_OWNER, NEEDS_MAJORITY]);
+        assert!(found.is_none(), "{}", describe_path(found.unwrap()));
         seen.extend(also);
     }
     assert!(seen.contains(&"yielded"), "no walk leaves a single voter");
@@ -281,14 +297,14 @@ fn no_recovery_gives_the_vip_two_owners() {
     let start = |start, changes, mutation| {
         World::new(&plan(start, Budget { changes, recoveries: 2, ..ALL_FAULTS }, mutation, true))
     };
-    for (from, changes) in [(Start::Owned, 0), (Start::Owned, 4), (Start::WitnessVotes, 0)] {
+    for (from, changes) in [(Start::Owned, 0), (Start::Owned, 4), (Start::CutOff, 0)] {
         let what = format!("recoveries from {from:?}, with {changes} changes");
         let (found, seen) = random_walks(&what, start(from, changes, None), states() * 2, &[ONE_OWNER]);
         assert!(found.is_none(), "two owners:\n{}", describe_path(found.unwrap()));
         assert!(seen.contains(&"voters changed"), "no walk recovers the cluster");
     }
     for (from, mutation) in
-        [(Start::WitnessVotes, Mutation::NoWaitAfterRecovery), (Start::Owned, Mutation::RecoveryUndone)]
+        [(Start::CutOff, Mutation::NoWaitAfterRecovery), (Start::Owned, Mutation::RecoveryUndone)]
     {
         let (found, _) = random_walks(
             &format!("{mutation:?}"),

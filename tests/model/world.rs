@@ -24,6 +24,8 @@ pub const TICK: Duration = Duration::from_millis(50);
 pub const TIMERS: Timers = Timers { advert: TICK, lease: Duration::from_millis(300) };
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 pub const VIP: VipId = VipId(1000);
+/// The release of all hosts, unless the plan names another one.
+pub const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// Number of hosts. A and B may own the VIP, and W is a witness. All three vote.
 pub const HOSTS: usize = 3;
 pub const WITNESS: usize = 2;
@@ -47,13 +49,13 @@ pub struct Budget {
     pub restarts: u8,
     /// Hosts whose nginx dies.
     pub deaths: u8,
-    /// Requests of operators to change the voters. If there are any, two voters need a majority, which is both.
+    /// Requests of operators to change the voters.
     pub changes: u8,
     /// Recoveries. The hosts that they declare lost can return later.
     pub recoveries: u8,
     /// Hosts act by a voter set before they have stored it, so a restart can take them back to an earlier one (D5).
     pub slow_disks: bool,
-    /// Clean stops. If there are any, the voters follow the living. A restart brings a stopped host back.
+    /// Clean stops. A restart brings a stopped host back.
     pub stops: u8,
 }
 
@@ -66,6 +68,8 @@ pub enum Start {
     Free,
     /// A owns the VIP, and W is the only voter.
     WitnessVotes,
+    /// Like [`Start::WitnessVotes`], but B has received nothing for a lease. So it can recover while A's lease lasts.
+    CutOff,
     /// A owns the VIP, and W is stopped. B has begun to stop, and is about to yield its vote.
     Yielding,
     /// A owns the VIP, and needs the grants of both voters, itself and W. B is a spare member while its nginx is dead.
@@ -81,6 +85,25 @@ pub struct Plan {
     pub finish: bool,
     /// For random walks, which must continue even if they reach the same state again.
     pub walk: bool,
+    /// The version in the hosts' records, which selects the voter policy.
+    pub release: &'static str,
+}
+
+impl Plan {
+    pub fn may_change_voters(&self) -> bool {
+        let Budget { changes, recoveries, stops, .. } = self.budget;
+        changes > 0 || recoveries > 0 || stops > 0
+    }
+}
+
+/// The configuration that all hosts share.
+#[derive(Clone, Copy)]
+struct Settings {
+    release: &'static str,
+    voters_max: usize,
+    strict_pair: bool,
+    /// How long hosts may finish connections.
+    finish: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,10 +203,9 @@ pub struct World {
     /// `cut[from][to]`: whether this directed link is cut.
     cut: [[bool; HOSTS]; HOSTS],
     pub left: Budget,
-    /// How long hosts may finish connections.
-    finish: Duration,
-    /// The voters follow the living.
-    yields: bool,
+    settings: Settings,
+    /// W requests nothing, so its adverts only matter for the choice of the voters. Otherwise, they only add states.
+    pub has_witness_adverts: bool,
     /// Number of members, including absent ones.
     members: usize,
     /// The newest voter set that was decided.
@@ -202,7 +224,7 @@ pub fn node(at: usize) -> NodeId {
     NodeId([u8::try_from(at).unwrap() + 1; 16])
 }
 
-fn record(at: usize, incarnation: u64, yields: bool) -> MemberRecord {
+fn record(at: usize, incarnation: u64, release: &str) -> MemberRecord {
     let addr = ([10, 0, 0, 1 + u8::try_from(at).unwrap()], 7946).into();
     let incarnation = Incarnation(u128::from(incarnation) << 64 | at as u128);
     let name = ["A", "B", "W"].get(at).map_or_else(|| format!("absent{at}"), ToString::to_string);
@@ -210,7 +232,7 @@ fn record(at: usize, incarnation: u64, yields: bool) -> MemberRecord {
         role: if at == WITNESS { Role::Witness } else { Role::Member },
         base_priority: if at == 0 { 150 } else { 100 },
         config_digest: 1,
-        version: if yields { "0.3.0".into() } else { String::new() },
+        version: release.into(),
         ..MemberRecord::new(node(at), name, addr, incarnation)
     }
 }
@@ -220,26 +242,25 @@ fn engine(
     incarnation: u64,
     timers: Timers,
     voters: &VoterSet,
-    finish: Duration,
-    yields: bool,
+    settings: Settings,
     now: Instant,
 ) -> Engine {
     let vip = VipConfig {
         // With no delay, the second owner would be gone before the check.
         preempt_delay: TICK,
         announce_refresh: Duration::ZERO,
-        finish,
+        finish: settings.finish,
         ..VipConfig::new(VIP, "vip", vec![AddrId(1)])
     };
     let check = CheckConfig::new("nginx", 1, 1, 0);
     let config = Config {
         cluster: CLUSTER,
-        record: record(at, incarnation, yields),
+        record: record(at, incarnation, settings.release),
         timers,
         earlier_lease: Duration::ZERO,
         first_term: None,
-        voters_max: HOSTS,
-        strict_pair: voters.strict && !yields,
+        voters_max: settings.voters_max,
+        strict_pair: settings.strict_pair,
         pair_fallback: false,
         never_yields: false,
         forget_after: None,
@@ -268,28 +289,25 @@ impl World {
         let has_spare = plan.start == Start::SpareMember;
         let voters: &[usize] = match plan.start {
             Start::Owned | Start::Free | Start::Yielding => &[0, 1, WITNESS],
-            Start::WitnessVotes => &[WITNESS],
+            Start::WitnessVotes | Start::CutOff => &[WITNESS],
             Start::SpareMember => &[0, WITNESS],
+        };
+        let settings = Settings {
+            release: plan.release,
+            voters_max: voters.len(),
+            // Commands and recoveries can leave two voters without a majority. For those, the proof assumes that a node
+            // that cannot be reached is off, and cuts break that assumption.
+            strict_pair: plan.budget.changes > 0 || plan.budget.recoveries > 0 || has_spare,
+            finish: if plan.finish { FINISH } else { Duration::ZERO },
         };
         let voters = Arc::new(VoterSet {
             voters: voters.iter().copied().map(node).collect(),
-            strict: plan.budget.changes > 0 || has_spare,
-            // Otherwise, a voter that an operator removes would be added again.
-            chosen: plan.budget.changes > 0 || plan.budget.recoveries > 0 || has_spare,
+            strict: settings.strict_pair,
             ..VoterSet::first(CLUSTER, node(0))
         });
-        let finish = if plan.finish { FINISH } else { Duration::ZERO };
         let host = |at| {
             Arc::new(Host {
-                engine: engine(
-                    at,
-                    1,
-                    Mutation::timers(plan.mutation, at),
-                    &voters,
-                    finish,
-                    plan.budget.stops > 0,
-                    now,
-                ),
+                engine: engine(at, 1, Mutation::timers(plan.mutation, at), &voters, settings, now),
                 paused: false,
                 is_lost: false,
                 has_exited: false,
@@ -315,8 +333,8 @@ impl World {
             held_back: Vec::new(),
             cut: Default::default(),
             left: plan.budget,
-            yields: plan.budget.stops > 0,
-            finish,
+            settings,
+            has_witness_adverts: plan.may_change_voters(),
             members: if has_spare { HOSTS + ABSENT_MEMBERS } else { HOSTS },
             voters: voters.clone(),
             proposals: Vec::new(),
@@ -332,6 +350,11 @@ impl World {
             world.run_without_faults(20);
             world.inject(Fault::Stop(1));
             world.run_without_faults(7);
+        }
+        if plan.start == Start::CutOff {
+            world.inject(Fault::Cut(0, 1));
+            world.inject(Fault::Cut(WITNESS, 1));
+            world.run_without_faults(8);
         }
         world.mutation = plan.mutation;
         world
@@ -546,7 +569,7 @@ impl World {
         let incarnation = self.hosts[at].incarnation + 1;
         let since = Mutation::start_time(self.mutation, self.now);
         let timers = Mutation::timers(self.mutation, at);
-        let (now, mutation, finish, yields) = (self.now, self.mutation, self.finish, self.yields);
+        let (now, mutation, settings) = (self.now, self.mutation, self.settings);
         let settled_at = self.left.slow_disks.then(|| now + TIMERS.silence());
         let host = self.host(at);
         (host.voters, host.settled_at) =
@@ -559,8 +582,7 @@ impl World {
             .map(|until| (VIP, Mutation::resumed_until(mutation, until, now)));
         host.serves_until = host.serves_until.filter(|_| held);
         let state = ResumeState { memory, open_until: fence.into_iter().collect() };
-        host.engine =
-            engine(at, incarnation, timers, &host.voters, finish, yields, since).resume(&state, now);
+        host.engine = engine(at, incarnation, timers, &host.voters, settings, since).resume(&state, now);
         (host.incarnation, host.paused, host.has_connections) = (incarnation, false, false);
         host.has_exited = false;
         host.waiting.clear();
@@ -577,7 +599,7 @@ impl World {
         }
         for other in (0..self.members).filter(|other| *other != at) {
             let incarnation = self.hosts.get(other).map_or(1, |host| host.incarnation);
-            self.feed(at, Input::Member(Box::new(record(other, incarnation, self.yields))));
+            self.feed(at, Input::Member(Box::new(record(other, incarnation, self.settings.release))));
         }
         self.in_flight = flight;
     }
@@ -731,8 +753,8 @@ impl World {
             }
             let now = self.now;
             self.host(from).adverts.sent(advert, now);
-            if from == WITNESS {
-                return; // it requests nothing, and no host checks here whether it is alive
+            if from == WITNESS && !self.has_witness_adverts {
+                return;
             }
         }
         // Relays and findings only change the ranking, and the model finds every order of requests without them.
@@ -749,6 +771,11 @@ impl World {
 
     pub fn holders(&self) -> usize {
         self.hosts.iter().filter(|host| host.serves_until.is_some()).count()
+    }
+
+    /// Whether the newest voter set grants by majority.
+    pub fn needs_majority(&self) -> bool {
+        !self.voters.is_guarded_pair()
     }
 
     /// Whether a host finishes connections now.
@@ -809,7 +836,7 @@ impl World {
             Step::ArrivesTwice => format!("{first} arrives, and its copy is held back"),
             Step::HeldBack => format!("{first} is held back"),
             Step::ArrivesLate(at) => format!("late: {}", self.held_back[*at].describe()),
-            Step::Decided(at) => format!("decided: {:?}", self.proposals[*at].voters),
+            Step::Decided(at) => format!("decided: {}", describe_voters(&self.proposals[*at])),
             Step::Learns(at) => format!("{} learns the newest voter set", ["A", "B", "W"][*at]),
             Step::Stores(at) => format!("{} has stored its voter set", ["A", "B", "W"][*at]),
             Step::ConnectionsEnd(at) => format!("the connections of {} end", ["A", "B", "W"][*at]),
@@ -849,6 +876,17 @@ impl World {
         );
         encoder.finish()
     }
+}
+
+fn describe_voters(set: &VoterSet) -> String {
+    let names = |nodes: &[NodeId]| -> Vec<&str> {
+        (0..HOSTS).filter(|at| nodes.contains(&node(*at))).map(|at| ["A", "B", "W"][at]).collect()
+    };
+    let (voters, removed) = (names(&set.voters), names(&set.removed));
+    format!(
+        "version {}, {:?}, voters {voters:?}, strict: {}, removed {removed:?}",
+        set.version, set.step, set.strict
+    )
 }
 
 impl Packet {

@@ -56,7 +56,7 @@ pub(crate) struct Election {
     pub unwritable: Vec<NodeId>,
     /// The voter set that this node acts by, and changes to it.
     pub voters: Voters,
-    #[serde(skip)] // no host of the model is absent for long
+    #[serde(skip)] // in the model, it only matters in random walks, which compare no states
     pub attendance: attendance::Attendance,
     /// The voters that grant VIPs, but do not vote about the cluster document (D3).
     pub abstaining: Vec<NodeId>,
