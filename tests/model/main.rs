@@ -18,14 +18,14 @@ use dice::StepChooser;
 use mutation::Mutation;
 use stateright::{Checker, HasDiscoveries, Model, Path, Property};
 use std::time::Instant;
-use world::{Budget, Fault, HOSTS, Plan, Start, Step, THIS_RELEASE, World};
+use world::{Budget, Fault, HOSTS, Plan, Start, Step, THIS_RELEASE, TICK, WITNESS, World};
 
 /// What must always be true.
 const INVARIANTS: [&str; 3] = [ONE_OWNER, IN_CONTACT, SPARE_IS_IDLE];
 const ONE_OWNER: &str = "one owner";
 const IN_CONTACT: &str = "a host that finishes connections is in contact with the voters";
 const SPARE_IS_IDLE: &str = "a spare member serves nothing";
-/// F2, F3: no step that the cluster takes by itself gives up the majority.
+/// F2, F3, F7: no step that the cluster takes by itself gives up the majority.
 const NEEDS_MAJORITY: &str = "two voters need each other";
 
 /// Number of states to explore unless `MODEL_STATES` says otherwise: some seconds. `make model` explores eighty times as many.
@@ -77,6 +77,11 @@ impl Model for Cluster {
             Property::sometimes("lapsed", |_, world: &World| world.was_said("lease expired")),
             Property::sometimes("voters changed", |_, world: &World| world.was_said("new voter set")),
             Property::sometimes("yielded", |_, world: &World| world.was_said("new voter set: A (")),
+            Property::sometimes("A is forgotten, and B owns", |_, world: &World| {
+                world.is_forgotten(0) && !world.hosts[0].paused && world.hosts[1].serves_until.is_some()
+            }),
+            Property::sometimes("B is forgotten", |_, world: &World| world.is_forgotten(1)),
+            Property::sometimes("W is forgotten", |_, world: &World| world.is_forgotten(WITNESS)),
             Property::sometimes("taken over", |_, world: &World| world.was_said("this node keeps its VIPs")),
         ]
     }
@@ -132,7 +137,7 @@ fn describe_path(path: Path<World, Step>) -> String {
 }
 
 fn plan(start: Start, budget: Budget, mutation: Option<Mutation>, walk: bool) -> Plan {
-    Plan { start, budget, mutation, walk, finish: false, release: THIS_RELEASE }
+    Plan { start, budget, mutation, walk, finish: false, release: THIS_RELEASE, forget_after: None }
 }
 
 /// More faults than a walk can use.
@@ -256,6 +261,36 @@ fn no_change_of_voters_beside_release_0_1_gives_the_vip_two_owners() {
     let (found, seen) = random_walks("walks with release 0.1", world, states() * 2, &INVARIANTS);
     assert!(found.is_none(), "two owners:\n{}", describe_path(found.unwrap()));
     assert!(seen.contains(&"voters changed"), "no walk changes the voters");
+}
+
+/// F7: the others forget a host that is cut off, paused or stopped, and it goes on with the voter set that it had.
+#[test]
+fn no_forgotten_member_gives_the_vip_two_owners() {
+    let start = |start, budget, mutation| {
+        // No walk is long enough for the shortest real time, and the proof holds for any.
+        World::new(&Plan { forget_after: Some(TICK), ..plan(start, budget, mutation, true) })
+    };
+
+    let mut seen = Vec::new();
+    for (from, budget) in [
+        (Start::Owned, ALL_FAULTS),
+        (Start::Owned, Budget { stops: 2, slow_disks: true, ..ALL_FAULTS }),
+        (Start::Yielding, Budget { stops: 3, cuts: 4, restarts: 2, ..ONE_LATE_PACKET }),
+    ] {
+        let what = format!("forgetting from {from:?}, with {} stops", budget.stops);
+        let (found, also) =
+            random_walks(&what, start(from, budget, None), states() * 2, &[ONE_OWNER, NEEDS_MAJORITY]);
+        assert!(found.is_none(), "{what}:\n{}", describe_path(found.unwrap()));
+        assert!(also.iter().any(|name| name.contains("is forgotten")), "{what}: no member is forgotten");
+        seen.extend(also);
+    }
+    for what in ["A is forgotten, and B owns", "B is forgotten", "W is forgotten"] {
+        assert!(seen.contains(&what), "no walk has this: {what}; the model has a gap");
+    }
+
+    let loose = start(Start::Owned, ALL_FAULTS, Some(Mutation::LoosePair));
+    let (found, _) = random_walks("forgetting, LoosePair", loose, MAX_WALK_TOTAL, &[ONE_OWNER]);
+    assert!(found.is_some(), "no two owners found; the model does not cover F7");
 }
 
 /// F2, F3: daemons stop and yield their votes, and return with the voter sets that they had.

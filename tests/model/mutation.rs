@@ -31,7 +31,7 @@ pub enum Mutation {
     OtherVoters,
     /// S2: a new voter set leaves out all voters but one.
     TwoVotersAtOnce,
-    /// F2: the two voters on the way to a single one need no majority.
+    /// F2, F7: the two voters that are left after a stop, or without a forgotten member, need no majority.
     LoosePair,
     /// S5: the new voters grant VIPs at once after a recovery.
     NoWaitAfterRecovery,

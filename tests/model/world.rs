@@ -87,12 +87,13 @@ pub struct Plan {
     pub walk: bool,
     /// The version in the hosts' records, which selects the voter policy.
     pub release: &'static str,
+    pub forget_after: Option<Duration>,
 }
 
 impl Plan {
     pub fn may_change_voters(&self) -> bool {
         let Budget { changes, recoveries, stops, .. } = self.budget;
-        changes > 0 || recoveries > 0 || stops > 0
+        changes > 0 || recoveries > 0 || stops > 0 || self.forget_after.is_some()
     }
 }
 
@@ -102,6 +103,7 @@ struct Settings {
     release: &'static str,
     voters_max: usize,
     strict_pair: bool,
+    forget_after: Option<Duration>,
     /// How long hosts may finish connections.
     finish: Duration,
 }
@@ -263,7 +265,7 @@ fn engine(
         strict_pair: settings.strict_pair,
         pair_fallback: false,
         never_yields: false,
-        forget_after: None,
+        forget_after: settings.forget_after,
         spread: false,
         // No walk is long enough for the real time, and the proof holds for any.
         veto_after: Duration::ZERO,
@@ -298,6 +300,7 @@ impl World {
             // Commands and recoveries can leave two voters without a majority. For those, the proof assumes that a node
             // that cannot be reached is off, and cuts break that assumption.
             strict_pair: plan.budget.changes > 0 || plan.budget.recoveries > 0 || has_spare,
+            forget_after: plan.forget_after,
             finish: if plan.finish { FINISH } else { Duration::ZERO },
         };
         let voters = Arc::new(VoterSet {
@@ -345,6 +348,9 @@ impl World {
         };
         (0..HOSTS).for_each(|at| world.send_first_inputs(at));
         world.run_without_faults(40);
+        if plan.forget_after.is_some() {
+            world.note_intended_size();
+        }
         if plan.start == Start::Yielding {
             world.inject(Fault::Stop(WITNESS));
             world.run_without_faults(20);
@@ -358,6 +364,18 @@ impl World {
         }
         world.mutation = plan.mutation;
         world
+    }
+
+    /// F7: the first version after the key was set notes that the cluster is not meant as a pair.
+    fn note_intended_size(&mut self) {
+        self.decide(0);
+        for at in 0..HOSTS {
+            self.learn(at);
+            self.host(at).stored_voters = None;
+        }
+
+        self.run_without_faults(15);
+        assert!(self.proposals.is_empty() && !(0..HOSTS).any(|at| self.is_forgotten(at)));
     }
 
     fn run_without_faults(&mut self, ticks: usize) {
@@ -771,6 +789,11 @@ impl World {
 
     pub fn holders(&self) -> usize {
         self.hosts.iter().filter(|host| host.serves_until.is_some()).count()
+    }
+
+    /// Whether another host acts by a voter set that has removed this one. Only F7 removes members here.
+    pub fn is_forgotten(&self, at: usize) -> bool {
+        (0..HOSTS).any(|other| other != at && self.hosts[other].voters.removed.contains(&node(at)))
     }
 
     /// Whether the newest voter set grants by majority.
