@@ -39,7 +39,7 @@ pub enum Subject {
     Nginx,
     /// The way to the clients.
     Network,
-    /// The process of a web server or proxy. It says no more than [`Subject::Other`] while it runs, but its absence is never only a flaw.
+    /// The process of a web server or proxy. While it runs, it counts like [`Subject::Other`]. Its absence is an outage.
     ServerProcess,
 }
 
