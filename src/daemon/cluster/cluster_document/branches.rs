@@ -3,7 +3,6 @@
 
 use super::Keeper;
 use crate::engine::consensus::Output;
-use crate::io::locked;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::EventKind;
 use haclusterd_proto::document::{Change, Document, MAX_MEMBERS, Member, ProvenDocument, Stamp};
@@ -98,11 +97,6 @@ impl Keeper {
         let strays: Vec<NodeId> =
             strays.filter(|node| *node != self.identity.node).take(MAX_MEMBERS).collect();
         if !strays.is_empty() && members.add_strays(&strays) {
-            let mut notices = locked(&self.notices);
-            let new = strays.iter().copied().filter(|node| !notices.has(*node)).collect();
-            notices.keep_newest_for(new, own);
-            drop(notices);
-
             self.transport.forbid(&strays);
         }
     }

@@ -54,7 +54,7 @@ impl Notices {
     }
 
     /// From now on, sends these nodes the version that is the `newest` one now.
-    pub fn keep_newest_for(&mut self, nodes: Vec<NodeId>, newest: &Document) {
+    fn keep_newest_for(&mut self, nodes: Vec<NodeId>, newest: &Document) {
         let Some(message) = self.newest.as_ref().filter(|_| !nodes.is_empty()) else { return };
         self.removals.push(Removal::new(nodes, newest.stamp.clone(), message));
 
@@ -63,11 +63,6 @@ impl Notices {
         {
             self.removals.remove(0);
         }
-    }
-
-    /// Whether a version is kept for this node.
-    pub fn has(&self, node: NodeId) -> bool {
-        self.removals.iter().any(|removal| removal.nodes.contains(&node))
     }
 
     /// The message for a node that is no longer a member. `None`: there is none at this time, in seconds since 1970.
@@ -140,7 +135,7 @@ mod tests {
         assert_eq!([0, 200].map(|now| notices.for_node(node, now).unwrap()), ["removal"; 2]);
 
         notices.follow(&later, &with_token(&first), Some(b"other history"));
-        assert!(!notices.has(node));
+        assert!(notices.removals().is_empty());
     }
 
     #[test]
