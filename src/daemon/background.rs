@@ -387,7 +387,7 @@ impl Background {
                     let version = node.document.newest().document.settings.version;
                     match requests::change(&node, checker, request, caution).await {
                         Ok(()) if node.document.newest().document.settings.version == version => {
-                            versions::note_unchanged(&node, version).await;
+                            versions::note_unchanged(&node).await;
                             let text =
                                 format!("unchanged: version {version} of the cluster settings is in force");
                             let _ = answer.send(Ok(text));

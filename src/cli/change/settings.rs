@@ -257,6 +257,13 @@ fn render_history(all: &[SettingsVersion], output: Output) -> String {
     text
 }
 
+/// Whether the last command on this node has left the settings as they were. A daemon of an earlier release refuses the question.
+fn was_unchanged(socket: &Path) -> Result<bool, u8> {
+    let answer =
+        control::ask(socket, &Request::WasUnchanged, ANSWER_TIMEOUT).map_err(|error| fail(&error))?;
+    Ok(matches!(answer, Response::WasUnchanged(true)))
+}
+
 fn undo(to: Option<u64>, confirmation: &Confirmation, force: Force, socket: &Path) -> Result<u8, u8> {
     let all = history(socket)?;
     let present = all.last().ok_or_else(|| fail(&"the cluster settings were never changed"))?;
@@ -264,10 +271,7 @@ fn undo(to: Option<u64>, confirmation: &Confirmation, force: Force, socket: &Pat
     let first =
         all.first().filter(|first| first.version == 1 && first.text.starts_with(config::SETTINGS_HEADER));
 
-    // A daemon of an earlier release refuses this request.
-    if to.is_none()
-        && let Ok(Response::WasUnchanged(true)) = control::ask(socket, &Request::WasUnchanged, ANSWER_TIMEOUT)
-    {
+    if to.is_none() && was_unchanged(socket)? {
         let mut text =
             "nothing to undo: the last command on this node has not changed the cluster settings".to_owned();
         if let [.., before, _] = &all[..] {

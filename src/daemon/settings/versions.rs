@@ -9,6 +9,7 @@ use crate::old_names;
 use futures::future::join_all;
 use haclusterd_proto::control::{Request, Response, SettingsVersion};
 use haclusterd_proto::document::Document;
+use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -53,15 +54,22 @@ pub(in crate::daemon) fn record(
     state::store_history(dir, &history)
 }
 
-/// Notes that a command has left this version as it was. A script that then runs `undo` means that command, not an older change.
-pub(in crate::daemon) async fn note_unchanged(node: &Handles, version: u64) {
-    node.writer.store("that the settings are unchanged", move |dir| state::store_unchanged(dir, version));
+/// Notes that a command has left the settings as they were. A script that then runs `undo` means that command, not an older change.
+pub(in crate::daemon) async fn note_unchanged(node: &Handles) {
+    let digest = digest_of_present(node);
+    node.writer.store("that the settings are unchanged", move |dir| state::store_unchanged(dir, digest));
     node.writer.flush().await;
 }
 
 /// Whether [`note_unchanged`] was called for the present version.
 pub(in crate::daemon) fn was_unchanged(node: &Handles) -> bool {
-    state::load_unchanged(&node.state_dir) == Some(node.document.newest().document.settings.version)
+    state::load_unchanged(&node.state_dir) == Some(digest_of_present(node))
+}
+
+/// After a split or in another cluster, a version's number alone can mean other settings.
+fn digest_of_present(node: &Handles) -> u64 {
+    let settings = &node.document.newest().document.settings;
+    SipHasher13::new().hash(format!("{}\n{}", settings.version, settings.text).as_bytes())
 }
 
 /// The versions that this node has stored.

@@ -7,7 +7,7 @@
 //! applied.json       the shared keys of the node's file when it was last applied
 //! copies.json        the values of the node's file that are copies of the cluster settings
 //! history.json       the last versions of the cluster settings
-//! unchanged          the last version of the cluster settings that a command on this node has left as it was
+//! unchanged          a digest of the last cluster settings that a command on this node has left as they were
 //! removals.json      the versions of the cluster document that have removed nodes
 //! peers.json         last known addresses of the members, to find the cluster again after a restart
 //! tokens.json        join tokens that wait for the daemon
@@ -321,15 +321,15 @@ pub fn store_history(dir: &Path, history: &[(Stamp, SettingsVersion)]) -> Result
     side_files::replace(&StateDir::lock(dir)?, HISTORY, &json(&history))
 }
 
-/// Returns the last version of the cluster settings that a command on this node has left as it was.
+/// Returns the digest of the last cluster settings that a command on this node has left as they were.
 #[must_use]
 pub fn load_unchanged(dir: &Path) -> Option<u64> {
-    read_number(&dir.join(UNCHANGED)).ok().filter(|version| *version > 0)
+    read_number(&dir.join(UNCHANGED)).ok()
 }
 
 /// Stores what [`load_unchanged`] returns.
-pub fn store_unchanged(dir: &Path, version: u64) -> Result<(), StateError> {
-    side_files::replace(&StateDir::lock(dir)?, UNCHANGED, format!("{version}\n").as_bytes())
+pub fn store_unchanged(dir: &Path, digest: u64) -> Result<(), StateError> {
+    side_files::replace(&StateDir::lock(dir)?, UNCHANGED, format!("{digest}\n").as_bytes())
 }
 
 /// Returns the history of owners, or an empty list if the file is missing or damaged.
