@@ -19,7 +19,7 @@ mod udp;
 mod worker;
 
 pub use links::{answering_hosts, in_use};
-pub use nginx::bind::allow_listening_on_vips;
+pub use nginx::bind::{allow_listening_on_vips, try_listening_on_vips};
 
 use crate::config::{Address, Check, Config, Kind, Vip};
 use crate::engine::health::{CheckConfig, Outcome, Subject};

@@ -7,15 +7,15 @@ use crate::config::{Config, Kind, Vip};
 use crate::io::sys::sysctl;
 use std::collections::BTreeSet;
 
-/// Sets `ip_nonlocal_bind` for the families of the VIPs, if a check of nginx allows that. A failure is logged, but not as a warning,
-/// because most sites listen on all addresses.
+/// Like [`try_listening_on_vips`], but logs a failure. That is no warning, because most sites listen on all addresses.
 pub fn allow_listening_on_vips(config: &Config) {
     if let Err(error) = try_listening_on_vips(config) {
         tracing::info!("nginx cannot listen on a VIP that this host does not have: {error}");
     }
 }
 
-fn try_listening_on_vips(config: &Config) -> Result<(), String> {
+/// Sets `ip_nonlocal_bind` for the families of the VIPs, if a check of nginx allows that.
+pub fn try_listening_on_vips(config: &Config) -> Result<(), String> {
     if !config.checks.iter().any(|check| matches!(&check.kind, Kind::Nginx(nginx) if nginx.nonlocal_bind)) {
         return Ok(());
     }
