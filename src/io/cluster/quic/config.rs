@@ -12,6 +12,7 @@ use rustix::net::sockopt;
 use socket2::{Domain, Socket, Type};
 use std::any::Any;
 use std::collections::HashMap;
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -19,6 +20,8 @@ use std::time::{Duration, Instant};
 /// Maximum delay of an acknowledgement. quinn shortens it to 25 ms or a round trip, and `timer_slack` adds to that, so that an
 /// advert can carry it.
 const ACK_DELAY: Duration = Duration::from_millis(100);
+/// For how long a start waits for a port that is in use.
+const PORT_WAIT: Duration = Duration::from_secs(1);
 /// Interval of keep-alive packets on unused connections. Members that hold no lease only send an advert every few
 /// seconds, less often in larger clusters, and need no packets in between.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
@@ -82,7 +85,7 @@ impl Config {
             Config { bind, second_bind, client, server, reset_secret, dscp, filter, early_sockets };
         let mut endpoints = HashMap::new();
         for path in [Path::First].into_iter().chain(second_bind.map(|_| Path::Second)) {
-            let (opened, addr) = (config.reopen(path)?, config.address(path));
+            let (opened, addr) = (config.open_when_free(path)?, config.address(path));
             // Tests use port 0, so the kernel chooses the port. A replaced endpoint must use the same one.
             let bound = opened.local_addr().map_err(|source| TransportError::Listen { addr, source })?;
             match path {
@@ -92,6 +95,21 @@ impl Config {
             endpoints.insert(path, opened);
         }
         Ok((config, endpoints))
+    }
+
+    /// A script that the last daemon was just starting still has that daemon's sockets, until it runs its own program.
+    fn open_when_free(&self, path: Path) -> Result<quinn::Endpoint, TransportError> {
+        let end = Instant::now() + PORT_WAIT;
+        loop {
+            match self.reopen(path) {
+                Err(TransportError::Listen { source, .. })
+                    if source.kind() == ErrorKind::AddrInUse && Instant::now() < end =>
+                {
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+                result => return result,
+            }
+        }
     }
 
     /// This node's address on a path.

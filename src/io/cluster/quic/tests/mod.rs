@@ -314,3 +314,14 @@ async fn unusable_listen_address_is_refused_with_the_reason() {
     let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     assert!(start(&taken.local_addr().unwrap().to_string()).contains("no other daemon uses the port"));
 }
+
+#[tokio::test]
+async fn start_waits_for_a_port_that_is_released_soon() {
+    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let addr = socket.local_addr().unwrap();
+    std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(100));
+        drop(socket);
+    });
+    assert_eq!(Ca::new().credentials().start(addr).addr, addr);
+}
