@@ -579,7 +579,8 @@ impl Keeper {
     fn publish(&mut self, newer: ProvenDocument) -> ProvenDocument {
         let old = std::mem::replace(&mut self.newest, newer);
         self.message = encode(DOCUMENT, &self.newest).ok();
-        locked(&self.notices).follow(&old.document, &self.newest.document, self.message.as_deref());
+        let now = clock::wall().unsigned_abs();
+        locked(&self.notices).follow(&old.document, &self.newest.document, self.message.as_deref(), now);
         let newest = Arc::new(self.newest.clone());
         self.identity.follow(&newest);
         self.transport.allow(&newest.document.members.iter().map(Member::node).collect::<Vec<_>>());

@@ -2,7 +2,7 @@
 //!
 //! A removed node must learn of its removal, and only believes a whole, signed version. But later versions have the keys of later
 //! tokens, and a key can be enough to join. So each node keeps the version that has removed it. If this node has missed that
-//! version, it sends the newest one, but only while no key in it is enough to join.
+//! version, it sends the last one in which no key is enough to join.
 
 use crate::config::level;
 use crate::io::cluster::state::removals::Removal;
@@ -28,14 +28,19 @@ impl Notices {
     /// `message`: that with the `newest` version.
     pub fn new(stored: Vec<Removal>, newest: &Document, message: Option<&[u8]>) -> Notices {
         let mut notices = Notices { removals: stored, newest: None, secret_until: 0 };
-        notices.follow(newest, newest, message);
+        notices.follow(newest, newest, message, 0);
         notices
     }
 
-    /// Notes that the version `new`, with this message, has replaced `old`.
-    pub fn follow(&mut self, old: &Document, new: &Document, message: Option<&[u8]>) {
+    /// Notes that the version `new`, with this message, has replaced `old` at this time, in seconds since 1970.
+    pub fn follow(&mut self, old: &Document, new: &Document, message: Option<&[u8]>, now: u64) {
+        let secret_until = keys_suffice_until(new);
+        if self.secret_until <= now && now < secret_until {
+            let lacking = old.voters.removed.iter().filter(|node| self.removal_of(**node).is_none());
+            self.keep_newest_for(lacking.copied().collect(), old);
+        }
         self.newest = message.map(Bytes::copy_from_slice);
-        self.secret_until = keys_suffice_until(new);
+        self.secret_until = secret_until;
 
         // After a split, a removal can be lost.
         self.removals.retain_mut(|removal| {
@@ -67,10 +72,14 @@ impl Notices {
 
     /// The message for a node that is no longer a member. `None`: there is none at this time, in seconds since 1970.
     pub fn for_node(&self, node: NodeId, now: u64) -> Option<Bytes> {
-        match self.removals.iter().find(|removal| removal.nodes.contains(&node)) {
+        match self.removal_of(node) {
             Some(removal) => removal.message(),
             None => self.newest.clone().filter(|_| self.secret_until <= now),
         }
+    }
+
+    fn removal_of(&self, node: NodeId) -> Option<&Removal> {
+        self.removals.iter().find(|removal| removal.nodes.contains(&node))
     }
 
     pub fn removals(&self) -> &[Removal] {
@@ -128,14 +137,24 @@ mod tests {
             stamp: first.stamp.next_alone(first.members[0].node(), false),
             ..without(&first, node)
         };
-        notices.follow(&first, &removal, Some(b"removal"));
+        notices.follow(&first, &removal, Some(b"removal"), 0);
 
         let later = with_token(&removal);
-        notices.follow(&removal, &later, Some(b"later"));
+        notices.follow(&removal, &later, Some(b"later"), 0);
         assert_eq!([0, 200].map(|now| notices.for_node(node, now).unwrap()), ["removal"; 2]);
 
-        notices.follow(&later, &with_token(&first), Some(b"other history"));
+        notices.follow(&later, &with_token(&first), Some(b"other history"), 0);
         assert!(notices.removals().is_empty());
+    }
+
+    #[test]
+    fn node_that_has_missed_the_removal_keeps_the_version_before_a_new_token() {
+        let (first, node) = pair();
+        let upgraded = without(&first, node);
+        let mut notices = Notices::new(Vec::new(), &upgraded, Some(b"upgraded"));
+
+        notices.follow(&upgraded, &with_token(&upgraded), Some(b"later"), 0);
+        assert_eq!(notices.for_node(node, 0).unwrap(), "upgraded");
     }
 
     #[test]
@@ -146,7 +165,7 @@ mod tests {
             change(&mut later);
 
             let mut notices = Notices::new(Vec::new(), &first, Some(b"first"));
-            notices.follow(&first, &later, Some(b"later"));
+            notices.follow(&first, &later, Some(b"later"), 0);
             notices.for_node(node, now)
         };
 
