@@ -152,7 +152,12 @@ impl Vip {
 
     /// How many candidates rank before this node. `None`: this node is not a candidate.
     fn rank(&self, view: &View) -> Option<u32> {
-        let ranking = self.rank_now(view);
+        let mut ranking = self.rank_now(view);
+        // Two voters have no arbiter, so they must never both think that they come first.
+        if let Some(node) = self.ownership.vanished_owner().filter(|_| Decider::of(view) == Decider::Majority)
+        {
+            ranking.count_as_owner(node, &self.fitness(view));
+        }
         let at = ranking.own_rank()?;
 
         // All others may try first if this node's kernel refused the addresses, or if the observers do not reach it.

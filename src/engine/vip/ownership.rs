@@ -23,8 +23,8 @@ pub(super) struct Ownership {
     owner: Option<(NodeId, Term)>,
     /// Since when that is so.
     since: Instant,
-    /// This incarnation has known an owner.
-    had_owner: bool,
+    /// The last owner that this incarnation has known.
+    latest: Option<NodeId>,
     /// The other nodes that have owned the VIP, and when each one was last known to own it.
     earlier_owners: BTreeMap<NodeId, Instant>,
     /// The last takeover, with the reason that its owner gave. The candidates and their priorities may have changed
@@ -39,7 +39,7 @@ impl Ownership {
             contested: false,
             owner: None,
             since: now,
-            had_owner: false,
+            latest: None,
             earlier_owners: BTreeMap::new(),
             takeover: None,
         }
@@ -90,6 +90,11 @@ impl Ownership {
         self.earlier_owners().max_by_key(|(_, end)| *end)
     }
 
+    /// The node that has owned the VIP last, which may be this one. `None`: the VIP has an owner, or has had none.
+    pub fn vanished_owner(&self) -> Option<NodeId> {
+        self.latest.filter(|_| self.owner.is_none())
+    }
+
     /// Why the present owner has taken the VIP over. `None`: its message has not arrived.
     pub fn takeover_reason(&self) -> Option<&str> {
         self.takeover.as_ref().filter(|(owner, _)| Some(*owner) == self.owner).map(|(_, why)| why.as_str())
@@ -125,7 +130,7 @@ impl Vip {
     }
 
     pub(super) fn has_had_owner(&self) -> bool {
-        self.ownership.had_owner
+        self.ownership.latest.is_some()
     }
 
     /// The highest term of the VIP that this node knows, from adverts, answers and its own ownership.
@@ -172,7 +177,7 @@ impl Vip {
         self.ownership.since = view.now;
         outbox.due.state_changed();
         let Some((node, term)) = owner else { return true };
-        self.ownership.had_owner = true;
+        self.ownership.latest = Some(node);
         self.reachability.note_new_owner(self.position, view.now);
         if node != view.me() {
             self.has_lapsed = false;

@@ -63,6 +63,14 @@ impl Ranking {
         Ranking { places, own, owner }
     }
 
+    /// Orders the requests for a VIP without an owner. Its last one may still have connections, so it counts as the owner.
+    pub(super) fn count_as_owner(&mut self, node: NodeId, fitness: &Fitness) {
+        if let Some(place) = self.places.iter_mut().find(|place| place.node == node) {
+            place.count_as_owner(fitness);
+            rules::sort(&mut self.places);
+        }
+    }
+
     /// All candidates, the best first.
     pub fn places(&self) -> &[Place] {
         &self.places

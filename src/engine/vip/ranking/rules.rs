@@ -176,6 +176,12 @@ impl Place {
         place
     }
 
+    /// Gives it an owner's advantage in ties, and with `preempt = false`.
+    pub(super) fn count_as_owner(&mut self, fitness: &Fitness) {
+        self.keeps_vip = !fitness.config.preempt;
+        self.wins_ties = !fitness.view.node.config.spread;
+    }
+
     /// How badly it fails, as the order sees it. Less is better.
     pub fn health(&self) -> (Service, Option<Severity>) {
         (self.class, self.severity)
