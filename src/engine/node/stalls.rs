@@ -31,6 +31,12 @@ impl Stalls {
         self.own.map_or_else(Instant::default, |(end, ..)| end + timers.lease)
     }
 
+    /// Until when no owner must hand a VIP over to this node. It would delay its request, so a third node would take the VIP and
+    /// hand it over again. `None`: its last stall was short. Those can be so frequent that it would never be ready.
+    pub fn unready_until(&self, timers: &Timers) -> Option<Instant> {
+        self.own.filter(|(_, length, _)| *length >= timers.lease / 2).map(|_| self.doubt_until(timers))
+    }
+
     /// How long an advert that is read now may have waited for this node.
     pub fn advert_wait(&self, timers: &Timers, now: Instant) -> Duration {
         self.own

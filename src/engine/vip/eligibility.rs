@@ -129,6 +129,8 @@ impl Vip {
             is_ready: Decider::of(view).is_ready(view)
                 && !self.waits_after_start(view)
                 && !self.candidacy.is_postponed(view.now)
+                && (self.held_term().is_some()
+                    || view.node.stalls.unready_until(&view.election.timers) <= Some(view.now))
                 && self.local.accepts_handover(view.now),
             is_pinned: self.pin.is_here(view.now),
             is_incumbent: self.held_term().is_some(),

@@ -267,6 +267,7 @@ impl Vip {
             .min(self.pin.next(now))
             .min(self.second_owner.next(now))
             .min(Next::changes(&[super::two_node::probing_begins(view)], now))
+            .min(Next::changes(&[view.node.stalls.unready_until(&view.election.timers)], now))
             .min(self.doubt.next(now))
             .min(self.interlude.next(now))
     }
