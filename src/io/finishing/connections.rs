@@ -410,7 +410,7 @@ impl State {
                 let open = self.import(connections.open);
                 let report = Connections { open, ..connections };
                 self.forwarder.apply(to, way, &report);
-                self.hangs.watch((report.vip, to), &report.open);
+                self.hangs.watch((report.vip, to), &report.open, Instant::now());
             }
             Command::StopForwarding(vip, to) => {
                 self.hangs.forget((vip, to));

@@ -2,7 +2,8 @@
 //! the client's address as its source, which a hypervisor may take for a forgery.
 //!
 //! The only evidence is a client that keeps repeating itself. Silence proves nothing. As soon as one connection works, the way
-//! to its node is open, and a client that repeats itself has a problem of its own.
+//! to its node is open, and a client that repeats itself has a problem of its own. A single connection may have one too, so it
+//! gets more time.
 
 use super::forwarder::{MAX_FORWARDED, Source};
 use super::tap::Tap;
@@ -19,6 +20,10 @@ const READ_INTERVAL: Duration = Duration::from_millis(50);
 /// A connection hangs after so many repetitions that span this time. Linux gets there 3.3 s after its first attempt.
 const MIN_REPETITIONS: u32 = 3;
 const HANG_TIME: Duration = Duration::from_millis(2500);
+/// The only connection to a node that hangs is reset this long after its first repetition.
+const SINGLE_HANG_TIME: Duration = Duration::from_secs(10);
+/// A node reports every second. After a longer gap, it has paused, and that explains the repetitions so far.
+const MAX_REPORT_GAP: Duration = Duration::from_millis(1500);
 /// A connection works if it advances for this long without a repetition. Unconfirmed data is repeated sooner.
 const WORK_TIME: Duration = Duration::from_secs(1);
 
@@ -28,7 +33,7 @@ pub(super) struct Hangs {
     tap: Option<(Tap, Instant)>,
     /// The addresses that the tap may not have yet.
     new_addrs: BTreeSet<IpAddr>,
-    watched: BTreeMap<Source, BTreeMap<Connection, Course>>,
+    watched: BTreeMap<Source, Path>,
     working: BTreeSet<Source>,
     /// Number of connections that have hung since one has worked.
     count: Arc<AtomicU64>,
@@ -45,13 +50,16 @@ impl Hangs {
         }
     }
 
-    /// Notes that this host forwards these connections too.
-    pub fn watch(&mut self, source: Source, connections: &[Connection]) {
+    /// Notes a report of the node, after which this host forwards these connections too.
+    pub fn watch(&mut self, source: Source, connections: &[Connection], now: Instant) {
+        if let Some(path) = self.watched.get_mut(&source) {
+            path.note_report(now);
+        }
         if connections.is_empty() || self.working.contains(&source) {
             return;
         }
 
-        self.watched.entry(source).or_default();
+        self.watched.entry(source).or_insert_with(|| Path::new(now));
         self.new_addrs.extend(connections.iter().map(|connection| connection.server.ip()));
     }
 
@@ -92,33 +100,90 @@ impl Hangs {
         };
         *read_at = now + READ_INTERVAL;
 
-        let mut hanging = Vec::new();
         for (connection, numbers) in tap.read() {
             let Some(source) = source_of(&connection) else { continue };
-            let Some(courses) = self.watched.get_mut(&source).filter(|all| all.len() < MAX_FORWARDED) else {
-                continue;
-            };
-
-            match courses.entry(connection).or_default().note(numbers, now) {
-                Some(Verdict::Works) => {
-                    self.watched.remove(&source);
-                    self.working.insert(source);
-                    self.count.store(0, Ordering::Relaxed);
-                }
-                Some(Verdict::Hangs) => {
-                    courses.remove(&connection);
-                    hanging.push(connection);
-                    if self.count.fetch_add(1, Ordering::Relaxed) == 0 {
-                        tracing::warn!(
-                            "{}: connections that the previous owner finishes hang, and are reset; see `haclusterd doctor`",
-                            connection.server.ip()
-                        );
-                    }
-                }
-                None => {}
+            let Some(path) = self.watched.get_mut(&source) else { continue };
+            if path.note(connection, numbers, now) == Some(Verdict::Works) {
+                self.watched.remove(&source);
+                self.working.insert(source);
+                self.count.store(0, Ordering::Relaxed);
             }
         }
+
+        let mut hanging = Vec::new();
+        for path in self.watched.values_mut() {
+            hanging.extend(path.take_hanging(|connection| source_of(connection).is_some(), now));
+        }
+        if let Some(first) = hanging.first()
+            && self.count.fetch_add(hanging.len() as u64, Ordering::Relaxed) == 0
+        {
+            tracing::warn!(
+                "{}: connections that the previous owner finishes hang, and are reset; see `haclusterd doctor`",
+                first.server.ip()
+            );
+        }
         hanging
+    }
+}
+
+/// The connections that are forwarded to one node.
+struct Path {
+    courses: BTreeMap<Connection, Course>,
+    /// Those that hang, but are not reset yet.
+    suspects: BTreeSet<Connection>,
+    /// A connection was reset because it hung.
+    has_hung: bool,
+    reported_at: Instant,
+}
+
+impl Path {
+    fn new(now: Instant) -> Path {
+        Path { courses: BTreeMap::new(), suspects: BTreeSet::new(), has_hung: false, reported_at: now }
+    }
+
+    fn note_report(&mut self, now: Instant) {
+        if now - std::mem::replace(&mut self.reported_at, now) > MAX_REPORT_GAP {
+            self.courses.clear();
+            self.suspects.clear();
+        }
+    }
+
+    fn note(&mut self, connection: Connection, packet: Numbers, now: Instant) -> Option<Verdict> {
+        if self.courses.len() >= MAX_FORWARDED {
+            return None;
+        }
+
+        let course = self.courses.entry(connection).or_default();
+        let verdict = course.note(packet, now);
+        if verdict == Some(Verdict::Hangs) {
+            self.suspects.insert(connection);
+        } else if course.repetitions.is_none() {
+            self.suspects.remove(&connection);
+        }
+        verdict
+    }
+
+    /// Returns the connections that must be reset now.
+    fn take_hanging(
+        &mut self,
+        is_forwarded: impl Fn(&Connection) -> bool,
+        now: Instant,
+    ) -> BTreeSet<Connection> {
+        self.suspects.retain(is_forwarded);
+        let Some(first) = self.suspects.first() else { return BTreeSet::new() };
+
+        let since =
+            self.courses.get(first).and_then(|course| course.repetitions).map_or(now, |(since, _)| since);
+        let is_certain = self.has_hung || self.suspects.len() > 1 || now - since >= SINGLE_HANG_TIME;
+        if !is_certain || now - self.reported_at > MAX_REPORT_GAP {
+            return BTreeSet::new();
+        }
+
+        self.has_hung = true;
+        for connection in &self.suspects {
+            self.courses.remove(connection);
+        }
+        std::mem::take(&mut self.suspects)
     }
 }
 
@@ -193,6 +258,40 @@ mod tests {
         for packet in [REQUEST, Numbers { length: 0, has_sack: true, ..REQUEST }] {
             assert_eq!(verdict(ATTEMPTS.map(|ms| (ms, packet))), Some((3300, Verdict::Hangs)));
         }
+    }
+
+    /// When each connection is reset, in milliseconds. All have one address. `starts`: when each sends a request that is never
+    /// confirmed. `pause`: when their node sends no reports.
+    fn resets(starts: &[u64], attempts: &[u64], pause: std::ops::Range<u64>) -> Vec<u64> {
+        let began = Instant::now();
+        let (mut path, mut resets) = (Path::new(began), Vec::new());
+        for ms in (0..20_000).step_by(10) {
+            let now = began + Duration::from_millis(ms);
+            if (ms % 1000 == 0 && !pause.contains(&ms)) || ms == pause.end {
+                path.note_report(now);
+            }
+
+            for (port, start) in (1..).zip(starts) {
+                let (client, server) = (([10, 0, 0, 9], port).into(), ([10, 0, 0, 100], 80).into());
+                if attempts.iter().any(|attempt| start + attempt == ms) {
+                    path.note(Connection { client, server, balanced: None }, REQUEST, now);
+                }
+            }
+            resets.extend(path.take_hanging(|_| true, now).iter().map(|_| ms));
+        }
+        resets
+    }
+
+    #[test]
+    fn single_connection_gets_10_s_but_several_do_not() {
+        assert_eq!(resets(&[0], &ATTEMPTS, 0..0), [10_200]);
+        assert_eq!(resets(&[0, 0], &ATTEMPTS, 0..0), [3300, 3300]);
+        assert_eq!(resets(&[0, 1000, 9000], &ATTEMPTS, 0..0), [4300, 4300, 12_300]);
+    }
+
+    #[test]
+    fn repetitions_while_the_node_has_paused_prove_nothing() {
+        assert_eq!(resets(&[1100, 1100], &ATTEMPTS[..6], 1100..3100), [0; 0]);
     }
 
     #[test]
