@@ -75,6 +75,8 @@ pub enum Message {
     Readiness(Readiness),
     /// An operator has decided that the answers of this host for the VIP are no conflict.
     Overrule(VipId, MacAddr),
+    /// The sender has connections of these VIPs that it cannot serve now. It may still finish them within the given milliseconds.
+    Kept(Vec<(VipId, u32)>),
 }
 
 impl Message {
@@ -87,6 +89,7 @@ impl Message {
             Message::Reach(_) | Message::Release(_) => Level::TRUTH,
             Message::Readiness(_) => Level::FORECASTS,
             Message::Overrule(..) => Level::OVERRULING,
+            Message::Kept(_) => Level::RESET_DELAY,
             _ => Level::FIRST,
         }
     }

@@ -45,8 +45,10 @@ impl Level {
     pub const UNATTENDED: Level = Level(4);
     /// `haclusterd migrate --finish`, and routes with `prepend` or `append`.
     pub const MIGRATION_END: Level = Level(4);
+    /// Adds `vip.reset_delay`, and the message about kept connections.
+    pub const RESET_DELAY: Level = Level(5);
     /// The level of this release.
-    pub const NEWEST: Level = Level::YIELD_VOTES;
+    pub const NEWEST: Level = Level::RESET_DELAY;
 
     /// This level and all lower ones, the highest first.
     pub fn and_lower(self) -> impl Iterator<Item = Level> {

@@ -72,6 +72,7 @@ fn canonical_vip(vip: &Vip) -> String {
         preempt_delay,
         balance,
         finish,
+        reset_delay,
         announce,
         placement,
         // Each host has its own.
@@ -100,6 +101,7 @@ fn canonical_vip(vip: &Vip) -> String {
     let _ = write!(text, " preempt {preempt} delay_us {}", preempt_delay.as_micros());
     text.extend(balance.iter().map(|port| format!(" balance {port}")));
     let _ = writeln!(text, " finish_us {}", finish.as_micros());
+    text.extend(reset_delay.map(|delay| format!("reset_delay_us {}\n", delay.as_micros())));
     if announce.is_routed() {
         text += &announce.to_toml();
     }

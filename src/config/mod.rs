@@ -21,6 +21,7 @@ mod node;
 mod parse;
 mod place;
 mod placement;
+mod proxies;
 pub(crate) mod routing;
 pub mod secret;
 mod seed;

@@ -47,6 +47,8 @@ pub struct Vip {
     pub announce_refresh: Option<Duration>,
     /// `[[vip]]` only: time for which a previous owner finishes its connections. Zero: it resets them at once.
     pub finish: Duration,
+    /// `[[vip]]` only. `None`: the default. [`Config::reset_delay`](super::Config::reset_delay) has the value that counts.
+    pub reset_delay: Option<Duration>,
     /// `[[vip]]` only: TCP ports whose connections the owner balances among the nodes.
     pub balance: Vec<u16>,
     /// `[[vip]]` only.
@@ -129,7 +131,8 @@ pub(super) fn read(
     let finish = if is_routed { Duration::ZERO } else { finish.unwrap_or(default_finish) };
     let priority = section.read(problems, key::vip::PRIORITY);
     let find_interface = section.get(problems, key::vip::FIND_INTERFACE);
-    Some(Vip { finish, balance, placement, priority, find_interface, ..vip? })
+    let reset_delay = section.read(problems, key::vip::RESET_DELAY);
+    Some(Vip { finish, reset_delay, balance, placement, priority, find_interface, ..vip? })
 }
 
 /// Reads the keys that `[[vip]]` and `[[vrrp]]` have in common. `addresses` is required only if
@@ -233,6 +236,7 @@ pub(super) fn read_common(
         preempt_delay,
         announce_refresh: (!announce_refresh.is_zero()).then_some(announce_refresh),
         finish: Duration::ZERO,
+        reset_delay: None,
         balance: Vec::new(),
         announce,
         placement: Placement::default(),
@@ -322,6 +326,7 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         preempt_delay,
         announce_refresh,
         finish,
+        reset_delay,
         balance,
         announce,
         placement,
@@ -353,6 +358,7 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         preemption(*preempt, *preempt_delay),
         text_line(key::vip::ANNOUNCE_REFRESH, show(announce_refresh.unwrap_or_default())),
         text_line(key::vip::FINISH, show(*finish)),
+        reset_delay.map(|delay| text_line(key::vip::RESET_DELAY, show(delay))).unwrap_or_default(),
         balanced(balance),
         announce.to_toml(),
         placement.to_toml(),

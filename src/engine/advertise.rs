@@ -25,6 +25,7 @@ impl Engine {
         if to_all {
             self.send_readiness(now);
             self.send_findings(now);
+            self.send_kept(now);
         }
         // Regular adverts renew leases, and only voters grant them.
         for to in listeners.into_iter().filter(|to| to_all || self.election.voters.is_voter(*to)) {
@@ -39,6 +40,19 @@ impl Engine {
         }
         self.ask_for_missing(to_all, now);
         self.advertise_to_self(seq, now);
+    }
+
+    /// Tells all members of the connections that this node may still finish. Its adverts can arrive although it cannot do that yet.
+    fn send_kept(&mut self, now: Instant) {
+        let millis = |time: std::time::Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        let kept: Vec<_> = self
+            .vips
+            .iter()
+            .filter_map(|vip| Some((vip.id(), millis(vip.leftovers.time_to_return(now)?))))
+            .collect();
+        if !kept.is_empty() {
+            self.outbox.send_to_all(self.election.listeners(), &Message::Kept(kept));
+        }
     }
 
     /// Sends an advert to one node.

@@ -16,6 +16,7 @@ use haclusterd_proto::control::Mode;
 use haclusterd_proto::member::{MAX_MACS, MemberRecord};
 use haclusterd_proto::{MacAddr, NodeId, VipId};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 impl Engine {
     /// Applies the input to the state, and makes the VIPs due that it concerns.
@@ -192,6 +193,18 @@ impl Engine {
                 self.change_vip(connections.vip, now, |vip, view, outbox| {
                     vip.leftovers.receive_connections(from, connections, &vip.facts(view), view, outbox);
                 })
+            }
+            Message::Kept(all) => {
+                for (id, millis) in all.into_iter().take(MAX_VIPS) {
+                    self.change_vip(id, now, |vip, view, _| {
+                        vip.leftovers.note_kept(
+                            from,
+                            Duration::from_millis(millis.into()),
+                            &vip.facts(view),
+                            view,
+                        );
+                    });
+                }
             }
             Message::Cloud(report) => {
                 self.change_vip(report.vip, now, |vip, view, _| vip.cloud.receive_report(from, report, view));

@@ -104,6 +104,7 @@ use vip::{Vip, Vips};
 /// |---|---|
 /// | [`Install`](Action::Install), [`Remove`](Action::Remove) | [`Installed`](Input::Installed), [`Removed`](Input::Removed) |
 /// | [`Finish`](Action::Finish) | [`Removed`](Input::Removed), then [`Connections`](Input::Connections) at least every second |
+/// | [`FinishKept`](Action::FinishKept) | [`Connections`](Input::Connections) at least every second |
 /// | [`ProposeVoters`](Action::ProposeVoters) | [`Voters`](Input::Voters), unless another version comes first |
 /// | [`CallCloud`](Action::CallCloud) | [`CloudAnswered`](Input::CloudAnswered), unless another call cancels it |
 /// | [`TryVip`](Action::TryVip) | [`Tried`](Input::Tried) |

@@ -18,7 +18,7 @@ use dice::StepChooser;
 use mutation::Mutation;
 use stateright::{Checker, HasDiscoveries, Model, Path, Property};
 use std::time::Instant;
-use world::{Budget, Fault, HOSTS, Plan, Start, Step, THIS_RELEASE, TICK, WITNESS, World};
+use world::{Budget, FINISHES_KEPT, Fault, HOSTS, Plan, Start, Step, THIS_RELEASE, TICK, WITNESS, World};
 
 /// What must always be true.
 const INVARIANTS: [&str; 3] = [ONE_OWNER, IN_CONTACT, SPARE_IS_IDLE];
@@ -74,6 +74,7 @@ impl Model for Cluster {
             Property::sometimes("finishes connections", |_, world: &World| {
                 (0..HOSTS).any(|at| world.is_finishing(at) && world.holders() == 1)
             }),
+            Property::sometimes(FINISHES_KEPT, |_, world: &World| world.was_said(FINISHES_KEPT)),
             Property::sometimes("lapsed", |_, world: &World| world.was_said("lease expired")),
             Property::sometimes("voters changed", |_, world: &World| world.was_said("new voter set")),
             Property::sometimes("yielded", |_, world: &World| world.was_said("new voter set: A (")),
@@ -360,7 +361,7 @@ fn removing_any_rule_leads_to_two_owners() {
     }
 }
 
-/// After a planned switchover, a host finishes its connections. It is bound to the voters like an owner: if it loses contact with their
+/// After a switchover or on its return, a host finishes its connections. It is bound to the voters like an owner: if it loses contact with their
 /// majority, it falls silent within a lease.
 #[test]
 fn hosts_that_finish_connections_are_in_contact_with_the_voters() {
@@ -377,6 +378,7 @@ fn hosts_that_finish_connections_are_in_contact_with_the_voters() {
         random_walks("walks of hosts that finish connections", world, states() * 4, &INVARIANTS);
     assert!(found.is_none(), "{}", describe_path(found.unwrap()));
     assert!(seen.contains(&"finishes connections"), "no walk has a host that finishes connections");
+    assert!(seen.contains(&FINISHES_KEPT), "no walk has a host that does so after a failover");
     for mutation in [Mutation::NoFence, Mutation::CountedFromReceipt] {
         let world = World::new(&plan(ALL_FAULTS, Some(mutation), true));
         let (found, _) =

@@ -33,6 +33,8 @@ pub const WITNESS: usize = 2;
 const ABSENT_MEMBERS: usize = 10;
 /// A host finishes connections for at most this long. Longer times only add states that differ in nothing else.
 const FINISH: Duration = TICK.saturating_mul(8);
+/// The entry in a step's log for [`Action::FinishKept`].
+pub const FINISHES_KEPT: &str = "finishes kept connections";
 /// Maximum number of packets that wait for a paused host, because a socket's buffer is limited.
 const MAX_WAITING: usize = 8;
 
@@ -81,7 +83,7 @@ pub struct Plan {
     pub start: Start,
     pub budget: Budget,
     pub mutation: Option<Mutation>,
-    /// Hosts finish their connections after a planned switchover.
+    /// Hosts finish their connections after a switchover, and on their return after a failover.
     pub finish: bool,
     /// For random walks, which must continue even if they reach the same state again.
     pub walk: bool,
@@ -252,6 +254,7 @@ fn engine(
         preempt_delay: TICK,
         announce_refresh: Duration::ZERO,
         finish: settings.finish,
+        reset_delay: settings.finish * 2,
         ..VipConfig::new(VIP, "vip", vec![AddrId(1)])
     };
     let check = CheckConfig::new("nginx", 1, 1, 0);
@@ -717,6 +720,11 @@ impl World {
                             (None, Some(until), true);
                         todo.push_back(Input::Removed(vec![(vip, Ok(()))]));
                     }
+                    Action::FinishKept { until, .. } => {
+                        let host = self.host(at);
+                        (host.finishes_until, host.has_connections) = (Some(until), true);
+                        self.logged.push((at, FINISHES_KEPT.into()));
+                    }
                     Action::ExtendFinish(until) => {
                         let end = &mut self.host(at).finishes_until;
                         *end = end.map(|_| until);
@@ -776,7 +784,10 @@ impl World {
             }
         }
         // Relays and findings only change the ranking, and the model finds every order of requests without them.
-        if self.cut[from][to] || matches!(message, Message::Missing(_) | Message::Findings(_)) {
+        // Only resets depend on the message about kept connections.
+        if self.cut[from][to]
+            || matches!(message, Message::Missing(_) | Message::Findings(_) | Message::Kept(_))
+        {
             return;
         }
         let packet = Packet { from, to, asked: self.now, message: Arc::new(message) };
@@ -960,7 +971,7 @@ impl Packet {
             Message::Reach(_) => "port tests".into(),
             Message::Cloud(_) => "cloud".into(),
             Message::Findings(_) => "findings".into(),
-            Message::Connections(_) => "connections".into(),
+            Message::Connections(_) | Message::Kept(_) => "connections".into(),
             Message::Missing(_) | Message::Relayed(_) | Message::RelayedMove(..) => "relay".into(),
         };
         format!("{} to {}: {what}", name(self.from), name(self.to))

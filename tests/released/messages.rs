@@ -131,7 +131,7 @@ fn answers() -> impl Iterator<Item = Message> {
     })
 }
 
-fn reports() -> [Message; 4] {
+fn reports() -> [Message; 5] {
     let vip = VipId(1);
     let socket = address("10.0.0.11:443");
     let mac = MacAddr([2, 3, 4, 5, 6, 7]);
@@ -155,6 +155,7 @@ fn reports() -> [Message; 4] {
             macs: vec![mac],
         }),
         Message::Overrule(vip, mac),
+        Message::Kept(vec![(vip, 2500)]),
     ]
 }
 
@@ -215,6 +216,7 @@ fn add_packets(examples: &mut Examples) {
             Message::Answer(_) => "answer",
             Message::Freed(_) => "freed",
             Message::Overrule(..) => "overrule",
+            Message::Kept(_) => "kept",
             Message::Move(_) => "move",
             Message::Silent(_) => "silent",
             Message::Observation(_) => "observation",

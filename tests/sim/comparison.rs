@@ -55,6 +55,7 @@ fn is_urgent(action: &Action) -> bool {
         Action::Quiesce(_)
             | Action::Remove(_)
             | Action::Finish { .. }
+            | Action::FinishKept { .. }
             | Action::ListConnections(_)
             | Action::ResetConnections { .. }
             | Action::StopForwarding { .. }

@@ -8,4 +8,5 @@ mod comparison;
 pub mod connections;
 pub mod documents;
 pub mod journals;
+pub mod sessions;
 pub mod world;

@@ -23,6 +23,7 @@ mod failbacks;
 mod firewalls;
 mod forgetting;
 mod hostile;
+mod kept_connections;
 mod liveness;
 mod many_links;
 mod many_vips;

@@ -9,6 +9,7 @@ use crate::comparison;
 use crate::connections::{Firewall, PORT, SwitchPort};
 use crate::documents::{Backup, DocumentEvent, Keeper, SimDocument, Stored, stored};
 use crate::journals::Journals;
+use crate::sessions::Sessions;
 use haclusterd_engine::cloud_calls::Purpose;
 use haclusterd_engine::consensus::Document;
 use haclusterd_engine::health::{CheckConfig, Outcome};
@@ -266,6 +267,9 @@ pub struct World {
     /// The host in whose name the switch answers broadcast probes. `None`: the switch forwards them.
     pub cached_owner: Option<usize>,
     pub gateway_answers: bool,
+    pub reset_delay: Duration,
+    /// Clients' connections to the first VIP. `None`: those that a host finishes end at a random time.
+    pub sessions: Option<Sessions>,
     /// Changes the configuration of each host.
     pub adjust: fn(usize, &mut Config),
     /// Percentage of the requests that the application behind all hosts does not answer. See [`World::check_pages`].
@@ -392,6 +396,8 @@ impl World {
             loses: |_| false,
             cached_owner: None,
             gateway_answers: true,
+            reset_delay: Duration::from_secs(3),
+            sessions: None,
             adjust: |_, _| (),
             application_failures: 0,
             routers: Vec::new(),
@@ -523,6 +529,7 @@ impl World {
         let vips = self.vips().into_iter().map(|vip| VipConfig {
             preempt: self.plan.preempt,
             finish: Duration::from_secs(4),
+            reset_delay: self.reset_delay,
             cloud: self.cloud.as_ref().map(Cloud::vendor),
             ips: self.ip_of(vip).into_iter().map(IpAddr::V4).collect(),
             ..VipConfig::new(
@@ -565,6 +572,13 @@ impl World {
             ..Config::new(CLUSTER, record, host.timers)
         };
         (self.adjust)(at, &mut config);
+
+        // As the daemon does.
+        for vip in &mut config.vips {
+            if vip.finish.is_zero() || vip.cloud.is_some() || vip.role.is_some() {
+                vip.reset_delay = Duration::ZERO;
+            }
+        }
         config
     }
 
@@ -901,6 +915,7 @@ impl World {
     }
 
     fn perform(&mut self, at: usize, action: Action) {
+        self.follow_sessions(at, &action);
         match action {
             Action::Send { to, message } => {
                 self.hosts[at].messages += 1;
@@ -929,8 +944,17 @@ impl World {
             Action::Extend(ends) => ends
                 .into_iter()
                 .for_each(|(vip, until)| self.command_fence(at, FenceCommand::Open(vip, until))),
-            Action::Finish { vip, until } if until.since(self.local(at)) > self.hosts[at].lease => {
+            Action::Finish { vip, until } | Action::FinishKept { vip, until }
+                if until.since(self.local(at)) > self.hosts[at].lease =>
+            {
                 self.violations.push(format!("n{at} finishes connections of {vip} for longer than a lease"));
+            }
+            Action::FinishKept { vip, until } => {
+                if self.serves_id(at, vip) {
+                    self.violations
+                        .push(format!("n{at} finishes connections of {vip} before it has removed it"));
+                }
+                self.hosts[at].finishing.insert(vip, until);
             }
             Action::ExtendFinish(until) => {
                 self.hosts[at].finishing.values_mut().for_each(|end| *end = until);
@@ -998,6 +1022,7 @@ impl World {
                     self.send_call(at, vip, call.number);
                 }
             }
+            Action::ListConnections(_) if self.sessions.is_some() => {}
             Action::ListConnections(vip) => {
                 // All connections end at a random time.
                 let list = self.now;
@@ -1021,7 +1046,7 @@ impl World {
             Action::EndFinish(vip) => drop(self.hosts[at].finishing.remove(&vip)),
             Action::Balance { .. } | Action::Drain(_) => {}
             Action::ResetConnections { .. } => self.hosts[at].resets += 1,
-            Action::AwaitConnections(_) => {}
+            Action::AwaitConnections(_) | Action::HoldResets { .. } => {}
             Action::ResetClients(_) => self.hosts[at].challenges.push(self.now),
             Action::ProbeNeighbors(_) if self.hosts[at].is_cut_off || !self.hosts[at].has_neighbors => {}
             Action::ProbeNeighbors(vip) => self.schedule_input(at, 120, Input::NeighborAnswered(vec![vip])),

@@ -1,6 +1,7 @@
 //! Defaults and advice for VIPs whose service may allow only one writer, such as a database.
 
 use crate::config::{Config, Kind, Placement};
+use haclusterd_proto::Role;
 use haclusterd_proto::control::Snapshot;
 
 /// What `init` and `vip add` say if they write `finish = "0s"`.
@@ -33,12 +34,18 @@ pub(in crate::cli) fn advice(config: &Config, snapshot: Option<&Snapshot>) -> Ve
     let (nginx, mut lines) = (NginxChecks::find(Some(config), snapshot), Vec::new());
     for vip in &config.vips {
         let name = &vip.name;
-        let is_proxy = nginx.count_for(&vip.placement) || !vip.balance.is_empty();
-        if !vip.finish.is_zero() && !config.never_finishes && !is_proxy {
+        let is_proxy = config.is_proxy(vip) || nginx.count_for(&vip.placement);
+        if !config.finish(vip).is_zero() && !is_proxy {
             lines.push(format!(
                 "{name} finishes connections without a check of nginx, so two hosts serve it after a move; for a database, \
                  set finish = \"0s\" with `haclusterd settings edit`"
             ));
+        }
+        if let Some(why) = config.why_no_reset_delay(vip)
+            && vip.reset_delay.is_some_and(|delay| !delay.is_zero())
+            && config.node.role == Role::Member
+        {
+            lines.push(format!("reset_delay has no effect on {name}, because {why}"));
         }
         if vip.preempt && vip.placement.role.is_some() {
             lines.push(format!(

@@ -263,6 +263,10 @@ keys! {
         /// default is 0 s.
         /// Values: 0 s to 24 h.
         FINISH("finish", Cluster, Caseless): Duration = time(ZERO..=DAY), default("'10m'");
+        /// How long the [connections of a silent owner](vips.md#connections-after-a-failover) are not reset; 3 s, or 0 s with a lease
+        /// under 500 ms.
+        /// Values: 0 s to 20 s.
+        RESET_DELAY("reset_delay", Cluster, Caseless): Duration = time(ZERO..=Duration::from_secs(20)), since(Level::RESET_DELAY);
         /// [All nodes serve them](../guide/balancing.md#let-all-nodes-serve-requests).
         /// Values: list of TCP ports.
         BALANCE("balance", Cluster): BTreeSet<u16> = balanced_ports;

@@ -153,6 +153,9 @@ impl Executor {
         if !batch.awaited.is_empty() {
             installer.expect_connections(&batch.awaited, interfaces);
         }
+        if !batch.held.is_empty() {
+            installer.hold_resets(&batch.held, interfaces);
+        }
         // The previous owner could be a real server, whose resets pass its fence.
         if !self.real_server.has_services() {
             installer.copy_packets(&batch.copied, interfaces);
@@ -168,6 +171,7 @@ impl Executor {
             inputs.extend(finisher.remove(&batch.removals, installer, interfaces).await);
         }
         inputs.extend(finisher.finish(&batch.finishes, installer, interfaces).await);
+        finisher.finish_kept(&batch.kept, installer, interfaces).await;
         if let Some(until) = batch.finish_end {
             finisher.extend(until, installer);
         }
@@ -549,6 +553,8 @@ impl Executor {
             | Action::Remove(_)
             | Action::Quiesce(_)
             | Action::AwaitConnections(_)
+            | Action::HoldResets { .. }
+            | Action::FinishKept { .. }
             | Action::CopyPackets { .. }
             | Action::Finish { .. }
             | Action::ExtendFinish(_)

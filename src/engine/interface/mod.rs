@@ -41,6 +41,10 @@ pub struct VipConfig {
     pub announce_refresh: Duration,
     /// Time for which a previous owner may finish its connections. Zero: it resets them at once.
     pub finish: Duration,
+    /// Time after an owner's last advert in which it may return and finish its connections. Until then, the next owner resets none.
+    /// It must be zero if the service allows only one writer.
+    #[serde(default)]
+    pub reset_delay: Duration,
     /// The owner balances connections among the nodes.
     pub balanced: bool,
     /// The cloud whose API moves the VIP. `None`: no API must be called.
@@ -107,6 +111,7 @@ impl VipConfig {
             preempt_delay: Duration::ZERO,
             announce_refresh: Duration::from_secs(30),
             finish: Duration::ZERO,
+            reset_delay: Duration::ZERO,
             balanced: false,
             cloud: None,
             checks: None,
@@ -388,6 +393,13 @@ pub enum Action {
         /// From this time on, the fence must drop the connections' packets.
         until: Instant,
     },
+    /// Like `Finish`, for connections whose addresses were already removed. First set the fence, and then add the addresses, only to `lo`.
+    FinishKept {
+        /// The VIP.
+        vip: VipId,
+        /// From this time on, the fence must drop the connections' packets.
+        until: Instant,
+    },
     /// Report the connections of the VIP, which this node owns, beginning with all. Another owner needs them if this host fails.
     ShareConnections(VipId),
     /// Until `EndFinish`, reset the connections of this kind, which this host finishes in vain.
@@ -413,7 +425,8 @@ pub enum Action {
         /// The changes since its last message.
         connections: Connections,
     },
-    /// The last owner has failed, and this host has its addresses now: have the clients of the stored connections notice that.
+    /// This host has the VIP's addresses now: have the clients of the stored connections notice that their server is gone, unless a
+    /// node has reported that it finishes them. This can come some seconds after [`Action::ShareConnections`].
     ResetClients(VipId),
     /// Whenever this node owns the VIP, balance its connections among these servers.
     Balance {
@@ -442,6 +455,13 @@ pub enum Action {
     /// This node takes the VIP over from a node that may finish connections. Until the list of them is complete, this host must not
     /// reset connections that it does not know, for one second at most.
     AwaitConnections(VipId),
+    /// Like `AwaitConnections`, but until this time, which replaces an earlier one. A previous owner may return and finish its connections.
+    HoldResets {
+        /// The VIP.
+        vip: VipId,
+        /// From this time on, this host resets the connections that it does not know.
+        until: Instant,
+    },
     /// Forward the packets of these connections to the node that finishes them.
     Forward {
         /// The node that finishes them.

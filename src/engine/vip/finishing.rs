@@ -1,25 +1,30 @@
-//! Connections that outlast a planned switchover. The previous owner still serves them, and the owner forwards their packets to it.
+//! A connection lives as long as the host that has accepted it. After a move, that host still serves the connection, and the owner
+//! forwards its packets there.
+//!
+//! A failover answers two questions. New connections go to the next owner after one lease, which costs nothing if the previous owner
+//! has only paused. Resetting the old ones would cost all of them, so that waits for `reset_delay`. A failover is thus a switchover
+//! whose report may come late.
 //!
 //! ```text
-//! previous owner                                       owner
-//!   Finish: takes no new connections
-//!   releases the VIP --------------------------------> AwaitConnections: resets no unknown connection
-//!                                                      takes the VIP over
-//!   ListConnections: lists its connections ----------> Forward: sends it their packets
-//!   reports changes at least every second -----------> Forward
-//!   EndFinish: none is left, or the time is up         StopForwarding
+//!   Serving   --handover-----------------------> Finishing --none is left, or the time is up--> Absent
+//!   Serving   --lease or link is lost----------> Kept
+//!   Finishing --contact is lost----------------> Kept
+//!   Kept      --another owner, within its wait-> Finishing
+//!   Kept      --another owner, later-----------> reset; also at a stop, without the role, and after 10 minutes
+//!   any state --takeover-----------------------> Serving
 //! ```
-//! If an owner fails, nobody finishes its connections. So each owner sends their list to the next candidates. The next owner then
-//! makes the clients notice that their server is gone.
+//! Each owner sends the list of its connections to the next candidates. A new owner waits for the reports of its [`Predecessors`].
+//! Then it challenges the connections that none has reported, so that their clients notice that the server is gone.
 //!
 //! A host that finishes connections is bound to the voters like an owner: if it loses contact with their majority, the fence drops its
 //! packets within a lease.
+
+mod predecessors;
 
 use super::candidacy::Phase;
 use super::facts::Facts;
 use super::ownership::Ownership;
 use super::ranking::Ranking;
-use super::reachability::VipPorts;
 use crate::election::peers::Peer;
 use crate::event::VipNotice;
 use crate::interface::{Action, Stale, VipConfig};
@@ -31,6 +36,7 @@ use crate::view::View;
 use haclusterd_proto::cluster::{Connections, Message};
 use haclusterd_proto::control;
 use haclusterd_proto::{Incarnation, NodeId, Term, VipId};
+use predecessors::{Predecessors, REPORT_TIMEOUT};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,48 +53,74 @@ const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const REOPEN_TIME: Duration = Duration::from_millis(50);
 /// Maximum time that the kernel gets to reset the connections that are left.
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
-/// A previous owner gets copies of packets for this long after its release. Only its fence keeps it from routing them, and
-/// a daemon that stops removes its fence after 200 ms at the earliest.
-const COPY_TIME: Duration = Duration::from_millis(180);
-/// An owner forwards no packets to a node whose last report is older than this, and than a lease: a shorter pause
-/// of that node must cost no connection. Reports come every second.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Suspended connections are reset after this time, which outlasts the restart of a switch.
-const SUSPENSION_LIMIT: Duration = Duration::from_secs(600);
+/// Kept connections are reset after this time, which outlasts the restart of a switch.
+const KEEP_LIMIT: Duration = Duration::from_secs(600);
+/// A node still finishes kept connections for this long after the owner's wait. If it reset them before the owner has challenged
+/// their clients, and then got the VIP back, those clients would hang.
+const RETURN_MARGIN: Duration = Duration::from_millis(500);
 /// Maximum number of candidates that get an owner's connections. With all members, its traffic would grow with the cluster.
 const MAX_SUCCESSORS: usize = 4;
 
-/// The connections of a VIP that outlast a switchover.
+/// The connections of a VIP that outlast a change of its owner.
 #[derive(Clone, Default, Serialize)]
 pub(crate) struct Leftovers {
-    /// This node still serves connections of the VIP, although it has handed the VIP over.
-    finishing: Option<Finishing>,
-    /// Until when this node keeps the connections that it had when its network failed. `None`: it keeps none.
-    #[serde(skip)] // the model's interfaces never change
-    suspended_until: Option<Instant>,
-    /// P7: the previous owner may still serve its connections.
-    #[serde(skip)] // follows from the VIP's doubt
-    is_in_doubt: bool,
-    /// The previous owner was missing at the takeover, and its clients have not been challenged yet.
+    state: State,
+    predecessors: Predecessors,
+    /// The nodes that get this node's connections. `None`: it does not share them.
     #[serde(skip)] // no decision depends on it
-    owes_challenges: bool,
-    /// The nodes that finish connections of the VIP, which this node has taken over.
-    forwarding: BTreeMap<NodeId, Forwarding>,
-    /// The nodes that get this node's connections. `None`: it does not serve the VIP. No decision depends on it.
-    #[serde(skip)]
     successors: Option<BTreeMap<NodeId, Incarnation>>,
 }
 
-/// The facts on which the next step of finishing depends.
+/// What this host does with the VIP's connections.
+#[derive(Clone, Copy, Default, Serialize)]
+enum State {
+    #[default]
+    Absent,
+    /// It owns the VIP.
+    Serving {
+        /// When it challenges the clients of earlier owners, at the earliest. `None`: it owes no challenges.
+        #[serde(skip)] // only resets depend on it
+        challenge_at: Option<Instant>,
+    },
+    /// It serves the connections that it has, although it no longer owns the VIP.
+    Finishing(Finishing),
+    /// It has removed the addresses, so the connections can neither send nor receive.
+    Kept(Kept),
+}
+
+#[derive(Clone, Copy, Serialize)]
+struct Kept {
+    /// Until when another owner waits for this node. `None`: it does not wait.
+    awaited_until: Option<Instant>,
+    /// When finishing must end. `None`: it has not begun.
+    #[serde(skip)] // only resets depend on it
+    finish_by: Option<Instant>,
+    /// When the connections are reset in any case.
+    #[serde(skip)] // only resets depend on it
+    ends_at: Instant,
+}
+
+impl Kept {
+    /// From when on this node can no longer finish the connections.
+    fn too_late_at(&self) -> Option<Instant> {
+        self.awaited_until.map(|until| until + RETURN_MARGIN)
+    }
+}
+
+/// The facts on which the next step with finished or kept connections depends.
 pub(super) struct Conditions {
     /// Until when the fence may let the connections pass. `None`: this node has lost contact with the voters.
     pub contact_until: Option<Instant>,
-    /// This node's service is down, so it will not read further requests.
+    /// A check says that this node's service is down, so it may not read further requests.
     pub is_down: bool,
+    /// Another check says that the service answers anyway.
+    pub answers_anyway: bool,
     /// The owner may still balance new connections to this node.
     pub expects_connections: bool,
-    /// This node may get the VIP back: it neither stops nor is in standby.
-    pub may_return: bool,
+    /// This node is a former primary, which must keep no connection.
+    pub has_lost_role: bool,
+    /// The addresses are not on this host, and no removal is under way.
+    pub is_absent: bool,
 }
 
 /// This node finishes the connections of a VIP that it has handed over.
@@ -110,29 +142,25 @@ struct Finishing {
     /// The last [`Action::ResetStale`]. No decision depends on it.
     #[serde(skip)]
     stale: Option<Stale>,
-}
-
-/// Another node finishes connections of a VIP that this node has taken over.
-#[derive(Clone, Copy, Debug, Serialize)]
-struct Forwarding {
-    /// Number of connections that are left.
-    remaining: u32,
-    /// Number of the node's latest list.
-    list: u64,
-    reported_at: Instant,
-}
-
-impl Forwarding {
-    /// When this node stops forwarding packets, unless another report arrives.
-    fn ends_at(&self, view: &View) -> Instant {
-        if self.remaining == 0 {
-            return self.reported_at + REPORT_TIMEOUT;
-        }
-        self.reported_at + REPORT_TIMEOUT.max(view.election.timers.lease)
-    }
+    /// This node has not owned the VIP, but was one of its real servers.
+    #[serde(skip)] // the model balances no connections
+    is_drain: bool,
 }
 
 impl Finishing {
+    fn new(ends_at: Instant, now: Instant) -> Finishing {
+        Finishing {
+            ends_at,
+            renew_at: now,
+            remaining: None,
+            reported_to: None,
+            reset_at: None,
+            reopened_at: now,
+            stale: None,
+            is_drain: false,
+        }
+    }
+
     /// When the connections that are left are reset.
     fn ends_at(&self, view: &View) -> Instant {
         idle_reset_at(view).map_or(self.ends_at, |at| self.ends_at.min(at + IDLE_TIME)).max(self.reopened_at)
@@ -147,109 +175,225 @@ fn idle_reset_at(view: &View) -> Option<Instant> {
     }
 }
 
+/// For how long a node finishes its connections.
+fn finish_limit(config: &VipConfig, is_healthy: bool) -> Duration {
+    if is_healthy { config.finish } else { config.finish.min(UNHEALTHY_LIMIT) }
+}
+
+/// Until when the next owner waits for this node, which has lost contact or its link. `None`: it does not wait.
+fn awaited_until(config: &VipConfig, view: &View) -> Option<Instant> {
+    if config.reset_delay.is_zero() || !view.node.config.fenced {
+        return None;
+    }
+
+    // After a pause, the present time is much later than the last advert.
+    let answered = view.election.lease.last_answered().filter(|(voter, _)| *voter != view.me());
+    Some(answered.map(|(_, sent)| sent).max().unwrap_or(view.now) + config.reset_delay)
+}
+
+/// The owner's side.
 impl Leftovers {
-    pub fn is_finishing(&self) -> bool {
-        self.finishing.is_some()
+    /// Called at a takeover. The connections that this host has kept or finished are served as before.
+    pub(super) fn take_over(
+        &mut self,
+        config: &VipConfig,
+        ownership: &Ownership,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        self.predecessors.begin(config, ownership, view, outbox);
+
+        let challenge_at = ownership.last_owner().map(|(node, _)| {
+            let may_report = view.is_alive(node) && !config.finish.is_zero();
+            if may_report { view.now + REPORT_TIMEOUT } else { view.now }
+        });
+        self.state = State::Serving { challenge_at };
+    }
+
+    /// Called while this node owns the VIP and has its addresses, unless it is in doubt (P7).
+    pub(super) fn serve(&mut self, vip: VipId, ranking: &Ranking, view: &View, outbox: &mut Outbox) {
+        if self.challenge_at().is_some_and(|at| at <= view.now) {
+            self.state = State::Serving { challenge_at: None };
+            outbox.push(Action::ResetClients(vip));
+        }
+        self.share(vip, ranking, view, outbox);
+    }
+
+    /// When this node challenges the clients of earlier owners. `None`: it owes no challenges.
+    fn challenge_at(&self) -> Option<Instant> {
+        let State::Serving { challenge_at } = self.state else { return None };
+        Some(challenge_at?.max(self.predecessors.quiet_until()))
+    }
+
+    /// Sends this node's connections to the first nodes of the ranking from now on. All connections are sent at the
+    /// beginning, and again if one of these nodes is new or has lost them in a restart.
+    fn share(&mut self, vip: VipId, ranking: &Ranking, view: &View, outbox: &mut Outbox) {
+        let with_incarnation = |node| Some((node, view.election.peers.get(node)?.incarnation()?));
+        let successors: BTreeMap<NodeId, Incarnation> =
+            ranking.rivals().filter_map(|rival| with_incarnation(rival.node)).take(MAX_SUCCESSORS).collect();
+        let is_any_new = match &self.successors {
+            Some(before) => {
+                successors.iter().any(|(node, incarnation)| before.get(node) != Some(incarnation))
+            }
+            None => true,
+        };
+        if is_any_new {
+            outbox.push(Action::ShareConnections(vip));
+        }
+        self.successors = Some(successors);
+    }
+
+    /// Makes the next step send all connections again, because the addresses have just been added.
+    pub(super) fn share_again(&mut self) {
+        self.successors = None;
+    }
+
+    /// Follows the earlier owners, and notes if this node no longer owns the VIP.
+    pub(super) fn follow_owners(&mut self, vip: VipId, is_owner: bool, view: &View, outbox: &mut Outbox) {
+        self.predecessors.step(vip, is_owner, view, outbox);
+        if is_owner {
+            return;
+        }
+
+        self.successors = None;
+        if matches!(self.state, State::Serving { .. }) {
+            self.state = State::Absent;
+        }
     }
 
     /// Whether this node forwards packets to connections that the other one finishes.
     pub fn is_forwarding_to(&self, node: NodeId) -> bool {
-        self.forwarding.get(&node).is_some_and(|forwarding| forwarding.remaining > 0)
+        self.predecessors.is_forwarding_to(node)
     }
 
-    /// Begins to finish this node's connections. Returns false if the configuration or the host does not allow that.
-    pub(super) fn begin_finishing(&mut self, is_healthy: bool, facts: &Facts, view: &View) -> bool {
-        let limit = if is_healthy { facts.config.finish } else { facts.config.finish.min(UNHEALTHY_LIMIT) };
-        if limit.is_zero() || !view.node.config.fenced || !facts.has_interface {
-            return false;
-        }
-        let (ends_at, renew_at) = (view.now + limit, view.now);
-        self.finishing = Some(Finishing {
-            ends_at,
-            renew_at,
-            remaining: None,
-            reported_to: None,
-            reset_at: None,
-            reopened_at: view.now,
-            stale: None,
-        });
-        true
+    /// Processes [`Message::Kept`].
+    pub fn note_kept(&mut self, from: NodeId, time_to_return: Duration, facts: &Facts, view: &View) {
+        self.predecessors.expect(from, view.now + time_to_return, &facts.config, view);
     }
 
-    /// Keeps this node's connections although the addresses are removed, because the VIP may come back.
-    pub(super) fn suspend(&mut self, now: Instant) {
-        self.suspended_until = Some(now + SUSPENSION_LIMIT);
-    }
-
-    pub(super) fn is_suspended(&self) -> bool {
-        self.suspended_until.is_some()
-    }
-
-    /// Resets the suspended connections once they cannot continue.
-    pub(super) fn review_suspension(
+    /// Processes another node's report. It is ignored unless that node or this one owns the VIP.
+    pub fn receive_connections(
         &mut self,
-        has_lost_role: bool,
+        from: NodeId,
+        connections: Connections,
         facts: &Facts,
         view: &View,
         outbox: &mut Outbox,
     ) {
-        if matches!(facts.phase, Phase::Owner { .. }) {
-            self.suspended_until = None;
+        if !connections.is_sound() {
+            return;
         }
-        let Some(until) = self.suspended_until else { return };
-
-        if facts.owning_peer(view).is_some() || has_lost_role || view.node.is_stopping() || view.now >= until
-        {
-            self.reset_suspended(facts.config.id, outbox);
+        if facts.owner_node() == Some(from) {
+            return outbox.push(Action::StoreConnections { owner: from, connections });
         }
-    }
-
-    fn reset_suspended(&mut self, vip: VipId, outbox: &mut Outbox) {
-        if self.suspended_until.take().is_some() {
-            outbox.push(Action::ResetConnections { vip, until: None });
+        // The last list of a previous owner can arrive late.
+        if connections.handed_over && facts.is_held() && !view.election.is_witness(from) {
+            self.predecessors.receive(from, connections, &facts.config, view, outbox);
         }
     }
+}
 
-    /// Stops forwarding packets to nodes whose reports no longer arrive.
-    pub(super) fn expire_forwarding(&mut self, vip: VipId, view: &View, outbox: &mut Outbox) {
-        self.forwarding.retain(|to, forwarding| {
-            let continues = forwarding.ends_at(view) > view.now;
-            if !continues {
-                outbox.push(Action::StopForwarding { vip, to: *to });
-            }
-            continues
+/// The side of a node that has lost the VIP.
+impl Leftovers {
+    pub fn is_finishing(&self) -> bool {
+        matches!(self.state, State::Finishing(_))
+    }
+
+    pub(super) fn is_kept(&self) -> bool {
+        matches!(self.state, State::Kept(_))
+    }
+
+    /// For how long the owner should still wait for this node's kept connections. `None`: it should not wait.
+    pub fn time_to_return(&self, now: Instant) -> Option<Duration> {
+        let State::Kept(kept) = self.state else { return None };
+        kept.awaited_until.filter(|until| now < *until).map(|until| until.since(now))
+    }
+
+    /// Begins to finish this node's connections. Returns false if the configuration or the host does not allow that.
+    pub(super) fn begin_finishing(&mut self, is_healthy: bool, facts: &Facts, view: &View) -> bool {
+        let limit = finish_limit(&facts.config, is_healthy);
+        if limit.is_zero() || !view.node.config.fenced || !facts.has_interface {
+            return false;
+        }
+
+        self.state = State::Finishing(Finishing {
+            is_drain: !facts.is_held(),
+            ..Finishing::new(view.now + limit, view.now)
         });
+        true
     }
 
-    /// Takes the next step with the connections that this node finishes.
-    pub(super) fn continue_finishing(
+    /// Keeps this node's connections although the addresses are removed, because it may serve them again.
+    pub(super) fn keep(&mut self, config: &VipConfig, view: &View) {
+        let awaited_until = awaited_until(config, view);
+        self.state = State::Kept(Kept { awaited_until, finish_by: None, ends_at: view.now + KEEP_LIMIT });
+    }
+
+    /// Takes the next step with the connections that this node finishes or keeps.
+    pub(super) fn step(&mut self, conditions: &Conditions, facts: &Facts, view: &View, outbox: &mut Outbox) {
+        if let State::Finishing(finishing) = self.state {
+            self.continue_finishing(finishing, conditions, facts, view, outbox);
+        }
+        if let State::Kept(kept) = self.state {
+            self.review_kept(kept, conditions, facts, view, outbox);
+        }
+    }
+
+    fn review_kept(
         &mut self,
+        kept: Kept,
         conditions: &Conditions,
         facts: &Facts,
         view: &View,
         outbox: &mut Outbox,
     ) {
         let (vip, now) = (facts.config.id, view.now);
-        let Some(mut finishing) = self.finishing else { return };
-        match facts.phase {
-            // The addresses have not been moved yet.
-            Phase::Releasing { .. } => return,
-            // The VIP is back, so its connections are served as before.
-            Phase::Owner { .. } => return self.cancel(),
-            Phase::Idle | Phase::Requesting { .. } => {}
+        let has_owner = facts.owning_peer(view).is_some();
+        let is_too_late = has_owner && kept.too_late_at().is_none_or(|at| at <= now);
+        if is_too_late || conditions.has_lost_role || view.node.is_stopping() || kept.ends_at <= now {
+            return self.reset_kept(vip, outbox);
         }
+
+        // H5: only in contact with the voters. The addresses must be gone, so that they only return behind the fence.
+        let Some(until) = conditions.contact_until else { return };
+        if !has_owner || !conditions.is_absent || facts.is_held() || !facts.has_interface {
+            return;
+        }
+
+        let limit = finish_limit(&facts.config, !conditions.is_down || conditions.answers_anyway);
+        let finishing = Finishing::new(kept.finish_by.unwrap_or(now + limit), now);
+        outbox.push(Action::FinishKept { vip, until });
+        self.continue_finishing(finishing, conditions, facts, view, outbox);
+    }
+
+    fn reset_kept(&mut self, vip: VipId, outbox: &mut Outbox) {
+        if self.is_kept() {
+            self.state = State::Absent;
+            outbox.push(Action::ResetConnections { vip, until: None });
+        }
+    }
+
+    fn continue_finishing(
+        &mut self,
+        mut finishing: Finishing,
+        conditions: &Conditions,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        let (vip, now) = (facts.config.id, view.now);
+        // The addresses have not been moved yet.
+        if matches!(facts.phase, Phase::Releasing { .. }) {
+            return;
+        }
+
         let is_reset = finishing.reset_at.is_some_and(|at| now >= at + RESET_TIMEOUT);
         let is_done = finishing.remaining == Some(0) && !conditions.expects_connections;
         if is_done || is_reset {
             return self.end_finishing(&finishing, facts, outbox, now);
         }
         let Some(until) = conditions.contact_until else {
-            if conditions.may_return {
-                self.suspend(now);
-            } else {
-                outbox.push(Action::ResetConnections { vip, until: None });
-            }
-            return self.end_finishing(&finishing, facts, outbox, now);
+            return self.interrupt_finishing(&finishing, facts, view, outbox);
         };
 
         let interval = (view.election.renewal_timers().lease / 4).min(MAX_RENEWAL_INTERVAL);
@@ -279,111 +423,65 @@ impl Leftovers {
             finishing.reported_to = Some((owner, term, incarnation));
             outbox.push(Action::ListConnections(vip));
         }
-        self.finishing = Some(finishing);
+        self.state = State::Finishing(finishing);
     }
 
-    /// Whether this node sends its connections to the next candidates.
-    pub(super) fn is_sharing(&self) -> bool {
-        self.successors.is_some()
-    }
-
-    /// Sends this node's connections to the first nodes of the ranking from now on. All connections are sent at the
-    /// beginning, and again if one of these nodes is new or has lost them in a restart.
-    pub(super) fn share(&mut self, vip: VipId, ranking: &Ranking, view: &View, outbox: &mut Outbox) {
-        let with_incarnation = |node| Some((node, view.election.peers.get(node)?.incarnation()?));
-        let successors: BTreeMap<NodeId, Incarnation> =
-            ranking.rivals().filter_map(|rival| with_incarnation(rival.node)).take(MAX_SUCCESSORS).collect();
-        let is_any_new = match &self.successors {
-            Some(before) => {
-                successors.iter().any(|(node, incarnation)| before.get(node) != Some(incarnation))
-            }
-            None => true,
-        };
-        if is_any_new {
-            outbox.push(Action::ShareConnections(vip));
+    /// This node has lost contact with the voters. It keeps the connections if it may finish them later, or get the VIP back.
+    fn interrupt_finishing(
+        &mut self,
+        finishing: &Finishing,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        let (vip, now) = (facts.config.id, view.now);
+        let awaited_until = awaited_until(&facts.config, view)
+            .filter(|_| !finishing.is_drain && finishing.reset_at.is_none());
+        if view.node.is_stopping() || (view.node.standby && awaited_until.is_none()) {
+            outbox.push(Action::ResetConnections { vip, until: None });
+            return self.end_finishing(finishing, facts, outbox, now);
         }
-        self.successors = Some(successors);
+
+        self.state = State::Kept(Kept {
+            awaited_until,
+            finish_by: Some(finishing.ends_at),
+            ends_at: now + KEEP_LIMIT,
+        });
+        outbox.push(Action::EndFinish(vip));
     }
 
-    pub(super) fn stop_sharing(&mut self) {
-        self.owes_challenges = false;
-        self.successors = None;
-    }
-
-    /// Removes the VIP completely. Its connections have ended, or this node has lost contact with the voters.
+    /// Removes the VIP completely. Its connections have ended, or are lost.
     fn end_finishing(&mut self, finishing: &Finishing, facts: &Facts, outbox: &mut Outbox, now: Instant) {
-        self.finishing = None;
+        self.state = State::Absent;
         outbox.push(Action::EndFinish(facts.config.id));
+
         let count = finishing.remaining.unwrap_or_default();
         if finishing.reset_at.is_some() {
             outbox.warn(VipNotice::ConnectionsReset.of(&facts.config.name), now);
-        } else if count > 0 && !self.is_suspended() {
+        } else if count > 0 {
             outbox.warn(VipNotice::ConnectionsLost(count).of(&facts.config.name), now);
         }
     }
 
     /// Resets the connections that this node finishes, because its daemon restarts or the VIP is removed.
     pub fn abort_finishing(&mut self, vip: VipId, outbox: &mut Outbox) {
-        if self.finishing.take().is_some() {
+        if self.is_finishing() {
+            self.state = State::Absent;
             outbox.push(Action::ResetConnections { vip, until: None });
             outbox.push(Action::EndFinish(vip));
         }
     }
 
-    /// Called when the VIP is removed from the configuration.
-    pub(super) fn forget_connections(&mut self, vip: VipId, outbox: &mut Outbox) {
-        self.abort_finishing(vip, outbox);
-        self.reset_suspended(vip, outbox);
-        for to in std::mem::take(&mut self.forwarding).into_keys() {
-            outbox.push(Action::StopForwarding { vip, to });
-        }
-    }
-
     /// Called if the kernel has refused to finish the connections.
     pub(super) fn cancel(&mut self) {
-        self.finishing = None;
-    }
-
-    /// When the fence must be extended, the connections must be reset, or forwarding ends.
-    pub(super) fn next(&self, view: &View) -> Next {
-        let finishing = self.finishing.as_ref().map(|finishing| match finishing.reset_at {
-            Some(at) => finishing.renew_at.min(at + RESET_TIMEOUT),
-            None => finishing.renew_at.min(finishing.ends_at(view)),
-        });
-        let forwarding = self.forwarding.values().map(|forwarding| forwarding.ends_at(view));
-        Next::urgent(forwarding.chain(finishing).chain(self.suspended_until).min(), view.now)
-    }
-
-    /// Returns true if a doubt has just ended. [`Leftovers::begin_serving`] had no effect during it.
-    pub(super) fn set_doubt(&mut self, is_in_doubt: bool) -> bool {
-        std::mem::replace(&mut self.is_in_doubt, is_in_doubt) && !is_in_doubt
-    }
-
-    /// Called when the addresses have been added to this host. If the previous owner does not finish its connections,
-    /// they are reset. Otherwise, a client that only waits for data would wait forever.
-    pub(super) fn begin_serving(
-        &mut self,
-        config: &VipConfig,
-        ownership: &Ownership,
-        ranking: &Ranking,
-        view: &View,
-        outbox: &mut Outbox,
-    ) {
-        self.owes_challenges |=
-            ownership.last_owner().is_some_and(|(node, _)| config.finish.is_zero() || !view.is_alive(node));
-
-        // Sharing must wait too, because it discards the previous owner's list.
-        if self.is_in_doubt {
-            return;
+        if self.is_finishing() {
+            self.state = State::Absent;
         }
-
-        if std::mem::take(&mut self.owes_challenges) {
-            outbox.push(Action::ResetClients(config.id));
-        }
-        self.successors = None;
-        self.share(config.id, ranking, view, outbox);
     }
+}
 
+/// Both sides.
+impl Leftovers {
     /// Processes [`Input::Connections`](crate::Input::Connections). The owner's report goes to the next candidates, and that of
     /// a previous owner to the present one.
     pub fn report_connections(
@@ -398,13 +496,13 @@ impl Leftovers {
             return outbox.send_to_all(to, &Message::Connections(connections));
         }
         // A report from the time when this node still owned the VIP can arrive late.
-        let (Some(finishing), true) = (self.finishing, connections.handed_over) else { return };
+        let (State::Finishing(finishing), true) = (self.state, connections.handed_over) else { return };
         let count = connections.remaining;
         if finishing.remaining.is_none() && count > 0 {
             let seconds = finishing.ends_at(view).since(view.now).as_secs() + 1;
             outbox.info(VipNotice::Finishing { count, seconds }.of(&facts.config.name), view.now);
         }
-        self.finishing = Some(Finishing { remaining: Some(count), ..finishing });
+        self.state = State::Finishing(Finishing { remaining: Some(count), ..finishing });
         // Otherwise, a thousand VIPs without connections would cause a thousand messages.
         let has_news = count > 0 || finishing.remaining.is_some();
         if has_news && let Some((owner, ..)) = finishing.reported_to {
@@ -412,62 +510,38 @@ impl Leftovers {
         }
     }
 
-    /// Processes another node's report. It is ignored unless that node or this one owns the VIP.
-    pub fn receive_connections(
-        &mut self,
-        from: NodeId,
-        connections: Connections,
-        facts: &Facts,
-        view: &View,
-        outbox: &mut Outbox,
-    ) {
-        if !connections.is_sound() {
-            return;
-        }
-        if facts.owner_node() == Some(from) {
-            return outbox.push(Action::StoreConnections { owner: from, connections });
-        }
-        // The last list of a previous owner can arrive late.
-        if !connections.handed_over {
-            return;
-        }
-        let Connections { remaining, list, .. } = connections;
-        let last_list = self.forwarding.get(&from).map(|forwarding| forwarding.list);
-        if last_list > Some(list) || !facts.is_held() || view.election.is_witness(from) {
-            return;
-        }
-        self.forwarding.insert(from, Forwarding { remaining, list, reported_at: view.now });
-        if !connections.complete || last_list != Some(list) {
-            outbox.push(Action::AwaitConnections(facts.config.id));
-        }
-        outbox.push(Action::Forward { to: from, connections });
+    /// Called when the VIP is removed from the configuration.
+    pub(super) fn forget_connections(&mut self, vip: VipId, outbox: &mut Outbox) {
+        self.abort_finishing(vip, outbox);
+        self.reset_kept(vip, outbox);
+        self.predecessors.forget(vip, outbox);
+    }
+
+    /// When the fence must be extended, connections must be reset or challenged, or forwarding ends.
+    pub(super) fn next(&self, view: &View) -> Next {
+        let now = view.now;
+        let own = match self.state {
+            State::Absent | State::Serving { .. } => Next::changes(&[self.challenge_at()], now),
+            State::Finishing(finishing) => {
+                let end = finishing.reset_at.map_or(finishing.ends_at(view), |at| at + RESET_TIMEOUT);
+                Next::urgent(Some(finishing.renew_at.min(end)), now)
+            }
+            State::Kept(kept) => Next::changes(&[kept.too_late_at(), Some(kept.ends_at)], now),
+        };
+        own.min(Next::urgent(self.predecessors.deadline(), now))
     }
 
     /// The nodes that finish connections of this VIP, as far as this node knows.
     pub(super) fn finishing_nodes(&self, view: &View) -> Vec<control::Finishing> {
-        let Leftovers { finishing, forwarding, .. } = self;
-        let here = finishing.map(|finishing| (view.me(), finishing.remaining));
-        let others = forwarding.iter().map(|(node, forwarding)| (*node, Some(forwarding.remaining)));
-        let all = here.into_iter().chain(others).filter(|(_, connections)| *connections != Some(0));
-        all.map(|(node, connections)| control::Finishing { node: view.name_of(node), connections }).collect()
-    }
-}
+        let mut all = Vec::new();
+        if let State::Finishing(finishing) = self.state {
+            all.push((view.me(), finishing.remaining));
+        }
+        all.extend(self.predecessors.finishing().map(|(node, remaining)| (node, Some(remaining))));
 
-/// Called at a takeover. If an earlier owner may still finish connections, this host must not reset unknown ones until
-/// their list has arrived.
-pub(super) fn await_connections(config: &VipConfig, ownership: &Ownership, view: &View, outbox: &mut Outbox) {
-    let may_finish = |(node, end)| view.now.since(end) < config.finish && view.is_alive(node);
-    if !view.node.config.fenced || !ownership.earlier_owners().any(may_finish) {
-        return;
-    }
-    outbox.push(Action::AwaitConnections(config.id));
-    // A real server's resets pass its fence, so it must not get the packets of other hosts' connections.
-    let Some((node, end)) = ownership.last_owner().filter(|last| may_finish(*last) && !config.balanced)
-    else {
-        return;
-    };
-    if view.now < end + COPY_TIME && view.of(node).reach().is_some_and(|reach| reach.is_fenced) {
-        let to = VipPorts::new(config, view).addresses_of(node);
-        outbox.push(Action::CopyPackets { vip: config.id, to, until: end + COPY_TIME });
+        all.retain(|(_, connections)| *connections != Some(0));
+        all.into_iter()
+            .map(|(node, connections)| control::Finishing { node: view.name_of(node), connections })
+            .collect()
     }
 }

@@ -210,7 +210,7 @@ impl Vip {
     /// Notes the state of the interface, and logs it if it has changed.
     pub fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, view: &View, outbox: &mut Outbox) {
         // G8: the previous owner may still have connections, and get its link back in a moment.
-        let was_backup = self.ownership.last_owner().is_some() && !self.leftovers.is_suspended();
+        let was_backup = self.ownership.last_owner().is_some() && !self.leftovers.is_kept();
         if state.is_ok() && self.has_interface_failed() && was_backup {
             self.candidacy.postpone(view.now + PORT_SPREAD);
         }
@@ -278,8 +278,7 @@ impl Vip {
     pub fn installed(&mut self, result: Result<(), String>, view: &View, outbox: &mut Outbox) {
         let interval = self.with_router_interval(view.renewal_interval() + self.slack(view));
         if self.local.installed(result, interval, outbox, view.now) && self.is_owned_here() {
-            let ranking = &self.rank_now(view);
-            self.leftovers.begin_serving(&self.config, &self.ownership, ranking, view, outbox);
+            self.leftovers.share_again();
         }
     }
 

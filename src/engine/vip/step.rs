@@ -150,11 +150,11 @@ impl Vip {
 
     /// Called when this node stops serving the VIP although its lease has not ended. Returns true if it finishes its
     /// connections. Otherwise, it resets them, so that no client waits for an answer that cannot come. If the
-    /// interface has failed, no reset would arrive, so they are only suspended.
+    /// interface has failed, no reset would arrive, so they are kept.
     pub(super) fn finish_or_reset(&mut self, view: &View, outbox: &mut Outbox) -> bool {
         let has_lost_role = self.has_lost_role(view);
         if self.has_interface_failed() && self.held_term().is_some() && !has_lost_role {
-            self.leftovers.suspend(view.now);
+            self.leftovers.keep(&self.config, view);
             return false;
         }
 
@@ -173,32 +173,24 @@ impl Vip {
 
     /// Takes the next step with the connections that this node forwards, shares and finishes.
     fn step_leftovers(&mut self, view: &View, outbox: &mut Outbox) {
-        self.leftovers.expire_forwarding(self.id(), view, outbox);
-        if self.leftovers.set_doubt(self.doubt.is_open())
-            && self.is_owned_here()
-            && self.local.addresses.is_held()
-        {
-            self.leftovers.begin_serving(&self.config, &self.ownership, &self.rank_now(view), view, outbox);
+        self.leftovers.follow_owners(self.id(), self.is_owned_here(), view, outbox);
+
+        // P7: a node in doubt challenges no client. Sharing waits too, because it continues the balanced connections.
+        if self.is_owned_here() && self.local.addresses.is_held() && !self.doubt.is_open() {
+            self.leftovers.serve(self.id(), &self.rank_now(view), view, outbox);
         }
-        if !self.is_owned_here() {
-            self.leftovers.stop_sharing();
-        } else if self.leftovers.is_sharing() {
-            self.leftovers.share(self.id(), &self.rank_now(view), view, outbox);
-        }
-        if self.leftovers.is_finishing() {
+
+        if self.leftovers.is_finishing() || self.leftovers.is_kept() {
             let conditions = finishing::Conditions {
                 contact_until: Decider::of(view).contact_until(view),
                 is_down: self.fitness(view).standing(view.me()).failure == Some(Degree::Down)
                     && !self.checks(view).is_closing(),
+                answers_anyway: view.own().answers_anyway(self.id(), self.config.tracks()),
                 expects_connections: self.balancing.expects_connections(view.now),
-                may_return: !view.node.is_stopping() && !view.node.standby,
+                has_lost_role: self.has_lost_role(view),
+                is_absent: self.local.addresses.is_absent(),
             };
-            self.leftovers.continue_finishing(&conditions, &self.facts(view), view, outbox);
-        }
-
-        // Last, because the end of finishing can suspend the connections.
-        if self.leftovers.is_suspended() {
-            self.leftovers.review_suspension(self.has_lost_role(view), &self.facts(view), view, outbox);
+            self.leftovers.step(&conditions, &self.facts(view), view, outbox);
         }
     }
 
@@ -221,7 +213,7 @@ impl Vip {
                 outbox.effects.push(Effect::TookOver { after_lapse: std::mem::take(&mut self.has_lapsed) });
                 self.ownership.took_over(term);
                 self.reachability.note_new_owner(self.position, now);
-                finishing::await_connections(&self.config, &self.ownership, view, outbox);
+                self.leftovers.take_over(&self.config, &self.ownership, view, outbox);
                 self.note_loss(view);
                 let ranking = self.rank_now(view);
                 let why =
@@ -241,6 +233,9 @@ impl Vip {
             Transition::Releases { why, lapsed: true } => {
                 self.last_loss.announce_release(&why, &self.facts(view), view, outbox);
                 self.has_lapsed = true;
+                if !self.config.reset_delay.is_zero() {
+                    self.leftovers.keep(&self.config, view);
+                }
                 outbox.effects.push(Effect::LeaseExpired);
                 outbox.warn(lease_expired(view).of(self.name()), now);
             }

@@ -314,11 +314,21 @@ impl Fence {
         })?)
     }
 
-    /// Keeps this host from resetting unknown connections of these addresses, for [`AWAIT_TTL`]. A previous owner may
+    /// Keeps this host from resetting unknown connections of these addresses, for at least [`AWAIT_TTL`]. A previous owner may
     /// still serve them.
     pub fn expect_connections(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
-        let listed = self.wanted.await_lists(addrs, clock::now());
-        let awaited: Vec<_> = addrs.iter().map(|addr| (*addr, AWAIT_TTL)).collect();
+        let end = clock::now() + AWAIT_TTL;
+        let ends: Vec<_> =
+            addrs.iter().map(|addr| (*addr, end.max(self.wanted.awaited_until(addr)))).collect();
+        self.hold_resets(&ends)
+    }
+
+    /// Like [`Fence::expect_connections`], but each address has its own end, which replaces an earlier one.
+    pub fn hold_resets(&mut self, ends: &[(IpAddr, Instant)]) -> Result<(), FenceError> {
+        let (ends, now) = (BTreeMap::from_iter(ends.iter().copied()), clock::now());
+        let listed = self.wanted.await_lists(&ends, now);
+        let awaited: Vec<_> =
+            ends.into_iter().filter_map(|(addr, end)| Some((addr, remaining(Some(end), now)?))).collect();
         self.commit_if_built(|batch| {
             elements::remove(batch, Set::Await, &listed);
             elements::add_for(batch, Set::Await, &awaited);

@@ -275,6 +275,11 @@ impl FenceThread {
         self.queue(None, move |fence| fence.expect_connections(&addrs));
     }
 
+    /// See [`Fence::hold_resets`]. Call this before [`FenceThread::open`], which waits for both.
+    pub fn hold_resets(&self, ends: Vec<(IpAddr, Instant)>) {
+        self.queue(None, move |fence| fence.hold_resets(&ends));
+    }
+
     /// See [`Fence::copy_packets`]. Call this before [`FenceThread::open`], which waits for both.
     pub fn copy_packets(&self, pairs: Vec<(IpAddr, (IpAddr, Instant))>) {
         self.queue(None, move |fence| fence.copy_packets(&pairs));

@@ -4,7 +4,7 @@ use super::layout::Host;
 use super::renewal::Renewal;
 use super::{AWAIT_TTL, FenceEntry, FenceError, GUARD_TTL, LONG_LIFETIME, MAX_GUARDED, remaining};
 use crate::engine::time::Instant;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -190,19 +190,24 @@ impl Wanted {
         });
     }
 
-    /// Expects lists of connections for these addresses. Returns those that may be in the kernel's set already.
-    pub fn await_lists(&mut self, addrs: &[IpAddr], now: Instant) -> Vec<IpAddr> {
+    /// Expects lists of connections for these addresses, each until its end. Returns those that may be in the kernel's set already.
+    pub fn await_lists(&mut self, ends: &BTreeMap<IpAddr, Instant>, now: Instant) -> Vec<IpAddr> {
         // The kernel may keep an address a little longer.
         self.awaited.retain(|_, end| *end + AWAIT_TTL > now);
-        let listed = addrs.iter().copied().filter(|addr| self.awaited.contains_key(addr)).collect();
-        self.awaited.extend(addrs.iter().map(|addr| (*addr, now + AWAIT_TTL)));
+        let listed = ends.keys().copied().filter(|addr| self.awaited.contains_key(addr)).collect();
+        self.awaited.extend(ends);
         listed
     }
 
-    /// Expects lists of connections for all addresses that have an entry.
+    /// Until when a list of connections is expected for the address. That may be in the past.
+    pub fn awaited_until(&self, addr: &IpAddr) -> Instant {
+        self.awaited.get(addr).copied().unwrap_or_default()
+    }
+
+    /// Expects lists of connections for all addresses that have an entry, at least until then.
     pub fn await_all_lists(&mut self, until: Instant) {
         let open = self.guarded.iter().filter(|(_, guarded)| guarded.until().is_some());
-        let open: Vec<_> = open.map(|(addr, _)| (*addr, until)).collect();
+        let open: Vec<_> = open.map(|(addr, _)| (*addr, until.max(self.awaited_until(addr)))).collect();
         self.awaited.extend(open);
     }
 
@@ -413,9 +418,9 @@ mod tests {
     #[test]
     fn awaited_address_is_remembered_for_longer_than_in_the_kernel() {
         let mut wanted = Wanted::default();
-        assert!(wanted.await_lists(&[A], at(0)).is_empty());
+        assert!(wanted.await_lists(&[(A, at(0) + AWAIT_TTL)].into(), at(0)).is_empty());
         assert_eq!(wanted.awaited(at(0)), [(A, AWAIT_TTL)]);
         assert!(wanted.awaited(at(0) + AWAIT_TTL).is_empty());
-        assert_eq!(wanted.await_lists(&[A, B], at(0) + AWAIT_TTL), [A]);
+        assert_eq!(wanted.await_lists(&[A, B].map(|addr| (addr, at(0))).into(), at(0) + AWAIT_TTL), [A]);
     }
 }

@@ -10,7 +10,8 @@
 
 use super::forwarder::{Forwarder, MAX_FORWARDED, Way};
 use super::hangs::Hangs;
-use super::reported::{Handover, MAX_SHARED, Purpose, Reported};
+use super::reported::{Handover, Purpose, Reported};
+use super::stored::Stored;
 use crate::engine::{Input, Stale};
 use crate::io::Inputs;
 use crate::io::sys::challenges::Challenges;
@@ -39,8 +40,6 @@ const HURRIED_PACE: (Duration, u32) = (Duration::from_millis(250), 4);
 const HANDOVER_TIME: Duration = Duration::from_secs(2);
 /// Interval at which an owner lists its connections with `track_connections = false`.
 const SLOW_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of connections of other owners that this host stores, for all VIPs together.
-const MAX_STORED: usize = 100_000;
 /// Time between two parts of a long list, so that the core thread can do other work.
 const PART_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum number of connections that the core thread resets itself, which takes it about 15 ms.
@@ -72,7 +71,7 @@ pub(crate) enum Command {
     Share(VipId, BTreeSet<IpAddr>),
     /// Store connections that another node has with its VIP.
     Store(NodeId, Connections),
-    /// Make the clients of the stored connections notice that their server is gone.
+    /// Make the clients of the stored connections that no node finishes notice that their server is gone.
     ResetClients(VipId),
     /// Report all connections with these addresses from now on, because this host finishes them. Without
     /// `next_hops`, only report those that IPVS balances.
@@ -207,8 +206,7 @@ struct State {
     report: Inputs,
     /// The VIPs whose connections are reported.
     reported: BTreeMap<VipId, ListedVip>,
-    /// The connections of other owners. With the owner, and the number of its list.
-    stored: BTreeMap<VipId, ((NodeId, u64), BTreeSet<Connection>)>,
+    stored: Stored,
     challenges: Challenges,
     is_slow: bool,
     /// When the last list was finished. One list serves all VIPs.
@@ -351,31 +349,14 @@ impl State {
                 }
                 self.removed.retain(|addr| !addrs.contains(addr));
                 // The previous owner sends no list if it has lost its lease.
-                if let Some((_, connections)) = self.stored.remove(&vip) {
-                    self.import(connections);
-                }
+                self.continue_balanced(vip);
                 self.imported = 0;
                 self.begin_reports(vip, addrs, Purpose::Share { only_old: self.is_slow });
             }
-            Command::Store(owner, report) => {
-                let count: usize = self.stored.values().map(|(_, connections)| connections.len()).sum();
-                let source = (owner, report.list);
-                let (last_source, connections) =
-                    self.stored.entry(report.vip).or_insert_with(|| (source, BTreeSet::new()));
-                if *last_source != source {
-                    (*last_source, *connections) = (source, BTreeSet::new());
-                }
-                for connection in &report.closed {
-                    connections.remove(connection);
-                }
-                let room = MAX_SHARED.saturating_sub(connections.len()).min(MAX_STORED.saturating_sub(count));
-                connections.extend(report.open.into_iter().take(room));
-            }
+            Command::Store(owner, report) => self.stored.store(owner, report, Instant::now()),
             Command::ResetClients(vip) => {
-                if let Some((_, connections)) = self.stored.remove(&vip) {
-                    let lost = self.import(connections);
-                    self.challenges.add(lost, Instant::now());
-                }
+                self.continue_balanced(vip);
+                self.challenges.add(self.stored.take_earlier(vip), Instant::now());
             }
             Command::Finish { vip, addrs, next_hops } => {
                 self.begin_reports(vip, addrs, Purpose::Finish { next_hops, handover: Handover::Waiting });
@@ -407,6 +388,7 @@ impl State {
                 self.forwarder.remove_at = Some(Instant::now() + LEFTOVER_TIMEOUT);
             }
             Command::Forward { to, way, connections } => {
+                self.stored.forget(&connections);
                 let open = self.import(connections.open);
                 let report = Connections { open, ..connections };
                 self.forwarder.apply(to, way, &report);
@@ -418,6 +400,12 @@ impl State {
                 self.challenges.add(left, Instant::now());
             }
         }
+    }
+
+    /// Gives IPVS the connections that the VIP's last owner has balanced. The others stay stored.
+    fn continue_balanced(&mut self, vip: VipId) {
+        let balanced = self.stored.retire(vip, Instant::now());
+        self.import(balanced);
     }
 
     fn reset_hanging(&mut self, now: Instant) {

@@ -37,7 +37,7 @@ pub(crate) struct Finisher {
     until: Instant,
     /// VIPs whose many connections are being reset, and since when.
     resetting: BTreeMap<VipId, Instant>,
-    /// The addresses that each VIP had when it was removed. Its suspended connections still have them.
+    /// The addresses that each VIP had when it was removed. Its kept connections still have them.
     last_addresses: BTreeMap<VipId, BTreeSet<IpAddr>>,
     /// The addresses that were ever removed. The daemon can end before the thread has reset their connections.
     pub removed: BTreeSet<IpAddr>,
@@ -69,7 +69,7 @@ impl Finisher {
     ) -> Vec<Input> {
         // Only addresses on the loopback interface may be left to the kernel.
         let mut inputs = self.move_addresses(installer, interfaces).await;
-        self.reset_suspended(&batch.resets, installer);
+        self.reset_kept(&batch.resets, installer);
         let waiting = self.reset_connections(&batch.resets, installer, interfaces);
         for vip in batch.resets.iter().filter(|vip| self.moved.contains(vip)) {
             self.connections.send(Command::Hurry(*vip));
@@ -86,18 +86,18 @@ impl Finisher {
     }
 
     /// Resets the connections of those VIPs whose addresses are already removed. Only this host's programs notice that.
-    fn reset_suspended(&mut self, ids: &[VipId], installer: &Installer) {
-        let mut suspended = BTreeSet::new();
+    fn reset_kept(&mut self, ids: &[VipId], installer: &Installer) {
+        let mut kept = BTreeSet::new();
         for id in ids {
             if let Some(addrs) = self.last_addresses.remove(id)
                 && installer.addresses_of(*id).is_empty()
             {
-                suspended.extend(addrs);
+                kept.extend(addrs);
             }
         }
 
-        if !suspended.is_empty() {
-            self.connections.reset(suspended);
+        if !kept.is_empty() {
+            self.connections.reset(kept);
         }
     }
 
@@ -194,13 +194,7 @@ impl Finisher {
             inputs.push(Input::Removed(finished.iter().map(|(id, ..)| (*id, Ok(()))).collect()));
         }
         for (id, entries, next_hops) in finished {
-            let addrs: Vec<IpAddr> = entries.iter().map(|entry| entry.addr).collect();
-            self.connections.send(Command::Finish {
-                vip: id,
-                addrs: addrs.iter().copied().collect(),
-                next_hops,
-            });
-            self.to_move.insert(id, addrs);
+            self.begin(id, &entries, next_hops);
         }
         if others.is_empty() {
             return inputs;
@@ -211,6 +205,52 @@ impl Finisher {
             inputs.push(keep_for_resets(others, finishes, installer, interfaces));
         }
         inputs
+    }
+
+    /// Begins to report the connections of a VIP, for which the fence has these entries.
+    fn begin(&mut self, vip: VipId, entries: &[FenceEntry], next_hops: Vec<IpAddr>) {
+        let addrs: Vec<IpAddr> = entries.iter().map(|entry| entry.addr).collect();
+        self.connections.send(Command::Finish { vip, addrs: addrs.iter().copied().collect(), next_hops });
+        self.to_move.insert(vip, addrs);
+    }
+
+    /// Like [`Finisher::finish`], for VIPs whose addresses were removed. If this host cannot finish the connections, it resets them
+    /// and reports none.
+    pub async fn finish_kept(
+        &mut self,
+        kept: &[(VipId, Instant)],
+        installer: &mut Installer,
+        interfaces: &mut Interfaces,
+    ) {
+        let mut finished = Vec::new();
+        for (id, until) in kept {
+            if let Some(vip) = interfaces.vip(*id)
+                && let Some(next_hops) = interfaces.next_hops(vip)
+            {
+                self.until = *until;
+                finished.push((*id, interfaces.fence_entries_of(vip, *until), next_hops));
+            }
+        }
+
+        // H5: the addresses only return behind the fence.
+        let entries: Vec<FenceEntry> = finished.iter().flat_map(|(_, entries, _)| entries).copied().collect();
+        if !entries.is_empty() && !installer.fence.finish(entries).await {
+            finished.clear();
+        }
+
+        let mut others: BTreeSet<VipId> = kept.iter().map(|(id, _)| *id).collect();
+        for (id, entries, next_hops) in finished {
+            others.remove(&id);
+            self.begin(id, &entries, next_hops);
+            // The owner is known, and waits for this list.
+            self.connections.send(Command::List(id));
+        }
+
+        let others = Vec::from_iter(others);
+        self.reset_kept(&others, installer);
+        for vip in others {
+            self.connections.send(Command::Finish { vip, addrs: BTreeSet::new(), next_hops: Vec::new() });
+        }
     }
 
     /// Moves the addresses of VIPs whose connections this host finishes to the loopback interface, where it does

@@ -9,4 +9,5 @@ mod hangs;
 mod loopback_arp;
 mod neighbors;
 mod reported;
+mod stored;
 mod tap;

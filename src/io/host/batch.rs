@@ -12,12 +12,14 @@ use std::net::IpAddr;
 pub(crate) struct Batch {
     pub quiesced: Vec<VipId>,
     pub awaited: Vec<VipId>,
+    pub held: Vec<(VipId, Instant)>,
     pub copied: Vec<(VipId, Vec<IpAddr>, Instant)>,
     pub resets: Vec<VipId>,
     pub reset_ends: Vec<(VipId, Instant)>,
     pub removals: Vec<VipId>,
     pub ended: Vec<VipId>,
     pub finishes: Vec<(VipId, Instant)>,
+    pub kept: Vec<(VipId, Instant)>,
     pub finish_end: Option<Instant>,
     pub installs: Vec<InstallRequest>,
 }
@@ -28,6 +30,9 @@ impl Batch {
         // A node can take a VIP over and hand it over in one decision. Its addresses must not be added after they were removed (H5).
         if let Action::Remove(vip) | Action::Finish { vip, .. } = action {
             self.installs.retain(|install| install.vip != vip);
+        }
+        if let Action::EndFinish(vip) = action {
+            self.kept.retain(|(other, _)| *other != vip);
         }
         // An extension is carried out at once, and an earlier request must not undo it afterwards.
         match &action {
@@ -51,6 +56,8 @@ impl Batch {
             }
             Action::Quiesce(vip) => self.quiesced.push(vip),
             Action::AwaitConnections(vip) => self.awaited.push(vip),
+            Action::HoldResets { vip, until } => self.held.push((vip, until)),
+            Action::FinishKept { vip, until } => self.kept.push((vip, until)),
             Action::CopyPackets { vip, to, until } => self.copied.push((vip, to, until)),
             Action::Remove(vip) => self.removals.push(vip),
             Action::EndFinish(vip) => self.ended.push(vip),

@@ -236,6 +236,12 @@ impl Installer {
         self.fence.expect_connections(vips.flat_map(|vip| vip.all().map(|address| address.ip())).collect());
     }
 
+    /// Performs [`Action::HoldResets`](crate::engine::Action::HoldResets).
+    pub fn hold_resets(&self, ends: &[(VipId, Instant)], interfaces: &Interfaces) {
+        let vips = ends.iter().filter_map(|(id, end)| Some((interfaces.vip(*id)?, *end)));
+        self.fence.hold_resets(vips.flat_map(|(vip, end)| vip.ips().map(move |ip| (ip, end))).collect());
+    }
+
     /// Performs [`Action::CopyPackets`](crate::engine::Action::CopyPackets). A copy only goes to a neighbor on the
     /// VIP's interface: a router would send it back.
     pub fn copy_packets(&self, all: &[(VipId, Vec<IpAddr>, Instant)], interfaces: &Interfaces) {

@@ -236,6 +236,14 @@ impl Names {
                 let which = if *which == crate::engine::Stale::Idle { "idle" } else { "unread" };
                 (Some(*vip), false, format!("reset the {which} connections of {}", self.vip(*vip)))
             }
+            Action::HoldResets { vip, .. } => (
+                Some(*vip),
+                false,
+                format!("wait before resetting unknown connections of {}", self.vip(*vip)),
+            ),
+            Action::FinishKept { vip, .. } => {
+                (Some(*vip), false, format!("finish the kept connections of {}", self.vip(*vip)))
+            }
             Action::CopyPackets { vip, .. } => {
                 (Some(*vip), true, format!("copy packets of {} to its previous owner", self.vip(*vip)))
             }
@@ -361,6 +369,7 @@ fn message_kind(message: &Message) -> &'static str {
         Message::Answer(_) => "answer",
         Message::Freed(_) => "freed",
         Message::Overrule(..) => "overrule",
+        Message::Kept(_) => "kept connections",
         Message::Move(_) => "move",
         Message::Silent(_) => "silent",
         Message::Observation(_) => "observation",

@@ -1,0 +1,98 @@
+//! Which VIPs belong to proxies, whose connections two hosts may serve at the same time.
+
+use super::{Config, Kind, Vip};
+use std::time::Duration;
+
+/// The default of `reset_delay`. It outlasts a pause of 2 s, and keepalived takes about as long to fail over.
+const DEFAULT_RESET_DELAY: Duration = Duration::from_secs(3);
+/// An operator who chooses a shorter lease wants clients to learn of a failure soon. So the default is zero then.
+const MIN_LEASE_FOR_DEFAULT: Duration = Duration::from_millis(500);
+
+impl Config {
+    /// Whether one of this node's checks of nginx counts for the VIP, or the nodes balance it.
+    #[must_use]
+    pub fn is_proxy(&self, vip: &Vip) -> bool {
+        let mut of_nginx = self.checks.iter().filter(|check| matches!(check.kind, Kind::Nginx(_)));
+        !vip.balance.is_empty() || of_nginx.any(|check| vip.placement.counts(&check.name))
+    }
+
+    /// For how long a previous owner finishes the VIP's connections.
+    #[must_use]
+    pub fn finish(&self, vip: &Vip) -> Duration {
+        if self.never_finishes { Duration::ZERO } else { vip.finish }
+    }
+
+    /// For how long the connections of a silent owner are not reset. Zero unless that host could finish them on its return.
+    #[must_use]
+    pub fn reset_delay(&self, vip: &Vip) -> Duration {
+        if self.why_no_reset_delay(vip).is_some() {
+            return Duration::ZERO;
+        }
+
+        let has_short_lease = self.cluster.timers.lease < MIN_LEASE_FOR_DEFAULT;
+        vip.reset_delay.unwrap_or(if has_short_lease { Duration::ZERO } else { DEFAULT_RESET_DELAY })
+    }
+
+    /// Why `reset_delay` has no effect on the VIP. `None`: it has one.
+    #[must_use]
+    pub fn why_no_reset_delay(&self, vip: &Vip) -> Option<&'static str> {
+        let interface = vip.interface.as_deref();
+        if vip.placement.role.is_some() {
+            Some("it has a role")
+        } else if vip.announce.is_routed() {
+            Some("a cloud or BGP moves it")
+        } else if self.finish(vip).is_zero() {
+            Some("it has finish = \"0s\"")
+        } else if interface == Some("lo") || vip.all().any(|address| vip.link_of(address) != interface) {
+            Some("it is on lo, or on several interfaces")
+        } else if !self.is_proxy(vip) {
+            Some("no check of nginx counts for it")
+        } else {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::Path;
+
+    fn config(cluster: &str, vip: &str, check: &str) -> Config {
+        let node = "[node]\nname = 'n'\nlisten = '10.0.0.1'\ninterface = 'eth0'";
+        let text = format!(
+            "{node}\n[cluster]\n{cluster}\n[[vip]]\naddresses = ['10.0.0.9/24']\n{vip}\n[[check]]\n{check}\n"
+        );
+        Config::parse(&text, Path::new("t.toml")).unwrap()
+    }
+
+    #[test]
+    fn only_proxies_that_can_finish_delay_their_resets() {
+        let (nginx, database) = ("kind = 'nginx'", "kind = 'tcp'\naddress = '127.0.0.1:5432'");
+        for (cluster, vip, check, seconds) in [
+            ("", "", nginx, 3),
+            ("profile = 'wan'", "", nginx, 3),
+            ("profile = 'fast'", "", nginx, 0),
+            ("profile = 'fast'", "reset_delay = '2s'", nginx, 2),
+            ("", "reset_delay = '0s'", nginx, 0),
+            ("", "balance = [80]", database, 3),
+            ("", "", database, 0),
+            ("", "reset_delay = '2s'", database, 0),
+            ("", "checks = []", nginx, 0),
+            ("", "finish = '0s'", nginx, 0),
+            ("", "role = 'nginx'\nfinish = '1m'", nginx, 0),
+            ("", "interface = 'lo'", nginx, 0),
+            ("", "announce = 'bgp'", nginx, 0),
+        ] {
+            let config = config(cluster, vip, check);
+            assert_eq!(config.reset_delay(&config.vips[0]).as_secs(), seconds, "{cluster} {vip} {check}");
+        }
+    }
+
+    #[test]
+    fn only_a_written_key_needs_a_level() {
+        let level =
+            |vip| super::super::level::of_settings(&config("", vip, "kind = 'nginx'").shared_toml()).level.0;
+        assert_eq!([level(""), level("reset_delay = '3s'")], [1, 5]);
+    }
+}

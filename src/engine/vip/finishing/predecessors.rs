@@ -1,0 +1,186 @@
+//! The earlier owners of a VIP, as its owner sees them. It forwards the connections that they report. While a report may still come,
+//! it resets no connection that it does not know.
+
+use crate::election::peers::Peer;
+use crate::interface::{Action, VipConfig};
+use crate::outbox::Outbox;
+use crate::time::Instant;
+use crate::view::View;
+use crate::vip::ownership::Ownership;
+use crate::vip::reachability::VipPorts;
+use haclusterd_proto::cluster::Connections;
+use haclusterd_proto::{Incarnation, NodeId, VipId};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Time for which [`Action::AwaitConnections`] holds resets back.
+const AWAIT_TIME: Duration = Duration::from_secs(1);
+/// A previous owner gets copies of packets for this long after its release. Only its fence keeps it from routing them, and
+/// a daemon that stops removes its fence after 200 ms at the earliest.
+const COPY_TIME: Duration = Duration::from_millis(180);
+/// A node that finishes connections reports them at least this often.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// A node without a report for this long finishes no connections.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Default, Serialize)]
+pub(super) struct Predecessors {
+    /// The nodes that finish connections.
+    forwarding: BTreeMap<NodeId, Forwarding>,
+    /// The nodes that may return and finish connections.
+    #[serde(skip)] // only resets depend on it
+    expected: BTreeMap<NodeId, Expected>,
+    /// The end of the last [`Action::AwaitConnections`].
+    #[serde(skip)] // only resets depend on it
+    awaited_until: Instant,
+    /// The latest end in `expected` at the last [`Action::HoldResets`].
+    #[serde(skip)] // only resets depend on it
+    held_until: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+struct Forwarding {
+    /// Number of connections that are left.
+    remaining: u32,
+    /// Number of the node's latest list.
+    list: u64,
+    /// When this node stops forwarding packets, unless another report arrives.
+    ends_at: Instant,
+}
+
+#[derive(Clone, Copy)]
+struct Expected {
+    /// A later incarnation finishes no connections.
+    incarnation: Option<Incarnation>,
+    until: Instant,
+}
+
+impl Predecessors {
+    pub fn is_forwarding_to(&self, node: NodeId) -> bool {
+        self.forwarding.get(&node).is_some_and(|forwarding| forwarding.remaining > 0)
+    }
+
+    /// The nodes that have reported connections, each with their number.
+    pub fn finishing(&self) -> impl Iterator<Item = (NodeId, u32)> {
+        self.forwarding.iter().map(|(node, forwarding)| (*node, forwarding.remaining))
+    }
+
+    /// Until when this host resets no unknown connections. A challenge would have no effect before.
+    pub fn quiet_until(&self) -> Instant {
+        self.awaited_until.max(self.expected_until())
+    }
+
+    fn expected_until(&self) -> Instant {
+        self.expected.values().map(|expected| expected.until).max().unwrap_or_default()
+    }
+
+    /// Notes that the node may finish connections if it returns before this time.
+    pub fn expect(&mut self, node: NodeId, until: Instant, config: &VipConfig, view: &View) {
+        let until = until.min(view.now + config.reset_delay);
+        if view.now < until && view.node.config.fenced {
+            self.expected.insert(node, Expected { incarnation: incarnation_of(node, view), until });
+        }
+    }
+
+    /// Called at a takeover. Finds the earlier owners that may still have connections.
+    pub fn begin(&mut self, config: &VipConfig, ownership: &Ownership, view: &View, outbox: &mut Outbox) {
+        self.held_until = Instant::default();
+        for (node, end) in ownership.earlier_owners() {
+            let peer = view.of(node);
+            if peer.is_alive()
+                || peer.is_stopping()
+                || view.now.since(end) >= config.finish + config.reset_delay
+            {
+                continue;
+            }
+
+            // This node may only have got its adverts through a voter, or rarely.
+            let silence =
+                peer.silence().unwrap_or(Duration::MAX).min(view.now.since(end) + view.election.timers.lease);
+            self.expect(node, view.now + config.reset_delay.saturating_sub(silence), config, view);
+        }
+
+        let may_finish = |(node, end)| view.now.since(end) < config.finish && view.is_alive(node);
+        if !view.node.config.fenced || !ownership.earlier_owners().any(may_finish) {
+            return;
+        }
+        self.await_list(config.id, view.now, outbox);
+
+        // A real server's resets pass its fence, so it must not get the packets of other hosts' connections.
+        let Some((node, end)) = ownership.last_owner().filter(|last| may_finish(*last) && !config.balanced)
+        else {
+            return;
+        };
+        if view.now < end + COPY_TIME && view.of(node).reach().is_some_and(|reach| reach.is_fenced) {
+            let to = VipPorts::new(config, view).addresses_of(node);
+            outbox.push(Action::CopyPackets { vip: config.id, to, until: end + COPY_TIME });
+        }
+    }
+
+    fn await_list(&mut self, vip: VipId, now: Instant, outbox: &mut Outbox) {
+        self.awaited_until = now + AWAIT_TIME;
+        outbox.push(Action::AwaitConnections(vip));
+    }
+
+    /// Processes the report of a node that finishes connections.
+    pub fn receive(
+        &mut self,
+        from: NodeId,
+        report: Connections,
+        config: &VipConfig,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        let Connections { remaining, list, complete, .. } = report;
+        let last_list = self.forwarding.get(&from).map(|forwarding| forwarding.list);
+        if last_list > Some(list) {
+            return;
+        }
+
+        // A pause of that node must cost no connection, unless it ends an owner's connections too.
+        let longest_pause = view.election.timers.lease.max(config.reset_delay + REPORT_INTERVAL);
+        let timeout = if remaining == 0 { REPORT_TIMEOUT } else { REPORT_TIMEOUT.max(longest_pause) };
+        self.forwarding.insert(from, Forwarding { remaining, list, ends_at: view.now + timeout });
+        self.expected.remove(&from);
+
+        if !complete || last_list != Some(list) {
+            self.await_list(config.id, view.now, outbox);
+        }
+        outbox.push(Action::Forward { to: from, connections: report });
+    }
+
+    /// Gives up on the nodes that no longer report or cannot return, and holds resets back for the others.
+    pub fn step(&mut self, vip: VipId, is_owner: bool, view: &View, outbox: &mut Outbox) {
+        let now = view.now;
+        self.forwarding.retain(|to, forwarding| {
+            if forwarding.ends_at <= now {
+                outbox.push(Action::StopForwarding { vip, to: *to });
+            }
+            now < forwarding.ends_at
+        });
+        self.expected.retain(|node, it| now < it.until && incarnation_of(*node, view) == it.incarnation);
+
+        let until = self.expected_until();
+        if is_owner && until.max(now) != self.held_until.max(now) {
+            self.held_until = until;
+            outbox.push(Action::HoldResets { vip, until: self.quiet_until().max(now) });
+        }
+    }
+
+    /// Called when the VIP is removed from the configuration.
+    pub fn forget(&mut self, vip: VipId, outbox: &mut Outbox) {
+        for to in std::mem::take(&mut self.forwarding).into_keys() {
+            outbox.push(Action::StopForwarding { vip, to });
+        }
+    }
+
+    /// When forwarding to a node ends.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.forwarding.values().map(|forwarding| forwarding.ends_at).min()
+    }
+}
+
+fn incarnation_of(node: NodeId, view: &View) -> Option<Incarnation> {
+    view.election.peers.get(node).and_then(Peer::incarnation)
+}

@@ -1,0 +1,179 @@
+//! A connection lives as long as the host that has accepted it.
+
+use super::edges::{isolate, one_vip};
+use super::*;
+use haclusterd_engine::Config;
+use haclusterd_sim::sessions::Fate;
+use haclusterd_sim::world::Micros;
+
+const WAN: Timers = Timers { advert: Duration::from_millis(200), lease: Duration::from_secs(2) };
+/// Time in which a cluster settles after a fault.
+const CALM_TIME: Micros = 15 * SECOND;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Pause(usize),
+    Cut(usize),
+    Flap(usize),
+    /// No host reaches any other one, or the clients.
+    Switch,
+}
+
+struct Site {
+    world: World,
+    owner: usize,
+}
+
+impl Site {
+    /// The seed also selects the priorities and `preempt`. The owner has two connections.
+    fn new(seed: u64, nodes: usize, timers: Timers, reset_delay: Duration) -> Site {
+        let mut world = World::new(Plan { timers, preempt: seed % 4 < 2, ..one_vip(seed, nodes) });
+        world.reset_delay = reset_delay;
+        world.adjust = [finish_for_long, equal_priorities][seed as usize % 2];
+        world.hosts.iter_mut().for_each(|host| host.has_neighbors = true);
+        (0..nodes).for_each(|at| world.start(at));
+        let span = 25 * SECOND + world.rng.u64(..SECOND);
+        world.run_until(span);
+
+        let owner = world.holders(world.vips()[0])[0];
+        world.open_sessions(owner);
+        world.note("connections are open");
+        Site { world, owner }
+    }
+
+    fn set(&mut self, fault: Fault, is_on: bool) {
+        let world = &mut self.world;
+        let hosts = match fault {
+            Fault::Flap(at) => return world.set_link(at, !is_on),
+            Fault::Pause(at) | Fault::Cut(at) => at..at + 1,
+            Fault::Switch => 0..world.hosts.len(),
+        };
+
+        world.cut.clear();
+        for at in hosts {
+            world.hosts[at].is_cut_off = is_on;
+            if is_on {
+                isolate(world, at);
+            }
+        }
+        match fault {
+            Fault::Pause(at) if is_on => world.pause(at),
+            Fault::Pause(at) => world.resume(at),
+            _ => {}
+        }
+    }
+
+    /// Returns the successive new owners. With three hosts, the one at the end of the fault gets connections too.
+    fn suffer(&mut self, fault: Fault, millis: u64) -> Vec<usize> {
+        self.set(fault, true);
+        let mut owners = self.world.run_sessions(millis * MS);
+        if let Some(interim) = owners.last().filter(|_| self.world.hosts.len() > 2) {
+            self.world.open_sessions(*interim);
+        }
+
+        self.set(fault, false);
+        owners.extend(self.world.run_sessions(CALM_TIME));
+        assert_eq!(self.world.violations, [""; 0]);
+
+        owners.insert(0, self.owner);
+        owners.dedup();
+        owners.split_off(1)
+    }
+
+    fn assert_fates(&self, what: &str, allowed: &[Fate]) {
+        let fates = self.world.fates();
+        let log = self.world.log.iter().skip_while(|line| !line.contains("connections are open"));
+        let log = Vec::from_iter(log.cloned()).join("\n");
+        assert!(
+            fates.iter().all(|fate| allowed.contains(fate)),
+            "{what}: {fates:?}\n{:?}\n{log}",
+            self.world.plan
+        );
+    }
+}
+
+fn finish_for_long(_: usize, config: &mut Config) {
+    config.vips[0].finish = Duration::from_secs(600);
+}
+
+fn equal_priorities(at: usize, config: &mut Config) {
+    finish_for_long(at, config);
+    config.record.base_priority = 100;
+}
+
+/// Calls `check` for each site, fault and length, with a description. `SIM_SEEDS` repeats that with other seeds.
+fn for_each_fault(lengths: &[u64], check: impl Fn(&mut Site, Fault, u64, &str)) {
+    let rounds = std::env::var("SIM_SEEDS").map_or(1, |seeds| seeds.parse::<usize>().unwrap().div_ceil(1000));
+    let mut seed = 0;
+
+    for (nodes, timers) in [(2, LAN), (3, LAN), (2, WAN), (3, WAN)] {
+        for millis in lengths.repeat(rounds) {
+            for kind in 0..7 {
+                seed += 1;
+                let mut site = Site::new(seed, nodes, timers, Duration::from_secs(3));
+                let at = (site.owner + kind / 3) % nodes;
+                let fault = if kind == 6 {
+                    Fault::Switch
+                } else {
+                    [Fault::Pause, Fault::Cut, Fault::Flap][kind % 3](at)
+                };
+                check(&mut site, fault, millis, &format!("{fault:?} for {millis} ms"));
+            }
+        }
+    }
+}
+
+#[test]
+fn fault_of_up_to_2_s_breaks_no_connection_and_causes_two_moves_at_most() {
+    for_each_fault(&[50, 420, 550, 1000, 1700, 2000], |site, fault, millis, what| {
+        let moves = site.suffer(fault, millis);
+        site.assert_fates(what, &[Fate::Works]);
+        assert!(moves.len() <= 2, "{what}: {moves:?}\n{}", site.world.log.join("\n"));
+    });
+}
+
+#[test]
+fn no_connection_hangs_after_a_longer_fault() {
+    for_each_fault(&[2600, 2950, 3200, 3600, 6000], |site, fault, millis, what| {
+        site.suffer(fault, millis);
+        site.assert_fates(what, &[Fate::Works, Fate::Reset]);
+    });
+}
+
+#[test]
+fn stalled_switch_moves_no_vip_among_equals() {
+    for seed in (1..40).step_by(2) {
+        let mut site = Site::new(seed, 3, LAN, Duration::from_secs(3));
+        assert_eq!(site.suffer(Fault::Switch, 1000), [0; 0], "{}", site.world.log.join("\n"));
+    }
+}
+
+#[test]
+fn clients_of_a_dead_owner_are_reset_after_the_delay() {
+    for (nodes, delay) in [(2, 3000), (3, 3000), (2, 0), (3, 0), (3, 10_000)] {
+        let mut site = Site::new(0, nodes, LAN, Duration::from_millis(delay));
+        site.world.power_off(site.owner);
+
+        // Its last advert is up to 100 ms old.
+        site.world.run_sessions(delay.saturating_sub(150) * MS);
+        site.assert_fates("before the delay", &[Fate::Hangs]);
+        site.world.run_sessions(if delay == 0 { 700 } else { 300 } * MS);
+        site.assert_fates("after the delay", &[Fate::Reset]);
+    }
+}
+
+#[test]
+fn host_finishes_nothing_after_a_failover_without_a_delay() {
+    for seed in 0..4 {
+        let mut site = Site::new(seed, 3, LAN, Duration::ZERO);
+        site.set(Fault::Pause(site.owner), true);
+        site.world.run_sessions(SECOND);
+        site.set(Fault::Pause(site.owner), false);
+
+        for _ in 0..100 {
+            site.world.run_sessions(10 * MS);
+            assert!(site.world.hosts[site.owner].finishing.is_empty());
+        }
+        site.assert_fates("pause", &[Fate::Reset]);
+    }
+}
