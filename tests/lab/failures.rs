@@ -1,6 +1,6 @@
 //! The ordinary rows of docs/reference/failures.md, as one table. Each event concerns lb1, the owner, unless it names a backup.
 
-mod connections;
+pub mod connections;
 mod site;
 
 use crate::lab::{Lab, Observation};

@@ -34,6 +34,7 @@ mod hooks;
 #[path = "../hostile/mod.rs"]
 mod hostile;
 mod hosts;
+mod kept;
 mod lab;
 mod many_vips;
 mod membership;

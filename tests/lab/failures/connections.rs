@@ -83,6 +83,11 @@ impl Connections {
         }
     }
 
+    /// The fates of the idle connection, the busy one and the download, if none of them may still end.
+    pub fn fates(&mut self) -> [Fate; 3] {
+        [self.use_idle(), self.busy.fate(), self.download.fate()]
+    }
+
     fn use_idle(&mut self) -> Fate {
         let client = Client { end: Instant::now() + PATIENCE, ..self.client.clone() };
         self.idle = client.ask(self.idle.take()).ok().map(|(connection, _)| connection);

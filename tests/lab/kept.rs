@@ -1,0 +1,182 @@
+//! A connection lives as long as the host that has accepted it: short faults break none, and longer ones let none hang.
+
+use crate::bench::clients::{Client, Connection, Protocol};
+use crate::failures::connections::{Connections, Fate};
+use crate::in_virtual_time;
+use crate::lab::Lab;
+use crate::net::{Net, STRANGER};
+use crate::node::{NEW_NFTABLES, Node, OLD_NFTABLES};
+use crate::timing::{self, PATIENCE};
+use rustix::process::Signal;
+use std::net::SocketAddr;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+const BOTH: &str = "10.0.0.100/24,fd00::100/64";
+/// Time in which an owner lists new connections for the next one.
+const LISTING_TIME: Duration = Duration::from_millis(1500);
+/// Time after a fault in which a wait ends, and the VIP returns to a preferred host.
+const CALM_TIME: Duration = Duration::from_secs(5);
+const FIREWALL: &str = "table inet firewall { chain in { type filter hook input priority 0; policy drop; iif lo accept; \
+    meta l4proto { icmp, ipv6-icmp } accept; ct state invalid drop; ct state established,related accept; \
+    tcp dport 80 accept; udp dport 7946 accept; }; }";
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    OwnerPauses,
+    OwnerIsCutOff,
+    LinkFlaps,
+    SwitchStalls,
+}
+
+impl Fault {
+    fn set(self, node: &Node, is_on: bool) {
+        match (self, is_on) {
+            (Fault::LinkFlaps, _) => Net.set_carrier(node.host, !is_on),
+            (Fault::SwitchStalls, true) => Net.add_switch_rules("cut", "forward", "drop"),
+            (_, true) => Net.cut(node.host),
+            (_, false) => Net.reconnect(),
+        }
+        if let Fault::OwnerPauses = self {
+            let signal = if is_on { Signal::STOP } else { Signal::CONT };
+            node.signal(signal);
+            node.signal_nginx(signal);
+        }
+    }
+}
+
+fn form(hosts: usize, prepare: fn(&mut Node)) -> Lab {
+    Lab::form_with(&vec!["member"; hosts], BOTH, |node| {
+        node.finds_nginx = true;
+        prepare(node);
+    })
+}
+
+fn with_equal_priorities(lab: Lab) -> Lab {
+    for node in &lab.nodes {
+        node.must(&["priority", "set", "100"]);
+    }
+    lab
+}
+
+fn with_firewalls(lab: Lab) -> Lab {
+    for node in &lab.nodes {
+        Net.nft(node.host, FIREWALL);
+    }
+    lab
+}
+
+fn owner(lab: &Lab) -> usize {
+    (1..=lab.nodes.len()).find(|host| lab.vip_status(*host)["owned_here"] == true).unwrap()
+}
+
+fn takeovers(lab: &Lab) -> usize {
+    lab.nodes.iter().map(|node| node.log().matches(": taken over").count()).sum()
+}
+
+/// Opens a connection, or uses the given one. Returns it with the host that has answered.
+fn ask(server: SocketAddr, connection: Option<Connection>, limit: Duration) -> Option<(Connection, usize)> {
+    let client =
+        Client { server, protocol: Protocol::Http, pause: Duration::ZERO, end: Instant::now() + limit };
+    Net.inside(STRANGER, move || client.ask(connection).ok()).join().unwrap()
+}
+
+/// Returns the fates of three connections for each address. With three hosts, a connection that another host accepts meanwhile
+/// must live too.
+fn suffer(lab: &Lab, fault: Fault, length: Duration) -> Vec<Fate> {
+    for node in &lab.nodes {
+        node.must(&["clear-failures"]);
+    }
+    sleep(CALM_TIME);
+    lab.until_settled();
+
+    let servers = Vec::from_iter(lab.vip.iter().map(|address| SocketAddr::new(*address, 80)));
+    let mut all = Vec::from_iter(servers.iter().map(|server| Connections::open(lab, *server)));
+    sleep(LISTING_TIME);
+
+    let (node, before) = (&lab.nodes[owner(lab) - 1], takeovers(lab));
+    let end = Instant::now() + length;
+    fault.set(node, true);
+    sleep(length * 3 / 4);
+    let interim = (lab.nodes.len() > 2).then(|| ask(servers[0], None, length / 8)).flatten();
+    sleep(end.saturating_duration_since(Instant::now()));
+    fault.set(node, false);
+    sleep(CALM_TIME);
+
+    let what = format!("{fault:?} for {length:?}");
+    if let Some((connection, host)) = interim {
+        let answer = ask(servers[0], Some(connection), PATIENCE);
+        assert_eq!(answer.map(|(_, host)| host), Some(host), "{what}: the connection to the interim owner");
+    }
+    let fates = Vec::from_iter(all.iter_mut().flat_map(Connections::fates));
+    println!("{what}: {fates:?}, {} takeovers", takeovers(lab) - before);
+    assert!(takeovers(lab) - before <= 2, "{what}");
+    fates
+}
+
+fn assert_harmless(lab: &Lab, faults: &[(Fault, u64)]) {
+    for (fault, millis) in faults {
+        assert_eq!(
+            suffer(lab, *fault, Duration::from_millis(*millis)),
+            [Fate::Lives; 6],
+            "{fault:?} for {millis} ms"
+        );
+    }
+}
+
+const SHORT_FAULTS: [(Fault, u64); 5] = [
+    (Fault::OwnerPauses, 600),
+    (Fault::OwnerPauses, 2000),
+    (Fault::OwnerIsCutOff, 1000),
+    (Fault::LinkFlaps, 50),
+    (Fault::SwitchStalls, 1000),
+];
+
+#[test]
+fn pair_with_equal_priorities() {
+    in_virtual_time(|| {
+        let lab = with_equal_priorities(form(2, |node| node.variables.push(OLD_NFTABLES)));
+        assert_harmless(&lab, &SHORT_FAULTS);
+    });
+}
+
+#[test]
+fn pair_with_a_preferred_host_and_firewalls() {
+    in_virtual_time(|| {
+        assert_harmless(&with_firewalls(form(2, |node| node.variables.push(NEW_NFTABLES))), &SHORT_FAULTS)
+    });
+}
+
+#[test]
+fn three_hosts_with_equal_priorities_and_firewalls() {
+    in_virtual_time(|| {
+        let lab = with_firewalls(with_equal_priorities(form(3, |node| node.variables.push(OLD_NFTABLES))));
+        assert_harmless(&lab, &SHORT_FAULTS);
+    });
+}
+
+#[test]
+fn three_hosts_with_a_preferred_one() {
+    in_virtual_time(|| assert_harmless(&form(3, |node| node.variables.push(NEW_NFTABLES)), &SHORT_FAULTS));
+}
+
+#[test]
+fn three_hosts_with_the_timers_for_a_wan() {
+    in_virtual_time(|| {
+        let lab =
+            form(3, |node| node.config_changes.push((timing::DEFAULT_TIMERS, "profile = \"wan\"".into())));
+        assert_harmless(&with_equal_priorities(lab), &[(Fault::OwnerPauses, 2000), (Fault::LinkFlaps, 2000)]);
+    });
+}
+
+#[test]
+fn no_connection_hangs_after_a_longer_fault() {
+    in_virtual_time(|| {
+        let lab = with_equal_priorities(form(3, |_| ()));
+        for fault in [Fault::OwnerPauses, Fault::LinkFlaps] {
+            // Around the end of the wait, each connection may live or end.
+            suffer(&lab, fault, Duration::from_millis(3100));
+            assert_eq!(suffer(&lab, fault, Duration::from_secs(5)), [Fate::Ends; 6], "{fault:?}");
+        }
+    });
+}
