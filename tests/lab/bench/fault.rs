@@ -8,44 +8,51 @@ type Action = fn(&mut dyn System, usize);
 pub struct Fault {
     pub name: &'static str,
     pub two_paths: bool,
-    /// The switchover is planned, so slow pages should survive it.
-    pub is_planned: bool,
+    pub at_stake: Option<AtStake>,
     pub inject: Action,
     pub undo: Action,
+}
+
+/// What should survive a fault.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AtStake {
+    SlowPages,
+    Connections,
 }
 
 const NOTHING: Action = |_, _| ();
 
 /// No fault: shows how long the machine itself delays a client. Only runs if `BENCH_FAULT` names it.
 pub static NO_FAULT: Fault =
-    Fault { name: "nothing at all", two_paths: false, is_planned: false, inject: NOTHING, undo: NOTHING };
+    Fault { name: "nothing at all", two_paths: false, at_stake: None, inject: NOTHING, undo: NOTHING };
 
-pub static FAULTS: [Fault; 9] = [
+pub static FAULTS: [Fault; 10] = [
     Fault {
         name: "host cut off",
         two_paths: false,
-        is_planned: false,
+        at_stake: None,
         inject: |system, host| system.net().cut(host),
         undo: |system, _| system.net().reconnect(),
     },
+    Fault { name: "host powered off", two_paths: false, at_stake: None, inject: power_off, undo: power_on },
     Fault {
-        name: "host powered off",
+        name: "host pauses for 1 s",
         two_paths: false,
-        is_planned: false,
-        inject: power_off,
-        undo: power_on,
+        at_stake: Some(AtStake::Connections),
+        inject: pause,
+        undo: NOTHING,
     },
     Fault {
         name: "nginx killed",
         two_paths: false,
-        is_planned: false,
+        at_stake: None,
         inject: |system, host| system.nginx(host).kill(),
         undo: |system, host| system.nginx(host).start(),
     },
     Fault {
         name: "nginx stopped (SIGQUIT)",
         two_paths: false,
-        is_planned: false,
+        at_stake: None,
         inject: |system, host| system.nginx(host).quit_slowly(),
         undo: |system, host| {
             system.nginx(host).kill();
@@ -55,35 +62,35 @@ pub static FAULTS: [Fault; 9] = [
     Fault {
         name: "planned stop (SIGTERM)",
         two_paths: false,
-        is_planned: true,
+        at_stake: Some(AtStake::SlowPages),
         inject: |system, host| system.stop(host),
         undo: |system, host| system.start(host),
     },
     Fault {
         name: "restart for an upgrade",
         two_paths: false,
-        is_planned: true,
+        at_stake: Some(AtStake::SlowPages),
         inject: |system, host| system.restart(host),
         undo: NOTHING,
     },
     Fault {
         name: "daemon stopped (SIGSTOP)",
         two_paths: false,
-        is_planned: false,
+        at_stake: None,
         inject: |system, host| system.signal(host, Signal::STOP),
         undo: |system, host| system.signal(host, Signal::CONT),
     },
     Fault {
         name: "daemon killed (SIGKILL)",
         two_paths: false,
-        is_planned: false,
+        at_stake: None,
         inject: |system, host| system.kill(host),
         undo: |system, host| system.start(host),
     },
     Fault {
         name: "link down, a second path",
         two_paths: true,
-        is_planned: false,
+        at_stake: None,
         inject: |system, host| system.net().set_carrier(host, false),
         undo: |system, host| {
             system.net().set_carrier(host, true);
@@ -92,6 +99,20 @@ pub static FAULTS: [Fault; 9] = [
         },
     },
 ];
+
+/// As in a snapshot of a virtual machine, except that its clock runs on.
+pub fn pause(system: &mut dyn System, host: usize) {
+    let signal = |system: &mut dyn System, signal| {
+        system.signal(host, signal);
+        system.nginx(host).signal(signal);
+    };
+
+    system.net().cut(host);
+    signal(system, Signal::STOP);
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    system.net().reconnect();
+    signal(system, Signal::CONT);
+}
 
 /// Cuts the host off first, so that no last message leaves it and its kernel answers no host.
 fn power_off(system: &mut dyn System, host: usize) {

@@ -30,7 +30,8 @@ const BEHIND_NAT: usize = 20;
 /// A name, the host of the clients, and the fault.
 type Fault = (&'static str, usize, fn(&mut dyn System, usize));
 
-const FAULTS: [Fault; 6] = [
+const FAULTS: [Fault; 7] = [
+    ("host pauses for 1 s", CLIENT, super::fault::pause),
     ("host powered off", CLIENT, |system, host| system.net().cut(host)),
     ("host powered off, clients behind NAT", BEHIND_NAT, |system, host| system.net().cut(host)),
     ("link down, the switch floods", CLIENT, |system, host| system.net().set_carrier(host, false)),
@@ -75,7 +76,7 @@ fn clients() {
          - *New connections*: the slowest request of a client that opens a connection every 10 ms.\n\
          - *Keep-alive*: the slowest request of a client that asks every 10 ms on one connection, as with HTTP/2.\n\
          - *Reset*: the rounds in which that client had to connect again.\n\
-         - *Idle*: the time until a client that has waited for 3 s is told. In a planned move, it need not be told.\n",
+         - *Idle*: the time until a client that has waited for 3 s is told. In a pause or a planned move, it need not be told.\n",
         AFTER.as_secs()
     );
     for ((name, ..), table) in FAULTS.iter().zip(tables) {

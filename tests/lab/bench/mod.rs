@@ -28,10 +28,11 @@ mod table;
 use crate::client::{self, Request};
 use crate::lab::ClientThread;
 use crate::nemesis::wire::{self, OwnerProbe, Sighting};
-use crate::net::CLIENT;
+use crate::net::{CLIENT, STRANGER};
 use crate::rival::VIP;
 use crate::{PID_NAMESPACE, finishing, netns};
-use fault::{FAULTS, Fault, NO_FAULT};
+use clients::{Client, Protocol};
+use fault::{AtStake, FAULTS, Fault, NO_FAULT};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
@@ -50,8 +51,10 @@ const ROUNDS: u32 = 20;
 const RESULT_PREFIX: &str = "RUN ";
 /// 1,000 requests per second.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(1);
-/// Number of slow pages that clients wait for during a planned fault. Each takes 300 ms.
-const SLOW_PAGES: usize = 50;
+/// Number of slow pages that clients wait for during a planned fault, or of open connections during a pause.
+const AT_STAKE: usize = 50;
+/// Each of these connections asks for a page every 100 ms, for this long.
+const CONNECTION_TIME: Duration = Duration::from_secs(6);
 /// Clients wait this long for a slow page.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time of observation before the fault, and after another host has the VIP.
@@ -73,8 +76,8 @@ struct Run {
     move_us: Option<u64>,
     failed: usize,
     delayed: usize,
-    /// Number of slow pages without a complete answer. `None`: the fault is not planned.
-    slow_lost: Option<usize>,
+    /// Number of slow pages or connections that were lost. `None`: none were at stake.
+    lost: Option<usize>,
     /// How long two hosts answered for the VIP.
     two_us: u64,
     /// Whether two hosts still answered when the fault ended.
@@ -189,7 +192,7 @@ fn wait_for_one_owner(system: &dyn System, probe: &OwnerProbe) -> usize {
 /// Observations from the fault until it was undone.
 struct Measurement {
     requests: Vec<Request>,
-    slow_lost: Option<usize>,
+    lost: Option<usize>,
     injected_at: Instant,
     undone_at: Instant,
 }
@@ -201,9 +204,11 @@ fn inject(
     probe: &OwnerProbe,
     owner: usize,
 ) -> Measurement {
-    let slow_page = || finishing::request(SocketAddr::new(VIP, 80), "/slow/300", SLOW_TIMEOUT);
-    let slow_pages = if fault.is_planned { SLOW_PAGES } else { 0 };
-    let slow: Vec<_> = (0..slow_pages).map(|_| system.net().inside(CLIENT, slow_page)).collect();
+    let start = |at_stake| match at_stake {
+        AtStake::SlowPages => system.net().inside(CLIENT, gets_slow_page),
+        AtStake::Connections => system.net().inside(STRANGER, keeps_connection),
+    };
+    let at_stake: Vec<_> = fault.at_stake.into_iter().flat_map(|kind| [kind; AT_STAKE]).map(start).collect();
     // Starting them keeps the processors busy for longer than a switchover takes, which must not count as a gap.
     sleep(MARGIN);
     let client = ClientThread::start(system.net(), VIP, REQUEST_INTERVAL);
@@ -217,10 +222,21 @@ fn inject(
     sleep(MARGIN);
     client.stop();
     let undone_at = Instant::now();
-    let lost = slow.into_iter().filter_map(|client| client.join().unwrap().err()).count();
+    let lost = at_stake.into_iter().map(|client| usize::from(!client.join().unwrap())).sum();
     (fault.undo)(system, owner);
-    let slow_lost = fault.is_planned.then_some(lost);
-    Measurement { requests: client.end(), slow_lost, injected_at, undone_at }
+    let lost = fault.at_stake.map(|_| lost);
+    Measurement { requests: client.end(), lost, injected_at, undone_at }
+}
+
+fn gets_slow_page() -> bool {
+    finishing::request(SocketAddr::new(VIP, 80), "/slow/300", SLOW_TIMEOUT).is_ok()
+}
+
+fn keeps_connection() -> bool {
+    let (pause, end) = (Duration::from_millis(100), Instant::now() + CONNECTION_TIME);
+    let requests =
+        Client { server: SocketAddr::new(VIP, 80), protocol: Protocol::Http, pause, end }.keep_alive();
+    requests.iter().all(|request| request.host.is_some() && !request.was_repeated)
 }
 
 impl Measurement {
@@ -247,7 +263,7 @@ impl Measurement {
             gap_us: micros(report.gap),
             failed: report.failed,
             delayed: self.requests.iter().filter(slow).count(),
-            slow_lost: self.slow_lost,
+            lost: self.lost,
             two_us: micros(two),
             for_good: doubles.last().is_some_and(|last| self.undone_at - *last < wire::probe_interval() * 4),
         }

@@ -1,6 +1,6 @@
 //! Writes the results of `make bench` as a table and a chart.
 
-use super::fault::FAULTS;
+use super::fault::{AtStake, FAULTS};
 use super::system::SYSTEMS;
 use super::{ROUNDS, Run, results_directory};
 use plotters::prelude::*;
@@ -15,7 +15,7 @@ const COLORS: [RGBColor; SYSTEMS.len()] = [
     RGBColor(0, 158, 115),
     RGBColor(213, 94, 0),
 ];
-const SIZE: (u32, u32) = (960, 720);
+const SIZE: (u32, u32) = (960, 780);
 
 /// The results of one fault on one system.
 struct Cell {
@@ -24,7 +24,7 @@ struct Cell {
     move_ms: Option<f64>,
     failed: usize,
     delayed: usize,
-    slow_lost: Option<usize>,
+    lost: Option<usize>,
     two_ms: f64,
     for_good: usize,
 }
@@ -42,7 +42,7 @@ impl Cell {
             gaps_ms,
             failed: own.iter().map(|run| run.failed).sum(),
             delayed: own.iter().map(|run| run.delayed).sum(),
-            slow_lost: own.iter().map(|run| run.slow_lost).sum(),
+            lost: own.iter().map(|run| run.lost).sum(),
             two_ms: own.iter().map(|run| ms(run.two_us)).fold(0.0, f64::max),
             for_good: own.iter().filter(|run| run.for_good).count(),
         })
@@ -60,7 +60,7 @@ impl Cell {
             0 => format!("{:.0}", self.two_ms),
             some => format!("permanent, {some} of {}", self.gaps_ms.len()),
         };
-        let slow = self.slow_lost.map(|lost| format!(" | {lost}")).unwrap_or_default();
+        let slow = self.lost.map(|lost| format!(" | {lost}")).unwrap_or_default();
         let (failed, delayed) = (self.failed, self.delayed);
         let at_move = self.move_ms.map_or("-".into(), |ms| format!("{ms:.1}"));
         format!("{shortest:.1} | {median:.1} | {longest:.1} | {at_move} | {failed} | {delayed} | {two}{slow}")
@@ -91,12 +91,17 @@ fn table(runs: &[Run], rounds: u32) -> String {
          - *Failed*: requests without an answer, in all rounds together.\n\
          - *Delayed*: requests that were answered after more than 50 ms.\n\
          - *Slow pages lost*: of 50 pages in each round that take 300 ms, those without a complete answer.\n\
+         - *Connections lost*: of 50 open connections in each round that ask every 100 ms, those that were reset or hung.\n\
          - *Two owners*: the longest time in which two hosts answered for the VIP. *Permanent*: until the fault ended.\n\n\
          ![gap by fault and system](failover.svg)\n"
     );
     for fault in super::faults() {
         writeln!(text, "\n## {}\n", fault.name).unwrap();
-        let (title, line) = if fault.is_planned { (" slow pages lost |", "---|") } else { ("", "") };
+        let (title, line) = match fault.at_stake {
+            Some(AtStake::SlowPages) => (" slow pages lost |", "---|"),
+            Some(AtStake::Connections) => (" connections lost |", "---|"),
+            None => ("", ""),
+        };
         writeln!(
             text,
             "| | gap, ms: min | median | max | at the move | failed | delayed | two owners, ms |{title}"
