@@ -35,7 +35,7 @@ const LEFT_OUT: [(&str, &[&str]); 15] = [
     // above, the others are derived from the other fields.
     ("Due", &["next_idle_advert"]),
     ("Vip", &["config", "until"]),
-    ("Ownership", &["owner", "since", "had_owner", "earlier_owners", "takeover"]),
+    ("Ownership", &["owner", "since", "earlier_owners", "takeover"]),
     ("Peer", &["record", "since", "was_alive", "changed_at"]),
     ("Owner", &["since"]),
     // Number of announcements.

@@ -7,6 +7,12 @@ use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::VipState;
 use haclusterd_sim::world::{THIS_RELEASE, mac};
 
+fn without_reset_delay(mut world: World) -> World {
+    world.reset_delay = Duration::ZERO;
+    (0..world.hosts.len()).for_each(|at| world.reload(at));
+    world
+}
+
 fn without_switch(nodes: usize) -> World {
     let mut world = running(one_vip(1, nodes), nodes);
     world.compare_every = Some(7);
@@ -99,7 +105,7 @@ fn suspended_connections_are_reset_once_they_cannot_continue() {
 
 #[test]
 fn finishing_node_that_loses_the_voters_resets_at_once_if_it_hears_the_owner() {
-    let mut world = running(one_vip(1, 3), 3);
+    let mut world = without_reset_delay(running(one_vip(1, 3), 3));
     world.compare_every = Some(1);
     world.set_health(0, false);
     world.run_until(world.now + 100 * MS);
@@ -200,7 +206,7 @@ fn rank_decides_if_the_owner_was_cut_off_or_has_an_earlier_release() {
 #[test]
 fn clients_are_challenged_with_the_takeover_after_a_power_failure() {
     for seed in 0..8 {
-        let mut world = running(one_vip(seed, 2), 2);
+        let mut world = without_reset_delay(running(one_vip(seed, 2), 2));
         world.run_until(world.now + seed * 270 * MS);
         world.power_off(0);
         let failed_at = world.now;
@@ -212,7 +218,7 @@ fn clients_are_challenged_with_the_takeover_after_a_power_failure() {
 
 #[test]
 fn backup_that_returns_to_a_failed_owner_challenges_its_clients() {
-    let mut world = running(one_vip(1, 2), 2);
+    let mut world = without_reset_delay(running(one_vip(1, 2), 2));
     world.power_off(0);
     cut_off(&mut world, 1, SECOND);
     assert!(world.hosts[1].challenges.is_empty());

@@ -67,7 +67,7 @@ fn new_key_waits_for_all_members_and_undo_allows_a_rollback() {
         let token = lab.nodes[3].log_file().with_file_name("token");
         fs::write(&token, lab.nodes[0].must(&["token", "create", "--quiet"])).unwrap();
         let join = format!("join 10.0.0.11 --name lb4 --token-file {}", token.display());
-        ends(&lab, 4, &join, 29, "but the new node has level 4: upgrade it");
+        ends(&lab, 4, &join, 29, "but the new node has level 5: upgrade it");
 
         ends(&lab, 2, "settings undo", 0, "version 2");
         ends(&lab, 3, "check", 0, "is valid");
