@@ -170,6 +170,22 @@ fn three_hosts_with_the_timers_for_a_wan() {
 }
 
 #[test]
+fn host_that_returns_has_the_rules_of_the_vip() {
+    in_virtual_time(|| {
+        let lab = with_equal_priorities(form(3, |_| ()));
+        let file = lab.nodes[0].log_file().with_file_name("settings.toml");
+        let rules = "[[vip]]\nrules = ['from 10.0.0.100 table main priority 100']\n";
+        std::fs::write(&file, lab.nodes[0].must(&["settings", "show"]).replace("[[vip]]\n", rules)).unwrap();
+        lab.nodes[0].must(&["settings", "apply", file.to_str().unwrap()]);
+
+        for node in &lab.nodes {
+            Net.ip(node.host, "rule add from 10.0.0.100 priority 200 blackhole");
+        }
+        assert_harmless(&lab, &[(Fault::OwnerPauses, 1000)]);
+    });
+}
+
+#[test]
 fn no_connection_hangs_after_a_longer_fault() {
     in_virtual_time(|| {
         let lab = with_equal_priorities(form(3, |_| ()));

@@ -336,6 +336,9 @@ impl Installer {
             let places = addrs.into_iter().map(|addr| (LOOPBACK, addr.into())).collect();
             let moved = InstalledVip { places, complete: false, is_served: false };
             let old = self.installed_vips.insert(id, moved).map(|old| old.places).unwrap_or_default();
+            if old.is_empty() && is_added {
+                self.route_again(id, interfaces).await;
+            }
             self.routing.remove_sources(&self.kernel, id).await;
             if is_added {
                 old_places.extend(&old);
@@ -355,6 +358,16 @@ impl Installer {
             }
         }
         failed
+    }
+
+    /// Adds the routes and rules of a VIP that was removed, because the connections that this host finishes may need them.
+    async fn route_again(&mut self, id: VipId, interfaces: &Interfaces) {
+        let Some(vip) = interfaces.vip(id) else { return };
+        self.subnets.changed = true;
+        self.route_subnets(interfaces).await;
+
+        // Only BGP needs the term, and such a VIP finishes no connections.
+        self.routing.sync(&self.kernel, interfaces, (vip, Term::default()), true).await;
     }
 
     /// Adds or renews these copies on the loopback interface. Removes all others, if `reset` returns that it has
