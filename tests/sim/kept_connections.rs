@@ -7,6 +7,8 @@ use haclusterd_sim::sessions::Fate;
 use haclusterd_sim::world::Micros;
 
 const WAN: Timers = Timers { advert: Duration::from_millis(200), lease: Duration::from_secs(2) };
+/// The lease ends before a silent node counts as failed.
+const FOUR_ADVERTS: Timers = Timers { lease: Duration::from_millis(800), ..WAN };
 /// Time in which a cluster settles after a fault.
 const CALM_TIME: Micros = 15 * SECOND;
 
@@ -106,7 +108,7 @@ fn for_each_fault(lengths: &[u64], check: impl Fn(&mut Site, Fault, u64, &str)) 
     let rounds = std::env::var("SIM_SEEDS").map_or(1, |seeds| seeds.parse::<usize>().unwrap().div_ceil(1000));
     let mut seed = 0;
 
-    for (nodes, timers) in [(2, LAN), (3, LAN), (2, WAN), (3, WAN)] {
+    for (nodes, timers) in [(2, LAN), (3, LAN), (2, WAN), (3, WAN), (3, FOUR_ADVERTS)] {
         for millis in lengths.repeat(rounds) {
             for kind in 0..7 {
                 seed += 1;

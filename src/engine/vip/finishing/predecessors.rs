@@ -86,19 +86,18 @@ impl Predecessors {
     /// Called at a takeover. Finds the earlier owners that may still have connections.
     pub fn begin(&mut self, config: &VipConfig, ownership: &Ownership, view: &View, outbox: &mut Outbox) {
         self.held_until = Instant::default();
+        let (lease, last_owner) = (view.election.timers.lease, ownership.last_owner());
         for (node, end) in ownership.earlier_owners() {
             let peer = view.of(node);
-            if peer.is_alive()
-                || peer.is_stopping()
-                || view.now.since(end) >= config.finish + config.reset_delay
-            {
-                continue;
-            }
-
             // This node may only have got its adverts through a voter, or rarely.
-            let silence =
-                peer.silence().unwrap_or(Duration::MAX).min(view.now.since(end) + view.election.timers.lease);
-            self.expect(node, view.now + config.reset_delay.saturating_sub(silence), config, view);
+            let silence = peer.silence().unwrap_or(Duration::MAX).min(view.now.since(end) + lease);
+            // A short lease ends before its holder counts as failed.
+            let is_missing = !peer.is_alive() || (last_owner == Some((node, end)) && silence > lease / 2);
+            let can_finish = !peer.is_stopping() && peer.reach().is_none_or(|reach| reach.is_fenced);
+
+            if is_missing && can_finish && view.now.since(end) < config.finish + config.reset_delay {
+                self.expect(node, view.now + config.reset_delay.saturating_sub(silence), config, view);
+            }
         }
 
         let may_finish = |(node, end)| view.now.since(end) < config.finish && view.is_alive(node);
@@ -108,8 +107,7 @@ impl Predecessors {
         self.await_list(config.id, view.now, outbox);
 
         // A real server's resets pass its fence, so it must not get the packets of other hosts' connections.
-        let Some((node, end)) = ownership.last_owner().filter(|last| may_finish(*last) && !config.balanced)
-        else {
+        let Some((node, end)) = last_owner.filter(|last| may_finish(*last) && !config.balanced) else {
             return;
         };
         if view.now < end + COPY_TIME && view.of(node).reach().is_some_and(|reach| reach.is_fenced) {
