@@ -88,6 +88,8 @@ pub(crate) enum Command {
     ResetOwn(BTreeSet<IpAddr>),
     /// Report the connections of the VIP no longer.
     End(VipId),
+    /// The connections of the last report were closed without the address, so their clients still wait.
+    Abandon(VipId),
     /// Forward the packets of these connections, which arrive at this interface.
     Forward { to: NodeId, way: Way, connections: Connections },
     /// Stop forwarding packets of the VIP to this node.
@@ -378,7 +380,12 @@ impl State {
                 }
             }
             Command::ResetOwn(addrs) => self.removed.extend(addrs),
-            Command::End(vip) => drop(self.reported.remove(&vip)),
+            Command::End(vip) => {
+                if let Some(listed) = self.reported.remove(&vip) {
+                    self.stored.keep_own(vip, listed.reported.into_open());
+                }
+            }
+            Command::Abandon(vip) => self.stored.abandon_own(vip, Instant::now()),
             // Until the sender notices this node's restart, it only reports changes. They must not replace the table that is left.
             Command::Forward { connections, .. }
                 if self.forwarder.remove_at.is_some()

@@ -93,6 +93,7 @@ impl Finisher {
                 && installer.addresses_of(*id).is_empty()
             {
                 kept.extend(addrs);
+                self.connections.send(Command::Abandon(*id));
             }
         }
 

@@ -60,6 +60,11 @@ impl Reported {
         Reported { vip, purpose, seen: BTreeSet::new(), known: BTreeSet::new(), last: None }
     }
 
+    /// The connections that were reported as open.
+    pub(super) fn into_open(self) -> BTreeSet<Connection> {
+        self.known
+    }
+
     pub fn is_shared(&self) -> bool {
         matches!(self.purpose, Purpose::Share { .. })
     }

@@ -18,6 +18,8 @@ pub(super) struct Stored {
     lists: BTreeMap<VipId, List>,
     /// The connections of the owners before, without those that IPVS balances, and when they are forgotten.
     earlier: BTreeMap<VipId, (BTreeSet<Connection>, Instant)>,
+    /// This host's last list of each VIP that it has removed.
+    own: BTreeMap<VipId, BTreeSet<Connection>>,
 }
 
 struct List {
@@ -58,11 +60,27 @@ impl Stored {
         let (balanced, others): (Vec<_>, Vec<_>) =
             list.connections.into_iter().partition(|one| one.balanced.is_some());
 
+        self.add_earlier(vip, others, now);
+        balanced
+    }
+
+    /// Notes the connections that this host had when it removed the VIP.
+    pub fn keep_own(&mut self, vip: VipId, connections: BTreeSet<Connection>) {
+        self.own.insert(vip, connections);
+    }
+
+    /// Notes that this host has closed those connections, but could not tell their clients. The VIP can return before another owner
+    /// has challenged them.
+    pub fn abandon_own(&mut self, vip: VipId, now: Instant) {
+        let own = self.own.remove(&vip).into_iter().flatten();
+        self.add_earlier(vip, own.filter(|one| one.balanced.is_none()).collect(), now);
+    }
+
+    fn add_earlier(&mut self, vip: VipId, connections: Vec<Connection>, now: Instant) {
         let room = MAX_STORED.saturating_sub(self.earlier.values().map(|(all, _)| all.len()).sum());
         let (earlier, until) = self.earlier.entry(vip).or_insert((BTreeSet::new(), now));
-        earlier.extend(others.into_iter().take(room));
+        earlier.extend(connections.into_iter().take(room));
         *until = now + EARLIER_TIME;
-        balanced
     }
 
     /// Forgets connections that an earlier owner has reported as open.
@@ -104,6 +122,16 @@ mod tests {
             open: ports.iter().map(one).collect(),
             closed: Vec::new(),
         }
+    }
+
+    #[test]
+    fn own_connections_are_only_challenged_once_they_are_closed() {
+        let mut stored = Stored::default();
+        stored.keep_own(VIP, report(1, &[1, 2]).open.into_iter().collect());
+        assert_eq!(stored.take_earlier(VIP), []);
+
+        stored.abandon_own(VIP, Instant::now());
+        assert_eq!(stored.take_earlier(VIP), report(1, &[1, 2]).open);
     }
 
     #[test]
