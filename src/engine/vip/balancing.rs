@@ -69,7 +69,13 @@ impl Vip {
             && self.local.addresses.is_absent();
         outbox.push(Action::Balance { vip: self.id(), servers: new.servers.clone(), draining });
         self.balancing = new;
-        if must_begin && self.finish_or_reset(view, outbox) {
+        if !must_begin {
+            return;
+        }
+
+        // A drain opens the fence only for balanced ports.
+        self.leftovers.reset_kept(self.id(), outbox);
+        if self.finish_or_reset(view, outbox) {
             outbox.push(Action::Drain(self.id()));
         }
     }

@@ -361,12 +361,13 @@ impl Leftovers {
         }
 
         let limit = finish_limit(&facts.config, !conditions.is_down || conditions.answers_anyway);
-        let finishing = Finishing::new(kept.finish_by.unwrap_or(now + limit), now);
+        let ends_at = kept.finish_by.unwrap_or(now + limit);
+        let finishing = Finishing { reopened_at: now + REOPEN_TIME, ..Finishing::new(ends_at, now) };
         outbox.push(Action::FinishKept { vip, until });
         self.continue_finishing(finishing, conditions, facts, view, outbox);
     }
 
-    fn reset_kept(&mut self, vip: VipId, outbox: &mut Outbox) {
+    pub(super) fn reset_kept(&mut self, vip: VipId, outbox: &mut Outbox) {
         if self.is_kept() {
             self.state = State::Absent;
             outbox.push(Action::ResetConnections { vip, until: None });
