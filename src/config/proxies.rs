@@ -33,7 +33,7 @@ impl Config {
         vip.reset_delay.unwrap_or(if has_short_lease { Duration::ZERO } else { DEFAULT_RESET_DELAY })
     }
 
-    /// Why `reset_delay` has no effect on the VIP. `None`: it has one.
+    /// Why the VIP has no `reset_delay`, whatever its key says. `None`: it can have one.
     #[must_use]
     pub fn why_no_reset_delay(&self, vip: &Vip) -> Option<&'static str> {
         let interface = vip.interface.as_deref();

@@ -29,7 +29,7 @@ impl NginxChecks {
     }
 }
 
-/// A line for each setting with which a database could get two writers.
+/// A line for each setting with which a database could get two writers, and for a `reset_delay` without effect.
 pub(in crate::cli) fn advice(config: &Config, snapshot: Option<&Snapshot>) -> Vec<String> {
     let (nginx, mut lines) = (NginxChecks::find(Some(config), snapshot), Vec::new());
     for vip in &config.vips {
@@ -41,11 +41,13 @@ pub(in crate::cli) fn advice(config: &Config, snapshot: Option<&Snapshot>) -> Ve
                  set finish = \"0s\" with `haclusterd settings edit`"
             ));
         }
-        if let Some(why) = config.why_no_reset_delay(vip)
-            && vip.reset_delay.is_some_and(|delay| !delay.is_zero())
-            && config.node.role == Role::Member
+        if let Some(delay) =
+            vip.reset_delay.filter(|delay| !delay.is_zero() && config.node.role == Role::Member)
         {
-            lines.push(format!("reset_delay has no effect on {name}, because {why}"));
+            let ends_early =
+                (delay <= config.cluster.timers.lease).then_some("it is not longer than the lease");
+            let why = config.why_no_reset_delay(vip).or(ends_early);
+            lines.extend(why.map(|why| format!("reset_delay has no effect on {name}, because {why}")));
         }
         if vip.preempt && vip.placement.role.is_some() {
             lines.push(format!(
