@@ -171,11 +171,23 @@ fn host_finishes_nothing_after_a_failover_without_a_delay() {
         site.set(Fault::Pause(site.owner), true);
         site.world.run_sessions(SECOND);
         site.set(Fault::Pause(site.owner), false);
+        site.world.run_sessions(SECOND);
 
-        for _ in 0..100 {
-            site.world.run_sessions(10 * MS);
-            assert!(site.world.hosts[site.owner].finishing.is_empty());
-        }
+        assert_eq!(site.world.hosts[site.owner].returns, 0);
         site.assert_fates("pause", &[Fate::Reset]);
     }
+}
+
+/// H5
+#[test]
+fn host_that_only_hears_the_voters_finishes_nothing() {
+    let mut site = Site::new(3, 3, LAN, Duration::from_secs(3));
+    let owner = site.owner;
+    site.world.cut.extend((0..3).filter(|at| *at != owner).map(|at| (owner, at)));
+    assert_eq!(site.world.run_sessions(2 * SECOND).len(), 1);
+    assert_eq!(site.world.hosts[owner].returns, 0);
+
+    site.world.cut.clear();
+    site.world.run_sessions(SECOND);
+    site.assert_fates("cut in one direction", &[Fate::Works]);
 }

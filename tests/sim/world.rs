@@ -147,6 +147,8 @@ pub struct Host {
     pub alarms: u64,
     /// How often it has reset its connections.
     pub resets: u32,
+    /// How often it has begun to finish kept connections.
+    pub returns: u32,
     /// When it has challenged the clients of another owner.
     pub challenges: Vec<Micros>,
     /// Number of its ARP probes.
@@ -362,6 +364,7 @@ impl World {
                 messages: 0,
                 alarms: 0,
                 resets: 0,
+                returns: 0,
                 challenges: Vec::new(),
                 probes: 0,
                 attempts: 0,
@@ -955,6 +958,7 @@ impl World {
                         .push(format!("n{at} finishes connections of {vip} before it has removed it"));
                 }
                 self.hosts[at].finishing.insert(vip, until);
+                self.hosts[at].returns += 1;
             }
             Action::ExtendFinish(until) => {
                 self.hosts[at].finishing.values_mut().for_each(|end| *end = until);
