@@ -1,6 +1,7 @@
 //! A connection lives as long as the host that has accepted it.
 
 use super::edges::{isolate, one_vip};
+use super::sites::PRIVATE;
 use super::*;
 use haclusterd_engine::Config;
 use haclusterd_sim::sessions::Fate;
@@ -31,11 +32,21 @@ impl Site {
     fn new(seed: u64, nodes: usize, timers: Timers, reset_delay: Duration) -> Site {
         let mut world = World::new(Plan { timers, preempt: seed % 4 < 2, ..one_vip(seed, nodes) });
         world.reset_delay = reset_delay;
+        world.first_vip = Some(PRIVATE);
         world.adjust = [finish_for_long, equal_priorities][seed as usize % 2];
         world.hosts.iter_mut().for_each(|host| host.has_neighbors = true);
         (0..nodes).for_each(|at| world.start(at));
         let span = 25 * SECOND + world.rng.u64(..SECOND);
         world.run_until(span);
+
+        // Otherwise, the hash would have chosen the owner among equals.
+        if seed % 8 >= 4 {
+            let first = world.holders(world.vips()[0])[0];
+            for is_healthy in [false, true] {
+                world.set_health(first, is_healthy);
+                world.run_until(world.now + 6 * SECOND);
+            }
+        }
 
         let owner = world.holders(world.vips()[0])[0];
         world.open_sessions(owner);
@@ -128,9 +139,12 @@ fn for_each_fault(lengths: &[u64], check: impl Fn(&mut Site, Fault, u64, &str)) 
 #[test]
 fn fault_of_up_to_2_s_breaks_no_connection_and_causes_two_moves_at_most() {
     for_each_fault(&[50, 420, 550, 1000, 1700, 2000], |site, fault, millis, what| {
-        let moves = site.suffer(fault, millis);
+        let before = site.world.log.len();
+        site.suffer(fault, millis);
         site.assert_fates(what, &[Fate::Works]);
-        assert!(moves.len() <= 2, "{what}: {moves:?}\n{}", site.world.log.join("\n"));
+
+        let log = site.world.log[before..].join("\n");
+        assert!(log.matches("taken over").count() <= 2, "{what}:\n{log}");
     });
 }
 
@@ -166,15 +180,15 @@ fn clients_of_a_dead_owner_are_reset_after_the_delay() {
 
 #[test]
 fn host_finishes_nothing_after_a_failover_without_a_delay() {
-    for seed in 0..4 {
+    for (seed, fault) in (0..8).zip([Fault::Pause, Fault::Flap].repeat(4)) {
         let mut site = Site::new(seed, 3, LAN, Duration::ZERO);
-        site.set(Fault::Pause(site.owner), true);
-        site.world.run_sessions(SECOND);
-        site.set(Fault::Pause(site.owner), false);
-        site.world.run_sessions(SECOND);
+        for is_on in [true, false] {
+            site.set(fault(site.owner), is_on);
+            site.world.run_sessions(SECOND);
+        }
 
         assert_eq!(site.world.hosts[site.owner].returns, 0);
-        site.assert_fates("pause", &[Fate::Reset]);
+        site.assert_fates("no delay", &[Fate::Reset]);
     }
 }
 
