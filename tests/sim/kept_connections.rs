@@ -205,3 +205,12 @@ fn host_that_only_hears_the_voters_finishes_nothing() {
     site.world.run_sessions(SECOND);
     site.assert_fates("cut in one direction", &[Fate::Works]);
 }
+
+#[test]
+fn host_finishes_no_connection_whose_client_was_reset() {
+    for (seed, millis) in (0..).zip((3050..3500).step_by(100)) {
+        let mut site = Site::new(seed, 3, LAN, Duration::from_secs(3));
+        site.suffer(Fault::Pause(site.owner), millis);
+        assert_eq!(site.world.hosts[site.owner].returns, 0, "{millis} ms");
+    }
+}

@@ -55,9 +55,6 @@ const REOPEN_TIME: Duration = Duration::from_millis(50);
 const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Kept connections are reset after this time, which outlasts the restart of a switch.
 const KEEP_LIMIT: Duration = Duration::from_secs(600);
-/// A node still finishes kept connections for this long after the owner's wait. If it reset them before the owner has challenged
-/// their clients, and then got the VIP back, those clients would hang.
-const RETURN_MARGIN: Duration = Duration::from_millis(500);
 /// Maximum number of candidates that get an owner's connections. With all members, its traffic would grow with the cluster.
 const MAX_SUCCESSORS: usize = 4;
 
@@ -98,13 +95,6 @@ struct Kept {
     /// When the connections are reset in any case.
     #[serde(skip)] // only resets depend on it
     ends_at: Instant,
-}
-
-impl Kept {
-    /// From when on this node can no longer finish the connections.
-    fn too_late_at(&self) -> Option<Instant> {
-        self.awaited_until.map(|until| until + RETURN_MARGIN)
-    }
 }
 
 /// The facts on which the next step with finished or kept connections depends.
@@ -349,7 +339,7 @@ impl Leftovers {
     ) {
         let (vip, now) = (facts.config.id, view.now);
         let has_owner = facts.owning_peer(view).is_some();
-        let is_too_late = has_owner && kept.too_late_at().is_none_or(|at| at <= now);
+        let is_too_late = has_owner && kept.awaited_until.is_none_or(|at| at <= now);
         if is_too_late || conditions.has_lost_role || view.node.is_stopping() || kept.ends_at <= now {
             return self.reset_kept(vip, outbox);
         }
@@ -527,7 +517,7 @@ impl Leftovers {
                 let end = finishing.reset_at.map_or(finishing.ends_at(view), |at| at + RESET_TIMEOUT);
                 Next::urgent(Some(finishing.renew_at.min(end)), now)
             }
-            State::Kept(kept) => Next::changes(&[kept.too_late_at(), Some(kept.ends_at)], now),
+            State::Kept(kept) => Next::changes(&[kept.awaited_until, Some(kept.ends_at)], now),
         };
         own.min(Next::urgent(self.predecessors.deadline(), now))
     }
