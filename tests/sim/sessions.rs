@@ -39,7 +39,7 @@ struct Kernel {
     /// Until then, it resets no unknown connection.
     held_until: Micros,
     forwards_to: BTreeSet<NodeId>,
-    /// Until then, it challenges the clients of other hosts.
+    /// Until then, it challenges the clients of other hosts, and those whose connections it has closed.
     challenges_until: Micros,
     /// The number of the list that the host reports, and when the next report is due.
     report: Option<(u64, Micros)>,
@@ -115,7 +115,7 @@ impl World {
 
             let kernel = &sessions.kernels[server];
             let is_unknown = server != session.host || session.is_closed;
-            let sends = session.is_busy || (self.now < kernel.challenges_until && server != session.host);
+            let sends = session.is_busy || self.now < kernel.challenges_until;
             // A host that only finishes connections resets no unknown ones.
             if is_unknown && sends && kernel.held_until <= self.now && self.receiver() == Some(server) {
                 sessions.all[at].is_reset = true;
