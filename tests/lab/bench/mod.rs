@@ -215,7 +215,9 @@ fn inject(
     sleep(MARGIN);
     let injected_at = Instant::now();
     (fault.inject)(system, owner);
-    let limit = injected_at + kind.failover_timeout;
+    // A pause has ended by now. Several systems that serve the client at once would overload the machine.
+    let has_ended = fault.at_stake == Some(AtStake::Connections);
+    let limit = if has_ended { injected_at } else { injected_at + kind.failover_timeout };
     while Instant::now() < limit && probe.owners_since(injected_at).iter().all(|host| *host == owner) {
         sleep(REQUEST_INTERVAL);
     }
