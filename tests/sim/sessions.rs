@@ -159,11 +159,12 @@ impl World {
             Action::Forward { to, connections } if connections.remaining > 0 => {
                 kernel.forwards_to.insert(*to);
             }
-            Action::Forward { to, .. } | Action::StopForwarding { to, .. } => {
-                // The clients of connections that were forwarded are challenged.
-                if kernel.forwards_to.remove(to) {
-                    kernel.challenges_until = now + CHALLENGE_TIME;
-                }
+            // The clients of connections that were forwarded are challenged.
+            Action::Forward { to, .. } | Action::StopForwarding { to, .. }
+                if kernel.forwards_to.contains(to) =>
+            {
+                kernel.forwards_to.remove(to);
+                kernel.challenges_until = now + CHALLENGE_TIME;
             }
             Action::ListConnections(_) => kernel.report = Some((now, now)),
             Action::EndFinish(_) | Action::Install { .. } => kernel.report = None,

@@ -99,7 +99,8 @@ impl Site {
             assert_eq!(client.answered, answering, "{name}: {seen:?}");
             assert!(timing::is_timely(client.gap, event.max_gap), "{name}: {seen:?}");
         }
-        if !event.leaves_address && !(self == Site::Pair && event.splits_pair) {
+        let may_overlap = event.leaves_address || (self == Site::Pair && event.splits_pair);
+        if !may_overlap {
             seen.never_two().ends_with(answering.len());
         }
         (event.also)(lab, &seen);
