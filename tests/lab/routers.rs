@@ -58,7 +58,9 @@ fn waiting_clients_behind_nat_are_reset() {
         lab.net.cut(1);
         let cut = Instant::now();
         assert_reset(&streams);
-        assert!(timing::is_timely(cut.elapsed(), Duration::from_millis(650)), "{:?}", cut.elapsed());
+
+        // The default of `reset_delay` is 3 s. A later challenge would come 0.6 s after the first one.
+        assert!(timing::is_timely(cut.elapsed(), Duration::from_millis(3150)), "{:?}", cut.elapsed());
     });
 }
 
