@@ -55,6 +55,8 @@ const LEASE_MARGIN: Duration = Duration::from_millis(10);
 /// Number of missed adverts after which a peer has failed. After half as many, it is suspect.
 const FAILED_AFTER_ADVERTS: u32 = 6;
 
+/// In two-node mode, an owner's kernel answers for its VIPs for this long after the daemon's last step.
+pub const SELF_LEASE: Duration = Duration::from_millis(2500);
 /// Interval between two ARP probes before a takeover, of a VIP or of the gateway.
 pub const FAST_PROBE: Duration = Duration::from_millis(20);
 /// Time for which an answer to an ARP probe counts.

@@ -139,8 +139,11 @@ impl Engine {
         Rules {
             stamp: self.election.voters.stamp(),
             is_voter: self.node.votes(&self.election),
-            step: self.election.voters.step(),
-            confirms: self.election.voters.confirms(),
+            step: if self.election.has_lost_proposer(now) {
+                Step::Plain
+            } else {
+                self.election.voters.step()
+            },
             sender_cloned: !self.election.speaks(sender, incarnation, now) && !keeps_session(),
             sender_is_witness: self.election.is_witness(sender),
         }

@@ -4,7 +4,7 @@
 use super::*;
 use haclusterd_engine::restart::ResumeState;
 use haclusterd_engine::{Action, Input};
-use haclusterd_proto::cluster::{Advert, Message};
+use haclusterd_proto::cluster::{Advert, Message, Step};
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_sim::connections::Firewall;
 use haclusterd_sim::world::mac;
@@ -229,6 +229,64 @@ fn voter_lost_while_a_third_one_is_added_can_be_removed() {
         assert!(world.votes(2) && !world.votes(1), "seed {seed}: {}", world.log.join("\n"));
     }
     assert!(prepared > 50, "{prepared}");
+}
+
+/// Host 0 proposes a third voter, and is lost before it can end its Prepare. `owner`: the host that has the VIP then.
+fn prepare_without_its_proposer(seed: u64, owner: usize) -> World {
+    let mut world = running(one_vip(seed, 3), 2);
+    world.set_health(1 - owner, false);
+    world.run_until(world.now + 6 * SECOND);
+    if owner == 0 {
+        world.set_health(1, true);
+    }
+
+    world.start(2);
+    world.set_health(2, false);
+    while !world.hosts[1].voter_set().is_some_and(|set| set.step == Step::Prepare) {
+        world.run_until(world.now + MS / 10);
+        assert!(world.now < 60 * SECOND, "{}", world.log.join("\n"));
+    }
+    assert!(world.hosts[0].prepares());
+    isolate(&mut world, 0);
+    world
+}
+
+#[test]
+fn owner_gets_the_vip_back_if_the_proposer_of_a_third_voter_is_lost() {
+    for seed in 0..10 {
+        let mut world = prepare_without_its_proposer(seed, 1);
+        world.power_off(0);
+        let seen = watch(&mut world, 10 * SECOND);
+        assert!(seen.gap <= 3000, "{seen:?} {}", world.log.join("\n"));
+        assert_eq!(world.holders(world.vips()[0]), [1]);
+
+        let protection = world.engine(1).snapshot(world.local(1)).cluster.protection;
+        assert!(protection.ends_with("haclusterd remove n0 --powered-off"), "{protection}");
+        world.ask_voters_on(1, remove("n0"));
+        world.run_until(world.now + 10 * SECOND);
+        assert!(world.votes(2) && !world.votes(0), "{}", world.log.join("\n"));
+        assert_eq!(world.holders(world.vips()[0]), [1]);
+    }
+}
+
+#[test]
+fn backup_takes_over_from_the_lost_proposer_of_a_third_voter() {
+    for seed in 0..12 {
+        let mut world = prepare_without_its_proposer(seed, 0);
+        match seed % 3 {
+            0 => world.power_off(0),
+            1 => world.kill(0),
+            _ => {}
+        }
+        let seen = watch(&mut world, 4 * SECOND);
+        assert!(world.holders(world.vips()[0]).contains(&1), "{}", world.log.join("\n"));
+        assert!(seen.two == 0 || seed % 3 == 2, "{seen:?} {}", world.log.join("\n"));
+
+        world.heal();
+        world.run_until(world.now + 30 * SECOND);
+        assert!(world.hosts.iter().all(|host| host.mode == Mode::Quorum), "{}", world.log.join("\n"));
+        assert_eq!((world.holders(world.vips()[0]).len(), &world.violations[..]), (1, &[][..]));
+    }
 }
 
 #[test]

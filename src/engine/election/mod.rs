@@ -13,7 +13,7 @@ pub mod voter;
 pub mod voters;
 
 use crate::interface::Config;
-use crate::time::{Instant, Timers};
+use crate::time::{Instant, SELF_LEASE, Timers};
 use haclusterd_proto::cluster::{Bid, Silent, VoterSet};
 use haclusterd_proto::control::Mode;
 use haclusterd_proto::{Incarnation, MacAddr, NodeId, Role, VipId};
@@ -240,7 +240,19 @@ impl Election {
 
     /// From when a VIP can get a new owner, after a change of the voters (S3, S4, P1). `None`: not under this voter set.
     pub fn admits_new_owners_at(&self) -> Option<Instant> {
-        (!self.voters.is_preparing()).then_some(self.no_new_owner_until)
+        if self.voters.is_preparing() { self.proposer_lost_at() } else { Some(self.no_new_owner_until) }
+    }
+
+    /// S3: whether the voters grant VIPs as after a Commit, because the only node that could decide that is silent.
+    pub fn has_lost_proposer(&self, now: Instant) -> bool {
+        self.proposer_lost_at().is_some_and(|at| at <= now)
+    }
+
+    /// The proposer may still own VIPs as one of two voters. If its daemon has ended, its fence is closed by this time.
+    fn proposer_lost_at(&self) -> Option<Instant> {
+        let proposer = self.voters.awaited_proposer()?;
+        let heard_at = self.voters.adopted_at().max(self.last_advert_at(proposer).unwrap_or_default());
+        Some(heard_at + SELF_LEASE + Timers::silence_of(self.voters.longest_lease(self.timers.lease)))
     }
 
     /// Notes that no VIP gets a new owner until all grants of so long a lease have ended (S4, P1).

@@ -120,6 +120,16 @@ impl Engine {
         }
     }
 
+    /// Like [`Engine::protection`], but names the remedy if a change of the voters cannot end.
+    fn protection_at(&self, now: Instant) -> String {
+        let lost = self.election.voters.awaited_proposer().filter(|_| self.election.has_lost_proposer(now));
+        let Some(name) = lost.map(|node| self.election.name_of(node)) else { return self.protection() };
+        format!(
+            "{name} has failed while it added a voter, so a VIP may have two owners, and the cluster cannot be \
+             changed; start {name}, or run: haclusterd remove {name} --powered-off"
+        )
+    }
+
     fn cluster_view(&self, members: &[Member], now: Instant) -> Cluster {
         let set = self.election.voters.set();
         let voters: Vec<NodeId> = set.map(|set| set.voters.clone()).unwrap_or_default();
@@ -136,7 +146,7 @@ impl Engine {
         Cluster {
             id: self.node.config.cluster.to_string(),
             mode: self.election.voters.mode(),
-            protection: self.protection(),
+            protection: self.protection_at(now),
             voters_in_contact: match self.election.voters.mode() {
                 // A voter that has just started or acts by another voter set grants nothing, although its adverts arrive.
                 Mode::Quorum => self.election.lease.contacts(now),
@@ -157,7 +167,8 @@ impl Engine {
                 .map(|node| self.election.name_of(*node))
                 .collect(),
             as_keepalived: false,
-            voters_settling: self.election.admits_new_owners_at().is_some_and(|at| now < at),
+            voters_settling: !self.election.voters.is_preparing()
+                && self.election.admits_new_owners_at().is_some_and(|at| now < at),
             lacks_voters: self.forecaster(&self.view(now)).lacks_voters(),
             voters_chosen: set.is_some_and(|set| set.chosen),
             voters_change: self.election.voters.pending_change().map(str::to_owned),

@@ -3,7 +3,7 @@
 use super::Vip;
 use super::candidacy::Phase;
 use super::two_node;
-use crate::time::Instant;
+use crate::time::{Instant, SELF_LEASE};
 use crate::view::View;
 use haclusterd_proto::Term;
 use haclusterd_proto::cluster::Step;
@@ -32,6 +32,7 @@ impl Decider {
     pub fn of(view: &View) -> Decider {
         match (view.election.voters.mode(), view.election.voters.step()) {
             (Mode::Joining, _) => Decider::Nobody,
+            (_, Step::Prepare) if view.election.has_lost_proposer(view.now) => Decider::Majority,
             (_, Step::Prepare) => Decider::Prepare,
             (Mode::TwoNode, _) => Decider::TwoNode,
             (Mode::Single | Mode::Quorum, _) => Decider::Majority,
@@ -77,7 +78,7 @@ impl Decider {
         match self {
             Decider::Nobody => None,
             Decider::Majority | Decider::Prepare => view.election.lease.common_expiry(view.now),
-            Decider::TwoNode => Some(view.now + two_node::SELF_LEASE),
+            Decider::TwoNode => Some(view.now + SELF_LEASE),
         }
     }
 

@@ -42,7 +42,6 @@ pub(crate) use list::Vips;
 pub(crate) use local::Local;
 pub(crate) use notify::LastNotified;
 pub(crate) use router::RouterLink;
-pub use two_node::SELF_LEASE;
 
 use crate::interface::VipConfig;
 use crate::outbox::Outbox;

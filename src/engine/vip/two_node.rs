@@ -22,8 +22,6 @@ use haclusterd_proto::{NodeId, Priority, Term};
 use serde::Serialize;
 use std::time::Duration;
 
-/// In two-node mode, an owner's kernel answers for its VIPs for this long after the daemon's last step.
-pub const SELF_LEASE: Duration = Duration::from_millis(2500);
 /// The answer of a second owner counts for this long, which outlasts the next probe.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 /// Interval at which the daemon renews addresses that no fence guards.
