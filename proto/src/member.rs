@@ -145,6 +145,12 @@ impl MemberRecord {
         self.has_succession() && !self.version.starts_with("0.2.")
     }
 
+    /// Whether the member's adverts say on what basis it owns a VIP as one of two voters, as those from 0.4.0 on do.
+    #[must_use]
+    pub fn marks_footing(&self) -> bool {
+        self.ranks_by_service() && !self.version.starts_with("0.3.")
+    }
+
     /// The record of a member that has not published one yet.
     #[must_use]
     pub fn new(node: NodeId, name: String, addr: SocketAddr, incarnation: Incarnation) -> MemberRecord {

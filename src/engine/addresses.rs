@@ -140,6 +140,13 @@ pub enum AddressAction {
     Verify(Verify),
 }
 
+impl AddressAction {
+    /// Whether neighbors learn from it that the VIP is on this host.
+    pub(crate) fn draws_clients(self) -> bool {
+        matches!(self, AddressAction::Announce | AddressAction::AnnounceAgain | AddressAction::Verify(_))
+    }
+}
+
 /// A verify ping asks a neighbor for its hardware address, with the VIP as the sender. The neighbor's answer shows
 /// that it knows where the VIP is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

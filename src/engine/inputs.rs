@@ -95,14 +95,10 @@ impl Engine {
                 }
                 self.change_vip(vip, now, |vip, view, outbox| vip.address_answered(mac, view, outbox));
             }
-            Input::NeighborAnswered(all) => {
-                for id in all {
-                    self.change_vip(id, now, |vip, _, _| vip.neighbor_answered(now));
-                }
-            }
+            Input::NeighborAnswered(all) => self.vips.neighbor_answered(&all, now),
             Input::GatewayAnswered => {
-                let is_urgent = self.view(now).other_voter_is_suspect();
-                self.node.host.gateway_answered(is_urgent, now);
+                let is_suspect = self.view(now).other_voter_is_suspect();
+                self.node.gateway.answered(is_suspect, now);
             }
             Input::Vrrp(advert) => {
                 let Parts { view, vips, routers, outbox } = self.parts(now);

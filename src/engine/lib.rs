@@ -17,6 +17,7 @@
 //! | `election/` | which nodes are alive and vote; grants as a voter and as a candidate |
 //! | `node/` | this node's configuration, checks and host |
 //! | `view` | what a VIP may read of these two |
+//! | `pair/` | the rules for two voters that need no majority |
 //! | `vip/` | all that concerns one VIP, and the steps of those that are due |
 //! | [`vrrp`]`/` | virtual routers |
 //! | `majority`, `yielding` | whether the voters can decide, and how a stopping one yields |
@@ -45,6 +46,7 @@ mod majority;
 mod node;
 mod outbox;
 mod pace;
+mod pair;
 pub mod pool;
 mod port_tests;
 pub mod rank;
@@ -336,11 +338,9 @@ impl Engine {
             || self.vips.is_empty()
             || self.view(now).is_witness()
         {
-            return self.node.host.forget_gateway();
+            return self.node.gateway.forget();
         }
-        let is_urgent =
-            self.view(now).other_voter_is_suspect() && !self.vips.iter().all(|vip| vip.is_owned_here());
-        if self.node.host.probe_gateway(is_urgent, now) {
+        if self.node.gateway.probe(self.vips.has_waiting_backup(), now) {
             self.outbox.push(Action::ProbeGateway);
         }
     }

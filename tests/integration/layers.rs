@@ -39,7 +39,7 @@ const SUBJECTS: [(&str, &[&str]); 2] = [
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all.
-const ENGINE_MODULES: [&str; 22] = [
+const ENGINE_MODULES: [&str; 23] = [
     "time",
     "reason",
     "event",
@@ -54,6 +54,7 @@ const ENGINE_MODULES: [&str; 22] = [
     "election",
     "node",
     "view",
+    "pair",
     "vip",
     "vrrp",
     "majority",
@@ -212,12 +213,12 @@ fn no_new_topic_extends_vip() {
         "mod",
         "notify",
         "ownership",
+        "pairing",
         "router",
         "status",
         "step",
-        "two_node",
     ];
-    let only_use = ["decider", "guard", "list", "scouts"];
+    let only_use = ["decider", "guard", "list"];
     for (name, text) in read_sources("src/engine") {
         let is_in = |files: &[&str]| files.iter().any(|file| name == format!("src/engine/vip/{file}.rs"));
         let (mut extends_vip, mut names_vip) = (false, false);

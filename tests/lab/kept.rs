@@ -81,7 +81,7 @@ fn ask(server: SocketAddr, connection: Option<Connection>, limit: Duration) -> O
     Net.inside(STRANGER, move || client.ask(connection).ok()).join().unwrap()
 }
 
-/// Returns the fates of three connections for each address. With three hosts, a connection that another host accepts meanwhile
+/// Returns the fates of three connections for each address. A connection that another host accepts meanwhile
 /// must live too.
 fn suffer(lab: &Lab, fault: Fault, length: Duration) -> Vec<Fate> {
     for node in &lab.nodes {
@@ -98,7 +98,7 @@ fn suffer(lab: &Lab, fault: Fault, length: Duration) -> Vec<Fate> {
     let end = Instant::now() + length;
     fault.set(node, true);
     sleep(length * 3 / 4);
-    let interim = (lab.nodes.len() > 2).then(|| ask(servers[0], None, length / 8)).flatten();
+    let interim = ask(servers[0], None, length / 8);
     sleep(end.saturating_duration_since(Instant::now()));
     fault.set(node, false);
     sleep(CALM_TIME);

@@ -20,7 +20,7 @@ const PROBE_VALIDITY: u64 = 4_000_000;
 const MAX_TERM_DISTANCE: u64 = 8;
 
 /// Fields that are ignored when two states are compared.
-const LEFT_OUT: [(&str, &[&str]); 15] = [
+const LEFT_OUT: [(&str, &[&str]); 14] = [
     // They are the same in all states of a run.
     ("Voter", &["timers", "incarnation"]),
     ("Check", &["config"]),
@@ -29,7 +29,6 @@ const LEFT_OUT: [(&str, &[&str]); 15] = [
     ("Node", &["config", "started"]),
     ("Election", &["me", "name", "role", "timers", "voters", "next_housekeeping", "bids"]),
     ("LocalHealth", &["hold_down", "changed_at", "has_links"]),
-    ("Host", &["gateway_at", "gateway_probed", "gateway_awaited"]),
     ("Outbox", &["published", "saved_state"]),
     // `next_idle_advert` is only used for peers that do not vote, and those only listen here. Like `bids` and `has_links`
     // above, the others are derived from the other fields.

@@ -76,11 +76,11 @@ impl Site {
         }
     }
 
-    /// Returns the successive new owners. With three hosts, the one at the end of the fault gets connections too.
+    /// Returns the successive new owners. The one at the end of the fault gets connections too.
     fn suffer(&mut self, fault: Fault, millis: u64) -> Vec<usize> {
         self.set(fault, true);
         let mut owners = self.world.run_sessions(millis * MS);
-        if let Some(interim) = owners.last().filter(|_| self.world.hosts.len() > 2) {
+        if let Some(interim) = owners.last() {
             self.world.open_sessions(*interim);
         }
 

@@ -15,6 +15,7 @@
 mod alerts;
 mod clocks;
 mod cloud_moves;
+mod contests;
 mod copies;
 mod decisions;
 mod degrees;

@@ -1,10 +1,11 @@
 //! How many ARP probes a cluster needs.
 
-use super::edges::{isolate, one_vip, running};
+use super::edges::{isolate, one_vip, running, watch};
 use super::*;
 use haclusterd_engine::Input;
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::NodeCommand;
+use haclusterd_sim::world::Host;
 
 fn probes_in(world: &mut World, span: u64) -> u64 {
     world.hosts.iter_mut().for_each(|host| host.probes = 0);
@@ -54,6 +55,61 @@ fn all_slices_of_a_large_takeover_follow_at_once() {
     isolate(&mut world, 0);
     world.run_until(world.now + 380 * MS);
     assert!(world.vips().into_iter().all(|vip| world.holders(vip).contains(&1)));
+}
+
+/// The most ARP packets that the host has sent within a second.
+fn peak_of(host: &Host) -> usize {
+    let times = &host.arp_packets;
+    let within_a_second =
+        |(at, start): (usize, &u64)| times[at..].partition_point(|time| *time < start + SECOND);
+    times.iter().enumerate().map(within_a_second).max().unwrap_or(0)
+}
+
+/// One more packet may come from the kernel.
+#[test]
+fn pair_with_one_vip_sends_at_most_14_arp_packets_a_second() {
+    let faults: [fn(&mut World); 6] = [
+        |world| world.power_off(0),
+        |world| world.kill(0),
+        |world| world.kill(1),
+        |world| world.loses = |_| true,
+        |world| world.hosts[0].is_cut_off = true,
+        |world| world.hosts[1].is_cut_off = true,
+    ];
+
+    for (number, fault) in faults.into_iter().enumerate() {
+        for seed in 0..12 {
+            let mut world = World::new(one_vip(seed, 2));
+            if seed % 2 == 1 {
+                world.adjust = |_, config| config.gateway = true;
+            }
+            if seed % 4 >= 2 {
+                let timers = Timers { advert: Duration::from_secs(1), lease: Duration::from_secs(4) };
+                world.hosts.iter_mut().for_each(|host| host.timers = timers);
+            }
+            (0..2).for_each(|at| world.start(at));
+            world.run_until(40 * SECOND + seed * 83 * MS);
+            world.hosts.iter_mut().for_each(|host| host.arp_packets.clear());
+
+            fault(&mut world);
+            world.run_until(world.now + 15 * SECOND);
+            let peaks = Vec::from_iter(world.hosts.iter().map(peak_of));
+            assert!(peaks.iter().all(|peak| *peak <= 14), "fault {number}, seed {seed}: {peaks:?}");
+        }
+    }
+}
+
+#[test]
+fn backup_takes_over_when_the_fence_of_a_killed_daemon_has_closed() {
+    for seed in 0..16 {
+        let mut world = running(one_vip(seed, 2), 2);
+        world.run_until(world.now + seed * 13 * MS);
+        world.kill(0);
+
+        // Five probes follow the end of the fence, at most half an advert interval later.
+        let seen = watch(&mut world, 2630 * MS);
+        assert_eq!((seen.moves, seen.two), (1, 0), "seed {seed}: {}", world.log.join("\n"));
+    }
 }
 
 /// The first attempt for each VIP needs an ARP broadcast.

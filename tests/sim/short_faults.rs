@@ -145,7 +145,7 @@ fn backup_that_was_cut_off_gives_way_and_the_owner_repeats_its_hooks() {
             [(running(one_vip(seed, 2), 2), 0), (pair_without_preemption(seed, THIS_RELEASE), 1)]
         {
             let backup = 1 - owner;
-            let term = world.term(world.vips()[0]);
+            let before = world.log.len();
             world.compare_every = Some(3);
             cut_off(&mut world, backup, (400 + seed * seed * 53) * MS);
 
@@ -158,9 +158,10 @@ fn backup_that_was_cut_off_gives_way_and_the_owner_repeats_its_hooks() {
             world.run_until(world.now + 3 * SECOND);
 
             let log = format!("seed {seed}: {seen:?}\n{}", world.log.join("\n"));
-            assert_eq!(world.term(world.vips()[0]), term, "{log}");
+            assert_eq!(world.log[before..].concat().matches("taken over").count(), 1, "{log}");
             assert_eq!(world.holders(world.vips()[0]), [owner], "{log}");
-            assert!(seed > 9 || seen.two <= 25, "{log}");
+            // The next advert ends it, or the next probe.
+            assert!(seed > 9 || seen.two <= if seed % 2 == 1 { 205 } else { 55 }, "{log}");
             assert!(world.hosts[backup].challenges.is_empty(), "{log}");
             world.owner_hooks.dedup();
             assert_eq!(world.owner_hooks, [backup, owner], "{log}");
@@ -193,7 +194,7 @@ fn neighbor_that_answers_just_before_the_owner_settles_nothing() {
 }
 
 #[test]
-fn rank_decides_if_the_owner_was_cut_off_or_has_an_earlier_release() {
+fn backup_stays_if_the_owner_was_cut_off_or_has_an_earlier_release() {
     for (version, at) in [(THIS_RELEASE, 1), ("0.2.0", 0)] {
         let mut world = pair_without_preemption(1, version);
         cut_off(&mut world, at, SECOND);
@@ -222,7 +223,9 @@ fn backup_that_returns_to_a_failed_owner_challenges_its_clients() {
     world.power_off(0);
     cut_off(&mut world, 1, SECOND);
     assert!(world.hosts[1].challenges.is_empty());
-    world.run_until(world.now + 160 * MS);
+
+    // It asks its neighbors again 1.2 s after its first question.
+    world.run_until(world.now + 410 * MS);
     assert_eq!(world.hosts[1].challenges.len(), 1);
 }
 
@@ -240,7 +243,7 @@ fn absence_without_a_takeover_repeats_no_hook() {
 }
 
 #[test]
-fn clients_are_challenged_if_only_the_rebooted_owner_ends_the_doubt() {
+fn clients_are_challenged_if_only_the_rebooted_owner_confirms_the_takeover() {
     let mut world = pair_without_preemption(1, THIS_RELEASE);
     world.hosts[0].has_neighbors = false;
     world.power_off(1);

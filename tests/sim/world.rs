@@ -27,6 +27,7 @@ use haclusterd_journal::Header;
 use haclusterd_proto::cluster::{Connections, Message, Refusal, Step, VoterSet, VoterSetId};
 use haclusterd_proto::control::{Mode, VoterRequest};
 use haclusterd_proto::document::{Split, Stamp};
+use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Role, Term, VipId};
 use std::cmp::Reverse;
@@ -151,6 +152,10 @@ pub struct Host {
     pub returns: u32,
     /// When it has challenged the clients of another owner.
     pub challenges: Vec<Micros>,
+    /// When it has announced a VIP.
+    pub announcements: Vec<Micros>,
+    /// When it has sent an ARP packet that waits for no budget.
+    pub arp_packets: Vec<Micros>,
     /// Number of its ARP probes.
     pub probes: u64,
     /// Number of its attempts to connect to VIPs.
@@ -288,6 +293,8 @@ pub struct World {
     pub log: Vec<String>,
     /// The hosts that have run their hooks as owners, in this order.
     pub owner_hooks: Vec<usize>,
+    /// What the hosts have added to the history of owners.
+    pub history: Vec<OwnerChange>,
     pub journals: Option<Journals>,
     pub violations: Vec<String>,
     /// The changes that operators were told had succeeded, each with a version that has it.
@@ -366,6 +373,8 @@ impl World {
                 resets: 0,
                 returns: 0,
                 challenges: Vec::new(),
+                announcements: Vec::new(),
+                arp_packets: Vec::new(),
                 probes: 0,
                 attempts: 0,
                 is_cut_off: false,
@@ -410,6 +419,7 @@ impl World {
             calls: 0,
             log: Vec::new(),
             owner_hooks: Vec::new(),
+            history: Vec::new(),
             journals: None,
             violations: Vec::new(),
             confirmed_changes: Vec::new(),
@@ -919,6 +929,7 @@ impl World {
 
     fn perform(&mut self, at: usize, action: Action) {
         self.follow_sessions(at, &action);
+        self.count_arp_packets(at, &action);
         match action {
             Action::Send { to, message } => {
                 self.hosts[at].messages += 1;
@@ -1006,11 +1017,13 @@ impl World {
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
             Action::Announce(_) | Action::AnnounceAgain(_) => {
-                self.cached_owner = self.cached_owner.and(Some(at))
+                self.hosts[at].announcements.push(self.now);
+                self.cached_owner = self.cached_owner.and(Some(at));
             }
             Action::Notify(change) if change.part == HookState::Owner => self.owner_hooks.push(at),
             Action::Notify(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
-            Action::Guard(_) | Action::Record(_) => {}
+            Action::Guard(_) => {}
+            Action::Record(change) => self.history.push(*change),
             Action::TestPorts { from, targets } => self.test_ports(at, from, targets),
             Action::TryVip { vip, members, open, .. } => {
                 self.hosts[at].attempts += 1;
@@ -1058,11 +1071,23 @@ impl World {
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
             Action::Forward { .. } | Action::StopForwarding { .. } => {}
             Action::Vrrp { vip, priority } => self.send_vrrp(at, vip, priority),
-            Action::ProbeGateway if self.gateway_answers => {
+            Action::ProbeGateway if self.gateway_answers && !self.hosts[at].is_cut_off => {
                 self.schedule_input(at, 120, Input::GatewayAnswered)
             }
             Action::ProbeGateway => {}
         }
+    }
+
+    /// The daemon asks up to three times for the gateway or a neighbor, unless it gets an answer.
+    fn count_arp_packets(&mut self, at: usize, action: &Action) {
+        let host = &mut self.hosts[at];
+        let count = match action {
+            Action::ProbeNeighbors(_) | Action::ProbeGateway if host.is_cut_off => 3,
+            Action::Announce(_) => 2,
+            Action::Probe(_) | Action::ProbeHost(..) | Action::ProbeNeighbors(_) | Action::ProbeGateway => 1,
+            _ => 0,
+        };
+        host.arp_packets.extend([self.now].repeat(count));
     }
 
     fn schedule_sample(&mut self, at: usize) {

@@ -41,7 +41,7 @@ impl Engine {
 
         let macs = self.own_macs();
         let mut readiness = Readiness {
-            misses_gateway: self.node.host.misses_gateway(),
+            misses_gateway: self.node.gateway.is_missing(),
             answers: answering.map(|(id, _)| id).collect(),
             routers: self.routers.iter().map(|router| (router.id(), router.rank())).collect(),
             macs: if macs.len() > MAX_MACS { macs } else { Vec::new() },

@@ -1,5 +1,6 @@
 //! This node: its configuration, its health, its host, and whether it is in standby or stops.
 
+mod gateway;
 pub mod health;
 pub(crate) mod history;
 pub mod hold_down;
@@ -44,8 +45,10 @@ pub(crate) struct Node {
     pub yields_since: Option<Instant>,
     /// Whether this host can serve VIPs: checks, fence and earlier failures.
     pub health: LocalHealth,
-    /// This host's MAC addresses and sockets, and its gateway.
+    /// This host's MAC addresses and sockets.
     pub host: Host,
+    #[serde(skip)] // the model has no gateway
+    pub gateway: gateway::Gateway,
     /// Which ports of the nodes are open.
     #[serde(skip)] // no host of the model connects to another
     pub ports: Ports,
@@ -77,6 +80,7 @@ impl Node {
             yields_since: None,
             health: LocalHealth::new(&config, now),
             host: Host::default(),
+            gateway: gateway::Gateway::default(),
             ports: Ports::default(),
             readiness: Readiness::default(),
             stalls: Default::default(),

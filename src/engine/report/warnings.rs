@@ -38,7 +38,7 @@ impl<'a> Warnings<'a> {
         }
 
         warnings.extend(self.waits_for_removal());
-        if self.view.node.host.misses_gateway() {
+        if self.view.node.gateway.is_missing() {
             warnings.push(ProblemKind::GatewayUnreached { node: &self.view.node.config.record.name }.into());
         }
 

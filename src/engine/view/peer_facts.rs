@@ -244,6 +244,11 @@ impl<'a> PeerFacts<'a> {
         }
     }
 
+    /// False if it is known to have a release before 0.4.0, whose adverts say nothing about an owner's basis.
+    pub fn marks_footing(self) -> bool {
+        self.record().unwrap_or(&self.view.node.config.record).marks_footing()
+    }
+
     /// `None`: it reports no such virtual router.
     pub fn router(self, id: VipId) -> Option<RouterRank> {
         self.readiness()?.router(id)

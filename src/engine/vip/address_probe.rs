@@ -18,8 +18,9 @@ pub const SLOW: Duration = Duration::from_secs(2);
 /// Number of probes without an answer after which no host has the VIP. If 20 % of the packets are lost in each
 /// direction, five probes fail in 0.6 % of all cases.
 const SILENT_AFTER_PROBES: u32 = 5;
-/// Time that these probes take.
-pub(super) const PROBING_TIME: Duration = FAST.saturating_mul(SILENT_AFTER_PROBES);
+/// Interval of [`Need::Track`] while nothing changes. Two hosts may probe and answer at once, and a switch may only take 15 packets a
+/// second.
+const TRACK_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of probes before a takeover, if the VIP has not been probed recently.
 const PROBES_BEFORE_TAKEOVER: u32 = 2;
 /// Time for which a host must have answered before it is a conflict. The record of a new member may arrive this much
@@ -64,8 +65,13 @@ pub enum Need {
     None,
     /// The VIP has another owner, or this node cannot take it over: probes only find conflicts.
     Watch,
-    /// This node is about to take over the VIP, or waits for a second owner to stop.
+    /// This node is about to take over the VIP.
     Take,
+    /// This node must notice soon if a host begins or stops to answer. After an unanswered probe, four more follow quickly.
+    Track {
+        /// A probe from before this time does not count.
+        since: Instant,
+    },
 }
 
 impl Default for AddressProber {
@@ -124,6 +130,11 @@ impl AddressProber {
         } else if !self.has_sent_last_probe() {
             (self.unanswered, self.probed_at) = (SILENT_AFTER_PROBES - 1, None);
         }
+    }
+
+    /// Forgets the earlier probes.
+    pub(super) fn restart(&mut self) {
+        (self.unanswered, self.probed_at) = (0, None);
     }
 
     /// Notes that a host has answered for the VIP, or announced it.
@@ -199,6 +210,11 @@ impl AddressProber {
             Need::None => None,
             Need::Watch => Some(self.watch_at),
             Need::Take => Some(self.probed_at.map_or(Instant::default(), |at| at + FAST)),
+            Need::Track { since } => Some(match self.probed_at {
+                Some(at) if (1..SILENT_AFTER_PROBES).contains(&self.unanswered) => at + FAST,
+                Some(at) if at >= since => at + TRACK_INTERVAL,
+                _ => since,
+            }),
         }
     }
 
@@ -207,8 +223,15 @@ impl AddressProber {
     pub fn answers(&self, now: Instant) -> Option<MacAddr> {
         self.responders
             .first()
-            .filter(|host| now.since(host.last) < FAST * SILENT_AFTER_PROBES)
+            .filter(|host| now.since(host.last) < TRACK_INTERVAL + FAST * SILENT_AFTER_PROBES)
+            .filter(|_| !self.is_silent(now))
             .map(|host| host.mac)
+    }
+
+    /// Whether a host has answered since then, and has missed no probe afterwards.
+    pub(super) fn is_answered_since(&self, since: Instant, now: Instant) -> bool {
+        let has_missed = self.unanswered > 1 || (self.unanswered == 1 && self.answer_is_overdue(now));
+        !has_missed && self.responders.first().is_some_and(|host| host.last >= since)
     }
 
     /// Returns true if no host has answered the last five probes.

@@ -208,6 +208,13 @@ impl Candidacy {
         Some(self.enter(Phase::Idle, Transition::GivesUp))
     }
 
+    /// P8: gives the owner another term.
+    pub(super) fn continue_in(&mut self, next: Term) {
+        if let Phase::Owner { term, .. } = &mut self.phase {
+            *term = next;
+        }
+    }
+
     fn enter(&mut self, phase: Phase, transition: Transition) -> Transition {
         self.phase = phase;
         transition

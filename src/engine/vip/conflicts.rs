@@ -33,6 +33,9 @@ pub(crate) struct Conflicts {
     reported_at: Option<Instant>,
     /// The `place` of the last [`Input::UnmanagedAddress`](crate::Input::UnmanagedAddress).
     unmanaged: Option<String>,
+    /// The last probe was a broadcast.
+    #[serde(skip)] // no switch of the model has a cache
+    has_asked_all: bool,
     /// Another member may own the VIP too.
     #[serde(skip)] // no takeover depends on it
     may_have_rival: bool,
@@ -73,7 +76,9 @@ impl Conflicts {
         if !self.prober.probe(need, view.now) {
             return;
         }
-        if self.only_suspect_answers(need, view) {
+
+        self.has_asked_all = !self.only_suspect_answers(need, view);
+        if !self.has_asked_all {
             // P5: a switch may answer a broadcast from its cache, in the name of a host that has failed.
             for mac in self.prober.last_macs() {
                 outbox.push(Action::ProbeHost(vip, mac));
@@ -83,20 +88,25 @@ impl Conflicts {
         }
     }
 
+    /// P5: whether the other voter has only answered a broadcast, so that it must be asked itself.
+    pub(super) fn must_ask_suspect(&self, view: &View) -> bool {
+        self.has_asked_all && !self.prober.awaits_answer() && self.only_suspect_answers(Need::Take, view)
+    }
+
     /// Whether the other one of two voters may have failed, and is the only host that has answered last.
     fn only_suspect_answers(&self, need: Need, view: &View) -> bool {
         let View { election, now, .. } = *view;
         view.other_voter_is_suspect()
             && self.prober.last_macs().next().is_some()
-            && (need == Need::Take || self.prober.macs(now).next().is_some())
+            && (need != Need::Watch || self.prober.macs(now).next().is_some())
             && self.prober.last_macs().all(|mac| election.member_of(mac, now) == election.voters.other())
     }
 
     /// When the next probe is due, or the result of the earlier ones changes.
     pub(super) fn next(&self, need: Need, is_owned_here: bool, now: Instant) -> Next {
         let at = self.prober.next_probe(need);
-        let probe = if need == Need::Take { Next::urgent(at, now) } else { Next::routine(at, now) };
-        let silent_at = if is_owned_here { None } else { self.prober.silent_at() };
+        let probe = if need == Need::Watch { Next::routine(at, now) } else { Next::urgent(at, now) };
+        let silent_at = if is_owned_here && need == Need::Watch { None } else { self.prober.silent_at() };
         probe.min(Next::changes(&[self.prober.forgets(now), silent_at], now))
     }
 
@@ -116,6 +126,11 @@ impl Conflicts {
     /// See [`AddressProber::follow_scout`].
     pub(super) fn follow_scout(&mut self, is_silent: bool) {
         self.prober.follow_scout(is_silent);
+    }
+
+    /// Makes a probe due, and forgets the silence so far.
+    pub(super) fn probe_afresh(&mut self) {
+        self.prober.restart();
     }
 
     /// Forgets the answers of a host that does not have the VIP.

@@ -2,7 +2,7 @@
 
 use super::Vip;
 use super::candidacy::Phase;
-use super::two_node;
+use crate::pair;
 use crate::time::{Instant, SELF_LEASE};
 use crate::view::View;
 use haclusterd_proto::Term;
@@ -22,7 +22,7 @@ pub(super) enum Decider {
     Nobody,
     /// A majority of the voters, which may be a single one.
     Majority,
-    /// Two voters that need no majority: see [`two_node`].
+    /// Two voters that need no majority: see [`pair`].
     TwoNode,
     /// S3: two voters prepare for a majority. Owners already need its grants, and nothing is taken over.
     Prepare,
@@ -84,11 +84,7 @@ impl Decider {
 
     /// Until when this node may finish connections. `None`: it has lost contact with the voters.
     pub fn contact_until(self, view: &View) -> Option<Instant> {
-        if self.is_pair() {
-            two_node::contact_until(view)
-        } else {
-            view.election.lease.contact_expiry(view.now)
-        }
+        if self.is_pair() { pair::contact_until(view) } else { view.election.lease.contact_expiry(view.now) }
     }
 
     /// Whether this node could own a free VIP at once: enough voters accept its adverts, or it needs none.
@@ -99,7 +95,7 @@ impl Decider {
     /// How much longer each candidate waits for a free VIP than the one before it.
     pub fn rank_delay(self, view: &View) -> Duration {
         if self.is_pair() {
-            return two_node::RANK_DELAY;
+            return pair::RANK_DELAY;
         }
         // Operators choose long timers for hosts that are often late. Such a host must not lose its turn.
         RANK_DELAY.max(view.election.timers.advert / 2).max(view.request_timeout())
@@ -110,7 +106,7 @@ impl View<'_> {
     /// Interval at which the lifetime of an installed address is extended. It is at most half of that lifetime.
     pub fn renewal_interval(&self) -> Duration {
         if self.needs_no_grants() {
-            return two_node::RENEWAL_INTERVAL;
+            return pair::RENEWAL_INTERVAL;
         }
         self.election.timers.lease.min(MAX_RENEWAL_INTERVAL)
     }

@@ -7,7 +7,6 @@ use super::address_probe::Need;
 use super::candidacy::Conditions;
 use super::decider::{Decider, RANK_DELAY};
 use super::ranking::{Kept, Offer, Ranking, Switchover};
-use super::two_node;
 use crate::election::jitter::jitter_ms;
 use crate::reason::{Handover, Ineligible};
 use crate::time::Instant;
@@ -32,7 +31,7 @@ impl Vip {
             can_quiesce: self.fitness(view).is_served_well()
                 && self.interface().is_ok()
                 && !self.ownership.is_contested()
-                && !self.second_owner.has_answered(),
+                && !self.tenure.is_contested(),
             silent: self.local.addresses.is_silent(),
             request_timeout: view.request_timeout(),
             retry_delay: RANK_DELAY * rank.unwrap_or(0) + jitter,
@@ -41,7 +40,7 @@ impl Vip {
 
     /// The bid for this VIP, as it must be now.
     pub fn make_bid(&self, offer: Offer, view: &View) -> Bid {
-        Bid {
+        let mut bid = Bid {
             vip: self.id(),
             priority: offer.priority,
             ready: offer.is_ready,
@@ -50,7 +49,9 @@ impl Vip {
             pinned: offer.is_pinned,
             term: self.highest_term(view),
             addresses: self.config.addresses.clone(),
-        }
+        };
+        self.footing(view).mark(&mut bid);
+        bid
     }
 
     // This node.
@@ -70,12 +71,13 @@ impl Vip {
             return Some(Ineligible::Standby);
         }
         let unmanaged = if self.held_term().is_none() { self.conflicts.unmanaged() } else { None };
+        let is_third = Decider::of(view).is_pair() && !view.election.voters.is_voter(view.me());
         self.checks(view)
             .placement_exclusion()
             .or(unmanaged)
             .or_else(|| self.interface_fault(view))
             .or_else(|| self.router_exclusion())
-            .or_else(|| two_node::exclusion(view))
+            .or(is_third.then_some(Ineligible::NotOneOfTwo))
     }
 
     /// Why this node must not own the VIP, whatever its checks say. `None`: nothing prevents it.
@@ -109,8 +111,7 @@ impl Vip {
         if self.obstacle_besides_checks(view).is_some() {
             return None;
         }
-        let priority =
-            self.second_owner.advertised(self.checks(view).candidate_priority()?, self.config.preempt);
+        let priority = self.tenure.advertised(self.checks(view).candidate_priority()?, self.config.preempt);
         // Nodes of earlier releases know no blockages. Without the lowest priority, they would hand the VIP over to a
         // blocked node again and again.
         Some(if self.link_down().is_some() || self.fitness(view).blockage(view.me()).is_some() {
@@ -193,15 +194,14 @@ impl Vip {
         if is_leaving || self.interface().is_err() || Decider::of(view) == Decider::Nobody {
             return Need::None;
         }
-        let expects_owner = self.second_owner.is_active() || self.doubt.is_urgent(self.position, view.now);
-        if expects_owner && self.is_owned_here() && !self.has_router() {
-            return Need::Take;
+        if let Some(need) = self.probes_of_owner(view) {
+            return need;
         }
         if !self.could_take_over(view) {
             return Need::Watch;
         }
         let is_unprobed = self.free_since.is_some() && !self.conflicts.prober().recently_probed(view.now);
-        if is_unprobed || self.must_probe_other_voter(view) { Need::Take } else { Need::Watch }
+        if is_unprobed { Need::Take } else { self.probes_of_backup(view).unwrap_or(Need::Watch) }
     }
 
     pub(super) fn could_take_over(&self, view: &View) -> bool {
@@ -218,11 +218,8 @@ impl Vip {
         if self.held_term().is_none() || self.has_router() || self.local.addresses.is_adding() {
             return None;
         }
-        if self.second_owner.may_stop_first(view.now) {
-            return None;
-        }
-        if let Some(why) = self.reason_to_yield(view) {
-            return Some(why);
+        if self.tenure.is_contested() {
+            return self.reason_to_yield(view);
         }
         if !view.admits_new_owners() {
             return None;

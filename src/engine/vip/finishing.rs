@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   Serving   --handover-----------------------> Finishing --none is left, or the time is up--> Absent
-//!   Serving   --lease or link is lost----------> Kept
+//!   Serving   --lease, link or contest is lost-> Kept
 //!   Finishing --contact is lost----------------> Kept
 //!   Kept      --another owner, within its wait-> Finishing
 //!   Kept      --another owner, later-----------> reset; also at a stop, without the role, and after 10 minutes
@@ -200,7 +200,7 @@ impl Leftovers {
         self.state = State::Serving { challenge_at };
     }
 
-    /// Called while this node owns the VIP and has its addresses, unless it is in doubt (P7).
+    /// Called while this node owns the VIP and has its addresses, unless it is unconfirmed (P7).
     pub(super) fn serve(&mut self, vip: VipId, ranking: &Ranking, view: &View, outbox: &mut Outbox) {
         if self.challenge_at().is_some_and(|at| at <= view.now) {
             self.state = State::Serving { challenge_at: None };
@@ -236,6 +236,12 @@ impl Leftovers {
     /// Makes the next step send all connections again, because the addresses have just been added.
     pub(super) fn share_again(&mut self) {
         self.successors = None;
+    }
+
+    /// See [`Predecessors::await_rival`].
+    pub(super) fn await_rival(&mut self, until: Option<Instant>, config: &VipConfig, view: &View) {
+        self.predecessors
+            .await_rival(until.filter(|_| !config.reset_delay.is_zero() && view.node.config.fenced));
     }
 
     /// Follows the earlier owners, and notes if this node no longer owns the VIP.
@@ -316,6 +322,12 @@ impl Leftovers {
     /// Keeps this node's connections although the addresses are removed, because it may serve them again.
     pub(super) fn keep(&mut self, config: &VipConfig, view: &View) {
         let awaited_until = awaited_until(config, view);
+        self.state = State::Kept(Kept { awaited_until, finish_by: None, ends_at: view.now + KEEP_LIMIT });
+    }
+
+    /// Like [`Leftovers::keep`], for one of two owners that gives way before adverts arrive. The other one waits from now on.
+    pub(super) fn keep_after_contest(&mut self, config: &VipConfig, view: &View) {
+        let awaited_until = view.node.config.fenced.then(|| view.now + config.reset_delay);
         self.state = State::Kept(Kept { awaited_until, finish_by: None, ends_at: view.now + KEEP_LIMIT });
     }
 

@@ -4,12 +4,12 @@
 
 use super::decider::Decider;
 use super::guard::Guard;
-use super::scouts::Scouts;
 use super::shared::SharedConditions;
 use super::{Local, RouterLink, Vip};
 use crate::addresses::FENCE_STEP;
 use crate::interface::{Action, VipConfig};
 use crate::outbox::Outbox;
+use crate::pair::{Lookout, Segments};
 use crate::reason::Ineligible;
 use crate::schedule::Schedule;
 use crate::time::{Instant, Timers};
@@ -48,7 +48,10 @@ pub(crate) struct Vips {
     #[serde(skip)]
     guard: Guard,
     #[serde(skip)]
-    scouts: Scouts,
+    segments: Segments,
+    /// A VIP's interest in its segment may have changed.
+    #[serde(skip)]
+    must_regroup: bool,
 }
 
 impl Vips {
@@ -64,7 +67,8 @@ impl Vips {
             first_lease_end: None,
             common_end: now,
             guard: Guard::default(),
-            scouts: Scouts::default(),
+            segments: Segments::default(),
+            must_regroup: true,
         };
         vips.reconfigure(configs, first_term, &mut Outbox::new(now), now);
         vips
@@ -97,7 +101,7 @@ impl Vips {
         self.positions = self.list.iter().map(|vip| (vip.id(), vip.position)).collect();
         self.configured = configs.iter().map(|config| self.positions[&config.id]).collect();
         self.schedule = Schedule::new(self.list.len());
-        self.scouts = Scouts::default();
+        self.must_regroup = true;
     }
 
     pub fn len(&self) -> usize {
@@ -240,7 +244,7 @@ impl Vips {
         }
         let shared = SharedConditions::of(view);
         if shared != self.shared {
-            self.scouts.expire();
+            self.must_regroup = true;
             self.mark_all();
         }
         if shared.unhealthy != self.shared.unhealthy {
@@ -258,7 +262,7 @@ impl Vips {
     /// Steps the VIPs that are due. Then extends the fence for all owned VIPs at once, if the leases now last longer.
     pub fn step(&mut self, view: &View, outbox: &mut Outbox) {
         self.mark_leases(|end| end <= view.now);
-        self.scouts.choose(&mut self.list, view).into_iter().for_each(|at| self.schedule.mark(at));
+        self.step_segments(view, outbox);
         let are_all_due = self.are_all_due();
         let mut have_leases_changed = are_all_due;
         for at in self.schedule.take_due(view.now) {
@@ -270,8 +274,9 @@ impl Vips {
             let next = self.list[at].step(view, outbox);
             self.schedule.set(at, next);
             have_leases_changed |= self.list[at].lease_end() != lease_end;
+            self.must_regroup |= self.list[at].interest(view) != self.list[at].lookout.interest;
         }
-        self.scouts.warn(&mut self.list).into_iter().for_each(|at| self.schedule.mark(at));
+        self.step_segments(view, outbox);
         outbox.extend_fence();
         outbox.send_takeovers(|| view.election.listeners());
         let end = Decider::of(view).common_end(view);
@@ -287,6 +292,44 @@ impl Vips {
         if have_leases_changed {
             self.first_lease_end = self.list.iter().filter_map(Vip::lease_end).min();
         }
+    }
+
+    /// Updates what one of two voters knows of its networks, and makes the VIPs due for which that is news.
+    fn step_segments(&mut self, view: &View, outbox: &mut Outbox) {
+        if std::mem::take(&mut self.must_regroup) {
+            let mut interested = Vec::new();
+            for vip in &mut self.list {
+                match vip.interest(view) {
+                    Some(interest) => interested.push((vip.network(), interest, vip.position)),
+                    None if vip.set_lookout(Lookout::default()) => self.schedule.mark(vip.position),
+                    None => {}
+                }
+            }
+            self.segments.regroup(interested);
+        }
+
+        let gateway_answers = view.node.config.gateway.then(|| view.node.gateway.answers(view.now));
+        let news = self.segments.step(|at| self.list[at].probes(view), gateway_answers, view.now);
+        for (at, lookout) in news.lookouts {
+            if self.list[at].set_lookout(lookout) {
+                self.schedule.mark(at);
+            }
+        }
+        for at in news.questions {
+            outbox.push(Action::ProbeNeighbors(self.list[at].id()));
+        }
+    }
+
+    /// Handles [`Input::NeighborAnswered`](crate::Input::NeighborAnswered).
+    pub fn neighbor_answered(&mut self, ids: &[VipId], now: Instant) {
+        for at in ids.iter().filter_map(|id| self.positions.get(id)) {
+            self.segments.neighbor_answered(&self.list[*at].network(), now);
+        }
+    }
+
+    /// Whether this node, one of two voters, may be about to take a VIP over from the silent other one.
+    pub fn has_waiting_backup(&self) -> bool {
+        self.segments.has_waiting_backup()
     }
 
     fn extend_all(&mut self, until: Instant, view: &View, outbox: &mut Outbox) {
@@ -312,6 +355,6 @@ impl Vips {
 
     /// When [`Vips::step`] must be called again, if nothing changes.
     pub fn deadline(&self) -> Option<Instant> {
-        self.schedule.deadline().into_iter().chain(self.first_lease_end).min()
+        [self.schedule.deadline(), self.first_lease_end, self.segments.deadline()].into_iter().flatten().min()
     }
 }

@@ -266,8 +266,9 @@ impl Vip {
             return self.conflicts.overruled_host_answered(mac, is_fresh, &self.facts(view), view, outbox);
         }
         self.conflicts.answered(mac, view.now);
-        if self.local.addresses.is_held() {
-            self.second_owner.answered(view.election.member_of(mac, view.now), view);
+        if self.held_term().is_some() && view.other_voter_is_suspect() {
+            let is_other_voter = view.election.member_of(mac, view.now) == view.election.voters.other();
+            self.tenure.answered(is_other_voter, view.now);
         }
         if !self.has_router() && self.conflicts.report(&self.config.name, &self.ownership, view, outbox) {
             self.local.addresses.announce_again(view.now); // RFC 5227 2.4 (c): an owner defends its address

@@ -14,12 +14,10 @@ mod cloud;
 pub mod cloud_calls;
 mod conflicts;
 mod decider;
-mod doubt;
 mod eligibility;
 mod facts;
 mod finishing;
 mod guard;
-mod interlude;
 mod list;
 mod local;
 mod moves;
@@ -27,15 +25,14 @@ mod notify;
 mod overruled;
 mod own_checks;
 mod ownership;
+mod pairing;
 pub(crate) mod pin;
 pub(crate) mod ranking;
 pub mod reachability;
 mod router;
-mod scouts;
 mod shared;
 mod status;
 mod step;
-mod two_node;
 
 pub(crate) use conflicts::{CALM_INTERVAL, QUIET_PROBE_INTERVAL};
 pub(crate) use list::Vips;
@@ -45,6 +42,7 @@ pub(crate) use router::RouterLink;
 
 use crate::interface::VipConfig;
 use crate::outbox::Outbox;
+use crate::pair::{Lookout, Tenure};
 use crate::reason::Ineligible;
 use crate::time::Instant;
 use crate::view::View;
@@ -73,8 +71,6 @@ pub(crate) struct Vip {
     /// This node's lease has ended, and the VIP has had no owner since.
     #[serde(skip)] // only the time of a request depends on it
     has_lapsed: bool,
-    /// P10: another VIP is probed in its place.
-    has_scout: bool,
     /// Since when the VIP has no owner, as far as this node knows.
     free_since: Option<Instant>,
     /// While this node owns the VIP: the candidate that ranks before it, and since when.
@@ -90,10 +86,8 @@ pub(crate) struct Vip {
     interface: local::Interface,
     ownership: ownership::Ownership,
     pub conflicts: conflicts::Conflicts,
-    second_owner: two_node::SecondOwner,
-    doubt: doubt::Doubt,
-    #[serde(skip)] // no decision depends on it
-    interlude: interlude::Interlude,
+    lookout: Lookout,
+    tenure: Tenure,
     /// `None`: the VIP has no virtual router.
     router: Option<RouterLink>,
     #[serde(skip)] // no host of the model connects to the VIP
@@ -118,7 +112,6 @@ impl Vip {
             until: None,
             resumed: false,
             has_lapsed: false,
-            has_scout: false,
             free_since: None,
             better_candidate: None,
             bid: None,
@@ -127,9 +120,8 @@ impl Vip {
             interface: Default::default(),
             ownership: ownership::Ownership::new(first_term, now),
             conflicts: Default::default(),
-            second_owner: Default::default(),
-            doubt: Default::default(),
-            interlude: Default::default(),
+            lookout: Lookout::default(),
+            tenure: Tenure::default(),
             router: None,
             reachability: Default::default(),
             last_loss: Default::default(),

@@ -10,7 +10,7 @@ use crate::view::View;
 use haclusterd_proto::control::Health;
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::line;
-use haclusterd_proto::{NodeId, Term};
+use haclusterd_proto::{NodeId, Term, VipId};
 use std::time::Duration;
 
 /// What this node knows about the end of the last ownership.
@@ -20,6 +20,8 @@ pub(crate) struct LastLoss {
     loss: Option<Loss>,
     /// The owner that has last said why it hands the VIP over, the cause, and whether it was only outranked.
     release: Option<((NodeId, Term), String, bool)>,
+    /// This node's release, if the other one of two voters may have missed it.
+    unheard: Option<(Term, String, bool)>,
 }
 
 #[derive(Clone, Copy)]
@@ -52,7 +54,23 @@ impl LastLoss {
         let cause = cause_of(why, view.name_of(view.me()), view);
         let (text, is_outranked) = (cause.to_string(), matches!(cause, Cause::Outranked(_)));
         self.note_release(owner, &text, is_outranked);
-        outbox.note_release(facts.config.id, term, line(&text, OwnerChange::MAX_CAUSE), is_outranked);
+
+        let text = line(&text, OwnerChange::MAX_CAUSE);
+        self.unheard = view.other_voter_is_suspect().then(|| (term, text.clone(), is_outranked));
+        outbox.note_release(facts.config.id, term, text, is_outranked);
+    }
+
+    /// P8: repeats this node's release when the other voter is back. That may not know yet that the VIP has had a second owner.
+    pub(super) fn repeat_release(&mut self, vip: VipId, view: &View, outbox: &mut Outbox) {
+        if let Some((term, cause, is_outranked)) = self.unheard.take_if(|_| !view.other_voter_is_suspect()) {
+            outbox.note_release(vip, term, cause, is_outranked);
+        }
+    }
+
+    /// Notes that this owner has had the VIP beside this node, and has stopped.
+    pub(super) fn note_contest(&mut self, owner: (NodeId, Term), view: &View) {
+        let cause = format!("both hosts owned it, and {} gave way", view.name_of(owner.0));
+        self.note_release(owner, &cause, false);
     }
 
     /// Notes that this owner has lost the VIP. `silent`: the same node, if its last advert still claims the VIP.
@@ -107,6 +125,17 @@ impl LastLoss {
         if loss.map_or(node != view.me() || resumed, |loss| loss.owner == owner) {
             return;
         }
+
+        // P8: of two owners, the earlier one has remained. It notes that itself, and in a new term.
+        let has_remained = |loss: Loss| {
+            let is_at_once = loss.noticed_at == view.now && loss.silence.is_none();
+            is_at_once && (term <= loss.owner.1 || node == loss.owner.0)
+        };
+        let notes_itself = node != view.me() && view.needs_no_grants() && view.of(node).marks_footing();
+        if notes_itself && loss.is_some_and(has_remained) {
+            return;
+        }
+
         let cause = match (self.cause(view), loss) {
             (Some((cause, _)), _) => cause,
             (None, Some(_)) => reason().to_string(),

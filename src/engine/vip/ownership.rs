@@ -54,6 +54,12 @@ impl Ownership {
         self.own_term = self.own_term.max(term);
     }
 
+    /// Notes that this node follows a second owner, in this term. The next step treats that as a change of the owner.
+    pub fn succeed(&mut self, second: (NodeId, Term), term: Term) {
+        self.owner = Some(second);
+        self.took_over(term);
+    }
+
     pub fn node(&self) -> Option<NodeId> {
         self.owner.map(|(node, _)| node)
     }

@@ -3,7 +3,7 @@
 //! Much of it changes with the time alone, so it is compared in each call. The simulation checks that nothing is
 //! missing here (`tests/sim/comparison.rs`).
 
-use super::two_node;
+use crate::pair;
 use crate::view::{Fingerprint, PeerFacts, View};
 use haclusterd_proto::Priority;
 use haclusterd_proto::cluster::VoterSetId;
@@ -23,7 +23,7 @@ pub(super) struct SharedConditions {
     /// One bit for each voter: whether it accepts this node's adverts.
     contacts: u8,
     peers: Vec<Fingerprint>,
-    two_node: Option<two_node::Conditions>,
+    pair: Option<pair::Conditions>,
 }
 
 impl SharedConditions {
@@ -41,7 +41,7 @@ impl SharedConditions {
             is_in_grace_period: node.is_in_grace_period(now),
             contacts: election.lease.contact_bits(now),
             peers: view.peers().map(PeerFacts::fingerprint).collect(),
-            two_node: two_node::Conditions::of(view),
+            pair: pair::Conditions::of(view),
         }
     }
 }

@@ -4,7 +4,6 @@
 use super::bids::Bids;
 use super::candidacy::{Conditions, Phase, Transition};
 use super::decider::Decider;
-use super::two_node::SecondOwner;
 use super::{Vip, finishing, reachability};
 use crate::addresses::{AddressAction, Target};
 use crate::event::{Notice, VipNotice};
@@ -87,9 +86,8 @@ impl Vip {
     fn refresh(&mut self, view: &View, outbox: &mut Outbox) {
         let (decider, now) = (Decider::of(view), view.now);
         self.until = decider.until(self, view);
-        self.refresh_second_owner(view);
-        self.refresh_doubt(view, outbox);
-        self.refresh_interlude(view);
+        self.step_tenure(view);
+        self.last_loss.repeat_release(self.id(), view, outbox);
         self.free_since = decider.is_free(self, view).then(|| self.free_since.unwrap_or(now));
         let better = if self.is_owned_here() { self.switchover(view).target() } else { None };
         if better != self.better_candidate.map(|(node, _)| node) {
@@ -134,6 +132,9 @@ impl Vip {
 
         let slack = self.slack(view);
         let mut actions = self.local.addresses.follow(target, view.renewal_interval() + slack, view.now);
+        actions.retain(|action| {
+            !action.draws_clients() || self.tenure.admits_announcement(self.lookout.segment, view.now)
+        });
         if actions.contains(&AddressAction::Announce) {
             self.local.addresses.delay_repetitions(outbox.slices.remaining_time());
         }
@@ -158,8 +159,16 @@ impl Vip {
             return false;
         }
 
+        // Without a `reset_delay`, the VIP may be that of a database, which must not keep two writers.
+        let is_second_owner = self.tenure.is_contested();
+        let may_finish = !(has_lost_role || is_second_owner && self.config.reset_delay.is_zero());
+        if may_finish && is_second_owner && Decider::of(view).contact_until(view).is_none() {
+            self.leftovers.keep_after_contest(&self.config, view);
+            return false;
+        }
+
         let is_healthy = self.fitness(view).is_served_well() || self.checks(view).is_closing();
-        let finishes = !has_lost_role && self.leftovers.begin_finishing(is_healthy, &self.facts(view), view);
+        let finishes = may_finish && self.leftovers.begin_finishing(is_healthy, &self.facts(view), view);
         if !finishes {
             outbox.push(Action::ResetConnections { vip: self.id(), until: self.until });
         }
@@ -173,10 +182,11 @@ impl Vip {
 
     /// Takes the next step with the connections that this node forwards, shares and finishes.
     fn step_leftovers(&mut self, view: &View, outbox: &mut Outbox) {
+        self.leftovers.await_rival(self.tenure.holds_resets_until(self.lookout.segment), &self.config, view);
         self.leftovers.follow_owners(self.id(), self.is_owned_here(), view, outbox);
 
-        // P7: a node in doubt challenges no client. Sharing waits too, because it continues the balanced connections.
-        if self.is_owned_here() && self.local.addresses.is_held() && !self.doubt.is_open() {
+        // P7: an unconfirmed owner challenges no client. Sharing waits too, because it continues the balanced connections.
+        if self.is_owned_here() && self.local.addresses.is_held() && !self.tenure.is_unconfirmed() {
             self.leftovers.serve(self.id(), &self.rank_now(view), view, outbox);
         }
 
@@ -218,7 +228,7 @@ impl Vip {
                 let ranking = self.rank_now(view);
                 let why =
                     self.last_loss.with_cause(ranking.reason_for(ranking.own(), &self.fitness(view)), view);
-                self.second_owner = SecondOwner::at_takeover(view);
+                self.begin_tenure(view);
                 self.note_takeover(view.me(), term, why.to_string());
                 outbox.note_takeover(self.id(), term, &why);
                 outbox.info(VipNotice::TakenOver(term, why).of(self.name()), now);
@@ -260,11 +270,8 @@ impl Vip {
             .min(self.leftovers.next(view))
             .min(self.cloud.next(is_owned_here, view))
             .min(self.pin.next(now))
-            .min(self.second_owner.next(now))
-            .min(Next::changes(&[super::two_node::probing_begins(view)], now))
+            .min(self.next_in_pair(view))
             .min(Next::changes(&[view.node.stalls.unready_until(&view.election.timers)], now))
-            .min(self.doubt.next(now))
-            .min(self.interlude.next(now))
     }
 
     /// When the time alone may cause a transition of the candidacy.

@@ -34,7 +34,10 @@ pub(super) struct Predecessors {
     /// The end of the last [`Action::AwaitConnections`].
     #[serde(skip)] // only resets depend on it
     awaited_until: Instant,
-    /// The latest end in `expected` at the last [`Action::HoldResets`].
+    /// See [`Predecessors::await_rival`].
+    #[serde(skip)] // only resets depend on it
+    rival_until: Instant,
+    /// The result of [`Predecessors::expected_until`] at the last [`Action::HoldResets`].
     #[serde(skip)] // only resets depend on it
     held_until: Instant,
 }
@@ -72,7 +75,12 @@ impl Predecessors {
     }
 
     fn expected_until(&self) -> Instant {
-        self.expected.values().map(|expected| expected.until).max().unwrap_or_default()
+        self.expected.values().map(|expected| expected.until).fold(self.rival_until, Instant::max)
+    }
+
+    /// Notes until when the other one of two voters may be a second owner, with connections of its own.
+    pub fn await_rival(&mut self, until: Option<Instant>) {
+        self.rival_until = until.unwrap_or_default();
     }
 
     /// Notes that the node may finish connections if it returns before this time.
@@ -160,7 +168,9 @@ impl Predecessors {
         self.expected.retain(|node, it| now < it.until && incarnation_of(*node, view) == it.incarnation);
 
         let until = self.expected_until();
-        if is_owner && until.max(now) != self.held_until.max(now) {
+        // A long wait must not outlast this ownership in the kernel.
+        let must_tell = is_owner || until < self.held_until;
+        if must_tell && until.max(now) != self.held_until.max(now) {
             self.held_until = until;
             outbox.push(Action::HoldResets { vip, until: self.quiet_until().max(now) });
         }

@@ -16,6 +16,7 @@ pub use rules::Key;
 pub(crate) use rules::{Offer, Place};
 pub(super) use switchover::Switchover;
 
+use crate::pair::Incumbent;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::control::Mode;
@@ -135,15 +136,27 @@ impl Ranking {
 }
 
 /// Whether `other` ranks before this node if both own the VIP. Its `bid` counts, however old that is.
-pub(super) fn wins_contest(other: NodeId, bid: &Bid, own: Offer, fitness: &Fitness) -> bool {
+pub(super) fn wins_contest(
+    other: NodeId,
+    bid: &Bid,
+    own: &Bid,
+    incumbent: Incumbent,
+    fitness: &Fitness,
+) -> bool {
     let me = fitness.view.me();
     if bid.priority.is_none() && own.priority.is_none() {
         return other < me;
     }
 
-    let theirs = Offer { priority: bid.priority, is_pinned: bid.pinned, ..Offer::default() };
-    let own = Offer { is_incumbent: false, ..own };
-    let mut places = [Place::new(other, theirs, fitness), Place::new(me, own, fitness)];
+    let place_of = |node, bid: &Bid, side| {
+        let offer = Offer { priority: bid.priority, is_pinned: bid.pinned, ..Offer::default() };
+        let mut place = Place::new(node, offer, fitness);
+        if incumbent == side {
+            place.count_as_owner(fitness);
+        }
+        place
+    };
+    let mut places = [place_of(other, bid, Incumbent::OtherNode), place_of(me, own, Incumbent::ThisNode)];
     rules::sort(&mut places);
     places[0].node == other
 }

@@ -1,7 +1,6 @@
-//! P8: notices an *interlude*, in which the other one of two voters has taken the VIP over although this node kept it.
-//! The other node has then run its hooks, so this one must repeat its own.
+//! P8: notices an *interlude*, in which the other voter has taken the VIP over although this node kept it. The other node has then run
+//! its hooks and written the history, so this one must have the last word.
 
-use crate::schedule::Next;
 use crate::time::Instant;
 use haclusterd_proto::{Incarnation, Term};
 use std::time::Duration;
@@ -9,18 +8,28 @@ use std::time::Duration;
 /// An interlude has several signs. It is over once there was none for this long.
 const QUIET_TIME: Duration = Duration::from_millis(300);
 
+/// How an owner has learned of an interlude. The later one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Sign {
+    /// The other voter's term has risen. It also does if that voter grants the VIP again.
+    RisenTerm,
+    /// Its adverts, its answers or its release.
+    Certain,
+}
+
 /// An owner's signs of an interlude.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Interlude {
     /// The other voter's last advert before a silence, and its highest term. `None`: its adverts arrive.
     before_silence: Option<((Incarnation, u64), Term)>,
-    ends_at: Option<Instant>,
+    /// The best sign so far, and when the interlude ends.
+    pending: Option<(Sign, Instant)>,
 }
 
 impl Interlude {
-    /// Notes a sign of an interlude.
-    pub fn note(&mut self, now: Instant) {
-        self.ends_at = Some(now + QUIET_TIME);
+    pub fn note(&mut self, sign: Sign, now: Instant) {
+        let best = self.pending.map_or(sign, |(known, _)| known.max(sign));
+        self.pending = Some((best, now + QUIET_TIME));
     }
 
     /// Notes the last advert of the other voter before its silence.
@@ -38,12 +47,12 @@ impl Interlude {
         last.0 == advert.0 && term > before.max(own)
     }
 
-    /// Returns true once for each interlude, when it is over.
-    pub fn take_end(&mut self, now: Instant) -> bool {
-        self.ends_at.take_if(|end| now >= *end).is_some()
+    /// Returns the best sign once for each interlude, when it is over.
+    pub fn take_end(&mut self, now: Instant) -> Option<Sign> {
+        self.pending.take_if(|(_, end)| now >= *end).map(|(sign, _)| sign)
     }
 
-    pub fn next(&self, now: Instant) -> Next {
-        Next::changes(&[self.ends_at], now)
+    pub fn ends_at(&self) -> Option<Instant> {
+        self.pending.map(|(_, end)| end)
     }
 }

@@ -1,0 +1,163 @@
+//! P4: which of two owners gives way. Both use this table. If their adverts arrive, they also have the same facts.
+
+use crate::reason::Handover;
+use haclusterd_proto::cluster::Bid;
+use haclusterd_proto::{Priority, Term};
+use std::time::Duration;
+
+/// An owner of 0.3 does not advertise that it is unconfirmed. It gets this long to give way first.
+pub(super) const UNMARKED_GRACE: Duration = Duration::from_millis(250);
+/// Without adverts, an outranked owner waits this long. They may follow, and an unconfirmed owner gives way first.
+const ADVERT_GRACE: Duration = Duration::from_millis(500);
+/// With `preempt = false`, a blind owner gives way first too. It only probes every 2 s.
+const BLIND_GRACE: Duration = Duration::from_secs(5);
+/// Time between two turns to give way. One owner may notice the other one 2 s later.
+const TURN: Duration = Duration::from_millis(2500);
+
+/// What an owner's adverts say about its basis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Footing {
+    /// It has not reached the network without the other voter.
+    Usual,
+    /// It has, so the clients are probably there.
+    Alone,
+    /// It has taken the VIP over, and no host has answered since.
+    Unconfirmed,
+}
+
+impl Footing {
+    /// Puts the footing into an owner's bid. Nothing is handed over to an owner, so it does not need `ready`.
+    pub fn mark(self, bid: &mut Bid) {
+        bid.ready &= self == Footing::Usual;
+        if self == Footing::Unconfirmed {
+            bid.priority = bid.priority.map(|_| Priority(1));
+        }
+    }
+
+    fn of(bid: &Bid) -> Footing {
+        match (bid.ready, bid.priority) {
+            (true, _) => Footing::Usual,
+            (false, Some(Priority(1))) => Footing::Unconfirmed,
+            (false, _) => Footing::Alone,
+        }
+    }
+}
+
+/// The rules that the other voter follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Release {
+    /// Before 0.3.0: only the rank counts.
+    RankOnly,
+    /// 0.3: an unconfirmed owner gives way, but does not advertise its footing.
+    Unmarked,
+    Current,
+}
+
+/// What an owner advertises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub term: Term,
+    footing: Footing,
+    is_candidate: bool,
+}
+
+impl Claim {
+    /// `None`: the bid is not that of an owner.
+    pub fn of(bid: &Bid) -> Option<Claim> {
+        Some(Claim { term: bid.holds?, footing: Footing::of(bid), is_candidate: bid.priority.is_some() })
+    }
+}
+
+/// The owner that wins ties, and keeps the VIP with `preempt = false`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Incumbent {
+    Neither,
+    ThisNode,
+    OtherNode,
+}
+
+/// The facts on which this owner decides.
+pub(crate) struct Contest<'a> {
+    pub own: Claim,
+    /// `None`: the other owner only answers probes.
+    pub other: Option<Claim>,
+    pub release: Release,
+    /// Whether the other node ranks first by its last advert, however old that is.
+    pub is_outranked: &'a dyn Fn(Incumbent) -> bool,
+    pub preempt: bool,
+    pub is_unhealthy: bool,
+    pub has_lower_id: bool,
+}
+
+/// What only this owner knows.
+#[derive(Clone, Copy)]
+pub(super) struct Basis {
+    pub is_unconfirmed: bool,
+    pub is_blind: bool,
+}
+
+/// This owner gives way once the contest has lasted so long. The function gets the name of the other one.
+pub(super) type Verdict = (Duration, fn(String) -> Handover);
+
+impl Contest<'_> {
+    /// `None`: this owner keeps the VIP.
+    pub(super) fn verdict(&self, basis: Basis) -> Option<Verdict> {
+        match (self.other, self.release) {
+            (Some(other), Release::Current) => self.by_adverts(other),
+            (Some(other), _) => self.by_adverts_of_earlier_release(other, basis),
+            (None, _) => Some(self.by_answers(basis)),
+        }
+    }
+
+    fn by_adverts(&self, other: Claim) -> Option<Verdict> {
+        let incumbent = match (self.own.footing, other.footing) {
+            (own, other) if own == other => Incumbent::Neither,
+            (Footing::Unconfirmed, _) if other.is_candidate => {
+                return Some((Duration::ZERO, Handover::CutOff));
+            }
+            (_, Footing::Unconfirmed) if self.own.is_candidate => return None,
+            (Footing::Alone, _) => Incumbent::ThisNode,
+            (_, Footing::Alone) => Incumbent::OtherNode,
+            _ => Incumbent::Neither,
+        };
+        (self.is_outranked)(incumbent).then_some((Duration::ZERO, Handover::SecondOwner))
+    }
+
+    fn by_adverts_of_earlier_release(&self, other: Claim, basis: Basis) -> Option<Verdict> {
+        let is_unmarked = self.release == Release::Unmarked;
+
+        // An owner with a higher term may have started blind, and an unhealthy one hands over at once.
+        if is_unmarked && basis.is_unconfirmed && other.term <= self.own.term && other.is_candidate {
+            return Some((Duration::ZERO, Handover::CutOff));
+        }
+
+        let grace = if is_unmarked { UNMARKED_GRACE } else { Duration::ZERO };
+        (self.is_outranked)(Incumbent::Neither).then_some((grace, Handover::SecondOwner))
+    }
+
+    /// Each may believe that it ranks first. So both would give way in the end, but in turns.
+    fn by_answers(&self, basis: Basis) -> Verdict {
+        if basis.is_unconfirmed && self.release != Release::RankOnly {
+            return (Duration::ZERO, Handover::CutOff);
+        }
+        if basis.is_blind && !self.preempt {
+            return (Duration::ZERO, |_| Handover::Blind);
+        }
+
+        let turn = match (self.is_unhealthy, basis.is_blind) {
+            (true, _) => 1,
+            (false, true) => 3,
+            (false, false) => 5,
+        };
+        let patience = TURN * (turn + u32::from(self.has_lower_id));
+        let grace = if self.preempt { ADVERT_GRACE } else { BLIND_GRACE };
+
+        if grace <= patience && (self.is_outranked)(Incumbent::Neither) {
+            (grace, Handover::SecondOwner)
+        } else if basis.is_blind {
+            (patience, |_| Handover::Blind)
+        } else {
+            (patience, Handover::SilentOwner)
+        }
+    }
+}
