@@ -53,6 +53,7 @@ mod one_owner;
 mod one_writer;
 mod orders;
 mod page;
+mod pair;
 mod placement;
 mod proxy;
 mod proxy_arp;

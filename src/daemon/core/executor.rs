@@ -31,6 +31,7 @@ use crate::io::host::copies;
 use crate::io::host::former_routers::FormerRouters;
 use crate::io::host::installer::{InstallRequest, Installer};
 use crate::io::host::interfaces::{Interfaces, Link};
+use crate::io::host::prober::Prober;
 use crate::io::host::reach::{Tester, VipTest};
 use crate::io::host::repeats::Repeats;
 use crate::io::host::strays::{Stray, Strays};
@@ -84,6 +85,7 @@ pub struct Executor {
     finisher: Finisher,
     announcer: Announcer,
     repeats: Repeats,
+    prober: Prober,
     former_routers: FormerRouters,
     real_server: RealServer,
     tester: Tester,
@@ -127,8 +129,9 @@ impl Executor {
             tester: Tester { kernel: kernel.clone(), inputs: inputs.clone(), responses: responses.clone() },
             clients: ClientWatcher::new(inputs.clone()),
             strays: Strays::new(kernel.clone(), &config.node),
-            installer: Installer::new(kernel.clone(), fence),
-            finisher: Finisher::new(kernel, inputs.clone(), config.node.track_connections),
+            prober: Prober::new(kernel.clone(), inputs.clone()),
+            installer: Installer::new(kernel, fence),
+            finisher: Finisher::new(inputs.clone(), config.node.track_connections),
             interfaces: Interfaces::new(config, virtual_macs, responses, inputs),
             transport,
             lists: ListCache::default(),
@@ -210,6 +213,11 @@ impl Executor {
     pub async fn remove_copies(&mut self) {
         let _ =
             self.installer.set_copies(BTreeSet::new(), |old| self.finisher.connections.reset_all(old)).await;
+    }
+
+    /// Spares this member the tests for ARP proxies.
+    pub fn note_member(&self, record: &MemberRecord) {
+        self.announcer.verifier.set_member(record.node, &record.macs);
     }
 
     /// Decodes a message from another member.
@@ -499,8 +507,8 @@ impl Executor {
             Action::WatchClients { vip, sockets, nodes } => self.clients.watch(vip, &sockets, nodes),
             Action::Record(change) => (self.work)(Work::Record(change)),
             Action::CallCloud { vip, call } => self.clouds.call(vip, call),
-            Action::ProbeNeighbors(vip) => finisher.neighbors.probe(vip, interfaces),
-            Action::ProbeGateway => announcer.probe_gateway(interfaces),
+            Action::ProbeNeighbors(vip) => self.prober.probe_neighbors(vip, interfaces),
+            Action::ProbeGateway => self.prober.probe_gateway(interfaces),
             Action::Vrrp { vip, priority } => announcer.advertise(vip, priority, interfaces),
             Action::Publish(record) => (self.work)(Work::Publish(record)),
             Action::ProposeVoters(set) => (self.work)(Work::ProposeVoters(Some(set))),
@@ -508,6 +516,9 @@ impl Executor {
             Action::SendDocument(to) => (self.work)(Work::SendDocument(to)),
             Action::Dismiss(nodes) => {
                 self.lists.forget(&nodes);
+                for node in &nodes {
+                    announcer.verifier.set_member(*node, &[]);
+                }
                 (self.work)(Work::Dismiss(nodes));
             }
             Action::SaveState(state) => (self.work)(Work::SaveState(state)),
@@ -527,7 +538,10 @@ impl Executor {
                     .connections
                     .send(Command::Share(vip, installer.addresses_of(vip).into_iter().collect()));
             }
-            Action::StoreConnections { owner, connections } => finisher.store(owner, connections, interfaces),
+            Action::StoreConnections { owner, connections } => {
+                self.prober.note_clients(&connections, interfaces);
+                finisher.store(owner, connections, interfaces);
+            }
             Action::ResetClients(vip) => {
                 finisher.connections.send(Command::ResetClients(vip));
             }

@@ -464,6 +464,9 @@ impl Core {
             let now = clock::now();
             self.decided_at = now;
             self.journal.input(now, &input);
+            if let Input::Member(record) = &input {
+                self.executor.note_member(record);
+            }
             let actions = tracing::debug_span!("decide").in_scope(|| self.engine.handle(input, now));
             self.journal.actions(&actions);
             self.done |= actions.contains(&Action::Exit);

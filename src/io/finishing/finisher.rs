@@ -3,7 +3,6 @@
 use super::connections::{Command, ConnectionThread};
 use super::forwarder::Way;
 use super::loopback_arp::LoopbackArp;
-use super::neighbors::Neighbors;
 use crate::engine::Input;
 use crate::engine::time::Instant;
 use crate::io::Inputs;
@@ -12,7 +11,6 @@ use crate::io::host::batch::Batch;
 use crate::io::host::installer::Installer;
 use crate::io::host::interfaces::Interfaces;
 use crate::io::sys::clock;
-use crate::io::sys::netlink::Kernel;
 use haclusterd_proto::cluster::Connections;
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +23,6 @@ const RESET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Tracks the VIPs whose connections this host finishes or resets. The [`Installer`] changes their addresses.
 pub(crate) struct Finisher {
     pub connections: ConnectionThread,
-    pub neighbors: Neighbors,
     loopback_arp: LoopbackArp,
     /// VIPs whose addresses are not on the loopback interface yet.
     to_move: BTreeMap<VipId, Vec<IpAddr>>,
@@ -44,9 +41,8 @@ pub(crate) struct Finisher {
 }
 
 impl Finisher {
-    pub fn new(kernel: Kernel, inputs: Inputs, track_connections: bool) -> Finisher {
+    pub fn new(inputs: Inputs, track_connections: bool) -> Finisher {
         Finisher {
-            neighbors: Neighbors::new(kernel, inputs.clone()),
             connections: ConnectionThread::start(inputs, !track_connections),
             loopback_arp: LoopbackArp::default(),
             to_move: BTreeMap::new(),
@@ -375,8 +371,7 @@ impl Finisher {
     }
 
     /// Stores connections that another node has with its VIP.
-    pub fn store(&mut self, owner: NodeId, report: Connections, interfaces: &Interfaces) {
-        self.neighbors.note_clients(&report, interfaces);
+    pub fn store(&self, owner: NodeId, report: Connections, interfaces: &Interfaces) {
         self.connections.send(Command::Store(owner, only_of_vip(report, interfaces)));
     }
 

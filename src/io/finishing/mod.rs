@@ -7,7 +7,6 @@ mod forwarder;
 pub mod forwarding;
 mod hangs;
 mod loopback_arp;
-mod neighbors;
 mod reported;
 mod stored;
 mod tap;

@@ -74,22 +74,6 @@ impl Announcer {
         }
     }
 
-    /// Asks for the gateway on all interfaces, if possible from an address of this host. A probe has no such address,
-    /// and a router that is just starting would take it for a conflict.
-    pub fn probe_gateway(&mut self, interfaces: &Interfaces) {
-        let Some(gateway) = interfaces.gateway else { return };
-        for link in interfaces.links.values() {
-            let Some(neighbor) = &link.neighbor else { continue };
-            let is_sent = match interfaces.address_towards(link.index, gateway) {
-                Some(from) => {
-                    neighbor.ask(&[Question { ifindex: link.index, from, to: gateway, mac: None }]) > 0
-                }
-                None => neighbor.probe(gateway).is_ok(),
-            };
-            self.unsent += u64::from(!is_sent);
-        }
-    }
-
     /// Sends an advert of a virtual router. If its virtual MAC is not ready, the advert waits.
     pub fn advertise(&mut self, vip: VipId, priority: u8, interfaces: &mut Interfaces) {
         let Some(router) = interfaces.routers.iter().find(|router| router.vip.id == vip) else { return };

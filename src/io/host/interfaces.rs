@@ -244,13 +244,8 @@ impl Interfaces {
 
     /// An address of this host from which it can ask a neighbor on this interface. `None`: it has none.
     pub fn address_towards(&self, index: u32, neighbor: IpAddr) -> Option<IpAddr> {
-        for (_, net) in self.host_addresses.iter().filter(|(at, _)| *at == index) {
-            let own = net.addr();
-            if net.contains(&neighbor) || (neighbor.is_ipv6() && own.is_ipv6() && is_link_local(own)) {
-                return Some(own);
-            }
-        }
-        None
+        let own = self.host_addresses.iter().filter(|(at, _)| *at == index);
+        source_towards(own.map(|(_, net)| *net), neighbor)
     }
 
     /// This host's own addresses on the VIP's interface, by which the next owner can send it packets: one for each family of
@@ -548,20 +543,19 @@ impl Interfaces {
     /// Opens the sockets that this interface needs and does not have yet.
     fn open_sockets(&mut self, name: &str) {
         let here = |vip: &Vip, address: &Address| vip.link_of(address) == Some(name);
-        let watch: BTreeMap<IpAddr, Option<VipId>> = (self.vips.iter())
+        let watch: BTreeMap<IpAddr, VipId> = (self.vips.iter())
             .flat_map(|vip| vip.all().map(move |address| (vip, address)))
             .filter(|(vip, address)| here(vip, address))
-            .map(|(vip, address)| (address.ip(), Some(vip.id)))
-            .chain(self.gateway.map(|gateway| (gateway, None)))
+            .map(|(vip, address)| (address.ip(), vip.id))
             .collect();
-        let routers = watch.values().flatten().copied().filter(|id| self.is_only_router(*id)).collect();
+        let routers = watch.values().copied().filter(|id| self.is_only_router(*id)).collect();
         let Some(link) = self.links.get_mut(name) else { return };
         if link.up
             && let Err(error) = self.adverts.open(name, link.index)
         {
             tracing::warn!("{name}: {error}");
         }
-        let Some(mac) = link.mac.filter(|_| watch.values().any(Option::is_some)) else { return };
+        let Some(mac) = link.mac.filter(|_| !watch.is_empty()) else { return };
         if link.neighbor.is_some() || !link.up {
             return;
         }
@@ -573,6 +567,13 @@ impl Interfaces {
             Err(error) => tracing::warn!("{name}: {error}"),
         }
     }
+}
+
+/// The address among `own` from which this host can ask the neighbor.
+pub(super) fn source_towards(mut own: impl Iterator<Item = IpNet>, neighbor: IpAddr) -> Option<IpAddr> {
+    let is_link_local_v6 = |net: &IpNet| net.addr().is_ipv6() && is_link_local(net.addr());
+    let source = own.find(|net| net.contains(&neighbor) || (neighbor.is_ipv6() && is_link_local_v6(net)))?;
+    Some(source.addr())
 }
 
 /// The fence knows an address without its interface. So a link-local one that is on several only ends with its lifetime.

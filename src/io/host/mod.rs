@@ -10,6 +10,7 @@ pub(crate) mod interfaces;
 mod network;
 mod own_addresses;
 mod prefixes;
+pub(crate) mod prober;
 pub(crate) mod reach;
 mod renewals;
 pub(crate) mod repeats;

@@ -16,7 +16,7 @@ use crate::io::sys::neighbor::{Claim, ClaimKind, Ears};
 use crate::io::sys::netlink::Kernel;
 use crate::io::{Inputs, locked};
 use haclusterd_proto::problem::{Problem, ProblemKind};
-use haclusterd_proto::{MacAddr, VipId};
+use haclusterd_proto::{MacAddr, NodeId, VipId};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -73,14 +73,15 @@ pub(crate) struct Responses {
     askers: BTreeMap<IpAddr, VecDeque<Peer>>,
     /// VIP, its address, and the neighbor that answered.
     answers: Vec<(VipId, IpAddr, IpAddr)>,
+    /// The MAC addresses of the other members.
+    members: BTreeMap<NodeId, Vec<MacAddr>>,
     /// Number of answers that were more than [`MAX_ANSWERS`].
     dropped: u64,
 }
 
-/// Receives what one interface hears about VIPs and the gateway. `watch`: the VIP of each address, or `None` for the
-/// gateway.
+/// Receives what one interface hears about VIPs. `watch`: the VIP of each address.
 pub(crate) struct Listener {
-    pub watch: BTreeMap<IpAddr, Option<VipId>>,
+    pub watch: BTreeMap<IpAddr, VipId>,
     /// Those of the IDs that only belong to virtual routers.
     pub routers: BTreeSet<VipId>,
     pub inputs: Inputs,
@@ -91,19 +92,21 @@ impl Ears for Listener {
     fn claim(&self, claim: Claim) {
         match self.watch.get(&claim.addr) {
             _ if claim.kind == ClaimKind::Probe => {}
-            Some(Some(vip))
-                if self.routers.contains(vip) && !locked(&self.responses).may_be_master(&claim) => {}
-            Some(Some(vip)) if claim.kind == ClaimKind::Proxy => {
+            Some(vip) if self.routers.contains(vip) && !locked(&self.responses).may_be_master(&claim) => {}
+            Some(vip) if claim.kind == ClaimKind::Proxy => {
                 (self.inputs)(Input::ProxyAnswered { vip: *vip, mac: claim.mac });
             }
-            Some(Some(vip)) => (self.inputs)(Input::AddressAnswered { vip: *vip, mac: claim.mac }),
-            Some(None) => (self.inputs)(Input::GatewayAnswered),
+            Some(vip) => (self.inputs)(Input::AddressAnswered { vip: *vip, mac: claim.mac }),
             None => {}
         }
     }
 
+    fn trusts(&self, mac: MacAddr) -> bool {
+        locked(&self.responses).members.values().any(|macs| macs.contains(&mac))
+    }
+
     fn answer(&self, asker: IpAddr, peer: IpAddr) {
-        let Some(Some(vip)) = self.watch.get(&asker) else { return };
+        let Some(vip) = self.watch.get(&asker) else { return };
         let mut responses = locked(&self.responses);
         match responses.answers.len() < MAX_ANSWERS {
             true => responses.answers.push((*vip, asker, peer)),
@@ -112,8 +115,8 @@ impl Ears for Listener {
     }
 
     fn question(&self, wanted: IpAddr, peer: IpAddr, mac: MacAddr) {
-        // Ignore questions about the gateway, and those that the VIP's owner asks from the VIP's address.
-        if self.watch.get(&wanted).is_none_or(Option::is_none) || self.watch.contains_key(&peer) {
+        // Ignore questions that the VIP's owner asks from the VIP's address.
+        if !self.watch.contains_key(&wanted) || self.watch.contains_key(&peer) {
             return;
         }
         let mut responses = locked(&self.responses);
@@ -141,6 +144,16 @@ impl Verifier {
     /// Records what the engine wants for a VIP, until the next round.
     pub fn request(&mut self, vip: VipId, what: Verify) {
         self.due.push((vip, what));
+    }
+
+    /// Notes a member's MAC addresses. Empty: it is no longer a member.
+    pub fn set_member(&self, node: NodeId, macs: &[MacAddr]) {
+        let members = &mut locked(&self.responses).members;
+        if macs.is_empty() {
+            members.remove(&node);
+        } else {
+            members.insert(node, macs.to_vec());
+        }
     }
 
     /// This node no longer owns the VIP.

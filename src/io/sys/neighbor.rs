@@ -71,6 +71,11 @@ pub enum ClaimKind {
 pub trait Ears: Send + Sync {
     fn claim(&self, claim: Claim);
 
+    /// Whether the answers of this host count in any case, so that it need not be tested for being a proxy.
+    fn trusts(&self, _mac: MacAddr) -> bool {
+        false
+    }
+
     /// `peer` answered a request that this interface sent from the watched address `asker`.
     fn answer(&self, _asker: IpAddr, _peer: IpAddr) {}
 
@@ -166,6 +171,15 @@ impl Neighbor {
     #[must_use]
     pub fn sockets(&self) -> Vec<Socket> {
         [&self.arp, &self.ndp].into_iter().filter_map(|socket| socket.get_ref().try_clone().ok()).collect()
+    }
+
+    /// Closing a packet socket takes the kernel about 10 ms, and the core thread must not wait for that. So another thread closes the last
+    /// descriptors, after the tasks that read them have ended.
+    pub(crate) async fn close(self) {
+        let sockets = self.sockets();
+        drop(self);
+        tokio::task::yield_now().await;
+        tokio::task::spawn_blocking(move || drop(sockets));
     }
 
     /// Number of malformed frames that were dropped.
@@ -297,12 +311,7 @@ pub async fn answers(
         known::note_silence(ifindex, addr);
     }
 
-    // Closing a packet socket takes the kernel about 10 ms, and the core thread must not wait for that. So another thread closes the last
-    // descriptors, after the tasks that read them have ended.
-    let sockets = neighbor.sockets();
-    drop(neighbor);
-    tokio::task::yield_now().await;
-    tokio::task::spawn_blocking(move || drop(sockets));
+    neighbor.close().await;
     Ok(has_answered)
 }
 
@@ -381,7 +390,8 @@ impl Reader {
         }
         let watched = &self.watched;
         if watched.contains(&addr) {
-            let is_proxy = kind != ClaimKind::Probe && self.test_for_proxy(mac, addr);
+            let is_proxy =
+                kind != ClaimKind::Probe && !self.ears.trusts(mac) && self.test_for_proxy(mac, addr);
             let kind = if is_proxy { ClaimKind::Proxy } else { kind };
             self.ears.claim(Claim { addr, mac, ifindex: self.ifindex, kind });
         } else if kind != ClaimKind::Probe && !matches!(second, SecondAddress::AsksFor(_)) {

@@ -7,7 +7,7 @@
 //! times between two adverts. A client sends a request to the VIP every millisecond, each over a new connection. Every
 //! 5 ms, the switch asks all hosts who has the VIP, also those that are cut off.
 
-mod arp;
+pub mod arp;
 mod busy;
 pub mod clients;
 mod cost;
