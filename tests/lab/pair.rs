@@ -14,7 +14,7 @@ const CALM_TIME: Duration = Duration::from_secs(8);
 fn form(has_veto: bool) -> Lab {
     Lab::form_with(&["member"; 2], "10.0.0.100/24", |node| {
         Net.ip(node.host, "route add default via 10.0.0.10");
-        if has_veto {
+        if has_veto && node.host == 1 {
             node.config_changes.push(("[cluster]", "[cluster]\ngateway = \"10.0.0.10\"".into()));
         }
     })

@@ -28,6 +28,8 @@ const MAX_QUESTIONS: usize = 3;
 const TURN: Duration = Duration::from_millis(15);
 /// Time for an answer to the last question.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
+/// After a pause of this length, earlier misses no longer decide which neighbors are asked first.
+const MEMORY_TIME: Duration = Duration::from_secs(5);
 /// With more hosts, all results are forgotten.
 const MAX_RESULTS: usize = 1024;
 
@@ -37,10 +39,12 @@ pub(crate) struct Prober {
     kernel: Kernel,
     inputs: Inputs,
     results: Results,
+    /// Number of rounds so far.
+    count: u64,
     /// The latest clients of other owners on each interface. On a network without a gateway, a backup may know no other host.
     clients: BTreeMap<u32, VecDeque<IpAddr>>,
-    /// The last round among the neighbors on each interface.
-    rounds: BTreeMap<u32, JoinHandle<()>>,
+    /// The last round among the neighbors on each interface, and when it began.
+    rounds: BTreeMap<u32, (JoinHandle<()>, Instant)>,
 }
 
 /// By interface and address.
@@ -53,6 +57,8 @@ struct Record {
     /// Rounds in a row without its answer to a unicast.
     misses: u32,
     has_answered_unicast: bool,
+    /// The round that has asked it last. An earlier one would take the answer to that round's broadcast for its own.
+    round: u64,
 }
 
 /// A host, and its MAC address if that is known.
@@ -64,6 +70,7 @@ impl Prober {
             kernel,
             inputs,
             results: Results::default(),
+            count: 0,
             clients: BTreeMap::new(),
             rounds: BTreeMap::new(),
         }
@@ -87,7 +94,7 @@ impl Prober {
     }
 
     /// Asks for the gateway on all interfaces with VIPs.
-    pub fn probe_gateway(&self, interfaces: &Interfaces) {
+    pub fn probe_gateway(&mut self, interfaces: &Interfaces) {
         let Some(gateway) = interfaces.gateway else { return };
         for link in interfaces.links.values().filter(|link| link.neighbor.is_some()) {
             let Some(round) = self.round(link, interfaces, Input::GatewayAnswered) else { continue };
@@ -101,8 +108,10 @@ impl Prober {
     /// Begins a round on the VIP's interface, unless one is under way. Its result counts for all VIPs there.
     pub fn probe_neighbors(&mut self, vip: VipId, interfaces: &Interfaces) {
         let Some((vip, link)) = interfaces.vip_and_link(vip) else { return };
-        if self.rounds.get(&link.index).is_some_and(|round| !round.is_finished()) {
-            return;
+        match self.rounds.get(&link.index) {
+            Some((round, _)) if !round.is_finished() => return,
+            Some((_, began)) if began.elapsed() >= MEMORY_TIME => self.forget_misses(link.index),
+            _ => {}
         }
 
         let vips = interfaces.vips.iter().filter(|other| other.interface == vip.interface);
@@ -122,12 +131,22 @@ impl Prober {
             hosts.retain(|(addr, _)| !taken.contains(addr));
             round.run(hosts, false).await;
         });
-        self.rounds.insert(link.index, task);
+        self.rounds.insert(link.index, (task, Instant::now()));
     }
 
-    fn round(&self, link: &Link, interfaces: &Interfaces, answer: Input) -> Option<Round> {
+    fn forget_misses(&self, ifindex: u32) {
+        for ((at, _), record) in locked(&self.results).iter_mut() {
+            if *at == ifindex {
+                record.misses = 0;
+            }
+        }
+    }
+
+    fn round(&mut self, link: &Link, interfaces: &Interfaces, answer: Input) -> Option<Round> {
         let own = interfaces.host_addresses.iter().filter(|(at, _)| *at == link.index);
+        self.count += 1;
         Some(Round {
+            number: self.count,
             ifindex: link.index,
             mac: link.mac?,
             own: own.map(|(_, net)| *net).collect(),
@@ -158,6 +177,7 @@ async fn neighbors(kernel: &Kernel, ifindex: u32, mut clients: VecDeque<IpAddr>)
 
 /// A few questions on one interface, until a host answers.
 struct Round {
+    number: u64,
     ifindex: u32,
     mac: MacAddr,
     own: Vec<IpNet>,
@@ -195,25 +215,26 @@ impl Round {
         trusts_broadcast: bool,
     ) {
         let (mut asked, mut broadcasts) = (BTreeSet::new(), BTreeSet::new());
-        for (number, &(addr, mac)) in (1..).zip(questions) {
+        for (turn, &(addr, mac)) in (1..).zip(questions) {
             if asked.insert(addr) {
                 self.update(addr, |record| record.misses = record.misses.saturating_add(1));
             }
+            self.update(addr, |record| record.round = self.number);
             if mac.is_none() {
                 broadcasts.insert(addr);
             }
             self.ask(neighbor, addr, mac);
 
-            let mut end = Instant::now() + if number == questions.len() { ANSWER_TIMEOUT } else { TURN };
+            let mut end = Instant::now() + if turn == questions.len() { ANSWER_TIMEOUT } else { TURN };
             while let Ok(Some(claim)) = timeout_at(end, claims.recv()).await {
-                if !self.is_answer(&claim) {
+                if !self.is_answer(&claim) || self.record(claim.addr).round != self.number {
                     continue;
                 }
 
                 let mac = Some(claim.mac);
                 if !broadcasts.remove(&claim.addr) {
                     self.update(claim.addr, |record| {
-                        *record = Record { mac, misses: 0, has_answered_unicast: true }
+                        *record = Record { mac, misses: 0, has_answered_unicast: true, ..*record }
                     });
                     return (self.inputs)(self.answer.clone());
                 }
@@ -221,7 +242,10 @@ impl Round {
                 if trusts_broadcast {
                     (self.inputs)(self.answer.clone());
                 }
-                self.update(claim.addr, |record| record.mac = mac);
+                self.update(claim.addr, |record| {
+                    record.has_answered_unicast &= record.mac == mac;
+                    record.mac = mac;
+                });
                 self.ask(neighbor, claim.addr, mac);
                 end = end.max(Instant::now() + TURN);
             }
@@ -266,16 +290,20 @@ fn plan(mut hosts: Vec<Host>, record_of: impl Fn(IpAddr) -> Record) -> Vec<Host>
     hosts.sort_by_key(|(addr, _)| record_of(*addr).misses);
     hosts.truncate(MAX_QUESTIONS);
 
-    let has_room = hosts.len() < MAX_QUESTIONS;
+    // A host may have another MAC address by now. The gateway is asked often, so it only gets one question after a miss.
+    let (is_single, is_full) = (hosts.len() == 1, hosts.len() == MAX_QUESTIONS);
     for (addr, mac) in &mut hosts {
         let record = record_of(*addr);
-        let must_refresh = !has_room && record.misses % 2 == 1;
+        let is_doubted = record.misses % 2 == 1 || (record.misses > 0 && !record.has_answered_unicast);
+        let must_refresh = is_doubted && (is_single || is_full);
         *mac = record.mac.or(*mac).filter(|_| !must_refresh);
     }
+    if is_single && record_of(hosts[0].0).misses > 0 {
+        return hosts;
+    }
 
-    // The first unicast may be lost, or the host may have another MAC address by now.
     let known: Vec<Host> = hosts.iter().copied().filter(|(_, mac)| mac.is_some()).collect();
-    if hosts.len() == 1 {
+    if is_single {
         hosts.extend(&known);
     }
     hosts.extend(known.iter().map(|(addr, _)| (*addr, None)));
@@ -298,6 +326,14 @@ mod tests {
         let known = |_| Record { mac: MAC, ..Record::default() };
         assert_eq!(plan(vec![(addr(1), None)], known), [(addr(1), MAC), (addr(1), MAC), (addr(1), None)]);
         assert_eq!(plan(vec![(addr(1), None)], |_| Record::default()), [(addr(1), None)]);
+    }
+
+    #[test]
+    fn silent_gateway_gets_a_broadcast_and_a_unicast_in_turns() {
+        for (misses, mac) in [(1, None), (2, MAC), (3, None)] {
+            let record = |_| Record { mac: MAC, misses, has_answered_unicast: true, round: 0 };
+            assert_eq!(plan(vec![(addr(1), None)], record), [(addr(1), mac)]);
+        }
     }
 
     #[test]
