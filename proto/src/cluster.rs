@@ -307,7 +307,7 @@ pub enum Refusal {
     OtherVoters,
     /// The node that answers does not vote in its own voter set, or is leaving the cluster.
     NotAVoter,
-    /// The voter is new in a [`Step::Prepare`]. Only releases before 0.4.0 refuse for this reason.
+    /// The voter set is a [`Step::Prepare`], in which only the voters that confirm it grant anything.
     Unsettled,
     /// The sender of the advert is a witness, but still keeps a VIP.
     Witness,

@@ -144,6 +144,7 @@ impl Engine {
             } else {
                 self.election.voters.step()
             },
+            confirms: self.election.voters.confirms(),
             sender_cloned: !self.election.speaks(sender, incarnation, now) && !keeps_session(),
             sender_is_witness: self.election.is_witness(sender),
         }

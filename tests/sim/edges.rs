@@ -278,7 +278,7 @@ fn backup_takes_over_from_the_lost_proposer_of_a_third_voter() {
             1 => world.kill(0),
             _ => {}
         }
-        let seen = watch(&mut world, 4 * SECOND);
+        let seen = watch(&mut world, 7 * SECOND);
         assert!(world.holders(world.vips()[0]).contains(&1), "{}", world.log.join("\n"));
         assert!(seen.two == 0 || seed % 3 == 2, "{seen:?} {}", world.log.join("\n"));
 
@@ -286,6 +286,23 @@ fn backup_takes_over_from_the_lost_proposer_of_a_third_voter() {
         world.run_until(world.now + 30 * SECOND);
         assert!(world.hosts.iter().all(|host| host.mode == Mode::Quorum), "{}", world.log.join("\n"));
         assert_eq!((world.holders(world.vips()[0]).len(), &world.violations[..]), (1, &[][..]));
+    }
+}
+
+#[test]
+fn silent_proposer_of_a_third_voter_keeps_a_vip_for_which_it_answers() {
+    for seed in 0..4 {
+        let mut world = running(one_vip(seed, 3), 2);
+        world.start(2);
+        while world.hosts[1].voter_set().unwrap().step != Step::Prepare {
+            // The proposer must not learn that the other voter has confirmed.
+            world.hosts[0].is_muted |= world.hosts[0].prepares();
+            world.run_until(world.now + MS / 100);
+            assert!(world.now < 60 * SECOND, "{}", world.log.join("\n"));
+        }
+
+        let seen = watch(&mut world, 20 * SECOND);
+        assert_eq!((seen.gap, seen.moves), (0, 0), "{}", world.log.join("\n"));
     }
 }
 

@@ -56,6 +56,25 @@ fn silent_gateway_is_reported_before_a_failover_needs_it() {
 }
 
 #[test]
+fn backup_that_reaches_its_gateway_again_takes_no_vip_from_a_live_owner() {
+    let mut world = World::new(Plan { vips: 3, ..one_vip(1, 2) });
+    world.adjust = |_, config| config.gateway = true;
+    (0..2).for_each(|at| world.start(at));
+    world.run_until(12 * SECOND);
+
+    world.power_off(1);
+    world.hosts[1].is_cut_off = true;
+    world.hosts[1].is_muted = true;
+    world.start(1);
+    world.run_until(world.now + 5 * SECOND);
+
+    let before = world.log.len();
+    world.hosts[1].is_cut_off = false;
+    world.run_until(world.now + 5 * SECOND);
+    assert!(!world.log[before..].concat().contains("taken over"), "{}", world.log.join("\n"));
+}
+
+#[test]
 fn three_voters_need_no_gateway() {
     let mut world = with_gateway(3);
     world.gateway_answers = false;

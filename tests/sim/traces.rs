@@ -57,9 +57,7 @@ fn owner_loses_its_network() {
 #[test]
 fn graceful_restart_of_the_owner() {
     let mut world = cluster(3);
-    world.request_restart(0);
-    world.run_until(world.now + SECOND / 10);
-    world.start(0);
+    world.restart(0, SECOND / 10);
     world.run_until(12 * SECOND);
     check("restart", &world);
 }

@@ -156,6 +156,10 @@ pub struct Host {
     pub announcements: Vec<Micros>,
     /// When it has sent an ARP packet that waits for no budget.
     pub arp_packets: Vec<Micros>,
+    /// A firewall drops its messages in both directions. ARP passes.
+    pub is_muted: bool,
+    /// Its last question to the gateway had no answer.
+    misses_gateway: bool,
     /// Number of its ARP probes.
     pub probes: u64,
     /// Number of its attempts to connect to VIPs.
@@ -375,6 +379,8 @@ impl World {
                 challenges: Vec::new(),
                 announcements: Vec::new(),
                 arp_packets: Vec::new(),
+                is_muted: false,
+                misses_gateway: false,
                 probes: 0,
                 attempts: 0,
                 is_cut_off: false,
@@ -1078,11 +1084,16 @@ impl World {
         }
     }
 
-    /// The daemon asks up to three times for the gateway or a neighbor, unless it gets an answer.
+    /// The daemon asks up to three times for a neighbor, unless it gets an answer. It does so for the gateway until that has missed once.
     fn count_arp_packets(&mut self, at: usize, action: &Action) {
         let host = &mut self.hosts[at];
         let count = match action {
-            Action::ProbeNeighbors(_) | Action::ProbeGateway if host.is_cut_off => 3,
+            Action::ProbeNeighbors(_) if host.is_cut_off => 3,
+            Action::ProbeGateway
+                if !std::mem::replace(&mut host.misses_gateway, host.is_cut_off) && host.is_cut_off =>
+            {
+                3
+            }
             Action::Announce(_) => 2,
             Action::Probe(_) | Action::ProbeHost(..) | Action::ProbeNeighbors(_) | Action::ProbeGateway => 1,
             _ => 0,
@@ -1185,6 +1196,9 @@ impl World {
 
     fn send_to_host(&mut self, from: usize, to: usize, message: &Message) {
         if !self.reaches(from, to) || self.rng.u8(0..100) < self.plan.loss || (self.loses)(message) {
+            return;
+        }
+        if self.hosts[from].is_muted || self.hosts[to].is_muted {
             return;
         }
         // The removed node gets the document that names it, and its messages are dropped.

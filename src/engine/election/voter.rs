@@ -107,6 +107,8 @@ pub struct Rules {
     pub is_voter: bool,
     /// The step of that voter set. A [`Step::Prepare`] whose proposer is lost counts as [`Step::Plain`] (S3).
     pub step: Step,
+    /// This node is one of the two voters that confirm a [`Step::Prepare`].
+    pub confirms: bool,
     /// Two hosts use the sender's key, and the sender does not count as the node.
     pub sender_cloned: bool,
     /// The sender is a witness: it is granted nothing (V6).
@@ -291,6 +293,9 @@ impl Voter {
         if advert.voters != rules.stamp {
             return refuse(Refusal::OtherVoters);
         }
+        if rules.step == Step::Prepare && !rules.confirms {
+            return refuse(Refusal::Unsettled);
+        }
         if now < self.silent_until {
             return refuse(Refusal::Booting { left_ms: left_ms(self.silent_until, now) });
         }
@@ -435,6 +440,7 @@ mod tests {
         stamp: VoterSetId { version: 4, digest: 4 },
         is_voter: true,
         step: Step::Plain,
+        confirms: false,
         sender_cloned: false,
         sender_is_witness: false,
     };
@@ -503,14 +509,16 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_granted_under_another_voter_set() {
+    fn nothing_is_granted_under_another_voter_set_or_during_prepare() {
         let other = Rules { stamp: VoterSetId::default(), ..RULES };
         assert_eq!(refusal(&mut granted(), &advert(7, 3, 1), &other, 1100), Some(Refusal::OtherVoters));
+        let prepares = Rules { step: Step::Prepare, ..RULES };
+        assert_eq!(refusal(&mut granted(), &advert(7, 3, 1), &prepares, 1100), Some(Refusal::Unsettled));
     }
 
     #[test]
     fn during_prepare_only_the_owner_is_granted_its_vip() {
-        let prepares = Rules { step: Step::Prepare, ..RULES };
+        let prepares = Rules { step: Step::Prepare, confirms: true, ..RULES };
         let mut voter = granted();
         let mut grant = |seq, want, holds| {
             let advert = advert(7, seq, 1);

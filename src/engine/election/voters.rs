@@ -261,6 +261,12 @@ impl Voters {
         self.canceled.as_deref()
     }
 
+    /// Returns true if this node is one of the two voters that must confirm the present [`Step::Prepare`].
+    #[must_use]
+    pub fn confirms(&self) -> bool {
+        self.set().is_some_and(|set| set.confirm.contains(&self.me))
+    }
+
     /// The other node that has proposed a third voter, and has not ended its [`Step::Prepare`] yet.
     pub(crate) fn awaited_proposer(&self) -> Option<NodeId> {
         let set = self.set().filter(|set| set.step == Step::Prepare && set.voters.len() > 2)?;

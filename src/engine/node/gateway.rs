@@ -9,8 +9,6 @@ const TIMEOUT: Duration = Duration::from_millis(300);
 const CALM_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval before a takeover. The next answer arrives in time.
 const URGENT_INTERVAL: Duration = Duration::from_millis(200);
-/// The same without answers, when the daemon needs several packets for each probe.
-const RETRY_INTERVAL: Duration = Duration::from_millis(600);
 /// The gateway is reported once it has answered no probe for this long.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
 
@@ -52,14 +50,10 @@ impl Gateway {
 
     /// Returns true if the caller must probe the gateway now. `is_urgent`: a takeover may be near.
     pub fn probe(&mut self, is_urgent: bool, now: Instant) -> bool {
-        let interval = if !is_urgent {
-            CALM_INTERVAL
-        } else if !self.was_urgent {
-            Duration::ZERO
-        } else if self.awaited_since.is_none() {
-            URGENT_INTERVAL
-        } else {
-            RETRY_INTERVAL
+        let interval = match (is_urgent, self.was_urgent) {
+            (false, _) => CALM_INTERVAL,
+            (true, false) => Duration::ZERO,
+            (true, true) => URGENT_INTERVAL,
         };
         self.was_urgent = is_urgent;
 

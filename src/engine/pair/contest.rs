@@ -29,9 +29,11 @@ impl Footing {
     /// Puts the footing into an owner's bid. Nothing is handed over to an owner, so it does not need `ready`.
     pub fn mark(self, bid: &mut Bid) {
         bid.ready &= self == Footing::Usual;
-        if self == Footing::Unconfirmed {
-            bid.priority = bid.priority.map(|_| Priority(1));
-        }
+        bid.priority = bid.priority.map(|priority| match self {
+            Footing::Usual => priority,
+            Footing::Alone => priority.max(Priority(2)),
+            Footing::Unconfirmed => Priority(1),
+        });
     }
 
     fn of(bid: &Bid) -> Footing {

@@ -228,6 +228,12 @@ impl AddressProber {
             .map(|host| host.mac)
     }
 
+    /// The host that has answered last, unless that was before `since`, or it has missed a whole probe afterwards.
+    pub(super) fn last_responder(&self, since: Instant) -> Option<MacAddr> {
+        let host = self.responders.first().filter(|host| host.last >= since)?;
+        (self.unanswered <= 1).then_some(host.mac)
+    }
+
     /// Whether a host has answered since then, and has missed no probe afterwards.
     pub(super) fn is_answered_since(&self, since: Instant, now: Instant) -> bool {
         let has_missed = self.unanswered > 1 || (self.unanswered == 1 && self.answer_is_overdue(now));

@@ -88,6 +88,14 @@ impl Conflicts {
         }
     }
 
+    /// S3: whether the silent proposer of a third voter still answers for the VIP, which it may own without grants.
+    pub(super) fn proposer_answers(&self, view: &View) -> bool {
+        let View { election, now, .. } = *view;
+        let Some(proposer) = election.voters.awaited_proposer() else { return false };
+        let since = election.last_advert_at(proposer).unwrap_or_default();
+        self.prober.last_responder(since).is_some_and(|mac| election.member_of(mac, now) == Some(proposer))
+    }
+
     /// P5: whether the other voter has only answered a broadcast, so that it must be asked itself.
     pub(super) fn must_ask_suspect(&self, view: &View) -> bool {
         self.has_asked_all && !self.prober.awaits_answer() && self.only_suspect_answers(Need::Take, view)

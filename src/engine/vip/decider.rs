@@ -48,7 +48,9 @@ impl Decider {
     pub fn is_free(self, vip: &Vip, view: &View) -> bool {
         match self {
             Decider::Nobody | Decider::Prepare => false,
-            Decider::Majority => view.election.lease.free(vip.id(), view.now).is_ok(),
+            Decider::Majority => {
+                view.election.lease.free(vip.id(), view.now).is_ok() && !vip.conflicts.proposer_answers(view)
+            }
             Decider::TwoNode => vip.is_free_of_other_voter(view),
         }
     }

@@ -57,7 +57,7 @@ impl Vip {
 
         // The other voter may own this VIP too. Earlier silence says nothing about that.
         let is_peer_back = matches!(lookout.segment, Segment::PeerAnswers { .. });
-        if is_peer_back && lookout.segment != before.segment && !lookout.is_scout && self.is_owned_here() {
+        if is_peer_back && lookout.segment != before.segment && !lookout.is_scout {
             self.conflicts.probe_afresh();
         }
         lookout != before
@@ -101,7 +101,7 @@ impl Vip {
         }
         if prober.is_silent(view.now) && self.is_vetoed(&conditions, view) {
             let is_confirming = matches!(self.lookout.segment, Segment::Confirming { .. });
-            return (is_confirming && self.lookout.is_scout).then_some(Need::Take);
+            return (is_confirming && !self.lookout.has_scout()).then_some(Need::Take);
         }
         let is_settled = self.free_since.is_some() && prober.is_silent(view.now);
         (!is_settled).then_some(Need::Track { since })
