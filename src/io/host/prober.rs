@@ -6,7 +6,7 @@
 use super::interfaces::{Interfaces, Link, source_towards};
 use crate::engine::Input;
 use crate::engine::acks::Question;
-use crate::io::sys::neighbor::{Claim, ClaimKind, Neighbor};
+use crate::io::sys::neighbor::{Claim, ClaimKind, Neighbor, broadcasts};
 use crate::io::sys::netlink::Kernel;
 use crate::io::{Inputs, locked};
 use haclusterd_proto::cluster::Connections;
@@ -39,8 +39,6 @@ pub(crate) struct Prober {
     kernel: Kernel,
     inputs: Inputs,
     results: Results,
-    /// Number of rounds so far.
-    count: u64,
     /// The latest clients of other owners on each interface. On a network without a gateway, a backup may know no other host.
     clients: BTreeMap<u32, VecDeque<IpAddr>>,
     /// The last round among the neighbors on each interface, and when it began.
@@ -57,8 +55,6 @@ struct Record {
     /// Rounds in a row without its answer to a unicast.
     misses: u32,
     has_answered_unicast: bool,
-    /// The round that has asked it last. An earlier one would take the answer to that round's broadcast for its own.
-    round: u64,
 }
 
 /// A host, and its MAC address if that is known.
@@ -70,7 +66,6 @@ impl Prober {
             kernel,
             inputs,
             results: Results::default(),
-            count: 0,
             clients: BTreeMap::new(),
             rounds: BTreeMap::new(),
         }
@@ -94,7 +89,7 @@ impl Prober {
     }
 
     /// Asks for the gateway on all interfaces with VIPs.
-    pub fn probe_gateway(&mut self, interfaces: &Interfaces) {
+    pub fn probe_gateway(&self, interfaces: &Interfaces) {
         let Some(gateway) = interfaces.gateway else { return };
         for link in interfaces.links.values().filter(|link| link.neighbor.is_some()) {
             let Some(round) = self.round(link, interfaces, Input::GatewayAnswered) else { continue };
@@ -142,11 +137,9 @@ impl Prober {
         }
     }
 
-    fn round(&mut self, link: &Link, interfaces: &Interfaces, answer: Input) -> Option<Round> {
+    fn round(&self, link: &Link, interfaces: &Interfaces, answer: Input) -> Option<Round> {
         let own = interfaces.host_addresses.iter().filter(|(at, _)| *at == link.index);
-        self.count += 1;
         Some(Round {
-            number: self.count,
             ifindex: link.index,
             mac: link.mac?,
             own: own.map(|(_, net)| *net).collect(),
@@ -177,7 +170,6 @@ async fn neighbors(kernel: &Kernel, ifindex: u32, mut clients: VecDeque<IpAddr>)
 
 /// A few questions on one interface, until a host answers.
 struct Round {
-    number: u64,
     ifindex: u32,
     mac: MacAddr,
     own: Vec<IpNet>,
@@ -214,27 +206,27 @@ impl Round {
         claims: &mut mpsc::Receiver<Claim>,
         trusts_broadcast: bool,
     ) {
-        let (mut asked, mut broadcasts) = (BTreeSet::new(), BTreeSet::new());
+        let began = std::time::Instant::now();
+        let (mut asked, mut answers) = (BTreeSet::new(), BTreeMap::<IpAddr, usize>::new());
         for (turn, &(addr, mac)) in (1..).zip(questions) {
             if asked.insert(addr) {
                 self.update(addr, |record| record.misses = record.misses.saturating_add(1));
-            }
-            self.update(addr, |record| record.round = self.number);
-            if mac.is_none() {
-                broadcasts.insert(addr);
             }
             self.ask(neighbor, addr, mac);
 
             let mut end = Instant::now() + if turn == questions.len() { ANSWER_TIMEOUT } else { TURN };
             while let Ok(Some(claim)) = timeout_at(end, claims.recv()).await {
-                if !self.is_answer(&claim) || self.record(claim.addr).round != self.number {
+                if !self.is_answer(&claim) {
                     continue;
                 }
 
+                // Other rounds and other parts of the daemon send broadcasts too.
+                let count = answers.entry(claim.addr).or_default();
+                *count += 1;
                 let mac = Some(claim.mac);
-                if !broadcasts.remove(&claim.addr) {
+                if *count > broadcasts::count_since(began, self.ifindex, claim.addr) {
                     self.update(claim.addr, |record| {
-                        *record = Record { mac, misses: 0, has_answered_unicast: true, ..*record }
+                        *record = Record { mac, misses: 0, has_answered_unicast: true }
                     });
                     return (self.inputs)(self.answer.clone());
                 }
@@ -331,7 +323,7 @@ mod tests {
     #[test]
     fn silent_gateway_gets_a_broadcast_and_a_unicast_in_turns() {
         for (misses, mac) in [(1, None), (2, MAC), (3, None)] {
-            let record = |_| Record { mac: MAC, misses, has_answered_unicast: true, round: 0 };
+            let record = |_| Record { mac: MAC, misses, has_answered_unicast: true };
             assert_eq!(plan(vec![(addr(1), None)], record), [(addr(1), mac)]);
         }
     }

@@ -6,6 +6,7 @@
 //! Each call sends once. The caller repeats it as needed. While the interface is down, calls fail, but the sockets stay
 //! open and work again afterwards. If the interface is deleted, they stop working for good.
 
+pub(crate) mod broadcasts;
 pub(crate) mod budget;
 pub(crate) mod known;
 mod packet_socket;
@@ -238,6 +239,9 @@ impl Neighbor {
     pub fn ask(&self, questions: &[Question]) -> usize {
         let (mut arp, mut ndp) = (Vec::new(), Vec::new());
         for question in questions {
+            if question.mac.is_none() {
+                broadcasts::note(self.ifindex, question.to);
+            }
             match (question.from, question.to) {
                 (IpAddr::V4(from), IpAddr::V4(to)) => {
                     let to_all = || arp::Repr::request(self.mac, from, to);
@@ -256,6 +260,7 @@ impl Neighbor {
 
     /// Asks which host uses `addr`, without saying that this host has it.
     pub fn probe(&self, addr: IpAddr) -> Result<(), NeighborError> {
+        broadcasts::note(self.ifindex, addr);
         match addr {
             IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::probe(self.mac, addr).emit()),
             IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::probe(self.mac, addr).emit()),
