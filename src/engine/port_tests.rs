@@ -39,7 +39,7 @@ impl Engine {
 
     /// Begins the tests if they are due. The regular adverts wake this node often enough for that.
     pub(crate) fn test_ports(&mut self, now: Instant) {
-        if self.node.ports.next <= now && !self.node.is_stopping() {
+        if self.node.ports.next <= now && !self.node.is_stopping() && !self.may_take_over_soon(now) {
             let subnets =
                 self.node.ports.subnets.all().iter().map(|net| (net.addr(), self.targets(*net, now)));
             let targets: Vec<_> = subnets.filter(|(_, targets)| !targets.is_empty()).collect();
@@ -52,6 +52,12 @@ impl Engine {
         } else if self.vips.are_all_due() {
             self.update_port_table(now);
         }
+    }
+
+    /// Whether the other one of two voters is about to count as failed. Tests of it would use up the budget for ARP.
+    fn may_take_over_soon(&self, now: Instant) -> bool {
+        let other = self.election.voters.other();
+        other.is_some_and(|node| self.election.is_alive(node, now)) && self.view(now).other_voter_is_suspect()
     }
 
     /// Makes the tests due soon, because the node has new addresses or ports. In a large cluster, few nodes test it.

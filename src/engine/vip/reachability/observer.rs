@@ -57,6 +57,12 @@ impl Observer {
         }
         let interval = TRY_INTERVAL.max(PROBE_INTERVAL * view.vip_factor());
         reports.set_interval(interval);
+
+        // A failed attempt asks for several hosts, and a takeover may be about to need the budget for ARP.
+        if view.other_voter_is_suspect() {
+            self.next = view.now + interval;
+            return;
+        }
         if let Some((owner, _)) = facts.owning_peer(view)
             && can_observe(owner, facts, view)
             && is_chosen(owner, &facts.config, view)
