@@ -201,6 +201,14 @@ impl Pair {
         })
     }
 
+    /// Both nodes get an advert that is not late. Returns the number of owners.
+    fn meet_at_once(mut self) -> usize {
+        for event in [Event::Advertises, Event::Receives] {
+            (0..2).for_each(|at| self.apply(event, at));
+        }
+        self.owners()
+    }
+
     /// Leaves out what no decision of ownership depends on.
     fn key(&self) -> impl Hash + Eq + use<> {
         self.nodes.each_ref().map(|Node { tenure, holds, heard, is_in_contact, coming }| {
@@ -236,6 +244,11 @@ fn assert_one_owner_remains(priorities: [u8; 2], preempt: bool, release: Release
     explore(Site { priorities, preempt, release, terms: terms.map(Term) }, |pair| {
         contests += usize::from(pair.owners() == 2);
         assert_eq!(pair.clone().meet()[1..], [1; 3], "{pair:#?}");
+
+        // The VIP does not even lose its owner for a moment.
+        if pair.owners() == 2 && release == Release::Current {
+            assert_eq!(pair.clone().meet_at_once(), 1, "{pair:#?}");
+        }
     });
     assert!(contests > 1000, "{contests}");
 }
