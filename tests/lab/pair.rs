@@ -40,7 +40,7 @@ fn assert_within_budget(has_veto: bool) {
             sleep(CALM_TIME);
         });
         println!("{name}: {}", recording.peak());
-        assert!((1..=15).contains(&recording.peak()), "{name}: {}", recording.peak());
+        assert!((1..=15).contains(&recording.peak()), "{name}:\n{}", recording.lines());
     };
 
     fn cut_for_3_s(host: usize) {

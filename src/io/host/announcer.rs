@@ -5,7 +5,7 @@ use super::interfaces::Interfaces;
 use super::verify::Verifier;
 use crate::config::{Address, Vip};
 use crate::engine::acks::Question;
-use crate::io::sys::neighbor::{Neighbor, NeighborError};
+use crate::io::sys::neighbor::{Neighbor, NeighborError, budget};
 use haclusterd_proto::{MacAddr, VipId};
 use std::net::IpAddr;
 
@@ -55,7 +55,8 @@ impl Announcer {
 
     /// Asks the host with this MAC address whether it has one of the VIP's addresses.
     pub fn probe_host(&mut self, vip: VipId, mac: MacAddr, interfaces: &Interfaces) {
-        if let Some((vip, _)) = interfaces.vip_and_link(vip) {
+        if let Some((vip, link)) = interfaces.vip_and_link(vip) {
+            budget::note_suspicion(link.index);
             self.send_for_each(vip, interfaces, |_| true, |neighbor, addr| neighbor.probe_host(addr, mac));
         }
     }

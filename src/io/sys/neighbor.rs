@@ -290,6 +290,8 @@ pub async fn answers(
     addr: IpAddr,
     max_wait: Duration,
 ) -> Result<bool, NeighborError> {
+    budget::give_way_to_takeover(ifindex).await;
+
     let answered = Arc::new(Notify::new());
     let answer_notify = answered.clone();
     // A host that receives nothing still sends questions of its own. Only the answer to a probe can look like one.

@@ -34,6 +34,15 @@ impl Recording {
         Recording(recorder.join().unwrap())
     }
 
+    /// A line for each packet: its time in milliseconds, its port, and the last bytes of its sender's and its target's address.
+    pub fn lines(&self) -> String {
+        let line = |frame: &Frame| {
+            let millis = (frame.at - self.0[0].at).as_millis();
+            format!("{millis} port {}: {} -> {}\n", frame.ifindex, frame.bytes[31], frame.bytes[41])
+        };
+        self.0.iter().map(line).collect()
+    }
+
     pub fn broadcasts(&self) -> usize {
         self.0.iter().filter(|frame| frame.bytes[..6] == [0xff; 6]).count()
     }

@@ -14,6 +14,8 @@ const PER_ADDRESS: usize = 4;
 const MIN_IN_TAKEOVER: usize = 12;
 const SWITCH_LIMIT: usize = 15;
 const TAKEOVER_TIME: Duration = Duration::from_secs(7);
+/// The probes of a silent voter, and the takeover after them, have left the window after this time.
+const SUSPICION_TIME: Duration = Duration::from_millis(1300);
 const WINDOW: Duration = Duration::from_secs(1);
 
 static BUDGETS: Mutex<BTreeMap<u32, Budget>> = Mutex::new(BTreeMap::new());
@@ -23,6 +25,8 @@ struct Budget {
     sent: VecDeque<Instant>,
     /// The first announcements of addresses.
     takeovers: VecDeque<Instant>,
+    /// When this node, one of two voters, has last probed the silent other one.
+    suspected_at: Option<Instant>,
 }
 
 impl Budget {
@@ -60,4 +64,15 @@ pub(super) fn note_takeover(ifindex: u32) {
 /// How many packets may be sent now.
 pub(crate) fn room(ifindex: u32) -> usize {
     with_budget(ifindex, |budget, _| budget.limit().saturating_sub(budget.sent.len()))
+}
+
+pub(crate) fn note_suspicion(ifindex: u32) {
+    with_budget(ifindex, |budget, now| budget.suspected_at = Some(now));
+}
+
+/// Lets a test wait that has begun before the other voter fell silent. A takeover may need the whole budget.
+pub(super) async fn give_way_to_takeover(ifindex: u32) {
+    if with_budget(ifindex, |budget, now| budget.suspected_at.is_some_and(|at| now - at < WINDOW)) {
+        tokio::time::sleep(SUSPICION_TIME).await;
+    }
 }
