@@ -1,6 +1,7 @@
 //! Compares this node's nginx with those of the others, to find what clients would miss after a failover.
 
 use crate::config::Config;
+use crate::engine::observers::ports_at;
 use crate::io::checks::Validity;
 use crate::io::checks::nginx::{MAX_SITES, Offer};
 use haclusterd_proto::member::line;
@@ -20,7 +21,7 @@ const MAX_LABEL: usize = 100;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Offered {
-    sockets: BTreeSet<SocketAddr>,
+    sockets: Vec<SocketAddr>,
     certificates: BTreeMap<String, i64>,
 }
 
@@ -32,24 +33,17 @@ impl Offered {
             certificates: certificates.take(MAX_SITES).collect(),
         }
     }
+}
 
-    fn has(&self, socket: SocketAddr) -> bool {
-        self.ports_at(socket.ip()).contains(&socket.port())
-    }
-
-    fn ports_at(&self, ip: IpAddr) -> BTreeSet<u16> {
-        let covers = |socket: &&SocketAddr| {
-            socket.ip() == ip || (socket.ip().is_unspecified() && socket.is_ipv4() == ip.is_ipv4())
-        };
-        self.sockets.iter().filter(covers).map(SocketAddr::port).collect()
-    }
+fn accepts(sockets: &[SocketAddr], socket: SocketAddr) -> bool {
+    ports_at(sockets, socket.ip()).any(|port| port == socket.port())
 }
 
 /// What this node offers, and for which VIPs.
 #[derive(Default)]
 pub(in crate::daemon) struct OwnOffer {
     node: String,
-    offered: Offered,
+    sockets: Vec<SocketAddr>,
     certificates: BTreeMap<String, Validity>,
     /// The addresses of each VIP, by its name.
     vips: BTreeMap<String, Vec<IpAddr>>,
@@ -65,7 +59,7 @@ impl OwnOffer {
         for (check, offer) in offers {
             own.certificates.extend(offer.certificates.clone());
             let Some(sockets) = &offer.sockets else { continue };
-            own.offered.sockets.extend(sockets);
+            own.sockets.extend(sockets);
 
             for vip in config.all_vips() {
                 let only = &vip.placement.only;
@@ -74,20 +68,24 @@ impl OwnOffer {
                 }
             }
         }
+
+        own.sockets.sort_unstable();
+        own.sockets.dedup();
         own
     }
 
     pub(super) fn offered(&self) -> Offered {
         let ends = self.certificates.iter().map(|(site, validity)| (site.clone(), validity.to));
-        Offered { sockets: self.offered.sockets.clone(), certificates: ends.collect() }
+        Offered { sockets: self.sockets.clone(), certificates: ends.collect() }
     }
 
     /// The sockets of a VIP on which another node listens, but not this one.
     fn lacks(&self, vip: &str, theirs: &Offered) -> Vec<SocketAddr> {
         let mut sockets = Vec::new();
         for ip in self.vips.get(vip).into_iter().flatten() {
-            let ports = &theirs.ports_at(*ip) - &self.offered.ports_at(*ip);
-            sockets.extend(ports.into_iter().map(|port| SocketAddr::new(*ip, port)));
+            let ports = |sockets| ports_at(sockets, *ip).collect::<BTreeSet<_>>();
+            let lacking = &ports(&theirs.sockets) - &ports(&self.sockets);
+            sockets.extend(lacking.into_iter().map(|port| SocketAddr::new(*ip, port)));
         }
         sockets
     }
@@ -146,8 +144,9 @@ impl MissingPorts {
             let mut missing = before.remove(vip).unwrap_or_default();
             // While an nginx restarts, it has no sockets at all.
             missing.retain(|socket, server| {
-                let is_removed = |theirs: &&Offered| !theirs.sockets.is_empty() && !theirs.has(*socket);
-                !own.offered.has(*socket) && !others.get(server.as_str()).is_some_and(is_removed)
+                let is_removed =
+                    |theirs: &&Offered| !theirs.sockets.is_empty() && !accepts(&theirs.sockets, *socket);
+                !accepts(&own.sockets, *socket) && !others.get(server.as_str()).is_some_and(is_removed)
             });
 
             if let Some((owner, theirs)) = owner.and_then(|owner| others.get_key_value(owner)) {
@@ -162,7 +161,7 @@ impl MissingPorts {
                 missing.extend(sockets.into_iter().map(|socket| (socket, (*owner).to_owned())));
             } else if owner == Some(node) && own.served.contains(vip) {
                 let still_has = |(socket, server): &(&SocketAddr, &String)| {
-                    others.get(server.as_str()).is_some_and(|theirs| theirs.has(**socket))
+                    others.get(server.as_str()).is_some_and(|theirs| accepts(&theirs.sockets, **socket))
                 };
                 if let Some((socket, previous)) = missing.iter().find(still_has) {
                     problem =
@@ -218,7 +217,7 @@ mod tests {
         let vips = [("web".into(), vec![[10, 0, 0, 100].into()])].into();
         let own = OwnOffer {
             node: "lb2".into(),
-            offered: offer(&[80]),
+            sockets: offer(&[80]).sockets,
             vips,
             served: ["web".into()].into(),
             ..OwnOffer::default()
@@ -241,6 +240,8 @@ mod tests {
     fn only_ports_at_the_vip_count() {
         let sockets = ["0.0.0.0:80", "[::]:81", "10.0.0.100:443", "10.0.0.11:8080", "127.0.0.1:9000"];
         let offered = Offered { sockets: sockets.map(|it| it.parse().unwrap()).into(), ..Offered::default() };
-        assert_eq!(offered.ports_at([10, 0, 0, 100].into()), [80, 443].into());
+        let vips = [("web".into(), vec![[10, 0, 0, 100].into()])].into();
+        let lacking = OwnOffer { vips, ..OwnOffer::default() }.lacks("web", &offered);
+        assert_eq!(lacking, [80, 443].map(|port| SocketAddr::from(([10, 0, 0, 100], port))));
     }
 }
