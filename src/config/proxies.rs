@@ -46,7 +46,7 @@ impl Config {
         } else if interface == Some("lo") || vip.all().any(|address| vip.link_of(address) != interface) {
             Some("it is on lo, or on several interfaces")
         } else if !self.is_proxy(vip) {
-            Some("no check of nginx counts for it")
+            Some("it has no check of nginx, and no process check with is_proxy")
         } else {
             None
         }
