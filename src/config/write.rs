@@ -68,16 +68,19 @@ impl NewNode {
     /// Like [`NewNode::to_toml`], but without what only repeats a check in the cluster `settings`.
     #[must_use]
     pub fn to_toml_beside(&self, shared: Option<&str>, settings: &str) -> String {
-        let haproxy = self.haproxy && named_check(settings, "haproxy").is_none();
-        let node = NewNode { haproxy, ..self.clone() };
+        let haproxy = if named_check(settings, "haproxy").is_none() { self.haproxy() } else { "" };
+        self.without_check(shared) + &self.nginx_beside(settings) + haproxy
+    }
 
-        let Some(check) = nginx_check(settings) else { return node.to_toml(shared) };
+    /// Like [`NewNode::nginx`], but without what the cluster `settings` have.
+    fn nginx_beside(&self, settings: &str) -> String {
+        let Some(check) = nginx_check(settings) else { return self.nginx() };
         let url = check.get(key::check::URL.name()).and_then(toml::Value::as_str);
         let is_url_shared = url.is_some() && url == self.shared_url().as_deref();
 
         let nginx_url = self.nginx_url.clone().filter(|_| !is_url_shared);
         let nginx = self.nginx && (self.nginx_pid.is_some() || nginx_url.is_some());
-        NewNode { nginx, nginx_url, ..node }.to_toml(shared)
+        NewNode { nginx, nginx_url, ..self.clone() }.nginx()
     }
 
     fn without_check(&self, shared: Option<&str>) -> String {
@@ -342,6 +345,19 @@ mod tests {
                 NewNode { nginx_pid: pid.map(Into::into), nginx_url: url.map(Into::into), ..new_node() };
             assert_eq!(new.to_toml_beside(None, &new.shared_check()).contains("[[check]]"), is_in_file);
             assert!(new.to_toml_beside(None, "").contains("[[check]]"));
+        }
+    }
+
+    #[test]
+    fn first_file_has_the_same_vips_as_the_first_settings() {
+        for (nginx, haproxy) in [(false, false), (true, false), (false, true), (true, true)] {
+            let plain = NewNode { nginx_pid: None, nginx_url: None, balance: Vec::new(), ..new_node() };
+            let node = NewNode { nginx, haproxy, ..plain };
+            let config = parse(&node.to_toml(None));
+            let file = node.to_toml_beside(None, &config.first_settings(&node.shared_check()));
+
+            assert_eq!(parse(&file).vips, config.vips, "{file}");
+            assert_eq!(file.contains(NO_FINISH), !nginx && !haproxy, "{file}");
         }
     }
 
