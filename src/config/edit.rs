@@ -40,7 +40,8 @@ pub struct Merged {
     pub text: Option<String>,
     /// A line for each change.
     pub changes: Vec<String>,
-    /// Warnings about parts that were removed from the file but stay in force, or that end although the file never had them.
+    /// Warnings about parts that were removed from the file but stay in force, or that end or pass to another VIP although the
+    /// file never had them.
     pub kept: Vec<String>,
 }
 
@@ -204,6 +205,7 @@ impl Edit {
                 merger.merged.changes.push(format!("{label}: added"));
                 continue;
             };
+            merger.merged.kept.extend(old.and_then(|old| renumbering.warn_of_guess(new, position, old)));
             let mut old = old.map_or_else(|| new.defaults(), |old| old.table.clone());
             if new.has_own_source {
                 old = old.with_key_of(&new.table, key::vip::ROUTES.name());

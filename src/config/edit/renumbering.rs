@@ -49,6 +49,22 @@ impl<'a> Renumbering<'a> {
         (is_anonymous(old) && self.new.named(old).is_none() && self.present.find(old).is_some()).then_some(at)
     }
 
+    /// A warning if the VIP at `position` gets the keys of the `old` one, although they share neither name, address nor place.
+    pub fn warn_of_guess(&self, vip: &SharedVip, position: usize, old: &SharedVip) -> Option<String> {
+        let is_clear = old.name == vip.name
+            || self.with_address_of(vip).is_some()
+            || self.old.find(old) == Some(position);
+        if is_clear {
+            return None;
+        }
+
+        let keys = self.keys_only_in_settings(old)?;
+        Some(format!(
+            "vip {} replaces vip {}, and keeps its {keys}; if it is another VIP, change that with `haclusterd settings edit`",
+            vip.name, old.name
+        ))
+    }
+
     /// A warning if an added VIP gets an address of another one, but not its keys.
     pub fn warn_of_added(&self, vip: &SharedVip) -> Option<String> {
         let old = &self.old.vips[self.with_address_of(vip)?];

@@ -196,6 +196,18 @@ fn vip_without_a_name_keeps_its_keys_with_a_new_address_or_warns() {
 }
 
 #[test]
+fn vip_in_another_place_of_the_file_warns_of_the_keys_that_it_inherits() {
+    let vip = |host: u8, keys: &str| format!("[[vip]]\naddresses = ['10.0.0.{host}/24']\n{keys}\n");
+    let (old, settings) = (vip(100, "") + &vip(101, ""), vip(100, "only = ['lb2']") + &vip(101, ""));
+
+    let appended = merge(&old, &(vip(101, "") + &vip(200, "")), &settings).unwrap();
+    let warning = "vip 10.0.0.200 replaces vip 10.0.0.100, and keeps its only = [\"lb2\"]";
+    assert!(appended.kept.concat().contains(warning), "{appended:?}");
+
+    assert_eq!(merge(&old, &old.replace("100", "200"), &settings).unwrap().kept, [""; 0]);
+}
+
+#[test]
 fn address_that_changes_its_vip_warns_of_the_keys_that_it_loses() {
     let vip = |addresses: &str, keys: &str| format!("[[vip]]\naddresses = [{addresses}]\n{keys}\n");
     let (first, second, key) = ("'10.0.0.100/24'", "'10.0.0.101/24'", "finish = '0s'");
