@@ -108,6 +108,23 @@ fn port_on_the_vip_can_be_added_later_and_is_missed_until_the_backup_has_it() {
 }
 
 #[test]
+fn port_is_missed_although_the_previous_owner_only_had_the_vip_for_a_moment() {
+    in_virtual_time(|| {
+        let lab = pair();
+        let server = "server { listen 8443; return 200 old; }";
+        reload_with(&lab.nodes[0], server);
+        until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:8443 as it does on lb1");
+        reload_with(&lab.nodes[1], server);
+        lab.until_ok(1..=2);
+
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        reload_with(&lab.nodes[0], "");
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb1"]);
+        until_reported(&lab, "clients are refused at 10.0.0.100:8443, because nginx on lb1");
+    });
+}
+
+#[test]
 fn certificate_that_only_one_node_has_renewed_is_reported_and_moves_nothing() {
     in_parallel(|| {
         let lab = pair();

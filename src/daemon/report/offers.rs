@@ -2,8 +2,10 @@
 
 use crate::config::Config;
 use crate::engine::observers::ports_at;
+use crate::io::api::history::History;
 use crate::io::checks::Validity;
 use crate::io::checks::nginx::{MAX_SITES, Offer};
+use haclusterd_proto::control::Vip;
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use serde::{Deserialize, Serialize};
@@ -16,6 +18,9 @@ const WEEK: i64 = 7 * 24 * 3600;
 /// Maximum number of sockets in a report, and the maximum length of a site's label in bytes.
 const MAX_SOCKETS: usize = 512;
 const MAX_LABEL: usize = 100;
+/// For how long after a takeover this node's ports are compared with those that the previous owner had. Ports are only read every
+/// few seconds, and that node may have had the VIP for less.
+const RECENT_MS: u64 = 10_000;
 
 /// What all nginx of a node offer, as the other nodes learn it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,27 +125,49 @@ impl OwnOffer {
     }
 }
 
+/// The names of a VIP and of the nodes that have served it lately.
+pub(super) struct VipOwners<'a> {
+    vip: &'a str,
+    present: Option<&'a str>,
+    /// Only if this node has just taken the VIP over.
+    previous: Option<String>,
+}
+
+impl<'a> VipOwners<'a> {
+    pub fn of(vip: &'a Vip, history: Option<&History>, now_ms: u64) -> VipOwners<'a> {
+        let present = vip.owner.as_deref();
+        let previous = history.zip(present).filter(|_| vip.owned_here).and_then(|(history, owner)| {
+            history.previous_owner(&vip.name, vip.term, owner, now_ms.saturating_sub(RECENT_MS))
+        });
+        VipOwners { vip: &vip.name, present, previous }
+    }
+}
+
 /// The ports that other nodes have served on a VIP, and that this node lacks. They are remembered, because a port that only a
 /// backup has is no fault: an operator may add it there first.
 #[derive(Default)]
 pub(super) struct MissingPorts {
     /// By the name of the VIP, each socket with the node that has served it last.
     by_vip: BTreeMap<String, BTreeMap<SocketAddr, String>>,
+    /// What the other nodes offered before this node's recent takeovers.
+    before_takeover: BTreeMap<String, Offered>,
 }
 
 impl MissingPorts {
-    /// Returns the first port that a failover to this node would close, or has closed. `owners`: each VIP's name, with that of its
-    /// owner. `others`: what the other alive nodes offer.
+    /// Returns the first port that a failover to this node would close, or has closed. `others`: what the other alive nodes
+    /// offer.
     pub fn update<'a>(
         &mut self,
         own: &OwnOffer,
-        owners: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+        owners: impl Iterator<Item = VipOwners<'a>>,
         others: &BTreeMap<&str, &Offered>,
     ) -> Option<Problem> {
-        let (node, mut problem) = (own.node.as_str(), None);
+        let (node, mut problem, mut has_taken_over) = (own.node.as_str(), None, false);
         let mut before = std::mem::take(&mut self.by_vip);
 
-        for (vip, owner) in owners {
+        for VipOwners { vip, present: owner, previous } in owners {
+            has_taken_over |= previous.is_some();
+
             let mut missing = before.remove(vip).unwrap_or_default();
             // While an nginx restarts, it has no sockets at all.
             missing.retain(|socket, server| {
@@ -160,6 +187,13 @@ impl MissingPorts {
                 }
                 missing.extend(sockets.into_iter().map(|socket| (socket, (*owner).to_owned())));
             } else if owner == Some(node) && own.served.contains(vip) {
+                if let Some((previous, theirs)) =
+                    previous.and_then(|it| self.before_takeover.get_key_value(&it))
+                {
+                    missing
+                        .extend(own.lacks(vip, theirs).into_iter().map(|socket| (socket, previous.clone())));
+                }
+
                 let still_has = |(socket, server): &(&SocketAddr, &String)| {
                     others.get(server.as_str()).is_some_and(|theirs| accepts(&theirs.sockets, **socket))
                 };
@@ -172,6 +206,11 @@ impl MissingPorts {
             if !missing.is_empty() {
                 self.by_vip.insert(vip.to_owned(), missing);
             }
+        }
+
+        if !has_taken_over {
+            self.before_takeover =
+                others.iter().map(|(name, theirs)| ((*name).to_owned(), (*theirs).clone())).collect();
         }
         problem
     }
@@ -208,32 +247,58 @@ mod tests {
         }
     }
 
-    #[test]
-    fn port_is_only_lost_if_the_previous_owner_has_served_it_and_still_has_it() {
-        let offer = |ports: &[u16]| Offered {
-            sockets: ports.iter().map(|port| SocketAddr::from(([0; 4], *port))).collect(),
-            ..Offered::default()
-        };
-        let vips = [("web".into(), vec![[10, 0, 0, 100].into()])].into();
+    fn offer(ports: &[u16]) -> Offered {
+        let sockets = ports.iter().map(|port| SocketAddr::from(([0; 4], *port)));
+        Offered { sockets: sockets.collect(), ..Offered::default() }
+    }
+
+    /// The problem that lb2 finds with its own ports and those of lb1, or an empty text.
+    fn find(
+        missing: &mut MissingPorts,
+        owner: &str,
+        previous: Option<&str>,
+        [own, of_lb1]: [&[u16]; 2],
+    ) -> String {
         let own = OwnOffer {
             node: "lb2".into(),
-            sockets: offer(&[80]).sockets,
-            vips,
+            sockets: offer(own).sockets,
+            vips: [("web".into(), vec![[10, 0, 0, 100].into()])].into(),
             served: ["web".into()].into(),
             ..OwnOffer::default()
         };
+        let owners = VipOwners { vip: "web", present: Some(owner), previous: previous.map(Into::into) };
+        let problem = missing.update(&own, [owners].into_iter(), &[("lb1", &offer(of_lb1))].into());
+        problem.map(|problem| problem.text).unwrap_or_default()
+    }
+
+    #[test]
+    fn port_is_only_lost_if_the_previous_owner_has_served_it_and_still_has_it() {
         let mut missing = MissingPorts::default();
-        let mut found = |owner: &str, of_lb1: &[u16]| {
-            let problem =
-                missing.update(&own, [("web", Some(owner))].into_iter(), &[("lb1", &offer(of_lb1))].into());
-            problem.map(|problem| problem.text).unwrap_or_default()
-        };
+        let mut found = |owner: &str, of_lb1: &[u16]| find(&mut missing, owner, None, [&[80], of_lb1]);
 
         assert!(found("lb1", &[80, 81]).contains("a failover would close that port"));
         assert_eq!(found("lb2", &[]), "");
         assert!(found("lb2", &[80, 81]).contains("clients are refused at 10.0.0.100:81"));
         assert_eq!(found("lb2", &[80]), "");
         assert_eq!(found("lb2", &[80, 81]), "", "the backup has got it first");
+    }
+
+    #[test]
+    fn previous_owner_counts_with_the_ports_that_it_had_before_the_takeover() {
+        let mut missing = MissingPorts::default();
+        let mut found =
+            |previous, own: &[u16], of_lb1: &[u16]| find(&mut missing, "lb2", previous, [own, of_lb1]);
+
+        assert_eq!(found(None, &[80, 81], &[80, 81]), "");
+        assert_eq!(found(None, &[80], &[80, 81]), "", "the owner has closed it first");
+        assert_eq!(found(None, &[80, 81], &[80, 81]), "");
+        for _ in 0..2 {
+            assert_eq!(found(Some("lb1"), &[80, 81], &[80, 81, 82]), "", "the backup has got it first");
+        }
+
+        assert!(found(Some("lb1"), &[80], &[80, 81, 82]).contains("clients are refused at 10.0.0.100:81"));
+        assert!(found(None, &[80], &[80, 81, 82]).contains("clients are refused at 10.0.0.100:81"));
+        assert_eq!(found(None, &[80, 81], &[80, 81, 82]), "");
     }
 
     #[test]

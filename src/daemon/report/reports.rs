@@ -4,7 +4,7 @@
 //! changes, to each one that connects, and from time to time. No grant depends on it.
 
 use super::file_kinds::FileKinds;
-use super::offers::{MissingPorts, Offered, OwnOffer};
+use super::offers::{MissingPorts, Offered, OwnOffer, VipOwners};
 use super::problems;
 use super::problems::{InheritedAges, ProblemAges};
 use crate::config::Config;
@@ -14,6 +14,7 @@ use crate::daemon::core::queues::ToCore;
 use crate::daemon::handles::Handles;
 use crate::engine::Input;
 use crate::engine::alerts::Told;
+use crate::io::api::history::History;
 use crate::io::locked;
 use crate::io::sys::clock;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
@@ -232,13 +233,13 @@ impl Reports {
     }
 
     /// What the other nodes' nginx has, and this node's lacks.
-    fn offer_problems(&self, snapshot: &Snapshot) -> Vec<Problem> {
+    fn offer_problems(&self, snapshot: &Snapshot, history: Option<&History>) -> Vec<Problem> {
         let reports = locked(&self.by_node);
         let others: BTreeMap<&str, &Offered> = of_alive_members(&reports, snapshot)
             .filter(|(member, _)| !member.is_self)
             .map(|(member, report)| (&*member.name, &report.nginx))
             .collect();
-        let owners = snapshot.vips.iter().map(|vip| (&*vip.name, vip.owner.as_deref()));
+        let owners = snapshot.vips.iter().map(|vip| VipOwners::of(vip, history, clock::wall_ms()));
 
         let own = locked(&self.offer);
         let port = locked(&self.missing_ports).update(&own, owners, &others);
@@ -265,8 +266,8 @@ impl Reports {
     }
 
     /// Reports this node's `own` problems, and puts those of all nodes into the snapshot.
-    pub fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot) {
-        own.extend(self.offer_problems(snapshot));
+    pub fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot, history: Option<&History>) {
+        own.extend(self.offer_problems(snapshot, history));
         self.file_kinds().correct(snapshot, &mut own);
         snapshot.cluster.nodes_with_only_weights = self.nodes_with_only_weights(snapshot);
         let [own_ages, other_ages] = &mut *locked(&self.ages);
