@@ -101,7 +101,7 @@ fn port_that_keeps_failing_holds_its_node_down() {
 #[test]
 fn short_faults_move_nothing() {
     for mut site in all_sites() {
-        for length in [1000 * MS, 1400 * MS] {
+        for length in [1000 * MS, 1400 * MS, 2000 * MS, 2500 * MS] {
             set_ports(&mut site, [0], Blocks);
             site.run(length);
             set_ports(&mut site, [0], Forwards);
