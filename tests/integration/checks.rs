@@ -1,5 +1,6 @@
 //! Runs the health checks, most of them against a real nginx that each test starts for itself.
 
+use crate::netns::session;
 use haclusterd::config::Config;
 use haclusterd::engine::health::Outcome;
 use haclusterd::io::checks::{self, Running};
@@ -83,6 +84,7 @@ impl Nginx {
             std::thread::sleep(Duration::from_millis(10));
         }
         let master = Pid::from_raw(self.pid() as i32);
+        session::pass_priority_to(master.unwrap());
         self.groups.push(getpgid(master).unwrap());
     }
 

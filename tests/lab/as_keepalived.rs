@@ -6,9 +6,11 @@ mod sites;
 
 use crate::lab::{self, Observation};
 use crate::net::Net;
+use crate::netns::session;
 use crate::node::{Node, own_program};
 use crate::rival::{Keepalived, VIP};
 use crate::{in_parallel, timed, timing};
+use rustix::process::Pid;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
@@ -76,6 +78,10 @@ impl Site {
         self.write(host, "conf", 0o644, conf);
         let started = self.keepalived(host, &[]);
         assert!(started.status.success(), "{started:?}");
+
+        if let Some(daemon) = self.read(host, "pid").trim().parse().ok().and_then(Pid::from_raw) {
+            session::pass_priority_to(daemon);
+        }
     }
 
     /// `name`: as for `--signum`.

@@ -3,6 +3,7 @@
 use crate::crowd::IdleClients;
 use crate::disk::Disk;
 use crate::net::Net;
+use crate::netns::session;
 use crate::timing;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, waitpgid};
 use std::fs;
@@ -145,6 +146,7 @@ impl Nginx {
     /// Takes over an nginx that another process has started.
     pub fn adopt(&mut self) {
         let master = until("nginx runs", || running_master(&self.pid_file()));
+        session::pass_priority_to(master);
         self.group = rustix::process::getpgid(Some(master)).unwrap();
     }
 
@@ -277,7 +279,10 @@ fn start(net: Net, root: &Path, host: usize) -> Pid {
     command.arg("-p").arg(root).arg("-c").arg(root.join("nginx.conf"));
     let started = command.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap();
     assert!(started.success(), "nginx does not start: is nginx installed?");
-    until("nginx runs", || running_master(&file))
+
+    let master = until("nginx runs", || running_master(&file));
+    session::pass_priority_to(master);
+    master
 }
 
 fn read_pid(file: &Path) -> Option<Pid> {
@@ -323,6 +328,7 @@ mod tests {
     use super::*;
     use crate::in_parallel;
     use crate::lab;
+    use rustix::process::getpid;
 
     fn with(options: Options, body: impl FnOnce(&mut Nginx)) {
         let dir = tempfile::tempdir().unwrap();
@@ -348,6 +354,15 @@ mod tests {
                 assert!(!answers());
                 nginx.signal_workers(Signal::CONT);
                 assert!(answers());
+            });
+        });
+    }
+
+    #[test]
+    fn nginx_has_the_priority_of_its_case() {
+        in_parallel(|| {
+            with(Options::default(), |nginx| {
+                assert_eq!(session::niceness(nginx.workers()[0]), session::niceness(getpid()));
             });
         });
     }

@@ -3,6 +3,7 @@
 //! The test executes itself again inside the namespaces: as root, or in a user namespace. There, the virtual cable `v0`
 //! leads to `v1` in a second namespace, `peer`. All of this ends with the process.
 
+pub mod session;
 mod stalls;
 
 use haclusterd_proto::MacAddr;
