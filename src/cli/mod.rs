@@ -60,10 +60,7 @@ const GLOBAL_OPTIONS: &str = "Global options";
     name = "haclusterd",
     version = crate::release::VERSION,
     max_term_width = 100,
-    override_help = include_str!("help.txt"),
-    // Only the man page shows this.
-    after_help = "HACLUSTERD_CONFIG, HACLUSTERD_STATE_DIR and HACLUSTERD_SOCKET in the environment set the options \
-                  --config, --state-dir and --socket."
+    override_help = include_str!("help.txt")
 )]
 pub struct Cli {
     #[command(flatten)]
