@@ -1,5 +1,6 @@
 //! Programs, webhooks and mails for changes of a VIP's state: keepalived's `notify…`, `[[hook]]` and `[mail]`.
 
+use super::Config;
 use super::secret::Secret;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -195,5 +196,19 @@ impl Hook {
     #[must_use]
     pub fn is_for(&self, vip: &str) -> bool {
         self.alerts.is_none() && self.vips.as_ref().is_none_or(|vips| vips.iter().any(|name| name == vip))
+    }
+}
+
+impl Config {
+    /// Whether a program on this host learns of a takeover, and so could start a service.
+    pub(crate) fn runs_program_at_takeover(&self) -> bool {
+        let vips = self.vips.iter().chain(self.instances().map(|router| &router.vip));
+        let of_groups = self.groups.iter().map(|group| &group.notify);
+        let of_instances = self.vip_instances.iter().map(|instance| &instance.notify);
+        let mut all = vips.map(|vip| &vip.notify).chain(of_groups).chain(of_instances);
+
+        self.fifo.is_some()
+            || all.any(|notify| notify.master.is_some() || notify.any.is_some())
+            || self.hooks.iter().any(|hook| hook.alerts.is_none() && matches!(hook.deed, Deed::Command(_)))
     }
 }

@@ -193,6 +193,7 @@ impl Watch {
             | Outcome::Fail(reason)
             | Outcome::BadPage(reason)
             | Outcome::Certain(reason)
+            | Outcome::Outage(reason, _)
             | Outcome::Closing(reason) => reason,
         }
     }

@@ -78,6 +78,7 @@ mod unattended;
 mod voting;
 mod vrrp;
 mod watch;
+mod weighted;
 
 use vipclient as client;
 

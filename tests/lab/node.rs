@@ -39,6 +39,8 @@ pub struct Node {
     pub config_changes: Vec<(&'static str, String)>,
     /// `init` and `join` only get `--nginx`, as in the README, and no pid file or URL.
     pub finds_nginx: bool,
+    /// `init` and `join` write a check of nginx.
+    pub watches_nginx: bool,
     /// Further options for `haclusterd init`.
     pub init_options: &'static [&'static str],
     /// The cluster that `init` creates has no cluster settings, as with earlier releases.
@@ -76,6 +78,7 @@ impl Node {
             extra_config: String::new(),
             config_changes: Vec::new(),
             finds_nginx: false,
+            watches_nginx: true,
             init_options: &[],
             only_files: false,
             listen_network: "10.0.0",
@@ -141,6 +144,8 @@ impl Node {
         }
         if !self.only_votes {
             options.extend(["--interface", "eth0"]);
+        }
+        if !self.only_votes && self.watches_nginx {
             options.extend(nginx);
         }
         options.into_iter().map(str::to_owned).collect()

@@ -5,7 +5,7 @@ use super::number;
 use super::sites::{PRIVATE, Site};
 use super::verdicts::{command, status};
 use fastrand::Rng;
-use haclusterd_engine::health::{CheckConfig, Initial, Outcome, Subject};
+use haclusterd_engine::health::{CheckConfig, Initial, Outage, Outcome, Subject};
 use haclusterd_engine::{Config, Input};
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_proto::summary::State;
@@ -215,6 +215,42 @@ fn script_with_a_weight_alone_shows_no_outage() {
         }
         command(&mut site.world, 0, NodeCommand::Standby { on: true, force: false }).unwrap();
         site.until_served_by(1, SECOND);
+    }
+}
+
+#[test]
+fn script_with_a_weight_whose_service_is_gone_shows_an_outage() {
+    for strict_health in [true, false] {
+        let mut site = Site::new(Plan { weight: 2, strict_health, ..one_vip(1, 2) }, None, PRIVATE);
+        let outage = Outage { dead: [site.world.vips()[0]].into(), ..Outage::default() };
+
+        fail_script(&mut site, 1, &outage);
+        command(&mut site.world, 0, NodeCommand::Standby { on: true, force: false }).unwrap_err();
+
+        fail_script(&mut site, 0, &outage);
+        for at in 0..2 {
+            assert_eq!(status(&site.world, at).summary().state, State::Down, "n{at}");
+        }
+    }
+}
+
+#[test]
+fn owner_waits_for_a_service_that_its_hook_may_start() {
+    let mut site = Site::new(Plan { weight: 2, ..one_vip(1, 2) }, None, PRIVATE);
+    let outage = Outage { starting: [site.world.vips()[0]].into(), ..Outage::default() };
+
+    fail_script(&mut site, 1, &Outage::default());
+    fail_script(&mut site, 0, &outage);
+    for at in 0..2 {
+        assert_eq!(status(&site.world, at).summary().state, State::Down, "n{at}");
+    }
+}
+
+/// Lets the host's script fail for some seconds. The first host must keep the VIP.
+fn fail_script(site: &mut Site, at: usize, outage: &Outage) {
+    for _ in 0..4 {
+        report(site, at, "nginx", Outcome::Outage("exit code 1".into(), outage.clone()));
+        site.stays_served_by(0, SECOND);
     }
 }
 

@@ -42,7 +42,7 @@ impl Engine {
         let of_routers = self.routers.iter().map(|router| (router.id(), router.tracks()));
         let answering = of_vips
             .chain(of_routers)
-            .filter(|(_, tracks)| checks.shows_answers(*tracks, self.node.trust(now)));
+            .filter(|(id, tracks)| checks.shows_answers(*id, *tracks, self.node.trust(now)));
 
         let macs = self.own_macs();
         let mut readiness = Readiness {

@@ -1,7 +1,9 @@
 //! Checks as configured, and their results.
 
+use haclusterd_proto::VipId;
 use haclusterd_proto::control::Degree;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// A check, as configured.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +76,17 @@ pub enum Outcome {
     BadPage(String),
     /// Like `Certain`, but the service still serves the connections that it has.
     Closing(String),
+    /// Like `Fail`, for a script whose service is gone. So it is more than a flaw, even if it has a weight.
+    Outage(String, Outage),
+}
+
+/// The VIPs and virtual routers whose service is gone on this host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outage {
+    /// The service has died.
+    pub dead: BTreeSet<VipId>,
+    /// The service has not run since this host took over, but a hook may still start it.
+    pub starting: BTreeSet<VipId>,
 }
 
 impl Outcome {
@@ -81,7 +94,9 @@ impl Outcome {
     #[must_use]
     pub fn degree(&self) -> Option<Degree> {
         match self {
-            Outcome::Fail(_) | Outcome::Certain(_) | Outcome::Closing(_) => Some(Degree::Down),
+            Outcome::Fail(_) | Outcome::Certain(_) | Outcome::Closing(_) | Outcome::Outage(..) => {
+                Some(Degree::Down)
+            }
             Outcome::BadPage(_) => Some(Degree::Page),
             Outcome::Pass | Outcome::Warn(_) | Outcome::Saturated(_) | Outcome::Number(_) => None,
         }

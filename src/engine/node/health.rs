@@ -9,13 +9,13 @@
 
 mod check;
 
-pub use crate::interface::checks::{CheckConfig, Initial, Outcome, Subject, Track};
+pub use crate::interface::checks::{CheckConfig, Initial, Outage, Outcome, Subject, Track};
 pub use check::Effect;
 
 use check::Check;
-use haclusterd_proto::Priority;
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::member::CheckState;
+use haclusterd_proto::{Priority, VipId};
 use serde::Serialize;
 
 /// Which checks count as passed while they have no result.
@@ -157,7 +157,8 @@ impl CheckSet {
         let mut effects = Vec::new();
         for check in &self.checks {
             let evidence: Vec<_> = check.evidence(Trust::Nothing).collect();
-            effects.push((check.effect_as(Some(1), None, Trust::Nothing), check.failure_as(None), evidence));
+            let effect = check.effect_as(Some(1), None, Trust::Nothing);
+            effects.push((effect, check.failure_as(None), evidence, check.outage().cloned()));
         }
         effects
     }
@@ -184,7 +185,24 @@ impl CheckSet {
 
     /// Whether a check is down, but the service answers anyway: each test that fails is a side task, or is outweighed by one
     /// that passes.
-    pub(crate) fn shows_answers(&self, tracks: Option<&[Track]>, trust: Trust) -> bool {
+    pub(crate) fn shows_answers(&self, vip: VipId, tracks: Option<&[Track]>, trust: Trust) -> bool {
+        self.has_only_flaws(tracks, trust, |outage| {
+            outage.dead.contains(&vip) || outage.starting.contains(&vip)
+        })
+    }
+
+    /// Like [`CheckSet::shows_answers`], but also true while a hook may be starting the service.
+    pub(crate) fn expects_answers(&self, vip: VipId, tracks: Option<&[Track]>, trust: Trust) -> bool {
+        self.has_only_flaws(tracks, trust, |outage| outage.dead.contains(&vip))
+    }
+
+    /// `counts`: whether a script's outage is more than a flaw.
+    fn has_only_flaws(
+        &self,
+        tracks: Option<&[Track]>,
+        trust: Trust,
+        counts: impl Fn(&Outage) -> bool,
+    ) -> bool {
         if self.worst_degree(tracks) != Some(Degree::Down) {
             return false;
         }
@@ -198,7 +216,7 @@ impl CheckSet {
             }
 
             if check.failure_as(reverse) == Some(Degree::Down) {
-                if check.is_side_task(weight, reverse) {
+                if check.is_side_task(weight, reverse) && !check.outage().is_some_and(&counts) {
                     continue;
                 }
                 failing.push(Test { subject: Subject::Other, importance });

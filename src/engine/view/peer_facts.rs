@@ -408,12 +408,22 @@ impl<'a> PeerFacts<'a> {
     pub fn answers_anyway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
         let View { node, now, .. } = *self.view;
         if self.is_me() {
-            return node.health.checks.shows_answers(tracks, node.trust(now));
+            return node.health.checks.shows_answers(vip, tracks, node.trust(now));
         }
 
         // Voters relay no readiness, so that of a relayed node may be old.
         self.is_alive()
             && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
+    }
+
+    /// Like [`PeerFacts::answers_anyway`], but this node waits for a service that its hooks may be starting. Otherwise, it would hand
+    /// the VIP over to the next host that must first start it.
+    pub fn expects_answers(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
+        let View { node, now, .. } = *self.view;
+        if self.is_me() {
+            return node.health.checks.expects_answers(vip, tracks, node.trust(now));
+        }
+        self.answers_anyway(vip, tracks)
     }
 
     /// Whether the service of this virtual router is known to be down there.

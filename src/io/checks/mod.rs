@@ -2,6 +2,7 @@
 //!
 //! * [`nginx`]: watches the master process, the answers and the log disk of an nginx. `conf` reads its configuration.
 //! * `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`, `bgp`: the other kinds of checks.
+//! * `outage`: whether a failed script means a dead service.
 //! * `worker`: a thread for calls that can hang. `tls`, `links`: certificates and network interfaces.
 
 mod bgp;
@@ -12,6 +13,7 @@ mod http;
 mod interface;
 mod links;
 pub(crate) mod nginx;
+mod outage;
 mod process;
 mod script;
 mod tcp;
@@ -25,6 +27,7 @@ pub(crate) use tls::Validity;
 
 use crate::config::{Address, Check, Config, Kind, Vip};
 use crate::engine::health::{CheckConfig, Outcome, Subject};
+use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -49,6 +52,7 @@ trait Checker: Send + 'static {
 #[derive(Debug, Default)]
 pub struct Running {
     checks: Vec<Started>,
+    site: Arc<ArcSwap<outage::Site>>,
 }
 
 #[derive(Debug)]
@@ -102,12 +106,18 @@ impl Running {
     /// Must be called inside a tokio runtime.
     pub fn update(&mut self, config: &Config, report: &Report) {
         let vips: Arc<[IpAddr]> = config.all_vips().flat_map(Vip::all).map(Address::ip).collect();
+        self.site.store(Arc::new(outage::Site::new(config)));
+
         let mut old = std::mem::take(&mut self.checks);
         for check in &config.checks {
             let unchanged = old.iter().position(|known| known.check == *check).map(|at| old.swap_remove(at));
             self.checks.push(unchanged.unwrap_or_else(|| {
                 let shared = Arc::default();
-                Started { check: check.clone(), _tasks: start(check, &vips, &shared, report), shared }
+                Started {
+                    check: check.clone(),
+                    _tasks: start(check, &vips, &self.site, &shared, report),
+                    shared,
+                }
             }));
         }
     }
@@ -135,10 +145,16 @@ impl Running {
     }
 }
 
+/// Starts a check of a real server. It ends when the returned tasks are dropped.
+pub(crate) fn start_for_server(check: &Check, report: &Report) -> JoinSet<()> {
+    start(check, &Arc::default(), &Arc::default(), &Arc::default(), report)
+}
+
 /// Starts a check. It ends when the returned tasks are dropped.
-pub(crate) fn start(
+fn start(
     check: &Check,
     vips: &Arc<[IpAddr]>,
+    site: &Arc<ArcSwap<outage::Site>>,
     shared: &Arc<nginx::Shared>,
     report: &Report,
 ) -> JoinSet<()> {
@@ -152,7 +168,9 @@ pub(crate) fn start(
         Kind::Http(http) => spawn(&mut tasks, check, http::Checker::new(check, http), report),
         Kind::Tcp(address) => spawn(&mut tasks, check, tcp::Checker::new(check, address), report),
         Kind::Udp(udp) => spawn(&mut tasks, check, udp::Checker::new(check, udp), report),
-        Kind::Script(script) => spawn(&mut tasks, check, script::Checker::new(check, script), report),
+        Kind::Script(script) => {
+            spawn(&mut tasks, check, script::Checker::new(check, script, site.clone()), report)
+        }
         Kind::Process(process) => spawn(&mut tasks, check, process::Checker::new(check, process), report),
         Kind::File(path) => spawn(&mut tasks, check, file::Checker::new(check, path), report),
         Kind::Interface(interface) => {

@@ -1,9 +1,12 @@
 //! Runs a program of the operator. The check passes if the program exits with 0.
 
+use super::outage::{Judge, Site};
 use super::worker::BlockingWorker;
 use crate::config::{Check, ProgramRules, Script};
 use crate::engine::health::Outcome;
 use crate::io::sys::command::{self, Account, Invocation, RunResult};
+use arc_swap::ArcSwap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Interval;
@@ -16,16 +19,18 @@ const WEIGHT_OFFSET: i32 = 2;
 pub(super) struct Checker {
     worker: BlockingWorker<(), Outcome>,
     timeout: Duration,
+    judge: Judge,
 }
 
 impl Checker {
-    pub fn new(check: &Check, script: Script) -> Checker {
+    pub fn new(check: &Check, script: Script, site: Arc<ArcSwap<Site>>) -> Checker {
+        let judge = Judge::new(check, &script.command, site);
         let timeout = check.timeout;
         let mut has_passed = false;
         let worker = BlockingWorker::new(&check.name, move |(), result| {
             run(&script, timeout, &mut has_passed, result)
         });
-        Checker { worker, timeout }
+        Checker { worker, timeout, judge }
     }
 }
 
@@ -33,7 +38,9 @@ impl super::Checker for Checker {
     async fn next(&mut self, schedule: &mut Interval) -> Outcome {
         schedule.tick().await;
         let result = self.worker.run((), self.timeout + EXTRA_TIMEOUT).await;
-        result.unwrap_or_else(|error| Outcome::Fail(error.describe("the previous run has not exited yet")))
+        let outcome = result
+            .unwrap_or_else(|error| Outcome::Fail(error.describe("the previous run has not exited yet")));
+        self.judge.judge(outcome).await
     }
 }
 

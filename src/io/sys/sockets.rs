@@ -12,7 +12,7 @@ use netlink_packet_sock_diag::{
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -83,6 +83,11 @@ impl Listener {
         let ip = self.address.ip();
         let covers = ip == address.ip() || (ip.is_unspecified() && ip.is_ipv4() == address.is_ipv4());
         covers && self.address.port() == address.port()
+    }
+
+    /// Like [`Listener::accepts`], but a socket for all IPv6 addresses may take IPv4 too.
+    pub fn may_accept(&self, address: SocketAddr) -> bool {
+        self.accepts(address) || self.address == SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()))
     }
 }
 

@@ -5,7 +5,7 @@
 //! once.
 
 use super::Trust;
-use crate::interface::checks::{CheckConfig, Initial, Outcome, Subject};
+use crate::interface::checks::{CheckConfig, Initial, Outage, Outcome, Subject};
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::member::{CheckState, MISSING_CHECK};
 use serde::Serialize;
@@ -46,6 +46,9 @@ struct Part {
     /// The last result was [`Outcome::Closing`].
     #[serde(skip)] // the model has no such result
     is_closing: bool,
+    /// `None`: the last result was not [`Outcome::Outage`].
+    #[serde(skip)] // the model has no such result
+    outage: Option<Outage>,
     /// Message of the last result. `None`: it passed without one.
     message: Option<Message>,
     /// The degree of the last failed result. `None`: there was none.
@@ -130,6 +133,11 @@ impl Check {
         self.parts.iter().any(|part| part.is_closing)
     }
 
+    /// The services that the last result has found gone.
+    pub fn outage(&self) -> Option<&Outage> {
+        self.parts.iter().find_map(|part| part.outage.as_ref())
+    }
+
     pub fn has_part(&self, part: &str) -> bool {
         self.config.parts.iter().any(|name| name == part)
     }
@@ -204,7 +212,7 @@ impl Check {
         !reverse.unwrap_or(self.config.reverse) && !self.config.subjects.contains(&Subject::Network)
     }
 
-    /// Whether it is a script or the like that only changes the priority. Its failure says nothing about the service.
+    /// Whether it is a script or the like that only changes the priority. Its failure alone says nothing about the service.
     pub fn is_side_task(&self, weight: Option<i16>, reverse: Option<bool>) -> bool {
         self.config.subjects.iter().all(|subject| *subject == Subject::Other)
             && self.effect_as(weight, reverse, Trust::Nothing) != Effect::Ineligible
@@ -329,6 +337,10 @@ impl Part {
         let up = self.counter >= rise;
         self.has_result = true;
         self.is_closing = matches!(outcome, Outcome::Closing(_));
+        self.outage = match outcome {
+            Outcome::Outage(_, outage) => Some(outage.clone()),
+            _ => None,
+        };
         self.is_presumed &= outcome.degree().is_some() && !config.reverse;
         (self.degree, self.doubts) = match outcome {
             Outcome::BadPage(_) => (Some(Degree::Page), config.fall.saturating_sub(1)),
@@ -337,8 +349,10 @@ impl Part {
         };
         self.counter = match outcome {
             Outcome::Certain(_) | Outcome::Closing(_) => 0,
-            Outcome::Fail(_) | Outcome::BadPage(_) if up && self.counter > rise => self.counter - 1,
-            Outcome::Fail(_) | Outcome::BadPage(_) => 0,
+            Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::Outage(..) if up && self.counter > rise => {
+                self.counter - 1
+            }
+            Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::Outage(..) => 0,
             _ if up || self.counter + 1 == rise => config.max_counter(),
             _ => self.counter + 1,
         };
@@ -348,6 +362,7 @@ impl Part {
             Outcome::Saturated(text) => Some(Message { health: Health::Saturated, text: text.clone() }),
             Outcome::Fail(text)
             | Outcome::BadPage(text)
+            | Outcome::Outage(text, _)
             | Outcome::Certain(text)
             | Outcome::Closing(text) => Some(Message { health: Health::Failed, text: text.clone() }),
         };

@@ -246,7 +246,7 @@ fn service_answers_if_its_test_outweighs_those_that_fail() {
         health.report("nginx", "a", &Outcome::Pass);
         health.report("nginx", "b", &outcome('f'));
         assert_eq!(
-            health.shows_answers(None, Trust::Nothing),
+            health.shows_answers(VipId(1), None, Trust::Nothing),
             answers,
             "{passing:?} passes, {failing:?} fails"
         );
@@ -262,11 +262,11 @@ fn script_without_a_weight_outweighs_a_port_with_a_weight_also_during_a_restart(
     let mut health = CheckSet::new(&[check("nginx", Subject::Other, 0), check("cache", Subject::Port, 20)]);
 
     health.report("cache", "", &Outcome::Fail("connection refused".into()));
-    assert!(!health.shows_answers(None, Trust::Nothing));
-    assert!(health.shows_answers(None, Trust::All));
+    assert!(!health.shows_answers(VipId(1), None, Trust::Nothing));
+    assert!(health.shows_answers(VipId(1), None, Trust::All));
 
     health.report("nginx", "", &Outcome::Pass);
-    assert!(health.shows_answers(None, Trust::Nothing));
+    assert!(health.shows_answers(VipId(1), None, Trust::Nothing));
 }
 
 #[test]
@@ -288,11 +288,11 @@ fn script_with_a_weight_is_a_flaw_unless_another_check_shows_a_dead_service() {
                 check("other", subject, other_weight),
             ]);
             health.report("side", "", &outcome('f'));
-            assert!(health.shows_answers(None, Trust::Nothing), "{weight}");
+            assert!(health.shows_answers(VipId(1), None, Trust::Nothing), "{weight}");
 
             health.report("other", "", &outcome('f'));
             assert_eq!(
-                health.shows_answers(None, Trust::Nothing),
+                health.shows_answers(VipId(1), None, Trust::Nothing),
                 answers,
                 "{subject:?} with {other_weight}"
             );
@@ -318,6 +318,10 @@ fn minor_check_is_only_a_flaw_unless_it_tests_nginx() {
 
         health.report("web", "", &Outcome::Pass);
         health.report("side", "", &outcome('f'));
-        assert_eq!(health.shows_answers(None, Trust::Nothing), answers, "{subject:?} with {weight}");
+        assert_eq!(
+            health.shows_answers(VipId(1), None, Trust::Nothing),
+            answers,
+            "{subject:?} with {weight}"
+        );
     }
 }

@@ -81,7 +81,7 @@ impl CheckedService {
                 });
                 self.checks.spawn(async move {
                     start.await;
-                    checks::start(&check, &Arc::default(), &Arc::default(), &report).join_next().await;
+                    checks::start_for_server(&check, &report).join_next().await;
                 });
                 *delay += START_INTERVAL;
             }

@@ -19,7 +19,7 @@ mod liveness;
 mod logs;
 pub(super) mod master;
 mod plan;
-mod processes;
+pub(super) mod processes;
 mod revive;
 mod running;
 mod survey;

@@ -74,6 +74,17 @@ pub(super) fn writes(pid: u32) -> Option<u64> {
     counters.lines().find_map(|line| line.strip_prefix("syscw: "))?.parse().ok()
 }
 
+/// Returns the name of a process's program, which has at most 15 bytes. Empty if it has exited.
+pub(in crate::io::checks) fn name(pid: u32) -> String {
+    fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim_end().to_owned()
+}
+
+/// Whether a program runs in the daemon's network namespace.
+pub(in crate::io::checks) fn runs_here(program: &str) -> bool {
+    let is_alive = |pid| stat(pid).is_some_and(|stat| stat.state != State::Exited);
+    all().any(|pid| name(pid) == program && is_alive(pid) && !has_own_namespace(pid, "net"))
+}
+
 /// Returns the title that a process has given itself, or its program. Empty if it has exited.
 pub(super) fn title(pid: u32) -> String {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -85,7 +96,7 @@ pub(super) fn is_shutting_down(worker: u32) -> bool {
 }
 
 /// Returns the IDs of all processes.
-pub(super) fn all() -> impl Iterator<Item = u32> {
+pub(in crate::io::checks) fn all() -> impl Iterator<Item = u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
@@ -160,13 +171,13 @@ pub(super) fn socket_inodes(files: &[PathBuf]) -> Vec<u32> {
 }
 
 /// `None`: the file is closed, or is not a socket. This does not block.
-pub(super) fn socket_inode(file: &Path) -> Option<u32> {
+pub(in crate::io::checks) fn socket_inode(file: &Path) -> Option<u32> {
     let link = fs::read_link(file).ok()?;
     link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
 }
 
 /// Whether a process is in another namespace of this kind than the daemon. False if the daemon may not see that.
-pub(super) fn has_own_namespace(pid: u32, kind: &str) -> bool {
+pub(in crate::io::checks) fn has_own_namespace(pid: u32, kind: &str) -> bool {
     let own = fs::read_link(format!("/proc/self/ns/{kind}")).ok();
     fs::read_link(format!("/proc/{pid}/ns/{kind}")).is_ok_and(|other| Some(other) != own)
 }
