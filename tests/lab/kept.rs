@@ -8,7 +8,8 @@ use crate::net::{Net, STRANGER};
 use crate::node::{NEW_NFTABLES, Node, OLD_NFTABLES};
 use crate::timing::{self, PATIENCE};
 use rustix::process::Signal;
-use std::net::SocketAddr;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -64,6 +65,13 @@ fn with_firewalls(lab: Lab) -> Lab {
         Net.nft(node.host, FIREWALL);
     }
     lab
+}
+
+fn add_to_vip(lab: &Lab, line: &str) {
+    let file = lab.nodes[0].log_file().with_file_name("settings.toml");
+    let settings = lab.nodes[0].must(&["settings", "show"]);
+    std::fs::write(&file, settings.replace("[[vip]]\n", &format!("[[vip]]\n{line}\n"))).unwrap();
+    lab.nodes[0].must(&["settings", "apply", file.to_str().unwrap()]);
 }
 
 fn owner(lab: &Lab) -> usize {
@@ -173,10 +181,7 @@ fn three_hosts_with_the_timers_for_a_wan() {
 fn host_that_returns_has_the_rules_of_the_vip() {
     in_virtual_time(|| {
         let lab = with_equal_priorities(form(3, |_| ()));
-        let file = lab.nodes[0].log_file().with_file_name("settings.toml");
-        let rules = "[[vip]]\nrules = ['from 10.0.0.100 table main priority 100']\n";
-        std::fs::write(&file, lab.nodes[0].must(&["settings", "show"]).replace("[[vip]]\n", rules)).unwrap();
-        lab.nodes[0].must(&["settings", "apply", file.to_str().unwrap()]);
+        add_to_vip(&lab, "rules = ['from 10.0.0.100 table main priority 100']");
 
         for node in &lab.nodes {
             Net.ip(node.host, "rule add from 10.0.0.100 priority 200 blackhole");
@@ -195,4 +200,61 @@ fn no_connection_hangs_after_a_longer_fault() {
             assert_eq!(suffer(&lab, fault, Duration::from_secs(5)), [Fate::Ends; 6], "{fault:?}");
         }
     });
+}
+
+/// A client's idle connection to a program beside the owner's nginx.
+struct Database {
+    client: TcpStream,
+    server: TcpStream,
+    _listener: TcpListener,
+}
+
+impl Database {
+    fn connect(lab: &Lab) -> Database {
+        let listener = Net.inside(owner(lab), || TcpListener::bind("[::]:0").unwrap()).join().unwrap();
+        let address = SocketAddr::new(lab.vip[0], listener.local_addr().unwrap().port());
+        let client = Net.inside(STRANGER, move || TcpStream::connect(address).unwrap()).join().unwrap();
+        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        Database { client, server: listener.accept().unwrap().0, _listener: listener }
+    }
+
+    fn fate(mut self) -> Fate {
+        let is_open = self.server.write_all(b"x").is_ok();
+        match self.client.read_exact(&mut [0]) {
+            Ok(()) => Fate::Lives,
+            Err(error) if !is_open && error.kind() == ErrorKind::ConnectionReset => Fate::Ends,
+            Err(error) => panic!("the database's client hangs: {error}"),
+        }
+    }
+}
+
+fn assert_one_writer(hosts: usize) {
+    let lab = with_equal_priorities(form(hosts, |_| ()));
+    for fault in [Fault::OwnerPauses, Fault::OwnerIsCutOff, Fault::LinkFlaps] {
+        let (database, first) = (Database::connect(&lab), owner(&lab));
+        assert_harmless(&lab, &[(fault, 1500)]);
+        assert_ne!(owner(&lab), first, "{fault:?}");
+        assert_eq!(database.fate(), Fate::Ends, "{fault:?}");
+    }
+
+    let (database, node) = (Database::connect(&lab), &lab.nodes[owner(&lab) - 1]);
+    node.must(&["standby"]);
+    sleep(CALM_TIME);
+    assert_eq!(database.fate(), Fate::Lives, "in a switchover");
+    node.must(&["unstandby"]);
+
+    add_to_vip(&lab, "reset_delay = '3s'");
+    let database = Database::connect(&lab);
+    assert_harmless(&lab, &[(Fault::OwnerPauses, 1500)]);
+    assert_eq!(database.fate(), Fate::Lives, "with a written reset_delay");
+}
+
+#[test]
+fn database_beside_nginx_keeps_one_writer_in_a_pair() {
+    in_virtual_time(|| assert_one_writer(2));
+}
+
+#[test]
+fn database_beside_nginx_keeps_one_writer_among_three_hosts() {
+    in_virtual_time(|| assert_one_writer(3));
 }

@@ -19,7 +19,13 @@ fn only_a_vip_of_nginx_finishes_connections_by_default() {
     in_parallel(|| {
         let lab = Lab::form(&["member", "member", "witness"], VIP);
         for (host, address) in [(1, "10.0.0.101/24"), (3, "10.0.0.102/24")] {
-            assert!(!lab.nodes[host - 1].must(&["vip", "add", address]).contains(NO_FINISH));
+            ends(
+                &lab,
+                host,
+                &format!("vip add {address}"),
+                0,
+                "finishes its connections; if the VIP leads to a database",
+            );
         }
         assert!(!lab.nodes[0].must(&["settings", "show"]).contains(NO_FINISH));
         ends(&lab, 1, "vip add 10.0.0.103/24 --name db --no-checks", 0, NO_FINISH);

@@ -10,8 +10,8 @@ use std::path::Path;
 pub(in crate::cli) const RESETS: &str = "note: no nginx check counts for the VIP, so a move resets its connections (finish = \"0s\"); \
     for a proxy, change that with `haclusterd settings edit`\n";
 
-/// What `init --haproxy` says, because HAProxy is often put before a database.
-pub(in crate::cli) const FINISHES: &str = "note: after a move, the previous owner finishes its connections; if HAProxy leads to a \
+/// What `init --haproxy` and `vip add` say of a proxy's VIP, because proxies are often put before a database.
+pub(in crate::cli) const FINISHES: &str = "note: after a move, the previous owner finishes its connections; if the VIP leads to a \
     database, set finish = \"0s\" with `haclusterd settings edit`\n";
 
 /// The names of the checks of proxies, such as nginx.

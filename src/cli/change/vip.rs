@@ -253,8 +253,10 @@ fn execute(command: &Command, paths: &Paths) -> u8 {
                 section += config::NO_FINISH;
             }
             let code = place(SettingsRequest::Add { section }, &placement, (*force, *dry_run), socket);
-            if resets && code == 0 {
+            if code == 0 && resets {
                 print::text(one_writer::RESETS);
+            } else if code == 0 && !announce.is_routed() && placement.role.is_none() {
+                print::text(one_writer::FINISHES);
             }
             code
         }

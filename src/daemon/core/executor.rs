@@ -131,7 +131,7 @@ impl Executor {
             strays: Strays::new(kernel.clone(), &config.node),
             prober: Prober::new(kernel.clone(), inputs.clone()),
             installer: Installer::new(kernel, fence),
-            finisher: Finisher::new(inputs.clone(), config.node.track_connections),
+            finisher: Finisher::new(inputs.clone(), config),
             interfaces: Interfaces::new(config, virtual_macs, responses, inputs),
             transport,
             lists: ListCache::default(),
@@ -337,7 +337,7 @@ impl Executor {
         self.real_server.reconfigure(config);
         self.clouds.reconfigure(config);
         self.strays.reconfigure();
-        self.finisher.connections.forget_hung();
+        self.finisher.reconfigure(config);
         self.clients.retain(|vip| self.interfaces.vip(vip).is_some());
         self.update_copies();
         self.installer.rename(continued);

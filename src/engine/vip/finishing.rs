@@ -366,6 +366,9 @@ impl Leftovers {
         let ends_at = kept.finish_by.unwrap_or(now + limit);
         let finishing = Finishing { reopened_at: now + REOPEN_TIME, ..Finishing::new(ends_at, now) };
         outbox.push(Action::FinishKept { vip, until });
+        if kept.finish_by.is_none() {
+            outbox.push(Action::ResetStale { vip, which: Stale::Unproxied });
+        }
         self.continue_finishing(finishing, conditions, facts, view, outbox);
     }
 

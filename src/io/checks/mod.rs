@@ -2,7 +2,7 @@
 //!
 //! * [`nginx`]: watches the master process, the answers and the log disk of an nginx. `conf` reads its configuration.
 //! * `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`, `bgp`: the other kinds of checks.
-//! * `outage`: whether a failed script means a dead service.
+//! * `outage`: whether a failed script means a dead service. `proxies`: which ports belong to a checked proxy.
 //! * `worker`: a thread for calls that can hang. `tls`, `links`: certificates and network interfaces.
 
 mod bgp;
@@ -15,6 +15,7 @@ mod links;
 pub(crate) mod nginx;
 mod outage;
 mod process;
+mod proxies;
 mod script;
 mod tcp;
 mod tls;
@@ -23,6 +24,7 @@ mod worker;
 
 pub use bind::{allow_listening_on_vips, try_listening_on_vips};
 pub use links::{answering_hosts, in_use, second_interfaces};
+pub(in crate::io) use proxies::Proxies;
 pub(crate) use tls::Validity;
 
 use crate::config::{Address, Check, Config, Kind, Vip};

@@ -12,6 +12,7 @@ use super::forwarder::{Forwarder, MAX_FORWARDED, Way};
 use super::hangs::Hangs;
 use super::reported::{Handover, Purpose, Reported};
 use super::stored::Stored;
+use super::unproxied::Unproxied;
 use crate::engine::{Input, Stale};
 use crate::io::Inputs;
 use crate::io::sys::challenges::Challenges;
@@ -84,6 +85,8 @@ pub(crate) enum Command {
     Hurry(VipId),
     /// Before each list of the VIP's connections, reset those of this kind.
     ResetStale(VipId, Stale),
+    /// Use the rules of a new configuration.
+    Reconfigure(Unproxied),
     /// Reset the connections of this host's own programs with these addresses, which it no longer has.
     ResetOwn(BTreeSet<IpAddr>),
     /// Report the connections of the VIP no longer.
@@ -209,6 +212,9 @@ struct State {
     /// The VIPs whose connections are reported.
     reported: BTreeMap<VipId, ListedVip>,
     stored: Stored,
+    unproxied: Unproxied,
+    /// The VIPs that wait for [`Stale::Unproxied`]. Their reports may not have begun yet.
+    failed_over: BTreeSet<VipId>,
     challenges: Challenges,
     is_slow: bool,
     /// When the last list was finished. One list serves all VIPs.
@@ -262,6 +268,8 @@ impl State {
             report,
             reported,
             stored,
+            unproxied: Unproxied::default(),
+            failed_over: BTreeSet::new(),
             challenges,
             is_slow,
             listed_at: Instant::now(),
@@ -343,6 +351,7 @@ impl State {
     fn carry_out(&mut self, command: Command) {
         match command {
             Command::Share(vip, addrs) => {
+                self.failed_over.remove(&vip);
                 if let Some(listed) = self.reported.get_mut(&vip)
                     && listed.reported.is_shared()
                 {
@@ -373,6 +382,10 @@ impl State {
                 }
             }
             Command::Hurry(vip) => self.reported.get_mut(&vip).into_iter().for_each(ListedVip::list_now),
+            Command::Reconfigure(unproxied) => self.unproxied = unproxied,
+            Command::ResetStale(vip, Stale::Unproxied) => {
+                self.failed_over.insert(vip);
+            }
             Command::ResetStale(vip, stale) => {
                 if let Some(vip) = self.reported.get_mut(&vip) {
                     vip.stale.push(stale);
@@ -478,6 +491,7 @@ impl State {
             let is = |kind: &Stale| match kind {
                 Stale::Unread => has_unread && since_received.min(since_sent) >= UNREAD_TIME,
                 Stale::Idle => !has_unread && !has_unconfirmed && since_sent <= since_received,
+                Stale::Unproxied => false,
             };
             !spared.contains(connection.server)
                 && kinds.get(&connection.server.ip()).is_some_and(|all| all.iter().any(is))
@@ -487,12 +501,30 @@ impl State {
         }
     }
 
+    /// Resets what must not outlast a failover, before the owner learns of it.
+    fn reset_unproxied(&mut self, now: Instant) {
+        let mut due = Vec::new();
+        for (id, vip) in &self.reported {
+            if vip.not_before <= now && !vip.reported.is_shared() && self.failed_over.remove(id) {
+                due.push(*id);
+            }
+        }
+
+        if let Err(error) = self.unproxied.reset(&due, &self.balanced.load().spared) {
+            tracing::warn!(
+                "cannot reset connections, so two hosts may serve a program that is not a proxy: {error}"
+            );
+        }
+    }
+
     /// Lists the connections if that is due, and reports what has changed.
     fn list_connections(&mut self) {
         let now = Instant::now();
         if self.next_list().is_none_or(|at| now < at) {
             return;
         }
+        self.reset_unproxied(now);
+
         let used_before = clock::thread_time();
         self.reset_stale(now);
         let found = self.find_connections(now);

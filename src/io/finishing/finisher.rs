@@ -3,6 +3,8 @@
 use super::connections::{Command, ConnectionThread};
 use super::forwarder::Way;
 use super::loopback_arp::LoopbackArp;
+use super::unproxied::Unproxied;
+use crate::config::Config;
 use crate::engine::Input;
 use crate::engine::time::Instant;
 use crate::io::Inputs;
@@ -26,6 +28,8 @@ pub(crate) struct Finisher {
     loopback_arp: LoopbackArp,
     /// VIPs whose addresses are not on the loopback interface yet.
     to_move: BTreeMap<VipId, Vec<IpAddr>>,
+    /// Those of them whose owner already waits for the list of the connections.
+    to_list: Vec<VipId>,
     /// VIPs whose addresses are on the loopback interface.
     moved: BTreeSet<VipId>,
     /// VIPs whose addresses were removed instead, because they had no connections.
@@ -41,18 +45,26 @@ pub(crate) struct Finisher {
 }
 
 impl Finisher {
-    pub fn new(inputs: Inputs, track_connections: bool) -> Finisher {
-        Finisher {
-            connections: ConnectionThread::start(inputs, !track_connections),
+    pub fn new(inputs: Inputs, config: &Config) -> Finisher {
+        let finisher = Finisher {
+            connections: ConnectionThread::start(inputs, !config.node.track_connections),
             loopback_arp: LoopbackArp::default(),
             to_move: BTreeMap::new(),
+            to_list: Vec::new(),
             moved: BTreeSet::new(),
             unused: BTreeSet::new(),
             until: Instant::default(),
             resetting: BTreeMap::new(),
             last_addresses: BTreeMap::new(),
             removed: BTreeSet::new(),
-        }
+        };
+        finisher.reconfigure(config);
+        finisher
+    }
+
+    pub fn reconfigure(&self, config: &Config) {
+        self.connections.forget_hung();
+        self.connections.send(Command::Reconfigure(Unproxied::new(config)));
     }
 
     /// Performs the batch's resets. Takes the VIPs that must stay meanwhile out of its removals. Returns the
@@ -239,8 +251,7 @@ impl Finisher {
         for (id, entries, next_hops) in finished {
             others.remove(&id);
             self.begin(id, &entries, next_hops);
-            // The owner is known, and waits for this list.
-            self.connections.send(Command::List(id));
+            self.to_list.push(id);
         }
 
         let others = Vec::from_iter(others);
@@ -254,6 +265,20 @@ impl Finisher {
     /// not answer for them. Their next owner need not wait for that, because the fence already drops everything
     /// else. Returns the engine's inputs that result.
     pub async fn move_addresses(
+        &mut self,
+        installer: &mut Installer,
+        interfaces: &mut Interfaces,
+    ) -> Vec<Input> {
+        let inputs = self.move_to_loopback(installer, interfaces).await;
+
+        // Some connections are reset before the list, and only an address that is there can tell their clients.
+        for id in self.to_list.drain(..) {
+            self.connections.send(Command::List(id));
+        }
+        inputs
+    }
+
+    async fn move_to_loopback(
         &mut self,
         installer: &mut Installer,
         interfaces: &mut Interfaces,

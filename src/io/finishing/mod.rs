@@ -10,3 +10,4 @@ mod loopback_arp;
 mod reported;
 mod stored;
 mod tap;
+mod unproxied;

@@ -234,7 +234,11 @@ impl Names {
                 (Some(*vip), false, format!("share the connections of {}", self.vip(*vip)))
             }
             Action::ResetStale { vip, which } => {
-                let which = if *which == crate::engine::Stale::Idle { "idle" } else { "unread" };
+                let which = match which {
+                    crate::engine::Stale::Idle => "idle",
+                    crate::engine::Stale::Unread => "unread",
+                    crate::engine::Stale::Unproxied => "unproxied",
+                };
                 (Some(*vip), false, format!("reset the {which} connections of {}", self.vip(*vip)))
             }
             Action::HoldResets { vip, .. } => (

@@ -23,7 +23,7 @@ const EMPTY_FILE_TIMEOUT: Duration = Duration::from_secs(1);
 const FIND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Names of the programs that are an nginx. If the pid file names another program, it was left by a crash, and another process has got
 /// the number.
-pub(super) const PROGRAMS: [&str; 3] = ["nginx", "openresty", "angie"];
+pub(in crate::io::checks) const PROGRAMS: [&str; 3] = ["nginx", "openresty", "angie"];
 
 /// Where to find the master's process ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
