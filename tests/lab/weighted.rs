@@ -96,10 +96,9 @@ fn missing_server_is_also_dead_after_a_restart_of_the_daemon() {
 #[test]
 fn dead_exporter_is_only_a_flaw() {
     in_parallel(|| {
-        fs::write("/run/exporter", "").unwrap();
-        let lab = form(|node| check_only(node, "['/usr/bin/test', '-e', '/run/exporter']"));
+        let lab = form(|node| check_only(node, "['/usr/bin/test', '!', '-e', '/run/exporter-is-dead']"));
 
-        fs::remove_file("/run/exporter").unwrap();
+        fs::write("/run/exporter-is-dead", "").unwrap();
         lab.until("both scripts fail", |lab| {
             lab.nodes[0].must(&["members", "-o", "wide"]).matches("web: exit").count() == 2
         });
@@ -130,6 +129,9 @@ fn backup_with_a_hook_gets_the_vip_and_keeps_it_until_its_service_starts() {
         until_backup_has_a_flaw(&lab);
 
         lab.node(1).kill_nginx();
+        until_exit_code(&lab, &["status"], 2);
+        ends(&lab, 1, "standby", 0, "");
+        ends(&lab, 1, "unstandby", 0, "");
         lab.until("lb1 has become a backup that could serve", |lab| lab.vip_status(2)["next_owner"] == "lb1");
         until_exit_code(&lab, &["status"], 2);
 

@@ -235,14 +235,33 @@ fn script_with_a_weight_whose_service_is_gone_shows_an_outage() {
 }
 
 #[test]
-fn owner_waits_for_a_service_that_its_hook_may_start() {
-    let mut site = Site::new(Plan { weight: 2, ..one_vip(1, 2) }, None, PRIVATE);
-    let outage = Outage { starting: [site.world.vips()[0]].into(), ..Outage::default() };
+fn owner_with_an_outage_only_hands_over_if_that_may_help() {
+    for (is_starting, of_backup, owner) in [(true, "side", 0), (false, "nginx", 0), (false, "side", 1)] {
+        let mut site = Site::new(Plan { weight: 2, ..one_vip(1, 2) }, None, PRIVATE);
+        site.world.adjust = |_, config| config.checks.push(CheckConfig::new("side", 1, 1, 2));
+        for at in 0..2 {
+            site.world.reload(at);
+            report(&mut site, at, "side", Outcome::Pass);
+        }
+        report(&mut site, 1, of_backup, Outcome::Certain("exit code 1".into()));
+        site.run(3 * SECOND);
 
-    fail_script(&mut site, 1, &Outage::default());
-    fail_script(&mut site, 0, &outage);
-    for at in 0..2 {
-        assert_eq!(status(&site.world, at).summary().state, State::Down, "n{at}");
+        let mut outage = Outage::default();
+        let vips = if is_starting { &mut outage.starting } else { &mut outage.dead };
+        vips.insert(site.world.vips()[0]);
+        for _ in 0..4 {
+            report(&mut site, 0, "nginx", Outcome::Outage("exit code 1".into(), outage.clone()));
+            site.run(SECOND);
+        }
+
+        site.stays_served_by(owner, 3 * SECOND);
+        for at in 0..2 {
+            assert_eq!(
+                status(&site.world, at).summary().state,
+                [State::Down, State::Degraded][owner],
+                "n{at}"
+            );
+        }
     }
 }
 

@@ -186,22 +186,17 @@ impl CheckSet {
     /// Whether a check is down, but the service answers anyway: each test that fails is a side task, or is outweighed by one
     /// that passes.
     pub(crate) fn shows_answers(&self, vip: VipId, tracks: Option<&[Track]>, trust: Trust) -> bool {
-        self.has_only_flaws(tracks, trust, |outage| {
+        self.has_only_flaws(tracks, trust, |_, outage| {
             outage.dead.contains(&vip) || outage.starting.contains(&vip)
         })
     }
 
-    /// Like [`CheckSet::shows_answers`], but also true while a hook may be starting the service.
-    pub(crate) fn expects_answers(&self, vip: VipId, tracks: Option<&[Track]>, trust: Trust) -> bool {
-        self.has_only_flaws(tracks, trust, |outage| outage.dead.contains(&vip))
-    }
-
-    /// `counts`: whether a script's outage is more than a flaw.
-    fn has_only_flaws(
+    /// Like [`CheckSet::shows_answers`]. `counts`: whether the outage that the named script has found is more than a flaw.
+    pub(crate) fn has_only_flaws(
         &self,
         tracks: Option<&[Track]>,
         trust: Trust,
-        counts: impl Fn(&Outage) -> bool,
+        counts: impl Fn(&str, &Outage) -> bool,
     ) -> bool {
         if self.worst_degree(tracks) != Some(Degree::Down) {
             return false;
@@ -216,7 +211,8 @@ impl CheckSet {
             }
 
             if check.failure_as(reverse) == Some(Degree::Down) {
-                if check.is_side_task(weight, reverse) && !check.outage().is_some_and(&counts) {
+                let is_outage = check.outage().is_some_and(|outage| counts(check.name(), outage));
+                if check.is_side_task(weight, reverse) && !is_outage {
                     continue;
                 }
                 failing.push(Test { subject: Subject::Other, importance });

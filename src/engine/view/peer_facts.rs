@@ -416,16 +416,6 @@ impl<'a> PeerFacts<'a> {
             && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
     }
 
-    /// Like [`PeerFacts::answers_anyway`], but this node waits for a service that its hooks may be starting. Otherwise, it would hand
-    /// the VIP over to the next host that must first start it.
-    pub fn expects_answers(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
-        let View { node, now, .. } = *self.view;
-        if self.is_me() {
-            return node.health.checks.expects_answers(vip, tracks, node.trust(now));
-        }
-        self.answers_anyway(vip, tracks)
-    }
-
     /// Whether the service of this virtual router is known to be down there.
     pub fn is_router_dead(self, router: VipId, tracks: Option<&[Track]>) -> bool {
         self.worst_degree(tracks) == Some(Degree::Down)

@@ -7,7 +7,7 @@
 //! If hooks may start the service, it need only run on the host that has the VIP.
 
 use super::SERVERS;
-use super::nginx::processes;
+use super::nginx::{master, processes};
 use super::worker::BlockingWorker;
 use crate::config::{Check, Config, Vip};
 use crate::engine::health::{Outage, Outcome};
@@ -77,9 +77,17 @@ impl Host {
         Host {
             listeners,
             held: if site.hooks_may_start { held(&site.vips) } else { BTreeSet::new() },
-            lacks_server: server.is_some_and(|server| !processes::runs_here(server)),
+            lacks_server: server.is_some_and(|server| !runs(server)),
         }
     }
+}
+
+fn runs(server: &str) -> bool {
+    // The processes of OpenResty may be named nginx.
+    if master::PROGRAMS.contains(&server) {
+        return processes::runs_here(&master::PROGRAMS);
+    }
+    processes::runs_here(&[server])
 }
 
 /// The VIPs that this host has. One whose connections it only finishes is on `lo`.

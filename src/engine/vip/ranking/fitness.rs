@@ -73,7 +73,7 @@ impl<'a> Fitness<'a> {
     fn service_by_checks(&self, node: NodeId, standing: Standing, is_owner: bool) -> Service {
         let (peer, tracks) = (self.view.of(node), self.config.tracks());
         match standing.failure.max(peer.worst_degree(tracks)) {
-            Some(Degree::Down) if !peer.expects_answers(self.config.id, tracks) => Service::Dead,
+            Some(Degree::Down) if !peer.answers_anyway(self.config.id, tracks) => Service::Dead,
             Some(_) => Service::Impaired,
             // G4: a check without a result only counts as passed on the owner.
             None if !is_owner && peer.lacks_result(tracks) => Service::Impaired,

@@ -79,6 +79,30 @@ impl Ranking {
         }
     }
 
+    /// G1: ranks this node as having a flaw if only a script shows its dead service, and a move may not help. Its hook may be
+    /// starting the service, or the same script fails on a node that cannot tell whether its own service is dead.
+    fn excuse_own_outage(&mut self, fitness: &Fitness) {
+        let Fitness { config, view, .. } = fitness;
+        if self.own.health.checks != Service::Dead {
+            return;
+        }
+
+        let is_excused = view.node.health.checks.has_only_flaws(
+            config.tracks(),
+            view.node.trust(view.now),
+            |script, outage| {
+                let mut flawed = self.rivals().filter(|rival| rival.health.checks == Service::Impaired);
+                let is_shared = flawed.any(|rival| view.of(rival.node).failed_check(script).is_some());
+                outage.dead.contains(&config.id) && !is_shared
+            },
+        );
+        if is_excused && let Some(at) = self.own_rank() {
+            self.own.health.checks = Service::Impaired;
+            self.places[at] = self.own;
+            self.order.sort(&mut self.places);
+        }
+    }
+
     /// All candidates, the best first.
     pub fn places(&self) -> &[Place] {
         &self.places

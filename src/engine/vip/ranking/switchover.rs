@@ -21,7 +21,8 @@ pub(crate) struct Switchover<'a> {
 }
 
 impl<'a> Switchover<'a> {
-    pub fn new(fitness: Fitness<'a>, ranking: Ranking) -> Switchover<'a> {
+    pub fn new(fitness: Fitness<'a>, mut ranking: Ranking) -> Switchover<'a> {
+        ranking.excuse_own_outage(&fitness);
         Switchover { fitness, ranking }
     }
 

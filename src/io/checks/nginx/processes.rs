@@ -79,10 +79,10 @@ pub(in crate::io::checks) fn name(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim_end().to_owned()
 }
 
-/// Whether a program runs in the daemon's network namespace.
-pub(in crate::io::checks) fn runs_here(program: &str) -> bool {
+/// Whether one of these programs runs in the daemon's network namespace.
+pub(in crate::io::checks) fn runs_here(programs: &[&str]) -> bool {
     let is_alive = |pid| stat(pid).is_some_and(|stat| stat.state != State::Exited);
-    all().any(|pid| name(pid) == program && is_alive(pid) && !has_own_namespace(pid, "net"))
+    all().any(|pid| programs.contains(&name(pid).as_str()) && is_alive(pid) && !has_own_namespace(pid, "net"))
 }
 
 /// Returns the title that a process has given itself, or its program. Empty if it has exited.
