@@ -10,6 +10,7 @@
 
 use super::forwarder::{Forwarder, MAX_FORWARDED, Way};
 use super::hangs::Hangs;
+use super::own::Own;
 use super::reported::{Handover, Purpose, Reported};
 use super::stored::Stored;
 use super::unproxied::Unproxied;
@@ -222,6 +223,7 @@ struct State {
     /// The processor time of the last two lists. The lower one sets the pace, so that one slow list delays no other.
     costs: [Duration; 2],
     forwarder: Forwarder,
+    own: Own,
     hangs: Hangs,
     /// The addresses of the last [`Command::ResetOwn`].
     removed: BTreeSet<IpAddr>,
@@ -275,6 +277,7 @@ impl State {
             listed_at: Instant::now(),
             costs,
             forwarder,
+            own: Own::default(),
             hangs,
             removed,
             balanced,
@@ -327,6 +330,7 @@ impl State {
                 self.carry_out(command);
             }
             self.forwarder.write(Instant::now());
+            self.own = Own::default();
             if let Err(error) = self.hangs.update_tap() {
                 tracing::warn!("cannot watch whether forwarded connections hang: {error}");
             }
@@ -407,8 +411,9 @@ impl State {
             {
                 self.forwarder.remove_at = Some(Instant::now() + LEFTOVER_TIMEOUT);
             }
-            Command::Forward { to, way, connections } => {
+            Command::Forward { to, way, mut connections } => {
                 self.stored.forget(&connections);
+                self.own.remove_from(&mut connections);
                 let open = self.import(connections.open);
                 let report = Connections { open, ..connections };
                 self.forwarder.apply(to, way, &report);

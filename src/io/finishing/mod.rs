@@ -7,6 +7,7 @@ mod forwarder;
 pub mod forwarding;
 mod hangs;
 mod loopback_arp;
+mod own;
 mod reported;
 mod stored;
 mod tap;

@@ -7,7 +7,7 @@ use netlink_packet_core::{Emitable, Parseable};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, StateFlags};
 use netlink_packet_sock_diag::{
     IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_FIN_WAIT2,
-    TCP_LISTEN, TCP_SYN_SENT,
+    TCP_LISTEN, TCP_SYN_RECV, TCP_SYN_SENT,
 };
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -48,6 +48,18 @@ pub fn connections(of: &BTreeSet<IpAddr>) -> io::Result<Vec<Connection>> {
     let mut found = Vec::new();
     list(of, |connection, _| {
         found.push(connection);
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}
+
+/// All open connections whose handshake is complete. Their `server` is this host's end.
+pub(in crate::io) fn established() -> io::Result<BTreeSet<Connection>> {
+    let mut found = BTreeSet::new();
+    dump(open_states(), |socket| {
+        if socket.state != TCP_SYN_RECV {
+            found.extend(connection(socket));
+        }
         ControlFlow::Continue(())
     })?;
     Ok(found)
