@@ -646,7 +646,7 @@ pub enum Stale {
     Unread,
     /// The service has answered the last request.
     Idle,
-    /// It has outlasted a failover, but belongs to another program than a proxy. That program may allow only one writer. This
-    /// can come in one decision with [`Action::FinishKept`], and concerns the first list of the connections.
+    /// It has outlasted a fault, but belongs to another program than a proxy. That program may allow only one writer. This replaces
+    /// the other kinds. It concerns the next list of the connections, also if it comes before [`Action::Finish`].
     Unproxied,
 }

@@ -41,7 +41,8 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An unhealthy node finishes its connections for at most this long, because an nginx that hangs never answers.
+/// An unhealthy node finishes its connections for at most this long, because an nginx that hangs never answers. If it has
+/// recovered by then, the connections that would outlast a failover get their whole time.
 const UNHEALTHY_LIMIT: Duration = Duration::from_secs(5);
 /// A node that stops finishes its connections for at most this long.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(5);
@@ -89,9 +90,9 @@ enum State {
 struct Kept {
     /// Until when another owner waits for this node. `None`: it does not wait.
     awaited_until: Option<Instant>,
-    /// When finishing must end. `None`: it has not begun.
+    /// When finishing must end, and the same for a healthy node. `None`: it has not begun.
     #[serde(skip)] // only resets depend on it
-    finish_by: Option<Instant>,
+    finish_by: Option<(Instant, Instant)>,
     /// When the connections are reset in any case.
     #[serde(skip)] // only resets depend on it
     ends_at: Instant,
@@ -101,6 +102,8 @@ struct Kept {
 pub(super) struct Conditions {
     /// Until when the fence may let the connections pass. `None`: this node has lost contact with the voters.
     pub contact_until: Option<Instant>,
+    /// This node would serve the VIP well.
+    pub is_healthy: bool,
     /// A check says that this node's service is down, so it may not read further requests.
     pub is_down: bool,
     /// Another check says that the service answers anyway.
@@ -118,6 +121,9 @@ pub(super) struct Conditions {
 struct Finishing {
     /// When the connections that are left are reset.
     ends_at: Instant,
+    /// The same if this node is healthy by then.
+    #[serde(skip)] // only resets depend on it
+    healthy_end: Instant,
     /// When the fence gets a later end.
     renew_at: Instant,
     /// Number of connections that are left. `None`: not known yet.
@@ -138,9 +144,14 @@ struct Finishing {
 }
 
 impl Finishing {
-    fn new(ends_at: Instant, now: Instant) -> Finishing {
+    fn new(config: &VipConfig, is_healthy: bool, now: Instant) -> Finishing {
+        let limit = if is_healthy { config.finish } else { config.finish.min(UNHEALTHY_LIMIT) };
+        // Without a `reset_delay`, the VIP may be that of a database.
+        let healthy_limit = if config.reset_delay.is_zero() { limit } else { config.finish };
+
         Finishing {
-            ends_at,
+            ends_at: now + limit,
+            healthy_end: now + healthy_limit,
             renew_at: now,
             remaining: None,
             reported_to: None,
@@ -163,11 +174,6 @@ fn idle_reset_at(view: &View) -> Option<Instant> {
         Some(ShutdownPhase::Stopping { since }) => Some(since + SHUTDOWN_LIMIT),
         _ => None,
     }
-}
-
-/// For how long a node finishes its connections.
-fn finish_limit(config: &VipConfig, is_healthy: bool) -> Duration {
-    if is_healthy { config.finish } else { config.finish.min(UNHEALTHY_LIMIT) }
 }
 
 /// Until when the next owner waits for this node, which has lost contact or its link. `None`: it does not wait.
@@ -307,14 +313,13 @@ impl Leftovers {
 
     /// Begins to finish this node's connections. Returns false if the configuration or the host does not allow that.
     pub(super) fn begin_finishing(&mut self, is_healthy: bool, facts: &Facts, view: &View) -> bool {
-        let limit = finish_limit(&facts.config, is_healthy);
-        if limit.is_zero() || !view.node.config.fenced || !facts.has_interface {
+        if facts.config.finish.is_zero() || !view.node.config.fenced || !facts.has_interface {
             return false;
         }
 
         self.state = State::Finishing(Finishing {
             is_drain: !facts.is_held(),
-            ..Finishing::new(view.now + limit, view.now)
+            ..Finishing::new(&facts.config, is_healthy, view.now)
         });
         true
     }
@@ -362,12 +367,14 @@ impl Leftovers {
             return;
         }
 
-        let limit = finish_limit(&facts.config, !conditions.is_down || conditions.answers_anyway);
-        let ends_at = kept.finish_by.unwrap_or(now + limit);
-        let finishing = Finishing { reopened_at: now + REOPEN_TIME, ..Finishing::new(ends_at, now) };
+        let mut finishing =
+            Finishing::new(&facts.config, !conditions.is_down || conditions.answers_anyway, now);
+        finishing.reopened_at = now + REOPEN_TIME;
+
         outbox.push(Action::FinishKept { vip, until });
-        if kept.finish_by.is_none() {
-            outbox.push(Action::ResetStale { vip, which: Stale::Unproxied });
+        match kept.finish_by {
+            Some(ends) => (finishing.ends_at, finishing.healthy_end) = ends,
+            None => outbox.push(Action::ResetStale { vip, which: Stale::Unproxied }),
         }
         self.continue_finishing(finishing, conditions, facts, view, outbox);
     }
@@ -407,6 +414,13 @@ impl Leftovers {
             finishing.reopened_at = now + REOPEN_TIME.min(interval);
         }
         let is_open = finishing.reopened_at <= now;
+
+        let is_cut_short = (finishing.ends_at..finishing.healthy_end).contains(&now);
+        if is_cut_short && conditions.is_healthy && is_open && finishing.reset_at.is_none() {
+            finishing.ends_at = finishing.healthy_end;
+            finishing.stale = None;
+            outbox.push(Action::ResetStale { vip, which: Stale::Unproxied });
+        }
 
         let is_late = idle_reset_at(view).is_some_and(|at| at <= now);
         let stale = is_late.then_some(Stale::Idle).or(conditions.is_down.then_some(Stale::Unread));
@@ -450,7 +464,7 @@ impl Leftovers {
 
         self.state = State::Kept(Kept {
             awaited_until,
-            finish_by: Some(finishing.ends_at),
+            finish_by: Some((finishing.ends_at, finishing.healthy_end)),
             ends_at: now + KEEP_LIMIT,
         });
         outbox.push(Action::EndFinish(vip));

@@ -200,6 +200,7 @@ impl Vip {
         if self.leftovers.is_finishing() || self.leftovers.is_kept() {
             let conditions = finishing::Conditions {
                 contact_until: Decider::of(view).contact_until(view),
+                is_healthy: self.fitness(view).is_served_well(),
                 is_down: self.fitness(view).standing(view.me()).failure == Some(Degree::Down)
                     && !self.checks(view).is_closing(),
                 answers_anyway: view.own().answers_anyway(self.id(), self.config.tracks()),

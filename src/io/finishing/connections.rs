@@ -389,6 +389,10 @@ impl State {
             Command::Reconfigure(unproxied) => self.unproxied = unproxied,
             Command::ResetStale(vip, Stale::Unproxied) => {
                 self.failed_over.insert(vip);
+                if let Some(vip) = self.reported.get_mut(&vip) {
+                    vip.stale.clear();
+                    vip.list_now();
+                }
             }
             Command::ResetStale(vip, stale) => {
                 if let Some(vip) = self.reported.get_mut(&vip) {
