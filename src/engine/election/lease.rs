@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// Maximum number of adverts whose send time is kept. The grants of older ones have ended.
 const MAX_SENT: usize = 128;
+/// Time for which a gap in a voter's answers counts as recent. That voter's next advert arrives earlier.
+const GAP_MEMORY: Duration = Duration::from_secs(1);
 /// Minimum time after which a request is given up.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_millis(20);
 /// Time that the nodes get for each VIP beyond the first one, in addition. Round trips at rest do not show it, because unchanged lists are
@@ -78,6 +80,9 @@ struct VoterState {
     /// When that advert was sent.
     #[serde(skip)] // only the pace depends on it
     answered_sent_at: Instant,
+    /// The longest recent time between two answered adverts, and until when it counts as recent.
+    #[serde(skip)] // only resets depend on it
+    gap: (Duration, Instant),
     /// For a spare member: until when it is in contact with the voter. No grant counts because of this.
     spare_until: Instant,
     /// Until when its grants count.
@@ -213,6 +218,12 @@ impl Lease {
         self.voters.iter().map(|(node, voter)| (*node, voter.answered_sent_at))
     }
 
+    /// For how long the voter has missed this node's adverts, now or until a moment ago.
+    pub(crate) fn silence_at(&self, voter: NodeId, now: Instant) -> Duration {
+        let Some(voter) = self.voters.get(&voter) else { return Duration::ZERO };
+        now.since(voter.answered_sent_at).max(voter.recent_gap(now))
+    }
+
     /// Number of this node's session at the voter. 0: none.
     #[must_use]
     pub fn session(&self, voter: NodeId) -> u64 {
@@ -240,6 +251,10 @@ impl Lease {
             || answer.seq <= voter.answered
         {
             return News::default();
+        }
+        let gap = sent.since(voter.answered_sent_at);
+        if gap > voter.recent_gap(now) {
+            voter.gap = (gap, now + GAP_MEMORY);
         }
         (voter.answered, voter.answered_sent_at) = (answer.seq, sent);
         voter.rtt = now.since(sent).saturating_sub(Duration::from_micros(answer.kept_us.into()));
@@ -466,6 +481,11 @@ fn last_omission(wanted: &[Wanted], vip: VipId) -> Option<u64> {
 }
 
 impl VoterState {
+    fn recent_gap(&self, now: Instant) -> Duration {
+        let (length, until) = self.gap;
+        if now < until { length } else { Duration::ZERO }
+    }
+
     fn position_of(&self, vip: VipId) -> Option<usize> {
         self.vips.binary_search_by_key(&vip, |seen| seen.vip).ok()
     }

@@ -59,6 +59,10 @@ impl Claim {
     pub fn of(bid: &Bid) -> Option<Claim> {
         Some(Claim { term: bid.holds?, footing: Footing::of(bid), is_candidate: bid.priority.is_some() })
     }
+
+    pub fn is_alone(self) -> bool {
+        self.footing == Footing::Alone
+    }
 }
 
 /// The owner that wins ties, and keeps the VIP with `preempt = false`.

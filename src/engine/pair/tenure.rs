@@ -63,6 +63,8 @@ pub(crate) struct Evidence {
     pub is_suspect: bool,
     /// It does not count as failed yet.
     pub is_alive: bool,
+    /// For how long it has missed this node's adverts, now or until a moment ago.
+    pub silence: Duration,
     /// Its last advert, however old, and the highest term in it. `None`: there was none.
     pub last_advert: Option<((Incarnation, u64), Term)>,
     /// What that advert claims.
@@ -91,6 +93,9 @@ pub(crate) struct Tenure {
     state: State,
     /// When the other host has first and last answered for the VIP, without a long pause in between.
     answers: Option<(Instant, Instant)>,
+    /// [`Evidence::silence`] at the beginning of the contest.
+    #[serde(skip)] // only resets depend on it
+    silence: Duration,
     #[serde(skip)] // only announcements depend on it
     announcements: Announcements,
     #[serde(skip)] // only hooks and the history depend on it
@@ -150,6 +155,7 @@ impl Tenure {
             (true, true) => Decision::Keep,
             (false, true) => {
                 self.state = State::Contested { basis, since: now };
+                self.silence = evidence.silence;
                 Decision::Keep
             }
             (true, false) => {
@@ -229,6 +235,12 @@ impl Tenure {
             State::Sole(Basis::Agreed | Basis::Unconfirmed) => segment.in_question_since(),
             State::Backup | State::Sole(Basis::PeerGone | Basis::Blind { .. }) => None,
         }
+    }
+
+    /// P7: whether this owner was away from the network for longer than the other one has waited for it.
+    pub fn returns_after(&self, reset_delay: Duration) -> bool {
+        let was_away = matches!(self.basis(), Some(Basis::Agreed | Basis::Unconfirmed));
+        self.is_contested() && was_away && self.silence > reset_delay
     }
 
     pub fn is_contested(&self) -> bool {

@@ -93,6 +93,9 @@ struct Kept {
     /// When finishing must end, and the same for a healthy node. `None`: it has not begun.
     #[serde(skip)] // only resets depend on it
     finish_by: Option<(Instant, Instant)>,
+    /// This node has given way after an absence beyond `reset_delay`.
+    #[serde(skip)] // only resets depend on it
+    is_overdue: bool,
     /// When the connections are reset in any case.
     #[serde(skip)] // only resets depend on it
     ends_at: Instant,
@@ -112,6 +115,8 @@ pub(super) struct Conditions {
     pub expects_connections: bool,
     /// This node is a former primary, which must keep no connection.
     pub has_lost_role: bool,
+    /// The other one of two voters has served the VIP without this node.
+    pub owner_was_alone: bool,
     /// The addresses are not on this host, and no removal is under way.
     pub is_absent: bool,
 }
@@ -327,13 +332,19 @@ impl Leftovers {
     /// Keeps this node's connections although the addresses are removed, because it may serve them again.
     pub(super) fn keep(&mut self, config: &VipConfig, view: &View) {
         let awaited_until = awaited_until(config, view);
-        self.state = State::Kept(Kept { awaited_until, finish_by: None, ends_at: view.now + KEEP_LIMIT });
+        self.state = State::Kept(Kept {
+            awaited_until,
+            is_overdue: false,
+            finish_by: None,
+            ends_at: view.now + KEEP_LIMIT,
+        });
     }
 
     /// Like [`Leftovers::keep`], for one of two owners that gives way before adverts arrive. The other one waits from now on.
-    pub(super) fn keep_after_contest(&mut self, config: &VipConfig, view: &View) {
+    pub(super) fn keep_after_contest(&mut self, is_overdue: bool, config: &VipConfig, view: &View) {
         let awaited_until = view.node.config.fenced.then(|| view.now + config.reset_delay);
-        self.state = State::Kept(Kept { awaited_until, finish_by: None, ends_at: view.now + KEEP_LIMIT });
+        self.state =
+            State::Kept(Kept { awaited_until, is_overdue, finish_by: None, ends_at: view.now + KEEP_LIMIT });
     }
 
     /// Takes the next step with the connections that this node finishes or keeps.
@@ -357,7 +368,13 @@ impl Leftovers {
         let (vip, now) = (facts.config.id, view.now);
         let has_owner = facts.owning_peer(view).is_some();
         let is_too_late = has_owner && kept.awaited_until.is_none_or(|at| at <= now);
-        if is_too_late || conditions.has_lost_role || view.node.is_stopping() || kept.ends_at <= now {
+        let are_dead = kept.is_overdue && conditions.owner_was_alone;
+        if is_too_late
+            || are_dead
+            || conditions.has_lost_role
+            || view.node.is_stopping()
+            || kept.ends_at <= now
+        {
             return self.reset_kept(vip, outbox);
         }
 
@@ -464,6 +481,7 @@ impl Leftovers {
 
         self.state = State::Kept(Kept {
             awaited_until,
+            is_overdue: false,
             finish_by: Some((finishing.ends_at, finishing.healthy_end)),
             ends_at: now + KEEP_LIMIT,
         });

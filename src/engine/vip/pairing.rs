@@ -140,6 +140,7 @@ impl Vip {
             segment: self.lookout.segment,
             is_suspect: conditions.is_suspect,
             is_alive: view.of(conditions.other).is_present(),
+            silence: view.election.lease.silence_at(conditions.other, view.now),
             last_advert: advert.map(|advert| (advert, bid.map(|bid| bid.term).unwrap_or_default())),
             last_claim: bid.and_then(Claim::of),
             is_silent: self.conflicts.prober().is_silent(view.now),
@@ -231,6 +232,13 @@ impl Vip {
             Some(other) if release_of(other, view).marks_footing() => self.tenure.footing(),
             _ => Footing::Usual,
         }
+    }
+
+    /// Whether the other voter advertises that it has served the VIP without this node.
+    pub(super) fn other_was_alone(&self, view: &View) -> bool {
+        let Some(other) = view.election.voters.other() else { return false };
+        let claim = self.bids(view).of(view.of(other)).and_then(Claim::of);
+        view.is_alive(other) && release_of(other, view).marks_footing() && claim.is_some_and(Claim::is_alone)
     }
 
     /// Why this node must stop because the other voter owns the VIP too. `None`: it keeps the VIP for now.

@@ -161,9 +161,15 @@ impl Vip {
 
         // Without a `reset_delay`, the VIP may be that of a database, which must not keep two writers.
         let is_second_owner = self.tenure.is_contested();
-        let may_finish = !(has_lost_role || is_second_owner && self.config.reset_delay.is_zero());
+        let is_second_writer = is_second_owner && self.config.reset_delay.is_zero();
+
+        // P7: the other owner has reset the clients meanwhile.
+        let is_overdue = self.tenure.returns_after(self.config.reset_delay);
+        let are_dead = is_overdue && self.other_was_alone(view);
+
+        let may_finish = !(has_lost_role || is_second_writer || are_dead);
         if may_finish && is_second_owner && Decider::of(view).contact_until(view).is_none() {
-            self.leftovers.keep_after_contest(&self.config, view);
+            self.leftovers.keep_after_contest(is_overdue, &self.config, view);
             return false;
         }
 
@@ -206,6 +212,7 @@ impl Vip {
                 answers_anyway: view.own().answers_anyway(self.id(), self.config.tracks()),
                 expects_connections: self.balancing.expects_connections(view.now),
                 has_lost_role: self.has_lost_role(view),
+                owner_was_alone: self.other_was_alone(view),
                 is_absent: self.local.addresses.is_absent(),
             };
             self.leftovers.step(&conditions, &self.facts(view), view, outbox);

@@ -98,6 +98,7 @@ impl Node {
             last_advert: self.heard.map(|_| ((Incarnation(1), 1), Term(0))),
             last_claim: self.heard.and_then(|advert| Claim::of(&advert.bid())),
             is_silent: false,
+            silence: Duration::ZERO,
         })
     }
 
