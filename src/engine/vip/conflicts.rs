@@ -31,6 +31,9 @@ pub(crate) struct Conflicts {
     pub overruled: Overruled,
     /// When a conflict was last reported.
     reported_at: Option<Instant>,
+    /// Until then, the owner does not announce the VIP because of another answer.
+    #[serde(skip)] // only announcements depend on it
+    defended_until: Instant,
     /// The `place` of the last [`Input::UnmanagedAddress`](crate::Input::UnmanagedAddress).
     unmanaged: Option<String>,
     /// The last probe was a broadcast.
@@ -194,6 +197,16 @@ impl Conflicts {
         self.reported_at = Some(view.now);
         outbox.counters.conflicts += 1;
         outbox.warn(VipNotice::Problem(conflict).of(name), view.now);
+        true
+    }
+
+    /// Whether the owner may announce the VIP again. If so, that is counted.
+    pub(super) fn admit_defense(&mut self, now: Instant) -> bool {
+        if now < self.defended_until {
+            return false;
+        }
+
+        self.defended_until = now + WARNING_INTERVAL;
         true
     }
 

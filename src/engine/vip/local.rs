@@ -270,7 +270,14 @@ impl Vip {
             let is_other_voter = view.election.member_of(mac, view.now) == view.election.voters.other();
             self.tenure.answered(is_other_voter, view.now);
         }
-        if !self.has_router() && self.conflicts.report(&self.config.name, &self.ownership, view, outbox) {
+        if self.has_router() {
+            return;
+        }
+
+        // C2: a member without a lease stops by itself, but may have drawn the neighbors. Two voters have P7 and P8.
+        let is_late_member = view.election.member_of(mac, view.now).is_some() && !view.needs_no_grants();
+        let is_conflict = self.conflicts.report(&self.config.name, &self.ownership, view, outbox);
+        if (is_conflict || is_late_member) && self.is_owned_here() && self.conflicts.admit_defense(view.now) {
             self.local.addresses.announce_again(view.now); // RFC 5227 2.4 (c): an owner defends its address
         }
     }
