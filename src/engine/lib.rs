@@ -51,6 +51,7 @@ mod pace;
 mod pair;
 pub mod pool;
 mod port_tests;
+mod probe_turns;
 pub mod rank;
 pub mod reason;
 mod relays;

@@ -5,6 +5,7 @@ use crate::due::Due;
 use crate::event::Notice;
 use crate::first_attempts::FirstAttempts;
 use crate::interface::{Action, Event, SavedState};
+use crate::probe_turns::ProbeTurns;
 use crate::reason::OwnerReason;
 use crate::slices::Slices;
 use crate::time::Instant;
@@ -29,6 +30,8 @@ pub(crate) struct Outbox {
     pub slices: Slices,
     #[serde(skip)] // the model has too few VIPs
     pub first_attempts: FirstAttempts,
+    #[serde(skip)] // the model has too few VIPs
+    pub probe_turns: ProbeTurns,
     #[serde(skip)] // empty between two calls
     pub effects: Vec<Effect>,
     #[serde(skip)] // no decision depends on them
@@ -83,6 +86,7 @@ impl Outbox {
             due: Due::new(now),
             slices: Slices::default(),
             first_attempts: FirstAttempts::default(),
+            probe_turns: ProbeTurns::default(),
             effects: Vec::new(),
             counters: Counters::default(),
             actions: Vec::new(),

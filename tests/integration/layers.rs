@@ -39,7 +39,7 @@ const SUBJECTS: [(&str, &[&str]); 2] = [
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all.
-const ENGINE_MODULES: [&str; 24] = [
+const ENGINE_MODULES: [&str; 25] = [
     "time",
     "reason",
     "event",
@@ -48,6 +48,7 @@ const ENGINE_MODULES: [&str; 24] = [
     "schedule",
     "slices",
     "first_attempts",
+    "probe_turns",
     "due",
     "interface",
     "outbox",

@@ -3,7 +3,7 @@
 //! - If a host outside the cluster answers, this node does not take over the VIP, because it would then be used
 //!   twice.
 //! - With two voters, this also holds if the other node answers. Its kernel does so even if its daemon hangs.
-//! - If the VIP has an owner, an answer by any other host is a conflict.
+//! - If the VIP has an owner, repeated answers by any other host are a conflict.
 
 pub use crate::time::FAST_PROBE as FAST;
 
@@ -30,7 +30,7 @@ pub(crate) const DOUBT: Duration = Duration::from_secs(2);
 /// Time after the last probe in which an answer may still arrive.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(20);
 /// Maximum number of hosts that are remembered for one VIP.
-const MAX_RESPONDERS: usize = 4;
+pub(super) const MAX_RESPONDERS: usize = 4;
 
 /// The probes of one VIP and the hosts that answered.
 #[derive(Clone, Debug, Serialize)]

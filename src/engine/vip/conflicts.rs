@@ -4,6 +4,7 @@ use super::address_probe::{self, AddressProber, Need};
 use super::facts::Facts;
 use super::overruled::Overruled;
 use super::ownership::Ownership;
+use super::suspects::Suspects;
 use crate::event::VipNotice;
 use crate::interface::Action;
 use crate::outbox::{Outbox, WARNING_INTERVAL};
@@ -28,6 +29,8 @@ pub(crate) const CALM_INTERVAL: Duration = Duration::from_secs(9);
 #[derive(Clone, Default, Serialize)]
 pub(crate) struct Conflicts {
     prober: AddressProber,
+    #[serde(skip)] // no takeover depends on them
+    suspects: Suspects,
     pub overruled: Overruled,
     /// When a conflict was last reported.
     reported_at: Option<Instant>,
@@ -76,7 +79,12 @@ impl Conflicts {
 
     /// Probes the VIP if that is due.
     pub(super) fn probe(&mut self, vip: VipId, need: Need, view: &View, outbox: &mut Outbox) {
+        let is_owed = self.suspects.take_probe(view.now);
         if !self.prober.probe(need, view.now) {
+            // With a greater need, another probe follows soon anyway.
+            if is_owed && need == Need::Watch {
+                outbox.push(Action::Probe(vip));
+            }
             return;
         }
 
@@ -118,12 +126,41 @@ impl Conflicts {
         let at = self.prober.next_probe(need);
         let probe = if need == Need::Watch { Next::routine(at, now) } else { Next::urgent(at, now) };
         let silent_at = if is_owned_here && need == Need::Watch { None } else { self.prober.silent_at() };
-        probe.min(Next::changes(&[self.prober.forgets(now), silent_at], now))
+        probe.min(Next::changes(&[self.prober.forgets(now), silent_at, self.suspects.probe_at()], now))
     }
 
     /// Notes that the host with this MAC address has answered for the VIP.
     pub(super) fn answered(&mut self, mac: MacAddr, now: Instant) {
         self.prober.heard(mac, now);
+    }
+
+    /// Has the answer of a host that is not the owner tested by another probe.
+    pub(super) fn note_if_unexpected(
+        &mut self,
+        mac: MacAddr,
+        ownership: &Ownership,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        let silent_from = match (view.election.member_of(mac, view.now), ownership.node()) {
+            (None, _) => Instant::default(),
+            (Some(member), Some(owner)) if member != owner => self.members_silent_from(ownership),
+            (Some(_), _) => return,
+        };
+
+        let peers = &view.election.peers;
+        let mut ahead = 0;
+        if !view.election.voters.is_voter(view.me()) {
+            ahead = peers.iter().filter(|(node, _)| *node < view.me()).count();
+        }
+
+        let next_turn = || outbox.probe_turns.reserve(view.now + address_probe::DOUBT, ahead, peers.len());
+        self.suspects.answered(mac, silent_from, view.now, next_turn);
+    }
+
+    /// From when no member except the owner may answer.
+    fn members_silent_from(&self, ownership: &Ownership) -> Instant {
+        ownership.since().max(self.rival_stopped_at) + address_probe::DOUBT
     }
 
     /// Notes whether another member may own the VIP too. Once that has ended, its earlier answers are no conflict.
@@ -216,7 +253,7 @@ impl Conflicts {
         self.prober.foreign_mac(is_member, view.now).map(Ineligible::Stranger)
     }
 
-    /// A host that does not own the VIP and has answered for it for 2 s. `None`: there is no such host.
+    /// A host that does not own the VIP and whose answers for it span 2 s. `None`: there is no such host.
     pub(super) fn lasting(&self, ownership: &Ownership, view: &View) -> Option<Ineligible> {
         // A removed node no longer learns which host is the rightful owner.
         if view.election.voters.is_removed(view.me()) {
@@ -224,14 +261,18 @@ impl Conflicts {
         }
 
         let member_of = |mac| view.election.member_of(mac, view.now);
-        if let Some(mac) = self.prober.conflict(|mac| member_of(mac).is_some(), Instant::default(), view.now)
-        {
+        let is_doubtful = |mac| !self.suspects.is_confirmed(mac);
+        if let Some(mac) = self.prober.conflict(
+            |mac| is_doubtful(mac) || member_of(mac).is_some(),
+            Instant::default(),
+            view.now,
+        ) {
             return Some(Ineligible::Stranger(mac));
         }
+
         let owner = ownership.node()?;
-        let since = ownership.since().max(self.rival_stopped_at) + address_probe::DOUBT;
-        let mac =
-            self.prober.conflict(|mac| member_of(mac).is_none_or(|node| node == owner), since, view.now)?;
+        let is_excused = |mac| is_doubtful(mac) || member_of(mac).is_none_or(|node| node == owner);
+        let mac = self.prober.conflict(is_excused, self.members_silent_from(ownership), view.now)?;
         Some(Ineligible::MemberAnswers(view.name_of(member_of(mac)?), mac))
     }
 

@@ -274,6 +274,8 @@ impl Vip {
             return;
         }
 
+        self.conflicts.note_if_unexpected(mac, &self.ownership, view, outbox);
+
         // C2: a member without a lease stops by itself, but may have drawn the neighbors. Two voters have P7 and P8.
         let is_late_member = view.election.member_of(mac, view.now).is_some() && !view.needs_no_grants();
         let is_conflict = self.conflicts.report(&self.config.name, &self.ownership, view, outbox);

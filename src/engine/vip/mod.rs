@@ -35,6 +35,7 @@ mod router;
 mod shared;
 mod status;
 mod step;
+mod suspects;
 
 pub(crate) use conflicts::{CALM_INTERVAL, QUIET_PROBE_INTERVAL};
 pub(crate) use list::Vips;
