@@ -34,7 +34,7 @@ const MAX_HOLD_TIME: Duration = Duration::from_secs(600);
 enum Basis {
     /// The other voter's last advert did not claim the VIP.
     Agreed,
-    /// The other voter is silent, and neighbors answer.
+    /// The other voter is silent, and neighbors answer or it has announced its stop.
     PeerGone,
     /// This node has taken the VIP over from the silent other voter, and may be cut off itself.
     Unconfirmed,
@@ -63,6 +63,8 @@ pub(crate) struct Evidence {
     pub is_suspect: bool,
     /// It does not count as failed yet.
     pub is_alive: bool,
+    /// Its last advert has announced that its daemon ends.
+    pub has_stopped: bool,
     /// For how long it has missed this node's adverts, now or until a moment ago.
     pub silence: Duration,
     /// Its last advert, however old, and the highest term in it. `None`: there was none.
@@ -305,6 +307,7 @@ impl Basis {
             _ if !evidence.is_suspect => Basis::Agreed,
             Basis::Blind { until } if now < until => self,
             Basis::Blind { .. } => Basis::PeerGone,
+            Basis::Agreed if evidence.has_stopped => Basis::PeerGone,
             _ if is_confirmed => Basis::PeerGone,
             _ => self,
         }

@@ -140,6 +140,7 @@ impl Vip {
             segment: self.lookout.segment,
             is_suspect: conditions.is_suspect,
             is_alive: view.of(conditions.other).is_present(),
+            has_stopped: view.of(conditions.other).is_stopping(),
             silence: view.election.lease.silence_at(conditions.other, view.now),
             last_advert: advert.map(|advert| (advert, bid.map(|bid| bid.term).unwrap_or_default())),
             last_claim: bid.and_then(Claim::of),

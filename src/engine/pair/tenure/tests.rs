@@ -98,6 +98,8 @@ impl Node {
             last_advert: self.heard.map(|_| ((Incarnation(1), 1), Term(0))),
             last_claim: self.heard.and_then(|advert| Claim::of(&advert.bid())),
             is_silent: false,
+            // A stop leads to the same state as `NeighborAnswers`.
+            has_stopped: false,
             silence: Duration::ZERO,
         })
     }
