@@ -585,8 +585,7 @@ impl Core {
         // Virtual routers have no lease.
         if self.engine.mode() != Mode::TwoNode && self.config.later.is_none() && !self.config.vips.is_empty()
         {
-            let is_migrated = self.config.is_keepalived_conf();
-            problems.extend(self.stalls.warning(&self.config.cluster.timers, is_migrated, clock::now()));
+            problems.extend(self.stalls.warning(&self.config, clock::now()));
         }
         let late = self.lateness.p999().unwrap_or_default();
         let limit = self.config.cluster.timers.lateness();
