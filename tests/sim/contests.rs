@@ -218,3 +218,60 @@ fn resets_are_only_held_back_briefly_if_the_backup_fails() {
     assert_eq!(world.fates()[2], Fate::Reset);
     assert_eq!(world.holders(world.vips()[0]), [*owner]);
 }
+
+#[test]
+fn owner_that_returns_too_late_finishes_no_dead_connections() {
+    for seed in 0..12 {
+        let mut pair = new_pair(seed);
+        let owner = pair.owner;
+        match seed % 3 {
+            0 => pair.cut_off(owner, 6 * SECOND),
+            // Messages wait for the host, or are lost.
+            kind => {
+                pair.world.pause(owner);
+                pair.world.run_until(pair.world.now + (kind - 1) * 120 * MS);
+                pair.cut_off(owner, 6 * SECOND);
+                pair.world.resume(owner);
+            }
+        }
+        pair.heal(seed / 6 * 300 * MS);
+
+        assert_eq!(pair.only_owner(), pair.backup, "{}", pair.log());
+        assert!(pair.world.hosts[owner].finishing.is_empty(), "{}", pair.log());
+    }
+}
+
+#[test]
+fn owner_that_gives_way_after_a_long_split_finishes_its_connections() {
+    for seed in 0..2 {
+        let mut pair = new_pair(seed);
+        isolate(&mut pair.world, 0);
+        pair.world.run_until(pair.world.now + 6 * SECOND);
+        pair.world.open_sessions(pair.backup);
+        pair.heal(0);
+
+        let loser = 1 - pair.only_owner();
+        assert!(!pair.world.hosts[loser].finishing.is_empty(), "{}", pair.log());
+    }
+}
+
+#[test]
+fn rebooted_backup_with_a_late_port_leaves_the_vip_to_the_owner() {
+    for seed in 0..16 {
+        let mut pair = new_pair(seed);
+        let Pair { owner, backup, .. } = pair;
+        pair.world.hosts[owner].has_neighbors = seed % 4 < 2;
+        if seed >= 8 {
+            pair.world.hosts[backup].version = "0.4.0";
+        }
+
+        pair.world.stop(backup, false);
+        pair.world.run_sessions(10 * SECOND);
+        pair.world.hosts[backup].is_cut_off = true;
+        pair.world.start(backup);
+        pair.cut_off(backup, 15 * SECOND);
+        pair.heal(seed / 4 % 2 * SECOND);
+
+        assert_eq!(pair.only_owner(), owner, "{}", pair.log());
+    }
+}

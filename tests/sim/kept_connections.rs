@@ -214,3 +214,18 @@ fn host_finishes_no_connection_whose_client_was_reset() {
         assert_eq!(site.world.hosts[site.owner].returns, 0, "{millis} ms");
     }
 }
+
+#[test]
+fn service_that_recovers_within_5_s_keeps_the_connections_that_would_outlast_a_failover() {
+    for (delay, length, fate) in
+        [(3, 1, Fate::Works), (3, 4, Fate::Works), (3, 6, Fate::Reset), (0, 1, Fate::Reset)]
+    {
+        let mut site = Site::new(1, 2, LAN, Duration::from_secs(delay));
+        site.world.set_health(site.owner, false);
+        assert_eq!(site.world.run_sessions(length * SECOND).len(), 1);
+
+        site.world.set_health(site.owner, true);
+        assert_eq!(site.world.run_sessions(CALM_TIME), [0; 0]);
+        site.assert_fates(&format!("down for {length} s, with a delay of {delay} s"), &[fate]);
+    }
+}

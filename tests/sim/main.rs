@@ -44,6 +44,7 @@ mod rejoins;
 mod reloads;
 mod removals;
 mod restarts;
+mod resumed;
 mod routers;
 mod short_faults;
 mod sites;
