@@ -90,8 +90,8 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         .as_ref()
         .map(|config| one_writer::advice(config, snapshot.as_ref().ok(), &paths.state_dir))
         .unwrap_or_default();
-    let (of_addresses, mut warnings) = examine_file(config.as_ref().ok(), &paths.socket);
-    let mut problems = match config {
+    let mut warnings = warnings_of_file(config.as_ref().ok(), &paths.socket);
+    let problems = match config {
         Ok(config) => {
             let of_host =
                 [host::problems(&config, &paths.state_dir), check::programs::problems(&config)].concat();
@@ -103,7 +103,6 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         Err(_) if !paths.config.exists() => daemon_problems(&snapshot, &paths.socket),
         Err(error) => vec![error.to_string()],
     };
-    problems.extend(of_addresses);
     warnings.retain(|warning| !problems.iter().any(|problem| problem.contains(warning)));
 
     if problems.is_empty() {
@@ -129,21 +128,20 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     if problems.is_empty() { OK } else { PROBLEMS_FOUND }
 }
 
-/// Returns the problems of the addresses, and the warnings. A daemon's keepalived.conf counts instead of `config`.
-fn examine_file(config: Option<&Config>, socket: &Path) -> (Vec<String>, Vec<String>) {
+/// Returns the warnings of the configuration and its addresses. A daemon's keepalived.conf counts instead of `config`.
+fn warnings_of_file(config: Option<&Config>, socket: &Path) -> Vec<String> {
     let parsed = migrate::running_source(socket).map(|source| source.parse("", None));
     let (config, mut warnings) = match (&parsed, config) {
         (Some(Ok((config, warnings))), _) => {
             (config, [warnings.clone(), host::of_interfaces(config)].concat())
         }
-        (Some(Err(error)), _) => return (Vec::new(), error.to_string().lines().map(str::to_owned).collect()),
+        (Some(Err(error)), _) => return error.to_string().lines().map(str::to_owned).collect(),
         (None, Some(config)) => (config, config.advice()),
-        (None, None) => return Default::default(),
+        (None, None) => return Vec::new(),
     };
 
-    let (problems, of_addresses) = unreached::examine(config);
-    warnings.extend(of_addresses);
-    (problems, warnings)
+    warnings.extend(unreached::warnings(config));
+    warnings
 }
 
 fn daemon_problems(snapshot: &Result<Snapshot, String>, socket: &Path) -> Vec<String> {

@@ -95,10 +95,9 @@ fn doctor_names_what_keeps_clients_from_an_address_that_is_there() {
 
         assert!(!doctor_with("", "10.0.0.100 dev lo").1.contains("on lo"));
         site.net.must(1, "sysctl -w net.ipv4.conf.all.arp_ignore=1");
-        let (code, said) = doctor_with("", "10.0.0.100 dev lo");
-        assert!(
-            code == 2 && said.contains("10.0.0.100 is on lo, and with net.ipv4.conf.all.arp_ignore"),
-            "{said}"
+        assert_warns(
+            doctor_with("", "10.0.0.100 dev lo"),
+            &["warning: 10.0.0.100 is on lo, and with net.ipv4.conf.all.arp_ignore"],
         );
     });
 }

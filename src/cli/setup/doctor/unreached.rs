@@ -1,6 +1,6 @@
 //! Why clients may not reach an address that this host has, of a VIP or of a virtual router.
 //!
-//! Most causes can be intended, for example on a gateway. They are warnings, which do not change the exit code.
+//! Each cause can be intended, for example on a gateway. So all are warnings, which do not change the exit code.
 
 use crate::config::{self, Config};
 use crate::io::checks;
@@ -11,17 +11,13 @@ use haclusterd_proto::problem::ProblemKind;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Returns the problems, and the warnings.
-pub(super) fn examine(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+pub(super) fn warnings(config: &Config) -> Vec<String> {
+    let mut warnings = Vec::new();
 
     for router in config.routers.iter().filter(|router| !router.accept && router.priority < u8::MAX) {
         let is_keepalived_conf = config.is_keepalived_conf();
         warnings.push(ProblemKind::NotAccepted { vip: &router.vip.name, is_keepalived_conf }.text());
     }
-
-    // A program may lead the clients to an address on lo, for example by a route.
-    let has_programs = notifies_programs(config);
 
     let networks = local::own_networks(config);
     for (ip, name) in announced_by_arp(config) {
@@ -33,9 +29,9 @@ pub(super) fn examine(config: &Config) -> (Vec<String>, Vec<String>) {
         let hiding = ["all", near].into_iter().find(|name| matches!(value(name, "arp_ignore"), 1 | 2));
 
         match hiding {
+            // A static route or a hook may still lead the clients here.
             Some(setting) if name == "lo" => {
-                let found = if has_programs { &mut warnings } else { &mut problems };
-                found.push(ProblemKind::HiddenOnLo { ip, near, setting }.text());
+                warnings.push(ProblemKind::HiddenOnLo { ip, near, setting }.text())
             }
             None if name != "lo" => warnings.push(ProblemKind::SubnetElsewhere { ip, name, near }.text()),
             _ => {}
@@ -43,18 +39,7 @@ pub(super) fn examine(config: &Config) -> (Vec<String>, Vec<String>) {
     }
 
     warnings.extend(second_interfaces(config));
-    (config::edit::shortened(problems), config::edit::shortened(warnings))
-}
-
-/// Whether a program learns that this host has become an owner. After `migrate`, the notify scripts belong to the instances.
-fn notifies_programs(config: &Config) -> bool {
-    let mut all = config.vips.iter().chain(config.instances().map(|router| &router.vip));
-
-    !config.hooks.is_empty()
-        || !config.groups.is_empty()
-        || !config.vip_instances.is_empty()
-        || config.fifo.is_some()
-        || all.any(|vip| vip.notify.master.is_some() || vip.notify.any.is_some())
+    config::edit::shortened(warnings)
 }
 
 /// Asks on each interface with a VIP. Without `CAP_NET_RAW`, this finds nothing.
@@ -99,27 +84,4 @@ fn value(interface: &str, key: &str) -> u8 {
         .ok()
         .and_then(|text| text.parse().ok())
         .unwrap_or(0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn programs_of_a_migrated_instance_count() {
-        for (keys, expected) in
-            [("", false), ("notify_master = ['/bin/true']", true), ("[notify]\nfifo = '/run/states'", true)]
-        {
-            let text = format!(
-                "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n\
-                 [[vip]]\nname = 'web'\naddresses = ['10.0.0.100']\n\
-                 [[vrrp]]\nname = 'web-vrrp'\nvrid = 51\naddresses = ['10.0.0.100']\n{keys}"
-            );
-            let mut config = Config::parse(&text, "h.toml".as_ref()).unwrap();
-            config.let_cluster_decide(true);
-
-            assert_eq!(config.followers.len(), 1);
-            assert_eq!(notifies_programs(&config), expected, "{keys}");
-        }
-    }
 }
