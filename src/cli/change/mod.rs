@@ -1,6 +1,7 @@
 //! Commands that change a running cluster: its settings, its members and the owners of its VIPs.
 
 mod effect;
+pub(super) mod last_two;
 pub(super) mod new_vip;
 pub(super) mod one_writer;
 pub(super) mod orders;

@@ -1,7 +1,7 @@
 //! `haclusterd voter` and `haclusterd remove`: change the voters and the members, one
 //! voter at a time.
 
-use super::effect;
+use super::{effect, last_two};
 use crate::cli::output::print;
 use crate::cli::output::prompt::{self, Confirmation};
 use crate::cli::{ANSWER_TIMEOUT, ask, complete, fail, no_daemon};
@@ -175,6 +175,7 @@ pub(in crate::cli) fn run(command: &Command, socket: &Path) -> u8 {
 pub(in crate::cli) fn remove(args: &Remove, socket: &Path) -> u8 {
     let Remove { name, force, answers: Answers { powered_off, confirmation } } = args;
     crate::cli::show::simulate::warn_of_outage(Some(name), socket);
+    last_two::warn(Some(name), socket);
     confirmation.then(&format!("Remove {name} for good? It can only return with a new join token."), || {
         let question = format!(
             "No adverts are received from {name}. If it still runs, a VIP can get two owners. \

@@ -1,5 +1,6 @@
 //! `haclusterd reset`: removes this node's configuration and state, so that `init` or `join` can run again.
 
+use crate::cli::change::last_two;
 use crate::cli::output::print;
 use crate::cli::output::prompt::Confirmation;
 use crate::cli::{ANSWER_TIMEOUT, LEAVE_TIMEOUT, Paths, ask, fail, no_daemon};
@@ -60,6 +61,7 @@ pub(in crate::cli) fn run(confirmation: &Confirmation, paths: &Paths) -> u8 {
              cannot be changed until you copy this node's files back and start it"
         ));
     }
+    last_two::warn(None, &paths.socket);
     confirmation.then(&format!("{what} this node's configuration and key? A copy is kept."), || {
         let copy = match reset(&files, snapshot.as_ref(), paths) {
             Ok(copy) => copy,
