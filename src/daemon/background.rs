@@ -14,6 +14,7 @@ use super::handles::Handles;
 use super::keepalived::dumps::Dumps;
 use super::keepalived::{AS_KEEPALIVED, migration};
 use super::options::{End, Options};
+use super::proxy_units;
 use super::report::alerts::{Alerts, Receivers};
 use super::report::command_log::CommandLog;
 use super::report::offers::OwnOffer;
@@ -473,9 +474,12 @@ impl Background {
         }
     }
 
-    /// A restart that must wait for another unit hands the VIPs over, unless one of them would have no owner.
+    /// A restart that must wait for another unit, or that includes a checked proxy, hands the VIPs over, unless one
+    /// of them would have no owner.
     async fn terminate(&mut self) {
-        let awaited = match systemd::restart().await {
+        let checks = &self.active.config().checks;
+        let restart = systemd::restart_with(|service| proxy_units::is_checked(service, checks)).await;
+        let awaited = match restart {
             None => return self.stop(),
             Some(systemd::Restart::AtOnce) => return self.restart(),
             Some(systemd::Restart::After(unit)) => unit,
@@ -486,7 +490,7 @@ impl Background {
             return self.restart();
         }
 
-        tracing::info!("the next start must wait for {awaited}, so this restart hands the VIPs over");
+        tracing::info!("systemd also stops or starts {awaited}, so this restart hands the VIPs over");
         self.stop();
     }
 

@@ -15,6 +15,7 @@ pub mod failure;
 mod handles;
 pub mod keepalived;
 mod options;
+mod proxy_units;
 pub(crate) mod report;
 pub mod settings;
 pub mod start;
@@ -97,6 +98,7 @@ pub fn run_to_end(options: Options) -> Result<End, DaemonError> {
             background,
             unreadable: start.unreadable.clone(),
         };
+        // `haclusterd-handover.service` waits for the end of the thread with this name.
         let thread = std::thread::Builder::new()
             .name("core".into())
             .spawn(move || core::thread::run(args, inbox, ready, end_sender))?;

@@ -8,7 +8,7 @@ use tokio::process::Command;
 /// systemd answers within milliseconds, or within a second on an overloaded host. The daemon keeps working meanwhile.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// When systemd starts the daemon again.
+/// When the host can serve again.
 #[derive(Debug)]
 pub enum Restart {
     AtOnce,
@@ -18,6 +18,12 @@ pub enum Restart {
 
 /// `None`: systemd is stopping this service, does not answer in time, or has not started this process.
 pub async fn restart() -> Option<Restart> {
+    restart_with(|_| false).await
+}
+
+/// Like [`restart`]. The jobs of the services that `is_needed` accepts count too, whatever the order of the units.
+/// It gets names without `.service`.
+pub(crate) async fn restart_with(is_needed: impl Fn(&str) -> bool) -> Option<Restart> {
     let unit = service_of(&std::fs::read_to_string("/proc/self/cgroup").ok()?)?;
     let jobs = systemctl(&["list-jobs", "--plain", "--no-legend"]).await?;
     if !lists_restart(&jobs, &unit) {
@@ -25,6 +31,12 @@ pub async fn restart() -> Option<Restart> {
     }
     if interrupted(&jobs, &unit).next().is_none() {
         return Some(Restart::AtOnce);
+    }
+
+    for other in interrupted(&jobs, &unit) {
+        if other.strip_suffix(".service").is_some_and(&is_needed) {
+            return Some(Restart::After(other.into()));
+        }
     }
 
     let earlier = systemctl(&["show", "--property=After", "--value", &unit]).await?;
