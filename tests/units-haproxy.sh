@@ -75,12 +75,36 @@ for fault in "systemctl stop haproxy" "pkill -KILL -x haproxy"; do
     run haclusterd move "$vip" lb1
 done
 
-say "A shutdown hands the VIP over before HAProxy stops"
-[[ " $(property haclusterd After) " = *" haproxy.service "* ]] || fail "haclusterd.service must stop before HAProxy"
-wait_for is_served_by lb1
-start_request
-shut_down &
-wait_for is_served_by lb2
-finish_request lb1
-wait $!
+# Brings the VIP back to lb1.
+move_back() {
+    run haclusterd clear-failures
+    wait_for has_verdict
+    run haclusterd move "$vip" lb1
+    wait_for is_served_by lb1
+}
+
+say "A restart of the daemon hands the VIP over if HAProxy restarts with it"
+# HAProxy's job lasts until the daemon has ended, and its process too. So no failed check moves the VIP.
+write /wait-for-daemon "while [ -e /proc/$(property haclusterd MainPID) ]; do sleep 0.05; done"
+write /etc/systemd/system/haproxy.service.d/own.conf $'[Service]\nExecStop=/bin/sh /wait-for-daemon'
+run systemctl daemon-reload
+before=$(term)
+run systemctl restart haproxy haclusterd
+wait_for has_verdict
+[ "$(term)" != "$before" ] || fail "the VIP has stayed"
+run journalctl --unit haclusterd --grep 'haproxy.service, so this restart hands the VIPs over'
+
+for order in '' After=haclusterd.service; do
+    say "A shutdown hands the VIP over before HAProxy stops${order:+, also with $order}"
+    write /etc/systemd/system/haproxy.service.d/own.conf $'[Unit]\n'"$order"
+    run systemctl daemon-reload
+    move_back
+    start_request
+    shut_down &
+    wait_for is_served_by lb2
+    finish_request lb1
+    wait $!
+    boot
+    expect haclusterd
+done
 say "All checks passed in $SECONDS s."

@@ -46,6 +46,7 @@
     mode: "0644"
   loop:
     - { src: haclusterd.service, dest: haclusterd.service }
+    - { src: haclusterd-handover.service, dest: haclusterd-handover.service }
     - { src: haclusterd-nginx.service, dest: haclusterd-nginx.service }
     - { src: nginx-wants-haclusterd.conf, dest: nginx.service.d/haclusterd.conf }
     - { src: nginx-wants-haclusterd.conf, dest: haproxy.service.d/haclusterd.conf }

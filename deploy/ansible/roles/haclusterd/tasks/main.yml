@@ -55,6 +55,13 @@
     daemon_reload: true
   when: haclusterd_identity.stat.exists or not ansible_check_mode
 
+# A daemon that already ran has not started this unit. The package starts it itself.
+- name: Start the unit that hands the VIPs over at shutdown
+  ansible.builtin.systemd_service:
+    name: haclusterd-handover
+    state: started
+  when: haclusterd_binary | length > 0 and not ansible_check_mode
+
 # Always reload, because an earlier run may have stopped before this task. The reload proposes changes of VIPs and
 # timers to the cluster. If a key needs a restart, the restart does that.
 - name: Reload the configuration
