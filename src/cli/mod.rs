@@ -19,7 +19,7 @@ mod reference;
 #[cfg(test)]
 mod sample;
 
-use self::change::{orders, priority, settings, token, vip, voter};
+use self::change::{last_two, orders, priority, settings, token, vip, voter};
 pub use self::output::{human, print, table};
 use self::output::{log, prompt};
 use self::setup::{check, container, doctor, import, init, join, migrate, new_node, reset};
@@ -273,6 +273,10 @@ Exit codes:
     // `haclusterd-nginx.service` runs this before they start.
     #[command(hide = true)]
     PrepareNginx,
+    /// Adapt the newly installed haclusterd.service to this host's state directory.
+    // The packages run this before they restart the daemon.
+    #[command(hide = true)]
+    PrepareUnit,
     #[command(hide = true)]
     Completions(packaging::Completions),
     #[command(hide = true)]
@@ -373,6 +377,7 @@ pub fn main() -> u8 {
         Command::Probe(args) => setup::probe::run(&args),
         Command::Leave(confirmation) => {
             simulate::warn_of_outage(None, &paths.socket);
+            last_two::warn(None, &paths.socket);
             confirmation.then("Leave the cluster for good, and delete this node's key?", || {
                 ask::request_and_print(&paths.socket, &Request::Leave, LEAVE_TIMEOUT)
             })
@@ -405,6 +410,7 @@ pub fn main() -> u8 {
         Command::Reload(force) => orders::reload(force, &paths.socket),
         Command::Metrics => metrics(&paths),
         Command::PrepareNginx => prepare_nginx(&paths),
+        Command::PrepareUnit => setup::unit::prepare(),
         Command::Completions(args) => packaging::completions(&args),
         Command::Man(args) => packaging::man(&args),
         Command::Explain(args) => explain::run(&args, &paths.socket),

@@ -53,7 +53,7 @@ commands() {
 # Packages and units run these commands, which have no man page.
 hidden_commands() {
     local name
-    for name in completions man prepare-nginx; do
+    for name in completions man prepare-nginx prepare-unit; do
         if "$binary" "$name" -h >/dev/null 2>&1; then echo "command $name"; fi
     done
 }

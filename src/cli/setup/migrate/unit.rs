@@ -1,7 +1,7 @@
 //! Replaces `keepalived.service` by `haclusterd.service`, within one lease.
 
+use crate::cli::setup::unit::systemctl;
 use crate::cli::{DEFAULT_CONFIG, Paths};
-use crate::io::sys::command::{Account, command};
 use crate::io::sys::systemd::service_of;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::fs;
@@ -68,22 +68,9 @@ pub(super) fn replace(socket: &Path) -> Result<(), String> {
             std::thread::sleep(Duration::from_millis(2));
         }
     }
-    systemctl(&["start", NEW])
+    systemctl(&["start", NEW]).map(drop)
 }
 
 fn daemon(socket: &Path) -> Option<Pid> {
     Some(rustix::net::sockopt::socket_peercred(UnixStream::connect(socket).ok()?).ok()?.pid)
-}
-
-fn systemctl(arguments: &[&str]) -> Result<(), String> {
-    let words: Vec<String> = ["systemctl"].iter().chain(arguments).map(ToString::to_string).collect();
-    let output = command(&words, Account::own())?.output().map_err(|error| format!("systemctl: {error}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!(
-            "`{}` has failed: {}",
-            words.join(" "),
-            String::from_utf8_lossy(&output.stderr).trim()
-        )),
-    }
 }
