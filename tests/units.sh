@@ -3,7 +3,7 @@
 # step. No unit may fail, and commands must reach the daemon. lb1 has no nginx, and lb2 has. The first pair of hosts also has
 # haclusterd-keepalived.
 #
-#   UNITS_CASE  rpm or haproxy: run units-rpm.sh or units-haproxy.sh instead
+#   UNITS_CASE  rpm, haproxy or upgrade: run that units-*.sh instead
 #   UNITS_ROOT  a Debian system with systemd and nginx, whose /usr the containers get [default: this machine]
 #
 # Needs root. All changes stay in memory.
@@ -22,6 +22,11 @@ binary=$(realpath "${1:?usage: units.sh BINARY}") source=$(dirname "$(realpath "
 [ "${UNITS_CASE-}" != rpm ] || . "$source/tests/need.sh" rpmbuild:rpm dnf:dnf createrepo_c:createrepo-c keepalived:keepalived
 # shellcheck source=/dev/null
 [ "${UNITS_CASE-}" != haproxy ] || . "$source/tests/need.sh" haproxy:haproxy curl:curl
+
+releases=(1d7c95e a9a3312 d079c79)
+if [ "${UNITS_CASE-}" = upgrade ]; then
+    for release in "${releases[@]}"; do "$source/tests/released/build.sh" "$release" >/dev/null; done
+fi
 
 # Runs in its own namespaces, so its processes, networks and mounts always end with it.
 if [ -z "${UNITS_INSIDE-}" ]; then
@@ -166,6 +171,41 @@ has_refused_restart() { [ "$(property haclusterd AssertResult)" = no ] && [ "$(p
 # Runs the line for other hosts, which the last command has printed.
 paste_line() { run bash -ec "$(grep ^echo output)"; }
 
+drop_ins=/etc/systemd/system/haclusterd.service.d
+written=$drop_ins/00-state-directory.conf
+
+# add_service NAME ORDER COMMAND: enables a service that runs this command at its stop.
+add_service() {
+    write "/etc/systemd/system/$1.service" "[Unit]
+$2
+[Service]
+RemainAfterExit=yes
+ExecStop=/bin/sh -c '$3'
+[Install]
+WantedBy=multi-user.target"
+    run systemctl enable --now "$1"
+}
+# add_proxy ORDER: a stand-in for HAProxy. Its stop is only noted if the VIP has left.
+add_proxy() { add_service haproxy "$1" "ip address show to $vip | grep -q . || echo proxy >>/var/stops"; }
+add_hook_that_stops_proxy() {
+    cat >>"$host/root/etc/haclusterd/haclusterd.toml" <<'TEXT'
+[[hook]]
+name = "proxy"
+command = ["/bin/sh", "-c", "[ $HACLUSTERD_STATE != stop ] || { systemctl stop haproxy && echo hook >>/var/stops; }"]
+TEXT
+    run haclusterd reload
+}
+owns_vip() { [ -n "$(ip -n "$host" address show to $vip)" ]; }
+# stops_in_order NAMES COMMAND...: the command makes the owner note these stops.
+stops_in_order() {
+    local noted
+    wait_for owns_vip
+    : >"$host/root/var/stops"
+    "${@:2}"
+    noted=$(xargs <"$host/root/var/stops")
+    [ "$noted" = "$1" ] || fail "expected the stops \"$1\", got \"$noted\""
+}
+
 build_packages
 
 if [ -n "${UNITS_CASE-}" ]; then
@@ -269,10 +309,51 @@ say "With the manual's drop-in for another state directory"
 run systemctl stop haclusterd
 run install -d /srv
 run mv /var/lib/haclusterd /srv/haclusterd
-write /etc/systemd/system/haclusterd.service.d/override.conf \
+write $drop_ins/override.conf \
     "$(sed -n '/^### Use another state directory/,/^#/s/^    //p' "$source/docs/guide/install.md")"
 shut_down
 boot
 has_only_started haclusterd
 expect haclusterd
+
+say "An upgrade only writes a drop-in for that directory if the assertion would fail"
+install_packages haclusterd.deb
+[ ! -e "$host/root$written" ] || fail "the site's own assertion needs no drop-in"
+run sed -i /^Assert/d $drop_ins/override.conf
+install_packages haclusterd.deb
+grep -qF $written output || fail "the upgrade must name its drop-in"
+expect haclusterd
+
+say "A hook can stop HAProxy"
+add_proxy ''
+add_hook_that_stops_proxy
+stops_in_order 'proxy hook' run systemctl stop haclusterd
+
+say "HAProxy can start after the daemon"
+add_proxy After=haclusterd.service
+shut_down
+boot
+expect haclusterd
+run systemctl is-active haproxy
+
+say "The unit for the handover only ends the daemon at shutdown"
+pid=$(property haclusterd MainPID)
+run systemctl restart haclusterd-handover
+[ "$(property haclusterd MainPID)" = "$pid" ] || fail "the daemon has ended"
+
+say "At shutdown, a site's own commands still reach the daemon, and HAProxy stops after the handover"
+write $drop_ins/stop.conf $'[Service]\nExecStop=/bin/sh -c "haclusterd members && echo drop-in >>/var/stops"'
+# This one is slow: it lasts until the unit for the handover waits for something.
+add_service drain After=haclusterd.service \
+    'while systemctl is-active haclusterd; do grep -qsx sleep /proc/*/comm && echo drain >>/var/stops && break; done'
+# This one can only stop after HAProxy, so the handover must not wait for it.
+add_service between $'After=haclusterd.service\nBefore=haproxy.service' true
+stops_in_order 'drain drop-in proxy hook' shut_down
+boot
+
+say "A purge only removes the package's drop-in"
+run dpkg --purge haclusterd
+[ ! -e "$host/root$written" ] || fail "$written must be removed"
+run test -e $drop_ins/override.conf
+[ "$(property haclusterd-handover ActiveState)" = inactive ] || fail "haclusterd-handover.service must be stopped"
 say "All checks passed in $SECONDS s."
