@@ -207,3 +207,37 @@ fn group_remembers_its_size() {
         assert_eq!(lab.nodes[0].ask("status").unwrap()["cluster"]["mode"], "two-node");
     });
 }
+
+/// Runs a command that takes lb3 out of a group of three, and follows its advice.
+fn shrink_group(host: usize, command: &str) {
+    let lab = Lab::form(&["member"; 3], VIP);
+    ends(&lab, 1, "voter expect 3", 0, "expected nodes: 3");
+    lab.until("lb3 knows the number", |lab| {
+        lab.nodes[2].ask("status").unwrap()["cluster"]["expected_nodes"] == 3
+    });
+    lab.until_ok(1..=3);
+
+    ends(&lab, host, command, 0, "on lb1, run `haclusterd voter expect 2`");
+    lab.until_voters(&[1, 2], &["lb1", "lb2"]);
+    assert_eq!(lab.nodes[0].ask("status").unwrap()["cluster"]["mode"], "quorum");
+
+    ends(&lab, 1, "voter expect 2", 0, "expected nodes: 2");
+    lab.until("the two are a pair", |lab| {
+        lab.nodes[1].ask("status").unwrap()["cluster"]["mode"] == "two-node"
+    });
+}
+
+#[test]
+fn leave_warns_that_the_last_two_of_a_group_have_no_failover() {
+    in_parallel(|| shrink_group(3, "leave --yes"));
+}
+
+#[test]
+fn reset_warns_that_the_last_two_of_a_group_have_no_failover() {
+    in_parallel(|| shrink_group(3, "reset --yes"));
+}
+
+#[test]
+fn remove_warns_that_the_last_two_of_a_group_have_no_failover() {
+    in_parallel(|| shrink_group(1, "remove lb3 --force --yes"));
+}
