@@ -31,7 +31,7 @@ libraries=/usr/lib/$(uname -m)-linux-gnu
 . tests/need.sh nginx:nginx-light keepalived:keepalived /usr/lib/frr/vrrpd:frr ip:iproute2 nft:nftables mkfs.ext4:e2fsprogs \
     ps:procps unshare:util-linux ping:iputils-ping arping:arping chromedriver:chromium-driver curl:curl jq:jq cc:gcc git:git \
     zsh:zsh fish:fish bird:bird2 openssl:openssl ethtool:ethtool ipvsadm:ipvsadm haproxy:haproxy \
-    prometheus-alertmanager:prometheus-alertmanager strace:strace radvd:radvd redis-server:redis-server \
+    prometheus-alertmanager:prometheus-alertmanager strace:strace radvd:radvd redis-server:redis-server mkfs.xfs:xfsprogs \
     "$libraries/libjemalloc.so.2:libjemalloc2" /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream \
     /usr/lib/nginx/modules/ngx_mail_module.so:libnginx-mod-mail
 

@@ -1,7 +1,7 @@
 //! A small separate disk for a directory. Test cases fill it, make it fail or unmount it, without any effect on the
 //! rest of the machine.
 //!
-//! It is an ext4 file system, not a tmpfs. While a log file is open on it, the kernel makes a file system read-only
+//! It has ext4 or XFS, and is not a tmpfs. While a log file is open on it, the kernel makes a file system read-only
 //! only after an error, and a tmpfs has no errors.
 
 use std::fs::{self, File};
@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const SIZE: u64 = 4 << 20;
+/// `mkfs.xfs` refuses much less.
+const XFS_SIZE: u64 = 320 << 20;
 /// Block size of the file system, in bytes.
 const BLOCK: usize = 1024;
 
@@ -25,14 +27,30 @@ impl Disk {
         disk
     }
 
-    /// Mounts a new, empty file system.
+    /// `None`: the kernel lacks XFS.
+    pub fn with_xfs(mount_point: &Path) -> Option<Disk> {
+        let _ = Command::new("modprobe").arg("xfs").output();
+        if !fs::read_to_string("/proc/filesystems").unwrap().contains("\txfs\n") {
+            return None;
+        }
+
+        let disk = Disk { mount_point: mount_point.to_owned() };
+        disk.mount_new(XFS_SIZE, "mkfs.xfs", &["-q"]);
+        Some(disk)
+    }
+
+    /// Mounts a new, empty ext4.
     pub fn mount(&self) {
+        self.mount_new(SIZE, "mkfs.ext4", &["-q", "-m", "0", "-b", &BLOCK.to_string(), "-O", "^has_journal"]);
+    }
+
+    fn mount_new(&self, size: u64, mkfs: &str, options: &[&str]) {
         let image = self.mount_point.with_extension("image");
         // Processes that have open files on the previous image keep it.
         let _ = fs::remove_file(&image);
-        File::create(&image).unwrap().set_len(SIZE).unwrap();
+        File::create(&image).unwrap().set_len(size).unwrap();
         let image = image.display().to_string();
-        run("mkfs.ext4", &["-q", "-m", "0", "-b", &BLOCK.to_string(), "-O", "^has_journal", &image]);
+        run(mkfs, &[options, &[image.as_str()]].concat());
         run("mount", &["-o", "loop", &image, &self.path()]);
     }
 
@@ -59,6 +77,13 @@ impl Disk {
     /// open.
     pub fn fail(&self) {
         run("mount", &["-o", "remount,abort", &self.path()]);
+    }
+
+    /// Shuts the file system down, as XFS does after a hardware error.
+    pub fn shut_down(&self) {
+        // Without the mount, this would shut down the file system around it.
+        run("mountpoint", &[&self.path()]);
+        run("xfs_io", &["-x", "-c", "shutdown", &self.path()]);
     }
 
     /// Makes each process that writes to the disk wait until the result is dropped.

@@ -102,6 +102,23 @@ fn read_only_or_unmounted_log_disk_moves_the_vip() {
     });
 }
 
+/// As after the removal of its device.
+#[test]
+fn ext4_that_has_shut_down_fails_the_check_before_the_next_test_file() {
+    in_parallel(|| {
+        let started = std::time::Instant::now();
+        let lab = Lab::form_with(&["member"], VIP, with_disk);
+        until_all_report(&lab, 1, "ok", "");
+
+        lab.nodes[0].nginx.disk().shut_down();
+        if !fs::read_to_string("/proc/thread-self/mounts").unwrap().contains(",shutdown") {
+            return println!("NOT RUN: this kernel does not show that an ext4 has shut down");
+        }
+        until_all_report(&lab, 1, "failed", "(os error 5)");
+        assert!(started.elapsed() < SECOND * 30, "the check has waited for its next test file");
+    });
+}
+
 /// A broken disk can behave like this: each process that uses it waits in the kernel and cannot be killed.
 #[test]
 fn hung_log_disk_stops_nginx_but_not_the_daemon() {

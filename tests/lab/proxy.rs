@@ -308,6 +308,35 @@ fn nginx_may_move_into_a_container_but_an_unrelated_one_does_not_replace_it() {
     });
 }
 
+fn shut_log_disk_down(place: Place) {
+    let site = Site::plain("xfs", place);
+    let mut lab = Lab::form_with(&["member"], VIP, |node| site.install(node));
+    lab.node(1).stop();
+    lab.node(1).kill_nginx();
+    let Some(disk) = Disk::with_xfs(&lab.nodes[0].nginx.root().join("logs")) else {
+        return println!("NOT RUN: this kernel lacks XFS");
+    };
+    lab.node(1).nginx.serve(&site.block, place);
+
+    let started = std::time::Instant::now();
+    lab.node(1).start();
+    until_all_report(&lab, 1, "ok", "");
+    disk.shut_down();
+    until_all_report(&lab, 1, "failed", "(os error 5)");
+    assert!(started.elapsed() < Duration::from_secs(30), "the check has waited for its next test file");
+}
+
+#[test]
+fn dead_xfs_fails_the_check_before_the_next_test_file() {
+    in_parallel(|| shut_log_disk_down(Place::Host));
+}
+
+/// The check only knows these logs as open files.
+#[test]
+fn dead_xfs_fails_the_check_of_nginx_in_a_container() {
+    in_parallel(|| shut_log_disk_down(Place::Container));
+}
+
 /// With `url`, the check also tests the application, which all nodes share.
 #[test]
 fn failing_application_moves_no_vip_but_a_hung_nginx_still_does() {

@@ -101,15 +101,20 @@ impl LogDisk {
             check_mount_point(unmounted, now.as_deref(), &dir)?;
             let disk = statvfs(&dir).map_err(|error| describe(&dir, &error.into()))?;
             self.check_free_space(&dir, &disk)?;
-            if writes || disk.f_bavail == 0 || is_read_only(&dir, &disk) || has_had_errors(&dir) {
+            if writes || may_refuse_writes(&dir, &disk) {
                 write_test_file(&dir).map_err(|error| describe(&dir, &error))?;
             }
             self.mount_points[at] = now;
         }
         for file in self.required.open_in.map(open_logs).unwrap_or_default() {
             // nginx may have closed the file meanwhile.
-            let (Ok(disk), Ok(path)) = (statvfs(&file), fs::read_link(&file)) else { continue };
+            let Ok(path) = fs::read_link(&file) else { continue };
             let dir = path.parent().unwrap_or(&path);
+            if has_shut_down(&file) {
+                return Err(describe(dir, &Errno::IO.into()));
+            }
+
+            let Ok(disk) = statvfs(&file) else { continue };
             if is_read_only(&file, &disk) {
                 return Err(describe(dir, &io::ErrorKind::ReadOnlyFilesystem.into()));
             }
@@ -140,12 +145,31 @@ impl LogDisk {
     }
 }
 
+/// Whether there is a reason to write the test file before its time. `disk`: the file system of `dir`.
+fn may_refuse_writes(dir: &Path, disk: &StatVfs) -> bool {
+    disk.f_bavail == 0 || is_read_only(dir, disk) || has_shut_down(dir) || has_had_errors(dir)
+}
+
 /// `disk`: the file system of `path`.
 fn is_read_only(path: &Path, disk: &StatVfs) -> bool {
     // On newer kernels, an ext4 that has stopped writing after an error only shows that in its options.
-    disk.f_flag.contains(StatVfsMountFlags::RDONLY)
-        || ext4_fact("/proc/fs/ext4", path, "options")
-            .is_some_and(|all| all.lines().any(|it| it == "emergency_ro"))
+    disk.f_flag.contains(StatVfsMountFlags::RDONLY) || has_ext4_option(path, "emergency_ro")
+}
+
+/// XFS shuts down after an error, and ext4 when its device is removed. `statvfs` shows neither.
+fn has_shut_down(path: &Path) -> bool {
+    match fs::metadata(path) {
+        Ok(_) => has_ext4_option(path, "shutdown"),
+        Err(error) => is_disk_error(&error),
+    }
+}
+
+fn is_disk_error(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
+}
+
+fn has_ext4_option(path: &Path, option: &str) -> bool {
+    ext4_fact("/proc/fs/ext4", path, "options").is_some_and(|all| all.lines().any(|line| line == option))
 }
 
 /// Some kernels show neither the flag nor the option. Only a test file shows whether such an ext4 still writes.
@@ -171,9 +195,14 @@ fn open_logs(pid: u32) -> Vec<PathBuf> {
         if !is_written || is_stream {
             continue;
         }
-        if let Some(log) = fs::metadata(&file).ok().filter(fs::Metadata::is_file) {
-            logs.insert(log.dev(), file);
-        }
+
+        let device = match fs::metadata(&file) {
+            Ok(log) if log.is_file() => Some(log.dev()),
+            // The check must see this log, although its file system is unknown.
+            Err(error) if is_disk_error(&error) => None,
+            _ => continue,
+        };
+        logs.insert(device, file);
     }
     logs.into_values().collect()
 }
