@@ -36,3 +36,12 @@ fn driver_of_a9a3312_announces_as_often_as_with_that_release() {
     }
     (driver::MAIN)();
 }
+
+#[test]
+fn driver_of_d079c79_can_tell_repeated_announcements_from_the_first() {
+    mod driver {
+        include!("../released/d079c79/examples/driver.rs");
+        pub const MAIN: fn() = main;
+    }
+    (driver::MAIN)();
+}

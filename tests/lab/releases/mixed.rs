@@ -15,6 +15,7 @@ const A03B87D: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/a03b
 const C6F502C: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/c6f502c/haclusterd");
 const OF_1D7C95E: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/1d7c95e/haclusterd");
 const A9A3312: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/a9a3312/haclusterd");
+const D079C79: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/d079c79/haclusterd");
 const SECOND: Duration = Duration::from_secs(1);
 /// A failover of one release takes at most the lease of 500 ms.
 const MAX_GAP: Duration = Duration::from_millis(600);
@@ -158,6 +159,13 @@ fn upgrade_from_a9a3312_keeps_what_is_in_force() {
 }
 
 #[test]
+fn upgrade_from_d079c79_keeps_what_is_in_force() {
+    if is_built(D079C79) {
+        in_parallel(|| upgrade_with_outdated_copies(D079C79, &[]));
+    }
+}
+
+#[test]
 fn upgrade_keeps_what_1d7c95e_has_made_of_a_node_of_c6f502c() {
     if is_built(C6F502C) && is_built(OF_1D7C95E) {
         in_parallel(|| upgrade_with_outdated_copies(C6F502C, &[OF_1D7C95E]));
@@ -212,6 +220,7 @@ cases_of_each_release! {
     c6f502c: C6F502C, "0.1.0+c6f502c";
     of_1d7c95e: OF_1D7C95E, "0.2.0+1d7c95e";
     a9a3312: A9A3312, "0.3.0+a9a3312";
+    d079c79: D079C79, "0.4.0+d079c79";
 }
 
 #[test]
