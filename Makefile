@@ -66,6 +66,11 @@ lab-releases: ## Test clusters that also have nodes of earlier releases (root)
 	tests/run.sh "^lab releases::mixed::.*($$(echo $(RELEASES) | tr ' ' '|'))"
 	$(if $(and $(VM_KERNEL),$(filter 1d7c95e,$(RELEASES))),tests/run.sh --vm '^lab releases::mixed::.*deputy')
 
+# Compiles cargo-semver-checks once. Also runs the recorded programs of the releases.
+test-api: ## Compare the public items of the crates with those of the last release
+	tests/api.sh $(lastword $(RELEASES))
+	$(CARGO) test --workspace --exclude haclusterd-benches --locked --test integration examples::
+
 # Runs the lab's main cases on Linux 5.10, in qemu. CASES: parts of other cases' names.
 CASES = hosts:: failures::three_hosts::daemon failures::three_hosts::host failures::three_hosts::harmless \
 	cases::fence_is_restored cases::ipv4_and_ipv6 finishing::connections_survive_several finishing::download clients::waiting
