@@ -65,6 +65,7 @@ lab-releases: ## Test clusters that also have nodes of earlier releases (root)
 	for release in $(RELEASES); do tests/released/build.sh $$release || exit; done
 	tests/run.sh "^lab releases::mixed::.*($$(echo $(RELEASES) | tr ' ' '|'))"
 	$(if $(and $(VM_KERNEL),$(filter 1d7c95e,$(RELEASES))),tests/run.sh --vm '^lab releases::mixed::.*deputy')
+	$(if $(and $(VM_KERNEL),$(filter-out a03b87d c6f502c,$(RELEASES))),tests/run.sh --vm "^lab releases::mixed::site_of_($$(echo $(RELEASES) | tr ' ' '|'))")
 
 # Compiles cargo-semver-checks once. Also runs the recorded programs of the releases.
 test-api: ## Compare the public items of the crates with those of the last release
@@ -266,6 +267,11 @@ test-rpm:
 test-haproxy:
 	$(CARGO) build --locked --bin haclusterd
 	UNITS_CASE=haproxy tests/units.sh $(TARGET)/debug/haclusterd
+
+# Such hosts have the packages and drop-ins of earlier releases, and are upgraded and rolled back. Needs root.
+test-upgrade:
+	$(CARGO) build --locked --bin haclusterd
+	UNITS_CASE=upgrade tests/units.sh $(TARGET)/debug/haclusterd
 
 # Validates the Grafana dashboard, and tests its queries and the alerts with two clusters. Needs PyPI.
 test-dashboard:

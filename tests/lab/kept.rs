@@ -5,7 +5,7 @@ use crate::failures::connections::{Connections, Fate};
 use crate::in_virtual_time;
 use crate::lab::Lab;
 use crate::net::{Net, STRANGER};
-use crate::node::{NEW_NFTABLES, Node, OLD_NFTABLES};
+use crate::node::{NEW_NFTABLES, Node, OLD_NFTABLES, own_program};
 use crate::timing::{self, PATIENCE};
 use rustix::process::Signal;
 use std::io::{ErrorKind, Read, Write};
@@ -257,4 +257,24 @@ fn database_beside_nginx_keeps_one_writer_in_a_pair() {
 #[test]
 fn database_beside_nginx_keeps_one_writer_among_three_hosts() {
     in_virtual_time(|| assert_one_writer(3));
+}
+
+/// An earlier release has made the pair, and only the owner is upgraded.
+pub fn database_keeps_one_writer_beside(release: &str) {
+    let mut lab = Lab::form_with(&["member"; 2], BOTH, |node| node.program = release.into());
+    lab.node(1).program = own_program();
+    lab.node(1).restart();
+    lab.until_ok(1..=2);
+    lab.until_owned_by(1);
+
+    let database = Database::connect(&lab);
+    sleep(LISTING_TIME);
+    Fault::OwnerPauses.set(&lab.nodes[0], true);
+    // The other host must win the contest, whatever its release.
+    lab.nodes[1].must(&["priority", "set", "200"]);
+    lab.until_owned_by(2);
+    Fault::OwnerPauses.set(&lab.nodes[0], false);
+
+    sleep(CALM_TIME);
+    assert_eq!((owner(&lab), database.fate()), (2, Fate::Ends));
 }

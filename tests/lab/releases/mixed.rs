@@ -392,3 +392,31 @@ fn upgrade_from_1d7c95e_keeps_its_deputy_and_only_names_a_witness_without_a_vote
         });
     }
 }
+
+macro_rules! sites_of_each_release {
+    ($($name:ident: $release:ident;)*) => {$(
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn dead_service_behind_a_script_with_a_weight_gets_no_vip() {
+                if is_built($release) {
+                    in_parallel(|| crate::weighted::dead_backup_is_refused_by($release));
+                }
+            }
+
+            #[test]
+            fn database_keeps_one_writer() {
+                if is_built($release) {
+                    in_virtual_time(|| crate::kept::database_keeps_one_writer_beside($release));
+                }
+            }
+        }
+    )*};
+}
+
+sites_of_each_release! {
+    site_of_1d7c95e: OF_1D7C95E;
+    site_of_a9a3312: A9A3312;
+    site_of_d079c79: D079C79;
+}
