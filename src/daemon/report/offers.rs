@@ -50,6 +50,8 @@ pub(in crate::daemon) struct OwnOffer {
     node: String,
     sockets: Vec<SocketAddr>,
     certificates: BTreeMap<String, Validity>,
+    /// All sites with a certificate. `None`: the list is unknown or cut off.
+    sites: Option<BTreeSet<String>>,
     /// The addresses of each VIP, by its name.
     vips: BTreeMap<String, Vec<IpAddr>>,
     /// The names of those that a running nginx of this node may have to serve.
@@ -61,6 +63,9 @@ impl OwnOffer {
     pub fn new(offers: &BTreeMap<String, Offer>, config: &Config) -> OwnOffer {
         let vips = config.all_vips().map(|vip| (vip.name.clone(), vip.ips().collect())).collect();
         let mut own = OwnOffer { node: config.node.name.clone(), vips, ..OwnOffer::default() };
+        let lists: Option<Vec<_>> = offers.values().map(|offer| offer.sites.as_ref()).collect();
+        own.sites = lists.map(|lists| lists.into_iter().flatten().cloned().collect());
+
         for (check, offer) in offers {
             own.certificates.extend(offer.certificates.clone());
             let Some(sockets) = &offer.sockets else { continue };
@@ -95,6 +100,33 @@ impl OwnOffer {
         sockets
     }
 
+    /// A note for each other node that serves sites on a VIP for which this one has no certificate. `owners`: the names of each VIP
+    /// and of its owner.
+    pub(super) fn missing_sites<'a>(
+        &self,
+        owners: impl Iterator<Item = (&'a str, &'a str)>,
+        others: &BTreeMap<&str, &Offered>,
+    ) -> Vec<String> {
+        let Some(own) = &self.sites else { return Vec::new() };
+        let mut addresses: BTreeMap<&str, Vec<IpAddr>> = BTreeMap::new();
+        for (vip, owner) in owners.filter(|(vip, _)| self.served.contains(*vip)) {
+            addresses.entry(owner).or_default().extend(self.vips.get(vip).into_iter().flatten());
+        }
+
+        let mut notes = Vec::new();
+        for (owner, ips) in addresses {
+            let labels = others.get(owner).into_iter().flat_map(|theirs| theirs.certificates.keys());
+            let missing: Vec<&String> = labels.filter(|label| lacks_site(own, label, &ips)).collect();
+            if let Some(first) = missing.first() {
+                let sites = and_more(first, missing.len());
+                notes.push(format!(
+                    "nginx has no certificate for {sites}, which {owner} serves; if clients use that site, copy nginx's files from {owner}"
+                ));
+            }
+        }
+        notes
+    }
+
     /// The certificate that ends first, among those that another node has renewed. `now`: seconds since 1970.
     pub(super) fn old_certificate(&self, others: &BTreeMap<&str, &Offered>, now: i64) -> Option<Problem> {
         let mut old = Vec::new();
@@ -114,8 +146,7 @@ impl OwnOffer {
         }
 
         let (end, site, other) = *old.iter().min()?;
-        let sites =
-            &if old.len() > 1 { format!("{site} (and {} more)", old.len() - 1) } else { site.clone() };
+        let sites = &and_more(site, old.len());
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(end.max(0).unsigned_abs());
         let time = &humantime::format_rfc3339_seconds(time).to_string();
         Some(
@@ -123,6 +154,28 @@ impl OwnOffer {
                 .into(),
         )
     }
+}
+
+/// The first of `count` sites.
+fn and_more(site: &str, count: usize) -> String {
+    if count > 1 { format!("{site} (and {} more)", count - 1) } else { site.to_owned() }
+}
+
+/// Whether another node's site is at one of these addresses, and none of the `own` sites replaces it there. A label is
+/// `NAME:PORT` for all addresses, or `NAME at ADDRESS:PORT`.
+fn lacks_site(own: &BTreeSet<String>, label: &str, ips: &[IpAddr]) -> bool {
+    if own.contains(label) {
+        return false;
+    }
+
+    if let Some((name, socket)) = label.split_once(" at ") {
+        let Ok(socket) = socket.parse::<SocketAddr>() else { return false };
+        return ips.contains(&socket.ip()) && !own.contains(&format!("{name}:{}", socket.port()));
+    }
+
+    let Some((name, port)) = label.rsplit_once(':') else { return false };
+    let Ok(port) = port.parse() else { return false };
+    !ips.iter().any(|ip| own.contains(&format!("{name} at {}", SocketAddr::new(*ip, port))))
 }
 
 /// The names of a VIP and of the nodes that have served it lately.
@@ -244,6 +297,32 @@ mod tests {
                 is_old,
                 "{own} {other}"
             );
+        }
+    }
+
+    #[test]
+    fn site_is_only_missing_if_it_is_on_the_vip_and_the_own_list_is_known() {
+        for (own, of_owner, is_missing) in [
+            (Some("www:443"), "shop:443", true),
+            (Some("shop:8443"), "shop:443", true),
+            (Some("shop at 10.0.0.12:443"), "shop at 10.0.0.100:443", true),
+            (Some("shop:443"), "shop:443", false),
+            (Some("shop:443"), "shop at 10.0.0.100:443", false),
+            (Some("shop at 10.0.0.100:443"), "shop:443", false),
+            (Some("www:443"), "admin at 10.0.0.11:443", false),
+            (None, "shop:443", false),
+        ] {
+            let offer = OwnOffer {
+                sites: own.map(|site| [site.into()].into()),
+                vips: [("web".into(), vec![[10, 0, 0, 100].into()])].into(),
+                served: ["web".into()].into(),
+                ..OwnOffer::default()
+            };
+            let theirs = Offered { certificates: [(of_owner.into(), 0)].into(), ..Offered::default() };
+            let notes = |owner| offer.missing_sites([("web", owner)].into_iter(), &[("lb1", &theirs)].into());
+
+            assert_eq!(notes("lb1").concat().contains(of_owner), is_missing, "{own:?} {of_owner}");
+            assert_eq!(notes("lb2"), [""; 0]);
         }
     }
 

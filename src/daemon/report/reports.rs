@@ -47,7 +47,7 @@ pub(crate) struct Report {
     pub overrides: Vec<String>,
     /// What the node's file or host lacks, each with its remedy.
     pub problems: Vec<String>,
-    /// What may be intended in the node's file, such as an edit that waits.
+    /// What may be intended on the node, such as an edit that waits.
     pub notes: Vec<String>,
     /// The node's [own problems](Snapshot::own_problems).
     pub warnings: Vec<Problem>,
@@ -157,6 +157,19 @@ pub(in crate::daemon) enum Finder {
     Alerts,
 }
 
+/// The parts of [`Report::notes`].
+#[derive(Default)]
+struct Notes {
+    of_file: Vec<String>,
+    of_sites: Vec<String>,
+}
+
+impl Notes {
+    fn all(&self) -> Vec<String> {
+        [&self.of_file[..], &self.of_sites].concat()
+    }
+}
+
 /// The problems of this node, and the reports of all nodes.
 pub(in crate::daemon) struct Reports {
     node: Arc<Handles>,
@@ -168,6 +181,7 @@ pub(in crate::daemon) struct Reports {
     inherited: Mutex<InheritedAges>,
     offer: Mutex<OwnOffer>,
     missing_ports: Mutex<MissingPorts>,
+    notes: Mutex<Notes>,
     /// The last [`Input::Unwritable`].
     unwritable: Mutex<Vec<NodeId>>,
     started: Instant,
@@ -183,6 +197,7 @@ impl Reports {
             inherited: Mutex::default(),
             offer: Mutex::default(),
             missing_ports: Mutex::default(),
+            notes: Mutex::default(),
             unwritable: Mutex::default(),
             started: Instant::now(),
         }
@@ -199,11 +214,12 @@ impl Reports {
 
     /// Reports this node's file, and the parts of its configuration that are not in force.
     pub fn set_file(&self, sources: &Sources<'_>, problems: Vec<String>, notes: Vec<String>) {
+        locked(&self.notes).of_file = notes;
         self.change(|report| {
             report.digests = sources.digests();
             report.overrides = sources.overrides();
             report.problems = problems;
-            report.notes = notes;
+            report.notes = locked(&self.notes).all();
         });
     }
 
@@ -232,7 +248,7 @@ impl Reports {
         *locked(&self.offer) = offer;
     }
 
-    /// What the other nodes' nginx has, and this node's lacks.
+    /// What the other nodes' nginx has, and this node's lacks. Missing sites become notes.
     fn offer_problems(&self, snapshot: &Snapshot, history: Option<&History>) -> Vec<Problem> {
         let reports = locked(&self.by_node);
         let others: BTreeMap<&str, &Offered> = of_alive_members(&reports, snapshot)
@@ -242,6 +258,9 @@ impl Reports {
         let owners = snapshot.vips.iter().map(|vip| VipOwners::of(vip, history, clock::wall_ms()));
 
         let own = locked(&self.offer);
+        let present = snapshot.vips.iter().filter_map(|vip| Some((&*vip.name, vip.owner.as_deref()?)));
+        locked(&self.notes).of_sites = own.missing_sites(present, &others);
+
         let port = locked(&self.missing_ports).update(&own, owners, &others);
         port.into_iter().chain(own.old_certificate(&others, clock::wall())).collect()
     }
@@ -371,7 +390,10 @@ impl Reports {
     fn share_problems(&self, own: Vec<Problem>, snapshot: &mut Snapshot) -> Vec<Problem> {
         let reported =
             own.iter().filter(|problem| problem.scope() != Some(Scope::Everywhere)).cloned().collect();
-        self.change(|report| report.warnings = reported);
+        self.change(|report| {
+            report.warnings = reported;
+            report.notes = locked(&self.notes).all();
+        });
         let reports = locked(&self.by_node);
         let all: Vec<_> = of_alive_members(&reports, snapshot).collect();
         // A report has only the first problems.

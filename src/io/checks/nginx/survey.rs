@@ -33,6 +33,8 @@ pub(crate) struct Offer {
     pub sockets: Option<BTreeSet<SocketAddr>>,
     /// The dates of each site's certificate. A site is a name and a port.
     pub certificates: BTreeMap<String, Validity>,
+    /// All sites with a certificate, also if its dates are unknown. `None`: they are unknown, or too many.
+    pub sites: Option<BTreeSet<String>>,
 }
 
 /// Keeps the offer of a check current.
@@ -65,6 +67,10 @@ impl Survey {
             *locked(&self.shared.offer) = None;
             return;
         };
+
+        let all_sites = state.info.as_ref().map(|info| &info.tls_sites).filter(|all| all.len() <= MAX_SITES);
+        locked(&self.shared.offer).get_or_insert_default().sites =
+            all_sites.map(|all| all.iter().map(TlsSite::label).collect());
 
         if let Some(info) = &state.info {
             self.sites = info.tls_sites.iter().take(MAX_SITES).cloned().collect();
