@@ -18,6 +18,8 @@ enum Series {
     V0_2,
     /// a9a3312.
     V0_3,
+    /// d079c79.
+    V0_4,
     Later,
 }
 
@@ -33,6 +35,7 @@ impl Release {
             (Some(""), None) | (Some("0"), Some("1")) => Series::V0_1,
             (Some("0"), Some("2")) => Series::V0_2,
             (Some("0"), Some("3")) => Series::V0_3,
+            (Some("0"), Some("4")) => Series::V0_4,
             _ => Series::Later,
         })
     }
@@ -70,12 +73,18 @@ impl Release {
     /// As one of two voters, its adverts say on what basis it owns a VIP (P4).
     #[must_use]
     pub fn marks_footing(self) -> bool {
-        self.0 >= Series::Later
+        self.0 >= Series::V0_4
     }
 
     /// If it remains of two owners, it begins a new term and records the other owner itself (P8).
     #[must_use]
     pub fn begins_term_after_contest(self) -> bool {
+        self.0 >= Series::V0_4
+    }
+
+    /// Its record has port 80 of a proxy that is only checked by its process.
+    #[must_use]
+    pub fn lists_port_of_proxy(self) -> bool {
         self.0 >= Series::Later
     }
 }
@@ -112,6 +121,7 @@ mod tests {
             ("0.1.0+c6f502c", Series::V0_1),
             ("0.2.0+1d7c95e", Series::V0_2),
             ("0.3.1", Series::V0_3),
+            ("0.4.0+d079c79", Series::V0_4),
             ("0.10.0", Series::Later),
             ("0.30.0", Series::Later),
             ("1.1.0", Series::Later),

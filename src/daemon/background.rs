@@ -40,7 +40,7 @@ use crate::io::cluster::quic::Transport;
 use crate::io::cluster::{saved_state, state};
 use crate::io::hooks::{Hooks, setup};
 use crate::io::sys::signals::{DaemonSignal, Signals};
-use crate::io::sys::{clock, local, systemd};
+use crate::io::sys::{clock, systemd};
 use futures::FutureExt;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{NodeId, Priority, Role};
@@ -287,7 +287,6 @@ impl Background {
         let mut report_tick = tokio::time::interval(REPORT_INTERVAL);
         let mut migration_tick = tokio::time::interval(MIGRATION_INTERVAL);
         let has_keepalived_conf = !matches!(self.active.reader().source, Source::Toml(_));
-        let mut sockets = Vec::new();
         let mut own_address = OwnAddress::new(self.active.config(), &self.options);
         let mut reunion = std::pin::pin!(reunion::run(self.node.clone()));
         loop {
@@ -323,11 +322,8 @@ impl Background {
                     self.active.retry_missing_parts();
                     let offers = self.active.workers().checks().nginx_offers();
                     self.reports.set_offer(OwnOffer::new(&offers, self.active.config()));
-                    let endpoints = self.active.workers().checks().nginx_endpoints();
-                    let now = local::sockets(self.active.config(), &endpoints);
-                    if now != sockets {
-                        sockets.clone_from(&now);
-                        self.node.core.send(ToCore::Input(Input::Sockets(now)));
+                    for input in self.active.port_changes() {
+                        self.node.core.send(ToCore::Input(input));
                     }
                 }
                 Some(job) = work.recv() => self.perform(job),

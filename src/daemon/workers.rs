@@ -12,6 +12,8 @@ use crate::io::checks;
 use crate::io::hooks::Hooks;
 use crate::io::sys::local;
 use futures::FutureExt;
+use haclusterd_proto::VipId;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub(super) struct Workers {
@@ -21,6 +23,8 @@ pub(super) struct Workers {
     hooks: Hooks,
     web: web::Running,
     view: web::View,
+    /// The last [`Input::Sockets`] and [`Input::Proxied`].
+    ports: (Vec<SocketAddr>, Vec<(VipId, bool)>),
 }
 
 impl Workers {
@@ -48,7 +52,7 @@ impl Workers {
         if let Some(warning) = local::missing_web_address(config) {
             tracing::warn!("{warning}");
         }
-        Workers { checks, report, hooks, web, view }
+        Workers { checks, report, hooks, web, view, ports: Default::default() }
     }
 
     pub fn reconfigure(&mut self, config: &Config) {
@@ -60,6 +64,27 @@ impl Workers {
 
     pub fn checks(&mut self) -> &mut checks::Running {
         &mut self.checks
+    }
+
+    /// Tells the engine which ports other nodes may test, if that has changed.
+    pub fn port_changes(&mut self, config: &Config) -> Vec<Input> {
+        let proxied = self.checks.proxied_vips(config);
+        let mut endpoints = self.checks.nginx_endpoints();
+        if proxied.iter().any(|(_, is_tested)| *is_tested) {
+            endpoints.push(([0; 4], 80).into());
+        }
+        let sockets = local::sockets(config, &endpoints);
+
+        let mut inputs = Vec::new();
+        if sockets != self.ports.0 {
+            inputs.push(Input::Sockets(sockets.clone()));
+        }
+        if proxied != self.ports.1 {
+            inputs.push(Input::Proxied(proxied.clone()));
+        }
+
+        self.ports = (sockets, proxied);
+        inputs
     }
 
     /// Runs the hooks for this change.

@@ -133,6 +133,7 @@ impl Engine {
             }
             Input::RealServers(all) => self.node.host.real_servers = all,
             Input::Sockets(sockets) => self.node.host.sockets = sockets,
+            Input::Proxied(vips) => self.node.host.proxied = vips.into_iter().collect(),
             Input::Primary { vip, address } => {
                 if let Some(router) = self.routers.get_mut(vip) {
                     router.set_primary(address);

@@ -174,3 +174,44 @@ fn port_that_was_never_open_in_a_second_subnet_changes_no_rank() {
     site.stays_served_by(1, 10 * SECOND);
     assert!(site.all_warn("n0 cannot take over"));
 }
+
+fn name_proxy(site: &mut Site, at: usize) {
+    let vip = site.world.vips()[0];
+    site.world.feed(at, Input::Proxied(vec![(vip, true)]));
+}
+
+#[test]
+fn vip_of_nginx_does_not_depend_on_port_80_of_another_proxy() {
+    let mut site = Site::on_lan(1);
+    let vip = site.world.vips()[0];
+    (0..3).for_each(|at| site.world.feed(at, Input::Proxied(vec![(vip, false)])));
+
+    site.set_firewall([1], Firewall::Closed);
+    site.stays(10 * SECOND, |site| site.status(0).blocked.is_empty());
+}
+
+#[test]
+fn vip_without_nginx_only_depends_on_port_80_if_its_proxy_listens_there() {
+    let mut site = Site::on_lan(1);
+    site.world.adjust = |_, config| config.vips[0].ignores_nginx = true;
+    (0..3).for_each(|at| site.world.reload(at));
+    site.set_firewall([1], Firewall::Closed);
+    site.stays(10 * SECOND, |site| site.status(0).blocked.is_empty());
+
+    (0..3).for_each(|at| name_proxy(&mut site, at));
+    site.until(5 * SECOND, |site| site.all_warn("n1 cannot take over vip1000"));
+}
+
+#[test]
+fn member_whose_release_lists_no_port_of_the_proxy_gets_its_vip_back_at_once() {
+    let mut site = Site::on_lan(1);
+    site.world.hosts[0].version = "0.4.0";
+    site.world.reload(0);
+    site.world.feed(0, Input::Sockets(Vec::new()));
+    (1..3).for_each(|at| name_proxy(&mut site, at));
+    site.world.set_health(0, false);
+    site.run(10 * SECOND);
+
+    site.world.set_health(0, true);
+    site.until_served_by(0, SECOND);
+}

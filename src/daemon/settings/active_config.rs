@@ -93,6 +93,11 @@ impl ActiveConfig {
         &mut self.workers
     }
 
+    /// See [`Workers::port_changes`].
+    pub fn port_changes(&mut self) -> Vec<crate::engine::Input> {
+        self.workers.port_changes(&self.config)
+    }
+
     /// Stops the workers, and returns the last configuration.
     pub async fn stop(self) -> Config {
         self.workers.stop().await;

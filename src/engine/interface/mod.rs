@@ -247,7 +247,7 @@ pub enum Input {
     },
     /// All MAC addresses from which this host may answer for its addresses.
     Macs(Vec<MacAddr>),
-    /// The sockets on which this host's nginx accepts connections to VIPs.
+    /// The sockets on which this host's web server accepts connections to VIPs.
     Sockets(Vec<SocketAddr>),
     /// The VIPs for which this host is ready as a real server, with its own addresses on their networks.
     RealServers(Vec<(VipId, IpAddr)>),
@@ -346,6 +346,9 @@ pub enum Input {
         /// The daemon worked, or waited for the kernel. False: it got no processor, or the whole host stood still.
         is_busy: bool,
     },
+    /// The VIPs whose port 80 belongs to another proxy than nginx, each with whether that port is tested for it. This replaces
+    /// [`VipConfig::ignores_nginx`] for that port.
+    Proxied(Vec<(VipId, bool)>),
 }
 
 /// An operator's last `move` of a VIP, if it has named this node, has overruled hosts, or other nodes may have missed it.

@@ -3,6 +3,7 @@
 use crate::time::Instant;
 use haclusterd_proto::{MacAddr, VipId};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 /// This host, as the daemon last described it.
@@ -12,6 +13,9 @@ pub(crate) struct Host {
     pub macs: Vec<MacAddr>,
     /// See [`Input::Sockets`](crate::Input::Sockets).
     pub sockets: Vec<SocketAddr>,
+    /// See [`Input::Proxied`](crate::Input::Proxied).
+    #[serde(skip)] // no host of the model connects to another
+    pub proxied: BTreeMap<VipId, bool>,
     /// See [`Input::RealServers`](crate::Input::RealServers).
     pub real_servers: Vec<(VipId, IpAddr)>,
     /// When a failed interface of a VIP last became usable. `None`: never.

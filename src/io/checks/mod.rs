@@ -29,7 +29,9 @@ pub(crate) use tls::Validity;
 
 use crate::config::{Address, Check, Config, Kind, Vip};
 use crate::engine::health::{CheckConfig, Outcome, Subject};
+use crate::engine::observers::ports_at;
 use arc_swap::ArcSwap;
+use haclusterd_proto::VipId;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -60,8 +62,16 @@ pub struct Running {
 #[derive(Debug)]
 struct Started {
     check: Check,
-    shared: Arc<nginx::Shared>,
+    shared: Shared,
     _tasks: JoinSet<()>,
+}
+
+/// What a running check shares with the daemon.
+#[derive(Debug, Default)]
+struct Shared {
+    nginx: Arc<nginx::Shared>,
+    http_port: Arc<proxies::HttpPort>,
+    site: Arc<ArcSwap<outage::Site>>,
 }
 
 /// Names of the parts of a check. The engine counts the results of each part separately.
@@ -114,12 +124,8 @@ impl Running {
         for check in &config.checks {
             let unchanged = old.iter().position(|known| known.check == *check).map(|at| old.swap_remove(at));
             self.checks.push(unchanged.unwrap_or_else(|| {
-                let shared = Arc::default();
-                Started {
-                    check: check.clone(),
-                    _tasks: start(check, &vips, &self.site, &shared, report),
-                    shared,
-                }
+                let shared = Shared { site: self.site.clone(), ..Shared::default() };
+                Started { check: check.clone(), _tasks: start(check, &vips, &shared, report), shared }
             }));
         }
     }
@@ -127,7 +133,7 @@ impl Running {
     /// Makes the checks forget the failures that they keep until an operator clears them.
     pub fn clear_failures(&self) {
         for started in &self.checks {
-            started.shared.clear_failures();
+            started.shared.nginx.clear_failures();
         }
     }
 
@@ -135,7 +141,7 @@ impl Running {
     pub(crate) fn nginx_offers(&self) -> BTreeMap<String, nginx::Offer> {
         self.checks
             .iter()
-            .filter_map(|started| Some((started.check.name.clone(), started.shared.offer()?)))
+            .filter_map(|started| Some((started.check.name.clone(), started.shared.nginx.offer()?)))
             .collect()
     }
 
@@ -143,37 +149,57 @@ impl Running {
     /// They can be wildcards.
     #[must_use]
     pub fn nginx_endpoints(&self) -> Vec<SocketAddr> {
-        self.checks.iter().flat_map(|started| started.shared.endpoints()).collect()
+        self.checks.iter().flat_map(|started| started.shared.nginx.endpoints()).collect()
+    }
+
+    /// The VIPs whose port 80 belongs to a process with `is_proxy`, each with whether it depends on that port.
+    pub(crate) fn proxied_vips(&self, config: &Config) -> Vec<(VipId, bool)> {
+        let mut proxied = BTreeMap::new();
+        for Started { check, shared, .. } in &self.checks {
+            let sockets = shared.http_port.sockets();
+            for vip in
+                config.vips.iter().filter(|vip| vip.ips().any(|ip| ports_at(&sockets, ip).next().is_some()))
+            {
+                let has_page = config.checks.iter().any(|other| {
+                    other.kind.target().is_some_and(|to| to.port() == 80) && vip.placement.counts(&other.name)
+                });
+                *proxied.entry(vip.id).or_default() |=
+                    vip.placement.counts(&check.name) || (has_page && !config.ignores_nginx(vip));
+            }
+        }
+        proxied.into_iter().collect()
     }
 }
 
 /// Starts a check of a real server. It ends when the returned tasks are dropped.
 pub(crate) fn start_for_server(check: &Check, report: &Report) -> JoinSet<()> {
-    start(check, &Arc::default(), &Arc::default(), &Arc::default(), report)
+    start(check, &Arc::default(), &Shared::default(), report)
 }
 
 /// Starts a check. It ends when the returned tasks are dropped.
-fn start(
-    check: &Check,
-    vips: &Arc<[IpAddr]>,
-    site: &Arc<ArcSwap<outage::Site>>,
-    shared: &Arc<nginx::Shared>,
-    report: &Report,
-) -> JoinSet<()> {
+fn start(check: &Check, vips: &Arc<[IpAddr]>, shared: &Shared, report: &Report) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let (name, report) = (check.name.clone(), report.clone());
     let report = move |part: &str, outcome| report(&name, part, outcome);
     match check.kind.clone() {
         Kind::Nginx(nginx) => {
-            tasks.spawn(nginx::watch(check.clone(), *nginx, vips.clone(), shared.clone(), Arc::new(report)));
+            tasks.spawn(nginx::watch(
+                check.clone(),
+                *nginx,
+                vips.clone(),
+                shared.nginx.clone(),
+                Arc::new(report),
+            ));
         }
         Kind::Http(http) => spawn(&mut tasks, check, http::Checker::new(check, http), report),
         Kind::Tcp(address) => spawn(&mut tasks, check, tcp::Checker::new(check, address), report),
         Kind::Udp(udp) => spawn(&mut tasks, check, udp::Checker::new(check, udp), report),
         Kind::Script(script) => {
-            spawn(&mut tasks, check, script::Checker::new(check, script, site.clone()), report)
+            spawn(&mut tasks, check, script::Checker::new(check, script, shared.site.clone()), report)
         }
-        Kind::Process(process) => spawn(&mut tasks, check, process::Checker::new(check, process), report),
+        Kind::Process(process) => {
+            spawn(&mut tasks, check, process::Checker::new(check, process, shared.http_port.clone()), report)
+        }
         Kind::File(path) => spawn(&mut tasks, check, file::Checker::new(check, path), report),
         Kind::Interface(interface) => {
             tasks.spawn(interface::watch(check.clone(), interface, report));

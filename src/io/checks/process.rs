@@ -2,6 +2,7 @@
 //! next interval.
 
 use super::nginx::master::{has_exited, readiness};
+use super::proxies::HttpPort;
 use super::worker::BlockingWorker;
 use crate::config::secret::shown_command;
 use crate::config::{Check, Process, Programs};
@@ -10,6 +11,7 @@ use futures::future::select_all;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::fs;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -27,9 +29,15 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(check: &Check, process: Process) -> Checker {
-        let programs = process.programs.clone();
-        let worker = BlockingWorker::new(&check.name, move |(), result| drop(result.send(find(&programs))));
+    pub fn new(check: &Check, process: Process, port: Arc<HttpPort>) -> Checker {
+        let Process { programs, is_proxy, .. } = process.clone();
+        let worker = BlockingWorker::new(&check.name, move |(), result| {
+            let (pids, fds) = find(&programs);
+            let _ = result.send(fds);
+            if is_proxy {
+                port.update(&pids);
+            }
+        });
         Checker { process, worker, timeout: check.timeout, watched: Vec::new() }
     }
 }
@@ -74,14 +82,14 @@ fn outcome(Process { programs, quorum, .. }: &Process, count: u32) -> Outcome {
     }
 }
 
-/// Returns a pidfd for each running process of the program. Zombies do not count.
-fn find(programs: &Programs) -> Vec<OwnedFd> {
+/// Returns the ID and a pidfd of each running process of the program. Zombies do not count.
+fn find(programs: &Programs) -> (Vec<u32>, Vec<OwnedFd>) {
     let numbers = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = numbers.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let open = |pid: i32| {
         let fd =
             matches(programs, pid).then(|| pidfd_open(Pid::from_raw(pid)?, PidfdFlags::NONBLOCK).ok())??;
-        (!has_exited(&fd)).then_some(fd)
+        (!has_exited(&fd)).then_some((pid.unsigned_abs(), fd))
     };
     pids.filter_map(open).collect()
 }

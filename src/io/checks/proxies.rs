@@ -3,8 +3,12 @@
 use super::nginx::{master, processes};
 use super::process;
 use crate::config::{Config, Kind, Programs};
+use crate::io::locked;
+use crate::io::sys::local;
 use crate::io::sys::sockets::Listener;
 use std::fs;
+use std::net::SocketAddr;
+use std::sync::Mutex;
 
 /// Programs that hold a port for another one, which may be a proxy. The kernel keeps 15 bytes of a name.
 const RELAYS: [&str; 7] =
@@ -63,6 +67,36 @@ impl Proxies {
     }
 }
 
+/// Where a proxy listens on port 80. Port 443 is left out: in TCP mode, each test of it would reach a backend.
+#[derive(Debug, Default)]
+pub(super) struct HttpPort {
+    sockets: Mutex<Vec<SocketAddr>>,
+    /// The processes and the inodes for which they were found.
+    basis: Mutex<(Vec<u32>, Vec<u32>)>,
+}
+
+impl HttpPort {
+    /// Looks at the proxy's processes. While nothing listens, the last result stays. This can block.
+    pub fn update(&self, pids: &[u32]) {
+        let mut listeners = local::listeners();
+        listeners.retain(|listener| listener.address.port() == 80);
+
+        let basis = (pids.to_vec(), listeners.iter().map(|listener| listener.inode).collect());
+        if listeners.is_empty() || *locked(&self.basis) == basis {
+            return;
+        }
+
+        let own = pids.iter().flat_map(|pid| take_open_in(*pid, &mut listeners));
+        let sockets = own.map(|listener| listener.address).collect();
+        *locked(&self.sockets) = sockets;
+        *locked(&self.basis) = basis;
+    }
+
+    pub fn sockets(&self) -> Vec<SocketAddr> {
+        locked(&self.sockets).clone()
+    }
+}
+
 /// Removes and returns the sockets that a process has open, as far as the daemon may see that.
 fn take_open_in(pid: u32, listeners: &mut Vec<Listener>) -> Vec<Listener> {
     let mut taken = Vec::new();
@@ -80,7 +114,6 @@ fn take_open_in(pid: u32, listeners: &mut Vec<Listener>) -> Vec<Listener> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::sys::local;
     use std::net::TcpListener;
     use std::os::fd::OwnedFd;
     use std::process::Command;

@@ -132,7 +132,7 @@ pub(crate) fn missing_addresses_by(node: &Node, has_address: impl Fn(IpAddr) -> 
 }
 
 /// The addresses and ports of VIPs to which observers may connect. Those that cover all addresses come first.
-/// Empty if no web server is checked. `nginx_endpoints`: where a connection does no harm to the checked nginx.
+/// Empty if no web server is checked. `nginx_endpoints`: where a connection does no harm to a checked proxy.
 #[must_use]
 pub fn sockets(config: &Config, nginx_endpoints: &[SocketAddr]) -> Vec<SocketAddr> {
     let mut ports = Vec::new();
@@ -147,11 +147,10 @@ pub fn sockets(config: &Config, nginx_endpoints: &[SocketAddr]) -> Vec<SocketAdd
         ports.extend(http.map(|http| http.url.address.port()));
     }
     // The port of a check is not enough, because it may be closed to other hosts.
-    if checks_nginx {
-        ports.extend(nginx_endpoints.iter().map(SocketAddr::port).filter(|port| WEB_PORTS.contains(port)));
-    } else if !ports.is_empty() {
+    if !checks_nginx && !ports.is_empty() {
         ports.extend(WEB_PORTS);
     }
+    ports.extend(nginx_endpoints.iter().map(SocketAddr::port).filter(|port| WEB_PORTS.contains(port)));
     if ports.is_empty() {
         return Vec::new();
     }

@@ -131,6 +131,7 @@ impl Names {
                 let addresses: Vec<String> = all.iter().map(|(_, addr)| addr.to_string()).collect();
                 format!("addresses of this host as a real server: {}", addresses.join(" "))
             }
+            Input::Proxied(vips) => format!("a proxy has port 80 of {} VIPs", vips.len()),
             Input::Sockets(sockets) => {
                 let sockets: Vec<String> = sockets.iter().map(ToString::to_string).collect();
                 format!("nginx accepts connections on {}", sockets.join(" "))

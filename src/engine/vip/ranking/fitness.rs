@@ -176,7 +176,7 @@ impl<'a> Fitness<'a> {
     /// Whether the node's ports do not matter for the VIP, or its checks alone give it the last rank.
     pub fn expects_no_open_port(&self, node: NodeId) -> bool {
         let is_down = self.severity(node, self.standing(node)) == Some(Severity::WORST);
-        self.config.ignores_nginx
+        !self.ports().has_service()
             || (is_down && !self.view.of(node).answers_anyway(self.config.id, self.config.tracks()))
     }
 

@@ -134,14 +134,17 @@ impl Clients {
 
 /// The ports that are more open on another node. If there are none, all that the service has.
 fn sockets_to_watch(config: &VipConfig, view: &View) -> Vec<SocketAddr> {
-    let worse = VipPorts::new(config, view).worse_sockets(view.me());
-    if !worse.is_empty() || config.ignores_nginx {
+    let ports = VipPorts::new(config, view);
+    let worse = ports.worse_sockets(view.me());
+    if !worse.is_empty() {
         return worse;
     }
+
+    let sockets = ports.of_service(&view.node.host.sockets);
     let mut all = Vec::new();
     for ip in &config.ips {
         let arrives_at = if is_translated(config.cloud, *ip) { Ipv4Addr::UNSPECIFIED.into() } else { *ip };
-        all.extend(ports_at(&view.node.host.sockets, *ip).map(|port| SocketAddr::new(arrives_at, port)));
+        all.extend(ports_at(&sockets, *ip).map(|port| SocketAddr::new(arrives_at, port)));
     }
     all
 }

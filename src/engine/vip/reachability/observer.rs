@@ -201,8 +201,8 @@ fn is_chosen(owner: NodeId, config: &VipConfig, view: &View) -> bool {
 fn try_vip(owner: NodeId, config: &VipConfig, view: &View) -> Action {
     let ports = VipPorts::new(config, view);
     let sockets = match view.election.peers.get(owner).and_then(Peer::record) {
-        Some(record) if !config.ignores_nginx => record.sockets.clone(),
-        _ => Vec::new(),
+        Some(record) => ports.of_service(&record.sockets),
+        None => Vec::new(),
     };
     let mut members = Vec::new();
     for (node, peer) in view.election.active_peers(view.now) {

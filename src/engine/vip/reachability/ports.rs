@@ -13,6 +13,9 @@ use haclusterd_proto::reach::Access;
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 
+/// See [`Input::Proxied`](crate::Input::Proxied).
+const PROXY_PORT: u16 = 80;
+
 /// The results of the port tests in one VIP's subnets.
 pub(crate) struct VipPorts<'a> {
     config: &'a VipConfig,
@@ -34,8 +37,34 @@ impl<'a> VipPorts<'a> {
         self.table.of(node).iter().filter(|port| self.matters(port))
     }
 
+    fn is_proxied(&self) -> bool {
+        self.view.node.host.proxied.get(&self.config.id) == Some(&true)
+    }
+
+    /// Whether any port belongs to the VIP's service.
+    pub fn has_service(&self) -> bool {
+        !self.config.ignores_nginx || self.is_proxied()
+    }
+
+    fn is_of_service(&self, port: u16) -> bool {
+        match self.view.node.host.proxied.get(&self.config.id) {
+            Some(is_tested) if port == PROXY_PORT => *is_tested,
+            _ => !self.config.ignores_nginx,
+        }
+    }
+
+    /// Those of a node's sockets that belong to the VIP's service.
+    pub fn of_service(&self, sockets: &[SocketAddr]) -> Vec<SocketAddr> {
+        sockets.iter().copied().filter(|socket| self.is_of_service(socket.port())).collect()
+    }
+
+    /// Whether the node's release does not ask for tests of this port.
+    fn may_lack(&self, node: NodeId, port: u16) -> bool {
+        port == PROXY_PORT && self.is_proxied() && !self.view.of(node).release().lists_port_of_proxy()
+    }
+
     fn matters(&self, port: &Port) -> bool {
-        (port.port == 0 || !self.config.ignores_nginx)
+        (port.port == 0 || self.is_of_service(port.port))
             && self.is_in(&port.net)
             && !self.is_unused(port.net, port.port)
     }
@@ -50,7 +79,7 @@ impl<'a> VipPorts<'a> {
         for port in self.table.of(owner) {
             let is_worse = port.access.is_worse_than(self.table.best_like(port));
             if is_worse
-                && !self.config.ignores_nginx
+                && self.is_of_service(port.port)
                 && self.is_in(&port.net)
                 && self.is_unused(port.net, port.port)
             {
@@ -135,7 +164,13 @@ impl<'a> VipPorts<'a> {
     /// Whether the node will soon have results that it lacks now, because it has just started.
     pub fn is_untested(&self, node: NodeId) -> bool {
         let has_ports = |node| self.of(node).any(|port| port.port > 0);
-        let serves_ports = !self.config.ignores_nginx && !self.view.node.host.sockets.is_empty();
+        let serves_ports = self
+            .view
+            .node
+            .host
+            .sockets
+            .iter()
+            .any(|own| self.is_of_service(own.port()) && !self.may_lack(node, own.port()));
         let lacks_results = self.of(node).next().is_none() || (serves_ports && !has_ports(node));
         lacks_results && [node, self.view.me()].iter().all(|node| !self.addresses_of(*node).is_empty())
     }
@@ -143,9 +178,16 @@ impl<'a> VipPorts<'a> {
     /// Whether port tests show that that node is better than this one, or has all ports open. `None`: there are no tests.
     pub fn are_better_on(&self, node: NodeId) -> Option<bool> {
         self.of(node).next().and(self.of(self.view.me()).next())?;
-        let pairs = || self.of(self.view.me()).map(|port| (port.access, self.table.same_on(node, port)));
-        let is_any_better =
-            pairs().any(|(mine, theirs)| theirs.is_some_and(|theirs| mine.is_worse_than(theirs)));
-        Some(is_any_better || pairs().all(|(_, theirs)| theirs.is_some_and(|theirs| theirs.is_open())))
+
+        let mut are_all_open = true;
+        for mine in self.of(self.view.me()) {
+            match self.table.same_on(node, mine) {
+                Some(theirs) if mine.access.is_worse_than(theirs) => return Some(true),
+                Some(theirs) => are_all_open &= theirs.is_open(),
+                // Without a result there, a port that is closed here may be closed on purpose.
+                None => are_all_open &= mine.access.is_open() && self.may_lack(node, mine.port),
+            }
+        }
+        Some(are_all_open)
     }
 }
