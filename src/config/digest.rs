@@ -79,6 +79,7 @@ fn canonical_vip(vip: &Vip) -> String {
         priority: _,
         // These do not affect which node owns the VIP.
         name: _,
+        preempts_at_once: _,
         routes: _,
         rules: _,
         interface: _,

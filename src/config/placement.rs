@@ -5,6 +5,10 @@ use super::{Announce, Check, Config, Kind, Vip, key};
 use crate::engine::health::{Initial, Track};
 use haclusterd_proto::Role;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// keepalived waits for three adverts before it takes a VIP back.
+const START_TIME: Duration = Duration::from_secs(3);
 
 /// Which nodes may own a VIP, and in which order. It is the same on all nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -123,6 +127,26 @@ impl Config {
             }
         }
         true
+    }
+
+    /// Time that the VIP's service gets to open its ports after its check has recovered. Zero if a check tests the ports, or if the
+    /// operator has chosen the delay.
+    pub(crate) fn start_time(&self, vip: &Vip) -> Duration {
+        if vip.preempts_at_once || !vip.preempt_delay.is_zero() || vip.placement.role.is_some() {
+            return Duration::ZERO;
+        }
+
+        let mut time = Duration::ZERO;
+        for check in
+            self.checks.iter().filter(|check| vip.placement.counts(&check.name) && !self.is_role(&check.name))
+        {
+            match check.kind {
+                Kind::Process(_) | Kind::Script(_) => time = START_TIME,
+                Kind::Nginx(_) | Kind::Http(_) | Kind::Tcp(_) | Kind::Udp(_) => return Duration::ZERO,
+                Kind::File(_) | Kind::Interface(_) | Kind::Gateway(_) | Kind::Bgp => {}
+            }
+        }
+        time
     }
 
     /// Whether no check of the kind `nginx` counts for the VIP. A node without such a check, such as a witness, assumes
@@ -285,6 +309,22 @@ mod tests {
         for key in ["reverse = true", "initial = 'up'"] {
             let config = read(&format!("{NODE}{VIP}role = 'primary'\n{CHECKS}{key}"), None).unwrap();
             assert!(config.advice()[0].starts_with("check primary: with "), "{key}");
+        }
+    }
+
+    #[test]
+    fn only_a_service_without_a_test_of_its_ports_gets_time_to_start() {
+        let checks = "[[check]]\nkind = 'process'\nprogram = 'haproxy'\n[[check]]\nkind = 'tcp'\naddress = '127.0.0.1:80'";
+        for (keys, seconds) in [
+            ("checks = ['process']", 3),
+            ("", 0),
+            ("checks = []", 0),
+            ("checks = ['process']\nrole = 'tcp'", 0),
+            ("checks = ['process']\npreempt_delay = '1s'", 0),
+            ("checks = ['process']\npreempt_delay = '0s'", 0),
+        ] {
+            let config = read(&format!("{NODE}{VIP}{keys}\n{checks}"), None).unwrap();
+            assert_eq!(config.start_time(&config.vips[0]).as_secs(), seconds, "{keys}");
         }
     }
 

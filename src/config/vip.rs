@@ -43,6 +43,8 @@ pub struct Vip {
     pub virtual_mac: Option<VirtualMac>,
     pub preempt: bool,
     pub preempt_delay: Duration,
+    /// `preempt_delay` is written, and zero.
+    pub preempts_at_once: bool,
     /// Interval of announcements while this node owns the VIP. `None`: announce only after a takeover.
     pub announce_refresh: Option<Duration>,
     /// `[[vip]]` only: time for which a previous owner finishes its connections. Zero: it resets them at once.
@@ -234,6 +236,7 @@ pub(super) fn read_common(
         virtual_mac: None,
         preempt,
         preempt_delay,
+        preempts_at_once: section.has(key::vip::PREEMPT_DELAY) && preempt_delay.is_zero(),
         announce_refresh: (!announce_refresh.is_zero()).then_some(announce_refresh),
         finish: Duration::ZERO,
         reset_delay: None,
@@ -311,6 +314,8 @@ pub(super) fn keep_local_keys(vip: &mut Vip, own: &Vip) {
         vip.rules.clone_from(&own.rules);
         vip.has_own_rules = true;
     }
+    // Settings that are made from a file leave a delay of zero out.
+    vip.preempts_at_once |= own.preempts_at_once;
     vip.priority = own.priority;
     vip.notify = Notify { alert: vip.notify.alert || own.notify.alert, ..own.notify.clone() };
 }
@@ -333,6 +338,7 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         find_interface,
         real_prefix,
         // Each host has its own: see `keep_local_keys`.
+        preempts_at_once: _,
         has_own_interface: _,
         has_own_routes: _,
         has_own_rules: _,

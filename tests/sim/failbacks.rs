@@ -2,8 +2,11 @@
 
 use super::clusters::one_vip;
 use super::sites::{PRIVATE, Site};
+use super::verdicts::command;
+use haclusterd_proto::control::NodeCommand;
 use haclusterd_sim::connections::SwitchPort;
-use haclusterd_sim::world::{SECOND, World};
+use haclusterd_sim::world::{MS, Plan, SECOND, World};
+use std::time::Duration;
 
 /// n0 fails for one second, and returns with this switch port.
 fn after_return(nodes: usize, fault: fn(&mut World), port: SwitchPort) -> Site {
@@ -45,4 +48,53 @@ fn handover_after_a_fault_needs_no_proof() {
 
     site.world.set_health(1, false);
     site.until(2 * SECOND, |site| site.owners() == [0, 1, 0]);
+}
+
+/// The check of n0 fails, and only watches a process.
+fn with_stopped_process(plan: Plan) -> Site {
+    let mut site = Site::new(plan, None, PRIVATE);
+    site.world.adjust = |at, config| {
+        config.record.base_priority = 150 - 10 * at as u8;
+        config.vips[0].start_time = Duration::from_secs(3);
+    };
+    (0..2).for_each(|at| site.world.reload(at));
+    site.world.set_health(0, false);
+    site.until_served_by(1, SECOND);
+    site.run(5 * SECOND);
+    site
+}
+
+/// G9
+#[test]
+fn failback_waits_for_a_process_that_has_just_started() {
+    for (weight, strict_health) in [(0, true), (20, true), (-20, false)] {
+        let mut site = with_stopped_process(Plan { weight, strict_health, ..one_vip(1, 2) });
+        site.world.set_health(0, true);
+        site.stays_served_by(1, 2900 * MS);
+        site.until_served_by(0, SECOND);
+    }
+}
+
+#[test]
+fn failovers_and_commands_do_not_wait_for_such_a_process() {
+    let events: [fn(&mut Site); 3] = [
+        |site| site.world.set_health(1, false),
+        |site| site.world.power_off(1),
+        |site| site.move_to(0, false).unwrap(),
+    ];
+    for event in events {
+        let mut site = with_stopped_process(one_vip(1, 2));
+        site.world.set_health(0, true);
+        site.run(SECOND);
+        event(&mut site);
+        site.until_served_by(0, SECOND);
+    }
+
+    let mut site = with_stopped_process(one_vip(1, 2));
+    for on in [true, false] {
+        command(&mut site.world, 0, NodeCommand::Standby { on, force: false }).unwrap();
+        site.world.set_health(0, true);
+        site.run(SECOND);
+    }
+    assert_eq!(site.answered_by(), Some(0));
 }

@@ -33,6 +33,7 @@ pub(in crate::daemon) fn engine_config(
         preempt: vip.preempt,
         preempt_delay: vip.preempt_delay,
         announce_refresh: vip.announce_refresh.unwrap_or_default(),
+        start_time: config.start_time(vip),
         finish: config.finish(vip),
         reset_delay: config.reset_delay(vip),
         balanced: !vip.balance.is_empty(),

@@ -9,6 +9,7 @@ mod relay;
 
 use crate::time::{ANSWER_TTL, Instant, SPARE_INTERVAL, Timers};
 use haclusterd_proto::cluster::{Advert, Bid, Silent, VoterSetId, is_same};
+use haclusterd_proto::control::Health;
 use haclusterd_proto::findings::Findings;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::reach::Reach;
@@ -52,6 +53,9 @@ pub(crate) enum Expected {
 pub struct Peer {
     /// Its last record from gossip. `None`: there was none yet.
     record: Option<MemberRecord>,
+    /// When each of its checks has last recovered outside standby.
+    #[serde(skip)] // only the time of a handover depends on it
+    recoveries: BTreeMap<String, Instant>,
     /// Its role by the cluster document at its last connection. `None`: it has not connected yet.
     role: Option<Role>,
     /// When a record first said that the member leaves for good.
@@ -187,6 +191,7 @@ impl Peers {
     pub fn record(&mut self, record: MemberRecord, now: Instant) -> bool {
         let Some(peer) = self.entry(record.node, now) else { return false };
         peer.left_at = record.leaving.then(|| peer.left_at.unwrap_or(now));
+        peer.note_recoveries(&record, now);
         let before = peer.record.replace(record.clone());
         if before.as_ref().is_none_or(|before| before.health != record.health) {
             peer.changed_at = now;
@@ -608,6 +613,23 @@ impl Peer {
     #[must_use]
     pub fn record(&self) -> Option<&MemberRecord> {
         self.record.as_ref()
+    }
+
+    /// Compares its next record with the last one.
+    fn note_recoveries(&mut self, next: &MemberRecord, now: Instant) {
+        for check in self.record.iter().flat_map(|record| &record.checks) {
+            if check.health == Health::Failed {
+                self.recoveries.insert(check.name.clone(), now);
+            }
+        }
+
+        let passes = |name: &str| next.checks.iter().any(|it| it.name == name && it.health != Health::Failed);
+        self.recoveries.retain(|name, _| !next.standby && passes(name));
+    }
+
+    /// When each of its checks has last recovered outside standby.
+    pub(crate) fn recoveries(&self) -> &BTreeMap<String, Instant> {
+        &self.recoveries
     }
 
     /// When this node first learned of it.

@@ -42,6 +42,9 @@ pub struct VipConfig {
     pub preempt: bool,
     /// Time for which a better node must have been better before it takes the VIP over.
     pub preempt_delay: Duration,
+    /// Time that the service may need after its failed check has recovered. A healthy owner does not hand over to that node meanwhile.
+    #[serde(default)]
+    pub start_time: Duration,
     /// Interval at which an owner announces the VIP again. Zero: never.
     pub announce_refresh: Duration,
     /// Time for which a previous owner may finish its connections. Zero: it resets them at once.
@@ -114,6 +117,7 @@ impl VipConfig {
             addresses: addresses.into(),
             preempt: true,
             preempt_delay: Duration::ZERO,
+            start_time: Duration::ZERO,
             announce_refresh: Duration::from_secs(30),
             finish: Duration::ZERO,
             reset_delay: Duration::ZERO,

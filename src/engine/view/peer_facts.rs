@@ -369,6 +369,17 @@ impl<'a> PeerFacts<'a> {
         self.check_of(tracks, Health::Failed).map(|_| Degree::Down)
     }
 
+    /// When a failed check of the VIP has last recovered on another node. While its record still has the failure, that is `otherwise`,
+    /// because adverts can be faster. `None`: no check has failed.
+    pub fn recovered_at(self, tracks: Option<&[Track]>, otherwise: Instant) -> Option<Instant> {
+        if self.check_of(tracks, Health::Failed).is_some() {
+            return Some(otherwise);
+        }
+
+        let counted = self.peer?.recoveries().iter().filter(|(check, _)| self.counts(check, tracks));
+        counted.map(|(_, at)| *at).max()
+    }
+
     /// Whether a check of the VIP has no result there.
     pub fn lacks_result(self, tracks: Option<&[Track]>) -> bool {
         if self.is_me() {

@@ -156,6 +156,15 @@ impl<'a> Switchover<'a> {
             delay = delay.max(MAX_TEST_TIME);
         }
 
+        // G9: its process runs, but may not listen yet.
+        let config = self.fitness.config;
+        if !config.start_time.is_zero()
+            && !self.has_problem()
+            && let Some(at) = view.of(target).recovered_at(config.tracks(), since)
+        {
+            delay = delay.max((at + config.start_time).since(since));
+        }
+
         let needs_proof = !self.has_problem() && !self.fitness.facts.is_routed;
         if needs_proof {
             // The first report of its addresses can be lost.
