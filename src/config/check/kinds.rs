@@ -147,6 +147,14 @@ impl Place {
         self.kinds().map(|kind| kind.word).collect::<Vec<_>>().join(", ")
     }
 
+    /// The mistake of naming HAProxy as a kind. `None`: this word is another one.
+    pub fn haproxy_fault(self, word: &str) -> Option<Fault> {
+        let remedy =
+            "write kind = \"process\", program = \"haproxy\" and is_proxy = true, as `init --haproxy` does";
+        let is_haproxy = self != Server && word.eq_ignore_ascii_case("haproxy");
+        is_haproxy.then(|| Fault::new(format!("unknown kind {word:?}"), remedy))
+    }
+
     fn kinds(self) -> impl Iterator<Item = &'static KindSpec> {
         KINDS.iter().filter(move |kind| kind.places.contains(&self))
     }

@@ -41,6 +41,9 @@ pub(super) fn check(
         None => (key::check::KIND, Place::File),
     };
     let kind = text(|word| {
+        if let Some(fault) = place.haproxy_fault(word) {
+            return Err(fault);
+        }
         place.kind(word).ok_or_else(|| {
             Fault::new(format!("unknown kind {word:?}"), format!("write one of: {}", place.words()))
         })
@@ -125,6 +128,7 @@ mod tests {
     #[test]
     fn mistakes_are_reported() {
         for (text, message) in [
+            ("kind = 'haproxy'", "check.kind: unknown kind \"haproxy\"; write kind = \"process\", program"),
             ("kind = 'ngnix'", "check.kind: unknown kind \"ngnix\"; write one of: nginx, http"),
             ("", "check.kind: missing"),
             ("kind = 'http'", "check.url: missing"),

@@ -82,6 +82,10 @@ fn allow_kind(kind: &str) -> Result<(), Fault> {
     if Place::Settings.kind(kind).is_some() {
         return Ok(());
     }
+    if let Some(fault) = Place::Settings.haproxy_fault(kind) {
+        return Err(fault);
+    }
+
     let remedy =
         format!("write this check into each node's file, or use one of: {}", Place::Settings.words());
     Err(Fault::new(format!("the cluster settings cannot have the kind {kind:?}"), remedy))
