@@ -3,6 +3,7 @@
 //! * [`nginx`]: watches the master process, the answers and the log disk of an nginx. `conf` reads its configuration.
 //! * `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`, `bgp`: the other kinds of checks.
 //! * `outage`: whether a failed script means a dead service. `proxies`: which ports belong to a checked proxy.
+//! * `published`: which ports lead to containers.
 //! * `worker`: a thread for calls that can hang. `tls`, `links`: certificates and network interfaces.
 
 mod bgp;
@@ -16,6 +17,7 @@ pub(crate) mod nginx;
 mod outage;
 mod process;
 mod proxies;
+mod published;
 mod script;
 mod tcp;
 mod tls;

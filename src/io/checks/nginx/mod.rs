@@ -126,6 +126,10 @@ pub(super) async fn watch(
             inspector.wait_for_change(&state).await;
             state = inspector.inspect(&nginx).await;
             survey.follow(&state);
+            if state.master.as_ref().is_err_and(|why| why == running::NOT_PUBLISHED) && planned_for.is_some()
+            {
+                break;
+            }
             // If the configuration has become invalid, nginx still runs with the last valid one.
             let is_same_nginx = state.pid() == planned_for;
             if state.master.is_err() || (is_same_nginx && state.info.is_none()) {
@@ -233,9 +237,10 @@ impl NginxInspector {
         Ok(info)
     }
 
-    /// Waits until nginx must be inspected again: it has a new worker or none, or the last inspection has failed.
+    /// Waits until nginx must be inspected again: it has a new worker or none, a better one runs, or the last inspection has failed.
     async fn wait_for_change(&mut self, state: &NginxState) {
         let Some(master) = state.pid() else { return tokio::time::sleep(SEARCH_INTERVAL).await };
+        let is_guess = state.master.as_ref().is_ok_and(|master| master.is_guess);
         let started = Instant::now();
         while state.info.is_some() || started.elapsed() < self.retry_after {
             let asked_at = processes::ticks();
@@ -246,7 +251,7 @@ impl NginxInspector {
             if !now.is_empty() {
                 self.seen_at = asked_at;
             }
-            if now.is_empty()
+            if (now.is_empty() || is_guess)
                 && !matches!(self.masters.run(self.seen_at, PROC_TIMEOUT).await, Ok(Ok(m)) if m.pid == master)
             {
                 return;

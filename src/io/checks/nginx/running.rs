@@ -5,13 +5,15 @@
 //! fully belong to root are trusted: not setuid programs, whose arguments come from another user, and no program
 //! in a container. And the program that is run is the file of the process, not the name in the title.
 
+use super::super::published::Published;
 use super::master::PROGRAMS;
 use super::processes::{self, State, has_own_namespace};
 use crate::io::sys::local;
 use crate::io::sys::netlink::namespaces;
 use ipnet::Ipv4Net;
+use std::collections::BTreeSet;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -21,6 +23,8 @@ pub(super) const USUAL_PID_FILE: &str = "/run/nginx.pid";
 const SERVICE_FILES: [&str; 2] =
     ["/run/systemd/system", "/etc/systemd/system/multi-user.target.wants/nginx.service"];
 pub(super) const NOT_RUNNING: &str = "nginx is not running";
+/// The master that was found last still runs, but has turned out to be another nginx.
+pub(super) const NOT_PUBLISHED: &str = "the nginx with the published port is not running";
 
 /// A running nginx.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +37,8 @@ pub(super) struct Master {
     pub shows_files: bool,
     /// The usual pid file names it.
     pub is_usual: bool,
+    /// It has a network of its own, and no published web port is known to lead there.
+    pub is_guess: bool,
 }
 
 /// Where an nginx runs. If several run, the first place counts.
@@ -53,10 +59,16 @@ pub(super) enum Place {
 pub(super) struct Finder {
     /// The master that was found last.
     last: Option<u32>,
+    is_last_a_guess: bool,
     /// Its parent, which takes over again if a binary upgrade is canceled.
     parent: Option<u32>,
     /// Masters that ran beside it: in later places, or when it died.
-    unrelated: Vec<u32>,
+    unrelated: BTreeSet<u32>,
+    /// Masters that only count once their web port is published.
+    unpublished: BTreeSet<u32>,
+    /// The masters whose web port Docker has published last, and those ports of this host.
+    published: Vec<u32>,
+    ports: Vec<SocketAddr>,
 }
 
 impl Finder {
@@ -69,36 +81,99 @@ impl Finder {
         if let Some(file) = pid_file {
             return named_in(file).map(master).ok_or_else(|| NOT_RUNNING.into());
         }
+
+        let usual = named_in(Path::new(USUAL_PID_FILE));
+        let mut masters = self.search(usual, vips, seen_at);
+        let is_any_published = self.note_published(&masters, vips);
+
+        // They stay excluded, because Docker opens the port before the proxy's nginx has started.
+        if is_any_published || self.is_port_closed() {
+            let containers = masters.iter().filter(|master| master.place == Place::OwnNetwork);
+            self.unpublished.extend(containers.map(|master| master.pid));
+            self.unpublished.retain(|pid| !self.published.contains(pid));
+        }
+
+        let has_last = masters.iter().any(|master| Some(master.pid) == self.last);
+        masters.retain(|master| {
+            !self.unrelated.contains(&master.pid) && !self.unpublished.contains(&master.pid)
+        });
+
+        let place = masters.iter().map(|master| master.place).min().ok_or(if has_last {
+            NOT_PUBLISHED
+        } else {
+            NOT_RUNNING
+        })?;
+        let (best, later): (Vec<Master>, Vec<Master>) =
+            masters.into_iter().partition(|master| master.place == place);
+
+        let mut found = self.choose(best, usual)?;
+        found.is_guess &= !self.published.contains(&found.pid);
+        self.is_last_a_guess = found.is_guess;
+        self.unrelated.extend(later.iter().map(|master| master.pid));
+        self.last = Some(found.pid);
+        self.parent = processes::stat(found.pid).map(|stat| stat.parent);
+        Ok(found)
+    }
+
+    /// Returns all masters that could serve this host's clients. If the last one has died, notes those that ran beside it.
+    fn search(&mut self, usual: Option<u32>, vips: &[IpAddr], seen_at: u64) -> Vec<Master> {
         let mut pids: Vec<u32> = processes::all().filter(|pid| is_master(*pid)).collect();
         // A new worker has its master's title for a moment.
         pids.retain(|pid| {
             !processes::stat(*pid).is_some_and(|stat| is_master(stat.parent))
                 || !processes::children(*pid).is_empty()
         });
-        // During a binary upgrade, the new master is a child of the old one.
-        let parents: Vec<u32> = pids.iter().filter_map(|pid| Some(processes::stat(*pid)?.parent)).collect();
-        let usual = named_in(Path::new(USUAL_PID_FILE));
+
         if self.last.take_if(|last| !is_nginx(*last)).is_some() {
             let ran_beside = |pid: &&u32| processes::stat(**pid).is_some_and(|stat| stat.started < seen_at);
-            self.unrelated.extend(pids.iter().filter(ran_beside).filter(|pid| Some(**pid) != self.parent));
+            let excluded = if self.is_last_a_guess { &mut self.unpublished } else { &mut self.unrelated };
+            excluded.extend(pids.iter().filter(ran_beside).filter(|pid| Some(**pid) != self.parent));
         }
-        self.unrelated.retain(|pid| pids.contains(pid) && Some(*pid) != usual);
-        let pids = pids.into_iter().filter(|pid| !parents.contains(pid) && !self.unrelated.contains(pid));
-        let mut masters: Vec<Master> = pids.map(master).collect();
+        for excluded in [&mut self.unrelated, &mut self.unpublished] {
+            excluded.retain(|pid| pids.contains(pid) && Some(*pid) != usual);
+        }
+
+        // During a binary upgrade, the new master is a child of the old one.
+        let parents: Vec<u32> = pids.iter().filter_map(|pid| Some(processes::stat(*pid)?.parent)).collect();
+        let mut masters: Vec<Master> =
+            pids.into_iter().filter(|pid| !parents.contains(pid)).map(master).collect();
         // With `master_process off`, nginx has no title.
         masters.extend(usual.filter(|pid| !is_master(*pid)).map(master));
+
         let is_service = SERVICE_FILES.iter().all(|file| Path::new(file).exists());
         masters.retain(|master| {
             master.place != Place::OwnNetwork || (!is_service && is_behind_this_host(master.pid, vips))
         });
-        let place = masters.iter().map(|master| master.place).min().ok_or(NOT_RUNNING)?;
-        let (best, later): (Vec<Master>, Vec<Master>) =
-            masters.into_iter().partition(|master| master.place == place);
-        let found = self.choose(best, usual)?;
-        self.unrelated.extend(later.iter().map(|master| master.pid));
-        self.last = Some(found.pid);
-        self.parent = processes::stat(found.pid).map(|stat| stat.parent);
-        Ok(found)
+        masters
+    }
+
+    /// Notes the masters whose web port Docker publishes. Returns false if there is none now.
+    fn note_published(&mut self, masters: &[Master], vips: &[IpAddr]) -> bool {
+        let containers = Vec::from_iter(masters.iter().filter(|master| master.place == Place::OwnNetwork));
+        if containers.is_empty() {
+            return false;
+        }
+
+        let mut found = Vec::new();
+        for port in Published::find(vips) {
+            for master in containers.iter().filter(|master| port.leads_to(master.pid)) {
+                found.push((master.pid, port.socket));
+            }
+        }
+        if found.is_empty() {
+            return false;
+        }
+
+        (self.published, self.ports) = found.into_iter().unzip();
+        true
+    }
+
+    /// Whether a port was published, and nothing listens there now.
+    fn is_port_closed(&self) -> bool {
+        !self.ports.is_empty()
+            && !local::listeners()
+                .iter()
+                .any(|listener| self.ports.iter().any(|port| listener.may_accept(*port)))
     }
 
     /// Chooses among masters in the same place. `usual`: the one in the usual pid file.
@@ -110,7 +185,13 @@ impl Finder {
                 masters.retain(|master| is_preferred(master.pid));
             }
         }
-        let [master] = masters.try_into().map_err(|_| "several nginx are running: set `pid_file`")?;
+
+        let remedy = if masters.iter().all(|master| master.place >= Place::Container) {
+            "replace this check by one of the kind `http`, with the URL of your proxy's container"
+        } else {
+            "set `pid_file`"
+        };
+        let [master] = masters.try_into().map_err(|_| format!("several nginx are running: {remedy}"))?;
         Ok(master)
     }
 }
@@ -152,7 +233,7 @@ fn master(pid: u32) -> Master {
     };
     let command = if place == Place::Host { trusted_command(pid) } else { None };
     let is_usual = place < Place::Container && named_in(Path::new(USUAL_PID_FILE)) == Some(pid);
-    Master { pid, command, place, shows_files, is_usual }
+    Master { pid, command, place, shows_files, is_usual, is_guess: place == Place::OwnNetwork }
 }
 
 fn listens_on_web_port(pid: u32) -> bool {
