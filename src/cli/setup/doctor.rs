@@ -86,6 +86,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     let is_open = snapshot.as_ref().is_ok_and(daemon::reaches_other_members);
     let firewall =
         config.as_ref().ok().filter(|_| !is_open).and_then(|config| firewall::advice(&config.node));
+    let docker = config.as_ref().ok().and_then(super::docker::note);
     let advice = config
         .as_ref()
         .map(|config| one_writer::advice(config, snapshot.as_ref().ok(), &paths.state_dir))
@@ -116,7 +117,9 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     for warning in warnings {
         print::text(&format!("warning: {}\n", table::printable(&warning)));
     }
-    for note in snapshot.iter().flat_map(|snapshot| &snapshot.cluster.differences).chain(&firewall) {
+    for note in
+        snapshot.iter().flat_map(|snapshot| &snapshot.cluster.differences).chain(&firewall).chain(&docker)
+    {
         print::text(&format!("note: {}\n", table::printable(note)));
     }
     for suggestion in snapshot.iter().flat_map(daemon::suggestions) {

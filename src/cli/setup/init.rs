@@ -253,8 +253,9 @@ pub(in crate::cli) fn init(args: &NodeArgs, cluster: &NewCluster, paths: &Paths)
         && config.service_checks().next().is_none()
         && checks::nginx_runs(&config.vips);
     let unwatched = if is_unwatched { UNWATCHED_NGINX } else { "" };
+    let docker = super::docker::note(&config).map(|note| format!("note: {note}\n")).unwrap_or_default();
     Ok(format!(
-        "created cluster {cluster} with node {}\n{}{note}{unwatched}\
+        "created cluster {cluster} with node {}\n{}{note}{docker}{unwatched}\
          Start the daemon: systemctl start haclusterd\n\
          Then create a join token for each further node: haclusterd token create\n",
         node.name,

@@ -3,6 +3,7 @@
 pub(super) mod bgp;
 pub(super) mod check;
 pub(super) mod container;
+mod docker;
 pub(super) mod doctor;
 mod existing;
 pub(super) mod import;

@@ -115,6 +115,12 @@ pub fn nginx_runs(vips: &[Vip]) -> bool {
     nginx::runs(&vips.iter().flat_map(Vip::ips).collect::<Vec<_>>())
 }
 
+/// A web port of the VIPs that Docker publishes. This can block.
+pub(crate) fn published_port(vips: &[Vip]) -> Option<u16> {
+    let all = published::Published::find(&Vec::from_iter(vips.iter().flat_map(Vip::ips)));
+    all.iter().map(|published| published.socket.port()).min()
+}
+
 impl Running {
     /// Applies a configuration: ends checks that were removed, starts new ones, restarts changed ones, and leaves the others running.
     /// Must be called inside a tokio runtime.
