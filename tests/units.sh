@@ -344,11 +344,18 @@ run systemctl restart haclusterd-handover
 say "At shutdown, a site's own commands still reach the daemon, and HAProxy stops after the handover"
 write $drop_ins/stop.conf $'[Service]\nExecStop=/bin/sh -c "haclusterd members && echo drop-in >>/var/stops"'
 # This one is slow: it lasts until the unit for the handover waits for something.
-add_service drain After=haclusterd.service \
+add_service drain After=multi-user.target \
     'while systemctl is-active haclusterd; do grep -qsx sleep /proc/*/comm && echo drain >>/var/stops && break; done'
 # This one can only stop after HAProxy, so the handover must not wait for it.
 add_service between $'After=haclusterd.service\nBefore=haproxy.service' true
 stops_in_order 'drain drop-in proxy hook' shut_down
+boot
+
+say "A site's own ExecStop= can stop HAProxy"
+add_service drain '' true
+write $drop_ins/stop.conf $'[Service]\nExecStop=/bin/sh -c "systemctl stop haproxy && echo drop-in >>/var/stops"'
+run systemctl daemon-reload
+stops_in_order 'drop-in hook' shut_down
 boot
 
 say "A purge only removes the package's drop-in"
