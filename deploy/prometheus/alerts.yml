@@ -11,6 +11,22 @@ groups:
             label_replace(label_replace(haclusterd_build_info, "cluster_id", "$1", "cluster", "(.+)"), "cluster_id", "$1", "exported_cluster", "(.+)")
           ))
           or on (job, instance) group by (job, instance) ({__name__=~"haclusterd_(vip|member)_.+"})
+      # The verdict of `haclusterd status`. A node that is cut off or removed reports the worst, so the best report counts.
+      - alert: HaclusterdVipNotServed
+        expr: max by (cluster, cluster_id, vip) (haclusterd_vip_served * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) == 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "Clients cannot use the VIP {{ $labels.vip }}"
+          description: "Run `haclusterd status` on any node. It names the cause, such as a service that is dead on all nodes."
+      # The wait leaves time to reboot a host in standby.
+      - alert: HaclusterdDegraded
+        expr: min by (cluster, cluster_id) (haclusterd_health * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has not been OK for 30 minutes"
+          description: "A backup may be unable to take over. Run `haclusterd status` on any node. It names each problem and its fix."
       - alert: HaclusterdVipUnowned
         expr: max by (cluster, cluster_id, vip) (haclusterd_vip_has_owner * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) == 0
         for: 5s
