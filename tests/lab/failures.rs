@@ -1,10 +1,12 @@
 //! The ordinary rows of docs/reference/failures.md, as one table. Each event concerns lb1, the owner, unless it names a backup.
 
 pub mod connections;
+mod newcomers;
 mod site;
 
 use crate::lab::{Lab, Observation};
 use crate::net::Net;
+use crate::pause::{Frames, pause};
 use crate::timing;
 use connections::Fate::{self, Ends, Lives};
 use rustix::process::Signal;
@@ -194,6 +196,38 @@ fn boot(lab: &mut Lab, host: usize) {
     lab.node(host).start();
 }
 
+/// Needs the default timers, because a patient case's lease outlasts `reset_delay`. Also needs a cluster of its own,
+/// because `status` warns after a second pause.
+fn pause_event(frames: Frames) -> Event {
+    let expected = Expected { verdict: "OK", fates: [Lives; 3], ..failover(&["backup"]) };
+    let event = match frames {
+        Frames::Lost => {
+            Event::new("host pauses, frames are lost", expected, |lab| pause_owner(lab, Frames::Lost))
+        }
+        Frames::Queued => {
+            Event::new("host pauses, frames are queued", expected, |lab| pause_owner(lab, Frames::Queued))
+        }
+    };
+
+    event.leaving_the_address().repaired_by(|lab| {
+        if lab.nodes.len() > 2 {
+            lab.node(1).must(&["priority", "set", "150"]);
+        }
+    })
+}
+
+fn pause_owner(lab: &mut Lab, frames: Frames) {
+    let node = lab.node(1);
+    // With lb2's priority, lb1 does not take the VIP back.
+    node.must(&["priority", "set", "100"]);
+
+    // Clients repeat a SYN after 1 s, so lb2 serves them while their first one is still in the queue.
+    pause(&["p1".into()], frames, Duration::from_millis(1500), |signal| {
+        node.signal(signal);
+        node.signal_nginx(signal);
+    });
+}
+
 fn daemon_events() -> Vec<Event> {
     let loses_one_request_at_most =
         |_: &Lab, seen: &Observation| assert!(seen.failed() <= seen.clients.len(), "{seen:?}");
@@ -226,7 +260,7 @@ macro_rules! cases_of_each_site {
     ($($name:ident: $site:expr;)*) => {$(
         mod $name {
             use super::*;
-            use crate::timed;
+            use crate::{in_virtual_time, timed};
 
             #[test]
             fn harmless() {
@@ -241,6 +275,16 @@ macro_rules! cases_of_each_site {
             #[test]
             fn host() {
                 timed(|| $site.run(host_events()));
+            }
+
+            #[test]
+            fn pause_with_lost_frames() {
+                in_virtual_time(|| $site.run(vec![pause_event(Frames::Lost)]));
+            }
+
+            #[test]
+            fn pause_with_queued_frames() {
+                in_virtual_time(|| $site.run(vec![pause_event(Frames::Queued)]));
             }
 
             #[test]

@@ -55,6 +55,7 @@ mod orders;
 mod ownership;
 mod page;
 mod pair;
+mod pause;
 mod placement;
 mod proxy;
 mod proxy_arp;

@@ -187,6 +187,10 @@ impl Net {
         ip_batch(&["-n", SWITCH], commands);
     }
 
+    pub fn run_on_switch(self, program: &str, arguments: &[&str]) {
+        run_in(SWITCH, Command::new(program).args(arguments));
+    }
+
     /// Runs a program that must succeed on the host. Returns its output.
     pub fn must(self, host: usize, line: &str) -> String {
         let mut words = line.split(' ');

@@ -86,6 +86,19 @@ impl Client {
         vec![first, self.insist(&mut connection)]
     }
 
+    /// Starts a client like [`Client::long_pause`] after each pause, for the given time. Returns the requests of each.
+    pub fn lasting_connections(&self, time: Duration) -> Vec<Vec<Request>> {
+        let began = Instant::now();
+        scope(|scope| {
+            let mut all = Vec::new();
+            while began.elapsed() < time {
+                all.push(scope.spawn(|| self.long_pause()));
+                sleep(self.pause);
+            }
+            all.into_iter().map(|requests| requests.join().unwrap()).collect()
+        })
+    }
+
     /// Sends one request, and returns when the connection has ended. `None`: it was still open at the end.
     pub fn idle(&self) -> Option<Instant> {
         let outcome = self.ask(None).unwrap().0.read(&mut [0], self.left());

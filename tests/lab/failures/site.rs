@@ -1,6 +1,7 @@
 //! Runs the rows of the table on one cluster, one after the other.
 
 use super::connections::{Connections, Fate};
+use super::newcomers::Newcomers;
 use super::{Event, Expected};
 use crate::lab::Lab;
 use crate::node::Node;
@@ -84,7 +85,9 @@ impl Site {
             std::thread::sleep(LISTING_TIME + timing::stall());
         }
 
+        let mut newcomers = None;
         let seen = lab.observe_during(name, |lab| {
+            newcomers = Some(Newcomers::start((lab.vip[0], 80).into()));
             (event.inject)(lab);
             if moves {
                 lab.until_owned_by(2);
@@ -110,6 +113,7 @@ impl Site {
             judge.run(&["status"]).stdout.starts_with(verdict.as_bytes())
         });
         connections.assert_fates(name, fates);
+        newcomers.unwrap().assert_fates(name, event.expected(self));
 
         let of_lb2: &[&str] = if moves { &["owner"] } else { &[] };
         for (host, (before, expected)) in (1..).zip(hooks_before.into_iter().zip([hooks, of_lb2, &[]])) {

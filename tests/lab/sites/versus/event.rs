@@ -4,6 +4,7 @@ use super::hosts::Hosts;
 use super::network::Link;
 use super::plan::Plan;
 use crate::net::Net;
+use crate::pause::{self, Frames};
 use crate::sites::site::pick;
 use fastrand::Rng;
 use rustix::process::Signal;
@@ -26,7 +27,7 @@ pub enum Event {
     /// After a power failure.
     PreferredHostReturns,
     /// The whole host stands still, as in a live migration.
-    HostPause(usize, Duration),
+    HostPause(usize, Duration, Frames),
     /// Only the daemon stands still.
     DaemonPause(usize, Duration),
     /// The switch drops all frames of the host, which keeps its carrier.
@@ -72,7 +73,7 @@ impl Event {
             Event::Restart(host),
             Event::Reload,
             Event::PreferredHostReturns,
-            Event::HostPause(host, pause),
+            Event::HostPause(host, pause, Frames::Lost),
             Event::DaemonPause(host, pause),
             Event::CutOff(host, pause),
             Event::LinkFlap(host, link, pause),
@@ -81,7 +82,10 @@ impl Event {
             Event::SlowBoot(late),
             if plan.hosts > 2 { Event::SecondHostDown(host.min(2)) } else { Event::PowerFailure(1) },
         ];
-        pick(rng, &all)
+        match pick(rng, &all) {
+            Event::HostPause(..) if rng.bool() => Event::HostPause(host, pause, Frames::Queued),
+            event => event,
+        }
     }
 
     /// What has happened before the clients start.
@@ -110,10 +114,10 @@ impl Event {
             }
             Event::Reload => (1..=plan.hosts).for_each(|host| hosts.daemon(host).reload("fall 2", "fall 3")),
             Event::PreferredHostReturns => hosts.boot(1),
-            Event::HostPause(host, time) => interrupt(time, |works| {
-                hosts.set_forwarding(host, works);
-                hosts.daemon(host).signal(if works { Signal::CONT } else { Signal::STOP });
-            }),
+            Event::HostPause(host, time, frames) => {
+                let ports: Vec<String> = Link::all_of(plan).iter().map(|link| link.port(host)).collect();
+                pause::pause(&ports, frames, time, |signal| hosts.daemon(host).signal(signal));
+            }
             Event::DaemonPause(host, time) => interrupt(time, |works| {
                 hosts.daemon(host).signal(if works { Signal::CONT } else { Signal::STOP });
             }),

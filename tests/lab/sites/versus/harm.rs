@@ -18,14 +18,18 @@ const SECOND: Duration = Duration::from_secs(1);
 const BEFORE: Duration = Duration::from_secs(4);
 const AFTER: Duration = Duration::from_secs(14);
 const LONG_CONNECTIONS: usize = 4;
+/// From the event on, lasting connections begin at this interval, and for longer than each fault that ends.
+const ARRIVAL_INTERVAL: Duration = Duration::from_millis(200);
+const ARRIVAL_TIME: Duration = Duration::from_secs(7);
 /// Interval at which the hosts' addresses are listed.
 const SAMPLE: Duration = Duration::from_millis(100);
 
 /// The name of each measure, and by how much it may exceed the baseline's.
-pub const MEASURES: [(&str, u64); 7] = [
+pub const MEASURES: [(&str, u64); 8] = [
     ("unserved", 0),
     ("failed", 5),
     ("broken", 0),
+    ("dropped", 0),
     ("wrong hook", 0),
     ("wait ms", 300),
     ("two hosts ms", 200),
@@ -34,7 +38,7 @@ pub const MEASURES: [(&str, u64); 7] = [
 
 /// A value for each of the [`MEASURES`]. tests/README.md defines them.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Harm(pub [u64; 7]);
+pub struct Harm(pub [u64; 8]);
 
 impl Harm {
     /// Builds the site in this process's namespaces.
@@ -67,6 +71,8 @@ impl Harm {
         }
         sleep(event_at - Instant::now());
         println!("the event is at {}", jiff::Timestamp::now());
+        let newcomer = Client { end, pause: ARRIVAL_INTERVAL, ..client.clone() };
+        let lasting = Net.inside(clients, move || newcomer.lasting_connections(ARRIVAL_TIME));
         plan.event.inject(&mut hosts, &plan);
 
         let (new, long) = (new.join().unwrap(), long.map(|client| client.join().unwrap()));
@@ -82,10 +88,19 @@ impl Harm {
         }
         broken += u64::from(idle.join().unwrap()[1].was_repeated && plan.service != Service::Dns);
 
+        let mut dropped = 0;
+        for requests in lasting.join().unwrap() {
+            if plan.service != Service::Dns && is_dropped(&requests[0], &requests[1], &new) {
+                println!("dropped: {}", timeline(&requests, event_at));
+                dropped += 1;
+            }
+        }
+
         Harm([
             u64::from(!is_served() && new.last().is_some_and(|last| last.host.is_none())),
             new.iter().filter(has_failed).count() as u64,
             broken,
+            dropped,
             u64::from(is_last_hook_wrong(&plan, dir.path())),
             wait.as_millis() as u64,
             doubled.join().unwrap().as_millis() as u64,
@@ -100,6 +115,12 @@ fn is_last_hook_wrong(plan: &Plan, dir: &Path) -> bool {
     let last = masters.lines().last().unwrap().parse().unwrap();
     let vip = plan.vip().parse().unwrap();
     !Net.has_address(last, vip) && (1..=plan.hosts).any(|host| Net.has_address(host, vip))
+}
+
+/// Whether a connection fails at its second request, although its host has served all new clients since its first one.
+fn is_dropped(first: &Request, second: &Request, new: &[Request]) -> bool {
+    let mut later = new.iter().filter(|other| other.ended > first.ended);
+    first.host.is_some() && second.was_repeated && later.all(|other| other.host == first.host)
 }
 
 /// Whether new clients have reached another host both before and after this request.

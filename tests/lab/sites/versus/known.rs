@@ -28,7 +28,7 @@ const ALL: [Loss; 5] = [
         measures: &["failed", "broken", "wait ms"],
         max_wait: 2200,
         applies: |plan, system| match plan.event {
-            Event::HostPause(1, time) | Event::DaemonPause(1, time) | Event::CutOff(1, time) => {
+            Event::HostPause(1, time, _) | Event::DaemonPause(1, time) | Event::CutOff(1, time) => {
                 system.is_cluster() && (1800..3700).contains(&time.as_millis())
             }
             _ => false,
@@ -40,7 +40,7 @@ const ALL: [Loss; 5] = [
         max_wait: 4200,
         applies: |plan, system| {
             system.is_cluster()
-                && matches!(plan.event, Event::HostPause(1, time) | Event::CutOff(1, time) if time.as_secs() == 5)
+                && matches!(plan.event, Event::HostPause(1, time, _) | Event::CutOff(1, time) if time.as_secs() == 5)
         },
     },
     Loss {
