@@ -1,10 +1,9 @@
 //! The losses that the manual names, in its table "Where keepalived does better".
 
-use super::event::{Event, Late};
+use super::event::Event;
 use super::harm::Harm;
 use super::hosts::System;
 use super::plan::Plan;
-use super::service::Service;
 
 struct Loss {
     /// The first words of its row.
@@ -16,7 +15,7 @@ struct Loss {
     applies: fn(&Plan, System) -> bool,
 }
 
-const ALL: [Loss; 5] = [
+const ALL: [Loss; 4] = [
     Loss {
         situation: "the daemon hangs",
         measures: &["failed", "wait ms"],
@@ -49,16 +48,6 @@ const ALL: [Loss; 5] = [
         max_wait: u64::MAX,
         applies: |plan, system| {
             system.is_cluster() && plan.hosts == 3 && matches!(plan.event, Event::SecondHostDown(_))
-        },
-    },
-    Loss {
-        situation: "in a cluster, the preferred NAT gateway",
-        measures: &["broken", "wait ms"],
-        max_wait: 4000,
-        applies: |plan, system| {
-            system.is_cluster()
-                && plan.service == Service::NatGateway
-                && matches!(plan.event, Event::SlowBoot(Late::Carrier))
         },
     },
 ];

@@ -135,7 +135,7 @@ impl Server {
             Service::Dns => {
                 server.run(host, &format!("dnsmasq -d -C /dev/null --no-resolv --txt-record=vip,lb{host}"))
             }
-            Service::NatGateway => server.start_gateway(host),
+            Service::NatGateway => server.start_gateway(host, plan.hosts),
             Service::Ipv6Router => {
                 Net.must(host, "sysctl -qw net.ipv6.conf.all.forwarding=1");
                 // Only the VIP has a prefix from which clients can make an address.
@@ -161,7 +161,7 @@ impl Server {
     }
 
     /// A NAT router that only passes known connections. A new master gets them from conntrackd.
-    fn start_gateway(&mut self, host: usize) {
+    fn start_gateway(&mut self, host: usize, hosts: usize) {
         Net.nft(
             host,
             "table ip gateway { chain out { type nat hook postrouting priority 100; iifname eth0 oifname eth2 snat to 10.2.0.100; }; \
@@ -170,8 +170,10 @@ impl Server {
         let tcp = "net.netfilter.nf_conntrack_tcp";
         Net.must(host, &format!("sysctl -qw net.ipv4.ip_forward=1 {tcp}_loose=0 {tcp}_be_liberal=1"));
         let dir = self.dir.display();
+        // The acknowledgments of FTFW only work between two hosts.
+        let mode = if hosts > 2 { "NOTRACK" } else { "FTFW" };
         let config = format!(
-            "Sync {{\n Mode FTFW {{\n }}\n Multicast {{\n IPv4_address 225.0.0.50\n Group 3780\n IPv4_interface 10.0.0.1{host}\n \
+            "Sync {{\n Mode {mode} {{\n }}\n Multicast {{\n IPv4_address 225.0.0.50\n Group 3780\n IPv4_interface 10.0.0.1{host}\n \
              Interface eth0\n }}\n}}\nGeneral {{\n Systemd off\n HashSize 1024\n HashLimit 8192\n LockFile {dir}/lock\n \
              UNIX {{\n Path {dir}/conntrackd\n }}\n Filter From Userspace {{\n Protocol Accept {{\n TCP\n }}\n }}\n}}\n"
         );
