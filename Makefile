@@ -78,6 +78,11 @@ CASES = hosts:: failures::three_hosts::daemon failures::three_hosts::host failur
 lab-old-kernel:
 	$(CARGO) test --locked --config 'target."cfg(all())".runner = "tests/vm/old-kernel.sh"' --test lab -- --test-threads 1 $(CASES)
 
+# Stops a Debian guest in qemu that owns the VIP, in a pair and among three hosts. Needs root. PAUSES: the times in seconds (1 2 10 100).
+lab-guest:
+	$(CARGO) build --locked --bin haclusterd
+	tests/guest/run.sh target/$@ $(TARGET)/debug/haclusterd $(PAUSES)
+
 # Builds the kernel for tests in virtual time, once. Takes 15 minutes on two cores. VM_KERNEL: use this one instead.
 vm-kernel:
 	$(if $(VM_KERNEL),,tests/vm/build.sh)
