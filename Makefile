@@ -214,6 +214,11 @@ test-patroni test-kubernetes test-certbot:
 	$(CARGO) build --locked --bin haclusterd
 	tests/recipes/$(@:test-%=%).sh target/$@ $(TARGET)/debug/haclusterd
 
+# Follows docs/guide/docker.md with a dockerd on each of two hosts. Needs root and micromamba. NETWORKS: only host or published.
+test-compose:
+	$(CARGO) build --locked --bin haclusterd
+	tests/recipes/compose.sh target/$@ $(TARGET)/debug/haclusterd $(NETWORKS)
+
 # Tests three nodes under firewalld, ufw and Docker, which it unpacks in target/. Needs root. FIREWALLS: only these.
 test-firewalls:
 	$(CARGO) build --locked --bin haclusterd

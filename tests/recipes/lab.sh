@@ -9,7 +9,8 @@ fi
 programs=$(realpath -m "${1:?usage: $0 DIRECTORY HACLUSTERD}")
 binary=$(realpath "${2:?usage: $0 DIRECTORY HACLUSTERD}")
 tests=$(realpath "$(dirname "$0")/..")
-recipes=$(cat "$tests/../docs/guide/recipes.md")
+page=docs/guide/recipes.md
+recipes=$(cat "$tests/../$page")
 hosts=(lb1 lb2 lb3)
 # shellcheck source=/dev/null
 . "$tests/need.sh" ip:iproute2 pgrep:procps jq:jq
@@ -78,14 +79,14 @@ start() { quietly_at "$1" setsid --fork "${@:3}" >>"$1/log/$2" 2>&1 </dev/null; 
 # signal HOST SIGNAL PATTERN: sends a signal to the oldest process of that host whose command line matches.
 signal() { at "$1" kill "-$2" "$(quietly_at "$1" pgrep --oldest --full "$3")"; }
 
-# block HEADING N: prints the Nth block of shell commands below that heading of docs/guide/recipes.md.
+# block HEADING N [LANGUAGE]: prints the Nth block of that language, by default sh, below that heading of the page.
 block() {
-    awk -v heading="## $1" -v wanted="$2" '
+    awk -v heading="## $1" -v wanted="$2" -v language="${3:-sh}" '
         /^## / { is_below = $0 == heading }
         /^```$/ { is_inside = 0 }
         is_inside { print; found = 1 }
-        is_below && /^```sh$/ { is_inside = ++count == wanted }
-        END { exit !found }' <<<"$recipes" || fail "docs/guide/recipes.md has no block $2 below \"$1\""
+        is_below && $0 == "```" language { is_inside = ++count == wanted }
+        END { exit !found }' <<<"$recipes" || fail "$page has no block $2 below \"$1\""
 }
 
 # follow HOST HEADING N: runs that block on a host.

@@ -1,0 +1,309 @@
+#!/usr/bin/env bash
+# compose.sh DIRECTORY HACLUSTERD [NETWORK...]: follows docs/guide/docker.md on two hosts, each with a dockerd of its own.
+# NETWORK is that of the proxy: host or published. `make test-compose` runs this.
+# Debian's packages are unpacked in DIRECTORY: installing them would enable their services. No image is pulled.
+set -euo pipefail
+# shellcheck source=tests/recipes/lab.sh
+. "$(dirname "$0")/lab.sh"
+# shellcheck source=/dev/null
+. "$tests/need.sh" nginx:nginx-light curl:curl nft:nftables iptables:iptables
+page=docs/guide/docker.md
+recipes=$(cat "$tests/../$page")
+hosts=(lb1 lb2) vip=10.0.0.100 networks=("${@:3}")
+
+if [ ! -e "$programs/installed" ]; then
+    command -v micromamba >/dev/null || fail "Compose and Traefik come from conda-forge: put micromamba into PATH"
+    echo "unpacking Docker and Caddy from Debian, and Compose and Traefik from conda-forge, into $programs"
+    mkdir -p "$programs/debs/partial"
+    apt-get update -qq
+    apt-get install -qq --download-only --reinstall --no-install-recommends \
+        -o Dir::Cache::archives="$programs/debs" -o APT::Sandbox::User=root docker.io caddy
+    for deb in "$programs"/debs/*.deb; do dpkg-deb --extract "$deb" "$programs"; done
+    rm -r "$programs/debs"
+    micromamba create --quiet --yes --root-prefix "$programs/cache" --prefix "$programs/conda" --override-channels \
+        --channel conda-forge docker-compose traefik
+    touch "$programs/installed"
+fi
+if [ -z "${RECIPE_INSIDE-}" ]; then
+    [ $# -gt 2 ] || networks=(published host)
+    for network in "${networks[@]}"; do
+        env -i RECIPE_INSIDE=yes PATH="$PATH" LANG=C.UTF-8 HOME=/run/lab \
+            unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$programs" "$binary" "$network"
+    done
+    exit
+fi
+network=$3
+# The block with the Compose file, and curl's exit code for a download during a move: 56 is a reset.
+case $network in
+    host) files=1 after_move=0 ;;
+    published) files=2 after_move=56 ;;
+    *) fail "expected the network host or published, got $network" ;;
+esac
+mount -t overlay -o "lowerdir=$programs/usr:/usr" overlay /usr
+enter_lab
+trap 'show_logs_after_failure $?; remove_containers' EXIT
+mkdir -p .docker/cli-plugins
+ln -s "$(find /run/programs/conda -type f -name docker-compose -print -quit)" .docker/cli-plugins
+
+# Gives a host its own /run, /opt and /srv, and starts its engine. Its /etc and /var/lib are already private.
+start_docker() {
+    # shellcheck disable=SC2016
+    quietly_at "$1" bash -ec '
+        for dir in lab bin programs haclusterd; do mount --mkdir --bind /run/$dir "$0/run/$dir"; done
+        mount --rbind "$0/run" /run
+        for dir in /opt /srv; do mount -t tmpfs tmpfs $dir; done
+        mount -t cgroup2 cgroup2 /sys/fs/cgroup' "$1"
+    rm -rf "$1/etc/docker"
+    start "$1" dockerd dockerd --storage-driver vfs --cgroup-parent /
+    wait_for quietly_at "$1" docker info
+}
+
+# A container that ends with the namespaces would leave its cgroup behind.
+remove_containers() {
+    for host in "${hosts[@]}"; do quietly_at "$host" sh -c 'docker ps -aq | xargs -r docker rm --force' >/dev/null; done
+}
+
+# The image has the paths and the stop signal of the official one. Its page names the host, and /slow takes 8 s.
+import_nginx() {
+    mkdir -p image/{etc/nginx/conf.d,var/{lib,log}/nginx,run,www}
+    cp /etc/{passwd,group} image/etc
+    echo "$1" >image/www/index.html
+    truncate -s 8M image/www/slow
+    ln -s /dev/stdout image/var/log/nginx/access.log
+    ln -s /dev/stderr image/var/log/nginx/error.log
+    echo 'events {} http { include conf.d/*.conf; }' >image/etc/nginx/nginx.conf
+    echo 'server { listen 80; root /www; limit_rate 1m; }' >image/etc/nginx/conf.d/default.conf
+    install -D -t image/bin "$(command -v nginx)"
+    # Traefik and Caddy run in this image too.
+    ldd image/bin/nginx /usr/bin/caddy | sed -n 's|^\t[^/]*\(/[^ ]*\).*|\1|p' | sort -u | xargs cp --parents -t image
+    tar -c -C image . | quietly_at "$1" docker import - nginx
+    rm -r image
+    # `docker import` cannot set the stop signal.
+    quietly_at "$1" docker create --name template --stop-signal SIGQUIT nginx nginx -g 'daemon off;'
+    quietly_at "$1" docker commit template nginx
+}
+
+compose() { at "$1" docker compose --progress quiet --project-directory /srv/site "${@:2}"; }
+has_no_daemon() { ! quietly_at "$1" pgrep --full '^haclusterd run'; }
+restart_daemon() {
+    signal "$1" TERM '^haclusterd run'
+    wait_for has_no_daemon "$1"
+    at "$1" systemctl start haclusterd
+}
+# edit_settings SCRIPT: changes the cluster settings with sed, and appends the standard input.
+edit_settings() {
+    { quietly_at lb1 haclusterd settings show | sed "$1"; cat; } >settings.toml
+    at lb1 haclusterd settings apply settings.toml
+}
+
+# throughout SECONDS COMMAND...: the command must succeed each time.
+throughout() {
+    local end=$((SECONDS + $1))
+    while [ "$SECONDS" -le "$end" ]; do "${@:2}" || fail "not throughout $1 s: ${*:2}"; done
+}
+members_have() { { quietly_at "$1" haclusterd members -o json || true; } | jq -en "input | $2" >/dev/null; }
+# check_is HOST CHECK HEALTH
+check_is() { members_have "$1" ".members[] | select(.name == \"$1\") | .checks[] | select(.name == \"$2\") | .health == \"$3\""; }
+is_served_by() { is_held_by $vip "$1" && [ "$(ip netns exec client curl -s --max-time 2 $vip)" = "$1" ]; }
+# is_out CHECK: that check fails on lb2, `status` reports it, and lb1 serves the client.
+is_out() { check_is lb2 "$1" failed && status_has lb1 '.health.state == "DEGRADED"' && is_served_by lb1; }
+term() { { quietly_at lb1 haclusterd status -o json || true; } | jq '.vips[0].term'; }
+
+# Forgets the failures that the test has caused, and gives the VIP to a host. That host then takes it back whenever it is healthy.
+settle_on() {
+    within 30 members_have lb1 '[.members[].health] == ["ok", "ok"]'
+    for host in "${hosts[@]}"; do quietly_at "$host" haclusterd clear-failures >/dev/null; done
+    # A host that has just handed the VIP over refuses it for a moment.
+    within 10 at lb1 haclusterd move $vip "$1"
+    within 10 is_served_by "$1"
+    within 30 all_are_ok
+}
+
+# kill_proxy CHECK: kills the proxy of lb2. That check must fail, and stay so.
+kill_proxy() {
+    at lb2 docker kill site-proxy-1
+    within 5 is_out "$1"
+    throughout 3 is_out "$1"
+}
+
+# downloads_end_with EXIT_CODE COMMAND...: runs the command during ten downloads.
+downloads_end_with() {
+    local downloads
+    rm -f download-*
+    ip netns exec client curl -s --parallel --parallel-immediate --max-time 30 -o 'download-#1' -w '%{exitcode}\n' \
+        "$vip/slow?[0-9]" >downloaded 2>/dev/null &
+    downloads=$!
+    for i in {0..9}; do wait_for test -s "download-$i"; done
+    "${@:2}"
+    wait $downloads || true
+    [ "$(sort -u downloaded)" = "$1" ] || fail "${*:2}: curl's exit codes are $(xargs <downloaded), expected $1"
+}
+
+# pause SECONDS: all processes of lb2 stand still, and the switch drops its frames.
+pause() {
+    local pids
+    pids=$(quietly_at lb2 pgrep . | xargs)
+    ip netns exec switch nft 'table bridge pause {
+        set ports { type ifname; flags timeout; }
+        chain frames { type filter hook forward priority 0; iifname @ports drop; oifname @ports drop; }; }'
+    ip netns exec switch nft "add element bridge pause ports { to-lb2 timeout $1s }"
+    quietly_at lb2 chrt 2 bash -c "kill -STOP $pids; sleep $1; kill -CONT $pids"
+}
+
+# The connections of a move and of a pause. Both must really move the VIP.
+try_standby_and_pause() {
+    settle_on lb2
+    downloads_end_with $after_move at lb2 haclusterd standby
+    is_served_by lb1 || fail "lb1 does not serve the VIP after standby"
+    at lb2 haclusterd unstandby
+
+    settle_on lb2
+    at lb1 haclusterd move $vip auto
+    is_served_by lb2 || fail "the VIP left lb2 before the pause"
+    downloads_end_with $after_move pause 1
+    is_served_by lb1 || fail "the pause did not move the VIP"
+    # A daemon that remembers this pause would report the next one as an overload.
+    restart_daemon lb2
+}
+
+# expect_note FILE PATTERN: only a published port has the note.
+expect_note() {
+    case $network in
+        published) grep "^note: Docker publishes port 80.*$2" "$1" || fail "the note is missing: $(cat "$1")" ;;
+        host) ! grep Docker "$1" || fail "host networking needs no note" ;;
+    esac
+}
+expect_note_of_doctor() {
+    local code=0 expected=0
+    at lb2 haclusterd doctor >diagnosis || code=$?
+    # The hosts have this computer's clock.
+    if grep -q 'clock is not synchronized' diagnosis; then expected=2; fi
+    [ $code = $expected ] || fail "doctor exits with $code, expected $expected: $(cat diagnosis)"
+    expect_note diagnosis "$1"
+}
+
+# start_proxy HOST PROGRAM: replaces the proxy by Traefik or Caddy, with the page's text and a route to the application.
+start_proxy() {
+    local options=(--network host) app=127.0.0.1:8080 arguments
+    [ "$network" = host ] || options=(--network site_default --publish 80:80) app=app:80
+    mkdir -p proxy
+    if [ "$2" = traefik ]; then
+        echo "http: {routers: {app: {rule: 'PathPrefix(\"/\")', service: app}},
+            services: {app: {loadBalancer: {servers: [{url: 'http://$app'}]}}}}" >proxy/app.yaml
+        read -ra arguments < <(block "Traefik or Caddy" 1 text)
+        arguments+=(--providers.file.filename=/proxy/app.yaml --global.checknewversion=false)
+    else
+        { block "Traefik or Caddy" 2 text; printf ':80 {\nreverse_proxy %s\n}\n' $app; } >proxy/Caddyfile
+        arguments=(run --config /proxy/Caddyfile)
+    fi
+    options+=(--volume "$(PATH=/run/programs/conda/bin:$PATH command -v "$2"):/bin/$2:ro" --volume "$PWD/proxy:/proxy:ro")
+    at "$1" docker rm --force site-proxy-1
+    at "$1" docker run --detach --name site-proxy-1 "${options[@]}" nginx "$2" "${arguments[@]}"
+}
+
+say "$network: starting the containers"
+for host in "${hosts[@]}"; do
+    start_docker "$host"
+    import_nginx "$host"
+    follow "$host" "Start the containers" $files
+done
+
+say "$network: creating the cluster, with only the check of nginx"
+follow lb1 "Create the cluster" 1 >printed
+quietly_at lb2 bash -ec "$(grep 'haclusterd join' printed)"
+at lb2 systemctl start haclusterd
+wait_for status_has lb1 '.cluster.voters_in_contact == 2'
+settle_on lb1
+
+say "$network: the notes of init and doctor"
+remedies='network_mode: host.*advert_interval = "500ms" and lease = "3s"'
+expect_note printed "$remedies"
+expect_note_of_doctor "$remedies"
+
+say "$network: the backup's proxy dies"
+kill_proxy nginx
+
+for first in app proxy; do
+    say "$network: the daemon starts, then $first, then the other container"
+    compose lb2 stop
+    restart_daemon lb2
+    within 10 is_out nginx
+    compose lb2 start $first
+    within 10 check_is lb2 nginx ok
+    compose lb2 start
+    settle_on lb2
+    throughout 3 is_served_by lb2
+    kill_proxy nginx
+done
+
+if [ "$network" = published ]; then
+    say "$network: a new application does not count for the dead proxy"
+    compose lb2 up -d --force-recreate app
+    throughout 3 is_out nginx
+fi
+
+say "$network: a new proxy is watched, and the application is not"
+compose lb2 up -d --force-recreate proxy
+settle_on lb2
+at lb2 docker kill site-app-1
+throughout 3 check_is lb2 nginx ok
+compose lb2 start app
+within 10 is_served_by lb2
+kill_proxy nginx
+compose lb2 up -d
+
+say "$network: among two applications and no proxy, the check advises an http check"
+compose lb2 stop proxy
+at lb2 docker run --detach --name second nginx
+restart_daemon lb2
+within 10 members_have lb2 'any(.members[].checks[].reason; test("several nginx.*replace this check.*http"))'
+compose lb2 start proxy
+within 10 check_is lb2 nginx ok
+at lb2 docker rm --force second
+
+say "$network: with the http check, the daemon restarts while the proxy is dead"
+follow lb1 "Create the cluster" 2
+settle_on lb2
+kill_proxy ping
+before=$(term)
+restart_daemon lb2
+within 10 is_out ping
+throughout 5 is_out ping
+[ "$(term)" = "$before" ] || fail "the restart moved the VIP"
+compose lb2 up -d
+
+say "$network: replacing the proxy's container"
+settle_on lb2
+downloads_end_with $after_move follow lb2 "Replace the proxy's container" 1
+within 30 all_are_ok
+
+say "$network: standby and a pause"
+try_standby_and_pause
+
+for program in traefik caddy; do
+    say "$network: $program"
+    for host in "${hosts[@]}"; do start_proxy "$host" $program; done
+    block "Traefik or Caddy" 1 toml | sed "s/traefik/$program/" | edit_settings '/^\[\[check\]\]/,/^$/d'
+    [ "$network" != host ] || try_standby_and_pause
+    settle_on lb2
+    kill_proxy proxy
+    at lb2 docker start site-proxy-1
+
+    settle_on lb2
+    at lb2 docker kill --signal STOP site-proxy-1
+    within 15 is_out ping
+    at lb2 docker kill --signal CONT site-proxy-1
+done
+
+if [ "$network" = published ]; then
+    say "$network: longer timers outlast a pause of 2 s"
+    block "Outlast a pause" 1 toml | sed 1d >timers
+    edit_settings '/^advert_interval =/d; /^lease =/d; /^\[cluster\]/r timers' </dev/null
+    for host in "${hosts[@]}"; do restart_daemon "$host"; done
+    settle_on lb2
+    expect_note_of_doctor '(network_mode: host)$'
+    : >lb1/log/haclusterd
+    downloads_end_with 0 pause 2
+    ! grep 'lb2 stopped answering' lb1/log/haclusterd || fail "lb1 took over during the pause"
+fi
+say "$network: the recipe works"
