@@ -88,6 +88,12 @@ join() {
 guest_serves() { [ "$(quietly_at client curl -s --max-time 1 "http://$vip/")" = lb1 ]; }
 count_alarms() { cat lb?/log/haclusterd | grep -c 'is on two hosts' || true; }
 
+save_logs() {
+    local log
+    in_guest journalctl --no-pager --output short-precise --unit haclusterd >"$programs/lb1.log"
+    for log in lb?/log/haclusterd; do cp "$log" "$programs/${log%%/*}.log"; done
+}
+
 # try SECONDS [--announce]
 try() {
     local alarms
@@ -111,6 +117,7 @@ quietly_at client sysctl -qw net.ipv4.neigh.eth0.delay_first_probe_time=3600
 say "Booting the guest"
 boot_guest
 in_guest "haclusterd init --vip $vip/24 --nginx >/dev/null && systemctl start haclusterd"
+trap save_logs EXIT
 
 for host in "${hosts[@]}"; do
     say "${host#lb} hosts"
@@ -121,7 +128,5 @@ for host in "${hosts[@]}"; do
     done
 done
 
-in_guest journalctl --no-pager --output cat --unit haclusterd >"$programs/lb1.log"
-for host in "${hosts[@]}"; do cp "$host/log/haclusterd" "$programs/$host.log"; done
 [ $faults = 0 ] || fail "$faults faults; the logs are in $programs"
 say "Passed"
