@@ -209,8 +209,8 @@ test-ansible:
 	$(CARGO) build --release --locked --bin haclusterd
 	tests/ansible/run.sh target/test-ansible $(TARGET)/release/haclusterd
 
-# Tests a recipe of docs/guide/recipes.md with the real programs, which it downloads to target/. Needs root. Kubernetes needs micromamba.
-test-patroni test-kubernetes test-certbot:
+# Tests a recipe of the guide with the real programs, which it downloads to target/. Needs root. Kubernetes needs micromamba.
+test-patroni test-kubernetes test-certbot test-rsync test-prometheus:
 	$(CARGO) build --locked --bin haclusterd
 	tests/recipes/$(@:test-%=%).sh target/$@ $(TARGET)/debug/haclusterd
 
