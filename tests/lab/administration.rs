@@ -5,7 +5,7 @@ use crate::lab::Lab;
 use crate::net::CLIENT;
 use crate::nginx::Place;
 use crate::node::Node;
-use crate::orders::ends;
+use crate::orders::{ends, said};
 use crate::{in_parallel, in_virtual_time};
 use std::fs;
 use std::io::{Read, Write};
@@ -172,5 +172,44 @@ fn nginx_without_a_check_is_named_with_the_command_that_adds_one() {
         ends(&lab, 1, "settings watch-nginx", 0, "already");
         until_all_report(&lab, 1, "ok", "");
         assert!(!lab.nodes[0].must(&["status"]).contains("no check counts"));
+    });
+}
+
+#[test]
+fn site_that_only_the_owner_has_is_a_note_until_the_backup_has_it() {
+    in_parallel(|| {
+        let lab = pair();
+        let publish = |host: usize, sites: &[(&str, &str)]| {
+            let node = &lab.nodes[host - 1];
+            let mut servers = String::new();
+            for (listen, name) in sites {
+                write_certificate(node, name, 4000);
+                servers += &format!(
+                    "server {{ listen {listen} ssl; server_name {name}; ssl_certificate {name}; ssl_certificate_key {name}; }}"
+                );
+            }
+            reload_with(node, &servers);
+        };
+        let (www, shop) = (("8443", "www.test"), ("8443", "shop.test"));
+        let note = "nginx has no certificate for shop.test:8443, which lb1 serves";
+
+        // Clients of the VIP use neither the backup's own site, nor one at the owner's own address.
+        publish(2, &[www, ("8443", "lb2.test")]);
+        publish(1, &[www, shop, ("10.0.0.11:9443", "admin.test")]);
+        for node in &lab.nodes {
+            lab.until("status is OK, and has only this note", |_| {
+                let status = node.run(&["status"]);
+                let text = said(&status);
+                status.status.success() && text.contains(note) && text.matches("no certificate").count() == 1
+            });
+        }
+        let with_note = lab.nodes[0].run(&["doctor"]);
+        assert!(said(&with_note).contains("shop.test:8443"), "{}", said(&with_note));
+        ends(&lab, 1, "simulate --down lb1", 0, "");
+
+        publish(2, &[www, shop]);
+        for node in &lab.nodes {
+            lab.until("the note has ended", |_| !said(&node.run(&["status"])).contains("no certificate"));
+        }
     });
 }
