@@ -1,6 +1,8 @@
 //! The recipe "nginx as a reverse proxy": README's steps for an application that is slow and unreliable, with many
 //! configurations of nginx. The check must test nginx, and leave the application and the logs alone.
 
+mod backups;
+
 use crate::disk::Disk;
 use crate::health::until_all_report;
 use crate::in_parallel;

@@ -1,0 +1,249 @@
+//! `OK` means that the backup would serve. docs/guide/maintenance.md has the same table.
+
+use super::VIP;
+use crate::lab::{Lab, answering_host};
+use crate::net::Net;
+use crate::network::close_port;
+use crate::node::Node;
+use crate::orders::{ends, said};
+use crate::{in_parallel, timing};
+use Outcome::{Check, Missed, Port};
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::{Child, Stdio};
+
+/// Makes a case of each cell.
+macro_rules! table {
+    ($($row:ident, $fault:ident: $nginx:ident, $haproxy:ident, $migrated:ident, $with_http:ident;)*) => {$(
+        mod $row {
+            use super::*;
+            table!(nginx, Site::Nginx, Fault::$fault, $nginx);
+            table!(haproxy, Site::Haproxy, Fault::$fault, $haproxy);
+            table!(migrated, Site::Migrated, Fault::$fault, $migrated);
+            table!(migrated_with_http, Site::MigratedWithHttp, Fault::$fault, $with_http);
+        }
+    )*};
+    ($name:ident, $site:expr, $fault:expr, $outcome:expr) => {
+        #[test]
+        fn $name() {
+            in_parallel(|| run($site, $fault, $outcome));
+        }
+    };
+}
+
+table! {
+    //                             nginx  HAProxy  migrated  with http
+    service_is_dead, Dead:         Check, Check,   Check,    Check;
+    does_not_listen_yet, Starting: Check, Missed,  Missed,   Check;
+    firewall_is_closed, Firewall:  Port,  Port,    Missed,   Port;
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Site {
+    Nginx,
+    /// With the check that `init --haproxy` writes.
+    Haproxy,
+    /// A script with a weight looks for nginx's process.
+    Migrated,
+    /// The same after `migrate --finish`, with the check that the guide adds.
+    MigratedWithHttp,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Fault {
+    Dead,
+    Starting,
+    Firewall,
+}
+
+/// What finds the fault.
+#[derive(Clone, Copy, PartialEq)]
+enum Outcome {
+    Check,
+    Port,
+    Missed,
+}
+
+fn run(site: Site, fault: Fault, outcome: Outcome) {
+    let mut pair = Pair::form(site);
+    match fault {
+        Fault::Dead => pair.kill_service(),
+        Fault::Starting => pair.hang_in_start(),
+        Fault::Firewall => close_port(Net, 2, ""),
+    }
+
+    let lab = &pair.lab;
+    let (status, simulate, standby, owner, answer) = match outcome {
+        Check | Port => ("DEGRADED", 2, 1, 1, Some("lb1")),
+        Missed => ("OK", 0, 0, 2, None),
+    };
+    for node in &lab.nodes {
+        timing::until(&format!("{} says {status}, for the right reason", node.name()), || {
+            let text = said(&node.run(&["status"]));
+            has_failed_check(node) == (outcome == Check)
+                && text.starts_with(status)
+                && (outcome != Port || text.contains("10.0.0.12:80"))
+        });
+    }
+
+    lab.until(&format!("simulate exits with {simulate}"), |lab| {
+        lab.nodes[0].run(&["simulate", "--down", "lb1"]).status.code() == Some(simulate)
+    });
+    ends(lab, 1, "standby", standby, "");
+
+    lab.until_owned_by(owner);
+    assert_eq!(answering_host(Net, lab.vip[0]).as_deref(), answer);
+}
+
+/// Whether this node knows of a failed check on lb2.
+fn has_failed_check(node: &Node) -> bool {
+    failed_checks(node) > 0
+}
+
+fn failed_checks(node: &Node) -> usize {
+    let metrics = node.must(&["metrics"]);
+    let checks = metrics.lines().filter(|line| line.starts_with("haclusterd_member_check_failed{"));
+    checks.filter(|line| line.contains("\"lb2\"") && line.contains("} 1")).count()
+}
+
+/// lb1 serves, and lb2 is its backup.
+struct Pair {
+    site: Site,
+    /// The last one runs on lb2.
+    servers: Vec<Server>,
+    lab: Lab,
+}
+
+impl Pair {
+    fn form(site: Site) -> Pair {
+        let (lab, servers) = match site {
+            Site::Nginx => (Lab::form_with(&["member"; 2], VIP, |node| node.finds_nginx = true), Vec::new()),
+            Site::Haproxy => with_haproxy(),
+            Site::Migrated | Site::MigratedWithHttp => (migrated(), Vec::new()),
+        };
+        lab.until_in_contact(1, 2);
+        lab.until_settled();
+        lab.until_ok(1..=2);
+
+        if site == Site::MigratedWithHttp {
+            add_http_check(&lab);
+        }
+        lab.until_only_at(1);
+        Pair { site, servers, lab }
+    }
+
+    fn kill_service(&mut self) {
+        if self.site == Site::Haproxy {
+            self.servers.pop();
+        } else {
+            self.lab.node(2).kill_nginx();
+        }
+
+        self.until_checks_fail(if self.site == Site::MigratedWithHttp { 2 } else { 1 });
+    }
+
+    /// Restarts the backup's service, which then waits for its configuration in a named pipe.
+    fn hang_in_start(&mut self) {
+        self.kill_service();
+
+        Net.must(2, "mkfifo /run/slow.conf");
+        self.servers.push(match self.site {
+            Site::Haproxy => Server::start(2, "/run/haproxy2", "-db -f /run/slow.conf"),
+            _ => Server::start(2, "/usr/sbin/nginx", "-e stderr -c /run/slow.conf"),
+        });
+
+        // Checks that only look for a process pass again.
+        self.until_checks_fail(usize::from(matches!(self.site, Site::Nginx | Site::MigratedWithHttp)));
+    }
+
+    #[track_caller]
+    fn until_checks_fail(&self, count: usize) {
+        self.lab.until(&format!("{count} checks of lb2 fail"), |lab| failed_checks(&lab.nodes[0]) == count);
+    }
+}
+
+/// A process that is killed when it is dropped.
+struct Server(Child);
+
+impl Server {
+    fn start(host: usize, program: &str, options: &str) -> Server {
+        Server(Net.command(host, program).args(options.split(' ')).stdout(Stdio::null()).spawn().unwrap())
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// All hosts see each other's processes, so each HAProxy has a name of its own.
+fn with_haproxy() -> (Lab, Vec<Server>) {
+    let servers = std::cell::RefCell::new(Vec::new());
+    let lab = Lab::form_with(&["member"; 2], VIP, |node| {
+        let host = node.host;
+        node.kill_nginx();
+        node.watches_nginx = false;
+        node.extra_config = format!(
+            "[[check]]\nname = 'haproxy'\nkind = 'process'\nprogram = 'haproxy{host}'\nis_proxy = true\ntimeout = '9s'\n"
+        );
+
+        let program = format!("/run/haproxy{host}");
+        let config = format!(
+            "global\n maxconn 100\n nbthread 1\nfrontend web\n mode http\n timeout client 1m\n bind :80\n \
+             http-request return status 200 content-type text/plain string lb{host}\n"
+        );
+        symlink("/usr/sbin/haproxy", &program).unwrap();
+        fs::write(format!("{program}.cfg"), config).unwrap();
+        servers.borrow_mut().push(Server::start(host, &program, &format!("-db -f {program}.cfg")));
+        timing::until("HAProxy answers", || {
+            answering_host(Net, [10, 0, 0, 10 + host as u8].into()).is_some()
+        });
+    });
+    (lab, servers.into_inner())
+}
+
+fn migrated() -> Lab {
+    let mut lab = Lab::hosts(2, VIP);
+    for (host, priority) in [(1, 101), (2, 100)] {
+        let node = lab.node(host);
+        let script = node.state().with_file_name("chk_nginx");
+        fs::write(&script, "#!/bin/sh\nexec pgrep --ns=$$ --nslist=net --runstates=R,S,D -x nginx\n")
+            .unwrap();
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+
+        let file = script.with_file_name("keepalived.conf");
+        let conf = format!(
+            "global_defs {{\n script_user root\n}}\n\
+             vrrp_script chk_nginx {{\n script {script:?}\n interval 1\n timeout 9\n weight 2\n}}\n\
+             vrrp_instance web {{\n interface eth0\n virtual_router_id 51\n priority {priority}\n \
+             virtual_ipaddress {{\n {VIP}\n}}\n track_script {{\n chk_nginx\n}}\n}}\n"
+        );
+        fs::write(&file, conf).unwrap();
+        node.variables.push(timing::FORCE_LONG_TIMERS);
+        node.start_with(&["--keepalived-conf", file.to_str().unwrap()]);
+        lab.until_only_at(1);
+        lab.until_ok([host]);
+    }
+
+    fs::write("/run/token", lab.nodes[0].must(&["migrate", "--name", "lb1"])).unwrap();
+    ends(&lab, 2, "migrate 10.0.0.11 --name lb2 --token-file /run/token", 0, "");
+    lab
+}
+
+fn add_http_check(lab: &Lab) {
+    for host in 1..=2 {
+        ends(lab, host, "migrate --finish", 0, "");
+        lab.until_ok(1..=2);
+    }
+
+    let guide =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/maintenance.md")).unwrap();
+    let (_, rest) = guide.split_once("```toml\n").unwrap();
+    let (check, _) = rest.split_once("```").unwrap();
+    let settings = lab.nodes[0].must(&["settings", "show"]);
+    fs::write("/run/settings", format!("{settings}\n{check}timeout = '9s'\n")).unwrap();
+    ends(lab, 1, "settings apply /run/settings", 0, "");
+    lab.until_ok(1..=2);
+}
