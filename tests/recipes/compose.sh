@@ -261,6 +261,16 @@ compose lb2 start proxy
 within 10 check_is lb2 nginx ok
 at lb2 docker rm --force second
 
+say "$network: a later nginx with another web port does not count for the dead proxy"
+settle_on lb2
+# The check inspects a new nginx often, and then ever more rarely. The second one must start between two inspections.
+throughout 15 check_is lb2 nginx ok
+at lb2 docker run --detach --name second --publish 443:80 nginx
+throughout 2 check_is lb2 nginx ok
+kill_proxy nginx
+at lb2 docker rm --force second
+compose lb2 start proxy
+
 say "$network: with the http check, the daemon restarts while the proxy is dead"
 follow lb1 "Create the cluster" 2
 settle_on lb2
