@@ -82,9 +82,9 @@ impl Release {
         self.0 >= Series::V0_4
     }
 
-    /// Its record has port 80 of a proxy that is only checked by its process.
+    /// It tests port 80 of a proxy that is only checked by its process, unless that is closed on all nodes.
     #[must_use]
-    pub fn lists_port_of_proxy(self) -> bool {
+    pub fn tests_port_of_proxy(self) -> bool {
         self.0 >= Series::Later
     }
 }

@@ -13,6 +13,7 @@ use crate::io::hooks::Hooks;
 use crate::io::sys::local;
 use futures::FutureExt;
 use haclusterd_proto::VipId;
+use haclusterd_proto::compat::Release;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -67,13 +68,19 @@ impl Workers {
     }
 
     /// Tells the engine which ports other nodes may test, if that has changed.
-    pub fn port_changes(&mut self, config: &Config) -> Vec<Input> {
-        let proxied = self.checks.proxied_vips(config);
+    pub fn port_changes(&mut self, config: &Config, of_all: Release) -> Vec<Input> {
         let mut endpoints = self.checks.nginx_endpoints();
+        let mut sockets = local::sockets(config, &endpoints);
+
+        let mut proxied = Vec::new();
+        if of_all.tests_port_of_proxy() {
+            let is_listed = sockets.iter().any(|socket| socket.port() == 80);
+            proxied = self.checks.proxied_vips(config, is_listed);
+        }
         if proxied.iter().any(|(_, is_tested)| *is_tested) {
             endpoints.push(([0; 4], 80).into());
+            sockets = local::sockets(config, &endpoints);
         }
-        let sockets = local::sockets(config, &endpoints);
 
         let mut inputs = Vec::new();
         if sockets != self.ports.0 {

@@ -203,15 +203,12 @@ fn vip_without_nginx_only_depends_on_port_80_if_its_proxy_listens_there() {
 }
 
 #[test]
-fn member_whose_release_lists_no_port_of_the_proxy_gets_its_vip_back_at_once() {
+fn port_of_a_proxy_may_be_closed_on_all_nodes() {
     let mut site = Site::on_lan(1);
-    site.world.hosts[0].version = "0.4.0";
-    site.world.reload(0);
-    site.world.feed(0, Input::Sockets(Vec::new()));
-    (1..3).for_each(|at| name_proxy(&mut site, at));
-    site.world.set_health(0, false);
-    site.run(10 * SECOND);
+    (0..3).for_each(|at| name_proxy(&mut site, at));
+    site.set_firewall(0..3, Firewall::Closed);
+    site.run(30 * SECOND);
 
-    site.world.set_health(0, true);
-    site.until_served_by(0, SECOND);
+    site.stays(10 * SECOND, |site| site.all_show(VipState::Active) && site.is_ok());
+    assert_eq!(site.owners(), [0]);
 }

@@ -48,7 +48,7 @@ impl Kind {
     }
 
     /// The configured address that the check connects to, if it has one.
-    pub(crate) fn target(&self) -> Option<SocketAddr> {
+    pub(in crate::config) fn target(&self) -> Option<SocketAddr> {
         match self {
             Kind::Http(http) => Some(http.url.address),
             Kind::Nginx(nginx) => nginx.request.as_ref().map(|http| http.url.address),

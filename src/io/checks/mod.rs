@@ -160,19 +160,17 @@ impl Running {
         self.checks.iter().flat_map(|started| started.shared.nginx.endpoints()).collect()
     }
 
-    /// The VIPs whose port 80 belongs to a process with `is_proxy`, each with whether it depends on that port.
-    pub(crate) fn proxied_vips(&self, config: &Config) -> Vec<(VipId, bool)> {
+    /// The VIPs whose port 80 belongs to a process with `is_proxy`, each with whether that check counts for it. `is_listed`: another
+    /// check already has that port tested, so only the VIPs that ignore such tests need an entry.
+    pub(crate) fn proxied_vips(&self, config: &Config, is_listed: bool) -> Vec<(VipId, bool)> {
         let mut proxied = BTreeMap::new();
         for Started { check, shared, .. } in &self.checks {
             let sockets = shared.http_port.sockets();
-            for vip in
-                config.vips.iter().filter(|vip| vip.ips().any(|ip| ports_at(&sockets, ip).next().is_some()))
-            {
-                let has_page = config.checks.iter().any(|other| {
-                    other.kind.target().is_some_and(|to| to.port() == 80) && vip.placement.counts(&other.name)
-                });
-                *proxied.entry(vip.id).or_default() |=
-                    vip.placement.counts(&check.name) || (has_page && !config.ignores_nginx(vip));
+            for vip in &config.vips {
+                let is_on_vip = vip.ips().any(|ip| ports_at(&sockets, ip).next().is_some());
+                if is_on_vip && (!is_listed || config.ignores_nginx(vip)) {
+                    *proxied.entry(vip.id).or_default() |= vip.placement.counts(&check.name);
+                }
             }
         }
         proxied.into_iter().collect()

@@ -48,7 +48,7 @@ impl<'a> VipPorts<'a> {
 
     fn is_of_service(&self, port: u16) -> bool {
         match self.view.node.host.proxied.get(&self.config.id) {
-            Some(is_tested) if port == PROXY_PORT => *is_tested,
+            Some(is_tested) if port == PROXY_PORT => *is_tested && self.is_proxy_port_in_use(),
             _ => !self.config.ignores_nginx,
         }
     }
@@ -58,9 +58,9 @@ impl<'a> VipPorts<'a> {
         sockets.iter().copied().filter(|socket| self.is_of_service(socket.port())).collect()
     }
 
-    /// Whether the node's release does not ask for tests of this port.
-    fn may_lack(&self, node: NodeId, port: u16) -> bool {
-        port == PROXY_PORT && self.is_proxied() && !self.view.of(node).release().lists_port_of_proxy()
+    /// The proxy's other ports are unknown. So one that is closed on all nodes is no sign of an outage: the site may only admit HTTPS.
+    fn is_proxy_port_in_use(&self) -> bool {
+        self.config.ips.iter().any(|ip| self.table.is_open_somewhere(SocketAddr::new(*ip, PROXY_PORT)))
     }
 
     fn matters(&self, port: &Port) -> bool {
@@ -164,13 +164,7 @@ impl<'a> VipPorts<'a> {
     /// Whether the node will soon have results that it lacks now, because it has just started.
     pub fn is_untested(&self, node: NodeId) -> bool {
         let has_ports = |node| self.of(node).any(|port| port.port > 0);
-        let serves_ports = self
-            .view
-            .node
-            .host
-            .sockets
-            .iter()
-            .any(|own| self.is_of_service(own.port()) && !self.may_lack(node, own.port()));
+        let serves_ports = self.view.node.host.sockets.iter().any(|own| self.is_of_service(own.port()));
         let lacks_results = self.of(node).next().is_none() || (serves_ports && !has_ports(node));
         lacks_results && [node, self.view.me()].iter().all(|node| !self.addresses_of(*node).is_empty())
     }
@@ -178,16 +172,9 @@ impl<'a> VipPorts<'a> {
     /// Whether port tests show that that node is better than this one, or has all ports open. `None`: there are no tests.
     pub fn are_better_on(&self, node: NodeId) -> Option<bool> {
         self.of(node).next().and(self.of(self.view.me()).next())?;
-
-        let mut are_all_open = true;
-        for mine in self.of(self.view.me()) {
-            match self.table.same_on(node, mine) {
-                Some(theirs) if mine.access.is_worse_than(theirs) => return Some(true),
-                Some(theirs) => are_all_open &= theirs.is_open(),
-                // Without a result there, a port that is closed here may be closed on purpose.
-                None => are_all_open &= mine.access.is_open() && self.may_lack(node, mine.port),
-            }
-        }
-        Some(are_all_open)
+        let pairs = || self.of(self.view.me()).map(|port| (port.access, self.table.same_on(node, port)));
+        let is_any_better =
+            pairs().any(|(mine, theirs)| theirs.is_some_and(|theirs| mine.is_worse_than(theirs)));
+        Some(is_any_better || pairs().all(|(_, theirs)| theirs.is_some_and(|theirs| theirs.is_open())))
     }
 }
