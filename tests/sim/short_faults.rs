@@ -320,6 +320,8 @@ fn last_answer_of_a_second_owner_is_no_conflict_after_it_has_stopped() {
             let [owner] = world.holders(vip)[..] else { panic!("{}", world.log.join("\n")) };
             if keeps_answering {
                 world.feed(owner, Input::AddressAnswered { vip, mac: mac(1 - owner) });
+                world.run_until(world.now + 2100 * MS);
+                world.feed(owner, Input::AddressAnswered { vip, mac: mac(1 - owner) });
             }
 
             let state = world.engine(owner).snapshot(world.local(owner)).vips[0].state;
