@@ -152,6 +152,7 @@ impl World {
         at: usize,
         vip: VipId,
         members: &[(NodeId, IpAddr)],
+        has_ports: bool,
         must_be_open: bool,
     ) {
         if self.first_vip.is_none() {
@@ -163,6 +164,10 @@ impl World {
         };
         if access == Access::Accepted {
             return self.schedule_input(at, MS, Input::Tried { vip, attempt: Attempt::Reached });
+        }
+        // Without a port, the daemon only asks by ARP.
+        if !has_ports && self.cloud.is_none() && access > Access::Silent {
+            return self.schedule_input(at, MS, Input::Tried { vip, attempt: Attempt::Answered });
         }
         let (mut reaches, mut worst) = (Vec::new(), Access::Accepted);
         for (node, _) in members {

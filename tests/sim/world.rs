@@ -1035,9 +1035,9 @@ impl World {
             Action::Guard(_) => {}
             Action::Record(change) => self.history.push(*change),
             Action::TestPorts { from, targets } => self.test_ports(at, from, targets),
-            Action::TryVip { vip, members, open, .. } => {
+            Action::TryVip { vip, sockets, members, open, .. } => {
                 self.hosts[at].attempts += 1;
-                self.try_vip(at, vip, &members, !open.is_empty())
+                self.try_vip(at, vip, &members, !sockets.is_empty(), !open.is_empty())
             }
             Action::WatchClients { vip, sockets, nodes } => {
                 if self.hosts[at].clients.watch(vip, &sockets, nodes, self.now) {
