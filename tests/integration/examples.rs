@@ -45,3 +45,12 @@ fn driver_of_d079c79_can_tell_repeated_announcements_from_the_first() {
     }
     (driver::MAIN)();
 }
+
+#[test]
+fn driver_of_cebd6f0_gives_a_service_time_to_start() {
+    mod driver {
+        include!("../released/cebd6f0/examples/driver.rs");
+        pub const MAIN: fn() = main;
+    }
+    (driver::MAIN)();
+}

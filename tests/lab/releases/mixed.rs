@@ -16,6 +16,7 @@ const C6F502C: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/c6f5
 const OF_1D7C95E: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/1d7c95e/haclusterd");
 const A9A3312: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/a9a3312/haclusterd");
 const D079C79: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/d079c79/haclusterd");
+const CEBD6F0: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/cebd6f0/haclusterd");
 const SECOND: Duration = Duration::from_secs(1);
 /// A failover of one release takes at most the lease of 500 ms.
 const MAX_GAP: Duration = Duration::from_millis(600);
@@ -166,6 +167,13 @@ fn upgrade_from_d079c79_keeps_what_is_in_force() {
 }
 
 #[test]
+fn upgrade_from_cebd6f0_keeps_what_is_in_force() {
+    if is_built(CEBD6F0) {
+        in_parallel(|| upgrade_with_outdated_copies(CEBD6F0, &[]));
+    }
+}
+
+#[test]
 fn upgrade_keeps_what_1d7c95e_has_made_of_a_node_of_c6f502c() {
     if is_built(C6F502C) && is_built(OF_1D7C95E) {
         in_parallel(|| upgrade_with_outdated_copies(C6F502C, &[OF_1D7C95E]));
@@ -221,6 +229,7 @@ cases_of_each_release! {
     of_1d7c95e: OF_1D7C95E, "0.2.0+1d7c95e";
     a9a3312: A9A3312, "0.3.0+a9a3312";
     d079c79: D079C79, "0.4.0+d079c79";
+    cebd6f0: CEBD6F0, "0.5.0+cebd6f0";
 }
 
 #[test]
@@ -419,4 +428,5 @@ sites_of_each_release! {
     site_of_1d7c95e: OF_1D7C95E;
     site_of_a9a3312: A9A3312;
     site_of_d079c79: D079C79;
+    site_of_cebd6f0: CEBD6F0;
 }
