@@ -64,6 +64,7 @@ mod removed;
 mod renewals;
 mod rival;
 mod routers;
+mod rulesets;
 mod scripts;
 mod secrets;
 mod secure;

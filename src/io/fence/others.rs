@@ -1,9 +1,10 @@
 //! Reads what other programs have in nftables.
 
 use super::rules::NFTA_RULE_CHAIN;
+use super::socket::Socket;
 use super::table::{NFT_MSG_GETCHAIN, NFT_MSG_GETRULE, NFTA_TABLE_NAME};
 use super::table::{NFTA_CHAIN_HOOK, NFTA_CHAIN_NAME, NFTA_CHAIN_POLICY, NFTA_CHAIN_TYPE, NFTA_HOOK_HOOKNUM};
-use super::wire::{TableFamily, attribute, octets, text};
+use super::wire::{Bytes, TableFamily, attribute, octets, text};
 use std::fs;
 
 const NF_INET_LOCAL_IN: u32 = 1;
@@ -48,18 +49,25 @@ fn chains(is_ipv4: bool, hooks: &[u32]) -> Option<Vec<Chain>> {
     let own_family = if is_ipv4 { (TableFamily::Ip, "ip") } else { (TableFamily::Ip6, "ip6") };
     let mut found = Vec::new();
     for (family, family_name) in [(TableFamily::Inet, "inet"), own_family] {
-        let chains = socket.list(family, NFT_MSG_GETCHAIN, "list chains", |_| ()).ok()??;
+        let has_hook = |chain: &[u8]| filter_chain(chain, hooks).is_some();
+        let chains = socket.list(family, NFT_MSG_GETCHAIN, "list chains", |_| (), has_hook).ok()??;
         for (table, name, drops) in chains.iter().filter_map(|chain| filter_chain(chain, hooks)) {
-            let rules = socket.list(family, NFT_MSG_GETRULE, "list rules", |question| {
-                question.text(NFTA_TABLE_NAME, table).text(NFTA_RULE_CHAIN, name);
-            });
-            let has_rules = !matches!(rules, Ok(Some(rules)) if rules.is_empty());
-            if (drops || has_rules) && !table.starts_with("haclusterd") {
+            if !table.starts_with("haclusterd") && (drops || may_have_rules(&mut socket, family, table, name))
+            {
                 found.push(Chain { family: family_name, table: table.into(), name: name.into() });
             }
         }
     }
     Some(found)
+}
+
+fn may_have_rules(socket: &mut Socket, family: TableFamily, table: &str, chain: &str) -> bool {
+    let ask = |question: &mut Bytes| {
+        question.text(NFTA_TABLE_NAME, table).text(NFTA_RULE_CHAIN, chain);
+    };
+    let mut is_first = true;
+    let rules = socket.list(family, NFT_MSG_GETRULE, "list rules", ask, |_| std::mem::take(&mut is_first));
+    !matches!(rules, Ok(Some(rules)) if rules.is_empty())
 }
 
 /// Table and name of a chain with one of these hooks, and whether it drops by default. Chains for NAT do not count.

@@ -15,8 +15,7 @@ use std::ops::ControlFlow::{Break, Continue};
 
 /// Size of the send buffer in bytes. A transaction is sent as one message, with about 270 bytes for each address.
 const SEND_BUFFER_SIZE: usize = 4 * 1024 * 1024;
-/// Maximum length of a list. The fence has two chains and 13 rules for each interface, so a longer list is not from
-/// its table.
+/// Maximum number of members that are kept of a list. The fence has two chains and 13 rules for each interface.
 const MAX_ANSWERS: usize = 16 * 1024;
 
 // What an error message says was refused.
@@ -102,27 +101,52 @@ impl Socket {
         outcome.map_err(|errno| Refusal::of(errno, ANSWER_STEP))?
     }
 
-    /// Requests a list. Returns the attributes of each of its members, or `None` if the list changed while it was read.
+    /// Requests a list. Returns the attributes of each member that `keep` selects, or `None` if the list changed while it
+    /// was read.
     pub fn list(
         &mut self,
         family: TableFamily,
         kind: u8,
         step: &'static str,
         fill: impl FnOnce(&mut Bytes),
+        mut keep: impl FnMut(&[u8]) -> bool,
     ) -> Result<Option<Vec<Vec<u8>>>, Refusal> {
-        self.request(family, kind, wire::NLM_F_DUMP, step, fill)
+        let mut members = Vec::new();
+        let is_consistent = self.request(family, kind, wire::NLM_F_DUMP, step, fill, |member| {
+            if members.len() <= MAX_ANSWERS && keep(member) {
+                members.push(member.to_vec());
+            }
+        })?;
+
+        // Only now, because the socket takes no further list until this one was read to its end.
+        if members.len() > MAX_ANSWERS {
+            return Err(Refusal::of(Errno::MSGSIZE, step));
+        }
+        Ok(is_consistent.then_some(members))
+    }
+
+    /// Requests a single object, and returns its attributes.
+    pub fn get(
+        &mut self,
+        family: TableFamily,
+        kind: u8,
+        step: &'static str,
+        fill: impl FnOnce(&mut Bytes),
+    ) -> Result<Vec<u8>, Refusal> {
+        let mut object = Vec::new();
+        self.request(family, kind, 0, step, fill, |answer| object = answer.to_vec())?;
+        Ok(object)
     }
 
     /// The generation of the ruleset. Each transaction of any program raises it by one.
     pub fn generation(&mut self) -> Result<u32, Refusal> {
-        let answer = self
-            .request(TableFamily::Netdev, NFT_MSG_GETGEN, 0, GENERATION_STEP, |_| ())?
-            .unwrap_or_default();
-        let number = answer.iter().find_map(|answer| wire::octets(wire::attribute(answer, NFTA_GEN_ID)?, 0));
+        let answer = self.get(TableFamily::Netdev, NFT_MSG_GETGEN, GENERATION_STEP, |_| ())?;
+        let number = wire::attribute(&answer, NFTA_GEN_ID).and_then(|id| wire::octets(id, 0));
         number.map(u32::from_be_bytes).ok_or(Refusal::of(Errno::BADMSG, GENERATION_STEP))
     }
 
-    /// Sends a request and collects the answers: one, unless it requests a list. `None`: the list changed while it was read.
+    /// Sends a request, and passes the answers to `found`: one, unless it requests a list. Returns false if the list
+    /// changed while it was read.
     fn request(
         &mut self,
         family: TableFamily,
@@ -130,18 +154,17 @@ impl Socket {
         flags: u16,
         step: &'static str,
         fill: impl FnOnce(&mut Bytes),
-    ) -> Result<Option<Vec<Vec<u8>>>, Refusal> {
+        mut found: impl FnMut(&[u8]),
+    ) -> Result<bool, Refusal> {
         let mut requests = Requests::default();
         wire::add(&mut requests, family, kind, flags, fill);
         self.0.send(requests).map_err(|errno| Refusal::of(errno, step))?;
-        let (mut answers, mut is_consistent) = (Vec::new(), true);
+
+        let mut is_consistent = true;
         let outcome = self.0.receive(|_, reply| match reply {
-            Reply::Answer { .. } if answers.len() == MAX_ANSWERS => {
-                Break(Err(Refusal::of(Errno::MSGSIZE, step)))
-            }
             Reply::Answer { content, consistent } => {
                 is_consistent &= consistent;
-                answers.push(content.get(wire::FAMILY_HEADER_LENGTH..).unwrap_or_default().to_vec());
+                found(content.get(wire::FAMILY_HEADER_LENGTH..).unwrap_or_default());
                 if flags & wire::NLM_F_DUMP == 0 { Break(Ok(())) } else { Continue(()) }
             }
             Reply::Refused { errno, text } => {
@@ -150,6 +173,6 @@ impl Socket {
             Reply::Done | Reply::Acknowledged => Break(Ok(())),
         });
         outcome.map_err(|errno| Refusal::of(errno, ANSWER_STEP))??;
-        Ok(is_consistent.then_some(answers))
+        Ok(is_consistent)
     }
 }

@@ -20,6 +20,7 @@ use super::saved;
 use super::socket::{Refusal, Socket};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE, TableFamily};
 use rustix::io::Errno;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 pub const NAME: &str = "haclusterd";
@@ -38,6 +39,8 @@ const NFT_MSG_GETSET: u8 = 10;
 
 pub const NFTA_TABLE_NAME: u16 = 1;
 pub const NFTA_TABLE_FLAGS: u16 = 2;
+/// The number of the table's chains, sets and other objects.
+const NFTA_TABLE_USE: u16 = 3;
 const NFTA_TABLE_HANDLE: u16 = 4;
 const NFTA_TABLE_USERDATA: u16 = 6;
 
@@ -196,12 +199,11 @@ pub const PREROUTING: Hook = Hook { name: "prerouting", number: 0, priority: -10
 
 /// The families in which there is a table with this name. It may be from another layout, or another release.
 pub fn families_with(socket: &mut Socket, name: &str) -> Vec<TableFamily> {
-    let is_named =
-        |table: &Vec<u8>| wire::attribute(table, NFTA_TABLE_NAME).and_then(wire::text) == Some(name);
+    let is_named = |table: &[u8]| wire::attribute(table, NFTA_TABLE_NAME).and_then(wire::text) == Some(name);
     let has_table = |family: &TableFamily| {
-        let tables = socket.list(*family, NFT_MSG_GETTABLE, LIST_STEP, |_| ());
+        let tables = socket.list(*family, NFT_MSG_GETTABLE, LIST_STEP, |_| (), is_named);
         // If the list is not certain, assume that it has the table.
-        tables.is_ok_and(|tables| tables.is_none_or(|tables| tables.iter().any(is_named)))
+        tables.is_ok_and(|tables| tables.is_none_or(|tables| !tables.is_empty()))
     };
     TableFamily::ALL.into_iter().filter(has_table).collect()
 }
@@ -337,23 +339,52 @@ pub type Fingerprint = Vec<Vec<u8>>;
 
 /// Reads the table's fingerprint, which is empty if there is no table. `None`: the table changed meanwhile.
 pub fn fingerprint(socket: &mut Socket) -> Result<Option<Fingerprint>, Refusal> {
-    const ATTRIBUTES: [(u8, &[u16]); 4] = [
-        (NFT_MSG_GETTABLE, &[NFTA_TABLE_FLAGS, NFTA_TABLE_HANDLE]),
-        (NFT_MSG_GETCHAIN, &[NFTA_CHAIN_HANDLE, NFTA_CHAIN_NAME, NFTA_CHAIN_HOOK, NFTA_CHAIN_POLICY]),
-        (NFT_MSG_GETRULE, &[NFTA_RULE_CHAIN, NFTA_RULE_HANDLE]),
-        (NFT_MSG_GETSET, &[NFTA_SET_NAME, NFTA_SET_FLAGS, NFTA_SET_HANDLE]),
-    ];
     let mut fingerprint = Fingerprint::new();
-    let families = families_with(socket, NAME);
-    let parts = families.iter().flat_map(|family| ATTRIBUTES.map(|part| (*family, part)));
-    for (family, (kind, attributes)) in parts {
-        let Some(members) = list(socket, family, kind, |_| ())? else { return Ok(None) };
-        fingerprint.extend(members.iter().map(|member| {
-            let kept = wire::attributes(member).filter(|(kind, _)| attributes.contains(kind));
-            kept.flat_map(|(_, value)| value).copied().collect()
-        }));
+    for family in families_with(socket, NAME) {
+        let Some(tables) = list(socket, family, NFT_MSG_GETTABLE, |_| ())? else { return Ok(None) };
+        let Some(sets) = list(socket, family, NFT_MSG_GETSET, |_| ())? else { return Ok(None) };
+        let Some(rules) = list(socket, family, NFT_MSG_GETRULE, |_| ())? else { return Ok(None) };
+        let Some(chains) = chains_of(socket, family, &rules)? else { return Ok(None) };
+
+        let parts: [(_, &[u16]); 4] = [
+            (tables, &[NFTA_TABLE_FLAGS, NFTA_TABLE_USE, NFTA_TABLE_HANDLE]),
+            (sets, &[NFTA_SET_NAME, NFTA_SET_FLAGS, NFTA_SET_HANDLE]),
+            (rules, &[NFTA_RULE_CHAIN, NFTA_RULE_HANDLE]),
+            (chains, &[NFTA_CHAIN_HANDLE, NFTA_CHAIN_NAME, NFTA_CHAIN_HOOK, NFTA_CHAIN_POLICY]),
+        ];
+        for (members, attributes) in parts {
+            for member in members {
+                let kept = wire::attributes(&member).filter(|(kind, _)| attributes.contains(kind));
+                fingerprint.push(kept.flat_map(|(_, value)| value).copied().collect());
+            }
+        }
     }
     Ok(Some(fingerprint))
+}
+
+/// Reads the chains that contain these rules. `None`: one was deleted meanwhile.
+///
+/// A list would have the chains of all tables, and kube-proxy makes tens of thousands. A chain that another program adds
+/// without rules shows in [`NFTA_TABLE_USE`].
+fn chains_of(
+    socket: &mut Socket,
+    family: TableFamily,
+    rules: &[Vec<u8>],
+) -> Result<Option<Vec<Vec<u8>>>, Refusal> {
+    let names: BTreeSet<&[u8]> =
+        rules.iter().filter_map(|rule| wire::attribute(rule, NFTA_RULE_CHAIN)).collect();
+
+    let mut chains = Vec::new();
+    for name in names {
+        let answer = socket.get(family, NFT_MSG_GETCHAIN, LIST_STEP, |question| {
+            question.text(NFTA_CHAIN_TABLE, NAME).bytes(NFTA_CHAIN_NAME, name);
+        });
+        match answer {
+            Err(Refusal { errno: Errno::NOENT, .. }) => return Ok(None),
+            answer => chains.push(answer?),
+        }
+    }
+    Ok(Some(chains))
 }
 
 /// Whether our table has this set. `None`: its sets changed meanwhile.
@@ -369,15 +400,14 @@ pub fn list(
     kind: u8,
     fill: impl FnOnce(&mut Bytes),
 ) -> Result<Option<Vec<Vec<u8>>>, Refusal> {
-    let listed = socket.list(family, kind, LIST_STEP, |question| {
-        // For tables and chains, the kernel ignores this and lists those of all tables.
+    let ask = |question: &mut Bytes| {
+        // For tables, the kernel ignores this and lists all.
         question.text(TABLE_ATTRIBUTE, NAME);
         fill(question);
-    });
-    let ours = |member: &Vec<u8>| wire::attribute(member, TABLE_ATTRIBUTE).and_then(wire::text) == Some(NAME);
-    match listed {
-        Ok(members) => Ok(members.map(|members| members.into_iter().filter(ours).collect())),
+    };
+    let is_ours = |member: &[u8]| wire::attribute(member, TABLE_ATTRIBUTE).and_then(wire::text) == Some(NAME);
+    match socket.list(family, kind, LIST_STEP, ask, is_ours) {
         Err(Refusal { errno: Errno::NOENT, .. }) => Ok(Some(Vec::new())),
-        Err(refusal) => Err(refusal),
+        listed => listed,
     }
 }

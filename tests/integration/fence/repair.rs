@@ -41,6 +41,7 @@ fn damaged_table_is_repaired_by_the_next_renewal() {
             format!("flush chain netdev haclusterd egress-{v0}"),
             format!("insert rule netdev haclusterd egress-{v0} accept"),
             "add table netdev haclusterd { flags dormant; }".to_owned(),
+            "add chain netdev haclusterd empty { type filter hook ingress device v0 priority 0; policy drop; }".to_owned(),
             format!("chain netdev haclusterd egress-{v0} {{ policy drop; }}"),
         ] {
             nft(&damage);
@@ -104,10 +105,11 @@ fn address_is_closed_even_if_the_table_cannot_be_checked() {
         let v0 = host();
         let mut fence = Fence::start(&[], &[]).unwrap();
         let _ = fence.open(&fence_entries(v0, clock::now() + LONG)).unwrap();
-        // The kernel lists the chains of all tables, and these are more than the fence reads.
-        let chains: String = (0..17_000).map(|number| format!("chain c{number} {{ }}\n")).collect();
+        // These are more rules than the fence reads.
+        let rules = "accept\n".repeat(17_000);
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, format!("table netdev other {{\n{chains}}}\n")).unwrap();
+        std::fs::write(&file, format!("table netdev haclusterd {{\nchain other {{\n{rules}}}\n}}\n"))
+            .unwrap();
         nft(&format!("-f {}", file.path().display()));
         fence.close(&vips()).unwrap_err();
         none_answered();
