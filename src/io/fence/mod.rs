@@ -233,7 +233,7 @@ impl Fence {
     pub fn set_macs(&mut self, macs: Vec<MacAddr>) -> Result<(), FenceError> {
         self.wanted.host.macs = macs;
         if self.writer.features().layout.tables().names_macs() {
-            self.writer.build(&mut self.wanted)
+            self.writer.rebuild(&mut self.wanted)
         } else {
             Ok(())
         }
@@ -243,7 +243,7 @@ impl Fence {
     /// solicitations for their addresses.
     pub fn set_balanced(&mut self, ports: Ports) -> Result<(), FenceError> {
         self.wanted.host.balanced = ports;
-        self.writer.build(&mut self.wanted)
+        self.writer.rebuild(&mut self.wanted)
     }
 
     /// Uses these features from now on.
@@ -280,7 +280,7 @@ impl Fence {
         self.wanted.close(addrs, clock::now());
         // Write first, because checking the table can fail. Renewals would extend an address that is left in it.
         if self.writer.write(&mut self.wanted, addrs).is_err() {
-            return self.writer.build(&mut self.wanted);
+            return self.writer.rebuild(&mut self.wanted);
         }
         self.writer.send(&mut self.wanted, true, None, addrs).map(drop)
     }

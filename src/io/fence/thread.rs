@@ -177,19 +177,13 @@ impl FenceThread {
     }
 
     fn queue_open(&self, fence_entries: Vec<FenceEntry>, answer: Answer) -> bool {
-        let counters = self.counters.clone();
-        self.queue(answer, move |fence| {
-            fence.open(&fence_entries).map(|repaired| count_repair(repaired, &counters))
-        })
+        self.queue(answer, move |fence| fence.open(&fence_entries).map(drop))
     }
 
     /// See [`Fence::keep`]. Only waits if an end that would be too late must be removed.
     pub fn extend_all(&self, until: Instant) {
         if !self.try_directly(|fence| fence.try_keep(until)) {
-            let counters = self.counters.clone();
-            self.queue(None, move |fence| {
-                fence.keep(until).map(|repaired| count_repair(repaired, &counters))
-            });
+            self.queue(None, move |fence| fence.keep(until).map(drop));
         }
     }
 
@@ -385,10 +379,11 @@ fn run(fence: &Mutex<Fence>, inbox: &Receiver<Command>, counters: &Counters) {
                 counters.pending.fetch_sub(1, Ordering::Relaxed);
                 (job(&mut fence), answer)
             }
-            Command::Repair => (fence.repair().map(|repaired| count_repair(repaired, counters)), None),
+            Command::Repair => (fence.repair().map(drop), None),
             Command::End => break,
         };
         counters.started_at.store(0, Ordering::Relaxed);
+        count_repairs(&fence, counters);
         if outcome.is_err() {
             counters.failures.fetch_add(1, Ordering::Relaxed);
         }
@@ -403,9 +398,9 @@ fn run(fence: &Mutex<Fence>, inbox: &Receiver<Command>, counters: &Counters) {
     }
 }
 
-fn count_repair(repaired: bool, counters: &Counters) {
-    if repaired {
-        counters.repairs.fetch_add(1, Ordering::Relaxed);
+fn count_repairs(fence: &Fence, counters: &Counters) {
+    let repairs = fence.writer.repairs();
+    if counters.repairs.swap(repairs, Ordering::Relaxed) != repairs {
         tracing::warn!("another program removed or changed the fence (table haclusterd); it was rebuilt");
     }
 }

@@ -34,6 +34,9 @@ pub struct Writer {
     common_end: Option<Instant>,
     /// Index and name of the interfaces that have chains.
     devices: BTreeMap<u32, String>,
+    /// The table was found changed, and has not been built since.
+    is_damaged: bool,
+    repairs: u64,
 }
 
 impl Writer {
@@ -46,11 +49,18 @@ impl Writer {
             renewals,
             common_end: None,
             devices: BTreeMap::new(),
+            is_damaged: false,
+            repairs: 0,
         }
     }
 
     pub fn features(&self) -> Features {
         self.features
+    }
+
+    /// How often the table was built because another program had changed or removed it.
+    pub fn repairs(&self) -> u64 {
+        self.repairs
     }
 
     /// See [`Ruleset::socket`].
@@ -67,13 +77,13 @@ impl Writer {
     /// Builds the table if the interfaces that need chains have changed.
     pub fn update_interfaces(&mut self, wanted: &mut Wanted) -> Result<(), FenceError> {
         let devices = wanted_devices(wanted, self.features.layout, self.socket());
-        if devices == self.devices { Ok(()) } else { self.build(wanted) }
+        if devices == self.devices { Ok(()) } else { self.rebuild(wanted) }
     }
 
     /// Builds the table with other features. If the kernel refuses that, the present ones stay.
     pub fn change_features(&mut self, wanted: &mut Wanted, features: Features) -> Result<(), FenceError> {
         let before = std::mem::replace(&mut self.features, features);
-        let outcome = self.build(wanted);
+        let outcome = self.rebuild(wanted);
         if let Err(FenceError::Refused { .. } | FenceError::Unsupported { .. }) = outcome {
             self.features = before;
             self.build(wanted)?;
@@ -90,20 +100,22 @@ impl Writer {
         renewal: Option<Renewal>,
         addrs: &[IpAddr],
     ) -> Result<bool, FenceError> {
-        let was_verified = self.ruleset.is_verified();
-        let mut must_build = !has_chains || !self.is_intact(wanted)?;
-        if !must_build {
+        let repairs = self.repairs;
+        if !has_chains {
+            self.rebuild(wanted)?;
+        } else if self.is_intact(wanted)? {
             let end_sent = renewal.map_or(Ok(()), |renewal| self.send_end(wanted, renewal));
             match self.write(wanted, addrs).and(end_sent) {
-                Err(FenceError::Refused { .. }) => must_build = true,
+                Err(FenceError::Refused { .. }) => self.note_damage(wanted),
                 outcome => outcome?,
             }
         }
-        if must_build {
+        if self.is_damaged {
             self.build(wanted)?;
         }
+
         wanted.assert_sent(addrs, self.common_end);
-        Ok(was_verified && has_chains && must_build)
+        Ok(self.repairs > repairs)
     }
 
     /// Sends the common end with a frame, unless the kernel has it already. Returns false if that is not
@@ -202,25 +214,38 @@ impl Writer {
 
     /// Builds the table again if another program has changed or removed it. Returns true in that case.
     pub fn repair(&mut self, wanted: &mut Wanted) -> Result<bool, FenceError> {
-        let was_verified = self.ruleset.is_verified();
-        if wanted.addresses().next().is_none() || self.is_intact(wanted)? {
-            return Ok(false);
+        let repairs = self.repairs;
+        // Without addresses, the table can wait. It may even be that of another daemon, beside which a witness runs.
+        if !self.is_intact(wanted)? && wanted.addresses().next().is_some() {
+            self.build(wanted)?;
         }
-        // The table for forwarded packets is probably gone too. It returns with the next report of the node that finishes
-        // the connections.
-        wanted.await_all_lists(clock::now() + AWAIT_TTL * 2);
-        self.build(wanted)?;
-        Ok(was_verified)
+        Ok(self.repairs > repairs)
     }
 
     /// Whether the table is as it was built. Only reads it if another program has changed the ruleset.
     fn is_intact(&mut self, wanted: &mut Wanted) -> Result<bool, Refusal> {
-        if !self.ruleset.may_be_changed() {
-            return Ok(true);
+        if !self.is_damaged && self.ruleset.may_be_changed() {
+            // The fingerprint does not show whether the other program has changed the sets.
+            wanted.mark_all_unsent();
+            if !self.ruleset.is_as_built()? {
+                self.note_damage(wanted);
+            }
         }
-        // The fingerprint does not show whether the other program has changed the sets.
-        wanted.mark_all_unsent();
-        self.ruleset.is_as_built()
+        Ok(!self.is_damaged)
+    }
+
+    fn note_damage(&mut self, wanted: &mut Wanted) {
+        self.is_damaged = true;
+        // The table for forwarded packets is probably gone too. It returns with the next report of the node that finishes
+        // the connections.
+        wanted.await_all_lists(clock::now() + AWAIT_TTL * 2);
+    }
+
+    /// Like [`Writer::build`], but first looks for changes by other programs, which the new table would hide.
+    pub fn rebuild(&mut self, wanted: &mut Wanted) -> Result<(), FenceError> {
+        // A table that cannot be read is replaced too.
+        let _ = self.is_intact(wanted);
+        self.build(wanted)
     }
 
     /// Replaces the whole table, or creates it.
@@ -228,7 +253,12 @@ impl Writer {
         let now = clock::now();
         wanted.forget_expired(now);
         let all: Vec<_> = wanted.addresses().collect();
+
+        let is_repair = self.is_damaged && self.ruleset.is_verified();
         self.replace_table(wanted, &all)?;
+        self.repairs += u64::from(is_repair);
+        self.is_damaged = false;
+
         // Building took some time, so all ends would be too late. Send them again.
         wanted.mark_built(now);
         self.common_end = None;

@@ -84,6 +84,40 @@ fn renewals_fail_while_the_table_cannot_be_repaired() {
     });
 }
 
+/// A flush also removes the table that forwards connections, so the owner must not reset those.
+#[test]
+fn each_command_that_finds_a_flush_holds_resets_back() {
+    wired(|| async {
+        let [open, other] = fence_entries(host(), clock::now() + LONG);
+        for command in ["open", "keep", "guard", "close", "set_balanced", "repair"] {
+            let mut fence = Fence::start(&[open, other], &[LONG]).unwrap();
+            nft("flush ruleset");
+            match command {
+                "open" => assert!(fence.open(&[open]).unwrap()),
+                "keep" => assert!(fence.keep(open.until).unwrap()),
+                "guard" => fence.guard(vec![other], &vips()).unwrap(),
+                "close" => fence.close(&[other.addr]).unwrap(),
+                "set_balanced" => fence.set_balanced(Default::default()).unwrap(),
+                _ => assert!(fence.repair().unwrap()),
+            }
+            assert!(run("nft list set netdev haclusterd await4").contains(V4), "{command}");
+        }
+    });
+}
+
+#[test]
+fn flush_on_a_host_without_addresses_holds_no_resets_back_at_its_takeover() {
+    wired(|| async {
+        let entries = fence_entries(host(), clock::now() + LONG);
+        let mut fence = Fence::start(&[], &[LONG]).unwrap();
+        nft("flush ruleset");
+        assert!(!fence.repair().unwrap());
+
+        assert!(fence.open(&entries).unwrap());
+        assert!(!run("nft list set netdev haclusterd await4").contains(V4));
+    });
+}
+
 #[test]
 fn closing_also_repairs_the_table() {
     wired(|| async {
