@@ -10,7 +10,7 @@
 //!
 //! | Thread | Task |
 //! |---|---|
-//! | `fence`, `fence-events`, `fence-extras` | write nftables; notice a deleted table; test the kernel once |
+//! | `fence`, `fence-extras` | write and repair the nftables tables; test the kernel once |
 //! | `connections`, `resets` | lists, forwards and resets clients' connections |
 //! | `renewals`, `lists` | renew addresses and routes; read kernel tables. Both may wait for the RTNL lock |
 //! | `clients` | watches new connections, while other nodes cannot connect to this owner |

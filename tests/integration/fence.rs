@@ -575,7 +575,6 @@ fn failed_commands_are_counted_once() {
     });
 }
 
-/// The kernel reports each changed address, so events can be lost.
 #[test]
 fn deleted_table_is_noticed_after_a_change_of_many_addresses() {
     wired(|| async {

@@ -245,14 +245,18 @@ impl Node {
             vec!["env".into(), format!("LD_PRELOAD={}", library.display()), format!("SYNC_MS={ms}")];
     }
 
-    /// Lets this thread of the daemon wake late once, as if its processor stood still. The caller ends the returned process.
+    /// Lets this thread of the daemon wake late, as if its processor stood still. The caller ends the returned process.
     pub fn delay_thread(&self, name: &str, delay: Duration) -> Child {
+        self.trace_thread(name, &format!("inject=futex:delay_exit={}", delay.as_micros()))
+    }
+
+    /// `fault`: an expression of strace.
+    fn trace_thread(&self, name: &str, fault: &str) -> Child {
         let read = |thread: &Path, file| fs::read_to_string(thread.join(file)).unwrap_or_default();
         let threads = fs::read_dir(format!("/proc/{}/task", self.pid().as_raw_nonzero())).unwrap();
         let thread = threads.flatten().find(|thread| read(&thread.path(), "comm").trim() == name).unwrap();
 
-        let fault = format!("inject=futex:delay_exit={}:when=1", delay.as_micros());
-        let options = ["-q", "-o", "/dev/null", "-e", &fault, "-p"];
+        let options = ["-q", "-o", "/dev/null", "-e", fault, "-p"];
         let tracer = Command::new("strace").args(options).arg(thread.file_name()).spawn().unwrap();
         timing::until("strace is attached", || !read(&thread.path(), "status").contains("TracerPid:\t0"));
         tracer

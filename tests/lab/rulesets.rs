@@ -1,8 +1,11 @@
 //! Other programs load large nftables rulesets, keep them locked, or take the fence's table.
 
-use crate::in_virtual_time;
 use crate::lab::Lab;
+use crate::orders::ends;
+use crate::{in_parallel, in_virtual_time};
 use haclusterd::io::fence::others;
+use std::io::Write;
+use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -41,5 +44,46 @@ fn many_chains_disturb_neither_the_owner_nor_a_failover() {
         lab.until("lb2 serves", |lab| {
             crate::lab::answering_host(lab.net, lab.vip[0]).as_deref() == Some("lb2")
         });
+    });
+}
+
+/// `make lab-guest` shows what a subscription would cost.
+#[test]
+fn owner_and_backup_notice_a_flush_without_subscribing_to_events() {
+    const NETFILTER: &str = "12";
+    in_parallel(|| {
+        let lab = Lab::form(TWO, VIP);
+        for host in [1, 2] {
+            lab.until("the VIP is guarded", |lab| lab.net.fence_set(host, "guard4").contains("10.0.0.100"));
+            lab.net.nft(host, "flush ruleset");
+            lab.until("the fence is repaired", |lab| repairs(lab, host) > 0);
+
+            let sockets = lab.net.must(host, "cat /proc/net/netlink");
+            for line in sockets.lines() {
+                let fields: Vec<&str> = line.split_whitespace().collect();
+                let (protocol, groups) = (fields[1], fields[3]);
+                assert!(protocol != NETFILTER || groups == "00000000", "{sockets}");
+            }
+        }
+    });
+}
+
+#[test]
+fn status_reports_a_backup_whose_fence_cannot_be_built() {
+    in_parallel(|| {
+        let lab = Lab::form(TWO, VIP);
+        lab.until_ok([1, 2]);
+
+        // Only this process can change the table, which ends with it.
+        let mut nft = lab.net.command(2, "nft").arg("-i").stdin(Stdio::piped()).spawn().unwrap();
+        let mut commands = nft.stdin.take().unwrap();
+        commands.write_all(b"add table inet haclusterd { flags owner; }\n").unwrap();
+        lab.until("the owner knows", |lab| !lab.nodes[0].run(&["status"]).status.success());
+        ends(&lab, 1, "status", 1, "no fence: cannot rebuild the nftables table");
+        assert_eq!(lab.nodes[1].ask("status").unwrap()["cluster"]["fence"], false);
+
+        drop(commands);
+        nft.wait().unwrap();
+        lab.until_ok([1, 2]);
     });
 }

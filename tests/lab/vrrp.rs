@@ -93,6 +93,17 @@ mod more_formats {
 }
 
 #[test]
+fn backup_restores_its_tables_after_a_flush() {
+    in_parallel(|| {
+        let pair = Pair::form(keepalived, V3, 100, 150);
+        pair.until_on(OTHER);
+
+        pair.net.nft(HACLUSTERD, "flush ruleset");
+        pair.until_logged("it was rebuilt");
+    });
+}
+
+#[test]
 fn takeovers_with_keepalived_take_the_times_of_the_standard() {
     in_virtual_time(|| {
         for format in [V2, V3] {

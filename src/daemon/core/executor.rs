@@ -120,6 +120,7 @@ impl Executor {
         let responses: Arc<Mutex<verify::Responses>> = Arc::default();
         let mut real_server = RealServer::default();
         real_server.reconfigure(config);
+        fence.expect_addresses(may_own_vips(config));
         Executor {
             real_server,
             announcer: Announcer { verifier: Verifier::new(kernel.clone(), responses.clone()), unsent: 0 },
@@ -337,6 +338,7 @@ impl Executor {
         self.real_server.reconfigure(config);
         self.clouds.reconfigure(config);
         self.strays.reconfigure();
+        self.installer.fence.expect_addresses(may_own_vips(config));
         self.finisher.reconfigure(config);
         self.clients.retain(|vip| self.interfaces.vip(vip).is_some());
         self.update_copies();
@@ -611,4 +613,9 @@ impl Executor {
             self.interfaces.has_changed = true;
         }
     }
+}
+
+/// A witness has no interface for any VIP.
+fn may_own_vips(config: &Config) -> bool {
+    config.all_vips().any(|vip| vip.interface.is_some())
 }

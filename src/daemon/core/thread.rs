@@ -614,9 +614,11 @@ impl Core {
                 vip.neighbors_silent = result.silent.iter().map(ToString::to_string).collect();
             }
         }
-        let fence = self.executor.fence();
-        snapshot.cluster.fence = fence.missing().is_none();
-        if let Some(reason) = fence.missing().filter(|_| self.config.all_vips().next().is_some()) {
+        let fence_fault = self.executor.fence().fault();
+        snapshot.cluster.fence = fence_fault.is_none();
+        if let Some(reason) = &fence_fault
+            && self.config.all_vips().next().is_some()
+        {
             problems.push(ProblemKind::NoFence { why: reason }.into());
         }
         let status = self.services.status();

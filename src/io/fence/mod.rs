@@ -11,8 +11,8 @@
 //!
 //! The table has no owner flag, because it must outlive this process. So any program can change or remove it. Each
 //! renewal notices that: it names the ruleset's generation, which the kernel compares. If anything has changed, the
-//! daemon checks the table, and rebuilds it if necessary. It also does that at once when the kernel reports that a table
-//! was deleted, because this host may only finish connections of an address, and must not answer for it.
+//! daemon checks the table, and rebuilds it if necessary. Its [`thread`] also polls the generation, because a host
+//! without renewals may have an address for which it must not answer.
 //!
 //! Limits of the fence:
 //! - If its [`Layout`] names interfaces, it only covers the VIPs' own and those passed to [`Fence::set_extra_interfaces`].

@@ -31,6 +31,9 @@ const NFNLGRP_NFTABLES: u32 = 7;
 pub struct Socket(BlockingSocket);
 
 /// Receives an event whenever any program changes the nftables ruleset.
+///
+/// The daemon does not use this. While such a socket is open, the kernel builds a message for each changed element, and
+/// keeps all until the transaction ends. Reloading a large blocklist can then exhaust the host's memory.
 #[derive(Debug)]
 pub struct EventSocket(Netlink);
 

@@ -7,11 +7,14 @@
 //!
 //! The usual renewal needs no transaction. While the queue is empty, the core thread does it itself, which saves a wake-up.
 //!
+//! Between commands, the thread polls for changes by other programs. It must not subscribe to them: see
+//! [`EventSocket`](super::EventSocket).
+//!
 //! If there is no fence, only the lifetimes of the addresses, in whole seconds, end a VIP when the daemon cannot.
 
 use super::extras::Extras;
 use super::layout::Features;
-use super::{EventSocket, Fence, FenceEntry, FenceError, GUARD_TTL};
+use super::{Fence, FenceEntry, FenceError, GUARD_TTL, MAX_ATTEMPTS};
 use crate::engine::time::Instant;
 use crate::io::locked;
 use crate::io::sys::patience;
@@ -21,7 +24,7 @@ use haclusterd_proto::MacAddr;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -37,6 +40,10 @@ const OPEN_TIMEOUT: Duration = Duration::from_millis(20);
 const OPEN_TIMEOUT_PER_ENTRY: Duration = Duration::from_micros(100);
 /// Maximum time to wait for the fence at a handover, if the lease allows that. Giving up resets all connections.
 const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
+/// Interval at which the ruleset's generation is read.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same while repairs keep failing.
+const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The fence's thread, or the reason why there is no fence.
 #[derive(Debug)]
@@ -61,6 +68,8 @@ struct Counters {
     pending: AtomicU64,
     repairs: AtomicU64,
     failures: AtomicU64,
+    /// See [`FenceThread::fault`].
+    fault: Mutex<Option<String>>,
 }
 
 /// What the thread does with the fence.
@@ -70,8 +79,6 @@ type Answer = Option<oneshot::Sender<Result<(), FenceError>>>;
 
 enum Command {
     Run(Job, Answer),
-    /// Another program may have removed the table.
-    Repair,
     End,
 }
 
@@ -84,7 +91,6 @@ impl FenceThread {
         let thread = Fence::start(keep, leases).map_err(|error| error.to_string()).and_then(|fence| {
             let (commands, inbox) = sync_channel(MAX_QUEUED_COMMANDS);
             let counters = counters.clone();
-            watch(commands.clone());
             let thread = std::thread::Builder::new().name("fence".into());
             let first_features = fence.first_features;
             let fence = Arc::new(Mutex::new(fence));
@@ -121,6 +127,11 @@ impl FenceThread {
     #[must_use]
     pub fn missing(&self) -> Option<&str> {
         self.thread.as_ref().err().map(String::as_str)
+    }
+
+    /// Why there is no fence, or why it cannot be repaired. `None`: it works.
+    pub(crate) fn fault(&self) -> Option<String> {
+        self.missing().map(str::to_owned).or_else(|| locked(&self.counters.fault).clone())
     }
 
     /// Whether the fence still guards an address after it was removed.
@@ -245,6 +256,14 @@ impl FenceThread {
         self.queue(None, |fence| fence.set_extra_interfaces(interfaces));
     }
 
+    /// Says whether this host may get addresses. Only then is a fence without any repaired.
+    pub(crate) fn expect_addresses(&self, expects: bool) {
+        self.queue(None, move |fence| {
+            fence.wanted.expects_addresses = expects;
+            Ok(())
+        });
+    }
+
     /// See [`Fence::set_macs`].
     pub fn set_macs(&self, macs: Vec<MacAddr>) {
         self.queue(None, |fence| fence.set_macs(macs));
@@ -350,57 +369,82 @@ fn timeout_for(entries: usize) -> Duration {
     OPEN_TIMEOUT + OPEN_TIMEOUT_PER_ENTRY * u32::try_from(entries).unwrap_or(u32::MAX)
 }
 
-/// Starts a thread that has the fence repaired as soon as a table was deleted. Without it, that happens at the next renewal.
-/// The thread ends with the first deletion after the fence's thread.
-fn watch(commands: SyncSender<Command>) {
-    let thread = std::thread::Builder::new().name("fence-events".into());
-    let outcome = EventSocket::open().and_then(|events| {
-        thread.spawn(move || {
-            realtime::raise();
-            while events.wait_for_deletion().is_ok()
-                && !matches!(commands.try_send(Command::Repair), Err(TrySendError::Disconnected(_)))
-            {
-            }
-        })
-    });
-    if let Err(error) = outcome {
-        tracing::warn!("the fence is repaired later if another program removes it: {error}");
-    }
-}
-
 /// Carries out commands until the queue is closed.
 fn run(fence: &Mutex<Fence>, inbox: &Receiver<Command>, counters: &Counters) {
     realtime::raise();
-    while let Ok(command) = inbox.recv() {
-        counters.started_at.store(clock::now().micros(), Ordering::Relaxed);
-        let mut fence = locked(fence);
-        let (outcome, waiting_caller) = match command {
-            Command::Run(job, answer) => {
-                counters.pending.fetch_sub(1, Ordering::Relaxed);
-                (job(&mut fence), answer)
+    let mut poll_at = clock::now() + POLL_INTERVAL;
+    let mut failed_polls = 0;
+    loop {
+        match inbox.recv_timeout(poll_at.since(clock::now())) {
+            Ok(Command::Run(job, answer)) => run_job(fence, counters, job, answer),
+            Err(RecvTimeoutError::Timeout) => {
+                let delay = poll(fence, counters, &mut failed_polls);
+                poll_at = clock::now() + delay;
             }
-            Command::Repair => (fence.repair().map(drop), None),
-            Command::End => break,
-        };
-        counters.started_at.store(0, Ordering::Relaxed);
-        count_repairs(&fence, counters);
-        if outcome.is_err() {
-            counters.failures.fetch_add(1, Ordering::Relaxed);
-        }
-        // If the caller no longer waits, the result comes back.
-        let unsent = match waiting_caller {
-            Some(caller) => caller.send(outcome).err(),
-            None => Some(outcome),
-        };
-        if let Some(Err(error)) = unsent {
-            tracing::warn!("fence: {error}");
+            Ok(Command::End) | Err(RecvTimeoutError::Disconnected) => return,
         }
     }
 }
 
-fn count_repairs(fence: &Fence, counters: &Counters) {
+fn run_job(fence: &Mutex<Fence>, counters: &Counters, job: Job, answer: Answer) {
+    let outcome = counted(fence, counters, |fence| {
+        counters.pending.fetch_sub(1, Ordering::Relaxed);
+        job(fence)
+    });
+
+    // If the caller no longer waits, the result comes back.
+    let unsent = match answer {
+        Some(caller) => caller.send(outcome).err(),
+        None => Some(outcome),
+    };
+    if let Some(Err(error)) = unsent {
+        tracing::warn!("fence: {error}");
+    }
+}
+
+/// Repairs the fence if another program has changed it. Returns the time until the next call. `failures`: in a row.
+fn poll(fence: &Mutex<Fence>, counters: &Counters, failures: &mut u32) -> Duration {
+    match counted(fence, counters, |fence| fence.repair().map(drop)) {
+        Ok(()) => {}
+        Err(error @ FenceError::Late { .. }) => tracing::warn!("fence: {error}"),
+        // A firewall that flushes twice can disturb a repair.
+        Err(_) if *failures < MAX_ATTEMPTS => {
+            *failures += 1;
+            return POLL_INTERVAL;
+        }
+        Err(error) => {
+            let fault = format!(
+                "cannot rebuild the nftables table haclusterd, so this host can serve no VIP: {error}"
+            );
+            if locked(&counters.fault).replace(fault.clone()).is_none() {
+                tracing::warn!("no fence: {fault}");
+            }
+            return REPAIR_RETRY_DELAY;
+        }
+    }
+
+    *failures = 0;
+    *locked(&counters.fault) = None;
+    POLL_INTERVAL
+}
+
+/// Works on the fence, and updates the counters.
+fn counted(
+    fence: &Mutex<Fence>,
+    counters: &Counters,
+    work: impl FnOnce(&mut Fence) -> Result<(), FenceError>,
+) -> Result<(), FenceError> {
+    counters.started_at.store(clock::now().micros(), Ordering::Relaxed);
+    let mut fence = locked(fence);
+    let outcome = work(&mut fence);
+    counters.started_at.store(0, Ordering::Relaxed);
+
     let repairs = fence.writer.repairs();
     if counters.repairs.swap(repairs, Ordering::Relaxed) != repairs {
         tracing::warn!("another program removed or changed the fence (table haclusterd); it was rebuilt");
     }
+    if outcome.is_err() {
+        counters.failures.fetch_add(1, Ordering::Relaxed);
+    }
+    outcome
 }

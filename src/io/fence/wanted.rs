@@ -22,6 +22,8 @@ pub struct Wanted {
     /// Interfaces that the fence also covers while an address is guarded, besides the addresses' own.
     pub extra_interfaces: BTreeSet<u32>,
     pub host: Host,
+    /// This host may get an address at any moment.
+    pub expects_addresses: bool,
 }
 
 /// What a command requests for its addresses.

@@ -215,8 +215,9 @@ impl Writer {
     /// Builds the table again if another program has changed or removed it. Returns true in that case.
     pub fn repair(&mut self, wanted: &mut Wanted) -> Result<bool, FenceError> {
         let repairs = self.repairs;
-        // Without addresses, the table can wait. It may even be that of another daemon, beside which a witness runs.
-        if !self.is_intact(wanted)? && wanted.addresses().next().is_some() {
+        // A witness needs no table, and must leave that of another cluster's daemon alone.
+        let is_needed = wanted.expects_addresses || wanted.addresses().next().is_some();
+        if !self.is_intact(wanted)? && is_needed {
             self.build(wanted)?;
         }
         Ok(self.repairs > repairs)
