@@ -5,7 +5,6 @@
 use super::error::{Fault, Problems};
 use super::key;
 use super::parse::section::Section;
-use super::parse::types::SECOND;
 use super::parse::values::show;
 use super::write::{line, list, text_line};
 use crate::engine::time::Timers;

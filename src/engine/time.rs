@@ -124,6 +124,13 @@ impl Timers {
         self.holder_of(self.lease)
     }
 
+    /// K2: how long a change of the fence may wait before this node hands its VIPs over. `shortest_entry`: the time for
+    /// which its shortest entry was opened, or zero without an entry.
+    #[must_use]
+    pub fn fence_patience(&self, shortest_entry: Duration) -> Duration {
+        self.lease.max(shortest_entry) / 2
+    }
+
     /// Like [`Timers::holder`], for a voter with the lease `voter`: the shorter of the two leases counts.
     #[must_use]
     pub fn holder_of(&self, voter: Duration) -> Duration {

@@ -250,6 +250,17 @@ impl Node {
         self.trace_thread(name, &format!("inject=futex:delay_exit={}", delay.as_micros()))
     }
 
+    /// Changes the ruleset, and lets the fence's next request wait as if that had kept the ruleset locked.
+    pub fn lock_ruleset(&self, span: Duration) {
+        let fault = format!("inject=sendto:delay_enter={}:when=1", span.as_micros());
+        let mut tracer = self.trace_thread("fence", &fault);
+        self.net.nft(self.host, "add table inet blocklist; delete table inet blocklist");
+
+        std::thread::sleep(span + Duration::from_secs(2));
+        tracer.kill().unwrap();
+        tracer.wait().unwrap();
+    }
+
     /// `fault`: an expression of strace.
     fn trace_thread(&self, name: &str, fault: &str) -> Child {
         let read = |thread: &Path, file| fs::read_to_string(thread.join(file)).unwrap_or_default();

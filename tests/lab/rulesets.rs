@@ -87,3 +87,17 @@ fn status_reports_a_backup_whose_fence_cannot_be_built() {
         lab.until_ok([1, 2]);
     });
 }
+
+#[test]
+fn owner_of_a_pair_only_hands_over_if_a_lock_may_outlast_its_fence() {
+    in_virtual_time(|| {
+        let mut lab = Lab::form(TWO, VIP);
+        let seen =
+            lab.observe_during("locked for 1 s", |lab| lab.nodes[0].lock_ruleset(Duration::from_secs(1)));
+        assert_eq!((seen.failed(), &seen.holding.order[..]), (0, &[1][..]), "{seen:?}");
+
+        let seen =
+            lab.observe_during("locked for 4 s", |lab| lab.nodes[0].lock_ruleset(Duration::from_secs(4)));
+        assert!(seen.holding.order.contains(&2) && seen.gap() < Duration::from_secs(1), "{seen:?}");
+    });
+}

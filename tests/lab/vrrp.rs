@@ -113,6 +113,22 @@ fn takeovers_with_keepalived_take_the_times_of_the_standard() {
     });
 }
 
+#[test]
+fn master_stays_while_its_ruleset_is_locked_for_a_second() {
+    in_virtual_time(|| {
+        let mut pair = Pair::form(keepalived, V2, 150, 100);
+        pair.until_on(HACLUSTERD);
+
+        let seen = pair.observe("locked for 1 s, at different times between two adverts", SECOND, |pair| {
+            for _ in 0..4 {
+                pair.haclusterd.lock_ruleset(SECOND);
+                sleep(SECOND / 5);
+            }
+        });
+        assert_eq!((seen.failed(), &seen.holding.order[..]), (0, &[HACLUSTERD][..]), "{seen:?}");
+    });
+}
+
 fn test_other_takes_over(start: StartProgram, format: AdvertFormat) {
     let mut pair = Pair::form(start, format, 150, 100);
     pair.until_on(HACLUSTERD);

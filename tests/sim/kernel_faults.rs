@@ -59,8 +59,18 @@ fn owner_that_cannot_remove_its_address_hands_over() {
 fn owner_with_a_locked_ruleset_hands_over_before_its_fence_closes() {
     for nodes in [2, 3] {
         let mut world = running(one_vip(4, nodes), nodes);
-        world.lock_ruleset(0, 2 * SECOND);
-        let seen = watch(&mut world, SECOND);
+        world.lock_ruleset(0, 4 * SECOND);
+        let seen = watch(&mut world, 3 * SECOND);
         assert!(seen.gap < 100 && seen.two == 0, "{nodes} nodes: {seen:?} {}", world.log.join("\n"));
+    }
+}
+
+#[test]
+fn owner_of_a_pair_keeps_the_vip_while_its_ruleset_is_locked_for_a_second() {
+    let mut world = running(one_vip(4, 2), 2);
+    world.lock_ruleset(0, SECOND);
+    for _ in 0..40 {
+        world.run_until(world.now + 50 * MS);
+        assert_eq!(world.holders(world.vips()[0]), [0], "{}", world.log.join("\n"));
     }
 }

@@ -210,7 +210,7 @@ pub enum Event {
     Gossip,
     Document(usize, u64, Box<DocumentEvent>),
     Expire(usize),
-    /// The fence has not been renewed for half a lease.
+    /// The fence has not been renewed in time (K2).
     FenceLate(usize, u64),
     Unlocked(usize),
     /// All grants of earlier incarnations have ended.
@@ -761,9 +761,13 @@ impl World {
     pub fn lock_ruleset(&mut self, at: usize, span: Micros) {
         self.note(&format!("n{at}: the ruleset is locked"));
         self.hosts[at].locked_until = self.now + span;
-        let half = self.hosts[at].timers.lease.as_micros() as u64 / 2;
-        if half < span {
-            self.at(self.now + half, Event::FenceLate(at, self.hosts[at].incarnation));
+
+        // Each advert renews the entries, so they have about the time left for which they were opened.
+        let shortest_entry = self.hosts[at].fence.values().min().map(|end| end.since(self.local(at)));
+        let patience =
+            self.hosts[at].timers.fence_patience(shortest_entry.unwrap_or_default()).as_micros() as u64;
+        if patience < span {
+            self.at(self.now + patience, Event::FenceLate(at, self.hosts[at].incarnation));
         }
         self.at(self.now + span, Event::Unlocked(at));
     }

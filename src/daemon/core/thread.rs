@@ -322,7 +322,7 @@ impl Core {
             }
             self.remove_strays();
             // Because of the adverts, this is checked several times per lease.
-            let late = self.executor.fence().busy_for(clock::now()) >= self.config.cluster.timers.lease / 2;
+            let late = self.executor.fence().is_late(&self.config.cluster.timers, clock::now());
             if std::mem::replace(&mut self.fence_late, late) != late {
                 self.decide(Input::FenceLate(late)).await;
             }

@@ -305,7 +305,7 @@ pub enum Input {
     GatewayAnswered,
     /// A host on the network of these VIPs answered [`Action::ProbeNeighbors`].
     NeighborAnswered(Vec<VipId>),
-    /// `true`: the kernel has not renewed the fence for half a lease. `false`: it renews the fence again.
+    /// `true`: the kernel has not renewed the fence within [`Timers::fence_patience`]. `false`: it renews the fence again.
     FenceLate(bool),
     /// An advert for one of this node's virtual routers.
     Vrrp(Box<ReceivedAdvert>),

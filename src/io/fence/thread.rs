@@ -15,7 +15,7 @@
 use super::extras::Extras;
 use super::layout::Features;
 use super::{Fence, FenceEntry, FenceError, GUARD_TTL, MAX_ATTEMPTS};
-use crate::engine::time::Instant;
+use crate::engine::time::{Instant, Timers};
 use crate::io::locked;
 use crate::io::sys::patience;
 use crate::io::sys::sockets::Ports;
@@ -68,6 +68,8 @@ struct Counters {
     pending: AtomicU64,
     repairs: AtomicU64,
     failures: AtomicU64,
+    /// The time for which the shortest entry was opened, as of the last completed command.
+    shortest_entry: Mutex<Duration>,
     /// See [`FenceThread::fault`].
     fault: Mutex<Option<String>>,
 }
@@ -153,6 +155,11 @@ impl FenceThread {
             0 => Duration::ZERO,
             started_at => now.since(Instant::from_micros(started_at)),
         }
+    }
+
+    /// K2: whether the present command has taken so long that the entries may soon end.
+    pub(crate) fn is_late(&self, timers: &Timers, now: Instant) -> bool {
+        self.busy_for(now) >= timers.fence_patience(*locked(&self.counters.shortest_entry))
     }
 
     /// Number of commands that failed, took too long or did not fit the queue.
@@ -438,6 +445,9 @@ fn counted(
     let mut fence = locked(fence);
     let outcome = work(&mut fence);
     counters.started_at.store(0, Ordering::Relaxed);
+
+    let shortest_entry = fence.wanted.shortest_entry();
+    *locked(&counters.shortest_entry) = shortest_entry;
 
     let repairs = fence.writer.repairs();
     if counters.repairs.swap(repairs, Ordering::Relaxed) != repairs {

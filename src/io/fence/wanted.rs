@@ -52,6 +52,8 @@ struct Guarded {
     sent_at: Option<Instant>,
     /// When the daemon last opened, closed or guarded this address.
     requested_at: Instant,
+    /// The time that the entry had left when it got its present end.
+    opened_for: Duration,
 }
 
 /// Which packets of a guarded address pass.
@@ -68,17 +70,22 @@ pub enum Access {
 }
 
 impl Guarded {
-    fn set(&mut self, access: Access) {
+    fn set(&mut self, access: Access, now: Instant) {
         let keeps_common_end = matches!((self.access, access), (Access::Common(_), Access::Common(_)));
         if self.access != access && !keeps_common_end {
             self.sent_at = None;
         }
+
+        let previous_end = self.until();
         self.access = access;
+        if self.until() != previous_end {
+            self.opened_for = self.until().unwrap_or(now).since(now);
+        }
     }
 
     /// Like [`Guarded::set`], but also renews the guard.
     fn request(&mut self, access: Access, now: Instant) {
-        self.set(access);
+        self.set(access, now);
         self.requested_at = now;
         self.sent_at.take_if(|at| now.since(*at) >= GUARD_RENEWAL_AGE);
     }
@@ -155,7 +162,7 @@ impl Wanted {
     pub fn keep(&mut self, until: Instant, now: Instant) -> Vec<IpAddr> {
         for guarded in self.guarded.values_mut().filter(|guarded| !guarded.follows_router) {
             if guarded.common_until().is_some() || guarded.until() > Some(now) {
-                guarded.set(Access::Common(until));
+                guarded.set(Access::Common(until), now);
             }
         }
         let passing = self.guarded.iter().filter(|(_, guarded)| guarded.access != Access::Closed);
@@ -244,6 +251,12 @@ impl Wanted {
     /// When the last entry ends. `None`: there is none.
     pub fn last_end(&self) -> Option<Instant> {
         self.guarded.values().filter_map(Guarded::until).max()
+    }
+
+    /// The time for which the shortest entry was opened. Zero: there is none.
+    pub fn shortest_entry(&self) -> Duration {
+        let open = self.guarded.values().filter(|guarded| guarded.until().is_some());
+        open.map(|guarded| guarded.opened_for).min().unwrap_or_default()
     }
 
     /// The interfaces that the fence must cover.
@@ -344,6 +357,20 @@ mod tests {
         let mut wanted = sent(Request::CommonEnd, &[FenceEntry { follows_router: true, ..entry(A, 3) }]);
         wanted.keep(at(9), at(1));
         assert_eq!(wanted.access(&A), Access::Own(at(3)));
+    }
+
+    #[test]
+    fn shortest_entry_counts_from_the_request_that_set_its_end() {
+        let mut wanted = sent(Request::OwnEnd, &[entry(A, 3), entry(B, 9)]);
+        wanted.record(&[entry(A, 3)], Request::OwnEnd, |_| true, at(1)).unwrap();
+        assert_eq!(wanted.shortest_entry().as_secs(), 3);
+
+        wanted.close(&[A], at(1));
+        wanted.keep(at(10), at(2));
+        assert_eq!(wanted.shortest_entry().as_secs(), 8);
+
+        wanted.close(&[B], at(2));
+        assert_eq!(wanted.shortest_entry(), Duration::ZERO);
     }
 
     #[test]
