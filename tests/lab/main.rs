@@ -27,6 +27,7 @@ mod failures;
 mod finishing;
 mod first_day;
 mod frr;
+mod gateway_check;
 mod guide;
 mod handover;
 mod health;

@@ -5,18 +5,24 @@ use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
 use crate::config::{Check, Gateway, Method};
 use crate::engine::health::Outcome;
-use crate::io::sys::neighbor;
+use crate::io::sys::neighbor::{self, NeighborError, source};
+use arc_swap::ArcSwap;
 use haclusterd_proto::checksum::Sum;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{self, Read};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::time::Interval;
+use tokio::time::{Interval, timeout_at};
+
+/// Maximum wait for a tentative address. By default, duplicate address detection takes up to 2 s.
+const TENTATIVE_TIME: Duration = Duration::from_secs(3);
 
 pub(super) struct Checker {
     gateway: Gateway,
     timeout: Duration,
     request: Request,
+    vips: Arc<ArcSwap<Vec<IpAddr>>>,
 }
 
 /// How to ask the gateway.
@@ -27,7 +33,7 @@ enum Request {
 }
 
 impl Checker {
-    pub fn new(check: &Check, gateway: Gateway) -> Checker {
+    pub fn new(check: &Check, gateway: Gateway, vips: Arc<ArcSwap<Vec<IpAddr>>>) -> Checker {
         let (address, timeout) = (gateway.address, check.timeout);
         let ping = || {
             let mut sequence = 0_u16;
@@ -40,14 +46,15 @@ impl Checker {
             Method::Arp => Request::Arp(None),
             Method::Icmp => Request::Ping(ping()),
         };
-        Checker { gateway, timeout, request }
+        Checker { gateway, timeout, request, vips }
     }
 
     async fn ask(&mut self) -> Result<(), String> {
+        let vips = self.vips.load_full();
         match &mut self.request {
-            Request::Arp(Some(links)) => send_arp(links, &self.gateway, self.timeout).await,
+            Request::Arp(Some(links)) => send_arp(links, &self.gateway, &vips, self.timeout).await,
             Request::Arp(none) => {
-                send_arp(none.insert(Links::watch().await?), &self.gateway, self.timeout).await
+                send_arp(none.insert(Links::watch().await?), &self.gateway, &vips, self.timeout).await
             }
             Request::Ping(worker) => {
                 let failed =
@@ -71,9 +78,33 @@ impl super::Checker for Checker {
 
 /// Sends an ARP request or a neighbor solicitation, and waits for the answer. Opens a new socket each time, because an interface that
 /// was removed and added again has another index.
-async fn send_arp(links: &Links, gateway: &Gateway, timeout: Duration) -> Result<(), String> {
-    let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
-    let answers = neighbor::answers(index, mac, None, gateway.address, timeout).await;
+async fn send_arp(
+    links: &mut Links,
+    gateway: &Gateway,
+    vips: &[IpAddr],
+    timeout: Duration,
+) -> Result<(), String> {
+    let deadline = Instant::now() + TENTATIVE_TIME;
+    let (index, mac, from) = loop {
+        let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
+        if !links.can_send(index) {
+            return Err(NeighborError::Down { ifindex: index }.to_string());
+        }
+
+        // A question from a VIP would draw the gateway's packets to this host.
+        let [own, tentative] = [links.own_addresses(index), links.other_addresses(index)]
+            .map(|nets| nets.into_iter().filter(|net| !vips.contains(&net.addr())));
+        if source::among(own.clone(), gateway.address).is_some()
+            || source::among(tentative, gateway.address).is_none()
+        {
+            break (index, mac, source::choose(own, mac, gateway.address));
+        }
+
+        let changed = timeout_at(deadline.into(), links.changed()).await;
+        changed.map_err(|_| "cannot ask it: the IPv6 addresses of its interface are tentative")?;
+    };
+
+    let answers = neighbor::answers(index, mac, from, gateway.address, timeout).await;
     match answers.map_err(|error| error.to_string())? {
         true => Ok(()),
         false => Err(http::timeout_reason("answer", timeout)),

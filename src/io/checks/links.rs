@@ -27,6 +27,8 @@ pub(super) struct Links {
 struct State {
     links: BTreeMap<u32, Link>,
     nets: BTreeSet<(u32, IpNet)>,
+    /// Those that are neither tentative nor added by the daemon.
+    own: BTreeSet<(u32, IpNet)>,
 }
 
 struct Link {
@@ -79,6 +81,22 @@ impl Links {
         let mac = state.links.get(&index).and_then(|link| link.mac);
         let mac = mac.ok_or("its interface has no hardware address: use method = \"icmp\"")?;
         Ok((index, mac))
+    }
+
+    /// Whether the interface with this index is up and has a carrier.
+    pub fn can_send(&self, index: u32) -> bool {
+        self.state.borrow().links.get(&index).is_some_and(|link| link.up)
+    }
+
+    /// The addresses of an interface, except tentative ones and those that the daemon has added.
+    pub fn own_addresses(&self, index: u32) -> Vec<IpNet> {
+        self.state.borrow().own.iter().filter(|(at, _)| *at == index).map(|(_, net)| *net).collect()
+    }
+
+    /// The addresses of an interface that [`Links::own_addresses`] leaves out.
+    pub fn other_addresses(&self, index: u32) -> Vec<IpNet> {
+        let state = self.state.borrow();
+        state.nets.difference(&state.own).filter(|(at, _)| *at == index).map(|(_, net)| *net).collect()
     }
 }
 
@@ -187,8 +205,18 @@ impl State {
                     self.links.remove(&index);
                 }
             }
-            Event::AddressAdded { index, net, .. } => drop(self.nets.insert((index, net))),
-            Event::AddressGone { index, net } => drop(self.nets.remove(&(index, net))),
+            Event::AddressAdded { index, net, ours, tentative } => {
+                self.nets.insert((index, net));
+                if ours || tentative {
+                    self.own.remove(&(index, net));
+                } else {
+                    self.own.insert((index, net));
+                }
+            }
+            Event::AddressGone { index, net } => {
+                self.nets.remove(&(index, net));
+                self.own.remove(&(index, net));
+            }
             Event::RoutingGone(_) => {}
         }
     }

@@ -58,6 +58,7 @@ trait Checker: Send + 'static {
 #[derive(Debug, Default)]
 pub struct Running {
     checks: Vec<Started>,
+    vips: Arc<ArcSwap<Vec<IpAddr>>>,
     site: Arc<ArcSwap<outage::Site>>,
 }
 
@@ -73,6 +74,8 @@ struct Started {
 struct Shared {
     nginx: Arc<nginx::Shared>,
     http_port: Arc<proxies::HttpPort>,
+    /// The addresses of all VIPs. A reload changes them without restarting the check.
+    vips: Arc<ArcSwap<Vec<IpAddr>>>,
     site: Arc<ArcSwap<outage::Site>>,
 }
 
@@ -126,13 +129,14 @@ impl Running {
     /// Must be called inside a tokio runtime.
     pub fn update(&mut self, config: &Config, report: &Report) {
         let vips: Arc<[IpAddr]> = config.all_vips().flat_map(Vip::all).map(Address::ip).collect();
+        self.vips.store(Arc::new(vips.to_vec()));
         self.site.store(Arc::new(outage::Site::new(config)));
 
         let mut old = std::mem::take(&mut self.checks);
         for check in &config.checks {
             let unchanged = old.iter().position(|known| known.check == *check).map(|at| old.swap_remove(at));
             self.checks.push(unchanged.unwrap_or_else(|| {
-                let shared = Shared { site: self.site.clone(), ..Shared::default() };
+                let shared = Shared { vips: self.vips.clone(), site: self.site.clone(), ..Shared::default() };
                 Started { check: check.clone(), _tasks: start(check, &vips, &shared, report), shared }
             }));
         }
@@ -211,7 +215,9 @@ fn start(check: &Check, vips: &Arc<[IpAddr]>, shared: &Shared, report: &Report) 
             tasks.spawn(interface::watch(check.clone(), interface, report));
         }
         Kind::Bgp => spawn(&mut tasks, check, bgp::Checker::new(vips.clone()), report),
-        Kind::Gateway(gateway) => spawn(&mut tasks, check, gateway::Checker::new(check, gateway), report),
+        Kind::Gateway(gateway) => {
+            spawn(&mut tasks, check, gateway::Checker::new(check, gateway, shared.vips.clone()), report)
+        }
     }
     tasks
 }

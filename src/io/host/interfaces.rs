@@ -10,7 +10,7 @@ use crate::engine::time::Instant;
 use crate::io::Inputs;
 use crate::io::fence::FenceEntry;
 use crate::io::fence::thread::FenceThread;
-use crate::io::sys::neighbor::Neighbor;
+use crate::io::sys::neighbor::{Neighbor, source};
 use crate::io::sys::netlink::{LOOPBACK, index_of};
 use crate::io::vrrp::adverts::Adverts;
 use crate::io::vrrp::no_accept;
@@ -250,7 +250,7 @@ impl Interfaces {
     /// An address of this host from which it can ask a neighbor on this interface. `None`: it has none.
     pub fn address_towards(&self, index: u32, neighbor: IpAddr) -> Option<IpAddr> {
         let own = self.host_addresses.iter().filter(|(at, _)| *at == index);
-        source_towards(own.map(|(_, net)| *net), neighbor)
+        source::among(own.map(|(_, net)| *net), neighbor)
     }
 
     /// This host's own addresses on the VIP's interface, by which the next owner can send it packets: one for each family of
@@ -577,13 +577,6 @@ impl Interfaces {
             Err(error) => tracing::warn!("{name}: {error}"),
         }
     }
-}
-
-/// The address among `own` from which this host can ask the neighbor.
-pub(super) fn source_towards(mut own: impl Iterator<Item = IpNet>, neighbor: IpAddr) -> Option<IpAddr> {
-    let is_link_local_v6 = |net: &IpNet| net.addr().is_ipv6() && is_link_local(net.addr());
-    let source = own.find(|net| net.contains(&neighbor) || (neighbor.is_ipv6() && is_link_local_v6(net)))?;
-    Some(source.addr())
 }
 
 /// The fence knows an address without its interface. So a link-local one that is on several only ends with its lifetime.

@@ -60,7 +60,7 @@ impl Network {
 
     /// Whether a host answers ARP requests or neighbor solicitations for this address.
     pub async fn answers(&self, addr: IpAddr) -> bool {
-        let from = self.own.iter().find(|net| net.contains(&addr)).map(IpNet::addr);
+        let from = neighbor::source::choose(self.own.iter().copied(), self.mac, addr);
         neighbor::answers(self.ifindex, self.mac, from, addr, ANSWER_TIMEOUT).await.unwrap_or(false)
     }
 

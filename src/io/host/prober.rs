@@ -3,10 +3,10 @@
 //! Only the answer to a unicast counts, because a switch with EVPN answers broadcasts itself, even without its uplink. A broadcast only
 //! finds the MAC address. The questions never come from a VIP's address: neighbors would learn it, although the owner may still serve them.
 
-use super::interfaces::{Interfaces, Link, source_towards};
+use super::interfaces::{Interfaces, Link};
 use crate::engine::Input;
 use crate::engine::acks::Question;
-use crate::io::sys::neighbor::{Claim, ClaimKind, Neighbor, broadcasts};
+use crate::io::sys::neighbor::{Claim, Neighbor, broadcasts, source};
 use crate::io::sys::netlink::Kernel;
 use crate::io::{Inputs, locked};
 use haclusterd_proto::cluster::Connections;
@@ -216,7 +216,7 @@ impl Round {
 
             let mut end = Instant::now() + if turn == questions.len() { ANSWER_TIMEOUT } else { TURN };
             while let Ok(Some(claim)) = timeout_at(end, claims.recv()).await {
-                if !self.is_answer(&claim) {
+                if !claim.is_answer(self.source_for(claim.addr)) {
                     continue;
                 }
 
@@ -244,7 +244,6 @@ impl Round {
         }
     }
 
-    /// Asks from an address of this host if possible. A probe has none, and a router that is just starting would take it for a conflict.
     /// A question that cannot be sent gets no answer.
     fn ask(&self, neighbor: &Neighbor, to: IpAddr, mac: Option<MacAddr>) {
         match (self.source_for(to), mac) {
@@ -254,14 +253,8 @@ impl Round {
         }
     }
 
-    /// A host that receives nothing still sends questions of its own. Only the answer to a probe can look like one.
-    fn is_answer(&self, claim: &Claim) -> bool {
-        claim.kind == ClaimKind::Answer
-            || (claim.kind == ClaimKind::Announcement && self.source_for(claim.addr).is_none())
-    }
-
     fn source_for(&self, to: IpAddr) -> Option<IpAddr> {
-        source_towards(self.own.iter().copied(), to)
+        source::choose(self.own.iter().copied(), self.mac, to)
     }
 
     fn record(&self, addr: IpAddr) -> Record {

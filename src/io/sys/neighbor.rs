@@ -12,6 +12,7 @@ pub(crate) mod budget;
 pub(crate) mod known;
 mod packet_socket;
 mod proxies;
+pub(crate) mod source;
 
 use super::{netlink, sysctl};
 use crate::engine::acks::Question;
@@ -55,6 +56,14 @@ pub struct Claim {
     pub mac: MacAddr,
     pub ifindex: u32,
     pub kind: ClaimKind,
+}
+
+impl Claim {
+    /// Whether this can answer a question from that address, or a probe if there is none.
+    pub(crate) fn is_answer(&self, from: Option<IpAddr>) -> bool {
+        // A host that receives nothing still sends questions of its own. Only the answer to a probe can look like one.
+        self.kind == ClaimKind::Answer || (self.kind == ClaimKind::Announcement && from.is_none())
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -295,9 +304,8 @@ pub async fn answers(
 
     let answered = Arc::new(Notify::new());
     let answer_notify = answered.clone();
-    // A host that receives nothing still sends questions of its own. Only the answer to a probe can look like one.
     let note = move |claim: Claim| {
-        if claim.kind == ClaimKind::Answer || from.is_none() {
+        if claim.is_answer(from) {
             known::note_answer(ifindex, addr, claim.mac);
             answer_notify.notify_one();
         }

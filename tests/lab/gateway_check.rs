@@ -1,0 +1,69 @@
+//! What a check of the kind `gateway` sends, and what it takes for an answer.
+
+use crate::in_parallel;
+use crate::lab::Lab;
+use crate::net::STRANGER;
+use crate::orders::ends;
+
+const ROUTER: usize = STRANGER;
+
+fn form(hosts: usize, router: &str) -> Lab {
+    Lab::form_with(&["member"; 2][..hosts], "10.0.0.100/24,fd00::100/64", |node| {
+        node.extra_config = format!(
+            "[[check]]\nkind = 'gateway'\naddress = '{router}'\ninterface = 'eth0'\nweight = -1\n\
+             interval = '300ms'\ntimeout = '300ms'\n"
+        );
+    })
+}
+
+fn until_check_passes(lab: &Lab) {
+    lab.until("the check passes", |lab| lab.nodes[0].run(&["check", "--run"]).status.success());
+}
+
+#[test]
+fn starting_router_keeps_its_ipv6_address() {
+    in_parallel(|| {
+        let lab = form(1, "fd00::1");
+        for lost in [None, Some("to fd00::11"), Some("scope link")] {
+            if let Some(addresses) = lost {
+                lab.net.ip(1, &format!("-6 address flush dev eth0 {addresses}"));
+            }
+
+            lab.net.ip(ROUTER, "address add fd00::1/64 dev eth0");
+            lab.until("the router has tested its address", |lab| {
+                let shown = lab.net.must(ROUTER, "ip address show to fd00::1");
+                assert!(!shown.contains("dadfailed"), "without {lost:?}: {shown}");
+                !shown.contains("tentative")
+            });
+            until_check_passes(&lab);
+            lab.net.ip(ROUTER, "address del fd00::1/64 dev eth0");
+        }
+    });
+}
+
+#[test]
+fn probes_of_other_hosts_do_not_answer_for_a_dead_router() {
+    in_parallel(|| {
+        // Outside the hosts' subnet, so they send probes.
+        let lab = form(2, "10.0.9.1");
+        for _ in 0..3 {
+            let printed = String::from_utf8(lab.nodes[0].run(&["check", "--run"]).stdout).unwrap();
+            assert!(printed.contains("10.0.9.1: no answer"), "{printed}");
+        }
+
+        lab.net.ip(ROUTER, "address add 10.0.9.1/32 dev eth0");
+        until_check_passes(&lab);
+    });
+}
+
+#[test]
+fn check_passes_behind_port_security_and_names_a_link_that_is_down() {
+    in_parallel(|| {
+        let lab = form(1, "10.0.0.19");
+        lab.net.add_switch_rules("security", "forward", "iifname p1 arp saddr ip != 10.0.0.11 drop");
+        until_check_passes(&lab);
+
+        lab.net.ip(1, "link set eth0 down");
+        ends(&lab, 1, "check --run", 2, "is down or gone, so nothing was sent");
+    });
+}
