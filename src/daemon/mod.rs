@@ -17,6 +17,7 @@
 //! | `services` | IPVS, and the checks of real servers |
 //! | `cloud` | calls to clouds |
 //! | `virtual-macs` | interfaces with a virtual MAC address |
+//! | `arp-ignore` | notes, changes and restores that setting |
 //! | `seeds` | one for each lookup of the names in `seeds` |
 //! | `close` | one for each packet socket that is closed |
 //! | `load` | reads the program into RAM, and then ends |
@@ -112,6 +113,7 @@ pub fn run_to_end(options: Options) -> Result<End, DaemonError> {
             voters: start.cluster.newest.document.voters.clone(),
             saved_state: start.saved_state.clone(),
             socket: start.options.socket.clone(),
+            state_dir: start.options.state_dir.clone(),
             journal,
             sender: core.clone(),
             background,

@@ -447,6 +447,31 @@ fn host_that_finishes_connections_answers_no_arp_requests_without_its_fence() {
 }
 
 #[test]
+fn successor_of_a_killed_daemon_only_restores_the_arp_ignore_that_it_had_changed() {
+    in_parallel(|| {
+        let mut lab = form();
+        let net = lab.net;
+        let value =
+            |name| net.must(1, &format!("sysctl -n net.ipv4.conf.{name}.arp_ignore")).trim().to_owned();
+        net.ip(1, "link add before type veth peer name meanwhile");
+        net.must(1, "sysctl net.ipv4.conf.before.arp_ignore=1");
+
+        let _clients = move_with_waiting_clients(&lab);
+        timing::until("the settings are changed", || ["eth0", "meanwhile"].map(value) == ["1", "1"]);
+        lab.node(1).kill();
+        net.must(1, "sysctl net.ipv4.conf.meanwhile.arp_ignore=2");
+        lab.node(1).start();
+        timing::until("the setting is restored", || value("eth0") == "0");
+
+        net.must(1, "sysctl net.ipv4.conf.eth0.arp_ignore=1");
+        lab.node(1).restart();
+        lab.until_in_contact(1, 3);
+        lab.node(1).stop();
+        assert_eq!(["eth0", "before", "meanwhile"].map(value), ["1", "1", "2"]);
+    });
+}
+
+#[test]
 fn connections_that_nobody_can_finish_are_reset() {
     in_parallel(|| {
         let mut lab = form();

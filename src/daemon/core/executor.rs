@@ -49,6 +49,7 @@ use ipnet::IpNet;
 use socket2::Socket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -142,6 +143,11 @@ impl Executor {
         }
     }
 
+    /// See [`Finisher::manage_arp_ignore`].
+    pub(super) fn manage_arp_ignore(&mut self, state_dir: &Path) {
+        self.finisher.manage_arp_ignore(state_dir);
+    }
+
     /// Performs the engine's actions, and returns the inputs that result from them. Addresses are removed and added
     /// last, each with one request for all VIPs. Call [`Executor::complete`] once the engine has processed those inputs.
     pub async fn perform(&mut self, actions: Vec<Action>) -> Vec<Input> {
@@ -184,7 +190,7 @@ impl Executor {
         }
         // This looks at all VIPs, and each of them may cause an input.
         if !inputs.is_empty() || !batch.resets.is_empty() || batch.finish_end.is_some() {
-            self.finisher.forget_ended(&self.installer);
+            self.finisher.forget_ended(&self.installer, &self.interfaces);
         }
         self.update_routing().await;
         inputs
@@ -362,6 +368,7 @@ impl Executor {
     /// settings. Call it about once a second. Returns the engine's inputs that result.
     pub fn retry_sockets(&mut self) -> Vec<Input> {
         self.interfaces.renew_router_rules(&self.installer.fence, clock::now());
+        self.finisher.forget_ended(&self.installer, &self.interfaces);
         let changed = self.update_copies();
         let mut inputs = self.interfaces.retry_sockets();
         inputs.extend(self.interfaces.unmanaged_address_inputs(&changed));
@@ -417,7 +424,7 @@ impl Executor {
             if !removed.is_empty() {
                 connections::reset_own(&removed);
             }
-            drop(self.finisher);
+            self.finisher.close();
             connections::remove_table();
             self.interfaces.virtual_macs.close();
         } else {

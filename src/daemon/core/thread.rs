@@ -60,6 +60,7 @@ pub(in crate::daemon) struct CoreArgs {
     pub saved_state: Option<SavedState>,
     /// Path of the control socket.
     pub socket: PathBuf,
+    pub state_dir: PathBuf,
     pub journal: Recorder,
     /// Sends messages to the core thread itself.
     pub sender: QueueSender<ToCore>,
@@ -177,7 +178,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
         &args.socket,
         Arc::new(move |event| events.send(ToBackground::Work(Work::Note(event)))),
     );
-    let executor = Executor::new(
+    let mut executor = Executor::new(
         &config,
         transport.clone(),
         kernel,
@@ -192,6 +193,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
         }),
         Box::new(move |job| work.send(ToBackground::Work(job))),
     );
+    executor.manage_arp_ignore(&args.state_dir);
     let engine = engine::Config { fenced: has_fence, ..args.engine };
     let header = Header::new(engine, Some(args.voters), keep.resume_state, clock::now());
     journal.begin(&header);

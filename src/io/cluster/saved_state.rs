@@ -7,6 +7,7 @@
 
 use super::state::{self, StateError};
 use crate::engine::restart::SavedState;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -15,12 +16,12 @@ use std::path::{Path, PathBuf};
 
 /// The content of the file.
 #[derive(Debug, Serialize, Deserialize)]
-struct File {
+struct File<T> {
     /// The boot ID of the kernel.
     boot: String,
     /// The inode number of the network namespace.
     network: u64,
-    memory: SavedState,
+    memory: T,
 }
 
 /// The path of the file for a daemon with this control socket.
@@ -34,8 +35,13 @@ pub fn path_for(socket: &Path) -> PathBuf {
 /// # Errors
 /// If the file cannot be read.
 pub fn load(path: &Path) -> Result<Option<SavedState>, StateError> {
-    let file: Option<File> = state::load(path)?;
-    let same = |file: &File| {
+    load_of_this_boot(path)
+}
+
+/// Like [`load`], for any content.
+pub(in crate::io) fn load_of_this_boot<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StateError> {
+    let file: Option<File<T>> = state::load(path)?;
+    let same = |file: &File<T>| {
         boot_and_namespace().is_ok_and(|(boot, network)| file.boot == boot && file.network == network)
     };
     Ok(file.filter(same).map(|file| file.memory))
@@ -43,8 +49,13 @@ pub fn load(path: &Path) -> Result<Option<SavedState>, StateError> {
 
 /// Replaces the file. It is not synced, because it is useless after a loss of power.
 pub fn store(path: &Path, state: &SavedState) -> io::Result<()> {
+    store_for_this_boot(path, state)
+}
+
+/// Like [`store`], for any content.
+pub(in crate::io) fn store_for_this_boot(path: &Path, memory: &impl Serialize) -> io::Result<()> {
     let (boot, network) = boot_and_namespace()?;
-    write(path, &File { boot, network, memory: state.clone() })
+    write(path, &File { boot, network, memory })
 }
 
 /// Replaces a file next to the control socket in one step.

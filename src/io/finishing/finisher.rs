@@ -17,6 +17,7 @@ use haclusterd_proto::cluster::Connections;
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 /// Maximum time for which a VIP stays on this host until all its connections are reset.
@@ -60,6 +61,16 @@ impl Finisher {
         };
         finisher.reconfigure(config);
         finisher
+    }
+
+    /// See [`LoopbackArp::start`].
+    pub fn manage_arp_ignore(&mut self, state_dir: &Path) {
+        self.loopback_arp = LoopbackArp::start(state_dir);
+    }
+
+    /// Ends the threads, once this host has no VIP left.
+    pub fn close(mut self) {
+        self.loopback_arp.restore(BTreeSet::new());
     }
 
     pub fn reconfigure(&self, config: &Config) {
@@ -378,13 +389,14 @@ impl Finisher {
 
     /// Forgets the VIPs that have left the loopback interface. After the last one, lets the kernel answer ARP
     /// requests as before.
-    pub fn forget_ended(&mut self, installer: &Installer) {
+    pub fn forget_ended(&mut self, installer: &Installer, interfaces: &Interfaces) {
         for id in self.moved.iter().filter(|id| installer.is_served(**id)) {
             self.connections.send(Command::End(*id));
         }
         self.moved.retain(|id| installer.is_on_loopback(*id));
         if self.to_move.is_empty() && self.moved.is_empty() {
-            self.loopback_arp.restore();
+            // A virtual MAC relies on the setting that it has found.
+            self.loopback_arp.restore(interfaces.parents_of_virtual_macs());
         }
     }
 

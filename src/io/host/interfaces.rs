@@ -192,10 +192,14 @@ impl Interfaces {
         }
     }
 
-    /// The names of the interfaces that the fence covers.
-    pub fn fenced_links(&self) -> impl Iterator<Item = &String> {
-        let is_fenced = |link: &Link| self.fenced_interfaces.contains(&link.index);
-        self.links.iter().filter(move |(_, link)| is_fenced(link)).map(|(name, _)| name)
+    /// The indexes of the interfaces that the fence covers.
+    pub fn fenced_links(&self) -> BTreeSet<u32> {
+        self.fenced_interfaces.clone()
+    }
+
+    /// The indexes of the interfaces on which a virtual MAC is in use.
+    pub fn parents_of_virtual_macs(&self) -> BTreeSet<u32> {
+        self.virtual_macs.vips().filter_map(|id| Some(self.vip_and_link(id)?.1.index)).collect()
     }
 
     /// Copies of the packet sockets of all interfaces. Without them, the sockets would be closed one after the other.

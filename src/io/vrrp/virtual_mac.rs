@@ -53,6 +53,11 @@ impl VirtualMacInterfaces {
         self.ready.get(&vip)
     }
 
+    /// The VIPs that have an interface, or wait for one.
+    pub fn vips(&self) -> impl Iterator<Item = VipId> {
+        self.ready.keys().chain(self.waiting.keys()).copied()
+    }
+
     /// Requests the interface that the VIP needs. Returns true if nothing needs to be created.
     /// `host_has`: whether the host has an address from another program.
     pub fn request(
