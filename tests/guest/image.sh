@@ -3,7 +3,7 @@
 set -euo pipefail
 image=$1
 root=$image/root
-[ ! -e "$image/disk" ] || exit 0
+if [ -e "$image/disk" ] && cmp -s "$0" "$image/built-by"; then exit; fi
 
 echo "building the guest in $image"
 rm -rf --one-file-system "$root"
@@ -12,7 +12,7 @@ mkdir -p "$image"
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
 suite=$(sed -n "s/^VERSION_CODENAME=//p" /etc/os-release)
 mmdebstrap --quiet --variant=essential --dpkgopt=force-unsafe-io \
-    --include=linux-image-cloud-amd64,tiny-initramfs,systemd-sysv,nginx-light,iproute2 "$suite" "$root" "$mirror"
+    --include=linux-image-cloud-amd64,tiny-initramfs,systemd-sysv,nginx-light,iproute2,nftables "$suite" "$root" "$mirror"
 
 echo lb1 >"$root/etc/hostname"
 echo '127.0.0.1 localhost lb1' >"$root/etc/hosts"
@@ -40,4 +40,5 @@ chroot "$root" mktirfs -o /initrd -m no -M no --include-modules=virtio_pci,virti
 cp -L "$root/vmlinuz" "$root/initrd" "$image"
 mke2fs -q -F -t ext4 -E lazy_itable_init=0 -d "$root" "$image/unfinished" 1G >/dev/null
 mv "$image/unfinished" "$image/disk"
+cp "$0" "$image/built-by"
 rm -rf --one-file-system "$root"

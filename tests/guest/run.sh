@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # run.sh WORKDIR BINARY [SECONDS...]: stops the owner of a VIP for these times, in a pair and among three hosts. `make lab-guest` runs this.
+# That owner also reloads a large blocklist, and so does a VRRP master.
 # The owner, lb1, is a Debian guest in qemu with the shipped units. WORKDIR keeps its image, and the logs of the last run.
 set -euo pipefail
 # lab.sh finds its files by $0.
@@ -51,6 +52,15 @@ http {
 END
 }
 
+# Replaces 50,000 reserved networks in one transaction, as a nightly GeoIP job does.
+blocklist() {
+    echo 'table inet block { set geo { type ipv4_addr; flags interval; }; }'
+    echo 'flush set inet block geo'
+    echo 'add element inet block geo {'
+    awk 'BEGIN { for (i = 0; i < 50000; i++) printf "240.%d.%d.0/25,\n", i / 256, i % 256 }'
+    echo '}'
+}
+
 boot_guest() {
     local deploy=$tests/../deploy units=files/usr/lib/systemd/system
     install -D --strip "$binary" files/usr/sbin/haclusterd
@@ -58,6 +68,8 @@ boot_guest() {
     install -D -m 644 "$deploy/nginx-wants-haclusterd.conf" $units/nginx.service.d/haclusterd.conf
     mkdir -p files/etc/nginx
     nginx_conf lb1 /run/nginx.pid >files/etc/nginx/nginx.conf
+    blocklist >files/etc/blocklist.nft
+    printf '%s\n' 'vrrp_instance web {' 'interface eth0' 'virtual_router_id 51' 'virtual_ipaddress {' $vip/24 '}' '}' >files/etc/router.conf
     tar -C files -cf files.tar usr etc
 
     ip -n switch tuntap add to-lb1 mode tap
@@ -65,7 +77,7 @@ boot_guest() {
     mkfifo serial.in serial.out
     exec 4<>serial.in 5<>serial.out
     TMPDIR=$PWD ip netns exec switch "${urgently[@]}" qemu-system-x86_64 -nodefaults -display none \
-        -m 512 -cpu qemu64,+aes,+pclmulqdq,+ssse3,+sse4.1,+sse4.2 -kernel "$programs/vmlinuz" -initrd "$programs/initrd" \
+        -m 1024 -cpu qemu64,+aes,+pclmulqdq,+ssse3,+sse4.1,+sse4.2 -kernel "$programs/vmlinuz" -initrd "$programs/initrd" \
         -append 'root=/dev/vda rw console=ttyS0 quiet mitigations=off tsc=reliable no_timer_check cryptomgr.notests' \
         -drive "file=$programs/disk,if=virtio,format=raw,snapshot=on" -drive file=files.tar,if=virtio,format=raw,readonly=on \
         -netdev tap,id=net,ifname=to-lb1,script=no,downscript=no -device virtio-net-pci,netdev=net,romfile= \
@@ -94,13 +106,29 @@ save_logs() {
     for log in lb?/log/haclusterd; do cp "$log" "$programs/${log%%/*}.log"; done
 }
 
-# try SECONDS [--announce]
-try() {
-    local alarms
+move_to_guest() {
     in_guest haclusterd clear-failures >/dev/null
     wait_for quietly_at lb2 haclusterd move $vip lb1
     wait_for quietly_at lb2 haclusterd move $vip auto
     wait_for guest_serves
+}
+
+# reload_blocklist UNIT: the VIP may move meanwhile, because the emulated processor keeps the ruleset locked for seconds.
+reload_blocklist() {
+    local list_processes="systemctl show --value --property MainPID nginx $1" before
+    before=$(in_guest "$list_processes")
+
+    in_guest 'nft -f /etc/blocklist.nft && nft -f /etc/blocklist.nft && nft delete table inet block' || fail "the list was not loaded"
+    in_guest 'grep -qx "oom_kill 0" /proc/vmstat' || fail "the kernel has killed programs: $(grep -a Killed console)"
+    [ "$(in_guest "$list_processes")" = "$before" ] || fail "nginx or the daemon has ended"
+    wait_for quietly_at client curl -s --max-time 1 "http://$vip/"
+    echo "50,000 networks were reloaded, and no program was killed"
+}
+
+# try SECONDS [--announce]
+try() {
+    local alarms
+    move_to_guest
 
     alarms=$(count_alarms)
     quietly_at client "${urgently[@]}" /usr/bin/python3 "$tests/guest/pause.py" monitor $vip "$@" || faults=$((faults + 1))
@@ -116,6 +144,13 @@ quietly_at client sysctl -qw net.ipv4.neigh.eth0.delay_first_probe_time=3600
 
 say "Booting the guest"
 boot_guest
+
+say "VRRP"
+in_guest systemd-run --quiet --unit router haclusterd run --keepalived-conf /etc/router.conf
+wait_for guest_serves
+reload_blocklist router
+in_guest 'systemctl stop router && rm -r /var/lib/haclusterd /run/haclusterd'
+
 in_guest "haclusterd init --vip $vip/24 --nginx >/dev/null && systemctl start haclusterd"
 trap save_logs EXIT
 
@@ -126,6 +161,8 @@ for host in "${hosts[@]}"; do
         [ "$length" -gt 2 ] || try "$length"
         try "$length" --announce
     done
+    move_to_guest
+    reload_blocklist haclusterd
 done
 
 [ $faults = 0 ] || fail "$faults faults; the logs are in $programs"
