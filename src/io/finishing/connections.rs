@@ -174,7 +174,7 @@ impl ConnectionThread {
 /// See `Command::ResetOwn`.
 pub fn reset_own(addrs: &BTreeSet<IpAddr>) {
     let is_own = |one: &Connection, _| addrs.contains(&one.client.ip()) && addrs.contains(&one.server.ip());
-    if let Err(error) = sockets::reset_if(is_own) {
+    if let Err(error) = sockets::reset_among(addrs, is_own) {
         tracing::warn!("this host's own connections cannot be reset, so they may wait in vain: {error}");
     }
 }

@@ -6,26 +6,31 @@
 use crate::io::sys::sockets;
 use haclusterd_proto::cluster::{Connection, Connections};
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 /// This host's established connections, for one batch of reports.
 #[derive(Default)]
 pub(super) struct Own {
-    /// `None`: no report has needed them yet.
-    established: Option<BTreeSet<Connection>>,
+    /// The addresses whose connections have been listed.
+    listed: BTreeSet<IpAddr>,
+    established: BTreeSet<Connection>,
 }
 
 impl Own {
     /// Removes this host's connections from the report of a previous owner.
-    pub fn remove_from(&mut self, report: &mut Connections) {
-        if report.open.is_empty() {
-            return;
+    /// `vips`: the addresses that further reports may concern, so that one list serves all.
+    pub fn remove_from(&mut self, report: &mut Connections, vips: impl IntoIterator<Item = IpAddr>) {
+        let servers: BTreeSet<IpAddr> = report.open.iter().map(|one| one.server.ip()).collect();
+        if !servers.is_subset(&self.listed) {
+            self.listed.extend(servers);
+            self.listed.extend(vips);
+            self.established = sockets::established(&self.listed).unwrap_or_default();
         }
 
-        let established = self.established.get_or_insert_with(|| sockets::established().unwrap_or_default());
         report.open.retain(|one| {
             let leads_to_sender =
                 one.balanced.is_none_or(|(_, server)| report.next_hops.contains(&server.ip()));
-            !leads_to_sender || !established.contains(&Connection { balanced: None, ..*one })
+            !leads_to_sender || !self.established.contains(&Connection { balanced: None, ..*one })
         });
     }
 }
@@ -59,7 +64,7 @@ mod tests {
             closed: Vec::new(),
         };
 
-        Own::default().remove_from(&mut report);
+        Own::default().remove_from(&mut report, []);
         assert_eq!(report.open, [other, balanced_to(12)]);
     }
 }

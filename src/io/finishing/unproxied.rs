@@ -55,7 +55,7 @@ impl Unproxied {
         tracing::info!(
             "resetting connections to {names}: no checked proxy listens there; to keep them, set reset_delay"
         );
-        sockets::reset_if(|connection, _| used.contains(&connection.server))
+        sockets::reset_among(&addrs, |connection, _| used.contains(&connection.server))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Lists this host's TCP connections and resets them (linux/sock_diag.h, linux/inet_diag.h).
 
-use super::netlink::attributes::{attribute, octets};
+use super::netlink::attributes::{Bytes, attribute, octets};
 use super::netlink::blocking::{BlockingSocket, NETLINK_SOCK_DIAG, NLM_F_ACK, NLM_F_DUMP};
 use haclusterd_proto::cluster::Connection;
 use netlink_packet_core::{Emitable, Parseable};
@@ -25,6 +25,11 @@ const LAST_DATA_SENT_OFFSET: usize = 44;
 const LAST_DATA_RECV_OFFSET: usize = 52;
 const LAST_ACK_RECV_OFFSET: usize = 56;
 const RTT_OFFSET: usize = 68;
+const INET_DIAG_REQ_BYTECODE: u16 = 1;
+const INET_DIAG_BC_JMP: u8 = 1;
+const INET_DIAG_BC_S_COND: u8 = 7;
+/// Maximum number of addresses in a filter. With more, comparing them costs as much as listing all sockets.
+const MAX_FILTERED: usize = 32;
 
 /// Ports of several addresses. Port 0 stands for all ports of its address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,10 +58,11 @@ pub fn connections(of: &BTreeSet<IpAddr>) -> io::Result<Vec<Connection>> {
     Ok(found)
 }
 
-/// All open connections whose handshake is complete. Their `server` is this host's end.
-pub(in crate::io) fn established() -> io::Result<BTreeSet<Connection>> {
+/// The open connections of these addresses whose handshake is complete, and perhaps those of other addresses.
+/// Their `server` is this host's end.
+pub(in crate::io) fn established(of: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<Connection>> {
     let mut found = BTreeSet::new();
-    dump(open_states(), |socket| {
+    dump_with(open_states(), 0, &filter(of), |socket, _| {
         if socket.state != TCP_SYN_RECV {
             found.extend(connection(socket));
         }
@@ -145,8 +151,16 @@ pub struct Activity {
 
 /// Resets the open connections for which `is_wanted` returns true. Their `server` is this host's end.
 pub fn reset_if(is_wanted: impl Fn(&Connection, Activity) -> bool) -> io::Result<()> {
+    reset_among(&BTreeSet::new(), is_wanted)
+}
+
+/// Like [`reset_if`], but faster. `of`: the only addresses of this host that `is_wanted` accepts. Empty: unknown.
+pub(in crate::io) fn reset_among(
+    of: &BTreeSet<IpAddr>,
+    is_wanted: impl Fn(&Connection, Activity) -> bool,
+) -> io::Result<()> {
     let mut requests = Vec::new();
-    dump_with(open_states(), 1 << (INET_DIAG_INFO - 1), |answer, bytes| {
+    dump_with(open_states(), 1 << (INET_DIAG_INFO - 1), &filter(of), |answer, bytes| {
         let age = |at| Duration::from_millis(info_field(bytes, at));
         let (since_sent, since_received) = (age(LAST_DATA_SENT_OFFSET), age(LAST_DATA_RECV_OFFSET));
         // A FIN counts as one byte.
@@ -165,7 +179,7 @@ pub fn reset_if(is_wanted: impl Fn(&Connection, Activity) -> bool) -> io::Result
 /// the time since the last confirmation.
 pub(in crate::io) fn sending(max: usize) -> io::Result<Vec<(IpAddr, Duration, Duration)>> {
     let (mut found, mut count) = (Vec::new(), 0);
-    dump_with(StateFlags::ESTABLISHED, 1 << (INET_DIAG_INFO - 1), |answer, bytes| {
+    dump_with(StateFlags::ESTABLISHED, 1 << (INET_DIAG_INFO - 1), &[], |answer, bytes| {
         if let Some(connection) = connection(answer).filter(|_| answer.send_queue > 0) {
             let round_trip = Duration::from_micros(info_field(bytes, RTT_OFFSET));
             found.push((
@@ -208,7 +222,11 @@ fn list(
     of: &BTreeSet<IpAddr>,
     mut found: impl FnMut(Connection, &InetResponseHeader) -> ControlFlow<()>,
 ) -> io::Result<()> {
-    dump(open_states(), |answer| {
+    if of.is_empty() {
+        return Ok(());
+    }
+
+    dump_with(open_states(), 0, &filter(of), |answer, _| {
         let is_client = |connection: &Connection| {
             of.contains(&connection.server.ip()) && !of.contains(&connection.client.ip())
         };
@@ -221,20 +239,57 @@ fn list(
 
 /// Passes each TCP socket in one of these states to `found`, until it breaks.
 fn dump(states: StateFlags, mut found: impl FnMut(&InetResponseHeader) -> ControlFlow<()>) -> io::Result<()> {
-    dump_with(states, 0, |socket, _| found(socket))
+    dump_with(states, 0, &[], |socket, _| found(socket))
 }
 
 /// Like [`dump`], but also passes the whole answer, which has these `extensions`.
 fn dump_with(
     states: StateFlags,
     extensions: u8,
+    filter: &[u8],
     mut found: impl FnMut(&InetResponseHeader, &[u8]) -> ControlFlow<()>,
 ) -> io::Result<()> {
     // An `inet_diag_req`, which the library does not have.
-    let request = [&[0, 0, 0, extensions][..], &[0; 48], &states.bits().to_ne_bytes(), &[0; 4]].concat();
+    let request =
+        [&[0, 0, 0, extensions][..], &[0; 48], &states.bits().to_ne_bytes(), &[0; 4], filter].concat();
     BlockingSocket::open(NETLINK_SOCK_DIAG)?.request(TCPDIAG_GETSOCK, NLM_F_DUMP, &request, |answer| {
         InetResponseHeader::parse(answer).map_or(ControlFlow::Continue(()), |socket| found(&socket, answer))
     })
+}
+
+/// The attribute that makes the kernel skip the sockets of this host's other addresses. Listing 500,000 of them
+/// can take longer than a lease lasts. Empty if there are no addresses, or too many.
+fn filter(addrs: &BTreeSet<IpAddr>) -> Vec<u8> {
+    const ANY_PORT: i32 = -1;
+    if addrs.is_empty() || addrs.len() > MAX_FILTERED {
+        return Vec::new();
+    }
+
+    // Each operation says how many bytes to advance if it passes, and if it fails. A socket is listed if that
+    // leads exactly to the end. So the program is built backwards.
+    let mut program: Vec<u8> = Vec::new();
+    for addr in addrs {
+        let (family, bits, address) = match addr {
+            IpAddr::V4(addr) => (libc::AF_INET as u8, 32_u8, addr.octets().to_vec()),
+            IpAddr::V6(addr) => (libc::AF_INET6 as u8, 128, addr.octets().to_vec()),
+        };
+        let length = 12 + bits / 8;
+
+        let mut test = vec![INET_DIAG_BC_S_COND, length];
+        test.extend(u16::from(length + 4).to_ne_bytes());
+        test.extend([family, bits, 0, 0]);
+        test.extend(ANY_PORT.to_ne_bytes());
+        test.extend(address);
+        if !program.is_empty() {
+            test.extend([INET_DIAG_BC_JMP, 4]);
+            test.extend((program.len() as u16 + 4).to_ne_bytes());
+        }
+        program = [test, program].concat();
+    }
+
+    let mut bytes = Bytes::default();
+    bytes.bytes(INET_DIAG_REQ_BYTECODE, &program);
+    bytes.0
 }
 
 /// The state of a socket, with the address of the other end. A later variant is closer to a working connection.
@@ -326,6 +381,22 @@ mod tests {
     use super::*;
     use std::io::Read;
     use std::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn kernel_only_lists_the_sockets_of_the_given_addresses() {
+        let addrs = [5, 6, 7].map(|host| IpAddr::from([127, 0, 120, host]));
+        let mut open = Vec::new();
+        for addr in addrs {
+            let listener = TcpListener::bind((addr, 0)).unwrap();
+            let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            open.push((client, listener.accept().unwrap()));
+        }
+
+        let wanted = BTreeSet::from([addrs[0], addrs[2], "2001:db8::1".parse().unwrap()]);
+        let listed: BTreeSet<IpAddr> =
+            established(&wanted).unwrap().iter().map(|one| one.server.ip()).collect();
+        assert_eq!(listed, BTreeSet::from([addrs[0], addrs[2]]));
+    }
 
     #[test]
     fn open_connection_is_listed_and_can_be_reset() {

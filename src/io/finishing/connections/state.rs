@@ -258,7 +258,8 @@ impl State {
             }
             Command::Forward { to, way, mut connections } => {
                 self.stored.forget(&connections);
-                self.own.remove_from(&mut connections);
+                let vips = self.reported.values().flat_map(|vip| &vip.addrs).copied();
+                self.own.remove_from(&mut connections, vips);
                 let open = self.import(connections.open);
                 let report = Connections { open, ..connections };
                 self.forwarder.apply(to, way, &report);
@@ -346,7 +347,7 @@ impl State {
             !spared.contains(connection.server)
                 && kinds.get(&connection.server.ip()).is_some_and(|all| all.iter().any(is))
         };
-        if let Err(error) = sockets::reset_if(is_stale) {
+        if let Err(error) = sockets::reset_among(&kinds.keys().copied().collect(), is_stale) {
             tracing::debug!("cannot reset stale connections: {error}");
         }
     }
