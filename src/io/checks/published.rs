@@ -46,7 +46,7 @@ impl Published {
 
     /// Whether the process has the container's address.
     pub fn leads_to(self, pid: u32) -> bool {
-        let read = |file| fs::read_to_string(format!("/proc/{pid}/net/{file}")).unwrap_or_default();
+        let read = |file| processes::network_table(pid, file);
         match self.container {
             IpAddr::V4(ip) => {
                 let words = Vec::from_iter(read("fib_trie").split_whitespace()).join(" ");

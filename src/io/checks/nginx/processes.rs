@@ -182,6 +182,17 @@ pub(in crate::io::checks) fn has_own_namespace(pid: u32, kind: &str) -> bool {
     fs::read_link(format!("/proc/{pid}/ns/{kind}")).is_ok_and(|other| Some(other) != own)
 }
 
+/// Returns the start of a table in `/proc/PID/net`, which has room for 8,000 routes. The default route comes
+/// first. The time for reading all of `fib_trie` grows with the square of its length.
+pub(in crate::io::checks) fn network_table(pid: u32, name: &str) -> String {
+    File::open(format!("/proc/{pid}/net/{name}")).map(start_of).unwrap_or_default()
+}
+
+fn start_of(table: impl Read) -> String {
+    const MAX_BYTES: u64 = 1024 * 1024;
+    std::io::read_to_string(table.take(MAX_BYTES)).unwrap_or_default()
+}
+
 /// Returns those of a process's sockets that listen for TCP connections.
 pub(super) fn listeners(pid: u32, inodes: &[u32]) -> Vec<Listener> {
     let mut all = if has_own_namespace(pid, "net") {
@@ -196,6 +207,11 @@ pub(super) fn listeners(pid: u32, inodes: &[u32]) -> Vec<Listener> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_start_of_a_long_table_is_read() {
+        assert_eq!(start_of(std::io::repeat(b' ').take(64 << 20)).len(), 1 << 20);
+    }
 
     #[test]
     fn reload_replaces_all_workers_and_a_crash_only_one() {

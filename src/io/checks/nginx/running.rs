@@ -278,7 +278,7 @@ fn is_behind_this_host(pid: u32, vips: &[IpAddr]) -> bool {
         return false;
     }
     let own: Vec<IpAddr> = addresses.into_iter().map(|(_, ip)| ip).filter(|ip| !vips.contains(ip)).collect();
-    let table = fs::read_to_string(format!("/proc/{pid}/net/route")).unwrap_or_default();
+    let table = processes::network_table(pid, "route");
     let routes: Vec<(Ipv4Net, Ipv4Addr)> = table.lines().filter_map(route).collect();
     let is_direct = |ip: &IpAddr| {
         let IpAddr::V4(ip) = ip else { return false };
