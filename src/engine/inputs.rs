@@ -64,7 +64,9 @@ impl Engine {
             Input::PacketArrived(own) => self.packet_arrived(own),
             Input::Traffic(all) => {
                 for (vip, traffic) in all {
-                    self.change_vip(vip, now, |vip, _, _| vip.reachability.note_traffic(traffic, now));
+                    self.change_vip(vip, now, |vip, view, _| {
+                        vip.reachability.note_traffic(traffic, &vip.facts(view), view)
+                    });
                 }
             }
             Input::LinksDown(all) => {

@@ -4,8 +4,9 @@
 use crate::frr::MACVLAN;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
+use socket2::{Domain, Socket, Type};
 use std::io::Write;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::process::{Command, Output, Stdio};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -240,6 +241,16 @@ impl Net {
     /// Returns true if `host` has the address, and no other of the hosts 1 to `hosts` has it.
     pub fn has_address_alone(self, hosts: usize, host: usize, address: IpAddr) -> bool {
         (1..=hosts).all(|other| self.has_address(other, address) == (other == host))
+    }
+
+    /// Begins this many connections, which send nothing.
+    pub fn crowd(self, host: usize, to: SocketAddr, count: usize) -> Vec<Socket> {
+        let connect = move |_| {
+            let socket = Socket::new(Domain::for_address(to), Type::STREAM.nonblocking(), None).unwrap();
+            let _ = socket.connect(&to.into());
+            socket
+        };
+        self.inside(host, move || (0..count).map(connect).collect()).join().unwrap()
     }
 
     pub fn command(self, host: usize, program: &str) -> Command {

@@ -1,5 +1,6 @@
 //! Behind firewalls, `status` shows what a client finds, and the VIP only moves if clients are not served.
 
+use super::clusters::one_vip;
 use super::sites::{PRIVATE, PUBLIC, ROUTED, Site};
 use haclusterd_engine::Input;
 use haclusterd_engine::observers::Traffic;
@@ -211,4 +212,28 @@ fn port_of_a_proxy_may_be_closed_on_all_nodes() {
 
     site.stays(10 * SECOND, |site| site.all_show(VipState::Active) && site.is_ok());
     assert_eq!(site.owners(), [0]);
+}
+
+/// A site whose proxy is only checked by its process. Its nodes have tested the VIP.
+fn with_proxy(nodes: usize) -> Site {
+    let mut site = Site::new(one_vip(1, nodes), None, PRIVATE);
+    (0..nodes).for_each(|at| name_proxy(&mut site, at));
+    site.run(5 * SECOND);
+    site
+}
+
+#[test]
+fn waiting_connections_only_excuse_a_proxy() {
+    for (mut site, owners) in [(with_proxy(2), &[0][..]), (with_proxy(3), &[0]), (Site::on_lan(1), &[0, 1])] {
+        let vip = site.world.vips()[0];
+        site.set_firewall([0], Firewall::Closed);
+        for _ in 0..15 {
+            site.world.feed(0, Input::Traffic(vec![(vip, Traffic::Queued)]));
+            site.run(2 * SECOND);
+        }
+        assert!(site.owners() == owners && site.all_show(VipState::Active), "{:?}", site.owners());
+
+        // Without a queue, it is a firewall.
+        site.until_served_by(1, 15 * SECOND);
+    }
 }

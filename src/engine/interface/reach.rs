@@ -59,4 +59,6 @@ pub enum Traffic {
     ClientServed,
     /// Open connections are served, but so slowly that the link must be full.
     Delayed,
+    /// Connections to port 80 wait for the service to accept them.
+    Queued,
 }

@@ -7,7 +7,7 @@ use crate::engine::Input;
 use crate::engine::observers::Traffic;
 use crate::io::sys::neighbor::link_address;
 use crate::io::sys::segment::{ACK, HEAD_LEN, SYN, Segment, TCP};
-use crate::io::sys::sockets;
+use crate::io::sys::{local, sockets};
 use crate::io::{Inputs, locked};
 use haclusterd_proto::VipId;
 use nix::errno::Errno;
@@ -89,6 +89,7 @@ fn run(shared: &Mutex<Watched>, inputs: &Inputs) {
         if next_list <= Instant::now() {
             next_list = Instant::now() + PAUSE;
             report_full_link(shared, inputs);
+            report_queues(shared, inputs);
         }
         let sampled = socket.take().map_or_else(open, Ok).and_then(|socket| Ok((sample(&socket)?, socket)));
         let mut watched = locked(shared);
@@ -130,6 +131,22 @@ fn report_full_link(shared: &Mutex<Watched>, inputs: &Inputs) {
         sending.iter().filter(|(_, trip, silence)| *trip >= SLOW_ROUND_TRIP && *silence < *trip * 4).count();
     if slow >= MIN_SLOW_CLIENTS && slow * 2 > sending.len() {
         inputs(Input::Traffic(watched.into_values().map(|vip| (vip, Traffic::Delayed)).collect()));
+    }
+}
+
+/// Tells the engine for which VIPs connections wait at port 80, as they do while HAProxy is at its `maxconn`.
+fn report_queues(shared: &Mutex<Watched>, inputs: &Inputs) {
+    let mut listeners = local::listeners();
+    listeners.retain(|listener| listener.address.port() == 80 && listener.waiting > 0);
+
+    let mut queued = Vec::new();
+    for (socket, vip) in &locked(shared).sockets {
+        if listeners.iter().any(|listener| listener.may_accept(*socket)) {
+            queued.push((*vip, Traffic::Queued));
+        }
+    }
+    if !queued.is_empty() {
+        inputs(Input::Traffic(queued));
     }
 }
 

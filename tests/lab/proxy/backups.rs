@@ -2,7 +2,7 @@
 
 use super::VIP;
 use crate::lab::{Lab, answering_host};
-use crate::net::Net;
+use crate::net::{CLIENT, Net};
 use crate::network::close_port;
 use crate::node::Node;
 use crate::orders::{ends, said};
@@ -11,6 +11,7 @@ use Outcome::{Check, Missed, Port};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::{Child, Stdio};
+use std::time::Instant;
 
 /// Makes a case of each cell.
 macro_rules! table {
@@ -93,6 +94,32 @@ fn run(site: Site, fault: Fault, outcome: Outcome) {
 
     lab.until_owned_by(owner);
     assert_eq!(answering_host(Net, lab.vip[0]).as_deref(), answer);
+}
+
+#[test]
+fn rush_on_haproxy_moves_nothing_and_leaves_the_failover_on() {
+    in_parallel(|| {
+        let mut pair = Pair::form(Site::Haproxy);
+        Net.nft(1, "table inet seen { chain output { type filter hook output priority 0; ip saddr 10.0.0.100 ip daddr 10.0.0.12 tcp sport 80 counter; }; }");
+        timing::until("lb2 has found the VIP open", || {
+            !Net.nft(1, "list table inet seen").contains("packets 0 ")
+        });
+
+        let crowd = Net.crowd(CLIENT, (pair.lab.vip[0], 80).into(), 250);
+
+        let mut doubtful_since = None;
+        timing::until("the verdict has been in doubt for longer than a handover takes", || {
+            let status = said(&pair.lab.nodes[0].run(&["status"]));
+            assert!(!status.starts_with("DOWN") && Net.has_address(1, pair.lab.vip[0]), "{status}");
+            status.starts_with("DEGRADED")
+                && doubtful_since.get_or_insert_with(Instant::now).elapsed().as_secs() >= 8
+        });
+        drop(crowd);
+
+        pair.lab.until_ok(1..=2);
+        pair.servers.remove(0);
+        pair.lab.until_owned_by(2);
+    });
 }
 
 /// Whether this node knows of a failed check on lb2.

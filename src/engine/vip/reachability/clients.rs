@@ -22,7 +22,7 @@ use std::time::Duration;
 /// that got no answer.
 const WATCH_TIME: Duration = Duration::from_secs(3);
 
-/// Time for which a full link explains missing answers.
+/// Time for which a full link or queue explains missing answers.
 const FULL_LINK_TIME: Duration = Duration::from_secs(10);
 
 /// What the owner knows about its clients.
@@ -77,7 +77,7 @@ impl Watch {
 impl Clients {
     /// Handles [`Input::Traffic`](crate::Input::Traffic).
     pub fn note(&mut self, traffic: Traffic, now: Instant) {
-        if traffic == Traffic::Delayed {
+        if matches!(traffic, Traffic::Delayed | Traffic::Queued) {
             self.link_is_full_until = now + FULL_LINK_TIME;
         } else if let Some(watch) = &mut self.watch {
             watch.note(traffic, now);

@@ -71,8 +71,11 @@ impl Reachability {
     // Inputs.
 
     /// Handles [`Input::Traffic`](crate::Input::Traffic).
-    pub fn note_traffic(&mut self, traffic: Traffic, now: Instant) {
-        self.clients.note(traffic, now);
+    pub fn note_traffic(&mut self, traffic: Traffic, facts: &Facts, view: &View) {
+        // Other checks can tell by themselves whether the service is full or hangs.
+        if traffic != Traffic::Queued || VipPorts::new(&facts.config, view).is_proxied() {
+            self.clients.note(traffic, view.now);
+        }
     }
 
     /// Whether this attempt has failed, and the one before has not.

@@ -37,7 +37,8 @@ impl<'a> VipPorts<'a> {
         self.table.of(node).iter().filter(|port| self.matters(port))
     }
 
-    fn is_proxied(&self) -> bool {
+    /// Whether [`PROXY_PORT`] is only tested because a process with `is_proxy` listens there.
+    pub fn is_proxied(&self) -> bool {
         self.view.node.host.proxied.get(&self.config.id) == Some(&true)
     }
 

@@ -32,7 +32,7 @@ pub(super) struct Evidence {
     pub seen: Option<Traffic>,
     /// The watch has just begun, so a client may still come.
     pub is_early: bool,
-    /// The owner's link was recently so full that it delayed answers.
+    /// The owner's link or its proxy was recently so full that it delayed answers.
     pub is_link_full: bool,
     /// The verdict so far.
     pub previous: Option<Serving>,
