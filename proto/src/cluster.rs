@@ -205,7 +205,8 @@ pub struct Observation {
     pub owner: NodeId,
     /// Time for which the sender has not reached the VIP. `None`: it reaches the VIP.
     pub missed_ms: Option<u32>,
-    /// The members that the sender reaches on the VIP's network.
+    /// The members that the sender reaches on the VIP's network. If it reaches the VIP, the owner here means that
+    /// a proxy's port 80 is open there.
     pub reaches: Vec<NodeId>,
 }
 

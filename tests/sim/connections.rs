@@ -18,6 +18,7 @@ pub enum Firewall {
     Open,
     OnlyFromClients,
     OnlyToVips,
+    NotToVips,
     /// It drops the port tests of all subnets except the first one.
     OnlyInside,
     /// It drops all connections.
@@ -75,6 +76,7 @@ impl World {
             Firewall::Closed => Access::Dropped,
             Firewall::OnlyFromClients if from.is_some() => Access::Dropped,
             Firewall::OnlyToVips if ip == address(to) => Access::Dropped,
+            Firewall::NotToVips if ip != address(to) => Access::Dropped,
             Firewall::Rejects => Access::Refused,
             _ if host.healthy => Access::Accepted,
             _ => Access::Refused,

@@ -237,3 +237,44 @@ fn waiting_connections_only_excuse_a_proxy() {
         site.until_served_by(1, 15 * SECOND);
     }
 }
+
+/// The clients that still try port 80 get no answer. The third node may be a witness, which knows of no proxy.
+#[test]
+fn vip_of_a_proxy_may_only_be_open_for_https() {
+    for (proxies, firewall) in [(3, Firewall::NotToVips), (2, Firewall::NotToVips), (3, Firewall::Closed)] {
+        for mut site in [Site::on_lan(1), Site::in_cloud(Azure, ROUTED)] {
+            site.set_firewall([0], firewall);
+            site.run(SECOND / 10);
+            (0..proxies).for_each(|at| name_proxy(&mut site, at));
+            site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
+
+            // Only ports in the VIP's subnet block a node.
+            if site.world.cloud.is_none() {
+                site.set_firewall([0], Firewall::NotToVips);
+                site.set_firewall([1], Firewall::Closed);
+                site.until(8 * SECOND, |site| site.all_warn("n1 cannot take over"));
+            }
+        }
+    }
+}
+
+#[test]
+fn observer_that_knows_of_no_proxy_does_not_judge_by_its_unused_port() {
+    let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
+    site.has_client = false;
+    site.set_firewall([0], Firewall::NotToVips);
+    site.run(SECOND / 10);
+    name_proxy(&mut site, 0);
+
+    site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
+}
+
+#[test]
+fn port_of_a_proxy_that_was_open_on_the_vip_also_judges_the_next_owner() {
+    let mut site = with_proxy(2);
+    site.set_firewall([1], Firewall::NotToVips);
+    site.move_to(1, false).unwrap();
+
+    site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));
+    site.until_served_by(0, 5 * SECOND);
+}

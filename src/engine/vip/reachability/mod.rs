@@ -10,6 +10,7 @@
 mod clients;
 mod observer;
 mod ports;
+mod proxy_port;
 mod reports;
 mod verdict;
 
@@ -30,6 +31,7 @@ use haclusterd_proto::cluster::{Message, Observation};
 use haclusterd_proto::control::Health;
 use haclusterd_proto::reach::Serving;
 use observer::Observer;
+use proxy_port::ProxyPort;
 use reports::Reports;
 use std::time::Duration;
 use verdict::{Judge, Signs};
@@ -52,6 +54,7 @@ pub(crate) struct Reachability {
     observer: Observer,
     reports: Reports,
     clients: Clients,
+    proxy_port: ProxyPort,
     /// This node's verdict. `None`: it does not own the VIP, or there is no sign of a problem.
     verdict: Option<Serving>,
     /// Since when the owner does not serve clients.
@@ -72,8 +75,15 @@ impl Reachability {
 
     /// Handles [`Input::Traffic`](crate::Input::Traffic).
     pub fn note_traffic(&mut self, traffic: Traffic, facts: &Facts, view: &View) {
-        // Other checks can tell by themselves whether the service is full or hangs.
-        if traffic != Traffic::Queued || VipPorts::new(&facts.config, view).is_proxied() {
+        let ports = VipPorts::new(&facts.config, view);
+        let counts = match traffic {
+            // Other checks can tell by themselves whether the service is full or hangs.
+            Traffic::Queued => ports.is_proxied(),
+            // A witness knows of no proxy, and misses an unused port too.
+            Traffic::ClientIgnored | Traffic::NodeIgnored => !self.proxy_port.is_unused(&ports),
+            _ => true,
+        };
+        if counts {
             self.clients.note(traffic, view.now);
         }
     }
@@ -85,9 +95,23 @@ impl Reachability {
 
     /// Notes the result of this node's own attempt, and sends a report to all members if this or another observer
     /// misses the VIP.
-    pub fn tried(&mut self, attempt: Attempt, facts: &Facts, view: &View, outbox: &mut Outbox) {
+    pub fn tried(&mut self, mut attempt: Attempt, facts: &Facts, view: &View, outbox: &mut Outbox) {
         let Some((owner, _)) = facts.owning_peer(view) else { return };
-        let Some(reaches) = self.observer.tried(attempt, &self.reports, view) else { return };
+        let ports = VipPorts::new(&facts.config, view);
+
+        // Over a route, no ARP tells a closed port from a missing address.
+        let is_closed = matches!(
+            (&attempt, facts.is_routed),
+            (Attempt::Closed { .. }, _) | (Attempt::Missed { .. }, true)
+        );
+        if is_closed && self.proxy_port.is_unused(&ports) {
+            attempt = Attempt::Answered;
+        }
+
+        let is_news = attempt == Attempt::Reached && self.proxy_port.note_connection(&ports);
+        let report = self.observer.tried(attempt, &self.reports, view);
+        let Some(reaches) = (if is_news { Some(vec![owner]) } else { report }) else { return };
+
         let missed_for = self.observer.missed_for(view.now);
         self.reports.note(view.me(), missed_for, reaches.clone(), view.now);
         let missed_ms = missed_for.map(|span| u32::try_from(span.as_millis()).unwrap_or(u32::MAX));
@@ -100,6 +124,10 @@ impl Reachability {
         if facts.owner_node() != Some(report.owner) || report.reaches.len() > peers::MAX_PEERS {
             return;
         }
+        if report.missed_ms.is_none() && report.reaches.contains(&report.owner) {
+            self.proxy_port.note_report();
+        }
+
         let missed_for = report.missed_ms.map(|ms| Duration::from_millis(ms.into()));
         if missed_for.is_some() && self.reports.missed_by(now) == 0 {
             self.observer.try_at(now);
@@ -110,6 +138,7 @@ impl Reachability {
     /// Drops the reports about the previous owner. `position`: that of the VIP among all VIPs.
     pub(super) fn note_new_owner(&mut self, position: usize, now: Instant) {
         self.observer.restart(position, now);
+        self.proxy_port.note_new_owner();
         self.reports = Reports::default();
         self.all_clear_at = None;
 
@@ -143,7 +172,7 @@ impl Reachability {
         if has_new_owner {
             return false;
         }
-        self.observer.step(&mut self.reports, facts, view, outbox);
+        self.observer.step(&mut self.reports, &self.proxy_port, facts, view, outbox);
         facts.owner.is_some() && self.follow_verdict(facts, view, outbox)
     }
 
@@ -155,7 +184,8 @@ impl Reachability {
         let ports = VipPorts::new(&facts.config, view);
         let is_missed = facts.is_routed_here && self.reports.is_missed(view.now);
         let is_silent = ports.is_any_silent(view.me());
-        (is_missed || is_silent || ports.are_all_closed(view.me())).then_some(Signs { is_missed, is_silent })
+        let is_closed = ports.are_all_closed(view.me()) && !self.proxy_port.is_unused(&ports);
+        (is_missed || is_silent || is_closed).then_some(Signs { is_missed, is_silent })
     }
 
     /// This node's verdict, as it must be now.

@@ -4,6 +4,7 @@
 //! network.
 
 use super::ports::VipPorts;
+use super::proxy_port::ProxyPort;
 use super::reports::Reports;
 use super::verdict::Judge;
 use crate::election::peers::Peer;
@@ -45,7 +46,14 @@ pub(super) struct Observer {
 
 impl Observer {
     /// Asks the daemon to connect to the VIP, if this node is one of its observers and the next attempt is due.
-    pub fn step(&mut self, reports: &mut Reports, facts: &Facts, view: &View, outbox: &mut Outbox) {
+    pub fn step(
+        &mut self,
+        reports: &mut Reports,
+        proxy_port: &ProxyPort,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
         // The kernel forgets the neighbors of a link that is down.
         let has_links = facts.link_down.is_none() && (facts.has_interface || view.is_witness());
         if std::mem::replace(&mut self.had_links, has_links) != has_links {
@@ -79,7 +87,7 @@ impl Observer {
             }
 
             self.known_until = view.now + NEIGHBOR_LIFETIME;
-            outbox.push(try_vip(owner, &facts.config, view));
+            outbox.push(try_vip(owner, proxy_port, &facts.config, view));
         } else {
             self.forget_failures();
             self.next = view.now + interval;
@@ -198,7 +206,7 @@ fn is_chosen(owner: NodeId, config: &VipConfig, view: &View) -> bool {
 }
 
 /// The action for one attempt.
-fn try_vip(owner: NodeId, config: &VipConfig, view: &View) -> Action {
+fn try_vip(owner: NodeId, proxy_port: &ProxyPort, config: &VipConfig, view: &View) -> Action {
     let ports = VipPorts::new(config, view);
     let sockets = match view.election.peers.get(owner).and_then(Peer::record) {
         Some(record) => ports.of_service(&record.sockets),
@@ -213,7 +221,8 @@ fn try_vip(owner: NodeId, config: &VipConfig, view: &View) -> Action {
         members.extend(addresses.into_iter().map(|addr| (node, addr)));
     }
     let instead = real_server_addresses(owner, config.id, view);
-    Action::TryVip { vip: config.id, sockets, members, open: ports.expected_open(owner), instead }
+    let open = if proxy_port.is_unused(&ports) { Vec::new() } else { ports.expected_open(owner) };
+    Action::TryVip { vip: config.id, sockets, members, open, instead }
 }
 
 /// The addresses at which the node serves the VIP's balanced connections. Empty: it serves none.

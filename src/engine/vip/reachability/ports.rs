@@ -42,6 +42,12 @@ impl<'a> VipPorts<'a> {
         self.view.node.host.proxied.get(&self.config.id) == Some(&true)
     }
 
+    /// Whether that port is all that the tests know of the service.
+    pub fn has_only_proxy_port(&self) -> bool {
+        let mut own = self.view.node.host.sockets.iter().map(SocketAddr::port);
+        self.is_proxied() && (self.config.ignores_nginx || own.all(|port| port == PROXY_PORT))
+    }
+
     /// Whether any port belongs to the VIP's service.
     pub fn has_service(&self) -> bool {
         !self.config.ignores_nginx || self.is_proxied()
