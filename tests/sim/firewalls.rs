@@ -8,7 +8,7 @@ use haclusterd_proto::cloud::Cloud::{Aws, Azure};
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::VipState;
 use haclusterd_sim::connections::Firewall;
-use haclusterd_sim::world::SECOND;
+use haclusterd_sim::world::{Plan, SECOND};
 
 const DOUBTFUL: &str = "other nodes cannot connect to it";
 
@@ -277,4 +277,80 @@ fn port_of_a_proxy_that_was_open_on_the_vip_also_judges_the_next_owner() {
 
     site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));
     site.until_served_by(0, 5 * SECOND);
+}
+
+/// Pairs with nginx, with a weighted check and with a proxy, in which n0 has given the VIP away because of this firewall.
+fn pairs_after_handover(firewall: Firewall) -> [Site; 3] {
+    let pair = |weight| Site::new(Plan { weight, ..one_vip(1, 2) }, None, PRIVATE);
+    [pair(0), pair(-60), with_proxy(2)].map(|mut site| {
+        site.set_firewall([0], firewall);
+        site.run(SECOND);
+        site.until_served_by(1, 20 * SECOND);
+        site.stays_served_by(1, 10 * SECOND);
+        site
+    })
+}
+
+/// G10
+#[test]
+fn unreachable_node_that_has_recovered_only_takes_the_vip_back_from_a_dead_service() {
+    for mut site in pairs_after_handover(Firewall::Closed) {
+        site.set_firewall([0], Firewall::Open);
+        site.stays_served_by(1, 20 * SECOND);
+
+        site.world.set_health(1, false);
+        site.until_served_by(0, SECOND);
+    }
+}
+
+#[test]
+fn restart_of_the_service_moves_nothing_to_a_node_whose_firewall_stays_closed() {
+    for mut site in pairs_after_handover(Firewall::Closed) {
+        for seconds in [1, 15] {
+            site.world.set_health(1, false);
+            site.run(seconds * SECOND);
+            site.world.set_health(1, true);
+            site.until_served_by(1, SECOND);
+        }
+        assert_eq!(site.owners(), [0, 1]);
+    }
+}
+
+#[test]
+fn routed_vip_does_not_return_to_a_node_whose_firewall_stays_closed() {
+    let mut site = Site::in_cloud(Azure, ROUTED);
+    site.run(5 * SECOND);
+    site.set_firewall([0], Firewall::Closed);
+    site.run(SECOND);
+    site.until_served_by(1, 40 * SECOND);
+
+    for at in [2, 1] {
+        site.world.set_health(at, false);
+        site.run(5 * SECOND);
+    }
+    assert_eq!(site.owners(), [0, 1]);
+}
+
+#[test]
+fn node_that_takes_back_a_closed_vip_hands_it_over_again() {
+    for mut site in pairs_after_handover(Firewall::NotToVips) {
+        site.world.set_health(1, false);
+        site.run(SECOND);
+        site.world.set_health(1, true);
+
+        site.until_served_by(1, 20 * SECOND);
+        site.stays_served_by(1, 30 * SECOND);
+        assert_eq!(site.owners(), [0, 1, 0, 1]);
+    }
+}
+
+#[test]
+fn third_node_goes_before_one_that_was_unreachable() {
+    let mut site = Site::on_lan(1);
+    site.set_firewall([0], Firewall::NotToVips);
+    site.run(30 * SECOND);
+
+    site.world.set_health(1, false);
+    site.until_served_by(2, SECOND);
+    assert_eq!(site.owners(), [0, 1, 2]);
 }

@@ -146,7 +146,14 @@ impl Vip {
         let is_cut_off = self.held_term().is_none()
             && !self.is_routed()
             && view.node.ports.dead.near(&self.config.ips).is_some();
-        self.local.accepts_handover(view.now) && !is_cut_off
+        (self.local.accepts_handover(view.now) || self.takes_back(view)) && !is_cut_off
+    }
+
+    /// G10: whether this node wants the VIP although it has given it away as unreachable.
+    pub(super) fn takes_back(&self, view: &View) -> bool {
+        self.held_term().is_none()
+            && self.local.was_unreachable(view.now)
+            && self.fitness(view).is_only_server()
     }
 
     /// Ranks the present facts. Decisions use this, because the facts change during a step.

@@ -145,6 +145,14 @@ impl Local {
         !self.addresses.is_stuck() && self.broken.as_ref().is_none_or(|broken| now >= broken.ready_at)
     }
 
+    /// Whether this node refuses a handover only because clients did not reach the VIP here.
+    pub(super) fn was_unreachable(&self, now: Instant) -> bool {
+        let Some(broken) = &self.broken else { return false };
+        now < broken.ready_at
+            && !matches!(broken.reason, Ineligible::Reported(_))
+            && !self.addresses.is_stuck()
+    }
+
     /// When the addresses are due, or the last failure loses an effect. A virtual router schedules its addresses itself.
     pub(super) fn next(&self, has_router: bool, now: Instant) -> Next {
         let (retry_at, ready_at) =

@@ -105,6 +105,9 @@ impl Vip {
         }
         self.note_contest(view, outbox);
         let has_new_owner = self.refresh_owner(view, outbox);
+        if self.takes_back(view) {
+            self.reachability.note_offer(now);
+        }
         if self.reachability.step(has_new_owner, &self.facts(view), view, outbox) {
             self.local.addresses.announce_again(now);
         }
@@ -237,7 +240,7 @@ impl Vip {
             Transition::TakesOver(term) => {
                 outbox.effects.push(Effect::TookOver { after_lapse: std::mem::take(&mut self.has_lapsed) });
                 self.ownership.took_over(term);
-                self.reachability.note_new_owner(self.position, now);
+                self.reachability.note_takeover(self.position, now);
                 self.leftovers.take_over(&self.config, &self.ownership, view, outbox);
                 self.note_loss(view);
                 let ranking = self.rank_now(view);

@@ -122,6 +122,27 @@ fn rush_on_haproxy_moves_nothing_and_leaves_the_failover_on() {
     });
 }
 
+#[test]
+fn node_that_was_unreachable_takes_over_from_a_dead_nginx_once_its_port_is_open() {
+    in_parallel(|| {
+        let mut pair = Pair::form(Site::Nginx);
+        Net.nft(1, "table inet closed { chain input { type filter hook input priority 0; iif eth0 tcp dport 80 drop; }; }");
+        pair.lab.until_owned_by(2);
+        pair.lab
+            .until("lb1 is a candidate again, but blocked", |lab| lab.vip_status(2)["blocked"][0] == "lb1");
+
+        let term = pair.lab.vip_status(2)["term"].clone();
+        pair.kill_service();
+        pair.lab.node(2).start_nginx();
+        pair.until_checks_fail(0);
+        assert_eq!(pair.lab.vip_status(2)["term"], term);
+
+        pair.kill_service();
+        Net.nft(1, "delete table inet closed");
+        pair.lab.until_owned_by(1);
+    });
+}
+
 /// Whether this node knows of a failed check on lb2.
 fn has_failed_check(node: &Node) -> bool {
     failed_checks(node) > 0

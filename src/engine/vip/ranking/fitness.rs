@@ -108,6 +108,25 @@ impl<'a> Fitness<'a> {
             && self.checks.placement_exclusion().is_none()
     }
 
+    /// Whether this node passes its checks and port tests, while the owner's service is dead and no other node would serve.
+    pub fn is_only_server(&self) -> bool {
+        if !self.is_served_well() || !self.reachability.are_own_ports_open(&self.ports()) {
+            return false;
+        }
+
+        for peer in self.view.peers().filter(|peer| peer.is_present()) {
+            let Some(bid) = self.bids.of(peer) else { continue };
+            let is_owner = bid.holds.is_some();
+            let service = self.health(peer.node(), is_owner).service();
+
+            let would_serve = bid.ready && bid.priority.is_some() && service <= Service::Impaired;
+            if would_serve || (is_owner && service != Service::Dead) {
+                return false;
+            }
+        }
+        true
+    }
+
     // Ports and links.
 
     pub(super) fn ports(&self) -> VipPorts<'a> {

@@ -66,6 +66,8 @@ pub(crate) struct Reachability {
     all_clear_at: Option<Instant>,
     /// When an owner last handed the VIP over because it was unreachable.
     handed_over_at: Option<Instant>,
+    /// G10: when this node last offered to take the VIP back.
+    offered_at: Option<Instant>,
     /// The dead port because of which this node has handed the VIP over, and the end of its [`DEAD_PORT_PAUSE`].
     dead_port: Option<(Ineligible, Instant)>,
 }
@@ -151,6 +153,19 @@ impl Reachability {
     /// Allows the owner to hand an unreachable VIP over again, even if [`HANDOVER_INTERVAL`] has not passed.
     pub(super) fn forgive(&mut self) {
         (self.recovered_at, self.handed_over_at) = (None, None);
+    }
+
+    /// G10: notes that this node would take the VIP back from an owner whose service is dead.
+    pub(super) fn note_offer(&mut self, now: Instant) {
+        self.offered_at = Some(now);
+    }
+
+    /// Like [`Reachability::note_new_owner`], if that is this node. After an offer, the VIP may still be closed here.
+    pub(super) fn note_takeover(&mut self, position: usize, now: Instant) {
+        self.note_new_owner(position, now);
+        if self.offered_at.take().is_some_and(|at| now.since(at) < HANDOVER_INTERVAL) {
+            self.forgive();
+        }
     }
 
     // Steps.
@@ -291,6 +306,11 @@ impl Reachability {
         };
         let blockage = VipPorts::new(&facts.config, view).blockage(node, serving_owner)?;
         (!is_saturated(node, view)).then_some(blockage)
+    }
+
+    /// Whether the ports that clients use pass the tests on this node.
+    pub(super) fn are_own_ports_open(&self, ports: &VipPorts) -> bool {
+        ports.are_own_open(ports.is_proxied() && !self.proxy_port.is_unused(ports))
     }
 
     /// Whether tests or observers reach that node better than this one.

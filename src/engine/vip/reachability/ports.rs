@@ -145,6 +145,25 @@ impl<'a> VipPorts<'a> {
         self.table.of(node).iter().any(|port| !port.access.is_open() && self.matters(port))
     }
 
+    /// Whether this node has tests, and they pass. `with_proxy_port`: [`PROXY_PORT`] counts even if no node has it open now.
+    pub fn are_own_open(&self, with_proxy_port: bool) -> bool {
+        let counts = |port: &&Port| {
+            self.matters(port) || (with_proxy_port && port.port == PROXY_PORT && self.is_in(&port.net))
+        };
+        let own: Vec<&Port> = self.table.of(self.view.me()).iter().filter(counts).collect();
+
+        let is_any_open = own.iter().any(|port| port.port > 0 && port.access.is_open());
+        let passes = |port: &&Port| port.access.is_open() || (is_any_open && self.is_closed_on_purpose(port));
+        !own.is_empty() && own.iter().all(passes)
+    }
+
+    /// Whether the firewalls of the other nodes drop this own port too.
+    fn is_closed_on_purpose(&self, port: &Port) -> bool {
+        let mut peers = self.view.election.active_peers(self.view.now);
+        self.table.best_like(port) == Access::Dropped
+            && peers.any(|(node, _)| self.table.same_on(node, port).is_some())
+    }
+
     /// Whether the node's service has tested ports, and none of them is open.
     pub fn are_all_closed(&self, node: NodeId) -> bool {
         let mut ports = self.of(node).filter(|port| port.port > 0).peekable();
