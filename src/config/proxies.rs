@@ -12,8 +12,12 @@ impl Config {
     /// Whether one of this node's checks of a proxy counts for the VIP, or the nodes balance it.
     #[must_use]
     pub fn is_proxy(&self, vip: &Vip) -> bool {
+        !vip.balance.is_empty() || self.has_check_of_proxy(vip)
+    }
+
+    pub(crate) fn has_check_of_proxy(&self, vip: &Vip) -> bool {
         let mut of_proxies = self.checks.iter().filter(|check| check.kind.is_of_proxy());
-        !vip.balance.is_empty() || of_proxies.any(|check| vip.placement.counts(&check.name))
+        of_proxies.any(|check| vip.placement.counts(&check.name))
     }
 
     /// For how long a previous owner finishes the VIP's connections.

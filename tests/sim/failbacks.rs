@@ -75,6 +75,31 @@ fn failback_waits_for_a_process_that_has_just_started() {
     }
 }
 
+/// G9
+#[test]
+fn failback_after_a_boot_only_waits_for_a_proxy() {
+    for is_proxy in [false, true] {
+        let mut site = with_stopped_process(one_vip(1, 2));
+        if is_proxy {
+            site.world.adjust = |at, config| {
+                config.record.base_priority = 150 - 10 * at as u8;
+                config.vips[0].start_time = Duration::from_secs(3);
+                config.vips[0].starts_with_daemon = true;
+            };
+            site.world.reload(1);
+        }
+        site.world.set_health(0, true);
+        site.until_served_by(0, 4 * SECOND);
+        site.world.power_off(0);
+        site.run(10 * SECOND);
+
+        site.world.start(0);
+        site.run(2900 * MS);
+        assert_eq!(site.answered_by(), Some(usize::from(is_proxy)));
+        site.until_served_by(0, SECOND);
+    }
+}
+
 #[test]
 fn failovers_and_commands_do_not_wait_for_such_a_process() {
     let events: [fn(&mut Site); 3] = [

@@ -34,6 +34,7 @@ pub(in crate::daemon) fn engine_config(
         preempt_delay: vip.preempt_delay,
         announce_refresh: vip.announce_refresh.unwrap_or_default(),
         start_time: config.start_time(vip),
+        starts_with_daemon: config.has_check_of_proxy(vip),
         finish: config.finish(vip),
         reset_delay: config.reset_delay(vip),
         balanced: !vip.balance.is_empty(),

@@ -562,6 +562,11 @@ impl Peer {
         known.map(|known| known.first_at).or(other.map(|other| other.first_at))
     }
 
+    /// When the first advert of the incarnation that counts was received.
+    pub(crate) fn started_at(&self) -> Option<Instant> {
+        self.last_advert.as_ref().map(|known| known.first_at)
+    }
+
     /// Time since the first advert of the incarnation that counts. Zero: there was none yet.
     #[must_use]
     pub fn known_for(&self, now: Instant) -> Duration {

@@ -45,6 +45,9 @@ pub struct VipConfig {
     /// Time that the service may need after its failed check has recovered. A healthy owner does not hand over to that node meanwhile.
     #[serde(default)]
     pub start_time: Duration,
+    /// The service may start together with the daemon, so `start_time` also follows that start.
+    #[serde(default)]
+    pub starts_with_daemon: bool,
     /// Interval at which an owner announces the VIP again. Zero: never.
     pub announce_refresh: Duration,
     /// Time for which a previous owner may finish its connections. Zero: it resets them at once.
@@ -118,6 +121,7 @@ impl VipConfig {
             preempt: true,
             preempt_delay: Duration::ZERO,
             start_time: Duration::ZERO,
+            starts_with_daemon: false,
             announce_refresh: Duration::from_secs(30),
             finish: Duration::ZERO,
             reset_delay: Duration::ZERO,

@@ -380,6 +380,11 @@ impl<'a> PeerFacts<'a> {
         counted.map(|(_, at)| *at).max()
     }
 
+    /// When another node's daemon has started, at the latest. `None`: it has sent no advert.
+    pub fn started_at(self) -> Option<Instant> {
+        self.peer?.started_at()
+    }
+
     /// Whether a check of the VIP has no result there.
     pub fn lacks_result(self, tracks: Option<&[Track]>) -> bool {
         if self.is_me() {

@@ -158,9 +158,10 @@ impl<'a> Switchover<'a> {
 
         // G9: its process runs, but may not listen yet.
         let config = self.fitness.config;
+        let started_at = if config.starts_with_daemon { view.of(target).started_at() } else { None };
         if !config.start_time.is_zero()
             && !self.has_problem()
-            && let Some(at) = view.of(target).recovered_at(config.tracks(), since)
+            && let Some(at) = view.of(target).recovered_at(config.tracks(), since).max(started_at)
         {
             delay = delay.max((at + config.start_time).since(since));
         }
