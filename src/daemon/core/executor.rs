@@ -450,6 +450,7 @@ impl Executor {
         let of_host = self.installer.routing.refused().chain(&self.real_server.warnings).cloned();
         of_host
             .chain(self.installer.warnings(&self.interfaces))
+            .chain(self.strays.warnings(&self.interfaces, |vip| self.installer.is_served(vip)))
             .chain(self.announcer.verifier.warnings(&self.interfaces))
     }
 

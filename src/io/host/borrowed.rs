@@ -60,6 +60,14 @@ impl Borrowed {
         self.places.iter().any(|(index, net)| *index == ifindex && net.addr() == addr)
     }
 
+    /// Whether one of them is the first IPv4 address of its interface, on which the others can depend.
+    pub fn has_first_address(&self, interfaces: &Interfaces) -> bool {
+        self.places.iter().any(|place| {
+            let mut all = interfaces.host_addresses.iter();
+            all.find(|(index, net)| *index == place.0 && net.addr().is_ipv4()) == Some(place)
+        })
+    }
+
     /// Names the first address. `None`: there is none, or the priority 255 says that they are the host's own.
     pub fn warning(&self, id: VipId, interfaces: &Interfaces) -> Option<Problem> {
         let place = interfaces.describe(*self.places.first()?);

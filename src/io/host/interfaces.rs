@@ -7,6 +7,7 @@ use super::verify::{Listener, Responses};
 use crate::config::{Address, Config, Vip, Vrrp, is_link_local};
 use crate::engine::Input;
 use crate::engine::time::Instant;
+use crate::engine::vrrp::ADDRESS_OWNER;
 use crate::io::Inputs;
 use crate::io::fence::FenceEntry;
 use crate::io::fence::thread::FenceThread;
@@ -47,6 +48,7 @@ pub(crate) struct Interfaces {
     pub vips: Vec<Vip>,
     /// The position of each in `vips`.
     positions: BTreeMap<VipId, usize>,
+    vip_addresses: BTreeSet<IpAddr>,
     /// The names of their interfaces. A host can have thousands of others.
     used_links: BTreeSet<String>,
     pub routers: Vec<Vrrp>,
@@ -108,6 +110,7 @@ impl Interfaces {
         Interfaces {
             vips: config.all_vips().cloned().collect(),
             positions: positions(config),
+            vip_addresses: config.all_vips().flat_map(Vip::ips).collect(),
             used_links: used_links(config),
             routers: config.routers.clone(),
             gateway: config.cluster.gateway,
@@ -135,6 +138,7 @@ impl Interfaces {
         let has_no_accept = self.routers.iter().chain(&config.routers).any(|router| !router.accept);
         self.vips = config.all_vips().cloned().collect();
         self.positions = positions(config);
+        self.vip_addresses = config.all_vips().flat_map(Vip::ips).collect();
         self.used_links = used_links(config);
         self.routers.clone_from(&config.routers);
         self.adverts.reconfigure(config.routers.clone());
@@ -235,15 +239,32 @@ impl Interfaces {
     }
 
     /// The source address for the adverts of a virtual router: the first address of its interface, and for IPv6 its
-    /// link-local address (RFC 9568 5.1.1.1 and 5.1.2.1).
+    /// link-local address (RFC 9568 5.1.1.1 and 5.1.2.1). If possible, it is not a VIP.
     pub fn source_address(&self, router: &Vrrp) -> Option<IpAddr> {
         let index = self.links.get(router.vip.interface.as_ref()?)?.index;
         let fits = |addr: &IpAddr| match addr {
             IpAddr::V4(_) => !router.is_ipv6(),
             IpAddr::V6(addr) => router.is_ipv6() && addr.is_unicast_link_local(),
         };
-        let mut own = self.host_addresses.iter().filter(|(at, _)| *at == index).map(|(_, net)| net.addr());
-        router.source.or_else(|| own.find(fits))
+        if router.source.is_some() {
+            return router.source;
+        }
+
+        let mut own = self.host_addresses.iter().filter(|(at, _)| *at == index).map(|(_, net)| *net);
+        let first = own.find(|net| fits(&net.addr()))?;
+        // Unicast peers know this host by its first address.
+        if !self.is_vip(first.addr()) || !router.peers.is_empty() || router.priority == ADDRESS_OWNER {
+            return Some(first.addr());
+        }
+
+        // Another master has the VIP too, and its kernel drops packets from its own address.
+        let other = own.find(|net| first.contains(&net.addr()) && !self.is_vip(net.addr()));
+        Some(other.unwrap_or(first).addr())
+    }
+
+    /// Whether the address belongs to a VIP or a virtual router.
+    pub fn is_vip(&self, addr: IpAddr) -> bool {
+        self.vip_addresses.contains(&addr)
     }
 
     /// Whether the address is in a subnet that this host has on the interface.

@@ -1,6 +1,7 @@
 //! Finds *strays*: addresses of a VIP that another program has left on the VIP's own interface, such as a killed keepalived.
 //! They keep this host from taking a cluster's VIP. They may serve clients, so they stay until another host owns the VIP.
 
+use super::borrowed::Borrowed;
 use super::interfaces::Interfaces;
 use super::own_addresses::OwnAddresses;
 use crate::config::{Node, Vip, is_link_local};
@@ -9,6 +10,7 @@ use crate::engine::vrrp::ADDRESS_OWNER;
 use crate::io::sys::netlink::{Event, Kernel, LOOPBACK};
 use crate::io::sys::sysctl;
 use haclusterd_proto::VipId;
+use haclusterd_proto::problem::Problem;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -105,6 +107,20 @@ impl Strays {
         vips.filter(|vip| !self.of_vip(vip, interfaces).is_empty()).map(|vip| vip.id).collect()
     }
 
+    /// A warning for each backup that keeps answering for a stray. `is_master`: those have their own warning.
+    pub fn warnings(&self, interfaces: &Interfaces, is_master: impl Fn(VipId) -> bool) -> Vec<Problem> {
+        let mut warnings = Vec::new();
+        for id in self.routers(interfaces) {
+            let Some(vip) = interfaces.vip(id) else { continue };
+
+            let borrowed = Borrowed::find(vip, interfaces, |_, _| false);
+            if !is_master(id) && borrowed.has_first_address(interfaces) {
+                warnings.extend(borrowed.warning(id, interfaces));
+            }
+        }
+        warnings
+    }
+
     /// Removes the strays of this VIP, and waits for that.
     pub async fn remove_now(&self, id: VipId, interfaces: &Interfaces) {
         if let Some(vip) = interfaces.vip(id) {
@@ -158,7 +174,7 @@ fn is_needed_by_router(ip: IpAddr, index: u32, interfaces: &Interfaces) -> bool 
         *at == index
             && other.is_ipv4() == ip.is_ipv4()
             && is_link_local(other) == is_link_local(ip)
-            && !interfaces.vips.iter().any(|vip| vip.ips().any(|own| own == other))
+            && !interfaces.is_vip(other)
     });
 
     interfaces.routers.iter().any(|router| {
