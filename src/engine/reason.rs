@@ -34,7 +34,9 @@ pub enum Ineligible {
     NoSourceAddress,
     #[error("{router} in the same group: {fault}")]
     Group { router: String, fault: Box<Ineligible> },
-    #[error("this host has {0}, which haclusterd did not add; run `ip address del {0}`")]
+    #[error(
+        "this host has {0}, which haclusterd did not add; run `ip address del {0}`, but set promote_secondaries=1 before if it is the first of an IPv4 subnet"
+    )]
     Unmanaged(String),
     #[error(
         "conflict: {0}, outside the cluster, answers for it; find that host and remove the address, or \

@@ -7,7 +7,7 @@
 use super::interfaces::Interfaces;
 use crate::config::Vip;
 use crate::engine::vrrp::ADDRESS_OWNER;
-use crate::io::sys::netlink::LOOPBACK;
+use crate::io::sys::netlink::{LOOPBACK, promotion_step};
 use haclusterd_proto::VipId;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use ipnet::IpNet;
@@ -70,15 +70,21 @@ impl Borrowed {
 
     /// Names the first address. `None`: there is none, or the priority 255 says that they are the host's own.
     pub fn warning(&self, id: VipId, interfaces: &Interfaces) -> Option<Problem> {
-        let place = interfaces.describe(*self.places.first()?);
+        let (index, net) = *self.places.first()?;
+        let place = interfaces.describe((index, net));
         let router = interfaces.only_router(id)?;
         if router.priority == ADDRESS_OWNER {
             return None;
         }
 
+        let others = interfaces.host_addresses.iter().filter(|other| **other != (index, net));
+        let shares_subnet =
+            others.filter(|(at, _)| *at == index).any(|(_, other)| other.trunc() == net.trunc());
+        let promotion = if shares_subnet { promotion_step(index, net) } else { String::new() };
+
         let why = format!(
             "this host already has {place}, which haclusterd did not add and does not fence; unless the host \
-             needs it, remove it from the network's configuration, and run `ip address del {place}`"
+             needs it, remove it from the network's configuration, and run {promotion}`ip address del {place}`"
         );
         Some(ProblemKind::AddressInUse { vip: &router.vip.name, why: &why }.into())
     }

@@ -185,6 +185,17 @@ pub fn name_of(ifindex: u32) -> Option<String> {
     netdevice::index_to_name(any, ifindex).ok()
 }
 
+/// The words that must precede `ip address del` in a remedy. Without that step, the kernel removes all addresses of an IPv4
+/// subnet together with the first one.
+pub(crate) fn promotion_step(ifindex: u32, net: IpNet) -> String {
+    match name_of(ifindex) {
+        Some(name) if net.addr().is_ipv4() && net.prefix_len() < 32 => {
+            format!("`sysctl -w net/ipv4/conf/{name}/promote_secondaries=1`, then ")
+        }
+        _ => String::new(),
+    }
+}
+
 /// Those of these addresses that another program has added, each with the index of its interface.
 pub(crate) fn foreign_addresses(wanted: &BTreeSet<IpAddr>) -> Result<Vec<(u32, IpNet)>, KernelError> {
     let found = batches::find(&mut BlockingSocket::open(NETLINK_ROUTE)?, wanted)?;

@@ -60,6 +60,34 @@ fn master_with_a_virtual_mac_serves_an_address_of_the_host() {
     in_parallel(|| test_remedy("10.0.0.100", "10.0.0.100/24", "use_vmac"));
 }
 
+#[test]
+fn first_address_as_a_vip_leaves_one_master_and_its_remedy_keeps_the_other_address() {
+    in_parallel(|| {
+        let site = Site::new(2);
+        site.net.must(1, "ip -4 address flush dev eth0");
+        site.net.must(1, "ip address add 10.0.0.100/24 dev eth0");
+        site.net.must(1, "ip address add 10.0.0.11/24 dev eth0");
+        site.net.must(1, "ip route add default via 10.0.0.10");
+        site.start(2, &instance("VI_1", 51, 100, "10.0.0.100/24", ""));
+        site.until("lb2 is the master", || site.net.has_address(2, VIP));
+
+        site.start(1, &instance("VI_1", 51, 150, "10.0.0.100/24", ""));
+        site.until("lb2 gives way", || !site.net.has_address(2, VIP));
+
+        site.nodes[0].run(&["standby", "--force"]);
+        site.until("the backup names the mistake", || {
+            site.net.has_address(2, VIP) && status(&site).contains(MISTAKE)
+        });
+        let shown = status(&site);
+        let remedy = shown.lines().find(|line| line.contains(MISTAKE)).unwrap();
+        for command in remedy.split('`').skip(1).step_by(2) {
+            site.net.must(1, command);
+        }
+        assert!(!site.net.has_address(1, VIP) && site.net.has_address(1, [10, 0, 0, 11].into()), "{shown}");
+        assert!(site.net.must(1, "ip route").contains("default via 10.0.0.10"));
+    });
+}
+
 /// After a crash, they would draw that MAC from the next master.
 #[test]
 fn packets_from_an_address_of_the_host_get_no_virtual_mac() {

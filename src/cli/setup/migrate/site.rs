@@ -64,9 +64,10 @@ pub(super) fn check_addresses(config: &Config) -> Result<(), String> {
                 vip.all().any(|own| own.ip() == net.addr() && vip.link_of(own) == Some(link.as_str()));
 
             if is_its_link && index != netlink::LOOPBACK {
+                let promotion = netlink::promotion_step(index, net);
                 return Err(format!(
                     "{}: haclusterd did not add {net} to {link}, so a cluster would block it; stay with VRRP, or \
-                     remove it from the network's configuration, and run `ip address del {net} dev {link}`; \
+                     remove it from the network's configuration, and run {promotion}`ip address del {net} dev {link}`; \
                      nothing has changed",
                     router.instance_name()
                 ));
