@@ -93,7 +93,7 @@ impl Finder {
         let is_any_published = self.note_published(&masters, vips);
 
         // They stay excluded, because Docker opens the port before the proxy's nginx has started.
-        if is_any_published || self.is_port_closed() {
+        if self.has_seen_several && (is_any_published || self.is_port_closed()) {
             let containers = masters.iter().filter(|master| master.place == Place::OwnNetwork);
             self.unpublished.extend(containers.map(|master| master.pid));
             self.unpublished.retain(|pid| !self.published.contains(pid));
