@@ -194,6 +194,7 @@ impl Watch {
             | Outcome::BadPage(reason)
             | Outcome::Certain(reason)
             | Outcome::Outage(reason, _)
+            | Outcome::NoProxy(reason)
             | Outcome::Closing(reason) => reason,
         }
     }

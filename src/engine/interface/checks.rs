@@ -78,6 +78,9 @@ pub enum Outcome {
     Closing(String),
     /// Like `Fail`, for a script whose service is gone. So it is more than a flaw, even if it has a weight.
     Outage(String, Outage),
+    /// Like `Fail`, for a web port of this host that takes no connection, while the checked nginx may only be an
+    /// application. So that nginx does not show that clients are served.
+    NoProxy(String),
 }
 
 /// The VIPs and virtual routers whose service is gone on this host.
@@ -94,9 +97,11 @@ impl Outcome {
     #[must_use]
     pub fn degree(&self) -> Option<Degree> {
         match self {
-            Outcome::Fail(_) | Outcome::Certain(_) | Outcome::Closing(_) | Outcome::Outage(..) => {
-                Some(Degree::Down)
-            }
+            Outcome::Fail(_)
+            | Outcome::Certain(_)
+            | Outcome::Closing(_)
+            | Outcome::Outage(..)
+            | Outcome::NoProxy(_) => Some(Degree::Down),
             Outcome::BadPage(_) => Some(Degree::Page),
             Outcome::Pass | Outcome::Warn(_) | Outcome::Saturated(_) | Outcome::Number(_) => None,
         }

@@ -158,7 +158,13 @@ impl CheckSet {
         for check in &self.checks {
             let evidence: Vec<_> = check.evidence(Trust::Nothing).collect();
             let effect = check.effect_as(Some(1), None, Trust::Nothing);
-            effects.push((effect, check.failure_as(None), evidence, check.outage().cloned()));
+            effects.push((
+                effect,
+                check.failure_as(None),
+                evidence,
+                check.outage().cloned(),
+                check.misses_proxy(),
+            ));
         }
         effects
     }
@@ -202,6 +208,10 @@ impl CheckSet {
             return false;
         }
 
+        let misses_proxy = self
+            .counted(tracks)
+            .any(|(check, _, reverse)| check.misses_proxy() && check.may_test_service(reverse));
+
         let mut passing = Vec::new();
         let mut failing = Vec::new();
         for (check, weight, reverse) in self.counted(tracks) {
@@ -220,7 +230,7 @@ impl CheckSet {
             for (subject, works) in check.evidence(trust) {
                 if !works {
                     failing.push(Test { subject, importance });
-                } else if subject != Subject::Network {
+                } else if subject != Subject::Network && !(misses_proxy && check.is_of_nginx()) {
                     passing.push(Test { subject, importance });
                 }
             }

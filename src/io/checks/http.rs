@@ -4,6 +4,7 @@ use super::tls;
 use crate::config::{Check, Http};
 use crate::engine::health::Outcome;
 use crate::io::sys::http::exchange;
+use crate::io::sys::local;
 use crate::io::sys::{clock, trust};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
@@ -25,11 +26,24 @@ const MAX_BODY: usize = 64 * 1024;
 pub(super) struct Checker {
     client: Client,
     timeout: Duration,
+    all_nginx: super::AllNginx,
 }
 
 impl Checker {
-    pub fn new(check: &Check, http: Http) -> Checker {
-        Checker { client: Client::new(http), timeout: check.timeout }
+    pub fn new(check: &Check, http: Http, all_nginx: super::AllNginx) -> Checker {
+        Checker { client: Client::new(http), timeout: check.timeout, all_nginx }
+    }
+
+    /// Whether this check asks a web port of this host, to which no checked nginx is known to belong.
+    fn outranks_nginx(&self) -> bool {
+        let (address, all) = (self.client.http.url.address, self.all_nginx.load());
+        if all.is_empty()
+            || !all.iter().all(|nginx| nginx.is_guess())
+            || !local::WEB_PORTS.contains(&address.port())
+        {
+            return false;
+        }
+        address.ip().is_loopback() || local::source_to(address.ip()) == Some(address.ip())
     }
 }
 
@@ -42,6 +56,7 @@ impl super::Checker for Checker {
             Err(failure) if failure.connected && failure.kind != FailureKind::Closed => {
                 Outcome::BadPage(failure.text)
             }
+            Err(failure) if !failure.connected && self.outranks_nginx() => Outcome::NoProxy(failure.text),
             Err(failure) => Outcome::Fail(failure.text),
         }
     }

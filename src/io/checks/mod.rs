@@ -48,6 +48,9 @@ const SERVERS: [&str; 6] = ["nginx", "openresty", "angie", "haproxy", "apache2",
 /// Called with each result: the names of the check and of its part, and the outcome. Must not block.
 pub type Report = Arc<dyn Fn(&str, &str, Outcome) + Send + Sync>;
 
+/// What the running checks of nginx have found.
+type AllNginx = Arc<ArcSwap<Vec<Arc<nginx::Shared>>>>;
+
 /// A check that runs at each interval.
 trait Checker: Send + 'static {
     /// Waits until the check is due, runs it, and returns the result.
@@ -58,6 +61,7 @@ trait Checker: Send + 'static {
 #[derive(Debug, Default)]
 pub struct Running {
     checks: Vec<Started>,
+    all_nginx: AllNginx,
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
     site: Arc<ArcSwap<outage::Site>>,
 }
@@ -73,6 +77,7 @@ struct Started {
 #[derive(Debug, Default)]
 struct Shared {
     nginx: Arc<nginx::Shared>,
+    all_nginx: AllNginx,
     http_port: Arc<proxies::HttpPort>,
     /// The addresses of all VIPs. A reload changes them without restarting the check.
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
@@ -136,10 +141,18 @@ impl Running {
         for check in &config.checks {
             let unchanged = old.iter().position(|known| known.check == *check).map(|at| old.swap_remove(at));
             self.checks.push(unchanged.unwrap_or_else(|| {
-                let shared = Shared { vips: self.vips.clone(), site: self.site.clone(), ..Shared::default() };
+                let shared = Shared {
+                    all_nginx: self.all_nginx.clone(),
+                    vips: self.vips.clone(),
+                    site: self.site.clone(),
+                    ..Shared::default()
+                };
                 Started { check: check.clone(), _tasks: start(check, &vips, &shared, report), shared }
             }));
         }
+
+        let of_nginx = self.checks.iter().filter(|started| matches!(started.check.kind, Kind::Nginx(_)));
+        self.all_nginx.store(Arc::new(of_nginx.map(|started| started.shared.nginx.clone()).collect()));
     }
 
     /// Makes the checks forget the failures that they keep until an operator clears them.
@@ -201,7 +214,9 @@ fn start(check: &Check, vips: &Arc<[IpAddr]>, shared: &Shared, report: &Report) 
                 Arc::new(report),
             ));
         }
-        Kind::Http(http) => spawn(&mut tasks, check, http::Checker::new(check, http), report),
+        Kind::Http(http) => {
+            spawn(&mut tasks, check, http::Checker::new(check, http, shared.all_nginx.clone()), report)
+        }
         Kind::Tcp(address) => spawn(&mut tasks, check, tcp::Checker::new(check, address), report),
         Kind::Udp(udp) => spawn(&mut tasks, check, udp::Checker::new(check, udp), report),
         Kind::Script(script) => {
@@ -233,7 +248,7 @@ fn spawn(
         let mut failures = 0;
         loop {
             let outcome = checker.next(&mut schedule).await;
-            failures = if matches!(outcome, Outcome::Fail(_) | Outcome::BadPage(_)) {
+            failures = if matches!(outcome, Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::NoProxy(_)) {
                 fall.min(failures + 1)
             } else {
                 0

@@ -420,7 +420,9 @@ fn check(name: &str, part: &str, outcome: &Outcome) -> String {
         Outcome::Saturated(reason) => format!("is saturated: {reason}"),
         Outcome::Number(number) => format!("has the number {number}"),
         Outcome::Fail(reason) => format!("fails: {reason}"),
-        Outcome::Outage(reason, _) => format!("fails, and its service is gone: {reason}"),
+        Outcome::Outage(reason, _) | Outcome::NoProxy(reason) => {
+            format!("fails, and its service is gone: {reason}")
+        }
         Outcome::BadPage(reason) => format!("finds a bad page: {reason}"),
         Outcome::Certain(reason) | Outcome::Closing(reason) => {
             format!("fails, which counts at once: {reason}")

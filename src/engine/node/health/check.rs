@@ -46,6 +46,9 @@ struct Part {
     /// The last result was [`Outcome::Closing`].
     #[serde(skip)] // the model has no such result
     is_closing: bool,
+    /// The last result was [`Outcome::NoProxy`].
+    #[serde(skip)] // the model has no such result
+    misses_proxy: bool,
     /// `None`: the last result was not [`Outcome::Outage`].
     #[serde(skip)] // the model has no such result
     outage: Option<Outage>,
@@ -131,6 +134,15 @@ impl Check {
     /// Whether the service takes no new connections, but still serves the old ones.
     pub fn is_closing(&self) -> bool {
         self.parts.iter().any(|part| part.is_closing)
+    }
+
+    /// Whether it has failed, and the last result was [`Outcome::NoProxy`].
+    pub fn misses_proxy(&self) -> bool {
+        self.parts.iter().any(|part| part.misses_proxy && part.counter < self.config.rise)
+    }
+
+    pub fn is_of_nginx(&self) -> bool {
+        self.config.subjects.contains(&Subject::Nginx)
     }
 
     /// The services that the last result has found gone.
@@ -337,6 +349,7 @@ impl Part {
         let up = self.counter >= rise;
         self.has_result = true;
         self.is_closing = matches!(outcome, Outcome::Closing(_));
+        self.misses_proxy = matches!(outcome, Outcome::NoProxy(_));
         self.outage = match outcome {
             Outcome::Outage(_, outage) => Some(outage.clone()),
             _ => None,
@@ -344,15 +357,13 @@ impl Part {
         self.is_presumed &= outcome.degree().is_some() && !config.reverse;
         (self.degree, self.doubts) = match outcome {
             Outcome::BadPage(_) => (Some(Degree::Page), config.fall.saturating_sub(1)),
-            Outcome::Fail(_) if self.doubts > 0 => (self.degree, self.doubts - 1),
+            Outcome::Fail(_) | Outcome::NoProxy(_) if self.doubts > 0 => (self.degree, self.doubts - 1),
             _ => (outcome.degree().or(self.degree), 0),
         };
         self.counter = match outcome {
             Outcome::Certain(_) | Outcome::Closing(_) => 0,
-            Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::Outage(..) if up && self.counter > rise => {
-                self.counter - 1
-            }
-            Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::Outage(..) => 0,
+            _ if outcome.degree().is_some() && self.counter > rise => self.counter - 1,
+            _ if outcome.degree().is_some() => 0,
             _ if up || self.counter + 1 == rise => config.max_counter(),
             _ => self.counter + 1,
         };
@@ -363,6 +374,7 @@ impl Part {
             Outcome::Fail(text)
             | Outcome::BadPage(text)
             | Outcome::Outage(text, _)
+            | Outcome::NoProxy(text)
             | Outcome::Certain(text)
             | Outcome::Closing(text) => Some(Message { health: Health::Failed, text: text.clone() }),
         };

@@ -325,3 +325,18 @@ fn minor_check_is_only_a_flaw_unless_it_tests_nginx() {
         );
     }
 }
+
+#[test]
+fn nginx_overrules_a_closed_port_unless_it_may_be_an_application() {
+    for weight in [0, -20] {
+        let nginx = CheckConfig { subjects: vec![Subject::Nginx], ..check(1, 1, 0) };
+        let page = CheckConfig { subjects: vec![Subject::Port], ..CheckConfig::new("page", 1, 1, weight) };
+        let mut health = CheckSet::new(&[nginx, page]);
+        health.report("nginx", "", &Outcome::Pass);
+
+        health.report("page", "", &Outcome::Fail("refused".into()));
+        assert!(health.shows_answers(VipId(1), None, Trust::Nothing));
+        health.report("page", "", &Outcome::NoProxy("refused".into()));
+        assert!(!health.shows_answers(VipId(1), None, Trust::Nothing));
+    }
+}

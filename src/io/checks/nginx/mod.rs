@@ -75,6 +75,8 @@ type ReportPart = Arc<dyn Fn(&str, Outcome) + Send + Sync>;
 pub(crate) struct Shared {
     /// The operator has run `clear-failures` since the last test.
     is_cleared: AtomicBool,
+    /// See [`running::Master::is_guess`].
+    is_guess: AtomicBool,
     /// See [`Plan::endpoints`].
     endpoints: Mutex<Vec<SocketAddr>>,
     /// `None`: nginx does not run.
@@ -86,6 +88,10 @@ pub(crate) struct Shared {
 impl Shared {
     pub(super) fn clear_failures(&self) {
         self.is_cleared.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_guess(&self) -> bool {
+        self.is_guess.load(Ordering::Relaxed)
     }
 
     pub(super) fn offer(&self) -> Option<Offer> {
@@ -105,7 +111,7 @@ pub(super) async fn watch(
     shared: Arc<Shared>,
     report: ReportPart,
 ) {
-    let mut inspector = NginxInspector::new(nginx.pid_file.clone(), vips);
+    let mut inspector = NginxInspector::new(nginx.pid_file.clone(), vips, shared.clone());
     let mut state = inspector.inspect(&nginx).await;
     let mut survey = Survey::new(shared.clone());
     survey.follow(&state);
@@ -174,10 +180,13 @@ struct NginxInspector {
 }
 
 impl NginxInspector {
-    fn new(pid_file: Option<PathBuf>, vips: Arc<[IpAddr]>) -> NginxInspector {
+    fn new(pid_file: Option<PathBuf>, vips: Arc<[IpAddr]>, shared: Arc<Shared>) -> NginxInspector {
         let mut finder = running::Finder::default();
         let find_master = move |seen_at, result: &UnboundedSender<_>| {
-            let _ = result.send(finder.find(pid_file.as_deref(), &vips, seen_at));
+            let found = finder.find(pid_file.as_deref(), &vips, seen_at);
+            let is_guess = pid_file.is_none() && found.as_ref().is_ok_and(|master| master.is_guess);
+            shared.is_guess.store(is_guess, Ordering::Relaxed);
+            let _ = result.send(found);
         };
         let find_workers = |master: Source, result: &UnboundedSender<_>| {
             let _ = result.send(limit::worker_pids(&master));

@@ -216,7 +216,7 @@ impl Finder {
         }
 
         let remedy = if masters.iter().all(|master| master.place >= Place::Container) {
-            "replace this check by one of the kind `http`, with the URL of your proxy's container"
+            "replace this check by one of the kind `http`, as in \"Without docker-proxy\" of docs/guide/docker.md"
         } else {
             "set `pid_file`"
         };
