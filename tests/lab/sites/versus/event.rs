@@ -3,11 +3,13 @@
 use super::hosts::Hosts;
 use super::network::Link;
 use super::plan::Plan;
+use super::service::MAXCONN;
 use crate::net::Net;
 use crate::pause::{self, Frames};
 use crate::sites::site::pick;
 use fastrand::Rng;
 use rustix::process::Signal;
+use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -41,6 +43,8 @@ pub enum Event {
     SlowBoot(Late),
     /// After a power failure of the last host.
     SecondHostDown(usize),
+    /// Silent clients hold HAProxy at its `maxconn`, and fill its queue.
+    Rush,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +57,7 @@ pub enum Late {
 
 /// How long the late part of a boot takes.
 const BOOT_DELAY: Duration = Duration::from_secs(6);
+const RUSH_TIME: Duration = Duration::from_secs(13);
 
 impl Event {
     pub fn draw(rng: &mut Rng, plan: &Plan) -> Event {
@@ -100,6 +105,11 @@ impl Event {
     pub fn inject(self, hosts: &mut Hosts, plan: &Plan) {
         match self {
             Event::Nothing => {}
+            Event::Rush => {
+                let web = SocketAddr::new(plan.vip().parse().unwrap(), 80);
+                let _crowd = Net.crowd(plan.network.clients(), web, 2 * MAXCONN + 50);
+                sleep(RUSH_TIME);
+            }
             Event::PowerFailure(host) | Event::SecondHostDown(host) => hosts.power_off(host),
             Event::LinkDown(host, link) => Net.set_switch_port(&link.port(host), false),
             Event::FailedCheck => hosts.server(1).fail_check(),

@@ -10,6 +10,7 @@ use crate::timing;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::Path;
+use std::process::Command;
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
@@ -25,12 +26,13 @@ const ARRIVAL_TIME: Duration = Duration::from_secs(7);
 const SAMPLE: Duration = Duration::from_millis(100);
 
 /// The name of each measure, and by how much it may exceed the baseline's.
-pub const MEASURES: [(&str, u64); 8] = [
+pub const MEASURES: [(&str, u64); 9] = [
     ("unserved", 0),
     ("failed", 5),
     ("broken", 0),
     ("dropped", 0),
     ("wrong hook", 0),
+    ("false DOWN", 1),
     ("wait ms", 300),
     ("two hosts ms", 200),
     ("lost writes", 0),
@@ -38,7 +40,7 @@ pub const MEASURES: [(&str, u64); 8] = [
 
 /// A value for each of the [`MEASURES`]. tests/README.md defines them.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Harm(pub [u64; 8]);
+pub struct Harm(pub [u64; 9]);
 
 impl Harm {
     /// Builds the site in this process's namespaces.
@@ -66,6 +68,8 @@ impl Harm {
         let long = [(); LONG_CONNECTIONS].map(|()| start(Client::keep_alive));
         let idle = start(Client::long_pause);
         let doubled = spawn(move || time_with_two_hosts(&plan, end));
+        let status = hosts.command(2, "haclusterd status");
+        let alarms = spawn(move || times_of_down(status, end));
         if plan.is_busy {
             spawn(move || while Instant::now() < end {});
         }
@@ -102,11 +106,32 @@ impl Harm {
             broken,
             dropped,
             u64::from(is_last_hook_wrong(&plan, dir.path())),
+            alarms.join().unwrap().iter().filter(|at| is_served_around(**at, &long[0])).count() as u64,
             wait.as_millis() as u64,
             doubled.join().unwrap().as_millis() as u64,
             lost,
         ])
     }
+}
+
+/// Asks for the verdict once a second. keepalived has none to compare with.
+fn times_of_down(mut status: Command, end: Instant) -> Vec<Instant> {
+    let mut times = Vec::new();
+    while super::earlier_release().is_some() && Instant::now() < end {
+        if status.output().unwrap().stdout.starts_with(b"DOWN") {
+            times.push(Instant::now());
+        }
+        sleep(SECOND);
+    }
+    times
+}
+
+/// Whether the client has had answers in the seconds before and after this time.
+fn is_served_around(at: Instant, requests: &[Request]) -> bool {
+    let answered = requests.iter().filter(|request| request.host.is_some());
+    [at - SECOND..at, at..at + SECOND]
+        .iter()
+        .all(|span| answered.clone().any(|request| span.contains(&request.ended)))
 }
 
 /// Whether a script that moves something to the master has last run on a host without the VIP, while another one has it.

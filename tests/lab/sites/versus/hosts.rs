@@ -8,7 +8,7 @@ use crate::node::{NEW_NFTABLES, OLD_NFTABLES, own_program};
 use crate::rival::Keepalived;
 use crate::timing;
 use std::path::Path;
-use std::process::Output;
+use std::process::{Command, Output};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum System {
@@ -68,6 +68,13 @@ impl Hosts {
             let done = hosts.shell(host, "haclusterd migrate --finish");
             assert!(done.status.success(), "lb{host} does not finish: {done:?}");
         }
+        // 0.3.0 lacks the key.
+        if plan.has_proxy_check
+            && system == System::Finished
+            && super::earlier_release().as_deref() != Some("a9a3312")
+        {
+            hosts.check_haproxy(&root.join("settings"));
+        }
         timing::until("only lb1 has the VIP", || Net.has_address_alone(plan.hosts, 1, vip));
         let net = plan.addresses().pop().unwrap().1.pop().unwrap();
         timing::until("it has its prefix length", || Net.must(1, "ip address show dev eth0").contains(&net));
@@ -99,13 +106,27 @@ impl Hosts {
         }
     }
 
+    /// Adds the check to the cluster settings, by way of this file.
+    fn check_haproxy(&self, file: &Path) {
+        let check = "[[check]]\nname = 'haproxy'\nkind = 'process'\nprogram = 'haproxy'\nis_proxy = true\n";
+        timing::until("the cluster is OK", || self.shell(1, "haclusterd status").status.success());
+        let settings = String::from_utf8(self.shell(1, "haclusterd settings show").stdout).unwrap();
+        std::fs::write(file, settings.replace("\nchecks = [", "\nchecks = ['haproxy', ") + "\n" + check)
+            .unwrap();
+
+        let done = self.shell(1, &format!("haclusterd settings apply {}", file.display()));
+        assert!(done.status.success(), "the check is refused: {done:?}");
+    }
+
     fn shell(&self, host: usize, line: &str) -> Output {
-        let variables = self.all[host - 1].1.variables.clone();
-        Net.command(host, "sh")
-            .args(["-c", &line.replace("haclusterd", "\"$0\""), &own_program()])
-            .envs(variables)
-            .output()
-            .unwrap()
+        self.command(host, line).output().unwrap()
+    }
+
+    pub fn command(&self, host: usize, line: &str) -> Command {
+        let mut command = Net.command(host, "sh");
+        command.args(["-c", &line.replace("haclusterd", "\"$0\""), &own_program()]);
+        command.envs(self.all[host - 1].1.variables.clone());
+        command
     }
 
     pub fn server(&mut self, host: usize) -> &mut Server {

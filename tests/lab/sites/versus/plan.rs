@@ -24,6 +24,8 @@ pub struct Plan {
     pub has_group: bool,
     /// `notify_backup` takes 40 s.
     pub has_slow_script: bool,
+    /// After `migrate --finish`, HAProxy gets the check of `init --haproxy`.
+    pub has_proxy_check: bool,
     pub event: Event,
 }
 
@@ -44,6 +46,7 @@ impl Plan {
             has_weight: false,
             has_group: false,
             has_slow_script: false,
+            has_proxy_check: false,
             event: Event::Nothing,
         };
         plan.has_group = rng.bool() && plan.addresses().len() > 1;
@@ -51,6 +54,11 @@ impl Plan {
         plan.has_weight = rng.bool() && plan.preempts && !plan.has_group;
         plan.event = Event::draw(rng, &plan);
         plan.has_slow_script = rng.u8(..6) == 0;
+
+        if service == Service::Haproxy {
+            plan.has_proxy_check = rng.u8(..3) > 0;
+            plan.event = pick(rng, &[plan.event, plan.event, Event::Rush]);
+        }
         plan
     }
 
@@ -134,6 +142,7 @@ impl fmt::Display for Plan {
             (self.has_weight, "weight"),
             (self.has_group, "sync group"),
             (self.has_slow_script, "slow script"),
+            (self.has_proxy_check, "is_proxy"),
         ] {
             if is_set {
                 write!(f, "{word}, ")?;

@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 /// The file that gets a line with the host for each hook of a new master.
 pub const MASTERS: &str = "masters";
+/// The number of connections that HAProxy serves. As many can wait in its queue.
+pub const MAXCONN: usize = 200;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
@@ -125,7 +127,7 @@ impl Server {
                 let front = "frontend web\n mode http\n timeout client 1m\n bind :::80 v4v6";
                 server.write(
                     "haproxy.cfg",
-                    &format!("global\n maxconn 400\n nbthread 1\n{front}\n {answer}\n"),
+                    &format!("global\n maxconn {MAXCONN}\n nbthread 1\n{front}\n {answer}\n"),
                 );
                 server.run(host, "haproxy -f haproxy.cfg");
             }
