@@ -107,6 +107,12 @@ impl Problem {
         self.code == Problem::from(ProblemKind::StateUnwritable { node: "", error: "" }).code
     }
 
+    /// Whether this is [`ProblemKind::PortMissing`] or [`ProblemKind::PortLost`].
+    #[must_use]
+    pub fn is_missing_port(&self) -> bool {
+        self.code == Problem::from(ProblemKind::PortMissing { node: "", owner: "", socket: "" }).code
+    }
+
     fn class(&self) -> Option<&'static Class> {
         ProblemKind::CLASSES.iter().find(|class| class.code == self.code)
     }

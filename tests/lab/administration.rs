@@ -98,7 +98,12 @@ fn port_on_the_vip_can_be_added_later_and_is_missed_until_the_backup_has_it() {
         reload_with(&lab.nodes[0], server);
         until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:8443 as it does on lb1");
 
-        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        assert!(!said(&lab.nodes[0].run(&["status"])).contains("would survive"));
+        for command in ["simulate --down lb1", "priority set 200", "move 10.0.0.100 lb2"] {
+            let output = lab.nodes[0].run(&Vec::from_iter(command.split(' ')));
+            let warns = String::from_utf8_lossy(&output.stderr).contains("a failover would close that port");
+            assert!(output.status.success() && warns, "{command}: {}", said(&output));
+        }
         until_reported(&lab, "clients are refused at 10.0.0.100:8443, because nginx on lb2");
 
         reload_with(&lab.nodes[1], server);

@@ -96,6 +96,7 @@ pub(in crate::cli) struct Move {
 
 pub(in crate::cli) fn standby(args: &Standby, socket: &Path) -> u8 {
     let node = args.target.node.as_deref();
+    simulate::warn_of_missing_ports(socket);
     if simulate::warn_of_outage(node, socket)
         && !args.force
         && !args.confirmation.agrees("Put it in standby anyway?")
@@ -246,6 +247,8 @@ fn request_move(args: &Move, socket: &Path) -> u8 {
         Ok(vip) => vip.name.clone(),
         Err(reason) => return fail(&reason),
     };
+    simulate::warn_of_missing_ports(socket);
+
     let to = (args.node != AUTO).then(|| args.node.clone());
     let for_s = args.lasts.map(|span| u32::try_from(span.as_secs()).unwrap_or(u32::MAX).max(1));
     let request = Request::Node(match to.clone() {

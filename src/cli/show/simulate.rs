@@ -46,7 +46,16 @@ pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
         Output::Json => print::json(&old_names::json(&forecast)),
         _ => render(&args.down, &forecast, print::color()),
     });
+    warn_of_missing_ports(socket);
     if forecast.vips.iter().any(|vip| vip.new_owner.is_none()) { UNOWNED } else { 0 }
+}
+
+/// Prints the ports that a node's nginx lacks. Neither the ranking nor a forecast considers them.
+pub(in crate::cli) fn warn_of_missing_ports(socket: &Path) {
+    let Ok(snapshot) = control::snapshot(socket, ANSWER_TIMEOUT) else { return };
+    for problem in snapshot.summary().problems.iter().filter(|problem| problem.is_missing_port()) {
+        print::error(&format!("warning: {}", table::printable(&problem.text)));
+    }
 }
 
 /// Why the node must not be stopped. `None`: no VIP would lose its owner, or the daemon does not say.

@@ -1,6 +1,7 @@
 //! Says which failures the cluster would survive now.
 
 use haclusterd_proto::control::{Mode, Need, Snapshot, Vip};
+use haclusterd_proto::problem::Problem;
 use std::collections::BTreeMap;
 
 /// One sentence for each group of VIPs that need the same nodes. Nothing is said of a VIP for which that is not known.
@@ -11,8 +12,15 @@ pub(super) fn lines(snapshot: &Snapshot) -> Vec<String> {
             groups.entry((needs, vip.role.is_some() && needs.len() == 1)).or_default().push(vip);
         }
     }
+
+    let lacks_port = snapshot.summary().problems.iter().any(Problem::is_missing_port);
     let mut lines = Vec::new();
     for ((needs, follows_role), vips) in &groups {
+        // The forecast does not know that a failover may close a port.
+        if lacks_port && needs.iter().all(|need| need.safe_to_stop) {
+            continue;
+        }
+
         let subject = match vips[..] {
             _ if vips.len() == snapshot.vips.len() => "the cluster".into(),
             [vip] => vip.name.clone(),
@@ -20,7 +28,7 @@ pub(super) fn lines(snapshot: &Snapshot) -> Vec<String> {
         };
         lines.push(format!("{subject} {}", outcome(needs, *follows_role)));
     }
-    if snapshot.cluster.mode == Mode::TwoNode && !lines.is_empty() {
+    if snapshot.cluster.mode == Mode::TwoNode && !groups.is_empty() {
         lines.push("with two voters, a VIP may have two owners if the network splits".into());
     }
     lines
