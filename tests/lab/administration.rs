@@ -17,12 +17,16 @@ const VIP: &str = "10.0.0.100/24";
 
 /// A pair whose checks read nginx's configuration.
 fn pair() -> Lab {
-    let lab = Lab::form_with(TWO, VIP, |node| {
+    cluster(TWO)
+}
+
+fn cluster(roles: &[&str]) -> Lab {
+    let lab = Lab::form_with(roles, VIP, |node| {
         node.nginx
             .serve("http { access_log off; include *.site; server { listen 80; return 200; } }", Place::Host);
         node.finds_nginx = true;
     });
-    lab.until_ok(1..=2);
+    lab.until_ok(1..=roles.len());
     lab
 }
 
@@ -109,6 +113,44 @@ fn port_on_the_vip_can_be_added_later_and_is_missed_until_the_backup_has_it() {
         reload_with(&lab.nodes[1], server);
         lab.until_ok(1..=2);
         assert_eq!(lab.net.must(CLIENT, "curl -s --noproxy * http://10.0.0.100:8443/"), "new");
+    });
+}
+
+#[test]
+fn commands_do_not_close_https_unless_they_are_forced() {
+    in_parallel(|| {
+        let lab = cluster(&["member"; 3]);
+        for host in [0, 2] {
+            reload_with(&lab.nodes[host], "server { listen 443; }");
+        }
+        until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:443");
+
+        ends(&lab, 3, "move 10.0.0.100 lb2", 1, "would lose HTTPS");
+        ends(&lab, 3, "standby lb1", 1, "first run `haclusterd standby lb2`");
+        ends(&lab, 1, "standby lb2", 0, "");
+        ends(&lab, 1, "standby", 0, "");
+        lab.until_owned_by(3);
+
+        ends(&lab, 2, "unstandby", 0, "");
+        lab.until_owned_by(2);
+        ends(&lab, 2, "move 10.0.0.100 lb3", 0, "");
+        ends(&lab, 3, "standby", 1, "run `haclusterd standby --force` on lb3");
+        ends(&lab, 3, "standby --force", 0, "");
+        lab.until_owned_by(2);
+    });
+}
+
+#[test]
+fn hook_of_the_next_owner_may_open_https() {
+    in_parallel(|| {
+        let lab = pair();
+        lab.nodes[1]
+            .set_config(&(lab.nodes[1].config() + "\n[[hook]]\nname = 'open'\ncommand = ['/bin/true']\n"));
+        lab.nodes[1].must(&["reload"]);
+        reload_with(&lab.nodes[0], "server { listen 443; }");
+        until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:443");
+
+        ends(&lab, 1, "standby", 0, "a failover would close that port");
     });
 }
 

@@ -55,7 +55,7 @@ pub(in crate::cli) struct Standby {
     /// Wait until other nodes own its VIPs, and until it has finished all connections
     #[arg(long)]
     wait: bool,
-    /// Continue even if a VIP then has no owner
+    /// Continue even if a VIP then has no owner, or loses HTTPS
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -89,7 +89,7 @@ pub(in crate::cli) struct Move {
     /// End the move after this time, for example 1h
     #[arg(long = "for", value_name = "TIME", value_parser = crate::cli::config_parser(humantime::parse_duration))]
     lasts: Option<Duration>,
-    /// Move it even if other nodes cannot connect to that node, or the cloud's API fails
+    /// Move it even if that node's ports are closed, or the cloud's API fails
     #[arg(long)]
     force: bool,
 }

@@ -3,7 +3,7 @@
 use super::{explain, history, members, simulate, status};
 use crate::cli::output::human;
 use crate::cli::output::table::{Tone, printable};
-use crate::cli::{ANSWER_TIMEOUT, ask, fail};
+use crate::cli::{ask, fail};
 use crate::io::api::control;
 use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot};
 use haclusterd_proto::history::{Outage, OwnerChange};
@@ -110,7 +110,7 @@ impl View {
                 }
                 self.result = match self
                     .press(key.code)
-                    .map(|request| control::ask(socket, &request, ANSWER_TIMEOUT))
+                    .map(|request| control::ask(socket, &request, ask::CHANGE_TIMEOUT))
                 {
                     Some(Ok(Response::Done(text) | Response::Error(text))) => text,
                     Some(Err(error)) => error.to_string(),

@@ -159,7 +159,7 @@ impl ControlApi {
         if matches!(command, NodeCommand::ClearFailures) {
             self.change(Change::ClearFailures).await;
         }
-        node_commands::run(&self.node, command, max_wait).await
+        node_commands::run(&self.node, &self.status, command, max_wait).await
     }
 
     /// Has the background thread's loop change the configuration.

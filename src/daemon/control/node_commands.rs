@@ -12,12 +12,16 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Within this time, all nodes learn of a port that nginx has opened.
+const PORTS_WAIT: Duration = Duration::from_secs(5);
+const PORTS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long `leave` waits for the voters to accept or refuse a daemon that has just started.
 const MAX_COPY_WAIT: Duration = Duration::from_secs(12);
 
 /// Carries out an operator's command for this node. Standby is also stored, so that it lasts over a restart.
 pub(in crate::daemon) async fn run(
     node: &Handles,
+    status: &Status,
     node_command: NodeCommand,
     max_wait: Duration,
 ) -> Response {
@@ -25,7 +29,13 @@ pub(in crate::daemon) async fn run(
         NodeCommand::Standby { on, .. } => Some(*on),
         NodeCommand::Move { .. } | NodeCommand::ForcedMove { .. } | NodeCommand::ClearFailures => None,
     };
+
+    let deadline = tokio::time::Instant::now() + max_wait.min(PORTS_WAIT);
     wait_while_premature(node, &node_command, max_wait).await;
+    if let Some(reason) = https_refusal(status, &node_command, deadline).await {
+        return Response::Error(reason);
+    }
+
     let result = node.core.ask_for_result(|answer| ToCore::NodeCommand(node_command, answer)).await;
     let (Ok(_), Some(on)) = (&result, standby) else {
         return result.map_or_else(Response::Error, Response::Done);
@@ -45,6 +55,22 @@ async fn wait_while_premature(node: &Handles, command: &NodeCommand, max_wait: D
         && began.elapsed() < limit.min(max_wait)
     {
         tokio::time::sleep(READY_POLL_INTERVAL).await;
+    }
+}
+
+/// Why the command would close port 443. A script may just have opened it, so this waits until `deadline` before it refuses.
+async fn https_refusal(
+    status: &Status,
+    command: &NodeCommand,
+    deadline: tokio::time::Instant,
+) -> Option<String> {
+    loop {
+        let snapshot = status.snapshot().await?;
+        let reason = status.reports().https_refusal(command, &snapshot)?;
+        if tokio::time::Instant::now() + PORTS_POLL_INTERVAL > deadline {
+            return Some(reason);
+        }
+        tokio::time::sleep(PORTS_POLL_INTERVAL).await;
     }
 }
 

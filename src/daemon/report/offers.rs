@@ -8,6 +8,7 @@ use crate::io::checks::nginx::{MAX_SITES, Offer};
 use haclusterd_proto::control::Vip;
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind};
+use haclusterd_proto::ranking::Service;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -38,6 +39,20 @@ impl Offered {
             certificates: certificates.take(MAX_SITES).collect(),
         }
     }
+
+    pub(super) fn accepts(&self, socket: SocketAddr) -> bool {
+        accepts(&self.sockets, socket)
+    }
+
+    /// False without any socket: that nginx restarts, or the daemon cannot see its ports.
+    pub(super) fn lacks(&self, socket: SocketAddr) -> bool {
+        !self.sockets.is_empty() && !self.accepts(socket)
+    }
+}
+
+/// Whether the node is a candidate that would answer the VIP's clients.
+pub(super) fn can_serve(node: &str, vip: &Vip) -> bool {
+    vip.ranking.iter().any(|rank| rank.node == node && rank.service == Service::Serves)
 }
 
 fn accepts(sockets: &[SocketAddr], socket: SocketAddr) -> bool {
@@ -56,6 +71,8 @@ pub(in crate::daemon) struct OwnOffer {
     vips: BTreeMap<String, Vec<IpAddr>>,
     /// The names of those that a running nginx of this node may have to serve.
     served: BTreeSet<String>,
+    /// The names of those for which no check of nginx counts.
+    without_nginx: BTreeSet<String>,
 }
 
 impl OwnOffer {
@@ -79,6 +96,9 @@ impl OwnOffer {
             }
         }
 
+        let without_nginx = config.all_vips().filter(|vip| config.ignores_nginx(vip));
+        own.without_nginx = without_nginx.map(|vip| vip.name.clone()).collect();
+
         own.sockets.sort_unstable();
         own.sockets.dedup();
         own
@@ -87,6 +107,14 @@ impl OwnOffer {
     pub(super) fn offered(&self) -> Offered {
         let ends = self.certificates.iter().map(|(site, validity)| (site.clone(), validity.to));
         Offered { sockets: self.sockets.clone(), certificates: ends.collect() }
+    }
+
+    /// The addresses of a VIP. Empty if nginx is not its service.
+    pub(super) fn web_addresses(&self, vip: &str) -> &[IpAddr] {
+        match self.vips.get(vip) {
+            Some(addresses) if !self.without_nginx.contains(vip) => addresses,
+            _ => &[],
+        }
     }
 
     /// The sockets of a VIP on which another node listens, but not this one.
@@ -222,11 +250,9 @@ impl MissingPorts {
             has_taken_over |= previous.is_some();
 
             let mut missing = before.remove(vip).unwrap_or_default();
-            // While an nginx restarts, it has no sockets at all.
             missing.retain(|socket, server| {
-                let is_removed =
-                    |theirs: &&Offered| !theirs.sockets.is_empty() && !accepts(&theirs.sockets, *socket);
-                !accepts(&own.sockets, *socket) && !others.get(server.as_str()).is_some_and(is_removed)
+                let is_removed = others.get(server.as_str()).is_some_and(|theirs| theirs.lacks(*socket));
+                !accepts(&own.sockets, *socket) && !is_removed
             });
 
             if let Some((owner, theirs)) = owner.and_then(|owner| others.get_key_value(owner)) {

@@ -4,6 +4,7 @@
 //! changes, to each one that connects, and from time to time. No grant depends on it.
 
 use super::file_kinds::FileKinds;
+use super::https::{Server, Servers};
 use super::offers::{MissingPorts, Offered, OwnOffer, VipOwners};
 use super::problems;
 use super::problems::{InheritedAges, ProblemAges};
@@ -17,7 +18,7 @@ use crate::engine::alerts::Told;
 use crate::io::api::history::History;
 use crate::io::locked;
 use crate::io::sys::clock;
-use haclusterd_proto::control::{Member, MemberState, Snapshot};
+use haclusterd_proto::control::{Member, MemberState, NodeCommand, Snapshot};
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
 use haclusterd_proto::{Level, NodeId, Role};
@@ -66,6 +67,8 @@ pub(crate) struct Report {
     pub has_keepalived_conf: Option<bool>,
     /// See [`Config::has_only_weights`]. False if its release does not say.
     pub has_only_weights: bool,
+    /// See [`Config::runs_program_at_takeover`]. `None`: its release does not say.
+    pub runs_program_at_takeover: Option<bool>,
 }
 
 impl Report {
@@ -86,6 +89,7 @@ impl Report {
             asks: self.asks,
             has_keepalived_conf: self.has_keepalived_conf,
             has_only_weights: self.has_only_weights,
+            runs_program_at_takeover: self.runs_program_at_takeover,
             nginx: self.nginx.bounded(),
             digests: digests.collect(),
             overrides: bound(self.overrides, MAX_LABEL),
@@ -131,6 +135,7 @@ impl Report {
             &self.nginx,
             self.has_keepalived_conf,
             self.has_only_weights,
+            self.runs_program_at_takeover,
         )
     }
 
@@ -223,11 +228,12 @@ impl Reports {
         });
     }
 
-    /// Reports what `haclusterd migrate --finish` on other hosts must know of this node's configuration.
+    /// Reports what commands on other hosts must know of this node's configuration.
     pub fn set_config(&self, config: &Config) {
         self.change(|report| {
             report.has_keepalived_conf = Some(config.is_keepalived_conf());
             report.has_only_weights = config.has_only_weights();
+            report.runs_program_at_takeover = Some(config.runs_program_at_takeover());
         });
     }
 
@@ -246,6 +252,21 @@ impl Reports {
     pub fn set_offer(&self, offer: OwnOffer) {
         self.change(|report| report.nginx = offer.offered());
         *locked(&self.offer) = offer;
+    }
+
+    /// See [`Servers::refusal`].
+    pub fn https_refusal(&self, command: &NodeCommand, snapshot: &Snapshot) -> Option<String> {
+        let reports = locked(&self.by_node);
+        let mut by_name = BTreeMap::new();
+        for (member, report) in of_alive_members(&reports, snapshot) {
+            let hooks_may_open_ports = report.runs_program_at_takeover != Some(false);
+            by_name.insert(&*member.name, Server { nginx: &report.nginx, hooks_may_open_ports });
+        }
+
+        let (servers, own) = (Servers::new(by_name, snapshot), locked(&self.offer));
+        snapshot.vips.iter().find_map(|vip| {
+            own.web_addresses(&vip.name).iter().find_map(|ip| servers.refusal(command, vip, *ip))
+        })
     }
 
     /// What the other nodes' nginx has, and this node's lacks. Missing sites become notes.

@@ -71,6 +71,10 @@ impl Status {
         noted.push_front((Instant::now(), text));
     }
 
+    pub fn reports(&self) -> &Reports {
+        &self.reports
+    }
+
     /// `None`: the core thread does not answer.
     pub async fn snapshot(&self) -> Option<Snapshot> {
         let (mut snapshot, mut problems) = self.node.core.ask(ToCore::Snapshot).await?;
