@@ -10,7 +10,7 @@ use crate::{in_parallel, in_virtual_time};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const TWO: &[&str] = &["member"; 2];
 const VIP: &str = "10.0.0.100/24";
@@ -201,6 +201,41 @@ fn certificate_that_only_one_node_has_renewed_is_reported_and_moves_nothing() {
         install(["", ""]);
         lab.until_ok(1..=2);
         assert_eq!(lab.vip_status(1)["term"], term);
+    });
+}
+
+/// Gives the hosts a certificate for a.test that ends in these years.
+fn serve_https_until(lab: &Lab, years: [i32; 2]) {
+    for (node, year) in lab.nodes.iter().zip(years) {
+        write_certificate(node, "a.test", year);
+        reload_with(
+            node,
+            "server { listen 443 ssl; server_name a.test; ssl_certificate a.test; ssl_certificate_key a.test; }",
+        );
+    }
+}
+
+#[test]
+fn expired_certificate_stays_reported_while_the_other_nginx_restarts() {
+    const EXPIRED: &str = "certificate for a.test:443 on lb2 expired";
+    in_parallel(|| {
+        let mut lab = pair();
+        ends(&lab, 2, "priority set 100", 0, "");
+        ends(&lab, 1, "priority set 100", 0, "");
+        serve_https_until(&lab, [4000, 2001]);
+        until_reported(&lab, EXPIRED);
+
+        lab.node(1).kill_nginx();
+        let stopped_at = Instant::now();
+        lab.until("lb1 has reported its nginx again", |lab| {
+            let status = said(&lab.nodes[1].run(&["status"]));
+            assert!(status.contains(EXPIRED) && !status.contains("haclusterd move"), "{status}");
+            stopped_at.elapsed() > Duration::from_secs(6)
+        });
+
+        lab.node(1).start_nginx();
+        until_reported(&lab, "run `haclusterd move 10.0.0.100 lb1`");
+        ends(&lab, 2, "move 10.0.0.100 lb1", 0, "");
     });
 }
 

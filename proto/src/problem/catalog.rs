@@ -289,6 +289,13 @@ catalog! {
         text: "the certificate for {sites} on {node} {} at {time}, but {other} has a later one; on {node}, renew it, or \
                copy that one and its key, and then run `{RELOAD_NGINX}`", if has_expired { "expired" } else { "expires" };
     }
+    /// The same on the owner of `vip`, which `other` can serve.
+    ServesExpiredCertificate { node: &'a str, sites: &'a str, time: &'a str, other: &'a str, vip: &'a str }
+        = "certificate_old", Subject after 5000 ms {
+        subject: node;
+        text: "the certificate for {sites} on {node} expired at {time}, but {other} has a later one; run `haclusterd move \
+               {vip} {other}`; on {node}, renew it and run `{RELOAD_NGINX}`; then run `haclusterd move {vip} auto`";
+    }
     Unchecked { node: &'a str } = "node_unchecked", Reporter {
         subject: node;
         text: "{node} has no [[check]], so it would take over VIPs even if its nginx has failed; configure the same \

@@ -40,6 +40,11 @@ impl Offered {
         }
     }
 
+    /// Whether it has one for the site that is still valid at this time.
+    fn has_certificate(&self, site: &str, at: i64) -> bool {
+        self.certificates.get(&line(site, MAX_LABEL)) > Some(&at)
+    }
+
     pub(super) fn accepts(&self, socket: SocketAddr) -> bool {
         accepts(&self.sockets, socket)
     }
@@ -65,6 +70,8 @@ pub(in crate::daemon) struct OwnOffer {
     node: String,
     sockets: Vec<SocketAddr>,
     certificates: BTreeMap<String, Validity>,
+    /// Those of an nginx that is down. They only count for the other nodes.
+    idle_certificates: BTreeMap<String, Validity>,
     /// All sites with a certificate. `None`: the list is unknown or cut off.
     sites: Option<BTreeSet<String>>,
     /// The addresses of each VIP, by its name.
@@ -84,7 +91,8 @@ impl OwnOffer {
         own.sites = lists.map(|lists| lists.into_iter().flatten().cloned().collect());
 
         for (check, offer) in offers {
-            own.certificates.extend(offer.certificates.clone());
+            let certificates = if offer.is_down { &mut own.idle_certificates } else { &mut own.certificates };
+            certificates.extend(offer.certificates.clone());
             let Some(sockets) = &offer.sockets else { continue };
             own.sockets.extend(sockets);
 
@@ -105,7 +113,8 @@ impl OwnOffer {
     }
 
     pub(super) fn offered(&self) -> Offered {
-        let ends = self.certificates.iter().map(|(site, validity)| (site.clone(), validity.to));
+        let all = self.idle_certificates.iter().chain(&self.certificates);
+        let ends = all.map(|(site, validity)| (site.clone(), validity.to));
         Offered { sockets: self.sockets.clone(), certificates: ends.collect() }
     }
 
@@ -156,7 +165,12 @@ impl OwnOffer {
     }
 
     /// The certificate that ends first, among those that another node has renewed. `now`: seconds since 1970.
-    pub(super) fn old_certificate(&self, others: &BTreeMap<&str, &Offered>, now: i64) -> Option<Problem> {
+    pub(super) fn old_certificate(
+        &self,
+        others: &BTreeMap<&str, &Offered>,
+        vips: &[Vip],
+        now: i64,
+    ) -> Option<Problem> {
         let mut old = Vec::new();
         for (site, validity) in &self.certificates {
             let (end, due_until) = (validity.to, now + validity.margin(WEEK));
@@ -166,9 +180,7 @@ impl OwnOffer {
 
             // One node always has a later certificate. That only counts if it is not due itself.
             let least = if end <= now { now } else { due_until };
-            let has_renewed =
-                |theirs: &Offered| theirs.certificates.get(&line(site, MAX_LABEL)) > Some(&least);
-            if let Some((other, _)) = others.iter().find(|(_, theirs)| has_renewed(theirs)) {
+            if let Some((other, _)) = others.iter().find(|(_, theirs)| theirs.has_certificate(site, least)) {
                 old.push((end, site, *other));
             }
         }
@@ -177,10 +189,35 @@ impl OwnOffer {
         let sites = &and_more(site, old.len());
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(end.max(0).unsigned_abs());
         let time = &humantime::format_rfc3339_seconds(time).to_string();
-        Some(
-            ProblemKind::OldCertificate { node: &self.node, sites, has_expired: end <= now, time, other }
-                .into(),
-        )
+
+        let (node, has_expired) = (&self.node, end <= now);
+        if has_expired && let Some((vip, other)) = self.helpful_move(site, others, vips, now) {
+            return Some(ProblemKind::ServesExpiredCertificate { node, sites, time, other, vip }.into());
+        }
+        Some(ProblemKind::OldCertificate { node, sites, has_expired, time, other }.into())
+    }
+
+    /// A VIP on which this node serves the expired site, and a node that would serve it and all valid ones.
+    fn helpful_move<'a>(
+        &self,
+        site: &str,
+        others: &BTreeMap<&'a str, &Offered>,
+        vips: &'a [Vip],
+        now: i64,
+    ) -> Option<(&'a str, &'a str)> {
+        let needed = self.certificates.iter().filter(|(label, own)| *label == site || own.to > now);
+        for vip in vips.iter().filter(|vip| vip.owned_here) {
+            let addresses = self.web_addresses(&vip.name);
+            let is_on_vip = !addresses.is_empty() && lacks_site(&BTreeSet::new(), site, addresses);
+
+            for (other, theirs) in others {
+                let has_all = needed.clone().all(|(label, _)| theirs.has_certificate(label, now));
+                if is_on_vip && has_all && can_serve(other, vip) {
+                    return Some((&vip.name, other));
+                }
+            }
+        }
+        None
     }
 }
 
@@ -319,7 +356,7 @@ mod tests {
             let validity = Validity { from: (own - lifetime) * WEEK / 7, to: own * WEEK / 7 };
             let offer = OwnOffer { certificates: [("a:443".into(), validity)].into(), ..OwnOffer::default() };
             assert_eq!(
-                offer.old_certificate(&[("lb1", &ending(other))].into(), 0).is_some(),
+                offer.old_certificate(&[("lb1", &ending(other))].into(), &[], 0).is_some(),
                 is_old,
                 "{own} {other}"
             );

@@ -283,7 +283,7 @@ impl Reports {
         locked(&self.notes).of_sites = own.missing_sites(present, &others);
 
         let port = locked(&self.missing_ports).update(&own, owners, &others);
-        port.into_iter().chain(own.old_certificate(&others, clock::wall())).collect()
+        port.into_iter().chain(own.old_certificate(&others, &snapshot.vips, clock::wall())).collect()
     }
 
     /// Reports the last alert that each of this node's receivers has got.

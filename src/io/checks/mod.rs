@@ -162,7 +162,7 @@ impl Running {
         }
     }
 
-    /// What each running nginx offers to clients, by the name of its check.
+    /// What each nginx offers to clients, by the name of its check.
     pub(crate) fn nginx_offers(&self) -> BTreeMap<String, nginx::Offer> {
         self.checks
             .iter()

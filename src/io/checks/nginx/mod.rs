@@ -79,7 +79,7 @@ pub(crate) struct Shared {
     is_guess: AtomicBool,
     /// See [`Plan::endpoints`].
     endpoints: Mutex<Vec<SocketAddr>>,
-    /// `None`: nginx does not run.
+    /// `None`: nginx has not run yet, or has a network of its own.
     offer: Mutex<Option<Offer>>,
     /// Time of the last attempt to restart nginx, or of its end if it succeeded.
     restarted_at: Mutex<Option<Instant>>,

@@ -26,7 +26,7 @@ const RELOAD_TIME: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_FILE: u64 = 64 * 1024;
 
-/// What a running nginx offers to clients.
+/// What an nginx offers to clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Offer {
     /// Where it listens for TCP. `None`: the daemon cannot see that.
@@ -35,6 +35,8 @@ pub(crate) struct Offer {
     pub certificates: BTreeMap<String, Validity>,
     /// All sites with a certificate, also if its dates are unknown. `None`: they are unknown, or too many.
     pub sites: Option<BTreeSet<String>>,
+    /// nginx is down. Its certificates stay, so that a restart does not hide the old ones of other nodes.
+    pub is_down: bool,
 }
 
 /// Keeps the offer of a check current.
@@ -64,13 +66,20 @@ impl Survey {
         // The ports in a container's own network are not those of the VIP.
         let Some(master) = state.master.as_ref().ok().filter(|master| master.place < Place::OwnNetwork)
         else {
-            *locked(&self.shared.offer) = None;
+            let mut offer = locked(&self.shared.offer);
+            *offer = match offer.take() {
+                Some(Offer { certificates, .. }) if state.master.is_err() => {
+                    Some(Offer { certificates, is_down: true, ..Offer::default() })
+                }
+                _ => None,
+            };
             return;
         };
 
         let all_sites = state.info.as_ref().map(|info| &info.tls_sites).filter(|all| all.len() <= MAX_SITES);
         locked(&self.shared.offer).get_or_insert_default().sites =
             all_sites.map(|all| all.iter().map(TlsSite::label).collect());
+        locked(&self.shared.offer).get_or_insert_default().is_down = false;
 
         if let Some(info) = &state.info {
             self.sites = info.tls_sites.iter().take(MAX_SITES).cloned().collect();
