@@ -240,6 +240,21 @@ fn expired_certificate_stays_reported_while_the_other_nginx_restarts() {
 }
 
 #[test]
+fn certificate_that_has_expired_on_all_hosts_is_a_note() {
+    in_parallel(|| {
+        let lab = pair();
+        for (year, is_named) in [(2001, true), (4000, false)] {
+            serve_https_until(&lab, [year; 2]);
+            lab.until("the note follows, and the verdict stays", |lab| {
+                let status = lab.nodes[0].run(&["status"]);
+                status.status.success()
+                    && said(&status).contains("certificate for a.test:443 has expired") == is_named
+            });
+        }
+    });
+}
+
+#[test]
 fn nginx_without_a_check_is_named_with_the_command_that_adds_one() {
     in_parallel(|| {
         let mut lab = Lab::hosts(1, VIP);

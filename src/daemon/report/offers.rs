@@ -19,6 +19,8 @@ const WEEK: i64 = 7 * 24 * 3600;
 /// Maximum number of sockets in a report, and the maximum length of a site's label in bytes.
 const MAX_SOCKETS: usize = 512;
 const MAX_LABEL: usize = 100;
+/// Maximum number of sites that a note names.
+const MAX_NAMED: usize = 4;
 /// For how long after a takeover this node's ports are compared with those that the previous owner had. Ports are only read every
 /// few seconds, and that node may have had the VIP for less.
 const RECENT_MS: u64 = 10_000;
@@ -162,6 +164,22 @@ impl OwnOffer {
             }
         }
         notes
+    }
+
+    /// A note about the certificates that have expired on all nodes. They may belong to an abandoned site.
+    pub(super) fn expired_everywhere(&self, others: &BTreeMap<&str, &Offered>, now: i64) -> Option<String> {
+        let mut sites = Vec::new();
+        for (site, validity) in &self.certificates {
+            if validity.to <= now && !others.values().any(|theirs| theirs.has_certificate(site, now)) {
+                sites.push(line(site, MAX_LABEL));
+            }
+        }
+
+        let named = sites.chunks(MAX_NAMED).next()?;
+        Some(format!(
+            "the certificate for {} has expired, and no running node has a valid one; if clients use that site, renew it, and reload nginx",
+            and_more(&named.join(", "), sites.len() - named.len() + 1)
+        ))
     }
 
     /// The certificate that ends first, among those that another node has renewed. `now`: seconds since 1970.

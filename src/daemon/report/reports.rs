@@ -280,7 +280,9 @@ impl Reports {
 
         let own = locked(&self.offer);
         let present = snapshot.vips.iter().filter_map(|vip| Some((&*vip.name, vip.owner.as_deref()?)));
-        locked(&self.notes).of_sites = own.missing_sites(present, &others);
+        let mut notes = own.missing_sites(present, &others);
+        notes.extend(own.expired_everywhere(&others, clock::wall()));
+        locked(&self.notes).of_sites = notes;
 
         let port = locked(&self.missing_ports).update(&own, owners, &others);
         port.into_iter().chain(own.old_certificate(&others, &snapshot.vips, clock::wall())).collect()
