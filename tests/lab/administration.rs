@@ -8,8 +8,9 @@ use crate::node::Node;
 use crate::orders::{ends, said};
 use crate::{in_parallel, in_virtual_time};
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 const TWO: &[&str] = &["member"; 2];
@@ -251,6 +252,25 @@ fn certificate_that_has_expired_on_all_hosts_is_a_note() {
                     && said(&status).contains("certificate for a.test:443 has expired") == is_named
             });
         }
+    });
+}
+
+#[test]
+fn standby_says_once_how_its_wait_ends() {
+    in_parallel(|| {
+        let lab = pair();
+        let connection =
+            lab.net.inside(CLIENT, || TcpStream::connect("10.0.0.100:80")).join().unwrap().unwrap();
+
+        let mut command = lab.nodes[0].command(&["standby", "--wait"]);
+        let mut standby = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut errors = BufReader::new(standby.stderr.take().unwrap()).lines();
+        let note = errors.by_ref().map(Result::unwrap).find(|line| line.contains("`finish`")).unwrap();
+        assert!(note.contains("`finish` are reset") && note.contains("a reload of nginx on lb1"), "{note}");
+
+        drop(connection);
+        assert!(errors.all(|line| !line.unwrap().contains("`finish`")));
+        assert!(standby.wait().unwrap().success());
     });
 }
 

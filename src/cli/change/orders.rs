@@ -187,11 +187,17 @@ pub(in crate::cli) fn has_arrived(vip: &Vip) -> bool {
 /// (`finish` in `[[vip]]`).
 fn wait_for_connections(socket: &Path, node: Option<&str>) -> Result<(), u8> {
     let mut printed = Vec::new();
+    let mut has_explained = false;
     loop {
         let snapshot = ask::snapshot(socket, node)?;
         let finishing = snapshot.vips.iter().map(|vip| (&vip.name, &vip.finishing));
         let here = finishing.flat_map(|(vip, all)| all.iter().map(move |one| (vip, one)));
         let here = here.filter(|(_, finishing)| finishing.node == snapshot.node);
+        if !has_explained && here.clone().any(|(_, finishing)| finishing.connections > Some(0)) {
+            has_explained = true;
+            explain_wait(&snapshot.node, socket);
+        }
+
         let lines: Vec<String> = here
             .map(|(vip, finishing)| format!("{} of {vip}", status::describe_finishing(finishing)))
             .collect();
@@ -209,6 +215,23 @@ fn wait_for_connections(socket: &Path, node: Option<&str>) -> Result<(), u8> {
         }
         std::thread::sleep(ask::POLL_INTERVAL);
     }
+}
+
+/// Says how the wait ends, because some connections never end by themselves.
+fn explain_wait(node: &str, socket: &Path) {
+    let mut note = "note: connections that are still open after the VIP's `finish` are reset".to_owned();
+    if checks_nginx(socket) {
+        note += &format!("; a reload of nginx on {node} ends HTTP/2 and gRPC connections sooner");
+    }
+    print::error(&crate::cli::output::table::printable(&note));
+}
+
+fn checks_nginx(socket: &Path) -> bool {
+    let Ok(Response::Config(tables)) = control::ask(socket, &Request::Config, ANSWER_TIMEOUT) else {
+        return false;
+    };
+    let mut values = tables.iter().filter(|table| table.table == "check").flat_map(|table| &table.values);
+    values.any(|one| one.key == "kind" && one.value.trim_matches('"') == "nginx")
 }
 
 pub(in crate::cli) fn reload(force: settings::Force, socket: &Path) -> u8 {
