@@ -185,6 +185,40 @@ fn addresses_have_their_prefix_length_and_the_host_keeps_its_own() {
     });
 }
 
+/// `netplan apply` does that on a host with DHCP.
+#[test]
+fn master_that_loses_its_own_address_says_that_it_leaves() {
+    in_parallel(|| {
+        let site = Site::new(2);
+        let unicast = "unicast_peer {\n10.0.0.12\n}";
+        let instances =
+            [(51, "", true), (52, unicast, true), (53, "use_vmac", true), (54, "state MASTER", false)];
+        let conf = instances.map(|(vrid, more, _)| {
+            instance(&format!("VI_{vrid}"), vrid, 150, &format!("10.0.0.{vrid}/24"), more)
+        });
+
+        // An advert has its VRID in the second byte, and its priority in the third.
+        site.net.nft(
+            2,
+            "table netdev adverts { chain in { type filter hook ingress device eth0 priority 0; }; }",
+        );
+        for (vrid, ..) in instances {
+            let is_leaving = format!("ip saddr 10.0.0.11 ip protocol 112 @nh,168,8 {vrid} @nh,176,8 0");
+            site.net.nft(2, &format!("add counter netdev adverts of{vrid}; add rule netdev adverts in {is_leaving} counter name of{vrid}"));
+        }
+        let has_left =
+            |vrid| site.net.nft(2, &format!("list counter netdev adverts of{vrid}")).contains("packets 1 ");
+        let is_master = |vrid| site.net.has_address(1, [10, 0, 0, vrid].into());
+
+        site.start(1, &conf.concat());
+        site.until("all are master", || instances.iter().all(|(vrid, ..)| is_master(*vrid)));
+        site.net.must(1, "ip address del 10.0.0.11/24 dev eth0");
+        site.until("only those with state BACKUP have said so", || {
+            instances.iter().all(|(vrid, _, says)| !is_master(*vrid) && has_left(*vrid) == *says)
+        });
+    });
+}
+
 #[test]
 fn check_without_a_first_line_only_fails_after_it_has_passed() {
     in_parallel(|| {

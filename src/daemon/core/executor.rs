@@ -124,7 +124,7 @@ impl Executor {
         fence.expect_addresses(may_own_vips(config));
         Executor {
             real_server,
-            announcer: Announcer { verifier: Verifier::new(kernel.clone(), responses.clone()), unsent: 0 },
+            announcer: Announcer::new(Verifier::new(kernel.clone(), responses.clone())),
             former_routers: FormerRouters::new(config),
             repeats: Repeats::default(),
             clouds: Clouds::new(config, inputs.clone()),
@@ -464,7 +464,7 @@ impl Executor {
     /// engine has rejected.
     #[must_use]
     pub fn counters(&self) -> BTreeMap<String, u64> {
-        let Executor { announcer: Announcer { verifier, unsent }, installer, .. } = self;
+        let Executor { announcer: Announcer { verifier, unsent, .. }, installer, .. } = self;
         let counters = [
             ("fence_repairs", installer.fence.repairs()),
             ("fence_failures", installer.fence.failures()),

@@ -3,10 +3,12 @@
 
 use super::interfaces::Interfaces;
 use super::verify::Verifier;
-use crate::config::{Address, Vip};
+use crate::config::{Address, Vip, Vrrp};
 use crate::engine::acks::Question;
+use crate::engine::vrrp::LEAVING;
 use crate::io::sys::neighbor::{Neighbor, NeighborError, budget};
 use haclusterd_proto::{MacAddr, VipId};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Sends packets, and counts those that could not be sent.
@@ -14,9 +16,15 @@ pub(crate) struct Announcer {
     pub verifier: Verifier,
     /// Number of announcements, questions, probes and VRRP adverts that could not be sent.
     pub unsent: u64,
+    /// The source of each master's last advert.
+    sources: BTreeMap<VipId, IpAddr>,
 }
 
 impl Announcer {
+    pub fn new(verifier: Verifier) -> Announcer {
+        Announcer { verifier, unsent: 0, sources: BTreeMap::new() }
+    }
+
     /// Announces those of the VIP's addresses that `filter` selects.
     pub fn announce(&mut self, vip: &Vip, interfaces: &Interfaces, filter: impl Fn(&Address) -> bool) {
         self.send_for_each(vip, interfaces, filter, Neighbor::announce);
@@ -86,12 +94,25 @@ impl Announcer {
         let without = || interfaces.adverts.sender(interfaces.vip_and_link(vip)?.1.index, router);
         let sender = with_virtual_mac.or_else(without);
         let sent = sender
-            .zip(interfaces.source_address(router))
+            .zip(self.source_for(router, priority, interfaces))
             .is_some_and(|(sender, source)| interfaces.adverts.send(router, priority, sender, source));
         if !sent {
             self.unsent += 1;
             interfaces.virtual_macs.forget(vip);
         }
+    }
+
+    /// A master that has lost its own address still says that it leaves, so that a backup takes over at once. One with
+    /// `state MASTER` does not, because it returns before a backup would notice.
+    fn source_for(&mut self, router: &Vrrp, priority: u8, interfaces: &Interfaces) -> Option<IpAddr> {
+        let source = interfaces.source_address(router);
+        if priority != LEAVING {
+            self.sources.insert(router.vip.id, source?);
+            return source;
+        }
+
+        let last = self.sources.remove(&router.vip.id);
+        if router.eager { source } else { source.or(last) }
     }
 
     /// Carries out a round: asks the neighbors that the engine wants to ask now, up to a limit.
