@@ -840,6 +840,9 @@ pub struct Vip {
     /// The interfaces that its addresses name with `dev`, on the node that answers.
     #[serde(default)]
     pub other_interfaces: Vec<String>,
+    /// The interface that has all its addresses, if that is down on the owner.
+    #[serde(default)]
+    pub dead_link: Option<String>,
     /// Its candidates, the best first. Empty for a virtual router. They can be many, so commands ask for them with
     /// [`Request::Ranking`].
     #[serde(skip)]

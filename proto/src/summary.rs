@@ -278,6 +278,12 @@ impl Snapshot {
                 address: vip.addresses.first().and_then(|address| address.split('/').next()).unwrap_or(name),
                 is_alone: self.members.len() == 1,
             },
+            VipState::Unreachable if vip.dead_link.is_some() => ProblemKind::OnDeadLink {
+                vip: name,
+                why: reason,
+                owner: vip.owner.as_ref()?,
+                link: vip.dead_link.as_ref()?,
+            },
             VipState::Unreachable => ProblemKind::Unreachable {
                 vip: name,
                 why: cloud_error.unwrap_or(reason),

@@ -84,6 +84,7 @@ pub fn three_nodes() -> Snapshot {
             unfit_backups: vec![],
             unfit_nodes: vec![],
             other_interfaces: vec![],
+            dead_link: None,
         }],
         warnings: vec![],
         events: vec![],

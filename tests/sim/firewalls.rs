@@ -7,6 +7,7 @@ use haclusterd_engine::observers::Traffic;
 use haclusterd_proto::cloud::Cloud::{Aws, Azure};
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::VipState;
+use haclusterd_proto::summary::State;
 use haclusterd_sim::connections::Firewall;
 use haclusterd_sim::world::{Plan, SECOND};
 
@@ -353,4 +354,31 @@ fn third_node_goes_before_one_that_was_unreachable() {
     site.world.set_health(1, false);
     site.until_served_by(2, SECOND);
     assert_eq!(site.owners(), [0, 1, 2]);
+}
+
+#[test]
+fn vip_is_only_down_on_a_dead_link_that_has_all_its_addresses() {
+    let owners = [false, true].map(|has_all| {
+        let mut site = Site::on_lan(1);
+        let vip = site.world.vips()[0];
+        site.world.adjust = |_, _| ();
+        if has_all {
+            site.world.adjust = |_, config| config.vips[0].only_link = Some("eth1".into());
+        }
+        for at in [2, 1, 0] {
+            site.world.reload(at);
+            site.world.feed(at, Input::LinksDown(vec![(vip, "eth1 is down".into())]));
+            site.run(SECOND);
+        }
+
+        site.run(15 * SECOND);
+        for at in 0..3 {
+            let summary = super::verdicts::status(&site.world, at).summary();
+            let names_link =
+                summary.problems[0].fix.as_ref().is_some_and(|fix| fix.contains("ip link show eth1"));
+            assert_eq!((summary.state == State::Down, names_link), (has_all, has_all), "{summary:?}");
+        }
+        site.owners().to_vec()
+    });
+    assert_eq!(owners[0], owners[1]);
 }

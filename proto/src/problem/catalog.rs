@@ -130,6 +130,12 @@ catalog! {
             Some(next) => Some(format!("if it also fails from a client: haclusterd move {vip} {next}")),
         };
     }
+    OnDeadLink { vip: &'a str, why: &'a str, owner: &'a str, link: &'a str } = "vip_unreachable", Everywhere {
+        subject: vip;
+        each: why;
+        text: "{vip} cannot be reached: {why}";
+        fix: format!("on {owner}, check the cable and the switch port of {link}: ip link show {link}");
+    }
 
     // Other problems of a VIP.
 

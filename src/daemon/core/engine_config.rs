@@ -46,6 +46,7 @@ pub(in crate::daemon) fn engine_config(
         priority: vip.priority.map(|priority| priority.0),
         ignores_nginx: config.ignores_nginx(vip),
         ips: vip.ips().collect(),
+        only_link: crate::io::host::tracked_links::only_link(vip, &config.routers).map(str::to_owned),
         has_routes: !vip.routes.is_empty(),
         networks: vip.all().filter_map(|it| Some((vip.link_of(it)?.to_owned(), it.ip().is_ipv6()))).collect(),
     });

@@ -87,6 +87,9 @@ pub struct VipConfig {
     /// The interfaces of its addresses, each with whether it is for IPv6.
     #[serde(default)]
     pub networks: std::collections::BTreeSet<(String, bool)>,
+    /// The only interface that [`Input::LinksDown`] can mean, if all addresses are on it.
+    #[serde(default)]
+    pub only_link: Option<String>,
 }
 
 impl VipConfig {
@@ -136,6 +139,7 @@ impl VipConfig {
             ips: Vec::new(),
             has_routes: false,
             networks: Default::default(),
+            only_link: None,
         }
     }
 }

@@ -33,6 +33,8 @@ impl Vip {
             self.reachability.serving(&self.facts(view), view),
             view,
         );
+        let has_link_down = owner.is_some_and(|node| fitness.has_link_down(node));
+        let dead_link = if has_link_down { self.config.only_link.clone() } else { None };
         let state = match owner {
             _ if self.lasting_conflict(view).is_some() || holders + usize::from(is_mine) > 1 => {
                 VipState::Conflict
@@ -40,12 +42,20 @@ impl Vip {
             None if self.free_since.is_some_and(|at| now.since(at) < MOVING_TIME) => VipState::Moving,
             None => VipState::Unowned,
             Some(_) if is_mine && !self.local.addresses.is_held() => VipState::Moving,
-            Some(_) if self.reachability.unreachable(view).is_some() => VipState::Unreachable,
+            Some(_) if dead_link.is_some() || self.reachability.unreachable(view).is_some() => {
+                VipState::Unreachable
+            }
             Some(_) => match &cloud {
                 Some(CloudStatus { routes_to_owner: false, error: Some(_), .. }) => VipState::Unreachable,
                 Some(CloudStatus { routes_to_owner: false, .. }) => VipState::Moving,
                 _ => VipState::Active,
             },
+        };
+        let reason = match (&dead_link, owner, state) {
+            (Some(link), Some(node), VipState::Unreachable) => {
+                format!("interface {link} of {} is missing, is down or has no carrier", view.name_of(node))
+            }
+            _ => self.owner_reason(ranking, view).to_string(),
         };
         control::Vip {
             name: self.config.name.clone(),
@@ -70,7 +80,8 @@ impl Vip {
             unfit_nodes: Vec::new(),
             other_interfaces: Vec::new(),
             owner_answers: false,
-            reason: self.owner_reason(ranking, view).to_string(),
+            reason,
+            dead_link,
             checks: self
                 .config
                 .checks

@@ -212,6 +212,7 @@ impl VirtualRouters {
             unfit_backups: Vec::new(),
             unfit_nodes: Vec::new(),
             other_interfaces: Vec::new(),
+            dead_link: None,
             owner_answers: false,
             ranking: Default::default(),
             checks: router.own_checks(view),

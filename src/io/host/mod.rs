@@ -19,7 +19,7 @@ mod routing;
 mod source_rules;
 pub(crate) mod strays;
 mod subnets;
-mod tracked_links;
+pub(crate) mod tracked_links;
 pub(crate) mod verify;
 
 pub use routing::routing_entries_of;

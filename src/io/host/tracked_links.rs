@@ -25,6 +25,15 @@ pub(super) fn further_links<'a>(vip: &'a Vip, routers: &[Vrrp]) -> Vec<&'a str> 
     names
 }
 
+/// The further interface that has all addresses. `None`: there are several, so other nodes cannot tell which one is down.
+pub(crate) fn only_link<'a>(vip: &'a Vip, routers: &[Vrrp]) -> Option<&'a str> {
+    let mut names = further_links(vip, routers);
+    names.dedup();
+
+    let [name] = names[..] else { return None };
+    vip.all().all(|address| vip.link_of(address) == Some(name)).then_some(name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -48,6 +57,22 @@ mod tests {
             );
             let routers = Config::parse(&text, Path::new("t.toml")).unwrap().routers;
             assert_eq!(further_links(&routers[0].vip, &routers).join(" "), expected, "{keys}");
+        }
+    }
+
+    #[test]
+    fn only_link_has_all_addresses_and_is_the_only_further_one() {
+        for (keys, expected) in [
+            ("addresses = ['10.1.0.1/24 dev a', '10.1.0.2/24 dev a']", Some("a")),
+            ("addresses = ['10.1.0.1/24 dev a', '10.0.0.9/24']", None),
+            ("addresses = ['10.1.0.1/24 dev a', '10.2.0.1/24 dev b']", None),
+            ("addresses = ['10.1.0.1/24 dev a']\nroutes = ['10.5.0.0/16 dev b']", None),
+            ("addresses = ['10.0.0.9/24']\nroutes = ['10.5.0.0/16 dev b']", None),
+        ] {
+            let text =
+                format!("[node]\nname = 'n'\nlisten = '10.0.0.1'\n[[vip]]\ninterface = 'eth0'\n{keys}");
+            let config = Config::parse(&text, "t.toml".as_ref()).unwrap();
+            assert_eq!(only_link(&config.vips[0], &[]), expected, "{keys}");
         }
     }
 }

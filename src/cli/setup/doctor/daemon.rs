@@ -10,7 +10,12 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     let unreachable =
         snapshot.vips.iter().filter(|vip| vip.state == VipState::Unreachable && orders::has_arrived(vip));
     let mut problems: Vec<String> = unreachable
-        .map(|vip| ProblemKind::OwnerUnreachable { vip: &vip.name, why: &vip.reason }.text())
+        .map(|vip| match (&vip.owner, &vip.dead_link) {
+            (Some(owner), Some(link)) => {
+                ProblemKind::OnDeadLink { vip: &vip.name, why: &vip.reason, owner, link }.text()
+            }
+            _ => ProblemKind::OwnerUnreachable { vip: &vip.name, why: &vip.reason }.text(),
+        })
         .collect();
     for problem in snapshot.summary().problems {
         if let ("no_majority" | "no_backup" | "too_few_voters", Some(fix)) =

@@ -174,7 +174,7 @@ impl<'a> Fitness<'a> {
         }
     }
 
-    fn has_link_down(&self, node: NodeId) -> bool {
+    pub fn has_link_down(&self, node: NodeId) -> bool {
         if node == self.view.me() {
             self.facts.link_down.is_some()
         } else {
