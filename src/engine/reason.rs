@@ -221,6 +221,10 @@ pub(crate) enum RouterReason {
     RouterHas(IpAddr, u8),
     #[error("no adverts are received from a master")]
     NoMaster,
+    #[error(
+        "no adverts are received from a master, and this host waits for another {0} s because of vrrp_startup_delay"
+    )]
+    StartupDelay(u64),
     #[error("fault: {0}")]
     Fault(Ineligible),
     #[error("two masters: {0}")]

@@ -220,6 +220,24 @@ fn master_that_loses_its_own_address_says_that_it_leaves() {
 }
 
 #[test]
+fn status_names_the_startup_delay() {
+    in_parallel(|| {
+        let site = Site::new(1);
+        site.start(
+            1,
+            &format!(
+                "global_defs {{\n vrrp_startup_delay 600\n}}\n{}",
+                instance("VI_1", 51, 150, "10.0.0.100", "")
+            ),
+        );
+        site.until("status names it", || {
+            let status = crate::orders::said(&site.nodes[0].run(&["status"]));
+            status.starts_with("DOWN") && status.contains("because of vrrp_startup_delay")
+        });
+    });
+}
+
+#[test]
 fn check_without_a_first_line_only_fails_after_it_has_passed() {
     in_parallel(|| {
         let site = Site::new(1);

@@ -180,7 +180,10 @@ impl VirtualRouters {
             (State::Backup, Some((advert, _))) => {
                 RouterReason::Backup(router.router.priority(), advert.priority)
             }
-            (State::Backup, None) => RouterReason::NoMaster,
+            (State::Backup, None) => match router.router.startup_wait(now) {
+                Some(wait) => RouterReason::StartupDelay(wait.as_secs() + 1),
+                None => RouterReason::NoMaster,
+            },
             (State::Init, _) => RouterReason::Fault(self.why_fault(at, view, vips)),
         };
         let other = master.map(|(advert, _)| advert.source.to_string());

@@ -178,6 +178,13 @@ impl Router {
         None
     }
 
+    /// The time until this backup takes over. `None`: [`Settings::startup_delay`] does not keep it back.
+    pub(crate) fn startup_wait(&self, now: Instant) -> Option<Duration> {
+        let end = self.started_at + self.settings.startup_delay;
+        let timer = self.timer?;
+        (now < end && end < timer).then(|| timer.since(now))
+    }
+
     /// The time until a router with `eager` takes over, as in keepalived: one interval and the shortest skew.
     fn eager_wait(&self) -> Duration {
         self.settings.interval + Duration::from_secs(1) / 256
