@@ -350,8 +350,25 @@ fn read_output(pipe: Option<&mut PipeReader>, output: &mut Vec<u8>) -> bool {
 /// Returns the first line that is not empty, without colors and control characters.
 fn first_line(output: &[u8]) -> String {
     let text = anstream::adapter::strip_str(&String::from_utf8_lossy(output)).to_string();
-    let line = text.lines().map(str::trim).find(|line| !line.is_empty());
+    let line = without_meter(&text).map(str::trim).find(|line| !line.is_empty());
     line.unwrap_or_default().replace(char::is_control, " ")
+}
+
+/// The lines without curl's progress meter. That has a header, and rows that begin with a carriage return.
+fn without_meter(text: &str) -> impl Iterator<Item = &str> {
+    let mut has_header = false;
+    text.lines().filter_map(move |line| {
+        if ["% Total    % Received", "Dload  Upload"].iter().any(|start| line.trim_start().starts_with(start))
+        {
+            has_header = true;
+            None
+        } else if has_header && line.starts_with('\r') {
+            // An error can follow a row without a line break.
+            line.find("curl: ").map(|at| &line[at..])
+        } else {
+            Some(line)
+        }
+    })
 }
 
 impl RunningProgram {

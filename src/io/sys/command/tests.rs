@@ -20,6 +20,26 @@ fn output_is_limited_to_its_first_line() {
     assert_eq!((describe_exit(status).as_str(), output.as_str()), ("exit code 3", "first"));
 }
 
+/// The meter is that of curl 7.88.
+#[test]
+fn progress_meter_is_not_the_first_line() {
+    let meter = concat!(
+        "  % Total    % Received % Xferd  Average Speed   Time    Time     Time  Current\n",
+        "                                 Dload  Upload   Total   Spent    Left  Speed\n",
+        "\r  0     0    0     0    0     0      0      0 --:--:-- --:--:-- --:--:--     0"
+    );
+    for (output, expected) in [
+        (format!("{meter}\ncurl: (7) Failed to connect\n"), "curl: (7) Failed to connect"),
+        (format!("{meter}curl: (6) Could not resolve\n"), "curl: (6) Could not resolve"),
+        (format!("{meter}\n{meter}\n2 backends are down\n"), "2 backends are down"),
+        (format!("testing\n{meter}\ncurl: (7) Failed\n"), "testing"),
+        (format!("{meter}\n"), ""),
+        ("\r100 % used\n".into(), "100 % used"),
+    ] {
+        assert_eq!(first_line(output.as_bytes()), expected);
+    }
+}
+
 #[test]
 fn endless_output_does_not_extend_the_timeout() {
     for script in ["exec cat /dev/zero", "while :; do printf x; sleep 0.01; done"] {
