@@ -122,6 +122,12 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     {
         print::text(&format!("note: {}\n", table::printable(note)));
     }
+    if crate::io::sys::sockets::cannot_reset() {
+        print::text(
+            "note: this kernel lacks SOCK_DESTROY (CONFIG_INET_DIAG_DESTROY), so this host cannot reset connections when \
+             a VIP leaves it; their programs wait for a timeout, and a database beside nginx needs finish = \"0s\"\n",
+        );
+    }
     for suggestion in snapshot.iter().flat_map(daemon::suggestions) {
         print::text(&format!("suggestion: {suggestion}\n"));
     }

@@ -201,6 +201,12 @@ fn info_field(answer: &[u8], offset: usize) -> u64 {
     octets(info, offset).map_or(0, u32::from_ne_bytes).into()
 }
 
+/// Whether the kernel was built without `CONFIG_INET_DIAG_DESTROY`. This asks it to reset a socket with port 0, which none has.
+pub(crate) fn cannot_reset() -> bool {
+    let request = [&[libc::AF_INET as u8, IPPROTO_TCP][..], &[0; 54]].concat();
+    destroy(vec![request]).is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP))
+}
+
 fn destroy(requests: Vec<Vec<u8>>) -> io::Result<()> {
     let mut socket = BlockingSocket::open(NETLINK_SOCK_DIAG)?;
     for request in requests {
