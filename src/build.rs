@@ -10,7 +10,7 @@ const DIGITS: usize = 7;
 
 fn main() {
     println!("cargo::rustc-env=BUILD_VERSION={}", version());
-    // Only the lab may make up a later release. See `src/config/level.rs`.
+    // See `src/test_build.rs`.
     println!("cargo::rustc-check-cfg=cfg(test_build)");
     if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         println!("cargo::rustc-cfg=test_build");

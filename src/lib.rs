@@ -23,6 +23,7 @@ pub mod config;
 pub mod daemon;
 pub mod io;
 pub mod release;
+mod test_build;
 
 pub use haclusterd_engine as engine;
 

@@ -66,11 +66,8 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
     }
     let spread = section.get(problems, key::cluster::SPREAD);
     let level = section.read(problems, key::cluster::LEVEL).unwrap_or_default();
-    let mut timers = timers(section, problems, profile, advert, lease);
-    // The lab cannot write its long timers into a keepalived.conf, or into the recorded files of a release.
-    if cfg!(test_build) && std::env::var_os("HACLUSTERD_TEST_LONG_TIMERS").is_some() {
-        timers = Timers { advert: SECOND / 2, lease: SECOND * 4 };
-    }
+    let written = timers(section, problems, profile, advert, lease);
+    let timers = crate::test_build::long_timers().unwrap_or(written);
     section.report_unknown_keys(problems);
     Some(Cluster {
         voters_max,

@@ -5,9 +5,7 @@ use haclusterd_proto::Level;
 use haclusterd_proto::document::Document;
 use std::sync::LazyLock;
 
-/// If this variable names a key, a test build acts as a later release that has introduced the key.
-static MADE_UP_KEY: LazyLock<Option<String>> =
-    LazyLock::new(|| if cfg!(test_build) { std::env::var("HACLUSTERD_TEST_NEW_KEY").ok() } else { None });
+static MADE_UP_KEY: LazyLock<Option<String>> = LazyLock::new(crate::test_build::new_key);
 
 /// The level that all members must have, and the reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]

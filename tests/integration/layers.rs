@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layer of each source file. The first matching prefix counts.
-const LAYERS: [(&str, u8); 13] = [
+const LAYERS: [(&str, u8); 14] = [
     ("src/build.rs", 5),
     ("src/release.rs", 0),
     ("src/main.rs", 5),
@@ -21,6 +21,7 @@ const LAYERS: [(&str, u8); 13] = [
     ("src/io/old_paths.rs", 5),
     ("src/io", 3),
     ("src/config", 3),
+    ("src/test_build.rs", 3),
     ("src/compat", 3),
     ("src/journal", 3),
     ("src/keepalived-conf", 0),

@@ -241,10 +241,8 @@ impl FenceThread {
     /// The core thread sends no adverts while it waits. So it spends at most a quarter of the remaining lease, and does
     /// not spend that again on a thread that is still stuck.
     fn finish_timeout(&self, fence_entries: &[FenceEntry]) -> Duration {
-        // The lab's hosts share one kernel, where a transaction that waits for its ruleset blocks those of all other
-        // namespaces. A patient case must outlast that like any other stall: see tests/lab/timing.rs.
-        if cfg!(test_build) && std::env::var_os("HACLUSTERD_TEST_PATIENT").is_some() {
-            return Duration::from_secs(2);
+        if let Some(stall) = crate::test_build::fence_stall() {
+            return stall;
         }
 
         let now = clock::now();

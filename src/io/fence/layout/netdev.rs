@@ -120,9 +120,7 @@ fn require_own_packet(list: &mut Bytes, family: Family) {
 #[must_use]
 pub fn accepts_missing_interfaces() -> bool {
     static ACCEPTS: LazyLock<bool> = LazyLock::new(|| {
-        if cfg!(test_build)
-            && std::env::var_os("HACLUSTERD_TEST_OLD_NFTABLES").is_some_and(|value| value == "1")
-        {
+        if crate::test_build::has_old_nftables() {
             return false;
         }
         // No interface can have a slash in its name.
