@@ -1,4 +1,16 @@
 //! Which VIPs belong to proxies, whose connections two hosts may serve at the same time.
+//!
+//! These rules guess what a VIP's service is. Sites rely on their differences, so do not unify them, and add no further one.
+//!
+//! | Question | Rule | Goes by |
+//! |---|---|---|
+//! | May two hosts serve it? | `Config::is_proxy` | nginx, `is_proxy`, `balance` |
+//! | Whose socket is this? | `Proxies::includes` | three names, `is_proxy` |
+//! | Which ports count? | `ignores_nginx`, `proxied_vips` | nginx; `is_proxy` on port 80 |
+//! | Is a failed check an outage? | `checks::subject`, `outage.rs` | six names; ports 80 and 443 |
+//! | Does it need time to start? | `Config::start_time` | the kind of check; at boot, `is_proxy` |
+//! | Hand over at a restart? | `proxy_units::is_checked` | four names, `is_proxy` |
+//! | Hand over at shutdown? | `haclusterd-handover.service` | three names |
 
 use super::{Config, Vip};
 use std::time::Duration;

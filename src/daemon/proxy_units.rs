@@ -3,11 +3,12 @@
 use crate::config::{Check, Kind};
 
 const LIKE_NGINX: [&str; 3] = ["nginx", "openresty", "angie"];
+const HAPROXY: &str = "haproxy";
 
 /// Whether the service is a proxy, and one of the checks may watch it. `service`: its name without `.service`.
 pub(super) fn is_checked(service: &str, checks: &[Check]) -> bool {
     let is_like_nginx = LIKE_NGINX.contains(&service);
-    let is_known = is_like_nginx || service == "haproxy";
+    let is_known = is_like_nginx || service == HAPROXY;
     // OpenResty's processes are named nginx.
     let is_named_in = |text: &str| text.contains(service) || (is_like_nginx && text.contains("nginx"));
 
@@ -25,7 +26,27 @@ pub(super) fn is_checked(service: &str, checks: &[Check]) -> bool {
 mod tests {
     use super::*;
     use crate::config::Config;
+    use std::collections::BTreeSet;
     use std::path::Path;
+
+    #[test]
+    fn units_name_the_same_proxies() {
+        let handover = include_str!("../../deploy/haclusterd-handover.service");
+        let prepare = include_str!("../../deploy/haclusterd-nginx.service");
+        let services = |unit: &'static str, start: &str| -> BTreeSet<&str> {
+            let line = unit.lines().find_map(|line| line.trim().strip_prefix(start)).unwrap();
+            line.split(' ').filter_map(|word| word.strip_suffix(".service")).collect()
+        };
+
+        let mut known = BTreeSet::from(LIKE_NGINX);
+        known.insert(HAPROXY);
+        assert_eq!(services(prepare, "Before="), known);
+        assert_eq!(services(handover, "After=haclusterd.service"), known);
+
+        // haclusterd.service has the order for nginx itself.
+        known.remove("nginx");
+        assert_eq!(services(handover, "systemctl is-active"), known);
+    }
 
     #[test]
     fn only_proxies_that_a_check_may_watch_count() {
