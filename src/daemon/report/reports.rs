@@ -36,6 +36,8 @@ const MAX_PROBLEM: usize = 600;
 const MAX_LABEL: usize = 100;
 /// Maximum length of a report's JSON in bytes.
 const MAX_JSON: usize = 128 * 1024;
+/// Notes with these words are hidden during a migration, where that command does not work.
+const SETTINGS_COMMAND: &str = "`haclusterd settings";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -443,7 +445,7 @@ impl Reports {
             differences(&owners.map(|(member, report)| (&*member.name, *report)).collect::<Vec<_>>());
         let notes =
             all.iter().flat_map(|(member, report)| report.notes.iter().map(|text| (text, &*member.name)));
-        let notes = notes.filter(|(text, _)| !is_migrating || !text.contains("`haclusterd settings"));
+        let notes = notes.filter(|(text, _)| !is_migrating || !text.contains(SETTINGS_COMMAND));
         lines.extend(grouped(notes).iter().map(|(text, nodes)| format!("{nodes}: {text}")));
         snapshot.cluster.differences.extend(lines);
         merged
@@ -501,6 +503,13 @@ fn differences(reports: &[(&str, &Report)]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Nodes of all releases look for these words in each other's texts.
+    #[test]
+    fn words_that_are_formats_stay() {
+        assert_eq!(SETTINGS_COMMAND, "`haclusterd settings");
+        assert_eq!(haclusterd_proto::member::MISSING_CHECK, "a VIP needs this check");
+    }
 
     #[test]
     fn differences_name_the_nodes() {
