@@ -72,6 +72,9 @@ const BACKGROUND_NETWORK_QUEUE_SIZE: usize = 256;
 /// Messages from the core thread that can wait for the background thread. They are not repeated, and each VIP causes up to
 /// five in a move. So this is enough for six moves of all VIPs.
 const BACKGROUND_LOCAL_QUEUE_SIZE: usize = 32 * 1024;
+/// Idle blocking threads never end. glibc can give each new thread another arena, and each arena keeps the 9 MB that it
+/// takes to store a full history.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(0xffff_ffff);
 
 /// Runs the daemon until a signal or `haclusterd leave` ends it.
 ///
@@ -84,8 +87,7 @@ pub fn run(options: Options) -> Result<(), DaemonError> {
 
 /// Like [`run`], and returns how the daemon has ended.
 pub fn run_to_end(options: Options) -> Result<End, DaemonError> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(2).build()?;
+    let runtime = background_runtime()?;
     let socket = options.socket.clone();
     let result = runtime.block_on(async {
         let signals = Signals::listen()?;
@@ -169,5 +171,28 @@ fn start_journal(path: Option<&Path>) -> (Recorder, Option<Writing>) {
             );
             (Recorder::default(), None)
         }
+    }
+}
+
+fn background_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .max_blocking_threads(2)
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
+        .build()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_blocking_thread_is_used_again() {
+        let runtime = background_runtime().unwrap();
+        let thread = || runtime.block_on(runtime.spawn_blocking(|| std::thread::current().id())).unwrap();
+        let first = thread();
+        // By default, tokio ends it after 10 s.
+        std::thread::sleep(Duration::from_secs(11));
+        assert_eq!(thread(), first);
     }
 }
