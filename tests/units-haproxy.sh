@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Sourced by units.sh. Two hosts follow the recipe for HAProxy, with Debian's unit. It binds the VIP.
-: "${vip:?}" "${host:?}" "${source:?}"
+: "${vip:?}" "${host:?}" "${source:?}" "${drop_ins:?}"
 
 configure_haproxy() {
     mkdir -p "$host/root/var/lib/haproxy/dev"
@@ -94,19 +94,48 @@ wait_for has_verdict
 [ "$(term)" != "$before" ] || fail "the VIP has stayed"
 run journalctl --unit haclusterd --grep 'haproxy.service, so this restart hands the VIPs over'
 
-for order in '' After=haclusterd.service; do
-    say "A shutdown hands the VIP over before HAProxy stops${order:+, also with $order}"
-    write /etc/systemd/system/haproxy.service.d/own.conf $'[Unit]\n'"$order"
-    run systemctl daemon-reload
-    move_back
+# finishes_request_during COMMAND...: the command hands the VIP over, and lb1 still answers an open request.
+finishes_request_during() {
     start_request
-    shut_down &
+    "$@" &
     wait_for is_served_by lb2
     finish_request lb1
     wait $!
+}
+
+add_stop_hook 'sleep 1.5'
+add_network
+for order in '' After=haclusterd.service; do
+    say "A shutdown hands the VIP over before HAProxy stops, and waits for a hook${order:+, also with $order}"
+    write /etc/systemd/system/haproxy.service.d/own.conf $'[Unit]\n'"$order"
+    run systemctl daemon-reload
+    move_back
+    stops_in_order 'hook network' finishes_request_during shut_down
     boot
     expect haclusterd
 done
+
+say "Restart= starts nothing if the daemon ends long before its turn"
+write "$drop_ins/start.conf" $'[Service]\nExecStartPre=/bin/sh -c "echo start >>/var/stops"'
+move_back
+write /wait-for-daemon "while [ -e /proc/$(property haclusterd MainPID) ]; do sleep 0.05; done"
+add_service between $'After=haclusterd.service network-online.target\nBefore=haproxy.service' \
+    'sh /wait-for-daemon; sleep 1; echo between >>/var/stops'
+stops_in_order 'hook between network' shut_down
+rm "$host/root"/etc/systemd/system/{{,multi-user.target.wants/}between.service,haproxy.service.d/own.conf}
+boot
+expect haclusterd
+
+say "With the recipe's drop-in, a restart of both units finishes a request, and so does a shutdown"
+write "$drop_ins/order.conf" "$(sed -n '/^## HAProxy$/,/^## /p' "$source/docs/guide/recipes.md" | grep -A 1 -Fx '[Unit]')"
+run systemctl daemon-reload
+move_back
+finishes_request_during run systemctl restart haclusterd haproxy
+move_back
+stops_in_order 'hook network' finishes_request_during shut_down
+rm "$host/root$drop_ins/order.conf"
+boot
+expect haclusterd
 
 now_ms() { echo $((${EPOCHREALTIME/./} / 1000)); }
 # A cloud translates a public address to the host's own.
@@ -147,13 +176,12 @@ for command in restart stop; do
 done
 
 say "With that drop-in, HAProxy serves for 10 s after the handover"
-run rm /etc/systemd/system/haproxy.service.d/own.conf
 run sed -i "s/$vip//" /etc/haproxy/haproxy.cfg
 run systemctl daemon-reload
 run systemctl restart haproxy
 run systemctl start haclusterd
 move_back
-serves_after_handover lb2
+stops_in_order 'hook network' serves_after_handover lb2
 boot
 expect haclusterd
 

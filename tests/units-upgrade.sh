@@ -34,7 +34,8 @@ $assertion
 [Service]
 Environment=\"HACLUSTERD_STATE_DIR=$state\""
     run haclusterd init --state-dir "$state" --cloud none --vip "$vip/24"
-    add_proxy "$order"
+    # As in Debian's unit. The end of HAProxy then lets systemd try to stop the network.
+    add_proxy $'After=network-online.target\n'"$order"
     shut_down
     boots
 
@@ -64,8 +65,11 @@ Environment=\"HACLUSTERD_STATE_DIR=$state\""
     install_packages haclusterd.deb
     expect none
     run systemctl start haclusterd
-    add_hook_that_stops_proxy
-    stops_in_order 'proxy hook' shut_down
+
+    say "A shutdown waits for a slow hook that stops HAProxy"
+    add_stop_hook 'systemctl stop haproxy && sleep 1'
+    add_network
+    stops_in_order 'proxy hook network' shut_down
 
     say "Without the unit for the handover"
     rm "$host/root/usr/lib/systemd/system/haclusterd-handover.service"

@@ -23,7 +23,7 @@ binary=$(realpath "${1:?usage: units.sh BINARY}") source=$(dirname "$(realpath "
 # shellcheck source=/dev/null
 [ "${UNITS_CASE-}" != haproxy ] || . "$source/tests/need.sh" haproxy:haproxy curl:curl
 
-releases=(1d7c95e a9a3312 d079c79)
+releases=(1d7c95e a9a3312 d079c79 cebd6f0)
 if [ "${UNITS_CASE-}" = upgrade ]; then
     for release in "${releases[@]}"; do "$source/tests/released/build.sh" "$release" >/dev/null; done
 fi
@@ -190,14 +190,17 @@ WantedBy=multi-user.target"
 }
 # add_proxy ORDER: a stand-in for HAProxy. Its stop is only noted if the VIP has left.
 add_proxy() { add_service haproxy "$1" "ip address show to $vip | grep -q . || echo proxy >>/var/stops"; }
-add_hook_that_stops_proxy() {
-    cat >>"$host/root/etc/haclusterd/haclusterd.toml" <<'TEXT'
+# add_stop_hook COMMAND: the hook is only noted if this command succeeds.
+add_stop_hook() {
+    cat >>"$host/root/etc/haclusterd/haclusterd.toml" <<TEXT
 [[hook]]
-name = "proxy"
-command = ["/bin/sh", "-c", "[ $HACLUSTERD_STATE != stop ] || { systemctl stop haproxy && echo hook >>/var/stops; }"]
+name = "stop"
+command = ["/bin/sh", "-c", "[ \$HACLUSTERD_STATE != stop ] || { $1 && echo hook >>/var/stops; }"]
 TEXT
     run haclusterd reload
 }
+# A stand-in for the service that takes the links down.
+add_network() { add_service links Before=network-online.target 'echo network >>/var/stops'; }
 owns_vip() { [ -n "$(ip -n "$host" address show to $vip)" ]; }
 # stops_in_order NAMES COMMAND...: the command makes the owner note these stops.
 stops_in_order() {
@@ -334,7 +337,7 @@ expect haclusterd
 
 say "A hook can stop HAProxy"
 add_proxy ''
-add_hook_that_stops_proxy
+add_stop_hook 'systemctl stop haproxy'
 stops_in_order 'proxy hook' run systemctl stop haclusterd
 
 say "HAProxy can start after the daemon"
