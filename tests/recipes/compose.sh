@@ -54,8 +54,17 @@ start_docker() {
         for dir in /opt /srv; do mount -t tmpfs tmpfs $dir; done
         mount -t cgroup2 cgroup2 /sys/fs/cgroup' "$1"
     rm -rf "$1/etc/docker"
-    start "$1" dockerd dockerd --storage-driver vfs --cgroup-parent /
+    start_engine "$1"
+}
+# start_engine HOST [OPTION...]
+start_engine() {
+    start "$1" dockerd dockerd --storage-driver vfs --cgroup-parent / "${@:2}"
     wait_for quietly_at "$1" docker info
+}
+restart_engine() {
+    signal "$1" TERM '^dockerd'
+    wait_for quietly_at "$1" test ! -e /run/docker.pid
+    start_engine "$@"
 }
 
 # A container that ends with the namespaces would leave its cgroup behind.
@@ -153,14 +162,14 @@ pause() {
 # The connections of a move and of a pause. Both must really move the VIP.
 try_standby_and_pause() {
     settle_on lb2
-    downloads_end_with $after_move at lb2 haclusterd standby
+    downloads_end_with "$after_move" at lb2 haclusterd standby
     is_served_by lb1 || fail "lb1 does not serve the VIP after standby"
     at lb2 haclusterd unstandby
 
     settle_on lb2
     at lb1 haclusterd move $vip auto
     is_served_by lb2 || fail "the VIP left lb2 before the pause"
-    downloads_end_with $after_move pause 1
+    downloads_end_with "$after_move" pause 1
     is_served_by lb1 || fail "the pause did not move the VIP"
     # A daemon that remembers this pause would report the next one as an overload.
     restart_daemon lb2
@@ -302,11 +311,47 @@ compose lb2 up -d
 
 say "$network: replacing the proxy's container"
 settle_on lb2
-downloads_end_with $after_move follow lb2 "Replace the proxy's container" 1
+downloads_end_with "$after_move" follow lb2 "Replace the proxy's container" 1
 within 30 all_are_ok
 
 say "$network: standby and a pause"
 try_standby_and_pause
+
+if [ "$network" = published ]; then
+    say "$network: the rule keeps connections, also after a restart of Docker"
+    for host in "${hosts[@]}"; do follow "$host" "Keep connections to a published port" 1; done
+    restart_engine lb2
+    after_move=0 try_standby_and_pause
+    for host in "${hosts[@]}"; do at "$host" iptables -t nat -D PREROUTING 1; done
+
+    say "$network: a port only on the VIP"
+    ports=$(block "Publish the port only on the VIP" 1 yaml)
+    at lb2 sed -i "s/.*ports:.*/$ports/" /srv/site/compose.yaml
+    compose lb2 up -d
+    # The hosts have no systemd. This is a boot in the order of the drop-in.
+    signal lb2 TERM '^haclusterd run'
+    wait_for has_no_daemon lb2
+    at lb2 sysctl -w net.ipv4.ip_nonlocal_bind=0
+    at lb2 haclusterd prepare-nginx
+    restart_engine lb2
+    at lb2 systemctl start haclusterd
+    settle_on lb2
+    kill_proxy nginx
+    follow lb2 "Start the containers" $files
+
+    say "$network: without docker-proxy, the backup's proxy dies, and then the owner's"
+    for host in "${hosts[@]}"; do restart_engine "$host" --userland-proxy=false; done
+    edit_settings '/^\[\[check\]\]/,/^$/d' </dev/null
+    follow lb1 "Create the cluster" 2
+    for owner in "${hosts[@]}"; do
+        settle_on "$owner"
+        at lb2 docker kill site-proxy-1
+        within 15 is_out ping
+        throughout 5 is_out ping
+        compose lb2 start proxy
+    done
+    for host in "${hosts[@]}"; do restart_engine "$host"; done
+fi
 
 for program in traefik caddy; do
     say "$network: $program"
