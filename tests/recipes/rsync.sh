@@ -11,23 +11,9 @@ mkdir -p "$programs"
 enter_lab
 shop=shop.example.com sites=etc/nginx/conf.d
 
-cat >/run/bin/ssh <<'END'
-#!/bin/bash
-[ "$1" != -n ] || shift
-exec nsenter --target "$(cat "/run/lab/lb${1#10.0.0.1}/pid")" --net --mount --uts --pid sh -c "${*:2}"
-END
-chmod +x /run/bin/ssh
+install_ssh
 
-# A process cannot enter the PID namespace of a sibling. So the recipe runs outside lb1, with lb1's /etc/nginx and programs.
-copy() {
-    local commands
-    commands=$(block "Copy nginx's files" 1)
-    # shellcheck disable=SC2016
-    unshare --mount bash -c 'mount --bind lb1/etc/nginx /etc/nginx || exit
-        nginx() { ssh 10.0.0.11 nginx "$@"; }
-        systemctl() { ssh 10.0.0.11 systemctl "$@"; }
-        eval "$0"' "$commands"
-}
+copy() { with_ssh lb1 "$(block "Copy nginx's files" 1)"; }
 serves_shop() { quietly_at client curl -fsS -m 5 --cacert "/run/lab/lb1/$sites/$shop.crt" --resolve "$shop:443:$1" "https://$shop/"; }
 has_no_note() { ! status_says lb1 'no certificate'; }
 
@@ -51,6 +37,7 @@ touch lb{1,3}/etc/outside.conf
 [ "$(copy)" = "FAILED: 10.0.0.12" ] || fail "the recipe does not name lb2 alone"
 wait_for serves_shop 10.0.0.13
 at client curl -fsS http://10.0.0.12/
+at lb2 nginx -t || fail "nginx would not start on lb2"
 rm lb1/$sites/outside.conf
 
 say "After a copy, the site outlasts a failover"
