@@ -59,6 +59,7 @@ shellcheck:
 lint: fmt shellcheck deny ## Check the formatting, scripts, dependencies and links, and run clippy
 	tests/ruff.sh
 	tests/cloud-init.sh
+	tests/package-files.sh
 	bash -c '. tests/need.sh cc:gcc'
 	$(CARGO) clippy --workspace --lib --bins --examples --benches --test '*' --locked -- -D warnings
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps --document-private-items --locked

@@ -26,8 +26,8 @@ put_as usr/share/zsh/vendor-completions/_haclusterd $made/haclusterd.zsh
 put_as usr/share/lintian/overrides/haclusterd deploy/debian/lintian
 put_in $doc deploy/debian/copyright $made/THIRD-PARTY-NOTICES.txt
 mapfile -t manual < <(grep '^[^#]' deploy/manual.txt)
-find "${manual[@]}" -type f | while read -r path; do put_as "$doc/$path" "$path"; done
-put_in $doc/examples deploy/{haclusterd.toml,own-user.conf} deploy/{prometheus,grafana}/* deploy/cloud/*.*
+find -H "${manual[@]}" -type f | while read -r path; do put_as "$doc/$path" "$path"; done
+put_in $doc/examples deploy/{haclusterd.toml,own-user.conf} "$root/$doc"/deploy/{prometheus/*,grafana/*,cloud/*.*}
 put_as $doc/changelog.Debian $made/changelog
 gzip -9n "$root/$doc/changelog.Debian" "$root"/usr/share/man/man?/*
 

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Tests that the package has the project's files from deploy, and none that a user has put beside them.
+# The RPM and the tar.gz are made from that package. `make lint` runs this, with a stand-in for the binary.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+fail() { echo "$*" >&2; exit 1; }
+
+# A source archive has no repository, so the copy has none.
+cp -a --parents ./*.md deploy docs tests/{,released/}README.md "$work"
+mkdir -p "$work/target/packaging/man"
+touch "$work"/target/packaging/{man/haclusterd.{1,5},haclusterd.{bash,fish,zsh},THIRD-PARTY-NOTICES.txt,changelog}
+echo 1 >"$work/target/packaging/version"
+
+secret="a user's secret"
+for file in cloud/aws/example/{terraform.tfvars,terraform.tfstate{,.backup},.terraform/terraform.tfstate,mine.tf,site.pem,url} \
+    cloud/my-init.yaml ansible/group_vars/all.yml prometheus/password grafana/token; do
+    install -D /dev/stdin "$work/deploy/$file" <<<"$secret"
+done
+"$work/deploy/debian/build.sh" /bin/true all "$work/package.deb" >/dev/null
+dpkg-deb --extract "$work/package.deb" "$work/root"
+! grep -rlF "$secret" "$work/root" || fail "the package has these files of a user"
+
+doc=$work/root/usr/share/doc/haclusterd
+for file in alerts.yml haclusterd.json cloud-init.yaml; do
+    [ -f "$doc/examples/$file" ] || fail "the package lacks the example $file"
+done
+if [ -e .git ]; then
+    git ls-files deploy/{ansible,cloud,grafana,prometheus} | while read -r file; do
+        cmp -s "$file" "$doc/$file" || fail "the package lacks $file: add it to deploy/manual.txt"
+    done
+fi
