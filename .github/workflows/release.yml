@@ -25,6 +25,7 @@ jobs:
       - name: Compare the tag with the version
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup component add clippy rustfmt && make lint test test-more test-user lab-releases
+      - run: make test-api
       - run: make test-package
       - name: Compare the tag with the version of the program
         run: test "$(target/release/haclusterd --version)" = "haclusterd ${GITHUB_REF_NAME#v}"

@@ -15,6 +15,12 @@ jobs:
         command:
           - make deny
           - make test-long
+          - make test-upgrade
+          - make test-haproxy
+          - make test-rpm
+          - make test-prometheus
+          - make mutations
+          - make demo
     uses: ./.github/workflows/stage.yml
     with:
       command: ${{ matrix.command }}
