@@ -24,7 +24,7 @@ demo: ## Start three hosts, and break them
 test: ## Test the features and the rules of the protocol (root)
 	tests/run.sh
 
-test-more: ## Repeat tests with further formats, sites and seeds (root)
+test-more: ## Run the other cases of the lab, and further seeds (root)
 	tests/run.sh --more
 
 # Runs `cargo test` as an ordinary user, with the test programs that `make test` has built. The simulation and the model compute

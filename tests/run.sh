@@ -4,7 +4,7 @@
 # test, and stores its output in a file. The suites `lab` and `integration` need root, and their programs are installed.
 #
 #   -v      run one test at a time, without a time limit, and show its output immediately
-#   --more  only the tests of tests/more.txt, and the further seeds of those in tests/sim/split.txt
+#   --more  only the lab's cases that are not in tests/first.txt, and the further seeds of the tests in tests/sim/split.txt
 #   --long  only the tests of tests/long.txt
 #   --vm    only the tests that can use virtual time, in virtual machines (tests/vm/run.sh) with the kernel that VM_KERNEL names,
 #           or with the one from `make vm-kernel`
@@ -42,7 +42,7 @@ need_namespaces() {
 
 install_lab_programs() {
     . tests/need.sh nginx:nginx-light keepalived:keepalived /usr/lib/frr/vrrpd:frr ip:iproute2 nft:nftables mkfs.ext4:e2fsprogs \
-        ps:procps unshare:util-linux ping:iputils-ping arping:arping chromedriver:chromium-driver curl:curl jq:jq git:git \
+        ps:procps unshare:util-linux ping:iputils-ping arping:arping curl:curl jq:jq git:git \
         zsh:zsh fish:fish bird:bird2 openssl:openssl ethtool:ethtool ipvsadm:ipvsadm haproxy:haproxy \
         prometheus-alertmanager:prometheus-alertmanager strace:strace radvd:radvd redis-server:redis-server mkfs.xfs:xfsprogs \
         /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream \
@@ -72,9 +72,22 @@ export logs=$target/tests
 rm -rf "$logs"
 mkdir -p "$logs"
 
+# timed NAME COMMAND...: runs the command, and notes its time for the summary.
+timed() {
+    local start=$SECONDS
+    "${@:2}"
+    printf '%5d s  %s\n' $((SECONDS - start)) "$1" >>"$logs/times"
+}
+
+{ [ $# != 0 ] || timed 'installation, during the build' install_lab_programs; } &
+installation=$!
+# If the build fails, apt-get must not keep its lock for the next run.
+trap wait EXIT
+
 # Cargo builds the tests, but prints the path of each test program instead of running it.
-cargo test --workspace --exclude haclusterd-benches --lib --test '*' --locked \
+timed build cargo test --workspace --exclude haclusterd-benches --lib --test '*' --locked \
     --config 'target."cfg(all())".runner = "echo"' >"$logs/programs"
+wait $installation
 
 # Each line of the queue has three fields: PROGRAM SUITE TEST.
 for suite in "${suites[@]}"; do
@@ -90,7 +103,7 @@ awk -v pattern="${1:-.}" '$2 " " $3 ~ pattern' "$logs/all" >"$logs/queue"
 
 # narrow OPTION...: keeps those lines of the queue that grep selects.
 narrow() { grep -E "$@" "$logs/queue" >"$logs/selected" || true; mv "$logs/selected" "$logs/queue"; }
-for list in more long; do
+for list in first long; do
     grep -v -e '^#' -e '^$' tests/$list.txt >"$logs/$list"
     while read -r pattern; do
         grep -qE "$pattern" "$logs/all" || { echo "tests/$list.txt: no test matches $pattern" >&2; exit 1; }
@@ -101,18 +114,20 @@ if [ $long ]; then
     narrow -f "$logs/long"
 elif [ $more ]; then
     SIM_PART=rest
-    narrow -f "$logs/more" -f <(sed 's/.*/ sim &$/' tests/sim/split.txt)
+    narrow -e ' lab ' -f <(sed 's/.*/ sim &$/' tests/sim/split.txt)
+    narrow -v -f "$logs/first" -f "$logs/long" -e ' releases::mixed::'
 elif [ $# = 0 ]; then
     SIM_PART=first
     narrow -v -f "$logs/long" -e ' releases::mixed::'
-    [ $vm ] || narrow -v -f "$logs/more"
+    [ $vm ] || narrow -f "$logs/first" -f <(printf ' %s \n' "${suites[@]}" | grep -vw lab)
 fi
 
 if grep -qE ' (lab|integration) ' "$logs/queue"; then
     # Many single cases also pass in a user namespace.
     if [ "$(id -u)" = 0 ]; then need_namespaces; else need_namespaces --map-root-user; fi
-    install_lab_programs
+    [ $# = 0 ] || timed installation install_lab_programs
 fi
+if grep -q ' lab page::' "$logs/queue"; then . tests/need.sh chromedriver:chromium-driver; fi
 if grep -q ' haclusterd .*quic::tests::process::' "$logs/queue"; then . tests/need.sh ip:iproute2; fi
 if grep -q ' haclusterd .*real_nginx' "$logs/queue"; then . tests/need.sh nginx:nginx-light; fi
 if grep -q ' model ' "$logs/queue"; then . tests/need.sh "$libraries/libjemalloc.so.2:libjemalloc2"; fi
@@ -187,10 +202,10 @@ run_all() {
         { cat "$logs/cases"; awk '!/ lab /' "$logs/queue"; } | run_parallel $cores
     else
         # Computations use the processor time that the others leave.
-        awk '/ (model|sim) /' "$logs/queue" | tac | run_parallel $cores &
-        awk '!/ (model|sim|lab) /' "$logs/queue" | run_parallel $((3 * cores))
+        awk '/ (model|sim) /' "$logs/queue" | tac | timed 'model and sim, beside the other tests' run_parallel $cores &
+        awk '!/ (model|sim|lab) /' "$logs/queue" | timed 'unit and integration tests' run_parallel $((3 * cores))
         # These mostly wait.
-        run_parallel $((8 * cores)) <"$logs/cases"
+        timed lab run_parallel $((8 * cores)) <"$logs/cases"
         wait
     fi
 }
@@ -199,6 +214,7 @@ run_all &
 wait $!
 list_resources | diff "$logs/before" - | grep '^>' >"$logs/left" || true
 
+printf '\n%s\n' "$(cat "$logs/times")"
 printf '\nThe slowest tests:\n'
 sort -rnk 2 "$logs/results" | sed -n 1,10p
 trouble=0

@@ -15,7 +15,7 @@ use round::{Outcome, Round};
 use std::panic::catch_unwind;
 use std::time::{Duration, Instant};
 
-// The seeds of `make test`.
+// The seeds of `make test-more`.
 const TWO_NODES: [u64; 2] = [4, 484];
 const WITNESS: [u64; 2] = [60, 15];
 const THREE_NODES: [u64; 2] = [166_706, 16_553];
