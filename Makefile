@@ -213,12 +213,13 @@ fuzz-guided:
 	tests/fuzz/run.sh $(PARSER)
 
 # Validates the requests to the fake clouds with the vendors' API models. Tests the calls to AWS with an emulator by other authors,
-# and the probe for load balancers. Needs root, nginx and PyPI.
+# the probe for load balancers, and the recipe for OpenStack on OVN. Needs root, nginx and PyPI.
 test-cloud:
 	$(BUILD_DEBUG)
 	rm -f target/cloud-requests.jsonl
 	CLOUD_REQUESTS=$$PWD/target/cloud-requests.jsonl tests/run.sh '^lab cloud::'
 	CLOUD_REQUESTS=$$PWD/target/cloud-requests.jsonl tests/cloud/run.sh target/test-cloud $(TARGET)/debug/haclusterd
+	tests/recipes/openstack.sh target/test-openstack $(TARGET)/debug/haclusterd
 
 # Applies deploy/cloud/aws to moto, boots hosts with its user data, and breaks them. Needs root, PyPI and micromamba.
 test-aws:
