@@ -116,6 +116,7 @@ check_is() { members_have "$1" ".members[] | select(.name == \"$1\") | .checks[]
 is_served_by() { is_held_by $vip "$1" && [ "$(ip netns exec client curl -s --max-time 2 $vip)" = "$1" ]; }
 # is_out CHECK: that check fails on lb2, `status` reports it, and lb1 serves the client.
 is_out() { check_is lb2 "$1" failed && status_has lb1 '.health.state == "DEGRADED"' && is_served_by lb1; }
+is_owned_but_down() { [ -n "$(holders $vip)" ] && status_has lb1 '.health.state == "DOWN"'; }
 term() { { quietly_at lb1 haclusterd status -o json || true; } | jq '.vips[0].term'; }
 
 # Forgets the failures that the test has caused, and gives the VIP to a host. That host then takes it back whenever it is healthy.
@@ -246,7 +247,29 @@ for first in app proxy; do
 done
 
 if [ "$network" = published ]; then
-    say "$network: a new application does not count for the dead proxy"
+    say "$network: the only nginx of a host may change its port"
+    compose lb2 stop app
+    restart_daemon lb2
+    for port in 80 8080 80; do
+        at lb2 docker run --detach --name only --publish $port:80 nginx
+        within 10 check_is lb2 nginx ok
+        at lb2 docker rm --force only
+        within 5 is_out nginx
+    done
+
+    say "$network: the only nginx of a host may give its port to another proxy"
+    compose lb2 start app
+    within 10 check_is lb2 nginx ok
+    start_proxy lb2 caddy
+    settle_on lb2
+    throughout 3 check_is lb2 nginx ok
+    at lb2 docker rm --force site-proxy-1
+
+    say "$network: once several nginx have run, a new application does not count for the dead proxy"
+    compose lb2 up -d
+    within 10 is_served_by lb2
+    throughout 3 is_served_by lb2
+    kill_proxy nginx
     compose lb2 up -d --force-recreate app
     throughout 3 is_out nginx
 
@@ -256,15 +279,6 @@ if [ "$network" = published ]; then
     throughout 3 is_out nginx
     grep 'ignores other containers' lb2/log/haclusterd || fail "the log must name the remedy"
     at lb2 docker rm --force second
-
-    say "$network: the only nginx of a host may change its port"
-    restart_daemon lb2
-    for port in 80 8080 80; do
-        at lb2 docker run --detach --name only --publish $port:80 nginx
-        within 10 check_is lb2 nginx ok
-        at lb2 docker rm --force only
-        within 5 is_out nginx
-    done
     compose lb2 start app
     throughout 3 is_out nginx
 fi
@@ -283,7 +297,7 @@ say "$network: among two applications and no proxy, the check advises an http ch
 compose lb2 stop proxy
 at lb2 docker run --detach --name second nginx
 restart_daemon lb2
-within 10 members_have lb2 'any(.members[].checks[].reason; test("several nginx.*replace this check.*http"))'
+within 10 members_have lb2 'any(.members[].checks[].reason; test("several nginx.*replace this check.*http.*Without docker-proxy"))'
 compose lb2 start proxy
 within 10 check_is lb2 nginx ok
 at lb2 docker rm --force second
@@ -307,7 +321,17 @@ restart_daemon lb2
 within 10 is_out ping
 throughout 5 is_out ping
 [ "$(term)" = "$before" ] || fail "the restart moved the VIP"
-compose lb2 up -d
+
+say "$network: if both proxies are dead, the VIP is DOWN, although the applications pass the check of nginx"
+at lb1 docker kill site-proxy-1
+restart_daemon lb1
+for host in "${hosts[@]}"; do
+    within 10 check_is "$host" nginx ok
+    within 10 check_is "$host" ping failed
+done
+within 10 is_owned_but_down
+throughout 5 is_owned_but_down
+for host in "${hosts[@]}"; do compose "$host" up -d; done
 
 say "$network: replacing the proxy's container"
 settle_on lb2
