@@ -27,7 +27,7 @@ fn add_commands(parent: &mut Command, heading: &str, text: &mut String) {
         parent.get_subcommands_mut().filter(|command| !command.is_hide_set()).collect();
     commands.sort_by_key(|command| command.get_name().to_owned());
     for command in commands {
-        let help = command.render_help().to_string();
+        let help = without_help_option(&command.render_help().to_string());
         let (global, own): (Vec<&str>, Vec<&str>) =
             help.trim_end().split("\n\n").partition(|part| part.starts_with(super::GLOBAL_OPTIONS));
         let global = global.concat();
@@ -38,6 +38,12 @@ fn add_commands(parent: &mut Command, heading: &str, text: &mut String) {
         *text += &format!("\n{heading} {name}\n\n```text\n{}\n```\n", own.join("\n\n"));
         add_commands(command, "###", text);
     }
+}
+
+/// Each command has that option, so the page names it once.
+fn without_help_option(help: &str) -> String {
+    let lines = help.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("-h, --help "));
+    lines.collect::<String>().replace("\n\nOptions:\n\n", "\n\n")
 }
 
 /// The heading, and the first words of the names below it.
