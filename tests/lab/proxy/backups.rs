@@ -107,12 +107,15 @@ fn rush_on_haproxy_moves_nothing_and_leaves_the_failover_on() {
 
         let crowd = Net.crowd(CLIENT, (pair.lab.vip[0], 80).into(), 250);
 
-        let mut doubtful_since = None;
-        timing::until("the verdict has been in doubt for longer than a handover takes", || {
+        // The verdict may also stay OK, if the owner has seen an answer to a late client of the crowd.
+        let mut waiting_since = None;
+        timing::until("connections have waited for longer than a verdict and a handover take", || {
             let status = said(&pair.lab.nodes[0].run(&["status"]));
             assert!(!status.starts_with("DOWN") && Net.has_address(1, pair.lab.vip[0]), "{status}");
-            status.starts_with("DEGRADED")
-                && doubtful_since.get_or_insert_with(Instant::now).elapsed().as_secs() >= 8
+
+            let listener = Net.must(1, "ss -Hltn sport = 80");
+            let waiting: u32 = listener.split_whitespace().nth(1).unwrap().parse().unwrap();
+            waiting > 0 && waiting_since.get_or_insert_with(Instant::now).elapsed().as_secs() >= 20
         });
         drop(crowd);
 
