@@ -64,7 +64,7 @@ lint: fmt shellcheck deny ## Check the formatting, scripts, dependencies and lin
 	$(CARGO) clippy --workspace --lib --bins --examples --benches --test '*' --locked -- -D warnings
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps --document-private-items --locked
 
-# Parts of `make test`. To run a single test: tests/run.sh NAME
+# Parts of `make test` and `make test-more`. To run a single test: tests/run.sh NAME
 unit: ## Run the tests of single files and adapters (root)
 	tests/run.sh '^(haclusterd|haclusterd_engine|haclusterd_journal|haclusterd_proto|keepalived_conf|vipclient|conformance|integration) '
 
