@@ -103,8 +103,38 @@ finishes_request_during() {
     wait $!
 }
 
-add_stop_hook 'sleep 1.5'
+# shuts_down_with HOOK NAMES: with this script as the hook, a shutdown finishes a request, and notes these stops.
+shuts_down_with() {
+    write /hook "$1"
+    run systemctl daemon-reload
+    move_back
+    stops_in_order "$2" finishes_request_during shut_down
+    boot
+    expect haclusterd
+}
+
+say "At shutdown, a hook can stop a service in the daemon's After=, at once or after the handover"
+write /hook true
+add_stop_hook 'sh /hook'
+add_service app After=links.service 'echo app >>/var/stops'
+write "$drop_ins/order.conf" $'[Unit]\nAfter=app.service'
+# In these cases, nothing else keeps the host running until the daemon has ended.
+add_service last Before=network-online.target 'while systemctl list-jobs | grep -qF haclusterd.service; do sleep 0.1; done'
+shuts_down_with 'systemctl stop app' 'app hook'
+shuts_down_with 'while grep -qsx core /proc/*/task/*/comm; do sleep 0.1; done; sleep 0.5; systemctl stop haproxy; systemctl stop app' 'app hook'
+
+say "So can a site's own ExecStopPost="
+write "$drop_ins/post.conf" $'[Service]\nExecStopPost=/bin/sh -c "systemctl stop app && echo post >>/var/stops"'
+shuts_down_with true 'hook app post'
+rm "$host/root$drop_ins/post.conf"
+run systemctl disable last
+
+say "That service and the network wait for a slow hook that stops nothing"
 add_network
+shuts_down_with 'sleep 1.5' 'hook app network'
+run systemctl disable --now app
+rm "$host/root$drop_ins/order.conf"
+
 for order in '' After=haclusterd.service; do
     say "A shutdown hands the VIP over before HAProxy stops, and waits for a hook${order:+, also with $order}"
     write /etc/systemd/system/haproxy.service.d/own.conf $'[Unit]\n'"$order"
