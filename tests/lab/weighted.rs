@@ -80,6 +80,25 @@ fn closed_ports_show_a_dead_service_only_after_a_pass() {
 }
 
 #[test]
+fn service_that_dies_before_a_passing_script_exits_is_dead() {
+    const WAITS_AFTER_ITS_TEST: &str = "['/bin/sh', '-c', 'curl -sfo /dev/null http://127.0.0.1/ || exit; \
+        while test -e /run/hold; do touch /run/held; sleep 0.1; done']";
+
+    in_parallel(|| {
+        let mut lab = form(|node| {
+            check_only(node, if node.name() == "lb2" { WAITS_AFTER_ITS_TEST } else { ASKS_PORT })
+        });
+
+        fs::write("/run/hold", "").unwrap();
+        lab.until("the script has found nginx", |_| fs::exists("/run/held").unwrap());
+        lab.node(2).kill_nginx();
+        fs::remove_file("/run/hold").unwrap();
+
+        assert_backup_is_dead(&lab);
+    });
+}
+
+#[test]
 fn missing_server_is_also_dead_after_a_restart_of_the_daemon() {
     in_parallel(|| {
         let mut lab = form(|node| check_only(node, ASKS_PROCESS));

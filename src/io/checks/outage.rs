@@ -2,7 +2,7 @@
 //! must show that:
 //!
 //! * It only asks whether a known server runs, and the daemon does not find that server either.
-//! * Port 80 or 443 listened for the VIP at its last pass, and neither does now.
+//! * Port 80 or 443 listened for the VIP at one of its last two passes, and neither does now.
 //!
 //! If hooks may start the service, it need only run on the host that has the VIP.
 
@@ -116,8 +116,11 @@ pub(super) struct Judge {
     server: Option<&'static str>,
     /// `None`: no result has needed it yet.
     worker: Option<BlockingWorker<Option<&'static str>, Host>>,
-    /// The host at the script's last pass, without the VIPs that it has lost since.
+    /// The host at the script's last pass, without the VIPs that it has lost since. It also has the listeners of the pass
+    /// before, because a service can die between the script's test and the look.
     at_last_pass: Host,
+    /// Those of the last pass alone.
+    last_listeners: Vec<Listener>,
     /// That of the last look.
     outage: Outage,
 }
@@ -131,6 +134,7 @@ impl Judge {
             server: named_server(&words),
             worker: None,
             at_last_pass: Host::default(),
+            last_listeners: Vec::new(),
             outage: Outage::default(),
         }
     }
@@ -142,7 +146,9 @@ impl Judge {
 
         let Outcome::Fail(reason) = outcome else {
             self.outage = Outage::default();
-            if let Some(host) = self.look(None).await {
+            if let Some(mut host) = self.look(None).await {
+                let before = std::mem::replace(&mut self.last_listeners, host.listeners.clone());
+                host.listeners.extend(before);
                 self.at_last_pass = host;
             }
             return outcome;
