@@ -67,3 +67,31 @@ fn check_passes_behind_port_security_and_names_a_link_that_is_down() {
         ends(&lab, 1, "check --run", 2, "is down or gone, so nothing was sent");
     });
 }
+
+#[test]
+fn check_asks_from_the_first_address_of_the_subnet() {
+    in_parallel(|| {
+        let lab = form(1, "10.0.0.19");
+        lab.net.ip(1, "address add 10.0.0.5/24 dev eth0");
+        lab.net.add_switch_rules("security", "forward", "iifname p1 arp saddr ip != 10.0.0.11 drop");
+
+        until_check_passes(&lab);
+    });
+}
+
+#[test]
+fn check_passes_although_the_link_local_address_is_a_duplicate() {
+    in_parallel(|| {
+        let lab = form(1, "fe80::1");
+        for address in ["fe80::1/64", "fe80::7/64"] {
+            lab.net.ip(ROUTER, &format!("address add {address} dev eth0 nodad"));
+        }
+
+        lab.net.ip(1, "-6 address flush dev eth0 scope link");
+        lab.net.must(1, "sysctl -w net.ipv6.conf.eth0.accept_dad=1");
+        lab.net.ip(1, "address add fe80::7/64 dev eth0");
+        lab.until("lb1 has found the duplicate", |lab| lab.net.must(1, "ip address").contains("dadfailed"));
+
+        until_check_passes(&lab);
+    });
+}

@@ -92,16 +92,15 @@ async fn send_arp(
         }
 
         // A question from a VIP would draw the gateway's packets to this host.
-        let [own, tentative] = [links.own_addresses(index), links.other_addresses(index)]
-            .map(|nets| nets.into_iter().filter(|net| !vips.contains(&net.addr())));
-        if source::among(own.clone(), gateway.address).is_some()
-            || source::among(tentative, gateway.address).is_none()
-        {
-            break (index, mac, source::choose(own, mac, gateway.address));
-        }
+        let mut own = links.own_addresses(index);
+        own.retain(|net| !vips.contains(&net.addr()));
+        let from = source::choose(own.into_iter(), mac, gateway.address);
 
-        let changed = timeout_at(deadline.into(), links.changed()).await;
-        changed.map_err(|_| "cannot ask it: the IPv6 addresses of its interface are tentative")?;
+        // An address that has turned out to be a duplicate stays tentative.
+        let is_tentative = from.is_some_and(|from| links.is_unusable(index, from));
+        if !is_tentative || timeout_at(deadline.into(), links.changed()).await.is_err() {
+            break (index, mac, from);
+        }
     };
 
     let answers = neighbor::answers(index, mac, from, gateway.address, timeout).await;

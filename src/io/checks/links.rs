@@ -2,6 +2,7 @@
 
 use crate::io::sys::neighbor;
 use crate::io::sys::netlink::{Event, Kernel};
+use crate::io::sys::own_addresses::OwnAddresses;
 use haclusterd_proto::MacAddr;
 use ipnet::IpNet;
 use std::collections::btree_map::Entry;
@@ -28,7 +29,7 @@ struct State {
     links: BTreeMap<u32, Link>,
     nets: BTreeSet<(u32, IpNet)>,
     /// Those that are neither tentative nor added by the daemon.
-    own: BTreeSet<(u32, IpNet)>,
+    own: OwnAddresses,
 }
 
 struct Link {
@@ -88,15 +89,15 @@ impl Links {
         self.state.borrow().links.get(&index).is_some_and(|link| link.up)
     }
 
-    /// The addresses of an interface, except tentative ones and those that the daemon has added.
+    /// The addresses of an interface in the kernel's order, except tentative ones and those that the daemon has added.
     pub fn own_addresses(&self, index: u32) -> Vec<IpNet> {
         self.state.borrow().own.iter().filter(|(at, _)| *at == index).map(|(_, net)| *net).collect()
     }
 
-    /// The addresses of an interface that [`Links::own_addresses`] leaves out.
-    pub fn other_addresses(&self, index: u32) -> Vec<IpNet> {
+    /// Whether the interface has this address, but [`Links::own_addresses`] leaves it out.
+    pub fn is_unusable(&self, index: u32, addr: IpAddr) -> bool {
         let state = self.state.borrow();
-        state.nets.difference(&state.own).filter(|(at, _)| *at == index).map(|(_, net)| *net).collect()
+        !state.own.is_on(index, addr) && state.nets_of(index).any(|net| net.addr() == addr)
     }
 }
 
@@ -207,15 +208,14 @@ impl State {
             }
             Event::AddressAdded { index, net, ours, tentative } => {
                 self.nets.insert((index, net));
-                if ours || tentative {
-                    self.own.remove(&(index, net));
-                } else {
-                    self.own.insert((index, net));
+                // A renewal of its lifetime must not move it to the end.
+                if ours || tentative || !self.own.is_on(index, net.addr()) {
+                    self.own.set((index, net), !ours && !tentative);
                 }
             }
             Event::AddressGone { index, net } => {
                 self.nets.remove(&(index, net));
-                self.own.remove(&(index, net));
+                self.own.set((index, net), false);
             }
             Event::RoutingGone(_) => {}
         }

@@ -1,7 +1,6 @@
 //! Keeps track of this host's interfaces, of their packet sockets, and of the addresses that haclusterd has not added.
 //! Turns changes into inputs for the engine.
 
-use super::own_addresses::OwnAddresses;
 use super::tracked_links::further_links;
 use super::verify::{Listener, Responses};
 use crate::config::{Address, Config, Vip, Vrrp, is_link_local};
@@ -13,6 +12,7 @@ use crate::io::fence::FenceEntry;
 use crate::io::fence::thread::FenceThread;
 use crate::io::sys::neighbor::{Neighbor, source};
 use crate::io::sys::netlink::{LOOPBACK, index_of};
+use crate::io::sys::own_addresses::OwnAddresses;
 use crate::io::vrrp::adverts::Adverts;
 use crate::io::vrrp::no_accept;
 use crate::io::vrrp::virtual_mac::VirtualMacInterfaces;

@@ -9,7 +9,6 @@ pub(crate) mod former_routers;
 pub(crate) mod installer;
 pub(crate) mod interfaces;
 mod network;
-mod own_addresses;
 mod prefixes;
 pub(crate) mod prober;
 pub(crate) mod reach;

@@ -3,11 +3,11 @@
 
 use super::borrowed::Borrowed;
 use super::interfaces::Interfaces;
-use super::own_addresses::OwnAddresses;
 use crate::config::{Node, Vip, is_link_local};
 use crate::engine::time::Instant;
 use crate::engine::vrrp::ADDRESS_OWNER;
 use crate::io::sys::netlink::{Event, Kernel, LOOPBACK};
+use crate::io::sys::own_addresses::OwnAddresses;
 use crate::io::sys::sysctl;
 use haclusterd_proto::VipId;
 use haclusterd_proto::problem::Problem;

@@ -10,6 +10,7 @@ pub mod local;
 pub mod name_service;
 pub mod neighbor;
 pub mod netlink;
+pub(super) mod own_addresses;
 pub(crate) mod patience;
 pub(super) mod priority;
 pub mod realtime;
