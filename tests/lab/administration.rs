@@ -142,6 +142,32 @@ fn commands_do_not_close_https_unless_they_are_forced() {
 }
 
 #[test]
+fn standby_from_another_node_waits_for_a_port_that_is_just_being_opened() {
+    in_parallel(|| {
+        let lab = pair();
+        reload_with(&lab.nodes[0], "server { listen 443; }");
+        until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:443");
+
+        reload_with(&lab.nodes[1], "server { listen 443; }");
+        ends(&lab, 2, "standby lb1", 0, "");
+        lab.until_owned_by(2);
+    });
+}
+
+#[test]
+fn socket_for_both_families_keeps_https_open() {
+    in_parallel(|| {
+        let lab = pair();
+        reload_with(&lab.nodes[1], "server { listen [::]:443 ipv6only=off; }");
+        reload_with(&lab.nodes[0], "server { listen 443; listen 8443; }");
+        until_reported(&lab, "nginx on lb2 does not listen on");
+
+        ends(&lab, 1, "standby", 0, "");
+        lab.until_owned_by(2);
+    });
+}
+
+#[test]
 fn hook_of_the_next_owner_may_open_https() {
     in_parallel(|| {
         let lab = pair();

@@ -120,7 +120,7 @@ impl ControlApi {
                 self.receivers.test(&self.status).await.map_or_else(Response::Error, Response::Done)
             }
             Request::Priority(priority) => self.change(Change::Priority(priority)).await,
-            Request::On { node, request } => self.remote.ask(&node, *request).await,
+            Request::On { node, request } => node_commands::ask_other(&self.remote, &node, *request).await,
             Request::Tokens(request) => tokens::answer(&self.node, request).await,
             Request::Events { after } => Response::Events(self.node.events.after(after)),
         }

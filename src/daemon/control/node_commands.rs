@@ -1,11 +1,13 @@
 //! Operators' commands for this node that take more than one question to the engine.
 
+use crate::daemon::cluster::remote::Remote;
 use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore};
 use crate::daemon::handles::Handles;
+use crate::daemon::report::https;
 use crate::daemon::report::status::Status;
 use crate::engine::Input;
 use crate::io::cluster::state;
-use haclusterd_proto::control::{MemberState, NodeCommand, Response};
+use haclusterd_proto::control::{MemberState, NodeCommand, Request, Response};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -69,6 +71,19 @@ async fn https_refusal(
         let reason = status.reports().https_refusal(command, &snapshot)?;
         if tokio::time::Instant::now() + PORTS_POLL_INTERVAL > deadline {
             return Some(reason);
+        }
+        tokio::time::sleep(PORTS_POLL_INTERVAL).await;
+    }
+}
+
+/// Has another node answer a request. It cannot wait as long as [`https_refusal`] does here, so this node asks again.
+pub(super) async fn ask_other(remote: &Remote, name: &str, request: Request) -> Response {
+    let deadline = tokio::time::Instant::now() + PORTS_WAIT;
+    loop {
+        let response = remote.ask(name, request.clone()).await;
+        let lacks_https = matches!(&response, Response::Error(reason) if reason.contains(https::REFUSAL));
+        if !lacks_https || tokio::time::Instant::now() + PORTS_POLL_INTERVAL > deadline {
+            return response;
         }
         tokio::time::sleep(PORTS_POLL_INTERVAL).await;
     }

@@ -5,9 +5,11 @@
 use super::offers::{Offered, can_serve};
 use haclusterd_proto::control::{Health, NodeCommand, Snapshot, Vip, VipState};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 const HTTPS: u16 = 443;
+/// Each refusal has these words, by which another node knows that it may try again.
+pub(in crate::daemon) const REFUSAL: &str = "would lose HTTPS";
 
 /// What a node has reported.
 pub(super) struct Server<'a> {
@@ -50,8 +52,8 @@ impl<'a> Servers<'a> {
             (_, None) => format!("run `haclusterd standby --force` on {owner}"),
         };
         Some(format!(
-            "{} would lose HTTPS: nginx on {target} does not listen on {socket} as it does on {owner}; let it listen \
-             there, or {alternative}",
+            "{} {REFUSAL}: nginx on {target} does not listen on {socket} as it does on {owner}; let it listen there, \
+             or {alternative}",
             vip.name
         ))
     }
@@ -67,8 +69,10 @@ impl<'a> Servers<'a> {
 
     /// False if that is not certain.
     fn lacks(&self, node: &str, socket: SocketAddr) -> bool {
-        self.by_name
-            .get(node)
-            .is_some_and(|server| !server.hooks_may_open_ports && server.nginx.lacks(socket))
+        let Some(server) = self.by_name.get(node) else { return false };
+        // With `ipv6only=off`, that socket also accepts IPv4.
+        let may_accept = server.nginx.accepts((Ipv6Addr::UNSPECIFIED, socket.port()).into());
+
+        !server.hooks_may_open_ports && !may_accept && server.nginx.lacks(socket)
     }
 }

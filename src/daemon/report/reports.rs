@@ -508,6 +508,7 @@ mod tests {
     #[test]
     fn words_that_are_formats_stay() {
         assert_eq!(SETTINGS_COMMAND, "`haclusterd settings");
+        assert_eq!(super::super::https::REFUSAL, "would lose HTTPS");
         assert_eq!(haclusterd_proto::member::MISSING_CHECK, "a VIP needs this check");
     }
 
