@@ -44,9 +44,12 @@ impl Published {
         WEB_PORTS.contains(&self.socket.port())
     }
 
-    /// Whether the process has the container's address.
-    pub fn leads_to(self, pid: u32) -> bool {
-        let read = |file| processes::network_table(pid, file);
+    /// Whether the process has the container's address. `must_be_sure`: look behind the first 8,000 routes too.
+    pub fn leads_to(self, pid: u32, must_be_sure: bool) -> bool {
+        let read = |file| match must_be_sure {
+            true => fs::read_to_string(format!("/proc/{pid}/net/{file}")).unwrap_or_default(),
+            false => processes::network_table(pid, file),
+        };
         match self.container {
             IpAddr::V4(ip) => {
                 let words = Vec::from_iter(read("fib_trie").split_whitespace()).join(" ");
@@ -87,7 +90,7 @@ mod tests {
     fn port_leads_to_the_process_with_that_address() {
         for (container, is_own) in [("127.0.0.1", true), ("127.255.255.255", false), ("192.0.2.77", false)] {
             assert_eq!(
-                parse("tcp", "::", 80, container).unwrap().leads_to(std::process::id()),
+                parse("tcp", "::", 80, container).unwrap().leads_to(std::process::id(), false),
                 is_own,
                 "{container}"
             );

@@ -164,7 +164,8 @@ impl Finder {
         let mut found = Vec::new();
         let mut has_other_port = false;
         for port in Published::find(vips) {
-            for master in containers.iter().filter(|master| port.leads_to(master.pid)) {
+            for master in containers.iter().filter(|master| port.leads_to(master.pid, self.has_seen_several))
+            {
                 if port.is_web() {
                     found.push((master.pid, port.socket));
                 } else {
