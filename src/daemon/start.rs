@@ -18,7 +18,7 @@ use crate::io::cluster::state::migration::{self, Migration};
 use crate::io::cluster::state::side_files;
 use crate::io::cluster::state::{self, StateError, StoredCluster};
 use crate::io::cluster::unreadable::Unreadable;
-use crate::io::sys::{clock, netlink};
+use crate::io::sys::{clock, local, netlink};
 use haclusterd_proto::Incarnation;
 use haclusterd_proto::document::Member;
 use haclusterd_proto::settings::Settings;
@@ -271,7 +271,9 @@ impl Start {
             state::next_generation(dir, wall).inspect_err(|error| tracing::warn!("{error}")).ok();
         let generation = stored_generation.unwrap_or(wall.max(last_generation.saturating_add(1)));
         let incarnation = Incarnation(u128::from_le_bytes(random()));
-        let mut engine = engine_config(&config, (document.cluster, identity.node), incarnation, generation);
+        let networks = local::own_networks(&config);
+        let mut engine =
+            engine_config(&config, &networks, (document.cluster, identity.node), incarnation, generation);
         engine.first_term = Some(terms::first(state::load_term(dir), (last_generation, generation), wall));
         engine.standby = state::stands_by(dir);
         engine.moves = state::moves::load(dir, clock::wall());

@@ -7,12 +7,14 @@ use crate::engine::{self, VipConfig};
 use crate::io::checks::check_config;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{ClusterId, Incarnation, NodeId};
+use ipnet::IpNet;
 use std::time::Duration;
 
 /// The engine's configuration. The caller sets `standby`, `moves`, `earlier_lease`, `first_term` and `fenced`, which do not depend on the
-/// configuration file.
+/// configuration file. `networks`: this host's own, each with its interface.
 pub(in crate::daemon) fn engine_config(
     config: &Config,
+    networks: &[(String, IpNet)],
     (cluster, node): (ClusterId, NodeId),
     incarnation: Incarnation,
     generation: u64,
@@ -46,7 +48,8 @@ pub(in crate::daemon) fn engine_config(
         priority: vip.priority.map(|priority| priority.0),
         ignores_nginx: config.ignores_nginx(vip),
         ips: vip.ips().collect(),
-        only_link: crate::io::host::tracked_links::only_link(vip, &config.routers).map(str::to_owned),
+        only_link: crate::io::host::tracked_links::only_link(vip, &config.routers, networks)
+            .map(str::to_owned),
         has_routes: !vip.routes.is_empty(),
         networks: vip.all().filter_map(|it| Some((vip.link_of(it)?.to_owned(), it.ip().is_ipv6()))).collect(),
     });

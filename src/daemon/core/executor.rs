@@ -438,6 +438,11 @@ impl Executor {
         &self.installer.fence
     }
 
+    /// See [`Interfaces::networks`].
+    pub(super) fn networks(&self) -> Vec<(String, IpNet)> {
+        self.interfaces.networks()
+    }
+
     /// Whether this host has the address as its own.
     #[must_use]
     pub fn host_has(&self, addr: IpAddr) -> bool {

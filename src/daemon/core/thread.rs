@@ -528,6 +528,7 @@ impl Core {
         let record = self.engine.record();
         let mut engine = engine_config(
             config,
+            &self.executor.networks(),
             (self.engine.cluster(), record.node),
             record.incarnation,
             record.generation,

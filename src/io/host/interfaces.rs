@@ -262,6 +262,14 @@ impl Interfaces {
         Some(other.unwrap_or(first).addr())
     }
 
+    /// This host's own addresses, each with the name of its interface.
+    pub fn networks(&self) -> Vec<(String, IpNet)> {
+        let names: BTreeMap<u32, &String> =
+            self.links.iter().map(|(name, link)| (link.index, name)).collect();
+        let own = self.host_addresses.iter().filter(|(_, net)| !self.is_vip(net.addr()));
+        own.filter_map(|(index, net)| Some((names.get(index)?.to_string(), *net))).collect()
+    }
+
     /// Whether the address belongs to a VIP or a virtual router.
     pub fn is_vip(&self, addr: IpAddr) -> bool {
         self.vip_addresses.contains(&addr)

@@ -1,6 +1,7 @@
 //! The interfaces that a VIP or a virtual router needs besides its own.
 
 use crate::config::{Vip, Vrrp};
+use ipnet::IpNet;
 
 /// The names of these interfaces. If the addresses follow one of the `routers`, keepalived's rules apply.
 pub(super) fn further_links<'a>(vip: &'a Vip, routers: &[Vrrp]) -> Vec<&'a str> {
@@ -25,13 +26,20 @@ pub(super) fn further_links<'a>(vip: &'a Vip, routers: &[Vrrp]) -> Vec<&'a str> 
     names
 }
 
-/// The further interface that has all addresses. `None`: there are several, so other nodes cannot tell which one is down.
-pub(crate) fn only_link<'a>(vip: &'a Vip, routers: &[Vrrp]) -> Option<&'a str> {
+/// The further interface without which no client reaches the VIP. `None` if there are several, because other nodes cannot
+/// tell which one is down. `networks`: this host's own, each with its interface.
+pub(crate) fn only_link<'a>(vip: &'a Vip, routers: &[Vrrp], networks: &[(String, IpNet)]) -> Option<&'a str> {
     let mut names = further_links(vip, routers);
     names.dedup();
 
     let [name] = names[..] else { return None };
-    vip.all().all(|address| vip.link_of(address) == Some(name)).then_some(name)
+    let has_all = vip.all().all(|address| vip.link_of(address) == Some(name));
+
+    // Linux answers for an IPv4 address on each interface.
+    let mut others = networks.iter().filter(|(link, _)| link != name);
+    let has_other_way = others.any(|(_, net)| vip.ips().any(|ip| ip.is_ipv4() && net.contains(&ip)));
+
+    (has_all && !has_other_way).then_some(name)
 }
 
 #[cfg(test)]
@@ -62,8 +70,13 @@ mod tests {
 
     #[test]
     fn only_link_has_all_addresses_and_is_the_only_further_one() {
+        let networks = [("eth0", "10.0.0.1/24"), ("a", "10.1.0.11/24")];
+        let networks = networks.map(|(name, net)| (name.to_owned(), net.parse().unwrap()));
+
         for (keys, expected) in [
             ("addresses = ['10.1.0.1/24 dev a', '10.1.0.2/24 dev a']", Some("a")),
+            ("addresses = ['10.1.0.1/32 dev a']", Some("a")),
+            ("addresses = ['10.0.0.9/32 dev a']", None),
             ("addresses = ['10.1.0.1/24 dev a', '10.0.0.9/24']", None),
             ("addresses = ['10.1.0.1/24 dev a', '10.2.0.1/24 dev b']", None),
             ("addresses = ['10.1.0.1/24 dev a']\nroutes = ['10.5.0.0/16 dev b']", None),
@@ -72,7 +85,7 @@ mod tests {
             let text =
                 format!("[node]\nname = 'n'\nlisten = '10.0.0.1'\n[[vip]]\ninterface = 'eth0'\n{keys}");
             let config = Config::parse(&text, "t.toml".as_ref()).unwrap();
-            assert_eq!(only_link(&config.vips[0], &[]), expected, "{keys}");
+            assert_eq!(only_link(&config.vips[0], &[], &networks), expected, "{keys}");
         }
     }
 }
