@@ -82,7 +82,9 @@ impl Local {
     ) -> bool {
         let is_new = self.addresses.installed(result.is_ok(), interval, now);
         match result.map_err(Ineligible::Reported) {
-            Ok(()) => self.forget_failures(),
+            Ok(()) if is_new => self.forget_failures(),
+            // A renewal can end just after this node has given the VIP away as unreachable.
+            Ok(()) => self.forget_refusal(),
             Err(reason) => {
                 if !self.addresses.is_held() {
                     self.note_failure(reason.clone(), Duration::ZERO, now);
