@@ -19,6 +19,8 @@ pub enum Firewall {
     OnlyFromClients,
     OnlyToVips,
     NotToVips,
+    /// Only clients reach the VIPs, and everyone the host's own address.
+    VipsOnlyFromClients,
     /// It drops the port tests of all subnets except the first one.
     OnlyInside,
     /// It drops all connections.
@@ -77,6 +79,7 @@ impl World {
             Firewall::OnlyFromClients if from.is_some() => Access::Dropped,
             Firewall::OnlyToVips if ip == address(to) => Access::Dropped,
             Firewall::NotToVips if ip != address(to) => Access::Dropped,
+            Firewall::VipsOnlyFromClients if ip != address(to) && from.is_some() => Access::Dropped,
             Firewall::Rejects => Access::Refused,
             _ if host.healthy => Access::Accepted,
             _ => Access::Refused,

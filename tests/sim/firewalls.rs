@@ -3,15 +3,18 @@
 use super::clusters::one_vip;
 use super::sites::{PRIVATE, PUBLIC, ROUTED, Site};
 use haclusterd_engine::Input;
+use haclusterd_engine::health::{Outage, Outcome};
 use haclusterd_engine::observers::Traffic;
 use haclusterd_proto::cloud::Cloud::{Aws, Azure};
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::VipState;
 use haclusterd_proto::summary::State;
 use haclusterd_sim::connections::Firewall;
-use haclusterd_sim::world::{Plan, SECOND};
+use haclusterd_sim::world::{Micros, Plan, SECOND};
 
 const DOUBTFUL: &str = "other nodes cannot connect to it";
+/// An observer's next attempt has a result within this time.
+const NEXT_ATTEMPT: Micros = 2 * SECOND;
 
 #[test]
 fn backup_with_a_closed_port_is_reported_and_passed_over() {
@@ -242,16 +245,15 @@ fn waiting_connections_only_excuse_a_proxy() {
 /// The clients that still try port 80 get no answer. The third node may be a witness, which knows of no proxy.
 #[test]
 fn vip_of_a_proxy_may_only_be_open_for_https() {
-    for (proxies, firewall) in [(3, Firewall::NotToVips), (2, Firewall::NotToVips), (3, Firewall::Closed)] {
+    for proxies in [3, 2] {
         for mut site in [Site::on_lan(1), Site::in_cloud(Azure, ROUTED)] {
-            site.set_firewall([0], firewall);
+            site.set_firewall([0], Firewall::NotToVips);
             site.run(SECOND / 10);
             (0..proxies).for_each(|at| name_proxy(&mut site, at));
             site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
 
             // Only ports in the VIP's subnet block a node.
             if site.world.cloud.is_none() {
-                site.set_firewall([0], Firewall::NotToVips);
                 site.set_firewall([1], Firewall::Closed);
                 site.until(8 * SECOND, |site| site.all_warn("n1 cannot take over"));
             }
@@ -268,6 +270,62 @@ fn observer_that_knows_of_no_proxy_does_not_judge_by_its_unused_port() {
     name_proxy(&mut site, 0);
 
     site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
+}
+
+#[test]
+fn owner_is_judged_by_a_proxys_port_that_is_only_open_on_another_node() {
+    for nodes in [2, 3] {
+        let mut site = Site::new(one_vip(1, nodes), None, PRIVATE);
+        site.set_firewall([0], Firewall::Closed);
+        site.run(SECOND / 10);
+        (0..nodes).for_each(|at| name_proxy(&mut site, at));
+
+        site.until_served_by(1, 20 * SECOND);
+    }
+}
+
+#[test]
+fn vip_for_https_recovers_when_the_owners_own_port_opens_again() {
+    let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
+    site.set_firewall(0..2, Firewall::NotToVips);
+    site.run(SECOND / 10);
+    (0..2).for_each(|at| name_proxy(&mut site, at));
+    site.run(10 * SECOND);
+
+    site.set_firewall([0], Firewall::Closed);
+    site.until(20 * SECOND, |site| site.all_show(VipState::Unreachable));
+    site.set_firewall([0], Firewall::NotToVips);
+    site.run(10 * SECOND);
+
+    site.stays(20 * SECOND, |site| site.all_show(VipState::Active) && !site.all_warn(DOUBTFUL));
+}
+
+#[test]
+fn served_client_shows_that_a_proxys_port_is_open_on_the_vip() {
+    for nodes in [2, 3] {
+        let mut site = Site::new(one_vip(1, nodes), None, PRIVATE);
+        site.set_firewall(0..nodes, Firewall::VipsOnlyFromClients);
+        site.run(SECOND / 10);
+        (0..nodes).for_each(|at| name_proxy(&mut site, at));
+        site.stays_served_by(0, 20 * SECOND);
+
+        site.set_firewall([0], Firewall::NotToVips);
+        site.until_served_by(1, 20 * SECOND);
+    }
+}
+
+#[test]
+fn owner_that_has_restarted_learns_again_that_its_proxys_port_was_open() {
+    let mut site = with_proxy(2);
+    site.world.request_restart(0);
+    site.world.start(0);
+    name_proxy(&mut site, 0);
+    site.run(15 * SECOND);
+    assert_eq!(site.owners(), [0]);
+
+    site.set_firewall([0], Firewall::NotToVips);
+    site.run(SECOND);
+    site.until_served_by(1, 20 * SECOND);
 }
 
 #[test]
@@ -292,6 +350,15 @@ fn pairs_after_handover(firewall: Firewall) -> [Site; 3] {
     })
 }
 
+/// The check also says that the service is gone, because with a weight, its failure alone is only a flaw.
+fn kill_service(site: &mut Site, at: usize) {
+    site.world.set_health(at, false);
+
+    let outage = Outage { dead: site.world.vips().into_iter().collect(), ..Outage::default() };
+    let outcome = Outcome::Outage("killed".into(), outage);
+    site.world.feed(at, Input::Check { name: "nginx".into(), part: String::new(), outcome });
+}
+
 /// G10
 #[test]
 fn unreachable_node_that_has_recovered_only_takes_the_vip_back_from_a_dead_service() {
@@ -299,8 +366,26 @@ fn unreachable_node_that_has_recovered_only_takes_the_vip_back_from_a_dead_servi
         site.set_firewall([0], Firewall::Open);
         site.stays_served_by(1, 20 * SECOND);
 
-        site.world.set_health(1, false);
-        site.until_served_by(0, SECOND);
+        kill_service(&mut site, 1);
+        site.until_served_by(0, NEXT_ATTEMPT);
+    }
+}
+
+/// A check of the gateway or of a side server fails like this.
+#[test]
+fn unreachable_node_does_not_take_the_vip_back_from_an_owner_that_still_answers() {
+    for mut site in pairs_after_handover(Firewall::NotToVips) {
+        kill_service(&mut site, 1);
+        site.world.hosts[1].healthy = true;
+
+        site.stays_served_by(1, 15 * SECOND);
+        site.set_firewall([1], Firewall::VipsOnlyFromClients);
+        site.world.set_health(1, true);
+        site.stays_served_by(1, 15 * SECOND);
+
+        kill_service(&mut site, 1);
+        site.world.hosts[1].healthy = true;
+        site.stays_served_by(1, 15 * SECOND);
     }
 }
 
@@ -308,7 +393,7 @@ fn unreachable_node_that_has_recovered_only_takes_the_vip_back_from_a_dead_servi
 fn restart_of_the_service_moves_nothing_to_a_node_whose_firewall_stays_closed() {
     for mut site in pairs_after_handover(Firewall::Closed) {
         for seconds in [1, 15] {
-            site.world.set_health(1, false);
+            kill_service(&mut site, 1);
             site.run(seconds * SECOND);
             site.world.set_health(1, true);
             site.until_served_by(1, SECOND);
@@ -335,8 +420,8 @@ fn routed_vip_does_not_return_to_a_node_whose_firewall_stays_closed() {
 #[test]
 fn node_that_takes_back_a_closed_vip_hands_it_over_again() {
     for mut site in pairs_after_handover(Firewall::NotToVips) {
-        site.world.set_health(1, false);
-        site.run(SECOND);
+        kill_service(&mut site, 1);
+        site.run(NEXT_ATTEMPT);
         site.world.set_health(1, true);
 
         site.until_served_by(1, 20 * SECOND);

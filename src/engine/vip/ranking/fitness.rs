@@ -110,7 +110,11 @@ impl<'a> Fitness<'a> {
 
     /// Whether this node passes its checks and port tests, while the owner's service is dead and no other node would serve.
     pub fn is_only_server(&self) -> bool {
-        if !self.is_served_well() || !self.reachability.are_own_ports_open(&self.ports()) {
+        if !self.is_served_well() || !self.reachability.are_own_ports_open(&self.ports(), self.view) {
+            return false;
+        }
+        // A check can fail while the owner serves, as one of the gateway does.
+        if self.facts.owner.is_some() && self.reachability.owner_answers(&self.facts, self.view) {
             return false;
         }
 

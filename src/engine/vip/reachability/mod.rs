@@ -82,7 +82,7 @@ impl Reachability {
             // Other checks can tell by themselves whether the service is full or hangs.
             Traffic::Queued => ports.is_proxied(),
             // A witness knows of no proxy, and misses an unused port too.
-            Traffic::ClientIgnored | Traffic::NodeIgnored => !self.proxy_port.is_unused(&ports),
+            Traffic::ClientIgnored | Traffic::NodeIgnored => !self.proxy_port.is_unused(view.me(), &ports),
             _ => true,
         };
         if counts {
@@ -106,11 +106,11 @@ impl Reachability {
             (&attempt, facts.is_routed),
             (Attempt::Closed { .. }, _) | (Attempt::Missed { .. }, true)
         );
-        if is_closed && self.proxy_port.is_unused(&ports) {
+        if is_closed && self.proxy_port.is_unused(owner, &ports) {
             attempt = Attempt::Answered;
         }
 
-        let is_news = attempt == Attempt::Reached && self.proxy_port.note_connection(&ports);
+        let is_news = attempt == Attempt::Reached && self.proxy_port.note_connection(owner, &ports, view);
         let report = self.observer.tried(attempt, &self.reports, view);
         let Some(reaches) = (if is_news { Some(vec![owner]) } else { report }) else { return };
 
@@ -127,7 +127,7 @@ impl Reachability {
             return;
         }
         if report.missed_ms.is_none() && report.reaches.contains(&report.owner) {
-            self.proxy_port.note_report();
+            self.proxy_port.note_open();
         }
 
         let missed_for = report.missed_ms.map(|ms| Duration::from_millis(ms.into()));
@@ -140,7 +140,6 @@ impl Reachability {
     /// Drops the reports about the previous owner. `position`: that of the VIP among all VIPs.
     pub(super) fn note_new_owner(&mut self, position: usize, now: Instant) {
         self.observer.restart(position, now);
-        self.proxy_port.note_new_owner();
         self.reports = Reports::default();
         self.all_clear_at = None;
 
@@ -199,8 +198,10 @@ impl Reachability {
         let ports = VipPorts::new(&facts.config, view);
         let is_missed = facts.is_routed_here && self.reports.is_missed(view.now);
         let is_silent = ports.is_any_silent(view.me());
-        let is_closed = ports.are_all_closed(view.me()) && !self.proxy_port.is_unused(&ports);
-        (is_missed || is_silent || is_closed).then_some(Signs { is_missed, is_silent })
+        let is_unproven = self.proxy_port.is_unused(view.me(), &ports) && ports.is_proxy_port_in_use();
+
+        let signs = Signs { is_missed, is_silent, is_unproven };
+        (is_missed || is_silent || is_unproven || ports.are_all_closed(view.me())).then_some(signs)
     }
 
     /// This node's verdict, as it must be now.
@@ -217,6 +218,13 @@ impl Reachability {
         // Before this time, the owner may have sent its verdict without knowing that observers miss the VIP.
         if serving == Some(Serving::Yes) && self.reports.missed_for(now) >= INTENDED_AFTER {
             self.observer.accept_closed_ports();
+        }
+        // The owner itself must go on watching, because observers may never connect.
+        if serving == Some(Serving::Yes)
+            && !facts.is_held()
+            && VipPorts::new(&facts.config, view).has_only_proxy_port()
+        {
+            self.proxy_port.note_open();
         }
 
         if self.all_clear_at.take_if(|at| *at <= now).is_some() {
@@ -309,8 +317,13 @@ impl Reachability {
     }
 
     /// Whether the ports that clients use pass the tests on this node.
-    pub(super) fn are_own_ports_open(&self, ports: &VipPorts) -> bool {
-        ports.are_own_open(ports.is_proxied() && !self.proxy_port.is_unused(ports))
+    pub(super) fn are_own_ports_open(&self, ports: &VipPorts, view: &View) -> bool {
+        ports.are_own_open(ports.is_proxied() && !self.proxy_port.is_unused(view.me(), ports))
+    }
+
+    /// Whether the owner has accepted this node's last connection, or says that it serves clients.
+    pub(super) fn owner_answers(&self, facts: &Facts, view: &View) -> bool {
+        self.observer.is_connecting() || self.serving(facts, view) == Some(Serving::Yes)
     }
 
     /// Whether tests or observers reach that node better than this one.

@@ -42,6 +42,8 @@ pub(super) struct Observer {
     missed_since: Option<Instant>,
     /// The VIP has accepted a connection of this node, and no client has shown since that closed ports are intended.
     was_open: bool,
+    /// The present owner has accepted the connection of the last attempt.
+    is_connecting: bool,
 }
 
 impl Observer {
@@ -90,6 +92,7 @@ impl Observer {
             outbox.push(try_vip(owner, proxy_port, &facts.config, view));
         } else {
             self.forget_failures();
+            self.is_connecting = false;
             self.next = view.now + interval;
         }
     }
@@ -107,6 +110,7 @@ impl Observer {
     /// Begins to observe a new owner. VIPs that have moved together are tried in the order of their positions.
     pub fn restart(&mut self, position: usize, now: Instant) {
         self.forget_failures();
+        self.is_connecting = false;
         self.next = now + TRY_INTERVAL + PROBE_INTERVAL * u32::try_from(position).unwrap_or(u32::MAX);
     }
 
@@ -129,6 +133,8 @@ impl Observer {
     /// of the VIP.
     pub fn tried(&mut self, attempt: Attempt, reports: &Reports, view: &View) -> Option<Vec<NodeId>> {
         let now = view.now;
+        self.is_connecting = attempt == Attempt::Reached;
+
         match attempt {
             Attempt::Unknown => None,
             // A node that reaches the VIP only reports that while an observer misses it.
@@ -149,6 +155,10 @@ impl Observer {
                 (self.failures >= FAILURES_UNTIL_MISSED).then_some(reaches)
             }
         }
+    }
+
+    pub fn is_connecting(&self) -> bool {
+        self.is_connecting
     }
 
     /// How long the attempts have failed. `None`: the last one did not.
@@ -221,7 +231,7 @@ fn try_vip(owner: NodeId, proxy_port: &ProxyPort, config: &VipConfig, view: &Vie
         members.extend(addresses.into_iter().map(|addr| (node, addr)));
     }
     let instead = real_server_addresses(owner, config.id, view);
-    let open = if proxy_port.is_unused(&ports) { Vec::new() } else { ports.expected_open(owner) };
+    let open = if proxy_port.is_unused(owner, &ports) { Vec::new() } else { ports.expected_open(owner) };
     Action::TryVip { vip: config.id, sockets, members, open, instead }
 }
 

@@ -66,7 +66,7 @@ impl<'a> VipPorts<'a> {
     }
 
     /// Whether [`PROXY_PORT`] is open on any node. If not, the site may only serve HTTPS.
-    fn is_proxy_port_in_use(&self) -> bool {
+    pub fn is_proxy_port_in_use(&self) -> bool {
         self.config.ips.iter().any(|ip| self.table.is_open_somewhere(SocketAddr::new(*ip, PROXY_PORT)))
     }
 

@@ -1,35 +1,37 @@
 //! Whether clients use the port 80 that a process with `is_proxy` implies.
 //!
-//! A firewall may open the VIP only for HTTPS. So the port only judges the owner once it has been open on the VIP. An owner
-//! cannot see that itself, so each observer reports it once, by naming the owner among the members that it reaches.
+//! A firewall may open the VIP only for HTTPS. So the port only judges an owner once it has been open on the VIP, or while it is
+//! more open on another node. Until then, the owner watches for a client that it serves there. Each observer that connects also
+//! tells it once, by naming the owner among the members that it reaches.
 
 use super::ports::VipPorts;
+use crate::time::Instant;
+use crate::view::View;
+use haclusterd_proto::NodeId;
 
 #[derive(Clone, Default)]
 pub(super) struct ProxyPort {
     was_open: bool,
-    /// This node has reported that since the owner has changed.
-    is_reported: bool,
+    /// The owner that this node has told last, and the start of its daemon. A restart makes it forget.
+    told: Option<(NodeId, Option<Instant>)>,
 }
 
 impl ProxyPort {
-    /// Whether failed connections say nothing about the owner.
-    pub fn is_unused(&self, ports: &VipPorts) -> bool {
-        !self.was_open && ports.has_only_proxy_port()
+    /// Whether failed connections say nothing about this owner.
+    pub fn is_unused(&self, owner: NodeId, ports: &VipPorts) -> bool {
+        !self.was_open && ports.has_only_proxy_port() && ports.worse_sockets(owner).is_empty()
     }
 
     /// Notes that the VIP has accepted a connection of this node. Returns true if it must report that.
-    pub fn note_connection(&mut self, ports: &VipPorts) -> bool {
+    pub fn note_connection(&mut self, owner: NodeId, ports: &VipPorts, view: &View) -> bool {
         self.was_open |= ports.has_only_proxy_port();
-        self.was_open && !std::mem::replace(&mut self.is_reported, true)
+
+        let daemon = (owner, view.of(owner).started_at());
+        self.was_open && self.told.replace(daemon) != Some(daemon)
     }
 
-    /// Notes such a report of another observer.
-    pub fn note_report(&mut self) {
+    /// Notes that the VIP has accepted a connection of another observer, or of a client.
+    pub fn note_open(&mut self) {
         self.was_open = true;
-    }
-
-    pub fn note_new_owner(&mut self) {
-        self.is_reported = false;
     }
 }

@@ -13,12 +13,16 @@ pub(super) struct Signs {
     pub is_missed: bool,
     /// The owner's own address does not answer.
     pub is_silent: bool,
+    /// No observer has connected to the proxy's port on the VIP, so unanswered connections mean nothing.
+    pub is_unproven: bool,
 }
 
 impl Signs {
     /// Whether one of these signs is missing from `other`.
     pub fn has_more_than(self, other: Signs) -> bool {
-        (self.is_missed && !other.is_missed) || (self.is_silent && !other.is_silent)
+        (self.is_missed && !other.is_missed)
+            || (self.is_silent && !other.is_silent)
+            || (self.is_unproven && !other.is_unproven)
     }
 }
 
@@ -44,7 +48,7 @@ impl Evidence {
     /// `is_any_better`: whether tests or observers reach another node better. It is only called if it matters, because
     /// it takes long with many members.
     pub fn verdict(self, is_any_better: impl Fn() -> bool) -> Option<Serving> {
-        let Signs { is_missed, is_silent } = self.signs;
+        let Signs { is_missed, is_silent, .. } = self.signs;
         let must_wait = self.is_early && self.seen != Some(ClientServed);
         // A single observer may have a problem of its own, unless its connections arrive here.
         let is_confirmed = self.missed_by > 1 || self.seen == Some(NodeIgnored);
@@ -95,16 +99,16 @@ mod tests {
 
     /// The owner only watches because its own address refuses port tests.
     const CLOSED: Evidence = Evidence {
-        signs: Signs { is_missed: false, is_silent: false },
+        signs: Signs { is_missed: false, is_silent: false, is_unproven: false },
         missed_by: 0,
         seen: None,
         is_early: false,
         is_link_full: false,
         previous: None,
     };
-    const SILENT: Evidence = Evidence { signs: Signs { is_missed: false, is_silent: true }, ..CLOSED };
+    const SILENT: Evidence = Evidence { signs: Signs { is_silent: true, ..CLOSED.signs }, ..CLOSED };
     const MISSED: Evidence =
-        Evidence { signs: Signs { is_missed: true, is_silent: false }, missed_by: 1, ..CLOSED };
+        Evidence { signs: Signs { is_missed: true, ..CLOSED.signs }, missed_by: 1, ..CLOSED };
 
     /// The verdicts without and with a better node.
     fn verdicts(evidence: Evidence) -> [Option<Serving>; 2] {
@@ -130,7 +134,7 @@ mod tests {
 
     #[test]
     fn answers_of_a_silent_and_missed_owner_are_lost_if_another_node_is_better() {
-        let signs = Signs { is_missed: true, is_silent: true };
+        let signs = Signs { is_silent: true, ..MISSED.signs };
         assert_eq!(verdicts(Evidence { signs, seen: Some(ClientServed), ..MISSED }), [Some(Yes), Some(No)]);
     }
 
