@@ -89,7 +89,7 @@ impl Links {
         self.state.borrow().links.get(&index).is_some_and(|link| link.up)
     }
 
-    /// The addresses of an interface in the kernel's order, except tentative ones and those that the daemon has added.
+    /// The addresses of an interface in the order of the kernel's reports, except tentative ones and those that the daemon has added.
     pub fn own_addresses(&self, index: u32) -> Vec<IpNet> {
         self.state.borrow().own.iter().filter(|(at, _)| *at == index).map(|(_, net)| *net).collect()
     }
@@ -209,7 +209,8 @@ impl State {
             Event::AddressAdded { index, net, ours, tentative } => {
                 self.nets.insert((index, net));
                 // A renewal of its lifetime must not move it to the end.
-                if ours || tentative || !self.own.is_on(index, net.addr()) {
+                let is_known = self.own.places_of(net.addr()).any(|place| place == (index, net));
+                if ours || tentative || !is_known {
                     self.own.set((index, net), !ours && !tentative);
                 }
             }
