@@ -1,8 +1,8 @@
 //! Whether clients use the port 80 that a process with `is_proxy` implies.
 //!
-//! A firewall may open the VIP only for HTTPS. So the port only judges an owner once it has been open on the VIP, or while it is
-//! more open on another node. Until then, the owner watches for a client that it serves there. Each observer that connects also
-//! tells it once, by naming the owner among the members that it reaches.
+//! A firewall may open the VIP only for HTTPS. So the port only judges an owner once it has been open on the VIP,
+//! or while it is more open on another node. Until then, the owner watches for clients that it loses there.
+//! Each observer that connects reports that once, by naming the owner among the members that it reaches.
 
 use super::ports::VipPorts;
 use crate::time::Instant;
@@ -12,8 +12,8 @@ use haclusterd_proto::NodeId;
 #[derive(Clone, Default)]
 pub(super) struct ProxyPort {
     was_open: bool,
-    /// The owner that this node has told last, and the start of its daemon. A restart makes it forget.
-    told: Option<(NodeId, Option<Instant>)>,
+    /// The owner at this node's last report, and the start of its daemon. A restart makes it forget.
+    reported_to: Option<(NodeId, Option<Instant>)>,
 }
 
 impl ProxyPort {
@@ -27,7 +27,7 @@ impl ProxyPort {
         self.was_open |= ports.has_only_proxy_port();
 
         let daemon = (owner, view.of(owner).started_at());
-        self.was_open && self.told.replace(daemon) != Some(daemon)
+        self.was_open && self.reported_to.replace(daemon) != Some(daemon)
     }
 
     /// Notes that the VIP has accepted a connection of another observer, or of a client.
