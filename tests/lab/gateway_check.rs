@@ -80,6 +80,18 @@ fn check_asks_from_the_first_address_of_the_subnet() {
 }
 
 #[test]
+fn check_does_not_ask_from_an_ipv6_address_that_hosts_may_share() {
+    in_parallel(|| {
+        let lab = form(1, "fd00::1");
+        lab.net.ip(ROUTER, "address add fd00::1/64 dev eth0 nodad");
+        lab.net.ip(1, "address add fd00::500/64 dev eth0 nodad");
+        lab.net.add_switch_rules("security", "forward", "iifname p1 ip6 saddr fd00::500 drop");
+
+        until_check_passes(&lab);
+    });
+}
+
+#[test]
 fn check_passes_although_the_link_local_address_is_a_duplicate() {
     in_parallel(|| {
         let lab = form(1, "fe80::1");

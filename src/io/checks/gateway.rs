@@ -3,7 +3,7 @@
 use super::http;
 use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
-use crate::config::{Check, Gateway, Method};
+use crate::config::{Check, Gateway, Method, is_link_local};
 use crate::engine::health::Outcome;
 use crate::io::sys::neighbor::{self, NeighborError, source};
 use arc_swap::ArcSwap;
@@ -94,6 +94,10 @@ async fn send_arp(
         // A question from a VIP would draw the gateway's packets to this host.
         let mut own = links.own_addresses(index);
         own.retain(|net| !vips.contains(&net.addr()));
+        // Other hosts may share any other IPv6 address, and the kernel's order does not show which.
+        if gateway.address.is_ipv6() && own.iter().any(|net| is_link_local(net.addr())) {
+            own.retain(|net| is_link_local(net.addr()));
+        }
         let from = source::choose(own.into_iter(), mac, gateway.address);
 
         // An address that has turned out to be a duplicate stays tentative.
