@@ -121,9 +121,14 @@ write "$drop_ins/order.conf" $'[Unit]\nAfter=app.service'
 # In these cases, nothing else keeps the host running until the daemon has ended.
 add_service last Before=network-online.target 'while systemctl list-jobs | grep -qF haclusterd.service; do sleep 0.1; done'
 shuts_down_with 'systemctl stop app' 'app hook'
-shuts_down_with 'while grep -qsx core /proc/*/task/*/comm; do sleep 0.1; done; sleep 0.5; systemctl stop haproxy; systemctl stop app' 'app hook'
+shuts_down_with 'while grep -qsx core /proc/*/task/*/comm; do sleep 0.1; done; sleep 0.5; systemctl stop app' 'app hook'
 
-say "So can a site's own ExecStopPost="
+say "A hook can also disable that service, or wait until HAProxy stops"
+shuts_down_with 'while systemctl is-active --quiet haproxy; do sleep 0.1; done' 'hook app'
+shuts_down_with 'systemctl disable --now app' 'app hook'
+run systemctl enable --now app
+
+say "A site's own ExecStopPost= can stop it too"
 write "$drop_ins/post.conf" $'[Service]\nExecStopPost=/bin/sh -c "systemctl stop app && echo post >>/var/stops"'
 shuts_down_with true 'hook app post'
 rm "$host/root$drop_ins/post.conf"
