@@ -131,7 +131,10 @@ impl Engine {
         if let Some(tests) = &mut tests {
             // A service that is down refuses connections. Once it is back, those results would blame a firewall.
             let is_down = |node| self.vips.iter().all(|vip| vip.fitness(&view).expects_no_open_port(node));
-            tests.retain(|test| test.access != Access::Refused || !is_down(test.node));
+            let refused = tests.extract_if(.., |test| test.access == Access::Refused && is_down(test.node));
+            for test in Vec::from_iter(refused) {
+                self.node.ports.note_expected_refusal(&test);
+            }
         }
         self.look_for_dead_ports(from, tests.as_deref(), now);
         self.node.ports.note(me, from, tests, now);

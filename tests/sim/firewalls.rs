@@ -11,6 +11,7 @@ use haclusterd_proto::control::VipState;
 use haclusterd_proto::summary::State;
 use haclusterd_sim::connections::Firewall;
 use haclusterd_sim::world::{Micros, Plan, SECOND};
+use std::time::Duration;
 
 const DOUBTFUL: &str = "other nodes cannot connect to it";
 /// An observer's next attempt has a result within this time.
@@ -387,6 +388,29 @@ fn unreachable_node_does_not_take_the_vip_back_from_an_owner_that_still_answers(
         site.world.hosts[1].healthy = true;
         site.stays_served_by(1, 15 * SECOND);
     }
+}
+
+#[test]
+fn node_that_finishes_connections_only_takes_the_vip_back_if_the_owner_refuses_tests() {
+    let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
+    site.world.adjust = |at, config| {
+        config.record.base_priority = 150 - 10 * at as u8;
+        config.vips[0].finish = Duration::from_secs(600);
+    };
+    site.world.shortest_connection = 100 * SECOND;
+    (0..2).for_each(|at| site.world.reload(at));
+    site.set_firewall([0], Firewall::NotToVips);
+    site.run(SECOND);
+    site.until_served_by(1, 20 * SECOND);
+    site.set_firewall([0], Firewall::Open);
+
+    kill_service(&mut site, 1);
+    site.world.hosts[1].healthy = true;
+    site.stays_served_by(1, 8 * SECOND);
+    assert!(!site.status(0).finishing.is_empty());
+
+    kill_service(&mut site, 1);
+    site.until_served_by(0, 2 * NEXT_ATTEMPT);
 }
 
 #[test]

@@ -285,6 +285,8 @@ pub struct World {
     pub adjust: fn(usize, &mut Config),
     /// Percentage of the requests that the application behind all hosts does not answer. See [`World::check_pages`].
     pub application_failures: u8,
+    /// Minimum time for which a previous owner has connections to finish.
+    pub shortest_connection: Micros,
     /// The virtual routers of all hosts. One with the ID of a VIP has that VIP's addresses.
     pub routers: Vec<VipId>,
     /// The address of the first VIP. Those of the others follow it. `None`: nodes know no addresses and no ports.
@@ -420,6 +422,7 @@ impl World {
             sessions: None,
             adjust: |_, _| (),
             application_failures: 0,
+            shortest_connection: 0,
             routers: Vec::new(),
             first_vip: None,
             has_gateway: false,
@@ -1071,7 +1074,7 @@ impl World {
                     })
                 };
                 self.schedule_input(at, MS, report(3));
-                let end = self.rng.u64(MS..5 * SECOND);
+                let end = self.shortest_connection + self.rng.u64(MS..5 * SECOND);
                 self.schedule_input(at, end, report(0));
             }
             Action::EndFinish(vip) => drop(self.hosts[at].finishing.remove(&vip)),

@@ -126,6 +126,19 @@ impl Ports {
         }
     }
 
+    /// Notes a test that changes no result, because the node's service is known to be down.
+    pub fn note_expected_refusal(&mut self, refused: &PortTest) {
+        if let Some(test) = self.tests.get_mut(&refused.node).and_then(|all| all.get_mut(&refused.socket)) {
+            test.accepted_at = None;
+        }
+    }
+
+    /// The node's sockets that have accepted this node's last test.
+    pub fn accepting(&self, node: NodeId) -> impl Iterator<Item = SocketAddr> {
+        let all = self.tests.get(&node).into_iter().flatten();
+        all.filter(|(_, test)| test.accepted_at.is_some()).map(|(socket, _)| *socket)
+    }
+
     /// When this address of the node has answered this node's last test. `None`: it has not.
     pub fn reached_at(&self, node: NodeId, address: IpAddr) -> Option<Instant> {
         self.tests.get(&node)?.get(&SocketAddr::new(address, 0))?.accepted_at

@@ -114,7 +114,7 @@ impl<'a> Fitness<'a> {
             return false;
         }
         // A check can fail while the owner serves, as one of the gateway does.
-        if self.facts.owner.is_some() && self.reachability.owner_answers(&self.facts, self.view) {
+        if self.reachability.owner_may_answer(&self.facts, self.view) {
             return false;
         }
 

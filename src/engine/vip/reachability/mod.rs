@@ -321,9 +321,16 @@ impl Reachability {
         ports.are_own_open(ports.is_proxied() && !self.proxy_port.is_unused(view.me(), ports))
     }
 
-    /// Whether the owner has accepted this node's last connection, or says that it serves clients.
-    pub(super) fn owner_answers(&self, facts: &Facts, view: &View) -> bool {
-        self.observer.is_connecting() || self.serving(facts, view) == Some(Serving::Yes)
+    /// Whether there is an owner that may still serve clients, whatever its checks say.
+    pub(super) fn owner_may_answer(&self, facts: &Facts, view: &View) -> bool {
+        let Some(owner) = facts.owner_node() else { return false };
+
+        // A node that finishes connections cannot try the VIP, but it tests the owner's own address.
+        let is_refused = match self.observer.has_connected() {
+            Some(has_connected) => !has_connected,
+            None => VipPorts::new(&facts.config, view).has_stopped_accepting(owner),
+        };
+        !is_refused || self.serving(facts, view) == Some(Serving::Yes)
     }
 
     /// Whether tests or observers reach that node better than this one.

@@ -42,8 +42,8 @@ pub(super) struct Observer {
     missed_since: Option<Instant>,
     /// The VIP has accepted a connection of this node, and no client has shown since that closed ports are intended.
     was_open: bool,
-    /// The present owner has accepted the connection of the last attempt.
-    is_connecting: bool,
+    /// Whether the present owner has accepted the last attempt. `None`: this node makes none.
+    has_connected: Option<bool>,
 }
 
 impl Observer {
@@ -92,7 +92,7 @@ impl Observer {
             outbox.push(try_vip(owner, proxy_port, &facts.config, view));
         } else {
             self.forget_failures();
-            self.is_connecting = false;
+            self.has_connected = None;
             self.next = view.now + interval;
         }
     }
@@ -110,7 +110,7 @@ impl Observer {
     /// Begins to observe a new owner. VIPs that have moved together are tried in the order of their positions.
     pub fn restart(&mut self, position: usize, now: Instant) {
         self.forget_failures();
-        self.is_connecting = false;
+        self.has_connected = None;
         self.next = now + TRY_INTERVAL + PROBE_INTERVAL * u32::try_from(position).unwrap_or(u32::MAX);
     }
 
@@ -133,7 +133,7 @@ impl Observer {
     /// of the VIP.
     pub fn tried(&mut self, attempt: Attempt, reports: &Reports, view: &View) -> Option<Vec<NodeId>> {
         let now = view.now;
-        self.is_connecting = attempt == Attempt::Reached;
+        self.has_connected = Some(attempt == Attempt::Reached);
 
         match attempt {
             Attempt::Unknown => None,
@@ -157,8 +157,8 @@ impl Observer {
         }
     }
 
-    pub fn is_connecting(&self) -> bool {
-        self.is_connecting
+    pub fn has_connected(&self) -> Option<bool> {
+        self.has_connected
     }
 
     /// How long the attempts have failed. `None`: the last one did not.

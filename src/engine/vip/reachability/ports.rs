@@ -157,6 +157,15 @@ impl<'a> VipPorts<'a> {
         !own.is_empty() && own.iter().all(passes)
     }
 
+    /// Whether the node's service has not accepted the last test, although that of this node accepts tests.
+    pub fn has_stopped_accepting(&self, node: NodeId) -> bool {
+        let accepts_here =
+            self.of(self.view.me()).any(|port| port.port > 0 && port.access == Access::Accepted);
+        let mut theirs = self.view.node.ports.accepting(node).map(|socket| socket.port());
+
+        accepts_here && !theirs.any(|port| port > 0 && self.is_of_service(port))
+    }
+
     /// Whether the firewalls of the other nodes drop this own port too.
     fn is_closed_on_purpose(&self, port: &Port) -> bool {
         let mut peers = self.view.election.active_peers(self.view.now);
