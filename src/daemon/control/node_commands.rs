@@ -32,11 +32,13 @@ pub(in crate::daemon) async fn run(
         NodeCommand::Move { .. } | NodeCommand::ForcedMove { .. } | NodeCommand::ClearFailures => None,
     };
 
-    let deadline = tokio::time::Instant::now() + max_wait.min(PORTS_WAIT);
-    wait_while_premature(node, &node_command, max_wait).await;
-    if let Some(reason) = https_refusal(status, &node_command, deadline).await {
+    let began = tokio::time::Instant::now();
+    wait_while_premature(node, &node_command, began, max_wait).await;
+    if let Some(reason) = https_refusal(status, &node_command, began + max_wait.min(PORTS_WAIT)).await {
         return Response::Error(reason);
     }
+    // An advert may have arrived meanwhile, such as the first one after a handover.
+    wait_while_premature(node, &node_command, began, max_wait).await;
 
     let result = node.core.ask_for_result(|answer| ToCore::NodeCommand(node_command, answer)).await;
     let (Ok(_), Some(on)) = (&result, standby) else {
@@ -51,8 +53,12 @@ pub(in crate::daemon) async fn run(
 }
 
 /// Scripts give their next command sooner than the nodes are ready for it. After the limit, it is refused with its reason.
-async fn wait_while_premature(node: &Handles, command: &NodeCommand, max_wait: Duration) {
-    let began = tokio::time::Instant::now();
+async fn wait_while_premature(
+    node: &Handles,
+    command: &NodeCommand,
+    began: tokio::time::Instant,
+    max_wait: Duration,
+) {
     while let Some(Some(limit)) = node.core.ask(|answer| ToCore::IsPremature(command.clone(), answer)).await
         && began.elapsed() < limit.min(max_wait)
     {
