@@ -334,10 +334,10 @@ fn connections_survive_if_the_fence_is_late() {
     in_virtual_time(|| hand_over_with_late_fence(Duration::from_millis(50)));
 }
 
-/// The hosts of other cases can keep nftables locked for that long.
+/// The hosts of other cases can keep nftables locked for that long. After a renewal, the thread is delayed twice.
 #[test]
 fn patient_case_outlasts_a_stall_of_the_fence() {
-    in_parallel(|| hand_over_with_late_fence(timing::stall() / 2));
+    in_parallel(|| hand_over_with_late_fence(timing::stall() / 3));
 }
 
 /// The pauses begin at different times between two reports, and between two renewals of the address.
