@@ -6,9 +6,10 @@ use haclusterd_engine::Input;
 use haclusterd_engine::observers::{Attempt, PortTarget};
 use haclusterd_proto::reach::{Access, PortTest};
 use haclusterd_proto::{NodeId, VipId};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 pub(crate) const PORT: u16 = 80;
+pub const HTTPS_PORT: u16 = 443;
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1));
 const ANSWER_TIMEOUT: Micros = 500 * MS;
 
@@ -21,6 +22,10 @@ pub enum Firewall {
     NotToVips,
     /// Only clients reach the VIPs, and everyone the host's own address.
     VipsOnlyFromClients,
+    /// Everyone reaches port 443 of the VIPs, and port 80 of the host's own address.
+    VipsOnlyForHttps,
+    /// The same, but only clients reach the VIPs.
+    VipsOnlyForHttpsFromClients,
     /// It drops the port tests of all subnets except the first one.
     OnlyInside,
     /// It drops all connections.
@@ -48,8 +53,12 @@ fn time_for(access: Access) -> Micros {
 impl World {
     /// A client connects to the VIP. Returns the host that has accepted the connection.
     pub fn request(&mut self, vip: VipId) -> Option<usize> {
+        self.request_at(vip, PORT)
+    }
+
+    pub fn request_at(&mut self, vip: VipId, port: u16) -> Option<usize> {
         let (host, ip) = self.destination(vip)?;
-        (self.connect(None, host, ip) == Access::Accepted).then_some(host)
+        (self.connect(None, host, ip, port) == Access::Accepted).then_some(host)
     }
 
     /// The host that accepts the VIP's packets, and the address at which they arrive.
@@ -64,7 +73,7 @@ impl World {
     }
 
     /// `from`: the host that connects. `None`: a client.
-    fn connect(&mut self, from: Option<usize>, to: usize, ip: IpAddr) -> Access {
+    fn connect(&mut self, from: Option<usize>, to: usize, ip: IpAddr, port: u16) -> Access {
         let forwards = |at: usize| self.hosts[at].switch_port == SwitchPort::Forwards;
         let has_path = match from {
             Some(from) => self.reaches(from, to) && self.reaches(to, from) && forwards(from) && forwards(to),
@@ -80,13 +89,20 @@ impl World {
             Firewall::OnlyToVips if ip == address(to) => Access::Dropped,
             Firewall::NotToVips if ip != address(to) => Access::Dropped,
             Firewall::VipsOnlyFromClients if ip != address(to) && from.is_some() => Access::Dropped,
+            Firewall::VipsOnlyForHttps if ip != address(to) && port != HTTPS_PORT => Access::Dropped,
+            Firewall::VipsOnlyForHttpsFromClients
+                if ip != address(to) && (port != HTTPS_PORT || from.is_some()) =>
+            {
+                Access::Dropped
+            }
             Firewall::Rejects => Access::Refused,
             _ if host.healthy => Access::Accepted,
             _ => Access::Refused,
         };
+        host.https_tests += u32::from(from.is_some() && port == HTTPS_PORT && access == Access::Accepted);
         host.clients.note(
             from.map_or(CLIENT, address),
-            (ip, PORT).into(),
+            (ip, port).into(),
             access == Access::Accepted,
             self.now,
         );
@@ -111,7 +127,7 @@ impl World {
 
     fn connect_to_node(&mut self, from: usize, node: NodeId) -> Access {
         match self.hosts.iter().position(|host| host.id() == node) {
-            Some(to) => self.connect(Some(from), to, address(to)),
+            Some(to) => self.connect(Some(from), to, address(to), PORT),
             None => Access::Silent,
         }
     }
@@ -157,21 +173,27 @@ impl World {
         at: usize,
         vip: VipId,
         members: &[(NodeId, IpAddr)],
-        has_ports: bool,
+        sockets: &[SocketAddr],
         must_be_open: bool,
     ) {
         if self.first_vip.is_none() {
             return self.try_vip_without_address(at, vip, members);
         }
         let access = match self.destination(vip) {
-            Some((to, ip)) if !self.hosts[at].cannot_reach_vips => self.connect(Some(at), to, ip),
+            Some((to, ip)) if !self.hosts[at].cannot_reach_vips => {
+                let mut best = self.connect(Some(at), to, ip, PORT);
+                if sockets.iter().any(|socket| socket.port() == HTTPS_PORT) {
+                    best = best.max(self.connect(Some(at), to, ip, HTTPS_PORT));
+                }
+                best
+            }
             _ => Access::Silent,
         };
         if access == Access::Accepted {
             return self.schedule_input(at, MS, Input::Tried { vip, attempt: Attempt::Reached });
         }
         // Without a port, the daemon only asks by ARP.
-        if !has_ports && self.cloud.is_none() && access > Access::Silent {
+        if sockets.is_empty() && self.cloud.is_none() && access > Access::Silent {
             return self.schedule_input(at, MS, Input::Tried { vip, attempt: Attempt::Answered });
         }
         let (mut reaches, mut worst) = (Vec::new(), Access::Accepted);

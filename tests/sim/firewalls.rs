@@ -9,7 +9,7 @@ use haclusterd_proto::cloud::Cloud::{Aws, Azure};
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::VipState;
 use haclusterd_proto::summary::State;
-use haclusterd_sim::connections::Firewall;
+use haclusterd_sim::connections::{Firewall, HTTPS_PORT};
 use haclusterd_sim::world::{Micros, Plan, SECOND};
 use std::time::Duration;
 
@@ -247,11 +247,18 @@ fn waiting_connections_only_excuse_a_proxy() {
 #[test]
 fn vip_of_a_proxy_may_only_be_open_for_https() {
     for proxies in [3, 2] {
-        for mut site in [Site::on_lan(1), Site::in_cloud(Azure, ROUTED)] {
-            site.set_firewall([0], Firewall::NotToVips);
+        // Outside the hosts' subnets, the port is not tested.
+        let tests = proxies - 1;
+        for (mut site, tests) in [
+            (Site::on_lan(1), tests),
+            (Site::in_cloud(Azure, PRIVATE), tests),
+            (Site::in_cloud(Azure, ROUTED), 0),
+        ] {
+            site.set_firewall([0], Firewall::VipsOnlyForHttps);
             site.run(SECOND / 10);
             (0..proxies).for_each(|at| name_proxy(&mut site, at));
             site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
+            assert_eq!(site.world.hosts[0].https_tests as usize, tests, "one for each observer");
 
             // Only ports in the VIP's subnet block a node.
             if site.world.cloud.is_none() {
@@ -262,13 +269,70 @@ fn vip_of_a_proxy_may_only_be_open_for_https() {
     }
 }
 
+/// A site whose hosts have had these firewalls ever since their daemons found the proxy.
+fn with_proxy_behind(firewalls: &[Firewall], prepare: impl Fn(&mut Site)) -> Site {
+    let mut site = Site::new(one_vip(1, firewalls.len()), None, PRIVATE);
+    prepare(&mut site);
+    for (at, firewall) in firewalls.iter().enumerate() {
+        site.set_firewall([at], *firewall);
+    }
+
+    site.run(SECOND / 10);
+    (0..firewalls.len()).for_each(|at| name_proxy(&mut site, at));
+    site
+}
+
+#[test]
+fn vip_of_a_proxy_moves_if_neither_web_port_was_ever_open_on_it() {
+    for others in [Firewall::Open, Firewall::VipsOnlyForHttps] {
+        for (nodes, has_client) in [(2, true), (2, false), (3, true), (3, false)] {
+            let firewalls = [Firewall::NotToVips, others, others];
+            let mut site = with_proxy_behind(&firewalls[..nodes], |site| {
+                (site.has_client, site.client_port) = (has_client, HTTPS_PORT);
+            });
+
+            site.until(20 * SECOND, |site| site.owners() == [0, 1]);
+            site.has_client = true;
+            site.run(2 * SECOND);
+            site.stays_served_by(1, 30 * SECOND);
+            assert!(site.all_show(VipState::Active));
+        }
+    }
+}
+
+#[test]
+fn next_owner_of_a_vip_for_https_is_tried_too() {
+    let firewalls = [Firewall::VipsOnlyForHttps, Firewall::NotToVips];
+    let mut site = with_proxy_behind(&firewalls, |site| site.client_port = HTTPS_PORT);
+    site.stays_served_by(0, 10 * SECOND);
+    site.move_to(1, false).unwrap();
+
+    site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));
+    site.until_served_by(0, 5 * SECOND);
+}
+
+#[test]
+fn vip_of_a_proxy_may_only_be_open_for_clients_with_https() {
+    for nodes in [2, 3] {
+        let firewalls = vec![Firewall::VipsOnlyForHttpsFromClients; nodes];
+        let mut site = with_proxy_behind(&firewalls, |site| site.client_port = HTTPS_PORT);
+        site.stays_served_by(0, 30 * SECOND);
+
+        site.move_to(1, false).unwrap();
+        site.until_served_by(1, 2 * SECOND);
+        site.stays_served_by(1, 30 * SECOND);
+        assert!(site.is_ok());
+    }
+}
+
 #[test]
 fn observer_that_knows_of_no_proxy_does_not_judge_by_its_unused_port() {
     let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
     site.has_client = false;
-    site.set_firewall([0], Firewall::NotToVips);
+    site.set_firewall([0], Firewall::VipsOnlyForHttps);
     site.run(SECOND / 10);
     name_proxy(&mut site, 0);
+    site.world.feed(1, Input::Sockets(Vec::new()));
 
     site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
 }
@@ -288,14 +352,14 @@ fn owner_is_judged_by_a_proxys_port_that_is_only_open_on_another_node() {
 #[test]
 fn vip_for_https_recovers_when_the_owners_own_port_opens_again() {
     let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
-    site.set_firewall(0..2, Firewall::NotToVips);
+    site.set_firewall(0..2, Firewall::VipsOnlyForHttps);
     site.run(SECOND / 10);
     (0..2).for_each(|at| name_proxy(&mut site, at));
     site.run(10 * SECOND);
 
     site.set_firewall([0], Firewall::Closed);
     site.until(20 * SECOND, |site| site.all_show(VipState::Unreachable));
-    site.set_firewall([0], Firewall::NotToVips);
+    site.set_firewall([0], Firewall::VipsOnlyForHttps);
     site.run(10 * SECOND);
 
     site.stays(20 * SECOND, |site| site.all_show(VipState::Active) && !site.all_warn(DOUBTFUL));
@@ -324,7 +388,7 @@ fn owner_that_has_restarted_learns_again_that_its_proxys_port_was_open() {
     site.run(15 * SECOND);
     assert_eq!(site.owners(), [0]);
 
-    site.set_firewall([0], Firewall::NotToVips);
+    site.set_firewall([0], Firewall::VipsOnlyForHttps);
     site.run(SECOND);
     site.until_served_by(1, 20 * SECOND);
 }
@@ -332,7 +396,7 @@ fn owner_that_has_restarted_learns_again_that_its_proxys_port_was_open() {
 #[test]
 fn port_of_a_proxy_that_was_open_on_the_vip_also_judges_the_next_owner() {
     let mut site = with_proxy(2);
-    site.set_firewall([1], Firewall::NotToVips);
+    site.set_firewall([1], Firewall::VipsOnlyForHttps);
     site.move_to(1, false).unwrap();
 
     site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));

@@ -22,6 +22,7 @@ const STEP: Micros = 100 * MS;
 pub struct Site {
     pub world: World,
     pub has_client: bool,
+    pub client_port: u16,
     /// The host that has answered the client's last request.
     answered_by: Option<usize>,
     /// The successive owners.
@@ -46,7 +47,8 @@ impl Site {
         world.compare_every = Some(number("SIM_COMPARE").unwrap_or(101));
         (0..world.hosts.len()).for_each(|at| world.start(at));
         world.run_until(12 * SECOND);
-        let mut site = Site { world, has_client: true, answered_by: None, owners: Vec::new() };
+        let mut site =
+            Site { world, has_client: true, client_port: 80, answered_by: None, owners: Vec::new() };
         site.until_served_by(0, SECOND);
         site
     }
@@ -108,7 +110,8 @@ impl Site {
 
     fn step(&mut self) {
         self.world.run_until(self.world.now + STEP);
-        self.answered_by = if self.has_client { self.world.request(vip(0)) } else { None };
+        self.answered_by =
+            if self.has_client { self.world.request_at(vip(0), self.client_port) } else { None };
         self.owners.extend(self.world.holders(vip(0)));
         self.owners.dedup();
         assert!(self.world.violations.is_empty(), "{:#?}", self.world.violations);

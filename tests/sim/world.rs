@@ -171,6 +171,8 @@ pub struct Host {
     pub link: bool,
     pub(crate) is_off: bool,
     pub firewall: Firewall,
+    /// Number of connections of other nodes that it has accepted on port 443.
+    pub https_tests: u32,
     pub switch_port: SwitchPort,
     pub(crate) clients: ClientWatcher,
     /// It cannot connect to any VIP, because of a local fault.
@@ -392,6 +394,7 @@ impl World {
                 link: true,
                 is_off: true,
                 firewall: Firewall::Open,
+                https_tests: 0,
                 switch_port: SwitchPort::Forwards,
                 clients: ClientWatcher::default(),
                 cannot_reach_vips: false,
@@ -1044,7 +1047,7 @@ impl World {
             Action::TestPorts { from, targets } => self.test_ports(at, from, targets),
             Action::TryVip { vip, sockets, members, open, .. } => {
                 self.hosts[at].attempts += 1;
-                self.try_vip(at, vip, &members, !sockets.is_empty(), !open.is_empty())
+                self.try_vip(at, vip, &members, &sockets, !open.is_empty())
             }
             Action::WatchClients { vip, sockets, nodes } => {
                 if self.hosts[at].clients.watch(vip, &sockets, nodes, self.now) {

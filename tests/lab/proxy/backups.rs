@@ -125,6 +125,34 @@ fn rush_on_haproxy_moves_nothing_and_leaves_the_failover_on() {
     });
 }
 
+/// On lb2, the VIP is only open for HTTPS.
+#[test]
+fn vip_leaves_a_haproxy_whose_web_ports_were_never_open_on_it() {
+    in_parallel(|| {
+        let mut pair = Pair::form(Site::Haproxy);
+        pair.lab.nodes.iter_mut().rev().for_each(Node::stop);
+        for (host, https) in [(1, "drop"), (2, "accept")] {
+            let rules = format!(
+                "iif eth0 ip daddr 10.0.0.100 tcp dport 80 drop; ip daddr 10.0.0.100 tcp dport 443 counter {https};"
+            );
+            Net.nft(
+                host,
+                &format!(
+                    "table inet web {{ chain input {{ type filter hook input priority 0; {rules} }}; }}"
+                ),
+            );
+        }
+        pair.lab.nodes.iter_mut().for_each(Node::start);
+
+        for host in 1..=2 {
+            timing::until(&format!("lb{host} is tried on port 443"), || {
+                !Net.nft(host, "list table inet web").contains("packets 0 ")
+            });
+        }
+        pair.lab.until_owned_by(2);
+    });
+}
+
 #[test]
 fn node_that_was_unreachable_takes_over_from_a_dead_nginx_once_its_port_is_open() {
     in_parallel(|| {
@@ -242,7 +270,7 @@ fn with_haproxy() -> (Lab, Vec<Server>) {
 
         let program = format!("/run/haproxy{host}");
         let config = format!(
-            "global\n maxconn 100\n nbthread 1\nfrontend web\n mode http\n timeout client 1m\n bind :80\n \
+            "global\n maxconn 100\n nbthread 1\nfrontend web\n mode http\n timeout client 1m\n bind :80\n bind :443\n \
              http-request return status 200 content-type text/plain string lb{host}\n"
         );
         symlink("/usr/sbin/haproxy", &program).unwrap();

@@ -4,6 +4,7 @@
 //! connections to the VIP.
 
 use super::ports::VipPorts;
+use super::proxy_port::add_https;
 use super::reports::Reports;
 use super::verdict::{Evidence, Signs};
 use crate::interface::reach::{Traffic, ports_at};
@@ -96,6 +97,10 @@ impl Clients {
             };
             self.watch.insert(watch).confirm(view.now);
             sockets = sockets_to_watch(config, view);
+            // A firewall may admit only clients, and only to port 443.
+            if signs.is_unproven && signs.is_missed {
+                add_https(&mut sockets);
+            }
         }
         let requested = (!sockets.is_empty()).then(|| (sockets, view.node.ports.table.addresses.clone()));
         if requested != self.requested {

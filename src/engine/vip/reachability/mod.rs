@@ -81,13 +81,21 @@ impl Reachability {
         let counts = match traffic {
             // Other checks can tell by themselves whether the service is full or hangs.
             Traffic::Queued => ports.is_proxied(),
-            // A witness knows of no proxy, and misses an unused port too.
-            Traffic::ClientIgnored | Traffic::NodeIgnored => !self.proxy_port.is_unused(view.me(), &ports),
+            Traffic::ClientIgnored | Traffic::NodeIgnored => {
+                !self.proxy_port.is_unproven(view.me(), &ports) || self.is_https_missed(&ports, view)
+            }
             _ => true,
         };
         if counts {
             self.clients.note(traffic, view.now);
         }
+    }
+
+    /// Whether the observers have tried port 443 too. One that knows of no proxy, such as a witness, has not.
+    fn is_https_missed(&self, ports: &VipPorts, view: &View) -> bool {
+        let mut peers = view.election.active_peers(view.now).map(|(node, _)| node);
+        self.reports.is_missed(view.now)
+            && peers.any(|node| self.reports.misses(node, view.now) && !ports.sockets_of(node).is_empty())
     }
 
     /// Whether this attempt has failed, and the one before has not.
@@ -97,19 +105,11 @@ impl Reachability {
 
     /// Notes the result of this node's own attempt, and sends a report to all members if this or another observer
     /// misses the VIP.
-    pub fn tried(&mut self, mut attempt: Attempt, facts: &Facts, view: &View, outbox: &mut Outbox) {
+    pub fn tried(&mut self, attempt: Attempt, facts: &Facts, view: &View, outbox: &mut Outbox) {
         let Some((owner, _)) = facts.owning_peer(view) else { return };
         let ports = VipPorts::new(&facts.config, view);
 
-        // Over a route, no ARP tells a closed port from a missing address.
-        let is_closed = matches!(
-            (&attempt, facts.is_routed),
-            (Attempt::Closed { .. }, _) | (Attempt::Missed { .. }, true)
-        );
-        if is_closed && self.proxy_port.is_unused(owner, &ports) {
-            attempt = Attempt::Answered;
-        }
-
+        let attempt = self.proxy_port.weigh(attempt, facts.is_routed, owner, &ports);
         let is_news = attempt == Attempt::Reached && self.proxy_port.note_connection(owner, &ports, view);
         let report = self.observer.tried(attempt, &self.reports, view);
         let Some(reaches) = (if is_news { Some(vec![owner]) } else { report }) else { return };
@@ -141,6 +141,7 @@ impl Reachability {
     pub(super) fn note_new_owner(&mut self, position: usize, now: Instant) {
         self.observer.restart(position, now);
         self.reports = Reports::default();
+        self.proxy_port.note_new_owner();
         self.all_clear_at = None;
 
         let has_just_recovered = self.recovered_at.take().is_some_and(|at| now.since(at) < VERDICT_TIME);
@@ -186,7 +187,7 @@ impl Reachability {
         if has_new_owner {
             return false;
         }
-        self.observer.step(&mut self.reports, &self.proxy_port, facts, view, outbox);
+        self.observer.step(&mut self.reports, &mut self.proxy_port, facts, view, outbox);
         facts.owner.is_some() && self.follow_verdict(facts, view, outbox)
     }
 
@@ -198,7 +199,7 @@ impl Reachability {
         let ports = VipPorts::new(&facts.config, view);
         let is_missed = facts.is_routed_here && self.reports.is_missed(view.now);
         let is_silent = ports.is_any_silent(view.me());
-        let is_unproven = self.proxy_port.is_unused(view.me(), &ports) && ports.is_proxy_port_in_use();
+        let is_unproven = self.proxy_port.is_unproven(view.me(), &ports) && ports.is_proxy_port_in_use();
 
         let signs = Signs { is_missed, is_silent, is_unproven };
         (is_missed || is_silent || is_unproven || ports.are_all_closed(view.me())).then_some(signs)
@@ -218,13 +219,6 @@ impl Reachability {
         // Before this time, the owner may have sent its verdict without knowing that observers miss the VIP.
         if serving == Some(Serving::Yes) && self.reports.missed_for(now) >= INTENDED_AFTER {
             self.observer.accept_closed_ports();
-        }
-        // The owner itself must go on watching, because observers may never connect.
-        if serving == Some(Serving::Yes)
-            && !facts.is_held()
-            && VipPorts::new(&facts.config, view).has_only_proxy_port()
-        {
-            self.proxy_port.note_open();
         }
 
         if self.all_clear_at.take_if(|at| *at <= now).is_some() {
@@ -318,7 +312,7 @@ impl Reachability {
 
     /// Whether the ports that clients use pass the tests on this node.
     pub(super) fn are_own_ports_open(&self, ports: &VipPorts, view: &View) -> bool {
-        ports.are_own_open(ports.is_proxied() && !self.proxy_port.is_unused(view.me(), ports))
+        ports.are_own_open(ports.is_proxied() && !self.proxy_port.is_unproven(view.me(), ports))
     }
 
     /// Whether there is an owner that may still serve clients, whatever its checks say.

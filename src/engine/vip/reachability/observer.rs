@@ -51,7 +51,7 @@ impl Observer {
     pub fn step(
         &mut self,
         reports: &mut Reports,
-        proxy_port: &ProxyPort,
+        proxy_port: &mut ProxyPort,
         facts: &Facts,
         view: &View,
         outbox: &mut Outbox,
@@ -216,12 +216,11 @@ fn is_chosen(owner: NodeId, config: &VipConfig, view: &View) -> bool {
 }
 
 /// The action for one attempt.
-fn try_vip(owner: NodeId, proxy_port: &ProxyPort, config: &VipConfig, view: &View) -> Action {
+fn try_vip(owner: NodeId, proxy_port: &mut ProxyPort, config: &VipConfig, view: &View) -> Action {
     let ports = VipPorts::new(config, view);
-    let sockets = match view.election.peers.get(owner).and_then(Peer::record) {
-        Some(record) => ports.of_service(&record.sockets),
-        None => Vec::new(),
-    };
+    let mut sockets = ports.sockets_of(owner);
+    proxy_port.begin_attempt(&mut sockets, owner, &ports);
+
     let mut members = Vec::new();
     for (node, peer) in view.election.active_peers(view.now) {
         let mut addresses = ports.addresses_of(node);
@@ -231,7 +230,7 @@ fn try_vip(owner: NodeId, proxy_port: &ProxyPort, config: &VipConfig, view: &Vie
         members.extend(addresses.into_iter().map(|addr| (node, addr)));
     }
     let instead = real_server_addresses(owner, config.id, view);
-    let open = if proxy_port.is_unused(owner, &ports) { Vec::new() } else { ports.expected_open(owner) };
+    let open = if proxy_port.is_unproven(owner, &ports) { Vec::new() } else { ports.expected_open(owner) };
     Action::TryVip { vip: config.id, sockets, members, open, instead }
 }
 

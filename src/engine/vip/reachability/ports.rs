@@ -65,6 +65,11 @@ impl<'a> VipPorts<'a> {
         sockets.iter().copied().filter(|socket| self.is_of_service(socket.port())).collect()
     }
 
+    /// The same for the sockets in another node's record.
+    pub fn sockets_of(&self, node: NodeId) -> Vec<SocketAddr> {
+        self.view.of(node).record().map(|record| self.of_service(&record.sockets)).unwrap_or_default()
+    }
+
     /// Whether [`PROXY_PORT`] is open on any node. If not, the site may only serve HTTPS.
     pub fn is_proxy_port_in_use(&self) -> bool {
         self.config.ips.iter().any(|ip| self.table.is_open_somewhere(SocketAddr::new(*ip, PROXY_PORT)))

@@ -1,25 +1,74 @@
 //! Whether clients use the port 80 that a process with `is_proxy` implies.
 //!
-//! A firewall may open the VIP only for HTTPS. So the port only judges an owner once it has been open on the VIP,
-//! or while it is more open on another node. Until then, the owner watches for clients that it loses there.
-//! Each observer that connects reports that once, by naming the owner among the members that it reaches.
+//! A firewall may open the VIP only for HTTPS. So an observer that has never found port 80 open there also tries port 443.
+//! Once an owner has accepted that, port 80 only judges it while it is more open on another node.
+//! Each observer that connects to port 80 reports that once, by naming the owner among the members that it reaches.
 
 use super::ports::VipPorts;
+use crate::interface::reach::Attempt;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;
+use std::net::SocketAddr;
+
+const HTTPS_PORT: u16 = 443;
 
 #[derive(Clone, Default)]
 pub(super) struct ProxyPort {
     was_open: bool,
+    https: Https,
+    /// The last attempt that this node has begun includes port 443.
+    has_asked_for_https: bool,
     /// The owner at this node's last report, and the start of its daemon. A restart makes it forget.
     reported_to: Option<(NodeId, Option<Instant>)>,
 }
 
+/// What an observer knows of port 443 on the present owner. An accepted connection can reach a backend, so it makes only one.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Https {
+    #[default]
+    Untried,
+    /// Port 80 is closed, so attempts include port 443.
+    Wanted,
+    Open,
+}
+
 impl ProxyPort {
-    /// Whether failed connections say nothing about this owner.
-    pub fn is_unused(&self, owner: NodeId, ports: &VipPorts) -> bool {
+    /// Whether failed connections to port 80 alone say nothing about this owner.
+    pub fn is_unproven(&self, owner: NodeId, ports: &VipPorts) -> bool {
         !self.was_open && ports.has_only_proxy_port() && ports.worse_sockets(owner).is_empty()
+    }
+
+    /// Adds port 443 to the sockets of a new attempt, if that is wanted.
+    pub fn begin_attempt(&mut self, sockets: &mut Vec<SocketAddr>, owner: NodeId, ports: &VipPorts) {
+        self.has_asked_for_https = self.https == Https::Wanted && self.is_unproven(owner, ports);
+        if self.has_asked_for_https {
+            add_https(sockets);
+        }
+    }
+
+    /// What the result of an attempt says about the owner. `is_routed`: no ARP tells a closed port from a missing address.
+    pub fn weigh(&mut self, attempt: Attempt, is_routed: bool, owner: NodeId, ports: &VipPorts) -> Attempt {
+        if attempt == Attempt::Reached && self.has_asked_for_https {
+            self.https = Https::Open;
+            return Attempt::Answered;
+        }
+
+        let reaches = match attempt {
+            Attempt::Closed { reaches } if self.is_unproven(owner, ports) => reaches,
+            Attempt::Missed { reaches } if is_routed && self.is_unproven(owner, ports) => reaches,
+            other => return other,
+        };
+        if self.https == Https::Open {
+            return Attempt::Answered;
+        }
+
+        self.https = Https::Wanted;
+        if is_routed || !ports.expected_open(owner).is_empty() {
+            Attempt::Missed { reaches }
+        } else {
+            Attempt::Closed { reaches }
+        }
     }
 
     /// Notes that the VIP has accepted a connection of this node. Returns true if it must report that.
@@ -30,8 +79,18 @@ impl ProxyPort {
         self.was_open && self.reported_to.replace(daemon) != Some(daemon)
     }
 
-    /// Notes that the VIP has accepted a connection of another observer, or of a client.
+    /// Notes that the VIP has accepted a connection of another observer.
     pub fn note_open(&mut self) {
         self.was_open = true;
     }
+
+    pub fn note_new_owner(&mut self) {
+        self.https = Https::Untried;
+    }
+}
+
+/// Adds port 443 for the address of each socket.
+pub(super) fn add_https(sockets: &mut Vec<SocketAddr>) {
+    let https = Vec::from_iter(sockets.iter().map(|socket| SocketAddr::new(socket.ip(), HTTPS_PORT)));
+    sockets.extend(https);
 }

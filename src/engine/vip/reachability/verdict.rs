@@ -13,7 +13,7 @@ pub(super) struct Signs {
     pub is_missed: bool,
     /// The owner's own address does not answer.
     pub is_silent: bool,
-    /// No observer has connected to the proxy's port on the VIP, so unanswered connections mean nothing.
+    /// No observer has connected to the proxy's port 80 on the VIP.
     pub is_unproven: bool,
 }
 
