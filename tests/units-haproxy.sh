@@ -134,9 +134,11 @@ shuts_down_with true 'hook app post'
 rm "$host/root$drop_ins/post.conf"
 run systemctl disable last
 
-say "That service and the network wait for a slow hook that stops nothing"
+say "That service and the network wait for a slow hook that stops nothing on this host"
 add_network
 shuts_down_with 'sleep 1.5' 'hook app network'
+write /ssh 'sleep 1.5'
+shuts_down_with 'sh /ssh 10.0.0.12 systemctl stop app' 'hook app network'
 run systemctl disable --now app
 rm "$host/root$drop_ins/order.conf"
 
