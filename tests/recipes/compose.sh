@@ -259,11 +259,12 @@ if [ "$network" = published ]; then
 
     say "$network: the only nginx of a host may give its port to another proxy"
     compose lb2 start app
-    within 10 check_is lb2 nginx ok
+    throughout 3 is_out nginx
     start_proxy lb2 caddy
     settle_on lb2
     throughout 3 check_is lb2 nginx ok
     at lb2 docker rm --force site-proxy-1
+    within 10 is_out nginx
 
     say "$network: once several nginx have run, a new application does not count for the dead proxy"
     compose lb2 up -d
@@ -331,6 +332,21 @@ for host in "${hosts[@]}"; do
 done
 within 10 is_owned_but_down
 throughout 5 is_owned_but_down
+
+if [ "$network" = published ]; then
+    say "$network: with a weight, that check may only test a side server of an nginx that has another port"
+    edit_settings 's/^name = "ping"$/&\nweight = -20/' </dev/null
+    throughout 5 is_owned_but_down
+    for host in "${hosts[@]}"; do
+        compose "$host" stop app
+        at "$host" docker run --detach --name only --publish 8443:80 nginx
+    done
+    within 15 status_has lb1 '.health.state == "DEGRADED"'
+    throughout 3 status_has lb1 '.health.state == "DEGRADED"'
+    edit_settings '/^weight = -20$/d' </dev/null
+    within 15 is_owned_but_down
+    for host in "${hosts[@]}"; do at "$host" docker rm --force only; done
+fi
 for host in "${hosts[@]}"; do compose "$host" up -d; done
 
 say "$network: replacing the proxy's container"

@@ -26,19 +26,25 @@ const MAX_BODY: usize = 64 * 1024;
 pub(super) struct Checker {
     client: Client,
     timeout: Duration,
+    has_weight: bool,
     all_nginx: super::AllNginx,
 }
 
 impl Checker {
     pub fn new(check: &Check, http: Http, all_nginx: super::AllNginx) -> Checker {
-        Checker { client: Client::new(http), timeout: check.timeout, all_nginx }
+        Checker {
+            client: Client::new(http),
+            timeout: check.timeout,
+            has_weight: check.counting.weight != 0,
+            all_nginx,
+        }
     }
 
     /// Whether this check asks a web port of this host, to which no checked nginx is known to belong.
     fn outranks_nginx(&self) -> bool {
         let (address, all) = (self.client.http.url.address, self.all_nginx.load());
         if all.is_empty()
-            || !all.iter().all(|nginx| nginx.is_guess())
+            || !all.iter().all(|nginx| nginx.yields_to_web_port(self.has_weight))
             || !local::WEB_PORTS.contains(&address.port())
         {
             return false;

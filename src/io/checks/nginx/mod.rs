@@ -75,8 +75,8 @@ type ReportPart = Arc<dyn Fn(&str, Outcome) + Send + Sync>;
 pub(crate) struct Shared {
     /// The operator has run `clear-failures` since the last test.
     is_cleared: AtomicBool,
-    /// See [`running::Master::is_guess`].
-    is_guess: AtomicBool,
+    /// The master that was found last, if it [is a guess](running::Master::is_guess).
+    guess: Mutex<Option<running::Master>>,
     /// See [`Plan::endpoints`].
     endpoints: Mutex<Vec<SocketAddr>>,
     /// `None`: nginx has not run yet, or has a network of its own.
@@ -90,8 +90,10 @@ impl Shared {
         self.is_cleared.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_guess(&self) -> bool {
-        self.is_guess.load(Ordering::Relaxed)
+    /// Whether a check that finds port 80 or 443 closed shows more than this nginx. If that check has a weight, and nginx has
+    /// another published port, it may only test a side server.
+    pub(super) fn yields_to_web_port(&self, has_weight: bool) -> bool {
+        locked(&self.guess).as_ref().is_some_and(|master| !(has_weight && master.has_other_port))
     }
 
     pub(super) fn offer(&self) -> Option<Offer> {
@@ -184,8 +186,8 @@ impl NginxInspector {
         let mut finder = running::Finder::default();
         let find_master = move |seen_at, result: &UnboundedSender<_>| {
             let found = finder.find(pid_file.as_deref(), &vips, seen_at);
-            let is_guess = pid_file.is_none() && found.as_ref().is_ok_and(|master| master.is_guess);
-            shared.is_guess.store(is_guess, Ordering::Relaxed);
+            *locked(&shared.guess) =
+                found.clone().ok().filter(|master| master.is_guess && pid_file.is_none());
             let _ = result.send(found);
         };
         let find_workers = |master: Source, result: &UnboundedSender<_>| {

@@ -39,6 +39,8 @@ pub(super) struct Master {
     pub is_usual: bool,
     /// It has a network of its own, and no published web port is known to lead there.
     pub is_guess: bool,
+    /// A published port other than 80 and 443 leads there.
+    pub has_other_port: bool,
 }
 
 /// Where an nginx runs. If several run, the first place counts.
@@ -90,20 +92,24 @@ impl Finder {
         let mut masters = self.search(usual, vips, seen_at);
         self.has_seen_several |=
             masters.len() > 1 || !self.unrelated.is_empty() || !self.unpublished.is_empty();
-        let is_any_published = self.note_published(&masters, vips);
+        let is_any_published = self.note_published(&mut masters, vips);
 
         // They stay excluded, because Docker opens the port before the proxy's nginx has started.
         if self.has_seen_several && (is_any_published || self.is_port_closed()) {
             let containers = masters.iter().filter(|master| master.place == Place::OwnNetwork);
             self.unpublished.extend(containers.map(|master| master.pid));
             self.unpublished.retain(|pid| !self.published.contains(pid));
-            self.log_exclusion(is_any_published);
         }
 
         let has_last = masters.iter().any(|master| Some(master.pid) == self.last);
+        let running = masters.len();
         masters.retain(|master| {
             !self.unrelated.contains(&master.pid) && !self.unpublished.contains(&master.pid)
         });
+        // Even a host's only nginx serves nobody now. It counts again once another proxy is put in front.
+        let has_lost_ports = !is_any_published && self.has_lost_web_ports();
+        masters.retain(|master| !has_lost_ports || master.place != Place::OwnNetwork);
+        self.log_exclusion(!is_any_published && masters.len() < running && self.is_port_closed());
 
         let place = masters.iter().map(|master| master.place).min().ok_or(if has_last {
             NOT_PUBLISHED
@@ -155,28 +161,29 @@ impl Finder {
     }
 
     /// Notes the masters whose web port Docker publishes. Returns false if there is none now.
-    fn note_published(&mut self, masters: &[Master], vips: &[IpAddr]) -> bool {
-        let containers = Vec::from_iter(masters.iter().filter(|master| master.place == Place::OwnNetwork));
+    fn note_published(&mut self, masters: &mut [Master], vips: &[IpAddr]) -> bool {
+        let mut containers =
+            Vec::from_iter(masters.iter_mut().filter(|master| master.place == Place::OwnNetwork));
         if containers.is_empty() {
             return false;
         }
 
         let mut found = Vec::new();
-        let mut has_other_port = false;
         for port in Published::find(vips) {
-            for master in containers.iter().filter(|master| port.leads_to(master.pid, self.has_seen_several))
+            for master in
+                containers.iter_mut().filter(|master| port.leads_to(master.pid, self.has_seen_several))
             {
                 if port.is_web() {
                     found.push((master.pid, port.socket));
                 } else {
-                    has_other_port = true;
+                    master.has_other_port = true;
                 }
             }
         }
 
         if found.is_empty() {
             // This host's only nginx was created again, with another port.
-            if has_other_port && !self.has_seen_several {
+            if !self.has_seen_several && containers.iter().any(|master| master.has_other_port) {
                 self.ports.clear();
             }
             return false;
@@ -187,8 +194,7 @@ impl Finder {
     }
 
     /// Explains once why a running nginx does not count while the proxy is gone.
-    fn log_exclusion(&mut self, is_any_published: bool) {
-        let is_excluded = !is_any_published && !self.unpublished.is_empty();
+    fn log_exclusion(&mut self, is_excluded: bool) {
         if is_excluded && !self.has_logged_exclusion {
             tracing::info!(
                 "nothing listens on the web port that Docker has published, so the check of nginx ignores other \
@@ -204,6 +210,12 @@ impl Finder {
             && !local::listeners()
                 .iter()
                 .any(|listener| self.ports.iter().any(|port| listener.may_accept(*port)))
+    }
+
+    /// Whether a port was published, and now nothing at all listens on port 80 or 443.
+    fn has_lost_web_ports(&self) -> bool {
+        !self.ports.is_empty()
+            && !local::listeners().iter().any(|listener| local::WEB_PORTS.contains(&listener.address.port()))
     }
 
     /// Chooses among masters in the same place. `usual`: the one in the usual pid file.
@@ -263,7 +275,15 @@ fn master(pid: u32) -> Master {
     };
     let command = if place == Place::Host { trusted_command(pid) } else { None };
     let is_usual = place < Place::Container && named_in(Path::new(USUAL_PID_FILE)) == Some(pid);
-    Master { pid, command, place, shows_files, is_usual, is_guess: place == Place::OwnNetwork }
+    Master {
+        pid,
+        command,
+        place,
+        shows_files,
+        is_usual,
+        is_guess: place == Place::OwnNetwork,
+        has_other_port: false,
+    }
 }
 
 fn listens_on_web_port(pid: u32) -> bool {
