@@ -93,6 +93,7 @@ run systemctl restart haproxy haclusterd
 wait_for has_verdict
 [ "$(term)" != "$before" ] || fail "the VIP has stayed"
 run journalctl --unit haclusterd --grep 'haproxy.service, so this restart hands the VIPs over'
+rm "$host/root/etc/systemd/system/haproxy.service.d/own.conf"
 
 # finishes_request_during COMMAND...: the command hands the VIP over, and lb1 still answers an open request.
 finishes_request_during() {
@@ -126,6 +127,14 @@ shuts_down_with 'while grep -qsx core /proc/*/task/*/comm; do sleep 0.1; done; s
 say "A hook can also disable that service, or wait until HAProxy stops"
 shuts_down_with 'while systemctl is-active --quiet haproxy; do sleep 0.1; done' 'hook app'
 shuts_down_with 'systemctl disable --now app' 'app hook'
+run systemctl enable --now app
+
+say "It can stop a service that only waits for the daemon through the network's target, also together with HAProxy"
+run systemctl disable --now app
+add_service router $'Before=network-online.target\nAfter=links.service' 'echo router >>/var/stops'
+shuts_down_with 'systemctl stop haproxy; systemctl stop router' 'router hook'
+shuts_down_with 'systemctl stop haproxy router' 'router hook'
+run systemctl disable --now router
 run systemctl enable --now app
 
 say "A site's own ExecStopPost= can stop it too"
