@@ -142,6 +142,20 @@ fn commands_do_not_close_https_unless_they_are_forced() {
 }
 
 #[test]
+fn another_program_may_serve_https_on_the_target() {
+    in_parallel(|| {
+        let lab = pair();
+        reload_with(&lab.nodes[0], "server { listen 443; }");
+        until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:443");
+
+        let _other =
+            lab.net.inside(2, || std::net::TcpListener::bind("0.0.0.0:443")).join().unwrap().unwrap();
+        ends(&lab, 1, "standby", 0, "");
+        lab.until_owned_by(2);
+    });
+}
+
+#[test]
 fn standby_from_another_node_waits_for_a_port_that_is_just_being_opened() {
     in_parallel(|| {
         let lab = pair();

@@ -2,12 +2,11 @@
 //!
 //! The ranking ignores nginx's ports, because a fresh host with only port 80 must never block a good one.
 
-use super::offers::{Offered, can_serve};
+use super::offers::{HTTPS, Offered, can_serve};
 use haclusterd_proto::control::{Health, NodeCommand, Snapshot, Vip, VipState};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
-const HTTPS: u16 = 443;
 /// Each refusal has these words, by which another node knows that it may try again.
 pub(in crate::daemon) const REFUSAL: &str = "would lose HTTPS";
 
@@ -70,9 +69,8 @@ impl<'a> Servers<'a> {
     /// False if that is not certain.
     fn lacks(&self, node: &str, socket: SocketAddr) -> bool {
         let Some(server) = self.by_name.get(node) else { return false };
-        // With `ipv6only=off`, that socket also accepts IPv4.
-        let may_accept = server.nginx.accepts((Ipv6Addr::UNSPECIFIED, socket.port()).into());
-
-        !server.hooks_may_open_ports && !may_accept && server.nginx.lacks(socket)
+        !server.hooks_may_open_ports
+            && server.nginx.lacks(socket)
+            && !server.nginx.may_accept_https(socket.ip())
     }
 }

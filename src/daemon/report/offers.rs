@@ -5,15 +5,17 @@ use crate::engine::observers::ports_at;
 use crate::io::api::history::History;
 use crate::io::checks::Validity;
 use crate::io::checks::nginx::{MAX_SITES, Offer};
+use crate::io::sys::local;
 use haclusterd_proto::control::Vip;
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::ranking::Service;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
+pub(super) const HTTPS: u16 = 443;
 /// A certificate that ends within so many seconds should have been renewed, unless its lifetime is short.
 const WEEK: i64 = 7 * 24 * 3600;
 /// Maximum number of sockets in a report, and the maximum length of a site's label in bytes.
@@ -31,6 +33,9 @@ const RECENT_MS: u64 = 10_000;
 pub(crate) struct Offered {
     sockets: Vec<SocketAddr>,
     certificates: BTreeMap<String, i64>,
+    /// Where other programs listen on port 443, if nginx runs without it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    other_https: Vec<SocketAddr>,
 }
 
 impl Offered {
@@ -39,6 +44,7 @@ impl Offered {
         Offered {
             sockets: self.sockets.into_iter().take(MAX_SOCKETS).collect(),
             certificates: certificates.take(MAX_SITES).collect(),
+            other_https: self.other_https.into_iter().take(MAX_SOCKETS).collect(),
         }
     }
 
@@ -54,6 +60,12 @@ impl Offered {
     /// False without any socket: that nginx restarts, or the daemon cannot see its ports.
     pub(super) fn lacks(&self, socket: SocketAddr) -> bool {
         !self.sockets.is_empty() && !self.accepts(socket)
+    }
+
+    /// Whether nginx or another program may accept HTTPS at this address. With `ipv6only=off`, a socket takes both families.
+    pub(super) fn may_accept_https(&self, ip: IpAddr) -> bool {
+        let all = [&self.sockets[..], &self.other_https].concat();
+        accepts(&all, (ip, HTTPS).into()) || accepts(&all, (Ipv6Addr::UNSPECIFIED, HTTPS).into())
     }
 }
 
@@ -71,6 +83,7 @@ fn accepts(sockets: &[SocketAddr], socket: SocketAddr) -> bool {
 pub(in crate::daemon) struct OwnOffer {
     node: String,
     sockets: Vec<SocketAddr>,
+    other_https: Vec<SocketAddr>,
     certificates: BTreeMap<String, Validity>,
     /// Those of an nginx that is down. They only count for the other nodes.
     idle_certificates: BTreeMap<String, Validity>,
@@ -111,13 +124,20 @@ impl OwnOffer {
 
         own.sockets.sort_unstable();
         own.sockets.dedup();
+        if !own.sockets.is_empty() && own.sockets.iter().all(|socket| socket.port() != HTTPS) {
+            own.other_https = local::sockets_on(HTTPS);
+        }
         own
     }
 
     pub(super) fn offered(&self) -> Offered {
         let all = self.idle_certificates.iter().chain(&self.certificates);
         let ends = all.map(|(site, validity)| (site.clone(), validity.to));
-        Offered { sockets: self.sockets.clone(), certificates: ends.collect() }
+        Offered {
+            sockets: self.sockets.clone(),
+            certificates: ends.collect(),
+            other_https: self.other_https.clone(),
+        }
     }
 
     /// The addresses of a VIP. Empty if nginx is not its service.
