@@ -86,7 +86,10 @@ fn check_does_not_ask_from_an_ipv6_address_that_hosts_may_share() {
         lab.net.ip(ROUTER, "address add fd00::1/64 dev eth0 nodad");
         lab.net.ip(1, "address add fd00::500/64 dev eth0 nodad");
         lab.net.add_switch_rules("security", "forward", "iifname p1 ip6 saddr fd00::500 drop");
+        until_check_passes(&lab);
 
+        lab.net.ip(1, "-6 address flush dev eth0 scope link");
+        lab.net.add_switch_rules("shared", "forward", "iifname p1 ip6 saddr fd00::/64 drop");
         until_check_passes(&lab);
     });
 }

@@ -95,7 +95,7 @@ async fn send_arp(
         let mut own = links.own_addresses(index);
         own.retain(|net| !vips.contains(&net.addr()));
         // Other hosts may share any other IPv6 address, and the kernel's order does not show which.
-        if gateway.address.is_ipv6() && own.iter().any(|net| is_link_local(net.addr())) {
+        if gateway.address.is_ipv6() {
             own.retain(|net| is_link_local(net.addr()));
         }
         let from = source::choose(own.into_iter(), mac, gateway.address);
