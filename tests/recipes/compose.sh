@@ -249,6 +249,7 @@ done
 if [ "$network" = published ]; then
     say "$network: the only nginx of a host may change its port"
     compose lb2 stop app
+    at lb2 docker run --detach --name side --publish 443:80 --volume /usr/bin/caddy:/bin/caddy:ro nginx caddy run
     restart_daemon lb2
     for port in 80 8080 80; do
         at lb2 docker run --detach --name only --publish $port:80 nginx
@@ -260,6 +261,7 @@ if [ "$network" = published ]; then
     say "$network: the only nginx of a host may give its port to another proxy"
     compose lb2 start app
     throughout 3 is_out nginx
+    at lb2 docker rm --force side
     start_proxy lb2 caddy
     settle_on lb2
     throughout 3 check_is lb2 nginx ok

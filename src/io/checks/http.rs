@@ -49,6 +49,12 @@ impl Checker {
         {
             return false;
         }
+        // With a weight, it may only test a side server of a proxy that has the other web port.
+        let is_other = |port: u16| port != address.port() && local::WEB_PORTS.contains(&port);
+        if self.has_weight && local::listeners().iter().any(|listener| is_other(listener.address.port())) {
+            return false;
+        }
+
         address.ip().is_loopback() || local::source_to(address.ip()) == Some(address.ip())
     }
 }

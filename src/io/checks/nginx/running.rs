@@ -71,6 +71,8 @@ pub(super) struct Finder {
     /// The masters whose web port Docker has published last, and those ports of this host.
     published: Vec<u32>,
     ports: Vec<SocketAddr>,
+    /// The other [`client_ports`] at that time.
+    other_ports: BTreeSet<u16>,
     /// Two masters have run at the same time, so a new one may belong to an application.
     has_seen_several: bool,
     /// The log says that containers do not count since those ports have closed.
@@ -107,7 +109,7 @@ impl Finder {
             !self.unrelated.contains(&master.pid) && !self.unpublished.contains(&master.pid)
         });
         // Even a host's only nginx serves nobody now. It counts again once another proxy is put in front.
-        let has_lost_ports = !is_any_published && self.has_lost_web_ports();
+        let has_lost_ports = !is_any_published && self.has_no_successor(vips);
         masters.retain(|master| !has_lost_ports || master.place != Place::OwnNetwork);
         self.log_exclusion(!is_any_published && masters.len() < running && self.is_port_closed());
 
@@ -190,6 +192,7 @@ impl Finder {
         }
 
         (self.published, self.ports) = found.into_iter().unzip();
+        self.other_ports = &client_ports(vips) - &self.ports.iter().map(SocketAddr::port).collect();
         true
     }
 
@@ -212,10 +215,9 @@ impl Finder {
                 .any(|listener| self.ports.iter().any(|port| listener.may_accept(*port)))
     }
 
-    /// Whether a port was published, and now nothing at all listens on port 80 or 443.
-    fn has_lost_web_ports(&self) -> bool {
-        !self.ports.is_empty()
-            && !local::listeners().iter().any(|listener| local::WEB_PORTS.contains(&listener.address.port()))
+    /// Whether a port was published, and neither that one nor a new one is open now.
+    fn has_no_successor(&self, vips: &[IpAddr]) -> bool {
+        !self.ports.is_empty() && client_ports(vips).is_subset(&self.other_ports)
     }
 
     /// Chooses among masters in the same place. `usual`: the one in the usual pid file.
@@ -236,6 +238,16 @@ impl Finder {
         let [master] = masters.try_into().map_err(|_| format!("several nginx are running: {remedy}"))?;
         Ok(master)
     }
+}
+
+/// The ports at which a proxy may take the VIPs' clients: web ports that listen, and published ones.
+fn client_ports(vips: &[IpAddr]) -> BTreeSet<u16> {
+    let mut sockets = Vec::from_iter(local::listeners().iter().map(|listener| listener.address));
+    sockets.retain(|socket| socket.ip().is_unspecified() || vips.contains(&socket.ip()));
+    sockets.retain(|socket| local::WEB_PORTS.contains(&socket.port()));
+
+    sockets.extend(Published::find(vips).iter().map(|port| port.socket));
+    sockets.iter().map(SocketAddr::port).collect()
 }
 
 /// Returns the process ID in a pid file, if that process is a running nginx.
