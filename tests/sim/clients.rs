@@ -42,9 +42,16 @@ impl ClientWatcher {
         if self.sample_start.is_none_or(|start| now < start) {
             return;
         }
-        let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), server.port());
-        let Some(&vip) = self.sockets.get(&server).or(self.sockets.get(&any)) else { return };
+        let at_port = |port| {
+            let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port);
+            self.sockets.get(&SocketAddr::new(server.ip(), port)).or(self.sockets.get(&any)).copied()
+        };
+        let is_other_port = at_port(server.port()).is_none();
+        let Some(vip) = at_port(if is_other_port { 0 } else { server.port() }) else { return };
         let traffic = match (is_accepted, self.nodes.contains(&client)) {
+            (true, false) if is_other_port => Traffic::OtherPortServed,
+            (false, false) if is_other_port => Traffic::ClientIgnored,
+            _ if is_other_port => return,
             (true, true) => Traffic::NodeServed,
             (true, false) => Traffic::ClientServed,
             (false, true) => Traffic::NodeIgnored,

@@ -285,14 +285,15 @@ fn with_proxy_behind(firewalls: &[Firewall], prepare: impl Fn(&mut Site)) -> Sit
 #[test]
 fn vip_of_a_proxy_moves_if_neither_web_port_was_ever_open_on_it() {
     for others in [Firewall::Open, Firewall::VipsOnlyForHttps] {
-        for (nodes, has_client) in [(2, true), (2, false), (3, true), (3, false)] {
+        for (nodes, port) in [(2, 80), (2, HTTPS_PORT), (3, 80), (3, HTTPS_PORT)] {
             let firewalls = [Firewall::NotToVips, others, others];
-            let mut site = with_proxy_behind(&firewalls[..nodes], |site| {
-                (site.has_client, site.client_port) = (has_client, HTTPS_PORT);
-            });
+            let mut site = with_proxy_behind(&firewalls[..nodes], |site| site.has_client = false);
+            site.run(20 * SECOND);
+            assert!(site.all_warn(DOUBTFUL) && site.owners() == [0]);
 
-            site.until(20 * SECOND, |site| site.owners() == [0, 1]);
-            site.has_client = true;
+            (site.has_client, site.client_port) = (true, port);
+            site.until(10 * SECOND, |site| site.owners() == [0, 1]);
+            site.client_port = HTTPS_PORT;
             site.run(2 * SECOND);
             site.stays_served_by(1, 30 * SECOND);
             assert!(site.all_show(VipState::Active));
@@ -454,8 +455,7 @@ fn unreachable_node_does_not_take_the_vip_back_from_an_owner_that_still_answers(
     }
 }
 
-#[test]
-fn node_that_finishes_connections_only_takes_the_vip_back_if_the_owner_refuses_tests() {
+fn pair_that_finishes() -> Site {
     let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
     site.world.adjust = |at, config| {
         config.record.base_priority = 150 - 10 * at as u8;
@@ -463,6 +463,12 @@ fn node_that_finishes_connections_only_takes_the_vip_back_if_the_owner_refuses_t
     };
     site.world.shortest_connection = 100 * SECOND;
     (0..2).for_each(|at| site.world.reload(at));
+    site
+}
+
+#[test]
+fn node_that_finishes_connections_only_takes_the_vip_back_if_the_owner_refuses_tests() {
+    let mut site = pair_that_finishes();
     site.set_firewall([0], Firewall::NotToVips);
     site.run(SECOND);
     site.until_served_by(1, 20 * SECOND);
@@ -516,6 +522,40 @@ fn node_that_takes_back_a_closed_vip_hands_it_over_again() {
         site.stays_served_by(1, 30 * SECOND);
         assert_eq!(site.owners(), [0, 1, 0, 1]);
     }
+}
+
+/// n1 cannot observe the VIP while it finishes connections.
+#[test]
+fn node_that_takes_back_a_closed_vip_finds_that_out_by_itself() {
+    let mut site = pair_that_finishes();
+    site.set_firewall([0], Firewall::NotToVips);
+    site.run(SECOND);
+    site.until_served_by(1, 20 * SECOND);
+    site.stays_served_by(1, 10 * SECOND);
+
+    kill_service(&mut site, 1);
+    site.until(2 * NEXT_ATTEMPT, |site| site.owners() == [0, 1, 0]);
+    site.world.set_health(1, true);
+    site.run(SECOND);
+    assert!(!site.status(1).finishing.is_empty());
+    site.until_served_by(1, 20 * SECOND);
+}
+
+#[test]
+fn vip_for_https_is_only_taken_back_if_the_owner_refuses_tests() {
+    let mut site = with_proxy_behind(&[Firewall::NotToVips, Firewall::VipsOnlyForHttps], |site| {
+        site.client_port = HTTPS_PORT
+    });
+    site.until_served_by(1, 20 * SECOND);
+    site.stays_served_by(1, 10 * SECOND);
+
+    kill_service(&mut site, 1);
+    site.world.hosts[1].healthy = true;
+    site.stays_served_by(1, 15 * SECOND);
+
+    site.set_firewall([0], Firewall::VipsOnlyForHttps);
+    kill_service(&mut site, 1);
+    site.until_served_by(0, 2 * NEXT_ATTEMPT);
 }
 
 #[test]

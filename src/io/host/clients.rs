@@ -181,8 +181,15 @@ impl Watched {
             let (client, server) =
                 if syn.has(ACK) { (syn.to.ip(), syn.from) } else { (syn.from.ip(), syn.to) };
             let is_incoming = *is_sent == syn.has(ACK) && server.is_ipv4();
-            let any = is_incoming.then(|| SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), server.port()));
-            let Some(&vip) = self.sockets.get(&server).or_else(|| self.sockets.get(&any?)) else { continue };
+            let at_port = |port| {
+                let any = is_incoming.then(|| SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port));
+                self.sockets
+                    .get(&SocketAddr::new(server.ip(), port))
+                    .or_else(|| self.sockets.get(&any?))
+                    .copied()
+            };
+            let is_other_port = at_port(server.port()).is_none();
+            let Some(vip) = at_port(if is_other_port { 0 } else { server.port() }) else { continue };
             if client == server.ip() || client.is_loopback() {
                 continue;
             }
@@ -190,7 +197,12 @@ impl Watched {
                 (self.nodes.binary_search(&client).is_ok(), self.served.contains(&(client, server)));
             // This host sends a request when it balances the connection.
             let traffic = match (*is_sent, is_node) {
+                (true, false) if is_other_port && syn.has(ACK) => Traffic::OtherPortServed,
                 (false, _) if syn.has(ACK) || at >= MAX_PACKETS - ANSWER_DISTANCE => continue,
+                (false, false) if is_other_port && local::WEB_PORTS.contains(&server.port()) => {
+                    Traffic::ClientIgnored
+                }
+                _ if is_other_port => continue,
                 (true, true) => Traffic::NodeServed,
                 (true, false) => Traffic::ClientServed,
                 (false, true) => Traffic::NodeIgnored,
@@ -241,6 +253,21 @@ fn open() -> io::Result<Socket> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ignored_clients_of_other_ports_only_count_for_https() {
+        let sockets = [80, 0].map(|port| (([10, 0, 0, 100], port).into(), VipId(1)));
+        let mut watched = Watched { sockets: sockets.into(), ..Watched::default() };
+        let (client, server) =
+            (SocketAddr::from(([10, 0, 0, 7], 5000)), SocketAddr::from(([10, 0, 0, 100], 443)));
+
+        let answer = (Segment { from: server, to: client, flags: SYN | ACK }, true);
+        assert_eq!(watched.evaluate(&[answer]), [(VipId(1), Traffic::OtherPortServed)].into());
+
+        let request = |port| (Segment { from: client, to: (server.ip(), port).into(), flags: SYN }, false);
+        assert_eq!(watched.evaluate(&[request(443)]), [(VipId(1), Traffic::ClientIgnored)].into());
+        assert!(watched.evaluate(&[request(22)]).is_empty());
+    }
 
     #[test]
     fn client_is_lost_only_at_the_port_that_has_served_it() {

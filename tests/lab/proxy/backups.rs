@@ -144,11 +144,12 @@ fn vip_leaves_a_haproxy_whose_web_ports_were_never_open_on_it() {
         }
         pair.lab.nodes.iter_mut().for_each(Node::start);
 
-        for host in 1..=2 {
-            timing::until(&format!("lb{host} is tried on port 443"), || {
-                !Net.nft(host, "list table inet web").contains("packets 0 ")
-            });
-        }
+        let is_tried = |host| !Net.nft(host, "list table inet web").contains("packets 0 ");
+        timing::until("lb2 has tried port 443", || is_tried(1));
+        timing::until("ignored clients have moved the VIP", || {
+            answering_host(Net, pair.lab.vip[0]).is_none() && Net.has_address(2, pair.lab.vip[0])
+        });
+        timing::until("lb1 has tried port 443", || is_tried(2));
         pair.lab.until_owned_by(2);
     });
 }

@@ -4,7 +4,7 @@
 //! connections to the VIP.
 
 use super::ports::VipPorts;
-use super::proxy_port::add_https;
+use super::proxy_port::add_port;
 use super::reports::Reports;
 use super::verdict::{Evidence, Signs};
 use crate::interface::reach::{Traffic, ports_at};
@@ -57,6 +57,11 @@ impl Watch {
             self.pending = None;
             return;
         }
+        if traffic == Traffic::OtherPortServed {
+            self.seen = self.seen.max(Some(traffic));
+            self.pending.take_if(|(pending, _)| *pending < traffic);
+            return;
+        }
         if traffic == Traffic::ClientLost && !std::mem::replace(&mut self.has_lost_one, true) {
             return;
         }
@@ -97,9 +102,9 @@ impl Clients {
             };
             self.watch.insert(watch).confirm(view.now);
             sockets = sockets_to_watch(config, view);
-            // A firewall may admit only clients, and only to port 443.
-            if signs.is_unproven && signs.is_missed {
-                add_https(&mut sockets);
+            // A firewall may admit only clients, or only to another port.
+            if signs.is_unproven && (signs.is_missed || signs.was_unreachable) {
+                add_port(&mut sockets, 0);
             }
         }
         let requested = (!sockets.is_empty()).then(|| (sockets, view.node.ports.table.addresses.clone()));
@@ -163,7 +168,7 @@ fn is_translated(cloud: Option<Cloud>, ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Traffic::{ClientIgnored, ClientLost, ClientServed, NodeIgnored};
+    use Traffic::{ClientIgnored, ClientLost, ClientServed, NodeIgnored, OtherPortServed};
 
     /// What is confirmed after this traffic, which comes once a second.
     fn seen(all: &[Traffic]) -> Option<Traffic> {
@@ -174,6 +179,12 @@ mod tests {
             watch.confirm(now);
         }
         watch.seen
+    }
+
+    #[test]
+    fn another_port_excuses_ignored_clients_but_no_lost_ones() {
+        assert_eq!(seen(&[ClientIgnored, OtherPortServed].repeat(5)), Some(OtherPortServed));
+        assert_eq!(seen(&[ClientLost, OtherPortServed].repeat(5)), Some(ClientLost));
     }
 
     #[test]

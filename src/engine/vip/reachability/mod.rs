@@ -68,6 +68,8 @@ pub(crate) struct Reachability {
     handed_over_at: Option<Instant>,
     /// G10: when this node last offered to take the VIP back.
     offered_at: Option<Instant>,
+    /// See [`Signs::was_unreachable`]. The previous owner cannot observe the VIP while it finishes connections.
+    was_unreachable: bool,
     /// The dead port because of which this node has handed the VIP over, and the end of its [`DEAD_PORT_PAUSE`].
     dead_port: Option<(Ineligible, Instant)>,
 }
@@ -82,12 +84,18 @@ impl Reachability {
             // Other checks can tell by themselves whether the service is full or hangs.
             Traffic::Queued => ports.is_proxied(),
             Traffic::ClientIgnored | Traffic::NodeIgnored => {
-                !self.proxy_port.is_unproven(view.me(), &ports) || self.is_https_missed(&ports, view)
+                !self.proxy_port.is_unproven(view.me(), &ports)
+                    || self.was_unreachable
+                    || self.is_https_missed(&ports, view)
             }
             _ => true,
         };
         if counts {
             self.clients.note(traffic, view.now);
+        }
+
+        if matches!(traffic, Traffic::ClientServed | Traffic::NodeServed | Traffic::OtherPortServed) {
+            self.was_unreachable = false;
         }
     }
 
@@ -163,7 +171,8 @@ impl Reachability {
     /// Like [`Reachability::note_new_owner`], if that is this node. After an offer, the VIP may still be closed here.
     pub(super) fn note_takeover(&mut self, position: usize, now: Instant) {
         self.note_new_owner(position, now);
-        if self.offered_at.take().is_some_and(|at| now.since(at) < HANDOVER_INTERVAL) {
+        self.was_unreachable = self.offered_at.take().is_some_and(|at| now.since(at) < HANDOVER_INTERVAL);
+        if self.was_unreachable {
             self.forgive();
         }
     }
@@ -200,9 +209,11 @@ impl Reachability {
         let is_missed = facts.is_routed_here && self.reports.is_missed(view.now);
         let is_silent = ports.is_any_silent(view.me());
         let is_unproven = self.proxy_port.is_unproven(view.me(), &ports) && ports.is_proxy_port_in_use();
+        let was_unreachable = self.was_unreachable;
 
-        let signs = Signs { is_missed, is_silent, is_unproven };
-        (is_missed || is_silent || is_unproven || ports.are_all_closed(view.me())).then_some(signs)
+        let signs = Signs { is_missed, is_silent, is_unproven, was_unreachable };
+        (is_missed || is_silent || is_unproven || was_unreachable || ports.are_all_closed(view.me()))
+            .then_some(signs)
     }
 
     /// This node's verdict, as it must be now.
@@ -219,6 +230,9 @@ impl Reachability {
         // Before this time, the owner may have sent its verdict without knowing that observers miss the VIP.
         if serving == Some(Serving::Yes) && self.reports.missed_for(now) >= INTENDED_AFTER {
             self.observer.accept_closed_ports();
+        }
+        if serving == Some(Serving::Yes) {
+            self.proxy_port.note_clients();
         }
 
         if self.all_clear_at.take_if(|at| *at <= now).is_some() {
@@ -320,9 +334,10 @@ impl Reachability {
         let Some(owner) = facts.owner_node() else { return false };
 
         // A node that finishes connections cannot try the VIP, but it tests the owner's own address.
+        let ports = VipPorts::new(&facts.config, view);
         let is_refused = match self.observer.has_connected() {
-            Some(has_connected) => !has_connected,
-            None => VipPorts::new(&facts.config, view).has_stopped_accepting(owner),
+            Some(has_connected) if !self.proxy_port.hides_service(owner, &ports) => !has_connected,
+            _ => ports.has_stopped_accepting(owner),
         };
         !is_refused || self.serving(facts, view) == Some(Serving::Yes)
     }

@@ -1,7 +1,7 @@
 //! Whether clients use the port 80 that a process with `is_proxy` implies.
 //!
-//! A firewall may open the VIP only for HTTPS. So an observer that has never found port 80 open there also tries port 443.
-//! Once an owner has accepted that, port 80 only judges it while it is more open on another node.
+//! A firewall may open the VIP only for HTTPS. So an observer that has never found port 80 open there tries port 443 once.
+//! If that fails too, it misses the VIP until the owner has served a client at any port.
 //! Each observer that connects to port 80 reports that once, by naming the owner among the members that it reaches.
 
 use super::ports::VipPorts;
@@ -23,13 +23,15 @@ pub(super) struct ProxyPort {
     reported_to: Option<(NodeId, Option<Instant>)>,
 }
 
-/// What an observer knows of port 443 on the present owner. An accepted connection can reach a backend, so it makes only one.
+/// What an observer knows of port 443 on the present owner. A connection can reach a backend, so it makes only one.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Https {
     #[default]
     Untried,
-    /// Port 80 is closed, so attempts include port 443.
+    /// Port 80 is closed, so the next attempt includes port 443.
     Wanted,
+    Closed,
+    /// It has accepted this node, or the owner serves clients. Port 80 may be closed on purpose.
     Open,
 }
 
@@ -43,7 +45,8 @@ impl ProxyPort {
     pub fn begin_attempt(&mut self, sockets: &mut Vec<SocketAddr>, owner: NodeId, ports: &VipPorts) {
         self.has_asked_for_https = self.https == Https::Wanted && self.is_unproven(owner, ports);
         if self.has_asked_for_https {
-            add_https(sockets);
+            self.https = Https::Closed;
+            add_port(sockets, HTTPS_PORT);
         }
     }
 
@@ -59,11 +62,12 @@ impl ProxyPort {
             Attempt::Missed { reaches } if is_routed && self.is_unproven(owner, ports) => reaches,
             other => return other,
         };
-        if self.https == Https::Open {
-            return Attempt::Answered;
+        match self.https {
+            Https::Open => return Attempt::Answered,
+            Https::Untried => self.https = Https::Wanted,
+            Https::Wanted | Https::Closed => {}
         }
 
-        self.https = Https::Wanted;
         if is_routed || !ports.expected_open(owner).is_empty() {
             Attempt::Missed { reaches }
         } else {
@@ -84,13 +88,23 @@ impl ProxyPort {
         self.was_open = true;
     }
 
+    /// Notes that the owner serves clients.
+    pub fn note_clients(&mut self) {
+        self.https = Https::Open;
+    }
+
+    /// Whether this node's attempts fail although the owner works.
+    pub fn hides_service(&self, owner: NodeId, ports: &VipPorts) -> bool {
+        self.https == Https::Open && self.is_unproven(owner, ports)
+    }
+
     pub fn note_new_owner(&mut self) {
         self.https = Https::Untried;
     }
 }
 
-/// Adds port 443 for the address of each socket.
-pub(super) fn add_https(sockets: &mut Vec<SocketAddr>) {
-    let https = Vec::from_iter(sockets.iter().map(|socket| SocketAddr::new(socket.ip(), HTTPS_PORT)));
-    sockets.extend(https);
+/// Adds this port for the address of each socket.
+pub(super) fn add_port(sockets: &mut Vec<SocketAddr>, port: u16) {
+    let added = Vec::from_iter(sockets.iter().map(|socket| SocketAddr::new(socket.ip(), port)));
+    sockets.extend(added);
 }

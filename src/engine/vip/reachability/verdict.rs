@@ -1,6 +1,8 @@
 //! Decides from the evidence whether an owner serves clients.
 
-use crate::interface::reach::Traffic::{self, ClientIgnored, ClientLost, ClientServed, NodeIgnored};
+use crate::interface::reach::Traffic::{
+    self, ClientIgnored, ClientLost, ClientServed, NodeIgnored, OtherPortServed,
+};
 use crate::view::View;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::reach::Reach;
@@ -15,6 +17,8 @@ pub(super) struct Signs {
     pub is_silent: bool,
     /// No observer has connected to the proxy's port 80 on the VIP.
     pub is_unproven: bool,
+    /// G10: the owner has taken the VIP back, and has answered no connection since.
+    pub was_unreachable: bool,
 }
 
 impl Signs {
@@ -48,8 +52,8 @@ impl Evidence {
     /// `is_any_better`: whether tests or observers reach another node better. It is only called if it matters, because
     /// it takes long with many members.
     pub fn verdict(self, is_any_better: impl Fn() -> bool) -> Option<Serving> {
-        let Signs { is_missed, is_silent, .. } = self.signs;
-        let must_wait = self.is_early && self.seen != Some(ClientServed);
+        let Signs { is_missed, is_silent, is_unproven, .. } = self.signs;
+        let must_wait = self.is_early && !matches!(self.seen, Some(ClientServed | OtherPortServed));
         // A single observer may have a problem of its own, unless its connections arrive here.
         let is_confirmed = self.missed_by > 1 || self.seen == Some(NodeIgnored);
         let verdict = match self.seen {
@@ -58,11 +62,11 @@ impl Evidence {
             _ if must_wait => None,
             // If the link only fails to send, this host still answers clients, but its answers do not arrive.
             _ if is_missed && is_silent && is_any_better() => Some(No),
-            Some(ClientServed) => Some(Yes),
+            Some(ClientServed | OtherPortServed) => Some(Yes),
             Some(ClientLost) => Some(No),
             Some(ClientIgnored) if is_missed || is_any_better() => Some(No),
             Some(ClientIgnored) => Some(Doubtful),
-            _ if is_missed && is_confirmed && is_any_better() => Some(No),
+            _ if is_missed && is_confirmed && !is_unproven && is_any_better() => Some(No),
             _ if is_missed || is_silent => Some(Doubtful),
             _ => None,
         };
@@ -99,7 +103,7 @@ mod tests {
 
     /// The owner only watches because its own address refuses port tests.
     const CLOSED: Evidence = Evidence {
-        signs: Signs { is_missed: false, is_silent: false, is_unproven: false },
+        signs: Signs { is_missed: false, is_silent: false, is_unproven: false, was_unreachable: false },
         missed_by: 0,
         seen: None,
         is_early: false,
@@ -164,6 +168,15 @@ mod tests {
     fn confirmed_miss_is_an_outage_if_another_node_is_better() {
         assert_eq!(verdicts(Evidence { missed_by: 2, ..MISSED }), [Some(Doubtful), Some(No)]);
         assert_eq!(verdicts(Evidence { seen: Some(NodeIgnored), ..MISSED }), [Some(Doubtful), Some(No)]);
+    }
+
+    #[test]
+    fn unproven_port_needs_an_ignored_client() {
+        let unproven =
+            Evidence { signs: Signs { is_unproven: true, ..MISSED.signs }, missed_by: 2, ..MISSED };
+        assert_eq!(verdicts(unproven), [Some(Doubtful); 2]);
+        assert_eq!(verdicts(Evidence { seen: Some(ClientIgnored), ..unproven }), [Some(No); 2]);
+        assert_eq!(verdicts(Evidence { seen: Some(OtherPortServed), ..unproven }), [Some(Yes); 2]);
     }
 
     #[test]
