@@ -288,7 +288,7 @@ fn vip_of_a_proxy_moves_if_neither_web_port_was_ever_open_on_it() {
         for (nodes, port) in [(2, 80), (2, HTTPS_PORT), (3, 80), (3, HTTPS_PORT)] {
             let firewalls = [Firewall::NotToVips, others, others];
             let mut site = with_proxy_behind(&firewalls[..nodes], |site| site.has_client = false);
-            site.run(20 * SECOND);
+            site.stays(20 * SECOND, |site| site.all_show(VipState::Active));
             assert!(site.all_warn(DOUBTFUL) && site.owners() == [0]);
 
             (site.has_client, site.client_port) = (true, port);
@@ -299,6 +299,16 @@ fn vip_of_a_proxy_moves_if_neither_web_port_was_ever_open_on_it() {
             assert!(site.all_show(VipState::Active));
         }
     }
+}
+
+/// As behind port security, the owner sees neither clients nor observers.
+#[test]
+fn vip_of_a_proxy_moves_if_no_connection_has_ever_arrived() {
+    let mut site = with_proxy_behind(&[Firewall::Open; 3], |site| {
+        site.has_client = false;
+        site.world.hosts.iter_mut().for_each(|host| host.cannot_reach_vips = true);
+    });
+    site.until(20 * SECOND, |site| site.owners() == [0, 1]);
 }
 
 #[test]

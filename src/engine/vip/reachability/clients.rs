@@ -118,11 +118,13 @@ impl Clients {
     /// The evidence for the verdict that follows `previous`. `None`: this node does not watch.
     pub fn evidence(&self, reports: &Reports, previous: Option<Serving>, now: Instant) -> Option<Evidence> {
         let watch = self.watch.as_ref()?;
+        // Only the first confirmed traffic shows whether connections to an unproven port arrive.
+        let awaits_first = watch.signs.is_unproven && watch.seen.is_none() && watch.pending.is_some();
         Some(Evidence {
             signs: watch.signs,
             missed_by: reports.missed_by(now),
             seen: watch.seen,
-            is_early: now.since(watch.since) < WATCH_TIME,
+            is_early: now.since(watch.since) < WATCH_TIME || awaits_first,
             is_link_full: now < self.link_is_full_until,
             previous,
         })

@@ -83,7 +83,7 @@ impl Reachability {
         let counts = match traffic {
             // Other checks can tell by themselves whether the service is full or hangs.
             Traffic::Queued => ports.is_proxied(),
-            Traffic::ClientIgnored | Traffic::NodeIgnored => {
+            Traffic::ClientIgnored => {
                 !self.proxy_port.is_unproven(view.me(), &ports)
                     || self.was_unreachable
                     || self.is_https_missed(&ports, view)

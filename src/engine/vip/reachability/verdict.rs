@@ -54,8 +54,9 @@ impl Evidence {
     pub fn verdict(self, is_any_better: impl Fn() -> bool) -> Option<Serving> {
         let Signs { is_missed, is_silent, is_unproven, .. } = self.signs;
         let must_wait = self.is_early && !matches!(self.seen, Some(ClientServed | OtherPortServed));
-        // A single observer may have a problem of its own, unless its connections arrive here.
-        let is_confirmed = self.missed_by > 1 || self.seen == Some(NodeIgnored);
+        // A single observer may have a problem of its own, unless its connections arrive here. If they do, an unproven port
+        // may be closed on purpose.
+        let is_confirmed = if self.seen == Some(NodeIgnored) { !is_unproven } else { self.missed_by > 1 };
         let verdict = match self.seen {
             _ if must_wait && matches!(self.previous, Some(Doubtful | No)) => self.previous,
             _ if must_wait && is_missed => Some(Watching),
@@ -66,7 +67,7 @@ impl Evidence {
             Some(ClientLost) => Some(No),
             Some(ClientIgnored) if is_missed || is_any_better() => Some(No),
             Some(ClientIgnored) => Some(Doubtful),
-            _ if is_missed && is_confirmed && !is_unproven && is_any_better() => Some(No),
+            _ if is_missed && is_confirmed && is_any_better() => Some(No),
             _ if is_missed || is_silent => Some(Doubtful),
             _ => None,
         };
@@ -171,10 +172,11 @@ mod tests {
     }
 
     #[test]
-    fn unproven_port_needs_an_ignored_client() {
+    fn unproven_port_needs_an_ignored_client_unless_nothing_arrives() {
         let unproven =
             Evidence { signs: Signs { is_unproven: true, ..MISSED.signs }, missed_by: 2, ..MISSED };
-        assert_eq!(verdicts(unproven), [Some(Doubtful); 2]);
+        assert_eq!(verdicts(unproven), [Some(Doubtful), Some(No)]);
+        assert_eq!(verdicts(Evidence { seen: Some(NodeIgnored), ..unproven }), [Some(Doubtful); 2]);
         assert_eq!(verdicts(Evidence { seen: Some(ClientIgnored), ..unproven }), [Some(No); 2]);
         assert_eq!(verdicts(Evidence { seen: Some(OtherPortServed), ..unproven }), [Some(Yes); 2]);
     }
