@@ -146,10 +146,11 @@ fn another_program_may_serve_https_on_the_target() {
     in_parallel(|| {
         let lab = pair();
         reload_with(&lab.nodes[0], "server { listen 443; }");
+        reload_with(&lab.nodes[1], "server { listen 127.0.0.1:443; }");
         until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:443");
 
         let _other =
-            lab.net.inside(2, || std::net::TcpListener::bind("0.0.0.0:443")).join().unwrap().unwrap();
+            lab.net.inside(2, || std::net::TcpListener::bind("10.0.0.100:443")).join().unwrap().unwrap();
         ends(&lab, 1, "standby", 0, "");
         lab.until_owned_by(2);
     });

@@ -12,7 +12,7 @@ use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::ranking::Service;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
 pub(super) const HTTPS: u16 = 443;
@@ -33,7 +33,7 @@ const RECENT_MS: u64 = 10_000;
 pub(crate) struct Offered {
     sockets: Vec<SocketAddr>,
     certificates: BTreeMap<String, i64>,
-    /// Where other programs listen on port 443, if nginx runs without it.
+    /// Where any program listens on port 443, unless nginx has it on all addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     other_https: Vec<SocketAddr>,
 }
@@ -124,7 +124,7 @@ impl OwnOffer {
 
         own.sockets.sort_unstable();
         own.sockets.dedup();
-        if !own.sockets.is_empty() && own.sockets.iter().all(|socket| socket.port() != HTTPS) {
+        if !own.sockets.is_empty() && !own.sockets.contains(&(Ipv4Addr::UNSPECIFIED, HTTPS).into()) {
             own.other_https = local::sockets_on(HTTPS);
         }
         own
