@@ -23,6 +23,24 @@ pub(super) struct Checker {
     timeout: Duration,
     request: Request,
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
+    link_local: LinkLocal,
+}
+
+/// Which link-local address asks. Port security may only admit the one that follows from the MAC address, and not a random one.
+#[derive(Default)]
+struct LinkLocal {
+    is_derived: bool,
+    has_had_answer: bool,
+}
+
+impl LinkLocal {
+    /// Both take turns until the gateway has answered one.
+    fn note(&mut self, is_answered: bool) {
+        self.has_had_answer |= is_answered;
+        if !self.has_had_answer {
+            self.is_derived = !self.is_derived;
+        }
+    }
 }
 
 /// How to ask the gateway.
@@ -46,15 +64,24 @@ impl Checker {
             Method::Arp => Request::Arp(None),
             Method::Icmp => Request::Ping(ping()),
         };
-        Checker { gateway, timeout, request, vips }
+        Checker { gateway, timeout, request, vips, link_local: LinkLocal::default() }
     }
 
     async fn ask(&mut self) -> Result<(), String> {
         let vips = self.vips.load_full();
         match &mut self.request {
-            Request::Arp(Some(links)) => send_arp(links, &self.gateway, &vips, self.timeout).await,
+            Request::Arp(Some(links)) => {
+                send_arp(links, &self.gateway, &vips, &mut self.link_local, self.timeout).await
+            }
             Request::Arp(none) => {
-                send_arp(none.insert(Links::watch().await?), &self.gateway, &vips, self.timeout).await
+                send_arp(
+                    none.insert(Links::watch().await?),
+                    &self.gateway,
+                    &vips,
+                    &mut self.link_local,
+                    self.timeout,
+                )
+                .await
             }
             Request::Ping(worker) => {
                 let failed =
@@ -82,6 +109,7 @@ async fn send_arp(
     links: &mut Links,
     gateway: &Gateway,
     vips: &[IpAddr],
+    link_local: &mut LinkLocal,
     timeout: Duration,
 ) -> Result<(), String> {
     let deadline = Instant::now() + TENTATIVE_TIME;
@@ -96,7 +124,7 @@ async fn send_arp(
         own.retain(|net| !vips.contains(&net.addr()));
         // Other hosts may share any other IPv6 address, and the kernel's order does not show which.
         if gateway.address.is_ipv6() {
-            own.retain(|net| is_link_local(net.addr()));
+            own.retain(|net| is_link_local(net.addr()) && !link_local.is_derived);
         }
         let from = source::choose(own.into_iter(), mac, gateway.address);
 
@@ -108,7 +136,10 @@ async fn send_arp(
     };
 
     let answers = neighbor::answers(index, mac, from, gateway.address, timeout).await;
-    match answers.map_err(|error| error.to_string())? {
+    let is_answered = answers.map_err(|error| error.to_string())?;
+    link_local.note(is_answered);
+
+    match is_answered {
         true => Ok(()),
         false => Err(http::timeout_reason("answer", timeout)),
     }
