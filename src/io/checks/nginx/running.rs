@@ -71,7 +71,7 @@ pub(super) struct Finder {
     /// The masters whose web port Docker has published last, and those ports of this host.
     published: Vec<u32>,
     ports: Vec<SocketAddr>,
-    /// The other [`client_ports`] at that time.
+    /// The other [`web_ports`] at that time.
     other_ports: BTreeSet<u16>,
     /// Two masters have run at the same time, so a new one may belong to an application.
     has_seen_several: bool,
@@ -192,7 +192,7 @@ impl Finder {
         }
 
         (self.published, self.ports) = found.into_iter().unzip();
-        self.other_ports = &client_ports(vips) - &self.ports.iter().map(SocketAddr::port).collect();
+        self.other_ports = &web_ports(vips) - &self.ports.iter().map(SocketAddr::port).collect();
         true
     }
 
@@ -215,9 +215,9 @@ impl Finder {
                 .any(|listener| self.ports.iter().any(|port| listener.may_accept(*port)))
     }
 
-    /// Whether a port was published, and neither that one nor a new one is open now.
+    /// Whether a port was published, and neither that one nor a new web port is open now.
     fn has_no_successor(&self, vips: &[IpAddr]) -> bool {
-        !self.ports.is_empty() && client_ports(vips).is_subset(&self.other_ports)
+        !self.ports.is_empty() && web_ports(vips).is_subset(&self.other_ports)
     }
 
     /// Chooses among masters in the same place. `usual`: the one in the usual pid file.
@@ -240,14 +240,11 @@ impl Finder {
     }
 }
 
-/// The ports at which a proxy may take the VIPs' clients: web ports that listen, and published ones.
-fn client_ports(vips: &[IpAddr]) -> BTreeSet<u16> {
+/// The web ports on which any program listens for the VIPs.
+fn web_ports(vips: &[IpAddr]) -> BTreeSet<u16> {
     let mut sockets = Vec::from_iter(local::listeners().iter().map(|listener| listener.address));
     sockets.retain(|socket| socket.ip().is_unspecified() || vips.contains(&socket.ip()));
-    sockets.retain(|socket| local::WEB_PORTS.contains(&socket.port()));
-
-    sockets.extend(Published::find(vips).iter().map(|port| port.socket));
-    sockets.iter().map(SocketAddr::port).collect()
+    sockets.iter().map(SocketAddr::port).filter(|port| local::WEB_PORTS.contains(port)).collect()
 }
 
 /// Returns the process ID in a pid file, if that process is a running nginx.
