@@ -199,9 +199,7 @@ impl Watched {
             let traffic = match (*is_sent, is_node) {
                 (true, false) if is_other_port && syn.has(ACK) => Traffic::OtherPortServed,
                 (false, _) if syn.has(ACK) || at >= MAX_PACKETS - ANSWER_DISTANCE => continue,
-                (false, false) if is_other_port && local::WEB_PORTS.contains(&server.port()) => {
-                    Traffic::ClientIgnored
-                }
+                (false, false) if is_other_port => Traffic::ClientIgnored,
                 _ if is_other_port => continue,
                 (true, true) => Traffic::NodeServed,
                 (true, false) => Traffic::ClientServed,
@@ -255,18 +253,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ignored_clients_of_other_ports_only_count_for_https() {
+    fn client_of_another_port_is_never_lost() {
         let sockets = [80, 0].map(|port| (([10, 0, 0, 100], port).into(), VipId(1)));
         let mut watched = Watched { sockets: sockets.into(), ..Watched::default() };
         let (client, server) =
-            (SocketAddr::from(([10, 0, 0, 7], 5000)), SocketAddr::from(([10, 0, 0, 100], 443)));
+            (SocketAddr::from(([10, 0, 0, 7], 5000)), SocketAddr::from(([10, 0, 0, 100], 5432)));
 
         let answer = (Segment { from: server, to: client, flags: SYN | ACK }, true);
         assert_eq!(watched.evaluate(&[answer]), [(VipId(1), Traffic::OtherPortServed)].into());
 
-        let request = |port| (Segment { from: client, to: (server.ip(), port).into(), flags: SYN }, false);
-        assert_eq!(watched.evaluate(&[request(443)]), [(VipId(1), Traffic::ClientIgnored)].into());
-        assert!(watched.evaluate(&[request(22)]).is_empty());
+        let request = (Segment { from: client, to: server, flags: SYN }, false);
+        assert_eq!(watched.evaluate(&[request]), [(VipId(1), Traffic::ClientIgnored)].into());
     }
 
     #[test]
