@@ -63,6 +63,8 @@ pub enum Ineligible {
     /// What the daemon has reported about an interface, the kernel or the checks.
     #[error("{0}")]
     Reported(String),
+    #[error("it was unreachable here, so this node only stands in while no other one serves")]
+    StoodIn,
 }
 
 /// Why a node could not serve all clients of a VIP, although its checks may pass.

@@ -528,27 +528,73 @@ fn node_that_takes_back_a_closed_vip_hands_it_over_again() {
         site.run(NEXT_ATTEMPT);
         site.world.set_health(1, true);
 
-        site.until_served_by(1, 20 * SECOND);
+        // With a weighted check, n1 is blocked until its next port test.
+        site.until_served_by(1, NEXT_ATTEMPT);
         site.stays_served_by(1, 30 * SECOND);
         assert_eq!(site.owners(), [0, 1, 0, 1]);
     }
 }
 
+#[test]
+fn node_that_gets_a_closed_vip_from_a_dead_daemon_hands_it_over_again() {
+    let [mut site, ..] = pairs_after_handover(Firewall::NotToVips);
+    site.world.kill(1);
+    site.until(10 * SECOND, |site| site.owners() == [0, 1, 0]);
+
+    site.world.start(1);
+    site.until_served_by(1, 30 * SECOND);
+}
+
+/// The served client may be the only one that the firewall admits.
+#[test]
+fn stand_in_that_observers_have_missed_returns_the_vip_until_its_ten_minutes_end() {
+    for mut site in pairs_after_handover(Firewall::NotToVips) {
+        site.set_firewall([0], Firewall::VipsOnlyFromClients);
+        kill_service(&mut site, 1);
+        site.until_served_by(0, NEXT_ATTEMPT);
+        site.stays_served_by(0, 300 * SECOND);
+
+        site.world.set_health(1, true);
+        site.until_served_by(1, NEXT_ATTEMPT);
+        site.stays_served_by(1, 270 * SECOND);
+        site.until_served_by(0, 30 * SECOND);
+    }
+}
+
+#[test]
+fn stand_in_that_has_recovered_keeps_the_vip() {
+    for has_client in [true, false] {
+        for mut site in pairs_after_handover(Firewall::Closed) {
+            site.has_client = has_client;
+            site.set_firewall([0], Firewall::Open);
+            kill_service(&mut site, 1);
+            site.run(10 * SECOND);
+
+            site.world.set_health(1, true);
+            site.stays(20 * SECOND, |site| site.owners() == [0, 1, 0]);
+        }
+    }
+}
+
 /// n1 cannot observe the VIP while it finishes connections.
 #[test]
-fn node_that_takes_back_a_closed_vip_finds_that_out_by_itself() {
-    let mut site = pair_that_finishes();
-    site.set_firewall([0], Firewall::NotToVips);
-    site.run(SECOND);
-    site.until_served_by(1, 20 * SECOND);
-    site.stays_served_by(1, 10 * SECOND);
+fn stand_in_returns_the_vip_to_a_node_that_still_finishes_connections() {
+    for firewall in [Firewall::NotToVips, Firewall::VipsOnlyFromClients] {
+        let mut site = pair_that_finishes();
+        site.set_firewall([0], Firewall::NotToVips);
+        site.run(SECOND);
+        site.until_served_by(1, 20 * SECOND);
+        site.stays_served_by(1, 10 * SECOND);
 
-    kill_service(&mut site, 1);
-    site.until(2 * NEXT_ATTEMPT, |site| site.owners() == [0, 1, 0]);
-    site.world.set_health(1, true);
-    site.run(SECOND);
-    assert!(!site.status(1).finishing.is_empty());
-    site.until_served_by(1, 20 * SECOND);
+        site.set_firewall([0], firewall);
+        kill_service(&mut site, 1);
+        site.until(2 * NEXT_ATTEMPT, |site| site.owners() == [0, 1, 0]);
+        site.run(SECOND);
+        assert!(!site.status(1).finishing.is_empty());
+
+        site.world.set_health(1, true);
+        site.until_served_by(1, NEXT_ATTEMPT);
+    }
 }
 
 #[test]

@@ -245,6 +245,9 @@ impl Vip {
         if let Some(why) = self.dead_port(view).or_else(|| self.unreachable_handover_reason(view)) {
             return Some(Handover::Ineligible(why));
         }
+        if self.must_give_back(view) {
+            return Some(Handover::Ineligible(Ineligible::StoodIn));
+        }
         let (better, _) = self.better_candidate?;
         (view.now >= self.preemption_at(view)?).then(|| self.switchover(view).reason(better))
     }
@@ -263,6 +266,13 @@ impl Vip {
             return None;
         }
         if self.switchover(view).has_reachable_host() { self.reachability.unreachable(view) } else { None }
+    }
+
+    /// G10: whether this node has only stood in for a dead service, and another one would serve now.
+    pub(super) fn must_give_back(&self, view: &View) -> bool {
+        let is_observed = self.leftovers.finishing_nodes(view).is_empty();
+        self.reachability.stand_in().is_in_doubt(is_observed, view.now)
+            && self.switchover(view).has_answering_host()
     }
 
     /// When the better candidate gets the VIP from this node. `None`: there is none, or it has not been reached yet.

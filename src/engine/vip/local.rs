@@ -147,6 +147,11 @@ impl Local {
         !self.addresses.is_stuck() && self.broken.as_ref().is_none_or(|broken| now >= broken.ready_at)
     }
 
+    /// When another owner may return the VIP to this node. `None`: it has not failed.
+    pub(super) fn ready_at(&self) -> Option<Instant> {
+        self.broken.as_ref().map(|broken| broken.ready_at)
+    }
+
     /// Whether this node refuses a handover only because clients did not reach the VIP here.
     pub(super) fn was_unreachable(&self, now: Instant) -> bool {
         let Some(broken) = &self.broken else { return false };

@@ -105,10 +105,11 @@ impl Vip {
         }
         self.note_contest(view, outbox);
         let has_new_owner = self.refresh_owner(view, outbox);
-        if self.takes_back(view) {
-            self.reachability.note_offer(now);
-        }
-        if self.reachability.step(has_new_owner, &self.facts(view), view, outbox) {
+
+        let facts = self.facts(view);
+        let refused_until = if self.takes_back(view) { self.local.ready_at() } else { None };
+        self.reachability.note_offer(refused_until, &facts, view);
+        if self.reachability.step(has_new_owner, &facts, view, outbox) {
             self.local.addresses.announce_again(now);
         }
     }
@@ -256,6 +257,9 @@ impl Vip {
                     self.reachability.leave_dead_port(reason, now);
                 } else if let Some(reason) = self.unreachable_handover_reason(view) {
                     self.local.note_failure(reason, reachability::HANDOVER_INTERVAL, now);
+                } else if self.must_give_back(view) {
+                    let time_left = self.reachability.stand_in().ends_at().since(now);
+                    self.local.note_failure(Ineligible::StoodIn, time_left, now);
                 }
                 self.last_loss.announce_release(&why, &self.facts(view), view, outbox);
                 outbox.info(VipNotice::HandedOver(why).of(self.name()), now);

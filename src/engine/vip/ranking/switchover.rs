@@ -100,10 +100,17 @@ impl<'a> Switchover<'a> {
     /// Whether clients that do not reach this node might be served by another one.
     pub fn has_reachable_host(&self) -> bool {
         let Fitness { reachability, facts, view, .. } = &self.fitness;
-        let mut answering = self
-            .rivals()
-            .filter(|rival| rival.health.is_sound() || self.ranking.order.group(rival) == Service::Impaired);
-        answering.any(|rival| reachability.may_help(rival.node, facts, view))
+        self.answering().any(|rival| reachability.may_help(rival.node, facts, view))
+    }
+
+    /// Whether another node accepts the VIP, and has a service that answers.
+    pub fn has_answering_host(&self) -> bool {
+        self.answering().next().is_some()
+    }
+
+    fn answering(&self) -> impl Iterator<Item = &Place> {
+        self.rivals()
+            .filter(|rival| rival.health.is_sound() || self.ranking.order.group(rival) == Service::Impaired)
     }
 
     /// Whether one of these other nodes would serve the VIP. It need not accept a handover, because it takes a free VIP anyway.

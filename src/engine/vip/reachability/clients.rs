@@ -103,7 +103,7 @@ impl Clients {
             self.watch.insert(watch).confirm(view.now);
             sockets = sockets_to_watch(config, view);
             // A firewall may admit only clients, or only to another port.
-            if signs.is_unproven && (signs.is_missed || signs.was_unreachable) {
+            if signs.is_unproven && signs.is_missed {
                 add_port(&mut sockets, 0);
             }
         }

@@ -12,6 +12,7 @@ mod observer;
 mod ports;
 mod proxy_port;
 mod reports;
+mod stand_in;
 mod verdict;
 
 pub use crate::interface::reach::{Attempt, PortTarget, Traffic, ports_at};
@@ -33,6 +34,7 @@ use haclusterd_proto::reach::Serving;
 use observer::Observer;
 use proxy_port::ProxyPort;
 use reports::Reports;
+use stand_in::StandIn;
 use std::time::Duration;
 use verdict::{Judge, Signs};
 
@@ -68,8 +70,7 @@ pub(crate) struct Reachability {
     handed_over_at: Option<Instant>,
     /// G10: when this node last offered to take the VIP back.
     offered_at: Option<Instant>,
-    /// See [`Signs::was_unreachable`]. The previous owner cannot observe the VIP while it finishes connections.
-    was_unreachable: bool,
+    stand_in: StandIn,
     /// The dead port because of which this node has handed the VIP over, and the end of its [`DEAD_PORT_PAUSE`].
     dead_port: Option<(Ineligible, Instant)>,
 }
@@ -84,9 +85,7 @@ impl Reachability {
             // Other checks can tell by themselves whether the service is full or hangs.
             Traffic::Queued => ports.is_proxied(),
             Traffic::ClientIgnored => {
-                !self.proxy_port.is_unproven(view.me(), &ports)
-                    || self.was_unreachable
-                    || self.is_https_missed(&ports, view)
+                !self.proxy_port.is_unproven(view.me(), &ports) || self.is_https_missed(&ports, view)
             }
             _ => true,
         };
@@ -94,8 +93,8 @@ impl Reachability {
             self.clients.note(traffic, view.now);
         }
 
-        if matches!(traffic, Traffic::ClientServed | Traffic::NodeServed | Traffic::OtherPortServed) {
-            self.was_unreachable = false;
+        if matches!(traffic, Traffic::ClientServed | Traffic::NodeServed) {
+            self.stand_in.note_answer();
         }
     }
 
@@ -161,19 +160,25 @@ impl Reachability {
     /// Allows the owner to hand an unreachable VIP over again, even if [`HANDOVER_INTERVAL`] has not passed.
     pub(super) fn forgive(&mut self) {
         (self.recovered_at, self.handed_over_at) = (None, None);
+        self.stand_in = StandIn::default();
     }
 
-    /// G10: notes that this node would take the VIP back from an owner whose service is dead.
-    pub(super) fn note_offer(&mut self, now: Instant) {
-        self.offered_at = Some(now);
+    /// G10: notes whether this node would take the VIP back, and until when it refuses it otherwise.
+    pub(super) fn note_offer(&mut self, refused_until: Option<Instant>, facts: &Facts, view: &View) {
+        if refused_until.is_some() {
+            self.offered_at = Some(view.now);
+        }
+        // It takes a VIP without an owner anyway.
+        if facts.owning_peer(view).is_some() {
+            self.stand_in = refused_until.map(StandIn::until).unwrap_or_default();
+        }
     }
 
     /// Like [`Reachability::note_new_owner`], if that is this node. After an offer, the VIP may still be closed here.
     pub(super) fn note_takeover(&mut self, position: usize, now: Instant) {
         self.note_new_owner(position, now);
-        self.was_unreachable = self.offered_at.take().is_some_and(|at| now.since(at) < HANDOVER_INTERVAL);
-        if self.was_unreachable {
-            self.forgive();
+        if self.offered_at.take().is_some_and(|at| now.since(at) < HANDOVER_INTERVAL) {
+            self.handed_over_at = None;
         }
     }
 
@@ -188,7 +193,12 @@ impl Reachability {
         view: &View,
         outbox: &mut Outbox,
     ) -> bool {
-        self.clients.watch(self.signs(facts, view), &facts.config, view, outbox);
+        let signs = self.signs(facts, view);
+        if signs.is_some_and(|signs| signs.is_missed) {
+            self.stand_in.note_miss();
+        }
+
+        self.clients.watch(signs, &facts.config, view, outbox);
         let verdict = self.judge(facts, view);
         if std::mem::replace(&mut self.verdict, verdict) != verdict {
             outbox.due.members_must_know_soon();
@@ -209,10 +219,10 @@ impl Reachability {
         let is_missed = facts.is_routed_here && self.reports.is_missed(view.now);
         let is_silent = ports.is_any_silent(view.me());
         let is_unproven = self.proxy_port.is_unproven(view.me(), &ports) && ports.is_proxy_port_in_use();
-        let was_unreachable = self.was_unreachable;
+        let awaits_answer = self.stand_in.awaits_answer(view.now);
 
-        let signs = Signs { is_missed, is_silent, is_unproven, was_unreachable };
-        (is_missed || is_silent || is_unproven || was_unreachable || ports.are_all_closed(view.me()))
+        let signs = Signs { is_missed, is_silent, is_unproven };
+        (is_missed || is_silent || is_unproven || awaits_answer || ports.are_all_closed(view.me()))
             .then_some(signs)
     }
 
@@ -256,8 +266,8 @@ impl Reachability {
 
     /// When [`Reachability::step`] must be called again, or a handover becomes due.
     pub(super) fn next(&self, now: Instant) -> Next {
-        let changes =
-            [self.handover_at(), self.all_clear_at, self.dead_port.as_ref().map(|(_, until)| *until)];
+        let pause_end = self.dead_port.as_ref().map(|(_, until)| *until);
+        let changes = [self.handover_at(), self.all_clear_at, pause_end, Some(self.stand_in.ends_at())];
         self.observer.next(now).min(self.clients.next(now)).min(Next::changes(&changes, now))
     }
 
@@ -300,6 +310,10 @@ impl Reachability {
     pub(super) fn is_handover_due(&self, now: Instant) -> bool {
         self.handover_at().is_some_and(|at| at <= now)
             && self.handed_over_at.is_none_or(|at| now.since(at) >= HANDOVER_INTERVAL)
+    }
+
+    pub(super) fn stand_in(&self) -> &StandIn {
+        &self.stand_in
     }
 
     /// Notes that this node hands the VIP over because of this dead port.

@@ -17,8 +17,6 @@ pub(super) struct Signs {
     pub is_silent: bool,
     /// No observer has connected to the proxy's port 80 on the VIP.
     pub is_unproven: bool,
-    /// G10: the owner has taken the VIP back, and has answered no connection since.
-    pub was_unreachable: bool,
 }
 
 impl Signs {
@@ -52,7 +50,7 @@ impl Evidence {
     /// `is_any_better`: whether tests or observers reach another node better. It is only called if it matters, because
     /// it takes long with many members.
     pub fn verdict(self, is_any_better: impl Fn() -> bool) -> Option<Serving> {
-        let Signs { is_missed, is_silent, is_unproven, .. } = self.signs;
+        let Signs { is_missed, is_silent, is_unproven } = self.signs;
         let must_wait = self.is_early && !matches!(self.seen, Some(ClientServed | OtherPortServed));
         // A single observer may have a problem of its own, unless its connections arrive here. If they do, an unproven port
         // may be closed on purpose.
@@ -104,7 +102,7 @@ mod tests {
 
     /// The owner only watches because its own address refuses port tests.
     const CLOSED: Evidence = Evidence {
-        signs: Signs { is_missed: false, is_silent: false, is_unproven: false, was_unreachable: false },
+        signs: Signs { is_missed: false, is_silent: false, is_unproven: false },
         missed_by: 0,
         seen: None,
         is_early: false,
