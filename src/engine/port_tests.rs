@@ -141,6 +141,7 @@ impl Engine {
 
         let waiting: Vec<_> = self.vips.switchovers().map(|(vip, _)| vip).collect();
         self.vips.mark(waiting);
+        self.vips.mark_unreachable(now);
 
         let results = self.node.ports.results(me);
         let sent = &self.node.ports.sent.0.tests;

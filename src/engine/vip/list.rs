@@ -196,6 +196,11 @@ impl Vips {
         }
     }
 
+    /// G10: makes the VIPs due that this node may take back, because they read the last port tests.
+    pub fn mark_unreachable(&mut self, now: Instant) {
+        self.mark_if(|vip| vip.local.was_unreachable(now));
+    }
+
     /// Makes all VIPs due, because something that they all read has changed.
     pub fn mark_all(&mut self) {
         self.schedule.mark_all();
