@@ -46,12 +46,11 @@ impl ClientWatcher {
             let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port);
             self.sockets.get(&SocketAddr::new(server.ip(), port)).or(self.sockets.get(&any)).copied()
         };
-        let is_other_port = at_port(server.port()).is_none();
-        let Some(vip) = at_port(if is_other_port { 0 } else { server.port() }) else { return };
+        let only_answers_count = server.port() == 443 && at_port(443).is_none();
+        let Some(vip) = at_port(if only_answers_count { 0 } else { server.port() }) else { return };
         let traffic = match (is_accepted, self.nodes.contains(&client)) {
-            (true, false) if is_other_port => Traffic::OtherPortServed,
-            (false, false) if is_other_port => Traffic::ClientIgnored,
-            _ if is_other_port => return,
+            (true, false) if only_answers_count => Traffic::HttpsServed,
+            _ if only_answers_count => return,
             (true, true) => Traffic::NodeServed,
             (true, false) => Traffic::ClientServed,
             (false, true) => Traffic::NodeIgnored,

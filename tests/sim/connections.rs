@@ -84,6 +84,7 @@ impl World {
             return Access::Silent;
         }
         let access = match host.firewall {
+            _ if ![PORT, HTTPS_PORT].contains(&port) => Access::Accepted,
             Firewall::Closed => Access::Dropped,
             Firewall::OnlyFromClients if from.is_some() => Access::Dropped,
             Firewall::OnlyToVips if ip == address(to) => Access::Dropped,

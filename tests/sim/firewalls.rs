@@ -285,15 +285,15 @@ fn with_proxy_behind(firewalls: &[Firewall], prepare: impl Fn(&mut Site)) -> Sit
 #[test]
 fn vip_of_a_proxy_moves_if_neither_web_port_was_ever_open_on_it() {
     for others in [Firewall::Open, Firewall::VipsOnlyForHttps] {
-        for (nodes, port) in [(2, 80), (2, HTTPS_PORT), (3, 80), (3, HTTPS_PORT)] {
+        // At port 8404, a monitor reads the proxy's statistics.
+        for (nodes, port) in [(2, None), (2, Some(80)), (2, Some(8404)), (3, None), (3, Some(HTTPS_PORT))] {
             let firewalls = [Firewall::NotToVips, others, others];
-            let mut site = with_proxy_behind(&firewalls[..nodes], |site| site.has_client = false);
-            site.stays(20 * SECOND, |site| site.all_show(VipState::Active));
-            assert!(site.all_warn(DOUBTFUL) && site.owners() == [0]);
+            let mut site = with_proxy_behind(&firewalls[..nodes], |site| {
+                (site.has_client, site.client_port) = (port.is_some(), port.unwrap_or_default());
+            });
+            site.until(15 * SECOND, |site| site.owners() == [0, 1]);
 
-            (site.has_client, site.client_port) = (true, port);
-            site.until(10 * SECOND, |site| site.owners() == [0, 1]);
-            site.client_port = HTTPS_PORT;
+            (site.has_client, site.client_port) = (true, HTTPS_PORT);
             site.run(2 * SECOND);
             site.stays_served_by(1, 30 * SECOND);
             assert!(site.all_show(VipState::Active));

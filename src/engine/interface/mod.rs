@@ -549,7 +549,8 @@ pub enum Action {
     WatchClients {
         /// The VIP.
         vip: VipId,
-        /// Its addresses and ports. 0.0.0.0 is any address of this host, and port 0 any other port. Empty: no longer watch the VIP.
+        /// Its addresses and ports. 0.0.0.0 is any address of this host. Empty: no longer watch the VIP.
+        /// Port 0 only asks for [`Traffic::HttpsServed`].
         sockets: Vec<SocketAddr>,
         /// The addresses of all nodes, which are no clients.
         nodes: Arc<[IpAddr]>,

@@ -51,8 +51,8 @@ pub enum Traffic {
     NodeIgnored,
     /// A client got no answer. It may be one that the firewall is meant to keep out.
     ClientIgnored,
-    /// A client got an answer at a port that is not known to belong to the service. Port 0 of a watched socket asks for this.
-    OtherPortServed,
+    /// A client got an answer at port 443, which is not known to belong to the service.
+    HttpsServed,
     /// A client got no answer, although it has had one before.
     ClientLost,
     /// A node got an answer.

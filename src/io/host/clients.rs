@@ -188,8 +188,8 @@ impl Watched {
                     .or_else(|| self.sockets.get(&any?))
                     .copied()
             };
-            let is_other_port = at_port(server.port()).is_none();
-            let Some(vip) = at_port(if is_other_port { 0 } else { server.port() }) else { continue };
+            let only_answers_count = server.port() == 443 && at_port(443).is_none();
+            let Some(vip) = at_port(if only_answers_count { 0 } else { server.port() }) else { continue };
             if client == server.ip() || client.is_loopback() {
                 continue;
             }
@@ -197,10 +197,9 @@ impl Watched {
                 (self.nodes.binary_search(&client).is_ok(), self.served.contains(&(client, server)));
             // This host sends a request when it balances the connection.
             let traffic = match (*is_sent, is_node) {
-                (true, false) if is_other_port && syn.has(ACK) => Traffic::OtherPortServed,
+                (true, false) if only_answers_count && syn.has(ACK) => Traffic::HttpsServed,
+                _ if only_answers_count => continue,
                 (false, _) if syn.has(ACK) || at >= MAX_PACKETS - ANSWER_DISTANCE => continue,
-                (false, false) if is_other_port => Traffic::ClientIgnored,
-                _ if is_other_port => continue,
                 (true, true) => Traffic::NodeServed,
                 (true, false) => Traffic::ClientServed,
                 (false, true) => Traffic::NodeIgnored,
@@ -253,17 +252,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_of_another_port_is_never_lost() {
+    fn port_0_only_asks_for_answers_at_port_443() {
         let sockets = [80, 0].map(|port| (([10, 0, 0, 100], port).into(), VipId(1)));
         let mut watched = Watched { sockets: sockets.into(), ..Watched::default() };
         let (client, server) =
-            (SocketAddr::from(([10, 0, 0, 7], 5000)), SocketAddr::from(([10, 0, 0, 100], 5432)));
+            (SocketAddr::from(([10, 0, 0, 7], 5000)), SocketAddr::from(([10, 0, 0, 100], 443)));
 
         let answer = (Segment { from: server, to: client, flags: SYN | ACK }, true);
-        assert_eq!(watched.evaluate(&[answer]), [(VipId(1), Traffic::OtherPortServed)].into());
+        assert_eq!(watched.evaluate(&[answer]), [(VipId(1), Traffic::HttpsServed)].into());
 
         let request = (Segment { from: client, to: server, flags: SYN }, false);
-        assert_eq!(watched.evaluate(&[request]), [(VipId(1), Traffic::ClientIgnored)].into());
+        let statistics = (Segment { from: (server.ip(), 8404).into(), to: client, flags: SYN | ACK }, true);
+        assert_eq!(watched.evaluate(&[request, statistics]), [].into());
     }
 
     #[test]

@@ -146,9 +146,7 @@ fn vip_leaves_a_haproxy_whose_web_ports_were_never_open_on_it() {
 
         let is_tried = |host| !Net.nft(host, "list table inet web").contains("packets 0 ");
         timing::until("lb2 has tried port 443", || is_tried(1));
-        timing::until("ignored clients have moved the VIP", || {
-            answering_host(Net, pair.lab.vip[0]).is_none() && Net.has_address(2, pair.lab.vip[0])
-        });
+        timing::until("the VIP has moved", || Net.has_address(2, pair.lab.vip[0]));
         timing::until("lb1 has tried port 443", || is_tried(2));
         pair.lab.until_owned_by(2);
     });

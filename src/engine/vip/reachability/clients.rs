@@ -57,7 +57,7 @@ impl Watch {
             self.pending = None;
             return;
         }
-        if traffic == Traffic::OtherPortServed {
+        if traffic == Traffic::HttpsServed {
             self.seen = self.seen.max(Some(traffic));
             self.pending.take_if(|(pending, _)| *pending < traffic);
             return;
@@ -102,7 +102,7 @@ impl Clients {
             };
             self.watch.insert(watch).confirm(view.now);
             sockets = sockets_to_watch(config, view);
-            // A firewall may admit only clients, or only to another port.
+            // A firewall may admit only clients, and only to port 443.
             if signs.is_unproven && signs.is_missed {
                 add_port(&mut sockets, 0);
             }
@@ -118,13 +118,11 @@ impl Clients {
     /// The evidence for the verdict that follows `previous`. `None`: this node does not watch.
     pub fn evidence(&self, reports: &Reports, previous: Option<Serving>, now: Instant) -> Option<Evidence> {
         let watch = self.watch.as_ref()?;
-        // Only the first confirmed traffic shows whether connections to an unproven port arrive.
-        let awaits_first = watch.signs.is_unproven && watch.seen.is_none() && watch.pending.is_some();
         Some(Evidence {
             signs: watch.signs,
             missed_by: reports.missed_by(now),
             seen: watch.seen,
-            is_early: now.since(watch.since) < WATCH_TIME || awaits_first,
+            is_early: now.since(watch.since) < WATCH_TIME,
             is_link_full: now < self.link_is_full_until,
             previous,
         })
@@ -170,7 +168,7 @@ fn is_translated(cloud: Option<Cloud>, ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Traffic::{ClientIgnored, ClientLost, ClientServed, NodeIgnored, OtherPortServed};
+    use Traffic::{ClientIgnored, ClientLost, ClientServed, HttpsServed, NodeIgnored};
 
     /// What is confirmed after this traffic, which comes once a second.
     fn seen(all: &[Traffic]) -> Option<Traffic> {
@@ -184,9 +182,9 @@ mod tests {
     }
 
     #[test]
-    fn another_port_excuses_ignored_clients_but_no_lost_ones() {
-        assert_eq!(seen(&[ClientIgnored, OtherPortServed].repeat(5)), Some(OtherPortServed));
-        assert_eq!(seen(&[ClientLost, OtherPortServed].repeat(5)), Some(ClientLost));
+    fn https_excuses_ignored_clients_but_no_lost_ones() {
+        assert_eq!(seen(&[ClientIgnored, HttpsServed].repeat(5)), Some(HttpsServed));
+        assert_eq!(seen(&[ClientLost, HttpsServed].repeat(5)), Some(ClientLost));
     }
 
     #[test]

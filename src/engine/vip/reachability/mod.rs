@@ -84,7 +84,7 @@ impl Reachability {
         let counts = match traffic {
             // Other checks can tell by themselves whether the service is full or hangs.
             Traffic::Queued => ports.is_proxied(),
-            Traffic::ClientIgnored => {
+            Traffic::ClientIgnored | Traffic::NodeIgnored => {
                 !self.proxy_port.is_unproven(view.me(), &ports) || self.is_https_missed(&ports, view)
             }
             _ => true,

@@ -1,7 +1,7 @@
 //! Whether clients use the port 80 that a process with `is_proxy` implies.
 //!
 //! A firewall may open the VIP only for HTTPS. So an observer that has never found port 80 open there tries port 443 once.
-//! If that fails too, it misses the VIP until the owner has served a client at any port.
+//! If that fails too, it misses the VIP until the owner has served a client at one of these ports.
 //! Each observer that connects to port 80 reports that once, by naming the owner among the members that it reaches.
 
 use super::ports::VipPorts;

@@ -1,7 +1,7 @@
 //! Decides from the evidence whether an owner serves clients.
 
 use crate::interface::reach::Traffic::{
-    self, ClientIgnored, ClientLost, ClientServed, NodeIgnored, OtherPortServed,
+    self, ClientIgnored, ClientLost, ClientServed, HttpsServed, NodeIgnored,
 };
 use crate::view::View;
 use haclusterd_proto::NodeId;
@@ -50,18 +50,17 @@ impl Evidence {
     /// `is_any_better`: whether tests or observers reach another node better. It is only called if it matters, because
     /// it takes long with many members.
     pub fn verdict(self, is_any_better: impl Fn() -> bool) -> Option<Serving> {
-        let Signs { is_missed, is_silent, is_unproven } = self.signs;
-        let must_wait = self.is_early && !matches!(self.seen, Some(ClientServed | OtherPortServed));
-        // A single observer may have a problem of its own, unless its connections arrive here. If they do, an unproven port
-        // may be closed on purpose.
-        let is_confirmed = if self.seen == Some(NodeIgnored) { !is_unproven } else { self.missed_by > 1 };
+        let Signs { is_missed, is_silent, .. } = self.signs;
+        let must_wait = self.is_early && !matches!(self.seen, Some(ClientServed | HttpsServed));
+        // A single observer may have a problem of its own, unless its connections arrive here.
+        let is_confirmed = self.missed_by > 1 || self.seen == Some(NodeIgnored);
         let verdict = match self.seen {
             _ if must_wait && matches!(self.previous, Some(Doubtful | No)) => self.previous,
             _ if must_wait && is_missed => Some(Watching),
             _ if must_wait => None,
             // If the link only fails to send, this host still answers clients, but its answers do not arrive.
             _ if is_missed && is_silent && is_any_better() => Some(No),
-            Some(ClientServed | OtherPortServed) => Some(Yes),
+            Some(ClientServed | HttpsServed) => Some(Yes),
             Some(ClientLost) => Some(No),
             Some(ClientIgnored) if is_missed || is_any_better() => Some(No),
             Some(ClientIgnored) => Some(Doubtful),
@@ -170,13 +169,8 @@ mod tests {
     }
 
     #[test]
-    fn unproven_port_needs_an_ignored_client_unless_nothing_arrives() {
-        let unproven =
-            Evidence { signs: Signs { is_unproven: true, ..MISSED.signs }, missed_by: 2, ..MISSED };
-        assert_eq!(verdicts(unproven), [Some(Doubtful), Some(No)]);
-        assert_eq!(verdicts(Evidence { seen: Some(NodeIgnored), ..unproven }), [Some(Doubtful); 2]);
-        assert_eq!(verdicts(Evidence { seen: Some(ClientIgnored), ..unproven }), [Some(No); 2]);
-        assert_eq!(verdicts(Evidence { seen: Some(OtherPortServed), ..unproven }), [Some(Yes); 2]);
+    fn client_with_https_outweighs_the_observers() {
+        assert_eq!(verdicts(Evidence { seen: Some(HttpsServed), missed_by: 2, ..MISSED }), [Some(Yes); 2]);
     }
 
     #[test]
