@@ -95,17 +95,17 @@ fn check_does_not_ask_from_an_ipv6_address_that_hosts_may_share() {
 }
 
 #[test]
-fn check_passes_although_port_security_drops_a_random_link_local_address() {
+fn first_test_passes_whichever_ipv6_address_port_security_admits() {
     in_parallel(|| {
-        let mut lab = form(1, "fd00::1");
-        lab.nodes[0].stop();
+        let lab = form(1, "fd00::1");
         lab.net.ip(ROUTER, "address add fd00::1/64 dev eth0 nodad");
         lab.net.ip(1, "-6 address flush dev eth0 scope link");
         lab.net.ip(1, "address add fe80::7/64 dev eth0 nodad");
-        lab.net.add_switch_rules("security", "forward", "iifname p1 ip6 saddr fe80::7 drop");
 
-        lab.nodes[0].start();
-        lab.until_ok([1]);
+        for (table, dropped) in [("own", "fe80::7"), ("derived", "fe80::/64")] {
+            lab.net.add_switch_rules(table, "forward", &format!("iifname p1 ip6 saddr {dropped} drop"));
+            until_check_passes(&lab);
+        }
     });
 }
 

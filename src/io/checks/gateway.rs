@@ -7,7 +7,9 @@ use crate::config::{Check, Gateway, Method, is_link_local};
 use crate::engine::health::Outcome;
 use crate::io::sys::neighbor::{self, NeighborError, source};
 use arc_swap::ArcSwap;
+use haclusterd_proto::MacAddr;
 use haclusterd_proto::checksum::Sum;
+use ipnet::IpNet;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{self, Read};
 use std::net::{IpAddr, SocketAddr};
@@ -23,24 +25,8 @@ pub(super) struct Checker {
     timeout: Duration,
     request: Request,
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
-    link_local: LinkLocal,
-}
-
-/// Which link-local address asks. Port security may only admit the one that follows from the MAC address, and not a random one.
-#[derive(Default)]
-struct LinkLocal {
-    is_derived: bool,
-    has_had_answer: bool,
-}
-
-impl LinkLocal {
-    /// Both take turns until the gateway has answered one.
-    fn note(&mut self, is_answered: bool) {
-        self.has_had_answer |= is_answered;
-        if !self.has_had_answer {
-            self.is_derived = !self.is_derived;
-        }
-    }
+    /// When a test first found one of the interface's addresses tentative. A duplicate stays so.
+    tentative_since: Option<Instant>,
 }
 
 /// How to ask the gateway.
@@ -64,24 +50,18 @@ impl Checker {
             Method::Arp => Request::Arp(None),
             Method::Icmp => Request::Ping(ping()),
         };
-        Checker { gateway, timeout, request, vips, link_local: LinkLocal::default() }
+        Checker { gateway, timeout, request, vips, tentative_since: None }
     }
 
     async fn ask(&mut self) -> Result<(), String> {
         let vips = self.vips.load_full();
         match &mut self.request {
-            Request::Arp(Some(links)) => {
-                send_arp(links, &self.gateway, &vips, &mut self.link_local, self.timeout).await
-            }
-            Request::Arp(none) => {
-                send_arp(
-                    none.insert(Links::watch().await?),
-                    &self.gateway,
-                    &vips,
-                    &mut self.link_local,
-                    self.timeout,
-                )
-                .await
+            Request::Arp(links) => {
+                let links = match links {
+                    Some(links) => links,
+                    None => links.insert(Links::watch().await?),
+                };
+                send_arp(links, &self.gateway, &vips, &mut self.tentative_since, self.timeout).await
             }
             Request::Ping(worker) => {
                 let failed =
@@ -109,40 +89,64 @@ async fn send_arp(
     links: &mut Links,
     gateway: &Gateway,
     vips: &[IpAddr],
-    link_local: &mut LinkLocal,
+    tentative_since: &mut Option<Instant>,
     timeout: Duration,
 ) -> Result<(), String> {
-    let deadline = Instant::now() + TENTATIVE_TIME;
-    let (index, mac, from) = loop {
+    loop {
+        let since = tentative_since.take().unwrap_or_else(Instant::now);
         let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
         if !links.can_send(index) {
             return Err(NeighborError::Down { ifindex: index }.to_string());
         }
 
         // A question from a VIP would draw the gateway's packets to this host.
-        let mut own = links.own_addresses(index);
+        let (mut own, mut tentative) = (links.own_addresses(index), links.unusable_addresses(index));
         own.retain(|net| !vips.contains(&net.addr()));
-        // Other hosts may share any other IPv6 address, and the kernel's order does not show which.
-        if gateway.address.is_ipv6() {
-            own.retain(|net| is_link_local(net.addr()) && !link_local.is_derived);
+        tentative
+            .retain(|net| gateway.address.is_ipv6() && net.addr().is_ipv6() && !vips.contains(&net.addr()));
+
+        *tentative_since = (!tentative.is_empty()).then_some(since);
+        let may_wait = !tentative.is_empty() && since.elapsed() < TENTATIVE_TIME;
+        let mut sources = sources(&own, &tentative, mac, gateway.address);
+        if may_wait {
+            sources.retain(|source| tentative.iter().all(|net| net.addr() != *source));
         }
-        let from = source::choose(own.into_iter(), mac, gateway.address);
 
-        // An address that has turned out to be a duplicate stays tentative.
-        let is_tentative = from.is_some_and(|from| links.is_unusable(index, from));
-        if !is_tentative || timeout_at(deadline.into(), links.changed()).await.is_err() {
-            break (index, mac, from);
+        // Without a source, the question is a probe.
+        if gateway.address.is_ipv4() || !sources.is_empty() {
+            let answers = neighbor::answers_any(index, mac, &sources, gateway.address, timeout).await;
+            if answers.map_err(|error| error.to_string())? {
+                return Ok(());
+            }
         }
-    };
+        if !may_wait {
+            return Err(http::timeout_reason("answer", timeout));
+        }
 
-    let answers = neighbor::answers(index, mac, from, gateway.address, timeout).await;
-    let is_answered = answers.map_err(|error| error.to_string())?;
-    link_local.note(is_answered);
-
-    match is_answered {
-        true => Ok(()),
-        false => Err(http::timeout_reason("answer", timeout)),
+        let _ = timeout_at((since + TENTATIVE_TIME).into(), links.changed()).await;
     }
+}
+
+/// The addresses that may ask the gateway, the best one first. Port security may only admit one of those for IPv6.
+fn sources(own: &[IpNet], tentative: &[IpNet], mac: MacAddr, gateway: IpAddr) -> Vec<IpAddr> {
+    if gateway.is_ipv4() {
+        return Vec::from_iter(source::among(own.iter().copied(), gateway));
+    }
+
+    let link_local = own.iter().map(IpNet::addr).find(|addr| addr.is_ipv6() && is_link_local(*addr));
+    let mut sources = Vec::from_iter(link_local);
+    sources.push(source::derived(mac));
+    sources.dedup();
+
+    // Among several, other hosts may share one, and the kernel's order does not show which.
+    let in_subnet = Vec::from_iter(own.iter().chain(tentative).filter(|net| net.contains(&gateway)));
+    if let [only] = in_subnet[..]
+        && own.contains(only)
+        && !sources.contains(&only.addr())
+    {
+        sources.push(only.addr());
+    }
+    sources
 }
 
 /// Sends an echo request, and waits for the reply (RFC 792, RFC 4443). Blocks.

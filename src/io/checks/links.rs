@@ -94,10 +94,10 @@ impl Links {
         self.state.borrow().own.iter().filter(|(at, _)| *at == index).map(|(_, net)| *net).collect()
     }
 
-    /// Whether the interface has this address, but [`Links::own_addresses`] leaves it out.
-    pub fn is_unusable(&self, index: u32, addr: IpAddr) -> bool {
+    /// The addresses of an interface that [`Links::own_addresses`] leaves out.
+    pub fn unusable_addresses(&self, index: u32) -> Vec<IpNet> {
         let state = self.state.borrow();
-        !state.own.is_on(index, addr) && state.nets_of(index).any(|net| net.addr() == addr)
+        state.nets_of(index).filter(|net| !state.own.is_on(index, net.addr())).collect()
     }
 }
 

@@ -300,8 +300,20 @@ pub async fn answers(
     addr: IpAddr,
     max_wait: Duration,
 ) -> Result<bool, NeighborError> {
+    answers_any(ifindex, mac, from.as_slice(), addr, max_wait).await
+}
+
+/// Like [`answers`]. The further `sources` only ask if the first one gets no quick answer.
+pub(crate) async fn answers_any(
+    ifindex: u32,
+    mac: MacAddr,
+    sources: &[IpAddr],
+    addr: IpAddr,
+    max_wait: Duration,
+) -> Result<bool, NeighborError> {
     budget::give_way_to_takeover(ifindex).await;
 
+    let from = sources.first().copied();
     let answered = Arc::new(Notify::new());
     let answer_notify = answered.clone();
     let note = move |claim: Claim| {
@@ -311,17 +323,20 @@ pub async fn answers(
         }
     };
     let neighbor = Neighbor::open(ifindex, mac, [addr].into(), Arc::new(note))?;
-    let ask = async |mac: Option<MacAddr>, wait: Duration| {
+    let ask = async |sources: &[IpAddr], mac: Option<MacAddr>, wait: Duration| {
+        for &from in sources {
+            _ = neighbor.ask(&[Question { ifindex, from, to: addr, mac }]);
+        }
         match (from, mac) {
-            (Some(from), _) => _ = neighbor.ask(&[Question { ifindex, from, to: addr, mac }]),
+            (Some(_), _) => {}
             (None, Some(mac)) => neighbor.probe_host(addr, mac)?,
             (None, None) => neighbor.probe(addr)?,
         }
         Ok::<_, NeighborError>(timeout(wait, answered.notified()).await.is_ok())
     };
     let has_answered = match known::mac(ifindex, addr) {
-        Some(mac) => ask(Some(mac), max_wait / 5).await? || ask(None, max_wait * 4 / 5).await?,
-        None => ask(None, max_wait).await?,
+        None if sources.len() <= 1 => ask(sources, None, max_wait).await?,
+        mac => ask(from.as_slice(), mac, max_wait / 5).await? || ask(sources, None, max_wait * 4 / 5).await?,
     };
     if !has_answered {
         known::note_silence(ifindex, addr);

@@ -21,16 +21,20 @@ pub(crate) fn among(own: impl Iterator<Item = IpNet>, neighbor: IpAddr) -> Optio
     link_local
 }
 
-/// Like [`among`], but IPv6 falls back to the link-local address that follows from the interface's MAC address
-/// (RFC 4291, appendix A). A packet socket gets the answer even if the host lacks that address.
+/// Like [`among`], but IPv6 falls back to the [`derived`] address.
 pub(crate) fn choose(own: impl Iterator<Item = IpNet>, mac: MacAddr, neighbor: IpAddr) -> Option<IpAddr> {
     let found = among(own, neighbor);
     if found.is_some() || neighbor.is_ipv4() {
         return found;
     }
+    Some(derived(mac))
+}
 
+/// The link-local address that follows from a MAC address (RFC 4291, appendix A). A packet socket gets the answer even if
+/// the host lacks that address.
+pub(crate) fn derived(mac: MacAddr) -> IpAddr {
     let [a, b, c, d, e, f] = mac.0;
-    Some([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f].into())
+    [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f].into()
 }
 
 #[cfg(test)]
