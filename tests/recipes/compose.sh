@@ -247,6 +247,30 @@ for first in app proxy; do
 done
 
 if [ "$network" = published ]; then
+    say "$network: a program of the host on port 443 only counts as a proxy of its only nginx if it is new"
+    compose lb2 stop app
+    start lb2 unrelated caddy file-server --listen :443
+    wait_for quietly_at lb2 bash -c ': </dev/tcp/127.0.0.1/443'
+    restart_daemon lb2
+    at lb2 docker run --detach --name only --publish 80:80 nginx
+    within 10 check_is lb2 nginx ok
+    at lb2 docker rm --force only
+    compose lb2 start app
+    within 5 is_out nginx
+    throughout 3 is_out nginx
+    signal lb2 KILL '^caddy file-server'
+
+    compose lb2 stop app
+    restart_daemon lb2
+    at lb2 docker run --detach --name only --publish 80:80 nginx
+    within 10 check_is lb2 nginx ok
+    at lb2 docker rm --force only
+    compose lb2 start app
+    within 5 is_out nginx
+    start lb2 front caddy file-server --listen :443
+    within 15 check_is lb2 nginx ok
+    signal lb2 KILL '^caddy file-server'
+
     say "$network: the only nginx of a host may change its port"
     compose lb2 stop app
     at lb2 docker run --detach --name side --publish 443:80 --volume /usr/bin/caddy:/bin/caddy:ro nginx caddy run
@@ -336,17 +360,17 @@ within 10 is_owned_but_down
 throughout 5 is_owned_but_down
 
 if [ "$network" = published ]; then
-    say "$network: with a weight, that check may only test a side server of an nginx that has another port"
+    say "$network: with a weight, or beside an nginx on another port, that check may only test a side server"
     edit_settings 's/^name = "ping"$/&\nweight = -20/' </dev/null
-    throughout 5 is_owned_but_down
+    within 15 status_has lb1 '.health.state == "DEGRADED"'
+    edit_settings '/^weight = -20$/d' </dev/null
+    within 15 is_owned_but_down
     for host in "${hosts[@]}"; do
         compose "$host" stop app
         at "$host" docker run --detach --name only --publish 8443:80 nginx
     done
     within 15 status_has lb1 '.health.state == "DEGRADED"'
     throughout 3 status_has lb1 '.health.state == "DEGRADED"'
-    edit_settings '/^weight = -20$/d' </dev/null
-    within 15 is_owned_but_down
     for host in "${hosts[@]}"; do at "$host" docker rm --force only; done
 fi
 for host in "${hosts[@]}"; do compose "$host" up -d; done

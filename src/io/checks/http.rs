@@ -40,18 +40,20 @@ impl Checker {
         }
     }
 
-    /// Whether this check asks a web port of this host, to which no checked nginx is known to belong.
+    /// Whether this check asks the only web port of this host, and no published port is known to lead to a checked nginx.
+    /// Otherwise, or with a weight, it may only test a side server.
     fn outranks_nginx(&self) -> bool {
         let (address, all) = (self.client.http.url.address, self.all_nginx.load());
-        if all.is_empty()
-            || !all.iter().all(|nginx| nginx.yields_to_web_port(self.has_weight))
+        if self.has_weight
+            || all.is_empty()
+            || !all.iter().all(|nginx| nginx.is_unpublished())
             || !local::WEB_PORTS.contains(&address.port())
         {
             return false;
         }
-        // With a weight, it may only test a side server of a proxy that has the other web port.
+
         let is_other = |port: u16| port != address.port() && local::WEB_PORTS.contains(&port);
-        if self.has_weight && local::listeners().iter().any(|listener| is_other(listener.address.port())) {
+        if local::listeners().iter().any(|listener| is_other(listener.address.port())) {
             return false;
         }
 

@@ -75,8 +75,8 @@ type ReportPart = Arc<dyn Fn(&str, Outcome) + Send + Sync>;
 pub(crate) struct Shared {
     /// The operator has run `clear-failures` since the last test.
     is_cleared: AtomicBool,
-    /// The master that was found last, if it [is a guess](running::Master::is_guess).
-    guess: Mutex<Option<running::Master>>,
+    /// The master that was found last [is a guess](running::Master::is_guess), and has no other published port either.
+    is_unpublished: AtomicBool,
     /// See [`Plan::endpoints`].
     endpoints: Mutex<Vec<SocketAddr>>,
     /// `None`: nginx has not run yet, or has a network of its own.
@@ -90,10 +90,8 @@ impl Shared {
         self.is_cleared.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a check that finds port 80 or 443 closed shows more than this nginx. If that check has a weight, and nginx has
-    /// another published port, it may only test a side server.
-    pub(super) fn yields_to_web_port(&self, has_weight: bool) -> bool {
-        locked(&self.guess).as_ref().is_some_and(|master| !(has_weight && master.has_other_port))
+    pub(super) fn is_unpublished(&self) -> bool {
+        self.is_unpublished.load(Ordering::Relaxed)
     }
 
     pub(super) fn offer(&self) -> Option<Offer> {
@@ -186,8 +184,8 @@ impl NginxInspector {
         let mut finder = running::Finder::default();
         let find_master = move |seen_at, result: &UnboundedSender<_>| {
             let found = finder.find(pid_file.as_deref(), &vips, seen_at);
-            *locked(&shared.guess) =
-                found.clone().ok().filter(|master| master.is_guess && pid_file.is_none());
+            let is_unpublished = found.as_ref().is_ok_and(|master| master.is_guess && !master.has_other_port);
+            shared.is_unpublished.store(is_unpublished && pid_file.is_none(), Ordering::Relaxed);
             let _ = result.send(found);
         };
         let find_workers = |master: Source, result: &UnboundedSender<_>| {

@@ -71,8 +71,8 @@ pub(super) struct Finder {
     /// The masters whose web port Docker has published last, and those ports of this host.
     published: Vec<u32>,
     ports: Vec<SocketAddr>,
-    /// The other [`web_ports`] at that time.
-    other_ports: BTreeSet<u16>,
+    /// All [`web_ports`] at that time.
+    known_ports: BTreeSet<u16>,
     /// Two masters have run at the same time, so a new one may belong to an application.
     has_seen_several: bool,
     /// The log says that containers do not count since those ports have closed.
@@ -109,7 +109,7 @@ impl Finder {
             !self.unrelated.contains(&master.pid) && !self.unpublished.contains(&master.pid)
         });
         // Even a host's only nginx serves nobody now. It counts again once another proxy is put in front.
-        let has_lost_ports = !is_any_published && self.has_no_successor(vips);
+        let has_lost_ports = !is_any_published && !masters.is_empty() && self.has_no_successor(vips);
         masters.retain(|master| !has_lost_ports || master.place != Place::OwnNetwork);
         self.log_exclusion(!is_any_published && masters.len() < running && self.is_port_closed());
 
@@ -192,7 +192,7 @@ impl Finder {
         }
 
         (self.published, self.ports) = found.into_iter().unzip();
-        self.other_ports = &web_ports(vips) - &self.ports.iter().map(SocketAddr::port).collect();
+        self.known_ports = web_ports(vips);
         true
     }
 
@@ -215,9 +215,9 @@ impl Finder {
                 .any(|listener| self.ports.iter().any(|port| listener.may_accept(*port)))
     }
 
-    /// Whether a port was published, and neither that one nor a new web port is open now.
+    /// Whether a port that was published is closed now, and no new web port is open.
     fn has_no_successor(&self, vips: &[IpAddr]) -> bool {
-        !self.ports.is_empty() && web_ports(vips).is_subset(&self.other_ports)
+        self.is_port_closed() && web_ports(vips).is_subset(&self.known_ports)
     }
 
     /// Chooses among masters in the same place. `usual`: the one in the usual pid file.
