@@ -126,8 +126,15 @@ shuts_down_with 'while grep -qsx core /proc/*/task/*/comm; do sleep 0.1; done; s
 
 say "A hook can also disable that service, or wait until HAProxy stops"
 shuts_down_with 'while systemctl is-active --quiet haproxy; do sleep 0.1; done' 'hook app'
-shuts_down_with 'systemctl disable --now app' 'app hook'
-run systemctl enable --now app
+for command in 'disable --now app' 'disable app --now'; do
+    shuts_down_with "systemctl $command" 'app hook'
+    run systemctl enable --now app
+done
+
+say "That service may be HAProxy's backend, so it outlasts a hook that stops another one"
+add_service worker '' 'sleep 0.5; echo worker >>/var/stops'
+shuts_down_with 'systemctl stop worker; sleep 0.5' 'worker hook app'
+run systemctl disable --now worker
 
 say "It can stop a service that only waits for the daemon through the network's target, also together with HAProxy"
 run systemctl disable --now app
