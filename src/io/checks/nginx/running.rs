@@ -108,9 +108,12 @@ impl Finder {
         masters.retain(|master| {
             !self.unrelated.contains(&master.pid) && !self.unpublished.contains(&master.pid)
         });
-        // Even a host's only nginx serves nobody now. It counts again once another proxy is put in front.
-        let has_lost_ports = !is_any_published && !masters.is_empty() && self.has_no_successor(vips);
-        masters.retain(|master| !has_lost_ports || master.place != Place::OwnNetwork);
+        // A new container serves nobody until another proxy is put in front. The old one may still get clients by Docker's NAT.
+        let is_new =
+            |master: &Master| master.place == Place::OwnNetwork && !self.published.contains(&master.pid);
+        if !is_any_published && masters.iter().any(is_new) && self.has_no_successor(vips) {
+            masters.retain(|master| !is_new(master));
+        }
         self.log_exclusion(!is_any_published && masters.len() < running && self.is_port_closed());
 
         let place = masters.iter().map(|master| master.place).min().ok_or(if has_last {
