@@ -247,8 +247,17 @@ for first in app proxy; do
 done
 
 if [ "$network" = published ]; then
-    say "$network: a program of the host on port 443 only counts as a proxy of its only nginx if it is new"
+    say "$network: its only nginx still counts without docker-proxy, as while dockerd restarts with live-restore"
     compose lb2 stop app
+    restart_daemon lb2
+    at lb2 docker run --detach --name only --publish 80:80 nginx
+    within 10 check_is lb2 nginx ok
+    signal lb2 KILL docker-proxy
+    at lb2 docker kill --signal HUP only
+    throughout 8 check_is lb2 nginx ok
+    at lb2 docker rm --force only
+
+    say "$network: a program of the host on port 443 only counts as a proxy of its only nginx if it is new"
     start lb2 unrelated caddy file-server --listen :443
     wait_for quietly_at lb2 bash -c ': </dev/tcp/127.0.0.1/443'
     restart_daemon lb2
@@ -360,11 +369,26 @@ within 10 is_owned_but_down
 throughout 5 is_owned_but_down
 
 if [ "$network" = published ]; then
-    say "$network: with a weight, or beside an nginx on another port, that check may only test a side server"
+    say "$network: with a weight, that check may only test a side server"
     edit_settings 's/^name = "ping"$/&\nweight = -20/' </dev/null
     within 15 status_has lb1 '.health.state == "DEGRADED"'
     edit_settings '/^weight = -20$/d' </dev/null
     within 15 is_owned_but_down
+
+    say "$network: a proxy that listens, but is too full to answer, is not dead"
+    for host in "${hosts[@]}"; do
+        at "$host" iptables --insert INPUT --in-interface lo --protocol tcp --dport 80 --jump DROP
+        start "$host" full caddy file-server --listen :80
+    done
+    within 15 status_has lb1 '.health.state == "DEGRADED"'
+    throughout 3 status_has lb1 '.health.state == "DEGRADED"'
+    for host in "${hosts[@]}"; do
+        signal "$host" KILL '^caddy file-server'
+        at "$host" iptables --delete INPUT 1
+    done
+    within 15 is_owned_but_down
+
+    say "$network: beside an nginx on another port, that check may only test a side server too"
     for host in "${hosts[@]}"; do
         compose "$host" stop app
         at "$host" docker run --detach --name only --publish 8443:80 nginx

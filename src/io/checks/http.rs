@@ -40,8 +40,8 @@ impl Checker {
         }
     }
 
-    /// Whether this check asks the only web port of this host, and no published port is known to lead to a checked nginx.
-    /// Otherwise, or with a weight, it may only test a side server.
+    /// Whether this check asks a web port of this host, none is open, and no published port is known to lead to a checked nginx.
+    /// With a weight, it may only test a side server.
     fn outranks_nginx(&self) -> bool {
         let (address, all) = (self.client.http.url.address, self.all_nginx.load());
         if self.has_weight
@@ -52,8 +52,8 @@ impl Checker {
             return false;
         }
 
-        let is_other = |port: u16| port != address.port() && local::WEB_PORTS.contains(&port);
-        if local::listeners().iter().any(|listener| is_other(listener.address.port())) {
+        // The proxy may be full, or only use the other port.
+        if local::listeners().iter().any(|listener| local::WEB_PORTS.contains(&listener.address.port())) {
             return false;
         }
 
