@@ -180,18 +180,18 @@ impl World {
         if self.first_vip.is_none() {
             return self.try_vip_without_address(at, vip, members);
         }
-        let access = match self.destination(vip) {
+        let (access, slowest) = match self.destination(vip) {
             Some((to, ip)) if !self.hosts[at].cannot_reach_vips => {
-                let mut best = self.connect(Some(at), to, ip, PORT);
-                if sockets.iter().any(|socket| socket.port() == HTTPS_PORT) {
-                    best = best.max(self.connect(Some(at), to, ip, HTTPS_PORT));
-                }
-                best
+                let http = self.connect(Some(at), to, ip, PORT);
+                let has_https = sockets.iter().any(|socket| socket.port() == HTTPS_PORT);
+                let https = if has_https { self.connect(Some(at), to, ip, HTTPS_PORT) } else { http };
+                (http.max(https), http.min(https))
             }
-            _ => Access::Silent,
+            _ => (Access::Silent, Access::Silent),
         };
         if access == Access::Accepted {
-            return self.schedule_input(at, MS, Input::Tried { vip, attempt: Attempt::Reached });
+            let attempt = Attempt::Reached;
+            return self.schedule_input(at, time_for(slowest), Input::Tried { vip, attempt });
         }
         // Without a port, the daemon only asks by ARP.
         if sockets.is_empty() && self.cloud.is_none() && access > Access::Silent {

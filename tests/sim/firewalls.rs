@@ -6,7 +6,7 @@ use haclusterd_engine::Input;
 use haclusterd_engine::health::{Outage, Outcome};
 use haclusterd_engine::observers::Traffic;
 use haclusterd_proto::cloud::Cloud::{Aws, Azure};
-use haclusterd_proto::cluster::Message;
+use haclusterd_proto::cluster::{Message, Observation};
 use haclusterd_proto::control::VipState;
 use haclusterd_proto::summary::State;
 use haclusterd_sim::connections::{Firewall, HTTPS_PORT};
@@ -402,6 +402,37 @@ fn owner_that_has_restarted_learns_again_that_its_proxys_port_was_open() {
     site.set_firewall([0], Firewall::VipsOnlyForHttps);
     site.run(SECOND);
     site.until_served_by(1, 20 * SECOND);
+}
+
+#[test]
+fn observer_that_has_restarted_learns_again_that_the_proxys_port_was_open() {
+    for nodes in [2, 3] {
+        let mut site = Site::new(Plan { preempt: false, ..one_vip(1, nodes) }, None, PRIVATE);
+        (0..nodes).for_each(|at| name_proxy(&mut site, at));
+        site.run(5 * SECOND);
+
+        site.set_firewall([1], Firewall::VipsOnlyForHttps);
+        site.world.kill(0);
+        site.until(10 * SECOND, |site| site.owners() == [0, 1]);
+
+        site.world.start(0);
+        name_proxy(&mut site, 0);
+        site.until(20 * SECOND, |site| site.owners().len() == 3);
+    }
+}
+
+/// Another observer's miss begins a new attempt, while the one with port 443 still waits for port 80.
+#[test]
+fn late_answer_of_port_443_does_not_count_for_port_80() {
+    let mut site = with_proxy_behind(&[Firewall::VipsOnlyForHttps; 3], |site| site.has_client = false);
+    site.until(10 * SECOND, |site| site.world.hosts[0].https_tests > 0);
+
+    let (vip, owner) = (site.world.vips()[0], site.world.id(0));
+    for (at, other) in [(1, 2), (2, 1)] {
+        let message = Message::Observation(Observation { vip, owner, missed_ms: Some(0), reaches: vec![] });
+        site.world.feed(at, Input::Message { from: site.world.id(other), message });
+    }
+    site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
 }
 
 #[test]

@@ -130,6 +130,10 @@ impl Reachability {
 
     /// Stores another observer's report, if it is about the present owner.
     pub fn receive_report(&mut self, from: NodeId, report: Observation, facts: &Facts, now: Instant) {
+        // The owner is no observer. Its reminder may arrive before this node knows the owner.
+        if from == report.owner && report.missed_ms.is_none() {
+            return self.proxy_port.note_open();
+        }
         if facts.owner_node() != Some(report.owner) || report.reaches.len() > peers::MAX_PEERS {
             return;
         }
@@ -193,6 +197,12 @@ impl Reachability {
         view: &View,
         outbox: &mut Outbox,
     ) -> bool {
+        if facts.is_held() && self.proxy_port.must_remind(view) {
+            let (vip, owner) = (facts.config.id, view.me());
+            let report = Observation { vip, owner, missed_ms: None, reaches: vec![owner] };
+            outbox.send_to_all(view.election.listeners(), &Message::Observation(report));
+        }
+
         let signs = self.signs(facts, view);
         if signs.is_some_and(|signs| signs.is_missed) {
             self.stand_in.note_miss();

@@ -3,6 +3,7 @@
 //! A firewall may open the VIP only for HTTPS. So an observer that has never found port 80 open there tries port 443 once.
 //! If that fails too, it misses the VIP until the owner has served a client at one of these ports.
 //! Each observer that connects to port 80 reports that once, by naming the owner among the members that it reaches.
+//! As a later owner, it repeats that for each daemon that starts.
 
 use super::ports::VipPorts;
 use crate::interface::reach::Attempt;
@@ -17,10 +18,12 @@ const HTTPS_PORT: u16 = 443;
 pub(super) struct ProxyPort {
     was_open: bool,
     https: Https,
-    /// The last attempt that this node has begun includes port 443.
+    /// The next success may be that of port 443. Attempts can overlap, and their results name no port.
     has_asked_for_https: bool,
     /// The owner at this node's last report, and the start of its daemon. A restart makes it forget.
     reported_to: Option<(NodeId, Option<Instant>)>,
+    /// The start of the newest daemon that this node has reminded as the owner.
+    reminded: Option<Instant>,
 }
 
 /// What an observer knows of port 443 on the present owner. A connection can reach a backend, so it makes only one.
@@ -43,16 +46,16 @@ impl ProxyPort {
 
     /// Adds port 443 to the sockets of a new attempt, if that is wanted.
     pub fn begin_attempt(&mut self, sockets: &mut Vec<SocketAddr>, owner: NodeId, ports: &VipPorts) {
-        self.has_asked_for_https = self.https == Https::Wanted && self.is_unproven(owner, ports);
-        if self.has_asked_for_https {
+        if self.https == Https::Wanted && self.is_unproven(owner, ports) {
             self.https = Https::Closed;
+            self.has_asked_for_https = true;
             add_port(sockets, HTTPS_PORT);
         }
     }
 
     /// What the result of an attempt says about the owner. `is_routed`: no ARP tells a closed port from a missing address.
     pub fn weigh(&mut self, attempt: Attempt, is_routed: bool, owner: NodeId, ports: &VipPorts) -> Attempt {
-        if attempt == Attempt::Reached && self.has_asked_for_https {
+        if attempt == Attempt::Reached && std::mem::take(&mut self.has_asked_for_https) && !self.was_open {
             self.https = Https::Open;
             return Attempt::Answered;
         }
@@ -81,6 +84,19 @@ impl ProxyPort {
 
         let daemon = (owner, view.of(owner).started_at());
         self.was_open && self.reported_to.replace(daemon) != Some(daemon)
+    }
+
+    /// Whether this node, the owner, must report that port 80 was open. It only repeats what it has found itself, or no
+    /// restart would make a cluster forget a port that is now closed on purpose.
+    pub fn must_remind(&mut self, view: &View) -> bool {
+        if self.reported_to.is_none() {
+            return false;
+        }
+
+        let newest = view.election.active_peers(view.now).filter_map(|(_, peer)| peer.started_at()).max();
+        let is_new = newest > self.reminded;
+        self.reminded = self.reminded.max(newest);
+        is_new
     }
 
     /// Notes that the VIP has accepted a connection of another observer.
