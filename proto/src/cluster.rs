@@ -206,7 +206,7 @@ pub struct Observation {
     /// Time for which the sender has not reached the VIP. `None`: it reaches the VIP.
     pub missed_ms: Option<u32>,
     /// The members that the sender reaches on the VIP's network. If it reaches the VIP, the owner here means that
-    /// a proxy's port 80 is open there. If the owner itself sends that, the port was open on an earlier one.
+    /// a proxy's port 80 is open there. If the owner itself sends that, the port was open earlier.
     pub reaches: Vec<NodeId>,
 }
 

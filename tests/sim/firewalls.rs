@@ -421,6 +421,34 @@ fn observer_that_has_restarted_learns_again_that_the_proxys_port_was_open() {
     }
 }
 
+#[test]
+fn port_of_a_proxy_that_closes_while_the_observer_is_away_judges_the_owner() {
+    let mut site = with_proxy(2);
+    site.world.kill(1);
+    site.set_firewall([0], Firewall::VipsOnlyForHttps);
+    site.run(10 * SECOND);
+
+    site.world.start(1);
+    name_proxy(&mut site, 1);
+    site.until_served_by(1, 20 * SECOND);
+}
+
+/// Otherwise, only a stop of all daemons would end the verdict for a site that has closed that port on purpose.
+#[test]
+fn restarts_make_a_cluster_forget_that_a_proxys_port_was_open() {
+    let mut site = with_proxy(2);
+    (site.has_client, site.client_port) = (true, HTTPS_PORT);
+    site.set_firewall(0..2, Firewall::VipsOnlyForHttps);
+    for at in [0, 1, 0, 1] {
+        site.world.request_restart(at);
+        site.world.start(at);
+        name_proxy(&mut site, at);
+        site.run(15 * SECOND);
+    }
+
+    site.stays(30 * SECOND, |site| site.all_show(VipState::Active));
+}
+
 /// Another observer's miss begins a new attempt, while the one with port 443 still waits for port 80.
 #[test]
 fn late_answer_of_port_443_does_not_count_for_port_80() {

@@ -132,7 +132,7 @@ impl Reachability {
     pub fn receive_report(&mut self, from: NodeId, report: Observation, facts: &Facts, now: Instant) {
         // The owner is no observer. Its reminder may arrive before this node knows the owner.
         if from == report.owner && report.missed_ms.is_none() {
-            return self.proxy_port.note_open();
+            return self.proxy_port.note_reminder();
         }
         if facts.owner_node() != Some(report.owner) || report.reaches.len() > peers::MAX_PEERS {
             return;

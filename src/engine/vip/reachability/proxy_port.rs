@@ -3,7 +3,7 @@
 //! A firewall may open the VIP only for HTTPS. So an observer that has never found port 80 open there tries port 443 once.
 //! If that fails too, it misses the VIP until the owner has served a client at one of these ports.
 //! Each observer that connects to port 80 reports that once, by naming the owner among the members that it reaches.
-//! As a later owner, it repeats that for each daemon that starts.
+//! The owner repeats that for each daemon that starts.
 
 use super::ports::VipPorts;
 use crate::interface::reach::Attempt;
@@ -17,6 +17,8 @@ const HTTPS_PORT: u16 = 443;
 #[derive(Clone, Default)]
 pub(super) struct ProxyPort {
     was_open: bool,
+    /// This daemon knows that from a connection since its start, and not only from a reminder.
+    has_evidence: bool,
     https: Https,
     /// The next success may be that of port 443. Attempts can overlap, and their results name no port.
     has_asked_for_https: bool,
@@ -80,16 +82,18 @@ impl ProxyPort {
 
     /// Notes that the VIP has accepted a connection of this node. Returns true if it must report that.
     pub fn note_connection(&mut self, owner: NodeId, ports: &VipPorts, view: &View) -> bool {
-        self.was_open |= ports.has_only_proxy_port();
+        if ports.has_only_proxy_port() {
+            self.note_open();
+        }
 
         let daemon = (owner, view.of(owner).started_at());
         self.was_open && self.reported_to.replace(daemon) != Some(daemon)
     }
 
-    /// Whether this node, the owner, must report that port 80 was open. It only repeats what it has found itself, or no
+    /// Whether this node, the owner, must report that port 80 was open. It does not pass a reminder on, or no
     /// restart would make a cluster forget a port that is now closed on purpose.
     pub fn must_remind(&mut self, view: &View) -> bool {
-        if self.reported_to.is_none() {
+        if !self.has_evidence {
             return false;
         }
 
@@ -99,8 +103,12 @@ impl ProxyPort {
         is_new
     }
 
-    /// Notes that the VIP has accepted a connection of another observer.
+    /// Notes that the VIP has accepted a connection of an observer.
     pub fn note_open(&mut self) {
+        (self.was_open, self.has_evidence) = (true, true);
+    }
+
+    pub fn note_reminder(&mut self) {
         self.was_open = true;
     }
 
