@@ -142,6 +142,15 @@ add_service router $'Before=network-online.target\nAfter=links.service' 'echo ro
 shuts_down_with 'systemctl stop haproxy; systemctl stop router' 'router hook'
 shuts_down_with 'systemctl stop haproxy router' 'router hook'
 run systemctl disable --now router
+
+say "After the handover, it can stop a service that waits for the daemon through nginx"
+write /etc/systemd/system/nginx.service $'[Service]\nRemainAfterExit=yes\nExecStart=true'
+run systemctl daemon-reload
+add_service php $'Before=nginx.service\nWants=nginx.service' 'echo php >>/var/stops'
+shuts_down_with 'while systemctl is-active --quiet haproxy; do sleep 0.1; done; systemctl stop php' 'php hook'
+run systemctl disable --now php
+run systemctl stop nginx
+rm "$host/root/etc/systemd/system/nginx.service"
 run systemctl enable --now app
 
 say "A site's own ExecStopPost= can stop it too"
