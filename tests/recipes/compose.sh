@@ -252,13 +252,13 @@ if [ "$network" = published ]; then
     restart_daemon lb2
     at lb2 docker run --detach --name only --publish 80:80 nginx
     within 10 check_is lb2 nginx ok
-    signal lb2 KILL docker-proxy
+    at lb2 pkill -KILL --exact docker-proxy
     at lb2 docker kill --signal HUP only
     throughout 8 check_is lb2 nginx ok
     at lb2 docker rm --force only
 
     say "$network: a program of the host on port 443 only counts as a proxy of its only nginx if it is new"
-    start lb2 unrelated caddy file-server --listen :443
+    start lb2 unrelated caddy respond --listen :443
     wait_for quietly_at lb2 bash -c ': </dev/tcp/127.0.0.1/443'
     restart_daemon lb2
     at lb2 docker run --detach --name only --publish 80:80 nginx
@@ -267,7 +267,7 @@ if [ "$network" = published ]; then
     compose lb2 start app
     within 5 is_out nginx
     throughout 3 is_out nginx
-    signal lb2 KILL '^caddy file-server'
+    signal lb2 KILL '^caddy respond'
 
     compose lb2 stop app
     restart_daemon lb2
@@ -276,9 +276,9 @@ if [ "$network" = published ]; then
     at lb2 docker rm --force only
     compose lb2 start app
     within 5 is_out nginx
-    start lb2 front caddy file-server --listen :443
+    start lb2 front caddy respond --listen :443
     within 15 check_is lb2 nginx ok
-    signal lb2 KILL '^caddy file-server'
+    signal lb2 KILL '^caddy respond'
 
     say "$network: the only nginx of a host may change its port"
     compose lb2 stop app
@@ -375,17 +375,15 @@ if [ "$network" = published ]; then
     edit_settings '/^weight = -20$/d' </dev/null
     within 15 is_owned_but_down
 
-    say "$network: a proxy that listens, but is too full to answer, is not dead"
-    for host in "${hosts[@]}"; do
-        at "$host" iptables --insert INPUT --in-interface lo --protocol tcp --dport 80 --jump DROP
-        start "$host" full caddy file-server --listen :80
-    done
+    say "$network: a proxy is not dead if it is too full to answer, or listens on port 443"
+    for host in "${hosts[@]}"; do at "$host" iptables --insert INPUT --in-interface lo --protocol tcp --dport 80 --jump DROP; done
     within 15 status_has lb1 '.health.state == "DEGRADED"'
-    throughout 3 status_has lb1 '.health.state == "DEGRADED"'
-    for host in "${hosts[@]}"; do
-        signal "$host" KILL '^caddy file-server'
-        at "$host" iptables --delete INPUT 1
-    done
+    for host in "${hosts[@]}"; do at "$host" iptables --delete INPUT 1; done
+    within 15 is_owned_but_down
+
+    for host in "${hosts[@]}"; do start "$host" https caddy respond --listen :443; done
+    within 15 status_has lb1 '.health.state == "DEGRADED"'
+    for host in "${hosts[@]}"; do signal "$host" KILL '^caddy respond'; done
     within 15 is_owned_but_down
 
     say "$network: beside an nginx on another port, that check may only test a side server too"

@@ -52,7 +52,7 @@ impl Checker {
             return false;
         }
 
-        // The proxy may be full, or only use the other port.
+        // The proxy may only use the other port, or another address.
         if local::listeners().iter().any(|listener| local::WEB_PORTS.contains(&listener.address.port())) {
             return false;
         }
@@ -70,6 +70,8 @@ impl super::Checker for Checker {
             Err(failure) if failure.connected && failure.kind != FailureKind::Closed => {
                 Outcome::BadPage(failure.text)
             }
+            // A full proxy does not answer.
+            Err(failure) if failure.kind == FailureKind::TimedOut => Outcome::Fail(failure.text),
             Err(failure) if !failure.connected && self.outranks_nginx() => Outcome::NoProxy(failure.text),
             Err(failure) => Outcome::Fail(failure.text),
         }
