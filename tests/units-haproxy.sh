@@ -126,7 +126,7 @@ shuts_down_with 'while grep -qsx core /proc/*/task/*/comm; do sleep 0.1; done; s
 
 say "A hook can also disable that service, or wait until HAProxy stops"
 shuts_down_with 'while systemctl is-active --quiet haproxy; do sleep 0.1; done' 'hook app'
-for command in 'disable --now app' 'disable app --now'; do
+for command in 'disable --now app' 'disable app --now' "stop 'app.*'"; do
     shuts_down_with "systemctl $command" 'app hook'
     run systemctl enable --now app
 done
