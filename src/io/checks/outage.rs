@@ -230,7 +230,8 @@ mod tests {
     }
 
     fn host(sockets: &str) -> Host {
-        let listener = |text: &str| Listener { address: text.parse().unwrap(), inode: 0, waiting: 0 };
+        let listener =
+            |text: &str| Listener { address: text.parse().unwrap(), inode: 0, waiting: 0, backlog: 0 };
         Host { listeners: sockets.split_whitespace().map(listener).collect(), ..Host::default() }
     }
 

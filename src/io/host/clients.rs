@@ -8,7 +8,7 @@ use crate::engine::observers::Traffic;
 use crate::io::sys::local;
 use crate::io::sys::neighbor::link_address;
 use crate::io::sys::segment::{ACK, HEAD_LEN, SYN, Segment, TCP};
-use crate::io::sys::sockets::{self, Listener};
+use crate::io::sys::sockets;
 use crate::io::{Inputs, locked};
 use haclusterd_proto::VipId;
 use nix::errno::Errno;
@@ -37,8 +37,6 @@ const MAX_CONNECTIONS: usize = 2048;
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(250);
 /// Fewer slow clients may have slow links of their own.
 const MIN_SLOW_CLIENTS: usize = 4;
-/// A busy proxy that is not full accepts a connection within this time.
-const ACCEPT_TIME: Duration = Duration::from_millis(200);
 
 /// Runs a thread while there is something to watch.
 pub(crate) struct ClientWatcher {
@@ -137,9 +135,10 @@ fn report_full_link(shared: &Mutex<Watched>, inputs: &Inputs) {
     }
 }
 
-/// Tells the engine for which VIPs connections wait at port 80, as they do while HAProxy is at its `maxconn`.
+/// Tells the engine for which VIPs the queue of port 80 is crowded, as it is while HAProxy is at its `maxconn`.
 fn report_queues(shared: &Mutex<Watched>, inputs: &Inputs) {
-    let listeners = full_listeners(local::listeners);
+    let mut listeners = local::listeners();
+    listeners.retain(|listener| listener.address.port() == 80 && listener.is_crowded());
 
     let mut queued = Vec::new();
     for (socket, vip) in &locked(shared).sockets {
@@ -150,18 +149,6 @@ fn report_queues(shared: &Mutex<Watched>, inputs: &Inputs) {
     if !queued.is_empty() {
         inputs(Input::Traffic(queued));
     }
-}
-
-/// The listeners on port 80 that have waiting connections in two lists. In one, an observer's test may just have arrived.
-fn full_listeners(mut list: impl FnMut() -> Vec<Listener>) -> Vec<Listener> {
-    let has_queue = |listener: &Listener| listener.address.port() == 80 && listener.waiting > 0;
-    let first = BTreeSet::from_iter(list().into_iter().filter(has_queue).map(|listener| listener.address));
-    if first.is_empty() {
-        return Vec::new();
-    }
-
-    std::thread::sleep(ACCEPT_TIME);
-    list().into_iter().filter(|listener| has_queue(listener) && first.contains(&listener.address)).collect()
 }
 
 /// Returns the packets of one sample, each with whether this host has sent it.
@@ -264,15 +251,6 @@ fn open() -> io::Result<Socket> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn queue_only_counts_if_it_lasts() {
-        for (lengths, is_full) in [([1, 0], false), ([0, 1], false), ([1, 3], true)] {
-            let address = ([0, 0, 0, 0], 80).into();
-            let mut lists = lengths.map(|waiting| vec![Listener { address, inode: 0, waiting }]).into_iter();
-            assert_eq!(!full_listeners(|| lists.next().unwrap()).is_empty(), is_full, "{lengths:?}");
-        }
-    }
 
     #[test]
     fn port_0_only_asks_for_answers_at_port_443() {

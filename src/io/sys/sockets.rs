@@ -93,6 +93,8 @@ pub(in crate::io) struct Listener {
     pub inode: u32,
     /// Number of connections that wait for the program to accept them.
     pub waiting: u32,
+    /// With more waiting connections than this, the kernel ignores new ones. 0: unknown.
+    pub backlog: u32,
 }
 
 impl Listener {
@@ -101,6 +103,12 @@ impl Listener {
         let ip = self.address.ip();
         let covers = ip == address.ip() || (ip.is_unspecified() && ip.is_ipv4() == address.is_ipv4());
         covers && self.address.port() == address.port()
+    }
+
+    /// Whether so many connections wait that some may have got no answer lately. A busy program always has a few, and
+    /// one that is full accepts them in batches.
+    pub fn is_crowded(&self) -> bool {
+        self.waiting > self.backlog / 2
     }
 
     /// Like [`Listener::accepts`], but a socket for all IPv6 addresses may take IPv4 too.
@@ -113,7 +121,8 @@ impl Listener {
 pub(in crate::io) fn listening() -> io::Result<Vec<Listener>> {
     let mut found = Vec::new();
     dump(StateFlags::LISTEN, |answer| {
-        let listener = |address| Listener { address, inode: answer.inode, waiting: answer.recv_queue };
+        let (waiting, backlog) = (answer.recv_queue, answer.send_queue);
+        let listener = |address| Listener { address, inode: answer.inode, waiting, backlog };
         found.extend(connection(answer).map(|socket| listener(socket.server)));
         ControlFlow::Continue(())
     })?;
@@ -402,6 +411,20 @@ mod tests {
         let listed: BTreeSet<IpAddr> =
             established(&wanted).unwrap().iter().map(|one| one.server.ip()).collect();
         assert_eq!(listed, BTreeSet::from([addrs[0], addrs[2]]));
+    }
+
+    #[test]
+    fn listener_is_only_crowded_if_its_queue_is_more_than_half_full() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        socket2::SockRef::from(&listener).listen(8).unwrap();
+        let address = listener.local_addr().unwrap();
+
+        let mut clients = Vec::new();
+        for count in 1..=8 {
+            clients.push(TcpStream::connect(address).unwrap());
+            let listed = listening().unwrap().into_iter().find(|one| one.address == address).unwrap();
+            assert_eq!(listed.is_crowded(), count > 4, "{listed:?}");
+        }
     }
 
     #[test]
