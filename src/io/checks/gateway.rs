@@ -25,8 +25,16 @@ pub(super) struct Checker {
     timeout: Duration,
     request: Request,
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
+    history: History,
+}
+
+/// What earlier tests have found.
+#[derive(Default)]
+struct History {
     /// When a test first found one of the interface's addresses tentative. A duplicate stays so.
     tentative_since: Option<Instant>,
+    /// The gateway has answered a link-local address. So no other one needs to ask, which hosts might share.
+    admits_link_local: bool,
 }
 
 /// How to ask the gateway.
@@ -50,7 +58,7 @@ impl Checker {
             Method::Arp => Request::Arp(None),
             Method::Icmp => Request::Ping(ping()),
         };
-        Checker { gateway, timeout, request, vips, tentative_since: None }
+        Checker { gateway, timeout, request, vips, history: History::default() }
     }
 
     async fn ask(&mut self) -> Result<(), String> {
@@ -61,7 +69,7 @@ impl Checker {
                     Some(links) => links,
                     None => links.insert(Links::watch().await?),
                 };
-                send_arp(links, &self.gateway, &vips, &mut self.tentative_since, self.timeout).await
+                send_arp(links, &self.gateway, &vips, &mut self.history, self.timeout).await
             }
             Request::Ping(worker) => {
                 let failed =
@@ -89,11 +97,11 @@ async fn send_arp(
     links: &mut Links,
     gateway: &Gateway,
     vips: &[IpAddr],
-    tentative_since: &mut Option<Instant>,
+    history: &mut History,
     timeout: Duration,
 ) -> Result<(), String> {
     loop {
-        let since = tentative_since.take().unwrap_or_else(Instant::now);
+        let since = history.tentative_since.take().unwrap_or_else(Instant::now);
         let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
         if !links.can_send(index) {
             return Err(NeighborError::Down { ifindex: index }.to_string());
@@ -105,17 +113,21 @@ async fn send_arp(
         tentative
             .retain(|net| gateway.address.is_ipv6() && net.addr().is_ipv6() && !vips.contains(&net.addr()));
 
-        *tentative_since = (!tentative.is_empty()).then_some(since);
+        history.tentative_since = (!tentative.is_empty()).then_some(since);
         let may_wait = !tentative.is_empty() && since.elapsed() < TENTATIVE_TIME;
         let mut sources = sources(&own, &tentative, mac, gateway.address);
         if may_wait {
             sources.retain(|source| tentative.iter().all(|net| net.addr() != *source));
         }
+        if gateway.address.is_ipv6() && history.admits_link_local {
+            sources.retain(|source| is_link_local(*source));
+        }
 
         // Without a source, the question is a probe.
         if gateway.address.is_ipv4() || !sources.is_empty() {
             let answers = neighbor::answers_any(index, mac, &sources, gateway.address, timeout).await;
-            if answers.map_err(|error| error.to_string())? {
+            if let Some(askers) = answers.map_err(|error| error.to_string())? {
+                history.admits_link_local = askers.into_iter().all(is_link_local);
                 return Ok(());
             }
         }

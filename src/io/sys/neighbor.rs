@@ -300,17 +300,18 @@ pub async fn answers(
     addr: IpAddr,
     max_wait: Duration,
 ) -> Result<bool, NeighborError> {
-    answers_any(ifindex, mac, from.as_slice(), addr, max_wait).await
+    Ok(answers_any(ifindex, mac, from.as_slice(), addr, max_wait).await?.is_some())
 }
 
-/// Like [`answers`]. The further `sources` only ask if the first one gets no quick answer.
+/// Like [`answers`]. The further `sources` only ask if the first one gets no quick answer. Returns those that
+/// had asked when the answer came.
 pub(crate) async fn answers_any(
     ifindex: u32,
     mac: MacAddr,
     sources: &[IpAddr],
     addr: IpAddr,
     max_wait: Duration,
-) -> Result<bool, NeighborError> {
+) -> Result<Option<Vec<IpAddr>>, NeighborError> {
     budget::give_way_to_takeover(ifindex).await;
 
     let from = sources.first().copied();
@@ -332,18 +333,21 @@ pub(crate) async fn answers_any(
             (None, Some(mac)) => neighbor.probe_host(addr, mac)?,
             (None, None) => neighbor.probe(addr)?,
         }
-        Ok::<_, NeighborError>(timeout(wait, answered.notified()).await.is_ok())
+        Ok::<_, NeighborError>(timeout(wait, answered.notified()).await.ok().map(|()| sources.to_vec()))
     };
-    let has_answered = match known::mac(ifindex, addr) {
+    let askers = match known::mac(ifindex, addr) {
         None if sources.len() <= 1 => ask(sources, None, max_wait).await?,
-        mac => ask(from.as_slice(), mac, max_wait / 5).await? || ask(sources, None, max_wait * 4 / 5).await?,
+        mac => match ask(from.as_slice(), mac, max_wait / 5).await? {
+            None => ask(sources, None, max_wait * 4 / 5).await?,
+            first => first,
+        },
     };
-    if !has_answered {
+    if askers.is_none() {
         known::note_silence(ifindex, addr);
     }
 
     neighbor.close().await;
-    Ok(has_answered)
+    Ok(askers)
 }
 
 impl NeighborError {
