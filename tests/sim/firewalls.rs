@@ -323,6 +323,20 @@ fn next_owner_of_a_vip_for_https_is_tried_too() {
 }
 
 #[test]
+fn earlier_owner_of_a_vip_for_https_is_tried_again() {
+    let firewalls = [Firewall::VipsOnlyForHttps; 2];
+    let mut site = with_proxy_behind(&firewalls, |site| site.client_port = HTTPS_PORT);
+    site.stays_served_by(0, 10 * SECOND);
+    site.move_to(1, false).unwrap();
+    site.run(10 * SECOND);
+
+    site.set_firewall([0], Firewall::NotToVips);
+    site.move_to(0, false).unwrap();
+    site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));
+    site.until_served_by(1, 5 * SECOND);
+}
+
+#[test]
 fn vip_of_a_proxy_may_only_be_open_for_clients_with_https() {
     for nodes in [2, 3] {
         let firewalls = vec![Firewall::VipsOnlyForHttpsFromClients; nodes];
@@ -446,6 +460,26 @@ fn restarts_make_a_cluster_forget_that_a_proxys_port_was_open() {
         site.run(15 * SECOND);
     }
 
+    site.stays(30 * SECOND, |site| site.all_show(VipState::Active));
+}
+
+/// Each daemon restarts while the other one owns the VIP.
+#[test]
+fn switchovers_do_not_keep_a_reminder_alive() {
+    let mut site = with_proxy(2);
+    (site.has_client, site.client_port) = (true, HTTPS_PORT);
+    site.set_firewall(0..2, Firewall::VipsOnlyForHttps);
+    for at in [1, 0, 1, 0] {
+        site.world.request_restart(at);
+        site.world.start(at);
+        name_proxy(&mut site, at);
+        site.run(5 * SECOND);
+
+        site.move_to(at, true).unwrap();
+        site.run(2 * SECOND);
+    }
+
+    site.run(15 * SECOND);
     site.stays(30 * SECOND, |site| site.all_show(VipState::Active));
 }
 
@@ -592,6 +626,16 @@ fn node_that_takes_back_a_closed_vip_hands_it_over_again() {
         site.stays_served_by(1, 30 * SECOND);
         assert_eq!(site.owners(), [0, 1, 0, 1]);
     }
+}
+
+#[test]
+fn stand_in_that_has_answered_nobody_returns_the_vip_before_observers_miss_it() {
+    let [mut site, ..] = pairs_after_handover(Firewall::NotToVips);
+    kill_service(&mut site, 1);
+    site.until(NEXT_ATTEMPT, |site| site.owners() == [0, 1, 0]);
+
+    site.world.set_health(1, true);
+    site.until_served_by(1, SECOND / 2);
 }
 
 #[test]
