@@ -246,6 +246,16 @@ for first in app proxy; do
     kill_proxy nginx
 done
 
+# A new daemon on lb2 finds one nginx container, on port 80. Then only the application runs.
+replace_only_nginx_with_app() {
+    restart_daemon lb2
+    at lb2 docker run --detach --name only --publish 80:80 nginx
+    within 10 check_is lb2 nginx ok
+    at lb2 docker rm --force only
+    compose lb2 start app
+    within 5 is_out nginx
+}
+
 if [ "$network" = published ]; then
     say "$network: its only nginx still counts without docker-proxy, as while dockerd restarts with live-restore"
     compose lb2 stop app
@@ -260,22 +270,12 @@ if [ "$network" = published ]; then
     say "$network: a program of the host on port 443 only counts as a proxy of its only nginx if it is new"
     start lb2 unrelated caddy respond --listen :443
     wait_for quietly_at lb2 bash -c ': </dev/tcp/127.0.0.1/443'
-    restart_daemon lb2
-    at lb2 docker run --detach --name only --publish 80:80 nginx
-    within 10 check_is lb2 nginx ok
-    at lb2 docker rm --force only
-    compose lb2 start app
-    within 5 is_out nginx
+    replace_only_nginx_with_app
     throughout 3 is_out nginx
     signal lb2 KILL '^caddy respond'
 
     compose lb2 stop app
-    restart_daemon lb2
-    at lb2 docker run --detach --name only --publish 80:80 nginx
-    within 10 check_is lb2 nginx ok
-    at lb2 docker rm --force only
-    compose lb2 start app
-    within 5 is_out nginx
+    replace_only_nginx_with_app
     start lb2 front caddy respond --listen :443
     within 15 check_is lb2 nginx ok
     signal lb2 KILL '^caddy respond'
