@@ -78,7 +78,7 @@ pub enum Outcome {
     Closing(String),
     /// Like `Fail`, for a script whose service is gone. So it is more than a flaw, even if it has a weight.
     Outage(String, Outage),
-    /// Like `Fail`, for a web port of this host that takes no connection, while the checked nginx may only be an
+    /// Like `Fail`, for a web port of this host that refuses connections, while the checked nginx may only be an
     /// application. So that nginx does not show that clients are served.
     NoProxy(String),
 }
