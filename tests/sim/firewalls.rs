@@ -631,6 +631,13 @@ fn node_that_takes_back_a_closed_vip_hands_it_over_again() {
 #[test]
 fn stand_in_that_has_answered_nobody_returns_the_vip_before_observers_miss_it() {
     let [mut site, ..] = pairs_after_handover(Firewall::NotToVips);
+    site.world.adjust = |at, config| {
+        config.record.base_priority = 150 - 10 * at as u8;
+        config.vips[0].finish = Duration::ZERO;
+    };
+    (0..2).for_each(|at| site.world.reload(at));
+    site.stays_served_by(1, 5 * SECOND);
+
     kill_service(&mut site, 1);
     site.until(NEXT_ATTEMPT, |site| site.owners() == [0, 1, 0]);
 
