@@ -61,6 +61,6 @@ pub enum Traffic {
     ClientServed,
     /// Open connections are served, but so slowly that the link must be full.
     Delayed,
-    /// So many connections to port 80 wait for the service that new ones may get no answer.
+    /// So many connections to port 80 wait for the service that new ones get no answer.
     Queued,
 }

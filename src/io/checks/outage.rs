@@ -231,7 +231,7 @@ mod tests {
 
     fn host(sockets: &str) -> Host {
         let listener =
-            |text: &str| Listener { address: text.parse().unwrap(), inode: 0, waiting: 0, backlog: 0 };
+            |text: &str| Listener { address: text.parse().unwrap(), inode: 0, waiting: 0, is_full: false };
         Host { listeners: sockets.split_whitespace().map(listener).collect(), ..Host::default() }
     }
 

@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn socket_of_an_unknown_program_is_not_foreign() {
-        let listener = Listener { address: ([0; 4], 5432).into(), inode: 0, waiting: 0, backlog: 0 };
+        let listener = Listener { address: ([0; 4], 5432).into(), inode: 0, waiting: 0, is_full: false };
         assert_eq!(Proxies::default().foreign(vec![listener]), []);
     }
 }

@@ -5,10 +5,9 @@
 
 use crate::engine::Input;
 use crate::engine::observers::Traffic;
-use crate::io::sys::local;
 use crate::io::sys::neighbor::link_address;
 use crate::io::sys::segment::{ACK, HEAD_LEN, SYN, Segment, TCP};
-use crate::io::sys::sockets;
+use crate::io::sys::sockets::{self, Listener};
 use crate::io::{Inputs, locked};
 use haclusterd_proto::VipId;
 use nix::errno::Errno;
@@ -135,20 +134,27 @@ fn report_full_link(shared: &Mutex<Watched>, inputs: &Inputs) {
     }
 }
 
-/// Tells the engine for which VIPs the queue of port 80 is crowded, as it is while HAProxy is at its `maxconn`.
+/// Tells the engine for which VIPs the queue of port 80 is full, as it is while HAProxy is at its `maxconn`.
 fn report_queues(shared: &Mutex<Watched>, inputs: &Inputs) {
-    let mut listeners = local::listeners();
-    listeners.retain(|listener| listener.address.port() == 80 && listener.is_crowded());
+    let mut listeners = sockets::listening().unwrap_or_default();
+    listeners.retain(|listener| listener.address.port() == 80);
 
     let mut queued = Vec::new();
     for (socket, vip) in &locked(shared).sockets {
-        if listeners.iter().any(|listener| listener.may_accept(*socket)) {
+        if is_queue_full(*socket, &listeners) {
             queued.push((*vip, Traffic::Queued));
         }
     }
     if !queued.is_empty() {
         inputs(Input::Traffic(queued));
     }
+}
+
+/// The kernel only gives a connection to the listeners whose address fits best.
+fn is_queue_full(socket: SocketAddr, listeners: &[Listener]) -> bool {
+    let fitting = listeners.iter().filter(|one| one.may_accept(socket));
+    let best = fitting.max_by_key(|one| (one.address == socket, one.accepts(socket), one.is_full));
+    best.is_some_and(|one| one.is_full)
 }
 
 /// Returns the packets of one sample, each with whether this host has sent it.
@@ -251,6 +257,30 @@ fn open() -> io::Result<Socket> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_queue_that_gets_a_vips_connections_counts() {
+        for (full, other, counts) in [
+            ("0.0.0.0:80", "10.0.0.100:80", false),
+            ("[::]:80", "0.0.0.0:80", false),
+            ("10.0.0.101:80", "10.0.0.102:80", false),
+            ("10.0.0.100:80", "0.0.0.0:80", true),
+            ("0.0.0.0:80", "0.0.0.0:80", true),
+            ("[::]:80", "10.0.0.101:80", true),
+        ] {
+            let listeners = [(full, true), (other, false)].map(|(text, is_full)| Listener {
+                address: text.parse().unwrap(),
+                inode: 0,
+                waiting: 1,
+                is_full,
+            });
+            assert_eq!(
+                is_queue_full(([10, 0, 0, 100], 80).into(), &listeners),
+                counts,
+                "{full} beside {other}"
+            );
+        }
+    }
 
     #[test]
     fn port_0_only_asks_for_answers_at_port_443() {

@@ -206,7 +206,7 @@ fn socket(line: &str) -> Option<Listener> {
         v6 => IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(v6.concat()).ok()?)),
     };
     let address = SocketAddr::new(addr, u16::from_str_radix(port, 16).ok()?);
-    Some(Listener { address, inode, waiting, backlog: 0 })
+    Some(Listener { address, inode, waiting, is_full: false })
 }
 
 /// Warnings about interfaces that this host does not have.
@@ -239,7 +239,7 @@ mod tests {
             "   0: 0100007F:1F90 00000000:0000 0A 00000000:0000000B 00:00000000 00000000     0        0 71";
         assert_eq!(
             socket(line),
-            Some(Listener { address: ([127, 0, 0, 1], 8080).into(), inode: 71, waiting: 11, backlog: 0 })
+            Some(Listener { address: ([127, 0, 0, 1], 8080).into(), inode: 71, waiting: 11, is_full: false })
         );
         let line = " 1: 00000000000000000000000001000000:0050 00000000000000000000000000000000:0000 0A 0:0 0 0 0 0 1";
         assert_eq!(socket(line).unwrap().address, "[::1]:80".parse().unwrap());

@@ -93,8 +93,8 @@ pub(in crate::io) struct Listener {
     pub inode: u32,
     /// Number of connections that wait for the program to accept them.
     pub waiting: u32,
-    /// With more waiting connections than this, the kernel ignores new ones. 0: unknown.
-    pub backlog: u32,
+    /// So many wait that the kernel ignores new ones. `false` if that is unknown.
+    pub is_full: bool,
 }
 
 impl Listener {
@@ -103,12 +103,6 @@ impl Listener {
         let ip = self.address.ip();
         let covers = ip == address.ip() || (ip.is_unspecified() && ip.is_ipv4() == address.is_ipv4());
         covers && self.address.port() == address.port()
-    }
-
-    /// Whether so many connections wait that some may have got no answer lately. A busy program always has a few, and
-    /// one that is full accepts them in batches.
-    pub fn is_crowded(&self) -> bool {
-        self.waiting > self.backlog / 2
     }
 
     /// Like [`Listener::accepts`], but a socket for all IPv6 addresses may take IPv4 too.
@@ -122,7 +116,8 @@ pub(in crate::io) fn listening() -> io::Result<Vec<Listener>> {
     let mut found = Vec::new();
     dump(StateFlags::LISTEN, |answer| {
         let (waiting, backlog) = (answer.recv_queue, answer.send_queue);
-        let listener = |address| Listener { address, inode: answer.inode, waiting, backlog };
+        let listener =
+            |address| Listener { address, inode: answer.inode, waiting, is_full: waiting > backlog };
         found.extend(connection(answer).map(|socket| listener(socket.server)));
         ControlFlow::Continue(())
     })?;
@@ -414,17 +409,18 @@ mod tests {
     }
 
     #[test]
-    fn listener_is_only_crowded_if_its_queue_is_more_than_half_full() {
+    fn listener_is_only_full_once_it_ignores_connections() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         socket2::SockRef::from(&listener).listen(8).unwrap();
         let address = listener.local_addr().unwrap();
 
         let mut clients = Vec::new();
-        for count in 1..=8 {
-            clients.push(TcpStream::connect(address).unwrap());
-            let listed = listening().unwrap().into_iter().find(|one| one.address == address).unwrap();
-            assert_eq!(listed.is_crowded(), count > 4, "{listed:?}");
+        while !listening().unwrap().iter().any(|one| one.address == address && one.is_full) {
+            clients.push(TcpStream::connect_timeout(&address, Duration::from_secs(10)).unwrap());
         }
+
+        let ignored = TcpStream::connect_timeout(&address, Duration::from_millis(200));
+        assert_eq!(ignored.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[test]
