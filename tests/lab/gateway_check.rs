@@ -94,32 +94,6 @@ fn check_does_not_ask_from_an_ipv6_address_that_hosts_may_share() {
     });
 }
 
-/// Other hosts may share the global one, and the router would then send their packets here.
-#[test]
-fn only_link_local_addresses_ask_a_silent_router_that_has_answered_them() {
-    in_parallel(|| {
-        let lab = form(1, "fd00::1");
-        lab.net.ip(ROUTER, "address add fd00::1/64 dev eth0 nodad");
-        let count = |table: &str, sources: &str, verdict: &str| {
-            let rule = format!("icmpv6 type nd-neighbor-solicit ip6 saddr {sources} counter {verdict}");
-            let chain = format!("chain input {{ type filter hook input priority 0; {rule}; }}");
-            lab.net.nft(ROUTER, &format!("table inet {table} {{ {chain}; }}"));
-        };
-        let questions = |table: &str| -> u32 {
-            let listed = lab.net.nft(ROUTER, &format!("list table inet {table}"));
-            listed.split_once("packets ").unwrap().1.split(' ').next().unwrap().parse().unwrap()
-        };
-
-        count("answered", "fe80::/64", "accept");
-        lab.until("the router has answered some tests", |_| questions("answered") >= 6);
-
-        count("global", "fd00::11", "drop");
-        count("ignored", "fe80::/64", "drop");
-        lab.until("the router has ignored some tests", |_| questions("ignored") >= 6);
-        assert_eq!(questions("global"), 0);
-    });
-}
-
 #[test]
 fn first_test_passes_whichever_ipv6_address_port_security_admits() {
     in_parallel(|| {

@@ -25,16 +25,8 @@ pub(super) struct Checker {
     timeout: Duration,
     request: Request,
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
-    history: History,
-}
-
-/// What earlier tests have found.
-#[derive(Default)]
-struct History {
     /// When a test first found one of the interface's addresses tentative. A duplicate stays so.
     tentative_since: Option<Instant>,
-    /// The gateway has answered a link-local address. So no other one needs to ask, which hosts might share.
-    admits_link_local: bool,
 }
 
 /// How to ask the gateway.
@@ -58,7 +50,7 @@ impl Checker {
             Method::Arp => Request::Arp(None),
             Method::Icmp => Request::Ping(ping()),
         };
-        Checker { gateway, timeout, request, vips, history: History::default() }
+        Checker { gateway, timeout, request, vips, tentative_since: None }
     }
 
     async fn ask(&mut self) -> Result<(), String> {
@@ -69,7 +61,7 @@ impl Checker {
                     Some(links) => links,
                     None => links.insert(Links::watch().await?),
                 };
-                send_arp(links, &self.gateway, &vips, &mut self.history, self.timeout).await
+                send_arp(links, &self.gateway, &vips, &mut self.tentative_since, self.timeout).await
             }
             Request::Ping(worker) => {
                 let failed =
@@ -97,11 +89,11 @@ async fn send_arp(
     links: &mut Links,
     gateway: &Gateway,
     vips: &[IpAddr],
-    history: &mut History,
+    tentative_since: &mut Option<Instant>,
     timeout: Duration,
 ) -> Result<(), String> {
     loop {
-        let since = history.tentative_since.take().unwrap_or_else(Instant::now);
+        let since = tentative_since.take().unwrap_or_else(Instant::now);
         let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
         if !links.can_send(index) {
             return Err(NeighborError::Down { ifindex: index }.to_string());
@@ -113,21 +105,17 @@ async fn send_arp(
         tentative
             .retain(|net| gateway.address.is_ipv6() && net.addr().is_ipv6() && !vips.contains(&net.addr()));
 
-        history.tentative_since = (!tentative.is_empty()).then_some(since);
+        *tentative_since = (!tentative.is_empty()).then_some(since);
         let may_wait = !tentative.is_empty() && since.elapsed() < TENTATIVE_TIME;
         let mut sources = sources(&own, &tentative, mac, gateway.address);
         if may_wait {
             sources.retain(|source| tentative.iter().all(|net| net.addr() != *source));
         }
-        if gateway.address.is_ipv6() && history.admits_link_local {
-            sources.retain(|source| is_link_local(*source));
-        }
 
         // Without a source, the question is a probe.
         if gateway.address.is_ipv4() || !sources.is_empty() {
             let answers = neighbor::answers_any(index, mac, &sources, gateway.address, timeout).await;
-            if let Some(askers) = answers.map_err(|error| error.to_string())? {
-                history.admits_link_local = askers.into_iter().all(is_link_local);
+            if answers.map_err(|error| error.to_string())? {
                 return Ok(());
             }
         }

@@ -300,18 +300,17 @@ pub async fn answers(
     addr: IpAddr,
     max_wait: Duration,
 ) -> Result<bool, NeighborError> {
-    Ok(answers_any(ifindex, mac, from.as_slice(), addr, max_wait).await?.is_some())
+    answers_any(ifindex, mac, from.as_slice(), addr, max_wait).await
 }
 
-/// Like [`answers`]. The further `sources` only ask if the first one gets no quick answer. Returns those that
-/// had asked when the answer came.
+/// Like [`answers`]. The further `sources` only ask if the first one gets no quick answer.
 pub(crate) async fn answers_any(
     ifindex: u32,
     mac: MacAddr,
     sources: &[IpAddr],
     addr: IpAddr,
     max_wait: Duration,
-) -> Result<Option<Vec<IpAddr>>, NeighborError> {
+) -> Result<bool, NeighborError> {
     budget::give_way_to_takeover(ifindex).await;
 
     let from = sources.first().copied();
@@ -333,21 +332,18 @@ pub(crate) async fn answers_any(
             (None, Some(mac)) => neighbor.probe_host(addr, mac)?,
             (None, None) => neighbor.probe(addr)?,
         }
-        Ok::<_, NeighborError>(timeout(wait, answered.notified()).await.ok().map(|()| sources.to_vec()))
+        Ok::<_, NeighborError>(timeout(wait, answered.notified()).await.is_ok())
     };
-    let askers = match known::mac(ifindex, addr) {
+    let has_answered = match known::mac(ifindex, addr) {
         None if sources.len() <= 1 => ask(sources, None, max_wait).await?,
-        mac => match ask(from.as_slice(), mac, max_wait / 5).await? {
-            None => ask(sources, None, max_wait * 4 / 5).await?,
-            first => first,
-        },
+        mac => ask(from.as_slice(), mac, max_wait / 5).await? || ask(sources, None, max_wait * 4 / 5).await?,
     };
-    if askers.is_none() {
+    if !has_answered {
         known::note_silence(ifindex, addr);
     }
 
     neighbor.close().await;
-    Ok(askers)
+    Ok(has_answered)
 }
 
 impl NeighborError {
