@@ -19,17 +19,19 @@ impl Engine {
         self.outbox.due.state_changed();
         let before = self.node.health.checks.effects();
         let state = self.node.health.report(name, part, outcome, now);
+        let is_silent = matches!(outcome, Outcome::Silent(_));
         if state.is_some()
+            || is_silent
             || self.node.health.checks.effects() != before
             || self.node.health.has_failed_page()
         {
             self.vips.mark_all();
             self.outbox.due.members_must_know_soon();
         }
-        // An owner whose page fails waits for the next results of all nodes.
+        // An owner whose page or gateway fails waits for the next results of all nodes.
         let checks = &self.node.health.checks;
         let is_awaited = !checks.is_role(name) && self.is_page_failing_elsewhere(Some(name), now);
-        if checks.degree_of(name, outcome) == Some(Degree::Page) || is_awaited {
+        if checks.degree_of(name, outcome) == Some(Degree::Page) || is_awaited || is_silent {
             self.outbox.due.members_must_know();
         }
         let Some(state) = state else { return };

@@ -195,6 +195,7 @@ impl Watch {
             | Outcome::Certain(reason)
             | Outcome::Outage(reason, _)
             | Outcome::NoProxy(reason)
+            | Outcome::Silent(reason)
             | Outcome::Closing(reason) => reason,
         }
     }

@@ -24,6 +24,7 @@ mod degrees;
 mod failbacks;
 mod firewalls;
 mod forgetting;
+mod gateways;
 mod hostile;
 mod kept_connections;
 mod kernel_faults;

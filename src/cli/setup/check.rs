@@ -274,6 +274,7 @@ fn row(first: &First, lacks_role: bool) -> Vec<Cell> {
             | Outcome::Closing(reason)
             | Outcome::Outage(reason, _)
             | Outcome::NoProxy(reason)
+            | Outcome::Silent(reason)
             | Outcome::BadPage(reason),
         ) => ("failed".to_owned(), Tone::Bad, reason.as_str()),
         None => ("failed".to_owned(), Tone::Bad, "no result before the timeout"),

@@ -81,6 +81,8 @@ pub enum Outcome {
     /// Like `Fail`, for a web port of this host that refuses connections, while the checked nginx may only be an
     /// application. So that nginx does not show that clients are served.
     NoProxy(String),
+    /// Like `Fail`, for a gateway that does not answer ARP. The other nodes may be about to find the same.
+    Silent(String),
 }
 
 /// The VIPs and virtual routers whose service is gone on this host.
@@ -101,7 +103,8 @@ impl Outcome {
             | Outcome::Certain(_)
             | Outcome::Closing(_)
             | Outcome::Outage(..)
-            | Outcome::NoProxy(_) => Some(Degree::Down),
+            | Outcome::NoProxy(_)
+            | Outcome::Silent(_) => Some(Degree::Down),
             Outcome::BadPage(_) => Some(Degree::Page),
             Outcome::Pass | Outcome::Warn(_) | Outcome::Saturated(_) | Outcome::Number(_) => None,
         }

@@ -4,6 +4,7 @@
 //! failed page only counts against this node if the same check has kept passing on another one.
 
 use super::hold_down::HoldDown;
+use super::silence::Silence;
 use crate::time::{Instant, ms};
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::findings::{Finding, Findings};
@@ -34,6 +35,7 @@ pub(crate) struct History {
     passed: BTreeMap<String, Instant>,
     /// For each part whose page fails: the times of its last failures in a row.
     streaks: BTreeMap<String, VecDeque<Instant>>,
+    pub silence: Silence,
     /// Only concerns the VIPs for which this check counts.
     pub hold_down: HoldDown,
 }

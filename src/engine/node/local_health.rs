@@ -75,7 +75,10 @@ impl LocalHealth {
         }
         let has_failed = self.checks.failure_of(name).is_some();
         let degree = self.checks.degree_of(name, outcome);
-        self.histories.entry(name.to_owned()).or_default().note(part, degree, has_failed, now);
+        let history = self.histories.entry(name.to_owned()).or_default();
+        history.note(part, degree, has_failed, now);
+        history.silence.note(outcome, has_failed, now);
+
         let health = state.as_ref().map(|state| state.health);
         self.failed += u64::from(health == Some(Health::Failed));
         self.saturated += u64::from(health == Some(Health::Saturated));

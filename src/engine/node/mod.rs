@@ -12,6 +12,7 @@ pub mod hold_down;
 mod host;
 mod local_health;
 pub(crate) mod ports;
+mod silence;
 mod stalls;
 
 use crate::election::Election;

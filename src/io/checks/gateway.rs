@@ -53,7 +53,8 @@ impl Checker {
         Checker { gateway, timeout, request, vips, tentative_since: None }
     }
 
-    async fn ask(&mut self) -> Result<(), String> {
+    /// Returns false if an ARP request was sent, but not answered.
+    async fn ask(&mut self) -> Result<bool, String> {
         let vips = self.vips.load_full();
         match &mut self.request {
             Request::Arp(links) => {
@@ -67,7 +68,7 @@ impl Checker {
                 let failed =
                     |error: WorkerError| Err(error.describe(http::timeout_reason("answer", self.timeout)));
                 // `ping` has the same timeout and normally ends first.
-                worker.run((), self.timeout * 2).await.unwrap_or_else(failed)
+                worker.run((), self.timeout * 2).await.unwrap_or_else(failed).map(|()| true)
             }
         }
     }
@@ -76,14 +77,18 @@ impl Checker {
 impl super::Checker for Checker {
     async fn next(&mut self, schedule: &mut Interval) -> Outcome {
         schedule.tick().await;
+        let address = self.gateway.address;
         match self.ask().await {
-            Ok(()) => Outcome::Pass,
-            Err(reason) => Outcome::Fail(format!("{}: {reason}", self.gateway.address)),
+            Ok(true) => Outcome::Pass,
+            Ok(false) => {
+                Outcome::Silent(format!("{address}: {}", http::timeout_reason("answer", self.timeout)))
+            }
+            Err(reason) => Outcome::Fail(format!("{address}: {reason}")),
         }
     }
 }
 
-/// Sends an ARP request or a neighbor solicitation, and waits for the answer. Opens a new socket each time, because an interface that
+/// Whether the gateway answers an ARP request or a neighbor solicitation. Opens a new socket each time, because an interface that
 /// was removed and added again has another index.
 async fn send_arp(
     links: &mut Links,
@@ -91,7 +96,7 @@ async fn send_arp(
     vips: &[IpAddr],
     tentative_since: &mut Option<Instant>,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     loop {
         let since = tentative_since.take().unwrap_or_else(Instant::now);
         let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
@@ -116,11 +121,11 @@ async fn send_arp(
         if gateway.address.is_ipv4() || !sources.is_empty() {
             let answers = neighbor::answers_any(index, mac, &sources, gateway.address, timeout).await;
             if answers.map_err(|error| error.to_string())? {
-                return Ok(());
+                return Ok(true);
             }
         }
         if !may_wait {
-            return Err(http::timeout_reason("answer", timeout));
+            return Ok(false);
         }
 
         let _ = timeout_at((since + TENTATIVE_TIME).into(), links.changed()).await;

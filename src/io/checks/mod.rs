@@ -248,10 +248,11 @@ fn spawn(
         let mut failures = 0;
         loop {
             let outcome = checker.next(&mut schedule).await;
-            failures = if matches!(outcome, Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::NoProxy(_)) {
-                fall.min(failures + 1)
-            } else {
-                0
+            failures = match outcome {
+                Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::NoProxy(_) | Outcome::Silent(_) => {
+                    fall.min(failures + 1)
+                }
+                _ => 0,
             };
             if let Some(delay) = retry_delay.filter(|_| (1..fall).contains(&failures)) {
                 schedule.reset_after(delay);

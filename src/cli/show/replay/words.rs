@@ -419,7 +419,7 @@ fn check(name: &str, part: &str, outcome: &Outcome) -> String {
         Outcome::Warn(reason) => format!("warns: {reason}"),
         Outcome::Saturated(reason) => format!("is saturated: {reason}"),
         Outcome::Number(number) => format!("has the number {number}"),
-        Outcome::Fail(reason) => format!("fails: {reason}"),
+        Outcome::Fail(reason) | Outcome::Silent(reason) => format!("fails: {reason}"),
         Outcome::Outage(reason, _) | Outcome::NoProxy(reason) => {
             format!("fails, and its service is gone: {reason}")
         }

@@ -375,6 +375,7 @@ impl Part {
             | Outcome::BadPage(text)
             | Outcome::Outage(text, _)
             | Outcome::NoProxy(text)
+            | Outcome::Silent(text)
             | Outcome::Certain(text)
             | Outcome::Closing(text) => Some(Message { health: Health::Failed, text: text.clone() }),
         };

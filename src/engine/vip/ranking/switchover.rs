@@ -1,4 +1,4 @@
-//! Whether a move from this node to a better one would help clients (G1 to G3).
+//! Whether a move from this node to a better one would help clients (G1 to G3, G11).
 
 use super::{Fitness, Place, Ranking, Severity};
 use crate::node::history::History;
@@ -44,7 +44,8 @@ impl<'a> Switchover<'a> {
 
         // A switchover to a node with the same problem would not help, unless an operator has just asked for it.
         let is_healthier = first.health.is_sound() || self.grade(first) < self.grade(own) || serves_better;
-        (is_asked || (is_healthier && self.is_own_fault())).then_some(first.node)
+        let helps = is_healthier && self.is_own_fault() && !self.shares_silence(first);
+        (is_asked || helps).then_some(first.node)
     }
 
     /// The first candidate that is worth considering now.
@@ -86,8 +87,11 @@ impl<'a> Switchover<'a> {
             _ => (Service::Dead, Severity::WORST),
         };
 
+        let is_better =
+            |rival: &Place| self.grade(rival) < (group, Some(severity)) && !self.shares_silence(rival);
+
         view.admits_new_owners()
-            && self.ahead().any(|rival| rival.bid.is_ready && self.grade(rival) < (group, Some(severity)))
+            && self.ahead().any(|rival| rival.bid.is_ready && is_better(rival))
             && (severity.degree == Degree::Down || self.is_own_fault())
     }
 
@@ -146,6 +150,19 @@ impl<'a> Switchover<'a> {
             }
         }
         false
+    }
+
+    /// G11: whether this node only misses gateways that the rival has just missed too.
+    fn shares_silence(&self, rival: &Place) -> bool {
+        let Fitness { config, view, .. } = self.fitness;
+        let (health, findings) = (&view.node.health, view.of(rival.node).findings());
+
+        let mut failed: Vec<(&str, &History)> = health.histories(config.tracks()).collect();
+        failed.retain(|(name, _)| health.checks.failure_of(name).is_some());
+
+        health.is_host_sound()
+            && !failed.is_empty()
+            && failed.iter().all(|(name, history)| history.silence.is_shared(name, findings))
     }
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or

@@ -1,0 +1,85 @@
+//! G11: an outage of the router moves no VIP, but an owner that alone has lost it hands over.
+
+use super::clusters::one_vip;
+use super::sites::{PRIVATE, Site};
+use haclusterd_engine::health::{CheckConfig, Initial, Outcome, Subject};
+use haclusterd_engine::{Config, Input};
+use haclusterd_sim::world::SECOND;
+
+type Adjust = fn(usize, &mut Config);
+
+/// The default check, one with a weight, and one that recovers slowly.
+const CHECKS: [Adjust; 3] = [add_check::<1, 0>, add_check::<1, -60>, add_check::<3, 0>];
+
+fn add_check<const RISE: u32, const WEIGHT: i16>(at: usize, config: &mut Config) {
+    config.record.base_priority = 150 - 10 * at as u8;
+    config.checks[0].subjects = vec![Subject::Nginx];
+
+    let check = CheckConfig::new("gateway", RISE, 2, WEIGHT);
+    config.checks.push(CheckConfig { subjects: vec![Subject::Network], initial: Initial::Up, ..check });
+}
+
+fn site(nodes: usize, check: Adjust) -> Site {
+    let mut site = Site::new(one_vip(1, nodes), None, PRIVATE);
+    site.world.adjust = check;
+    (0..nodes).for_each(|at| site.world.reload(at));
+
+    let all = Vec::from_iter(0..nodes);
+    rounds(&mut site, 5, &all, &[]);
+    site
+}
+
+/// Each second, the nodes ask in this order. The gateway does not answer those in `silent`.
+fn rounds(site: &mut Site, count: usize, order: &[usize], silent: &[usize]) {
+    for at in order.repeat(count) {
+        let outcome = if silent.contains(&at) { Outcome::Silent("no answer".into()) } else { Outcome::Pass };
+        site.world.feed(at, Input::Check { name: "gateway".into(), part: String::new(), outcome });
+        site.run(SECOND / order.len() as u64);
+    }
+}
+
+#[test]
+fn outage_of_the_router_moves_nothing_whichever_node_notices_first() {
+    for check in CHECKS {
+        for order in [&[0, 1][..], &[1, 0], &[0, 1, 2], &[2, 0, 1]] {
+            for (seconds, too_early) in [(1, 1), (2, 0), (2, 1), (12, 0), (12, 1)] {
+                let mut site = site(order.len(), check);
+                rounds(&mut site, seconds, order, order);
+
+                // The router may return in the middle of a round.
+                rounds(&mut site, 1, order, &order[..too_early]);
+                rounds(&mut site, 10, order, &[]);
+                assert_eq!(site.owners(), [0], "{order:?} for {seconds} s");
+            }
+        }
+    }
+}
+
+#[test]
+fn owner_that_alone_loses_the_router_hands_over_without_a_further_round() {
+    for check in CHECKS {
+        let mut site = site(2, check);
+        rounds(&mut site, 1, &[1, 0], &[1]);
+        rounds(&mut site, 2, &[1, 0], &[0]);
+        assert_eq!(site.owners(), [0, 1]);
+    }
+}
+
+#[test]
+fn owner_hands_over_if_the_router_only_returns_for_the_backup() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+    rounds(&mut site, 2, &[0, 1], &[0]);
+    assert_eq!(site.owners(), [0, 1]);
+}
+
+#[test]
+fn outage_of_the_router_does_not_excuse_a_dead_service() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+    rounds(&mut site, 1, &[1], &[]);
+    assert_eq!(site.owners(), [0]);
+
+    site.world.set_health(0, false);
+    site.until_served_by(1, SECOND);
+}
