@@ -1,4 +1,4 @@
-//! G11: an outage of the router moves no VIP, but an owner that alone has lost it hands over.
+//! G11 and G12: an outage of the router moves no VIP, but an owner that alone has lost it hands over.
 
 use super::clusters::one_vip;
 use super::sites::{PRIVATE, Site};
@@ -82,4 +82,44 @@ fn outage_of_the_router_does_not_excuse_a_dead_service() {
 
     site.world.set_health(0, false);
     site.until_served_by(1, SECOND);
+}
+
+/// G12: clients in the subnet need no router.
+#[test]
+fn dead_service_moves_the_vip_once_while_the_router_is_away() {
+    for order in [&[0, 1][..], &[2, 1, 0]] {
+        let mut site = site(order.len(), CHECKS[0]);
+        rounds(&mut site, 5, order, order);
+
+        site.world.set_health(0, false);
+        rounds(&mut site, 2, order, order);
+        assert_eq!(site.answered_by(), Some(1));
+
+        rounds(&mut site, 10, order, order);
+        site.world.set_health(0, true);
+        rounds(&mut site, 10, order, order);
+        assert_eq!(site.owners(), [0, 1]);
+    }
+}
+
+#[test]
+fn dead_service_moves_nothing_to_a_node_that_alone_has_lost_the_router() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[1]);
+
+    site.world.set_health(0, false);
+    rounds(&mut site, 10, &[0, 1], &[1]);
+    assert_eq!(site.owners(), [0]);
+}
+
+#[test]
+fn outage_of_the_router_moves_nothing_beside_a_dead_third_node() {
+    for order in [[0, 1, 2], [2, 1, 0]] {
+        let mut site = site(3, CHECKS[0]);
+        site.world.set_health(2, false);
+
+        rounds(&mut site, 12, &order, &order);
+        rounds(&mut site, 10, &order, &[]);
+        assert_eq!(site.owners(), [0]);
+    }
 }

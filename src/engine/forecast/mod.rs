@@ -37,12 +37,11 @@ impl Engine {
 
     /// Tells all members what this node could serve, unless its adverts say it all.
     pub(crate) fn send_readiness(&mut self, now: Instant) {
-        let checks = &self.node.health.checks;
+        let view = self.view(now);
         let of_vips = self.vips.iter().map(|vip| (vip.id(), vip.config().tracks()));
         let of_routers = self.routers.iter().map(|router| (router.id(), router.tracks()));
-        let answering = of_vips
-            .chain(of_routers)
-            .filter(|(id, tracks)| checks.shows_answers(*id, *tracks, self.node.trust(now)));
+        let answering =
+            of_vips.chain(of_routers).filter(|(id, tracks)| view.own().answers_anyway(*id, *tracks));
 
         let macs = self.own_macs();
         let mut readiness = Readiness {
@@ -58,7 +57,10 @@ impl Engine {
         readiness.routers.sort_unstable();
 
         // While a check fails, an empty list of answers is news too, and one message can be lost.
-        if checks.is_unhealthy() || readiness != Readiness::default() || readiness != self.node.readiness {
+        if self.node.health.checks.is_unhealthy()
+            || readiness != Readiness::default()
+            || readiness != self.node.readiness
+        {
             self.outbox.send_to_all(self.election.listeners(), &Message::Readiness(readiness.clone()));
         }
         self.node.readiness = readiness;

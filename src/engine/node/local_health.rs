@@ -163,6 +163,11 @@ impl LocalHealth {
             .filter(move |(name, _)| counts(name))
     }
 
+    /// Those of [`LocalHealth::histories`] whose check has failed.
+    pub fn failed_histories(&self, tracks: Option<&[Track]>) -> Vec<(&str, &History)> {
+        self.histories(tracks).filter(|(name, _)| self.checks.failure_of(name).is_some()).collect()
+    }
+
     /// The degree in which the check fails now or has failed lately, at most `memory` ago. `None`: it has not.
     pub fn recent_failure(&self, name: &str, memory: Duration, now: Instant) -> Option<Degree> {
         let history = self.histories.get(name)?;

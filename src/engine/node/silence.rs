@@ -25,6 +25,10 @@ impl Silence {
         }
     }
 
+    pub fn has_begun(&self) -> bool {
+        self.last.is_some()
+    }
+
     /// Whether the check has failed on another node too, and fewer than two times here since then. `other`: what that
     /// node has reported, and when.
     pub fn is_shared(&self, name: &str, other: Option<(&Findings, Instant)>) -> bool {

@@ -424,12 +424,32 @@ impl<'a> PeerFacts<'a> {
     pub fn answers_anyway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
         let View { node, now, .. } = *self.view;
         if self.is_me() {
-            return node.health.checks.shows_answers(vip, tracks, node.trust(now));
+            return node.health.checks.shows_answers(vip, tracks, node.trust(now))
+                || self.fails_less_without_gateway(tracks);
         }
 
         // Voters relay no readiness, so that of a relayed node may be old.
         self.is_alive()
             && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
+    }
+
+    /// G12: whether this node only misses gateways that all nodes miss, while another one has a further check down.
+    /// Clients in the subnet need no gateway.
+    fn fails_less_without_gateway(self, tracks: Option<&[Track]>) -> bool {
+        let health = &self.view.node.health;
+        let failed = health.failed_histories(tracks);
+        let is_shared = |name: &str| self.view.shared_failure(name, Duration::ZERO).is_some();
+        if failed.is_empty()
+            || !failed.iter().all(|(name, history)| history.silence.has_begun() && is_shared(name))
+        {
+            return false;
+        }
+
+        let reported = self.view.peers().filter_map(|peer| peer.findings());
+        let mut down = reported
+            .flat_map(|(findings, _)| &findings.checks)
+            .filter(|one| one.failure == Some(Degree::Down));
+        down.any(|one| self.counts(&one.check, tracks) && health.checks.failure_of(&one.check).is_none())
     }
 
     /// Whether the service of this virtual router is known to be down there.

@@ -156,9 +156,7 @@ impl<'a> Switchover<'a> {
     fn shares_silence(&self, rival: &Place) -> bool {
         let Fitness { config, view, .. } = self.fitness;
         let (health, findings) = (&view.node.health, view.of(rival.node).findings());
-
-        let mut failed: Vec<(&str, &History)> = health.histories(config.tracks()).collect();
-        failed.retain(|(name, _)| health.checks.failure_of(name).is_some());
+        let failed = health.failed_histories(config.tracks());
 
         health.is_host_sound()
             && !failed.is_empty()
