@@ -35,6 +35,11 @@ impl Engine {
             self.outbox.due.members_must_know();
         }
         let Some(state) = state else { return };
+
+        // G12: this node's priority may not show a further failure.
+        if self.node.health.misses_gateway() {
+            self.outbox.due.members_must_know();
+        }
         match state.health {
             Health::Failed if self.node.health.checks.is_role(name) => {
                 self.outbox.info(Notice::LacksRole(state.reason), now);
@@ -83,8 +88,13 @@ impl Engine {
         }
         let view = self.view(now);
         let is_same = |(old, _): (&Findings, Instant)| has_same_failures(old, &findings);
-        if !view.of(from).findings().is_some_and(is_same) || self.node.health.has_failed_page() {
+        let has_changed = !view.of(from).findings().is_some_and(is_same);
+        if has_changed || self.node.health.has_failed_page() {
             self.vips.mark_all();
+        }
+        // G12: this node's readiness depends on them.
+        if has_changed && self.node.health.misses_gateway() {
+            self.outbox.due.members_must_know();
         }
         // The sender must know soon that this node can report its results.
         if has_failing_page(&findings, None) && !self.has_sent_findings {

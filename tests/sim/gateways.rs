@@ -92,13 +92,27 @@ fn dead_service_moves_the_vip_once_while_the_router_is_away() {
         rounds(&mut site, 5, order, order);
 
         site.world.set_health(0, false);
-        rounds(&mut site, 2, order, order);
-        assert_eq!(site.answered_by(), Some(1));
+        site.until_served_by(1, SECOND / 10);
 
         rounds(&mut site, 10, order, order);
         site.world.set_health(0, true);
         rounds(&mut site, 10, order, order);
         assert_eq!(site.owners(), [0, 1]);
+    }
+}
+
+#[test]
+fn failed_page_only_moves_the_vip_without_the_router_if_it_passes_elsewhere() {
+    for (failing, owners) in [(&[0][..], &[0, 1][..]), (&[0, 1], &[0])] {
+        let mut site = site(2, CHECKS[0]);
+        rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+        for &at in failing {
+            site.world.hosts[at].has_bad_page = true;
+        }
+        site.world.check_pages();
+        rounds(&mut site, 10, &[0, 1], &[0, 1]);
+        assert_eq!(site.owners(), owners);
     }
 }
 

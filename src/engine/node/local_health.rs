@@ -174,6 +174,11 @@ impl LocalHealth {
         self.checks.failure_of(name).or_else(|| history.recent_failure(memory, now))
     }
 
+    /// Whether a check gets no answer from its gateway.
+    pub fn misses_gateway(&self) -> bool {
+        self.histories.values().any(|history| history.silence.has_begun())
+    }
+
     /// Whether a check fails only because of its page.
     pub fn has_failed_page(&self) -> bool {
         self.histories.keys().any(|name| self.checks.failure_of(name) == Some(Degree::Page))

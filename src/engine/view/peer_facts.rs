@@ -17,11 +17,12 @@ use crate::interface::VipConfig;
 use crate::interface::checks::Track;
 use crate::node::STARTUP_TIMEOUT;
 use crate::node::health::Trust;
+use crate::node::history::PAGE_MEMORY;
 use crate::node::ports::{self, TRY_INTERVAL};
 use crate::time::{self, Instant};
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::control::{Degree, Health, MemberState};
-use haclusterd_proto::findings::{Findings, Standing};
+use haclusterd_proto::findings::{Finding, Findings, Standing};
 use haclusterd_proto::member::{CheckState, MemberRecord};
 use haclusterd_proto::reach::{Access, PortTest, Reach};
 use haclusterd_proto::readiness::{Readiness, RouterRank};
@@ -433,7 +434,7 @@ impl<'a> PeerFacts<'a> {
             && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
     }
 
-    /// G12: whether this node only misses gateways that all nodes miss, while another one has a further check down.
+    /// G12: whether this node only misses gateways that all nodes miss, while another one fails a further check.
     /// Clients in the subnet need no gateway.
     fn fails_less_without_gateway(self, tracks: Option<&[Track]>) -> bool {
         let health = &self.view.node.health;
@@ -445,11 +446,16 @@ impl<'a> PeerFacts<'a> {
             return false;
         }
 
+        let passes_here = |finding: &Finding| match finding.failure {
+            Some(Degree::Down) => health.checks.failure_of(&finding.check).is_none(),
+            // An application behind all nodes may be the cause.
+            Some(Degree::Page) => health.recent_failure(&finding.check, PAGE_MEMORY, self.view.now).is_none(),
+            None => false,
+        };
         let reported = self.view.peers().filter_map(|peer| peer.findings());
-        let mut down = reported
+        reported
             .flat_map(|(findings, _)| &findings.checks)
-            .filter(|one| one.failure == Some(Degree::Down));
-        down.any(|one| self.counts(&one.check, tracks) && health.checks.failure_of(&one.check).is_none())
+            .any(|one| self.counts(&one.check, tracks) && passes_here(one))
     }
 
     /// Whether the service of this virtual router is known to be down there.
