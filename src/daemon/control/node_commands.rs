@@ -1,7 +1,7 @@
 //! Operators' commands for this node that take more than one question to the engine.
 
 use crate::daemon::cluster::remote::Remote;
-use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore};
+use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore, Wait};
 use crate::daemon::handles::Handles;
 use crate::daemon::report::https;
 use crate::daemon::report::status::Status;
@@ -32,15 +32,16 @@ pub(in crate::daemon) async fn run(
         NodeCommand::Move { .. } | NodeCommand::ForcedMove { .. } | NodeCommand::ClearFailures => None,
     };
 
-    let began = tokio::time::Instant::now();
-    wait_while_premature(node, &node_command, began, max_wait).await;
-    if let Some(reason) = https_refusal(status, &node_command, began + max_wait.min(PORTS_WAIT)).await {
+    // The search for port 443 needs the next owner.
+    let wait = Wait::begin(max_wait);
+    while node.core.ask(|answer| ToCore::MustWait(node_command.clone(), wait, answer)).await == Some(true) {
+        tokio::time::sleep(READY_POLL_INTERVAL).await;
+    }
+    if let Some(reason) = https_refusal(status, &node_command, wait.end(PORTS_WAIT)).await {
         return Response::Error(reason);
     }
-    // An advert may have arrived meanwhile, such as the first one after a handover.
-    wait_while_premature(node, &node_command, began, max_wait).await;
 
-    let result = node.core.ask_for_result(|answer| ToCore::NodeCommand(node_command, answer)).await;
+    let result = carry_out(node, &node_command, wait).await;
     let (Ok(_), Some(on)) = (&result, standby) else {
         return result.map_or_else(Response::Error, Response::Done);
     };
@@ -52,16 +53,13 @@ pub(in crate::daemon) async fn run(
     }
 }
 
-/// Scripts give their next command sooner than the nodes are ready for it. After the limit, it is refused with its reason.
-async fn wait_while_premature(
-    node: &Handles,
-    command: &NodeCommand,
-    began: tokio::time::Instant,
-    max_wait: Duration,
-) {
-    while let Some(Some(limit)) = node.core.ask(|answer| ToCore::IsPremature(command.clone(), answer)).await
-        && began.elapsed() < limit.min(max_wait)
-    {
+/// The core decides in one step whether the command must wait or is carried out, because each advert can change that.
+async fn carry_out(node: &Handles, command: &NodeCommand, wait: Wait) -> CommandResult {
+    loop {
+        let answer = node.core.ask(|answer| ToCore::NodeCommand(command.clone(), wait, answer)).await;
+        if let Some(result) = answer.ok_or(NO_ANSWER)? {
+            return result;
+        }
         tokio::time::sleep(READY_POLL_INTERVAL).await;
     }
 }

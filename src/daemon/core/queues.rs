@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 /// How long a request waits for an answer of the core thread.
 const CORE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,6 +27,24 @@ pub(in crate::daemon) const NO_ANSWER: &str =
 
 /// What was done for an operator, or why it was refused.
 pub(in crate::daemon) type CommandResult = Result<String, String>;
+
+/// The time in which a command may wait for a VIP's next owner to get ready.
+#[derive(Clone, Copy)]
+pub(in crate::daemon) struct Wait {
+    began: Instant,
+    max: Duration,
+}
+
+impl Wait {
+    pub fn begin(max: Duration) -> Wait {
+        Wait { began: Instant::now(), max }
+    }
+
+    /// When it ends, if it also has this limit.
+    pub fn end(self, limit: Duration) -> Instant {
+        self.began + self.max.min(limit)
+    }
+}
 
 /// Messages to the core thread.
 pub(in crate::daemon) enum ToCore {
@@ -43,9 +62,9 @@ pub(in crate::daemon) enum ToCore {
     Instances(oneshot::Sender<BTreeMap<VipId, engine::vrrp::InstanceReport>>),
     /// An operator's command, and where to send the result.
     Voters(VoterRequest, oneshot::Sender<CommandResult>),
-    NodeCommand(NodeCommand, oneshot::Sender<CommandResult>),
-    /// Asks how long the command should wait at most. `None`: it need not wait.
-    IsPremature(NodeCommand, oneshot::Sender<Option<Duration>>),
+    /// The answer `None` means that nothing was done, because the command must wait.
+    NodeCommand(NodeCommand, Wait, oneshot::Sender<Option<CommandResult>>),
+    MustWait(NodeCommand, Wait, oneshot::Sender<bool>),
     /// See [`engine::Engine::is_copy`].
     IsCopy(oneshot::Sender<Option<bool>>),
     /// See [`engine::Engine::other_voter_may_serve`].

@@ -4,7 +4,7 @@
 use super::engine_config::engine_config;
 use super::kernel_events::KernelEvents;
 use super::lateness::Lateness;
-use super::queues::{CommandResult, QueueReceiver, QueueSender, ToBackground, ToCore};
+use super::queues::{CommandResult, QueueReceiver, QueueSender, ToBackground, ToCore, Wait};
 use super::resume;
 use super::stalls::Stalls;
 use crate::compat::old_names;
@@ -94,7 +94,7 @@ struct Core {
     /// A new configuration that applies once removed VIPs are gone.
     next_config: Option<Config>,
     /// The commands that wait for the result of `standby`, each with the message for a success.
-    standby_answers: Vec<(String, oneshot::Sender<CommandResult>)>,
+    standby_answers: Vec<(String, oneshot::Sender<Option<CommandResult>>)>,
     /// When the engine got its last input.
     decided_at: engine::time::Instant,
     /// The engine has ended.
@@ -316,7 +316,7 @@ impl Core {
                 && let Some(result) = self.engine.standby_result()
             {
                 for (text, answer) in self.standby_answers.drain(..) {
-                    let _ = answer.send(result.clone().map(|()| text));
+                    let _ = answer.send(Some(result.clone().map(|()| text)));
                 }
             }
             if let Some(plan) = self.executor.new_plan() {
@@ -459,8 +459,10 @@ impl Core {
                 let result = self.engine.validate_voter_request(&request, clock::now()).map(|(_, text)| text);
                 self.answer_and_apply(result, answer, Input::ChangeVoters(request)).await;
             }
-            ToCore::NodeCommand(command, answer) => {
-                match self.engine.validate_command(&command, clock::now()) {
+            ToCore::NodeCommand(command, wait, answer) => {
+                let now = clock::now();
+                match self.engine.validate_command(&command, now) {
+                    _ if self.must_wait(&command, wait, now) => drop(answer.send(None)),
                     Ok(text) if matches!(command, NodeCommand::Standby { on: true, .. }) => {
                         self.decide(Input::NodeCommand(command)).await;
                         self.standby_answers.push((text, answer));
@@ -468,9 +470,8 @@ impl Core {
                     result => self.answer_and_apply(result, answer, Input::NodeCommand(command)).await,
                 }
             }
-            ToCore::IsPremature(command, answer) => {
-                let is_premature = self.engine.is_premature(&command, clock::now());
-                let _ = answer.send(is_premature.then(|| self.engine.max_command_wait()));
+            ToCore::MustWait(command, wait, answer) => {
+                let _ = answer.send(self.must_wait(&command, wait, clock::now()));
             }
             ToCore::OtherMayServe(answer) => {
                 let _ = answer.send(self.engine.other_voter_may_serve(clock::now()));
@@ -484,15 +485,21 @@ impl Core {
         }
     }
 
+    /// Scripts give their next command sooner than the nodes are ready for it. After the wait, it is refused with its reason.
+    fn must_wait(&self, command: &NodeCommand, wait: Wait, now: engine::time::Instant) -> bool {
+        self.engine.is_premature(command, now)
+            && tokio::time::Instant::now() < wait.end(self.engine.max_command_wait())
+    }
+
     /// Answers the operator, then passes the command to the engine if it was accepted.
     async fn answer_and_apply(
         &mut self,
         result: CommandResult,
-        answer: oneshot::Sender<CommandResult>,
+        answer: oneshot::Sender<impl From<CommandResult>>,
         input: Input,
     ) {
         let accepted = result.is_ok();
-        let _ = answer.send(result);
+        let _ = answer.send(result.into());
         if accepted {
             self.decide(input).await;
         }
