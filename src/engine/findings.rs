@@ -3,7 +3,7 @@
 use crate::Engine;
 use crate::event::Notice;
 use crate::interface::checks::Outcome;
-use crate::node::history::{self, PAGE_MEMORY};
+use crate::node::history::{self, History, PAGE_MEMORY};
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;
@@ -141,6 +141,11 @@ fn has_failing_page(findings: &Findings, name: Option<&str>) -> bool {
 }
 
 impl View<'_> {
+    /// G12: whether the gateway of this node's check is silent, and the check fails on all nodes.
+    pub(crate) fn all_miss_gateway(&self, name: &str, history: &History) -> bool {
+        history.silence.has_begun() && self.shared_failure(name, Duration::ZERO).is_some()
+    }
+
     /// The degree in which the check has failed lately on all nodes that have it and may own VIPs. Where the service is
     /// down, its page cannot be tested. `None`: it has not, or on fewer than two nodes. `memory`: how long a failed page
     /// counts.

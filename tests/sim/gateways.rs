@@ -116,6 +116,36 @@ fn failed_page_only_moves_the_vip_without_the_router_if_it_passes_elsewhere() {
     }
 }
 
+/// G3 decides, as it does with a router.
+#[test]
+fn page_that_only_recovers_on_the_backup_moves_the_vip_without_the_router() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+    site.world.hosts[0].has_bad_page = true;
+    site.world.hosts[1].has_bad_page = true;
+    site.world.check_pages();
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+    site.world.hosts[1].has_bad_page = false;
+    rounds(&mut site, 4, &[0, 1], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
+
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+    assert_eq!(site.owners(), [0, 1]);
+}
+
+#[test]
+fn unreliable_application_moves_nothing_without_the_router() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+    site.world.application_failures = 50;
+    site.world.check_pages();
+    rounds(&mut site, 120, &[0, 1], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
+}
+
 #[test]
 fn dead_service_moves_nothing_to_a_node_that_alone_has_lost_the_router() {
     let mut site = site(2, CHECKS[0]);

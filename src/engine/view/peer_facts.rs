@@ -17,7 +17,6 @@ use crate::interface::VipConfig;
 use crate::interface::checks::Track;
 use crate::node::STARTUP_TIMEOUT;
 use crate::node::health::Trust;
-use crate::node::history::PAGE_MEMORY;
 use crate::node::ports::{self, TRY_INTERVAL};
 use crate::time::{self, Instant};
 use haclusterd_proto::cluster::Bid;
@@ -439,18 +438,14 @@ impl<'a> PeerFacts<'a> {
     fn fails_less_without_gateway(self, tracks: Option<&[Track]>) -> bool {
         let health = &self.view.node.health;
         let failed = health.failed_histories(tracks);
-        let is_shared = |name: &str| self.view.shared_failure(name, Duration::ZERO).is_some();
         if failed.is_empty()
-            || !failed.iter().all(|(name, history)| history.silence.has_begun() && is_shared(name))
+            || !failed.iter().all(|(name, history)| self.view.all_miss_gateway(name, history))
         {
             return false;
         }
 
-        let passes_here = |finding: &Finding| match finding.failure {
-            Some(Degree::Down) => health.checks.failure_of(&finding.check).is_none(),
-            // An application behind all nodes may be the cause.
-            Some(Degree::Page) => health.recent_failure(&finding.check, PAGE_MEMORY, self.view.now).is_none(),
-            None => false,
+        let passes_here = |finding: &Finding| {
+            finding.failure.is_some() && health.checks.failure_of(&finding.check).is_none()
         };
         let reported = self.view.peers().filter_map(|peer| peer.findings());
         reported

@@ -89,10 +89,11 @@ impl<'a> Switchover<'a> {
 
         let is_better =
             |rival: &Place| self.grade(rival) < (group, Some(severity)) && !self.shares_silence(rival);
+        let is_down = severity.degree == Degree::Down && !self.has_only_pages_beside_gateway();
 
         view.admits_new_owners()
             && self.ahead().any(|rival| rival.bid.is_ready && is_better(rival))
-            && (severity.degree == Degree::Down || self.is_own_fault())
+            && (is_down || self.is_own_fault())
     }
 
     /// Whether this node is a candidate, and no other one is healthier. Those that are not ready may be in a moment.
@@ -127,7 +128,9 @@ impl<'a> Switchover<'a> {
     fn is_own_fault(&self) -> bool {
         let Fitness { config, view, .. } = self.fitness;
         let health = &view.node.health;
-        if health.checks.failure(config.tracks()) != Some(Degree::Page) {
+        if health.checks.failure(config.tracks()) != Some(Degree::Page)
+            && !self.has_only_pages_beside_gateway()
+        {
             return true;
         }
 
@@ -150,6 +153,20 @@ impl<'a> Switchover<'a> {
             }
         }
         false
+    }
+
+    /// G12: whether pages fail on this node, and otherwise only gateways that all nodes miss.
+    fn has_only_pages_beside_gateway(&self) -> bool {
+        let Fitness { config, view, .. } = self.fitness;
+        let health = &view.node.health;
+        if !health.misses_gateway() || !health.is_host_sound() {
+            return false;
+        }
+
+        let mut failed = health.failed_histories(config.tracks());
+        failed.retain(|(name, history)| !view.all_miss_gateway(name, history));
+        !failed.is_empty()
+            && failed.iter().all(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page))
     }
 
     /// G11: whether this node only misses gateways that the rival has just missed too.
