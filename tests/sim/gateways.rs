@@ -167,3 +167,90 @@ fn outage_of_the_router_moves_nothing_beside_a_dead_third_node() {
         assert_eq!(site.owners(), [0]);
     }
 }
+
+/// The application is behind the router.
+#[test]
+fn outage_of_the_router_and_of_all_pages_moves_nothing() {
+    for order in [&[0, 1][..], &[1, 0], &[0, 1, 2]] {
+        for (before, after) in [(0, 0), (0, 5), (5, 0)] {
+            let mut site = site(order.len(), CHECKS[0]);
+            site.world.check_pages();
+
+            site.world.application_failures = 100;
+            rounds(&mut site, before, order, &[]);
+            rounds(&mut site, 12, order, order);
+            rounds(&mut site, after, order, &[]);
+
+            site.world.application_failures = 0;
+            rounds(&mut site, 10, order, &[]);
+            assert_eq!(site.owners(), [0], "{order:?}, pages fail {before} s before and {after} s after");
+        }
+    }
+}
+
+#[test]
+fn dead_service_moves_the_vip_without_the_router_to_the_node_that_fails_least() {
+    for (order, failing, next) in [(&[0, 1][..], &[1][..], 1), (&[0, 1], &[0, 1], 1), (&[0, 1, 2], &[1], 2)] {
+        let mut site = site(order.len(), CHECKS[0]);
+        rounds(&mut site, 5, order, order);
+
+        for &at in failing {
+            site.world.hosts[at].has_bad_page = true;
+        }
+        site.world.check_pages();
+        rounds(&mut site, 5, order, order);
+
+        site.world.set_health(0, false);
+        rounds(&mut site, 1, order, order);
+        assert_eq!(site.owners(), [0, next], "pages fail on {failing:?}");
+    }
+}
+
+/// A check of the backend, with a weight, fails on all nodes.
+fn site_without_backend() -> Site {
+    let mut site = site(2, |at, config| {
+        CHECKS[0](at, config);
+        config
+            .checks
+            .push(CheckConfig { subjects: vec![Subject::Port], ..CheckConfig::new("backend", 1, 1, -5) });
+    });
+
+    for at in [1, 0] {
+        let outcome = Outcome::Fail("no answer".into());
+        site.world.feed(at, Input::Check { name: "backend".into(), part: String::new(), outcome });
+        rounds(&mut site, 2, &[0, 1], &[]);
+    }
+    site
+}
+
+#[test]
+fn outage_of_the_router_moves_nothing_beside_a_flaw_of_all_nodes() {
+    for order in [[0, 1], [1, 0]] {
+        let mut site = site_without_backend();
+        rounds(&mut site, 12, &order, &order);
+        rounds(&mut site, 10, &order, &[]);
+        assert_eq!(site.owners(), [0], "{order:?}");
+    }
+}
+
+#[test]
+fn dead_service_moves_the_vip_without_the_router_to_a_node_with_a_flaw() {
+    let mut site = site_without_backend();
+    rounds(&mut site, 5, &[1, 0], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
+
+    site.world.set_health(0, false);
+    site.until_served_by(1, SECOND / 10);
+}
+
+#[test]
+fn dead_service_moves_nothing_without_the_router_to_another_dead_one() {
+    let mut site = site_without_backend();
+    site.world.set_health(1, false);
+    site.world.feed(1, Input::Check { name: "backend".into(), part: String::new(), outcome: Outcome::Pass });
+    rounds(&mut site, 5, &[1, 0], &[0, 1]);
+
+    site.world.set_health(0, false);
+    rounds(&mut site, 10, &[0, 1], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
+}

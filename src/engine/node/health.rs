@@ -122,6 +122,16 @@ impl CheckSet {
         all.map(|check| (check, None, None)).chain(named)
     }
 
+    /// The checks that count, each by its name.
+    pub(crate) fn as_tracks(&self, tracks: Option<&[Track]>) -> Vec<Track> {
+        let track = |(check, weight, reverse): (&Check, _, _)| Track {
+            check: check.name().to_owned(),
+            weight,
+            reverse,
+        };
+        self.counted(tracks).map(track).collect()
+    }
+
     /// Whether a check that would count without `tracks` is not among them.
     pub(crate) fn has_others_than(&self, tracks: &[Track]) -> bool {
         self.counted(None).any(|(check, ..)| !tracks.iter().any(|track| track.check == check.name()))

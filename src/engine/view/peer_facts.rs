@@ -21,12 +21,13 @@ use crate::node::ports::{self, TRY_INTERVAL};
 use crate::time::{self, Instant};
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::control::{Degree, Health, MemberState};
-use haclusterd_proto::findings::{Finding, Findings, Standing};
+use haclusterd_proto::findings::{Findings, Standing};
 use haclusterd_proto::member::{CheckState, MemberRecord};
 use haclusterd_proto::reach::{Access, PortTest, Reach};
 use haclusterd_proto::readiness::{Readiness, RouterRank};
 use haclusterd_proto::{NodeId, VipId};
 use ipnet::IpNet;
+use std::cmp::Ordering;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -425,7 +426,7 @@ impl<'a> PeerFacts<'a> {
         let View { node, now, .. } = *self.view;
         if self.is_me() {
             return node.health.checks.shows_answers(vip, tracks, node.trust(now))
-                || self.fails_less_without_gateway(tracks);
+                || (self.answers_without_gateway(vip, tracks) && self.fails_least(tracks));
         }
 
         // Voters relay no readiness, so that of a relayed node may be old.
@@ -433,24 +434,39 @@ impl<'a> PeerFacts<'a> {
             && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
     }
 
-    /// G12: whether this node only misses gateways that all nodes miss, while another one fails a further check.
-    /// Clients in the subnet need no gateway.
-    fn fails_less_without_gateway(self, tracks: Option<&[Track]>) -> bool {
-        let health = &self.view.node.health;
-        let failed = health.failed_histories(tracks);
-        if failed.is_empty()
-            || !failed.iter().all(|(name, history)| self.view.all_miss_gateway(name, history))
-        {
+    /// G12: whether this node would answer but for gateways that all nodes miss. Clients in the subnet need none.
+    fn answers_without_gateway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
+        let View { node, now, .. } = *self.view;
+        let mut missed = node.health.failed_histories(tracks);
+        missed.retain(|(name, history)| self.view.all_miss_gateway(name, history));
+        if missed.is_empty() {
             return false;
         }
 
-        let passes_here = |finding: &Finding| {
-            finding.failure.is_some() && health.checks.failure_of(&finding.check).is_none()
-        };
-        let reported = self.view.peers().filter_map(|peer| peer.findings());
-        reported
-            .flat_map(|(findings, _)| &findings.checks)
-            .any(|one| self.counts(&one.check, tracks) && passes_here(one))
+        let checks = &node.health.checks;
+        let mut others = checks.as_tracks(tracks);
+        others.retain(|track| missed.iter().all(|(name, _)| *name != track.check));
+        checks.worst_degree(Some(&others)) != Some(Degree::Down)
+            || checks.shows_answers(vip, Some(&others), node.trust(now))
+    }
+
+    /// G12: whether a check fails worse on another node than on this one, and no node is only better.
+    fn fails_least(self, tracks: Option<&[Track]>) -> bool {
+        let checks = &self.view.node.health.checks;
+        let mut is_any_worse = false;
+
+        for peer in self.view.peers() {
+            let Some((findings, _)) = peer.findings() else { continue };
+            let counted = findings.checks.iter().filter(|one| self.counts(&one.check, tracks));
+            let compared = Vec::from_iter(counted.map(|one| one.failure.cmp(&checks.failure_of(&one.check))));
+
+            if compared.contains(&Ordering::Greater) {
+                is_any_worse = true;
+            } else if compared.contains(&Ordering::Less) && !peer.is_in_standby() {
+                return false;
+            }
+        }
+        is_any_worse
     }
 
     /// Whether the service of this virtual router is known to be down there.

@@ -169,15 +169,18 @@ impl<'a> Switchover<'a> {
             && failed.iter().all(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page))
     }
 
-    /// G11: whether this node only misses gateways that the rival has just missed too.
+    /// G11: whether this node misses gateways that the rival has just missed too, and no other check fails worse here.
     fn shares_silence(&self, rival: &Place) -> bool {
         let Fitness { config, view, .. } = self.fitness;
         let (health, findings) = (&view.node.health, view.of(rival.node).findings());
         let failed = health.failed_histories(config.tracks());
+        let (shared, others): (Vec<_>, Vec<_>) =
+            failed.into_iter().partition(|(name, history)| history.silence.is_shared(name, findings));
 
+        let failure_there = |name| findings?.0.of_check(name)?.failure;
         health.is_host_sound()
-            && !failed.is_empty()
-            && failed.iter().all(|(name, history)| history.silence.is_shared(name, findings))
+            && !shared.is_empty()
+            && others.iter().all(|(name, _)| health.checks.failure_of(name) <= failure_there(name))
     }
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
