@@ -4,7 +4,7 @@ use super::clusters::one_vip;
 use super::sites::{PRIVATE, Site};
 use haclusterd_engine::health::{CheckConfig, Initial, Outcome, Subject};
 use haclusterd_engine::{Config, Input};
-use haclusterd_sim::world::SECOND;
+use haclusterd_sim::world::{Plan, SECOND};
 
 type Adjust = fn(usize, &mut Config);
 
@@ -20,7 +20,12 @@ fn add_check<const RISE: u32, const WEIGHT: i16>(at: usize, config: &mut Config)
 }
 
 fn site(nodes: usize, check: Adjust) -> Site {
-    let mut site = Site::new(one_vip(1, nodes), None, PRIVATE);
+    site_of(one_vip(1, nodes), check)
+}
+
+fn site_of(plan: Plan, check: Adjust) -> Site {
+    let nodes = plan.nodes;
+    let mut site = Site::new(plan, None, PRIVATE);
     site.world.adjust = check;
     (0..nodes).for_each(|at| site.world.reload(at));
 
@@ -253,4 +258,44 @@ fn dead_service_moves_nothing_without_the_router_to_another_dead_one() {
     site.world.set_health(0, false);
     rounds(&mut site, 10, &[0, 1], &[0, 1]);
     assert_eq!(site.owners(), [0]);
+}
+
+/// The same check is down on both nodes, but the backup serves.
+#[test]
+fn outage_of_the_router_does_not_excuse_a_dead_service_beside_a_full_disk() {
+    let mut site = site(2, |at, config| {
+        CHECKS[1](at, config);
+        config.checks[0].parts.push("disk".into());
+        config.checks[0].subjects.push(Subject::Other);
+    });
+    for (at, outcome) in [(0, Outcome::Pass), (1, Outcome::Certain("full".into()))] {
+        site.world.feed(at, Input::Check { name: "nginx".into(), part: "disk".into(), outcome });
+    }
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
+
+    site.world.set_health(0, false);
+    site.until_served_by(1, SECOND / 10);
+}
+
+#[test]
+fn witness_that_has_the_router_does_not_keep_the_vip_on_a_dead_service() {
+    let mut site = site_of(Plan { witness: true, ..one_vip(1, 3) }, CHECKS[0]);
+    site.world.hosts[1].has_bad_page = true;
+    site.world.check_pages();
+    rounds(&mut site, 5, &[0, 1, 2], &[0, 1]);
+
+    site.world.set_health(0, false);
+    rounds(&mut site, 1, &[0, 1, 2], &[0, 1]);
+    assert_eq!(site.owners(), [0, 1]);
+}
+
+#[test]
+fn flaw_of_the_owner_alone_moves_the_vip_despite_a_shared_silence() {
+    let mut site = site_without_backend();
+    rounds(&mut site, 5, &[1, 0], &[0, 1]);
+
+    site.world.feed(1, Input::Check { name: "backend".into(), part: String::new(), outcome: Outcome::Pass });
+    rounds(&mut site, 5, &[1, 0], &[0, 1]);
+    assert_eq!(site.owners(), [0, 1]);
 }

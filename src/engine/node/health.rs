@@ -122,16 +122,6 @@ impl CheckSet {
         all.map(|check| (check, None, None)).chain(named)
     }
 
-    /// The checks that count, each by its name.
-    pub(crate) fn as_tracks(&self, tracks: Option<&[Track]>) -> Vec<Track> {
-        let track = |(check, weight, reverse): (&Check, _, _)| Track {
-            check: check.name().to_owned(),
-            weight,
-            reverse,
-        };
-        self.counted(tracks).map(track).collect()
-    }
-
     /// Whether a check that would count without `tracks` is not among them.
     pub(crate) fn has_others_than(&self, tracks: &[Track]) -> bool {
         self.counted(None).any(|(check, ..)| !tracks.iter().any(|track| track.check == check.name()))
@@ -205,6 +195,25 @@ impl CheckSet {
         self.has_only_flaws(tracks, trust, |_, outage| {
             outage.dead.contains(&vip) || outage.starting.contains(&vip)
         })
+    }
+
+    /// Whether the service answers, by all checks but the `ignored` ones.
+    pub(crate) fn answers_without(
+        &self,
+        ignored: &[&str],
+        vip: VipId,
+        tracks: Option<&[Track]>,
+        trust: Trust,
+    ) -> bool {
+        let mut others = Vec::new();
+        for (check, weight, reverse) in self.counted(tracks) {
+            if !ignored.contains(&check.name()) {
+                others.push(Track { check: check.name().to_owned(), weight, reverse });
+            }
+        }
+
+        self.worst_degree(Some(&others)) != Some(Degree::Down)
+            || self.shows_answers(vip, Some(&others), trust)
     }
 
     /// Like [`CheckSet::shows_answers`]. `counts`: whether the outage that the named script has found is more than a flaw.

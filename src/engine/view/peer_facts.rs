@@ -437,17 +437,11 @@ impl<'a> PeerFacts<'a> {
     /// G12: whether this node would answer but for gateways that all nodes miss. Clients in the subnet need none.
     fn answers_without_gateway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
         let View { node, now, .. } = *self.view;
-        let mut missed = node.health.failed_histories(tracks);
-        missed.retain(|(name, history)| self.view.all_miss_gateway(name, history));
-        if missed.is_empty() {
-            return false;
-        }
+        let failed = node.health.failed_histories(tracks).into_iter();
+        let missed = failed.filter(|(name, history)| self.view.all_miss_gateway(name, history));
+        let names = Vec::from_iter(missed.map(|(name, _)| name));
 
-        let checks = &node.health.checks;
-        let mut others = checks.as_tracks(tracks);
-        others.retain(|track| missed.iter().all(|(name, _)| *name != track.check));
-        checks.worst_degree(Some(&others)) != Some(Degree::Down)
-            || checks.shows_answers(vip, Some(&others), node.trust(now))
+        !names.is_empty() && node.health.checks.answers_without(&names, vip, tracks, node.trust(now))
     }
 
     /// G12: whether a check fails worse on another node than on this one, and no node is only better.
@@ -458,11 +452,12 @@ impl<'a> PeerFacts<'a> {
         for peer in self.view.peers() {
             let Some((findings, _)) = peer.findings() else { continue };
             let counted = findings.checks.iter().filter(|one| self.counts(&one.check, tracks));
+            let may_own = !peer.is_in_standby() && !self.view.election.is_witness(peer.node());
             let compared = Vec::from_iter(counted.map(|one| one.failure.cmp(&checks.failure_of(&one.check))));
 
             if compared.contains(&Ordering::Greater) {
                 is_any_worse = true;
-            } else if compared.contains(&Ordering::Less) && !peer.is_in_standby() {
+            } else if compared.contains(&Ordering::Less) && may_own {
                 return false;
             }
         }

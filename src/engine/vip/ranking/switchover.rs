@@ -169,18 +169,25 @@ impl<'a> Switchover<'a> {
             && failed.iter().all(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page))
     }
 
-    /// G11: whether this node misses gateways that the rival has just missed too, and no other check fails worse here.
+    /// G11: whether this node misses gateways that the rival has just missed too, and otherwise serves as well.
     fn shares_silence(&self, rival: &Place) -> bool {
-        let Fitness { config, view, .. } = self.fitness;
+        let Fitness { config, view, checks, .. } = self.fitness;
         let (health, findings) = (&view.node.health, view.of(rival.node).findings());
-        let failed = health.failed_histories(config.tracks());
-        let (shared, others): (Vec<_>, Vec<_>) =
-            failed.into_iter().partition(|(name, history)| history.silence.is_shared(name, findings));
-
         let failure_there = |name| findings?.0.of_check(name)?.failure;
+
+        let mut shared = Vec::new();
+        for (name, history) in health.failed_histories(config.tracks()) {
+            if history.silence.is_shared(name, findings) {
+                shared.push(name);
+            } else if health.checks.failure_of(name) > failure_there(name) {
+                return false;
+            }
+        }
+
+        // A full disk and a dead service can fail the same check.
         health.is_host_sound()
             && !shared.is_empty()
-            && others.iter().all(|(name, _)| health.checks.failure_of(name) <= failure_there(name))
+            && health.checks.answers_without(&shared, config.id, config.tracks(), checks.trust())
     }
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
