@@ -43,14 +43,8 @@ pub struct Summary {
 
 impl Summary {
     /// The codes of the problems for which a VIP does not count as served.
-    pub const OUTAGE_CODES: [&str; 6] = [
-        "vip_owner_fails",
-        "vip_moving",
-        "vip_owner_unknown",
-        "vip_unowned",
-        "vip_conflict",
-        "vip_unreachable",
-    ];
+    pub const OUTAGE_CODES: [&str; 6] =
+        [OWNER_FAILS, "vip_moving", "vip_owner_unknown", "vip_unowned", "vip_conflict", "vip_unreachable"];
 
     /// Why this VIP does not count as served. `None`: it does, or this node was removed.
     #[must_use]
@@ -72,6 +66,8 @@ impl Summary {
         self.problems.iter().any(Problem::is_removal)
     }
 }
+
+const OWNER_FAILS: &str = "vip_owner_fails";
 
 /// A member that has sent no advert counts as failed once it has been known for this long.
 const MAX_JOINING_MS: u64 = 3000;
@@ -101,7 +97,7 @@ impl Snapshot {
         let mut problems: Vec<Problem> = self
             .vips
             .iter()
-            .filter_map(|vip| self.vip_problem(vip).or_else(|| reported_conflict(vip, &reported)))
+            .filter_map(|vip| self.vip_problem(vip).or_else(|| reported_outage(vip, &reported)))
             .collect();
         let served = self.vips.len() - problems.len();
         if self.is_stranded() {
@@ -116,7 +112,7 @@ impl Snapshot {
         );
         problems.extend(self.standby_problem());
         problems.extend(self.size_problem());
-        problems.extend(reported);
+        problems.extend(reported.into_iter().filter(|problem| problem.code != OWNER_FAILS));
         // Any other problem is the likely cause of these, and has a better remedy.
         if problems.is_empty() {
             problems.extend(self.redundancy_problem());
@@ -433,6 +429,15 @@ fn is_dead(vip: &Vip, owner: &Member) -> bool {
         (None, None) => vip.checks.is_none() && owner.health == Health::Failed && owner.priority.is_none(),
         (degree, _) => degree == Some(Degree::Down) && !vip.owner_answers,
     }
+}
+
+/// Why the VIP is not served, if only its owner can find that.
+fn reported_outage(vip: &Vip, reported: &[Problem]) -> Option<Problem> {
+    let owner = vip.owner.as_deref().unwrap_or_default();
+    let id = Problem::from(ProblemKind::OwnerFails { vip: &vip.name, owner, why: "", in_standby: None }).id();
+    let failure = reported.iter().find(|it| it.code == OWNER_FAILS && it.id() == id);
+
+    failure.cloned().or_else(|| reported_conflict(vip, reported))
 }
 
 /// The conflict of a virtual router, on a backup. Only its masters can find it.

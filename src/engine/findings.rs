@@ -3,7 +3,7 @@
 use crate::Engine;
 use crate::event::Notice;
 use crate::interface::checks::Outcome;
-use crate::node::history::{self, History, PAGE_MEMORY};
+use crate::node::history::{self, PAGE_MEMORY};
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;
@@ -19,27 +19,21 @@ impl Engine {
         self.outbox.due.state_changed();
         let before = self.node.health.checks.effects();
         let state = self.node.health.report(name, part, outcome, now);
-        let is_silent = matches!(outcome, Outcome::Silent(_));
         if state.is_some()
-            || is_silent
             || self.node.health.checks.effects() != before
             || self.node.health.has_failed_page()
         {
             self.vips.mark_all();
             self.outbox.due.members_must_know_soon();
         }
-        // An owner whose page or gateway fails waits for the next results of all nodes.
+        // An owner whose page or gateway fails needs the next results of all nodes.
+        let is_silent = matches!(outcome, Outcome::Silent(_));
         let checks = &self.node.health.checks;
         let is_awaited = !checks.is_role(name) && self.is_page_failing_elsewhere(Some(name), now);
         if checks.degree_of(name, outcome) == Some(Degree::Page) || is_awaited || is_silent {
             self.outbox.due.members_must_know();
         }
         let Some(state) = state else { return };
-
-        // G12: this node's priority may not show a further failure.
-        if self.node.health.misses_gateway() {
-            self.outbox.due.members_must_know();
-        }
         match state.health {
             Health::Failed if self.node.health.checks.is_role(name) => {
                 self.outbox.info(Notice::LacksRole(state.reason), now);
@@ -73,6 +67,7 @@ impl Engine {
             || health
                 .histories(None)
                 .any(|(name, _)| health.recent_failure(name, PAGE_MEMORY, now).is_some())
+            || health.misses_gateway()
             || self.is_page_failing_elsewhere(None, now);
         // After a problem, one more message says that it is over.
         if std::mem::replace(&mut self.has_sent_findings, has_news) || has_news {
@@ -88,13 +83,8 @@ impl Engine {
         }
         let view = self.view(now);
         let is_same = |(old, _): (&Findings, Instant)| has_same_failures(old, &findings);
-        let has_changed = !view.of(from).findings().is_some_and(is_same);
-        if has_changed || self.node.health.has_failed_page() {
+        if !view.of(from).findings().is_some_and(is_same) || self.node.health.has_failed_page() {
             self.vips.mark_all();
-        }
-        // G12: this node's readiness depends on them.
-        if has_changed && self.node.health.misses_gateway() {
-            self.outbox.due.members_must_know();
         }
         // The sender must know soon that this node can report its results.
         if has_failing_page(&findings, None) && !self.has_sent_findings {
@@ -141,11 +131,6 @@ fn has_failing_page(findings: &Findings, name: Option<&str>) -> bool {
 }
 
 impl View<'_> {
-    /// G12: whether the gateway of this node's check is silent, and the check fails on all nodes.
-    pub(crate) fn all_miss_gateway(&self, name: &str, history: &History) -> bool {
-        history.silence.has_begun() && self.shared_failure(name, Duration::ZERO).is_some()
-    }
-
     /// The degree in which the check has failed lately on all nodes that have it and may own VIPs. Where the service is
     /// down, its page cannot be tested. `None`: it has not, or on fewer than two nodes. `memory`: how long a failed page
     /// counts.

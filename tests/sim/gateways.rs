@@ -1,10 +1,14 @@
-//! G11 and G12: an outage of the router moves no VIP, but an owner that alone has lost it hands over.
+//! G11: an outage of the router moves no VIP, but an owner that alone has lost it hands over.
 
 use super::clusters::one_vip;
 use super::sites::{PRIVATE, Site};
-use haclusterd_engine::health::{CheckConfig, Initial, Outcome, Subject};
+use super::verdicts::command;
+use haclusterd_engine::health::{CheckConfig, Outcome, Subject};
 use haclusterd_engine::{Config, Input};
-use haclusterd_sim::world::{Plan, SECOND};
+use haclusterd_proto::control::NodeCommand;
+use haclusterd_proto::summary::State;
+use haclusterd_sim::connections::Firewall;
+use haclusterd_sim::world::{Plan, SECOND, vip};
 
 type Adjust = fn(usize, &mut Config);
 
@@ -16,7 +20,7 @@ fn add_check<const RISE: u32, const WEIGHT: i16>(at: usize, config: &mut Config)
     config.checks[0].subjects = vec![Subject::Nginx];
 
     let check = CheckConfig::new("gateway", RISE, 2, WEIGHT);
-    config.checks.push(CheckConfig { subjects: vec![Subject::Network], initial: Initial::Up, ..check });
+    config.checks.push(CheckConfig { subjects: vec![Subject::Network], ..check });
 }
 
 fn site(nodes: usize, check: Adjust) -> Site {
@@ -41,6 +45,10 @@ fn rounds(site: &mut Site, count: usize, order: &[usize], silent: &[usize]) {
         site.world.feed(at, Input::Check { name: "gateway".into(), part: String::new(), outcome });
         site.run(SECOND / order.len() as u64);
     }
+}
+
+fn standby(site: &mut Site, at: usize, on: bool) {
+    command(&mut site.world, at, NodeCommand::Standby { on, force: false }).unwrap();
 }
 
 #[test]
@@ -89,9 +97,9 @@ fn outage_of_the_router_does_not_excuse_a_dead_service() {
     site.until_served_by(1, SECOND);
 }
 
-/// G12: clients in the subnet need no router.
+/// Clients in the subnet need no router.
 #[test]
-fn dead_service_moves_the_vip_once_while_the_router_is_away() {
+fn dead_service_moves_the_vip_until_it_recovers_while_the_router_is_away() {
     for order in [&[0, 1][..], &[2, 1, 0]] {
         let mut site = site(order.len(), CHECKS[0]);
         rounds(&mut site, 5, order, order);
@@ -100,9 +108,11 @@ fn dead_service_moves_the_vip_once_while_the_router_is_away() {
         site.until_served_by(1, SECOND / 10);
 
         rounds(&mut site, 10, order, order);
+        assert_eq!(site.owners(), [0, 1]);
+
         site.world.set_health(0, true);
         rounds(&mut site, 10, order, order);
-        assert_eq!(site.owners(), [0, 1]);
+        assert_eq!(site.owners(), [0, 1, 0]);
     }
 }
 
@@ -239,6 +249,23 @@ fn outage_of_the_router_moves_nothing_beside_a_flaw_of_all_nodes() {
 }
 
 #[test]
+fn outage_of_the_router_and_of_all_pages_moves_nothing_beside_a_flaw_of_all_nodes() {
+    for order in [[0, 1], [1, 0]] {
+        let mut site = site_without_backend();
+        site.world.check_pages();
+        rounds(&mut site, 3, &order, &order);
+
+        site.world.application_failures = 100;
+        rounds(&mut site, 6, &order, &order);
+
+        site.world.application_failures = 0;
+        rounds(&mut site, 5, &order, &order);
+        rounds(&mut site, 10, &order, &[]);
+        assert_eq!(site.owners(), [0], "{order:?}");
+    }
+}
+
+#[test]
 fn dead_service_moves_the_vip_without_the_router_to_a_node_with_a_flaw() {
     let mut site = site_without_backend();
     rounds(&mut site, 5, &[1, 0], &[0, 1]);
@@ -263,19 +290,23 @@ fn dead_service_moves_nothing_without_the_router_to_another_dead_one() {
 /// The same check is down on both nodes, but the backup serves.
 #[test]
 fn outage_of_the_router_does_not_excuse_a_dead_service_beside_a_full_disk() {
-    let mut site = site(2, |at, config| {
-        CHECKS[1](at, config);
+    fn add_disk<const CHECK: usize>(at: usize, config: &mut Config) {
+        CHECKS[CHECK](at, config);
         config.checks[0].parts.push("disk".into());
         config.checks[0].subjects.push(Subject::Other);
-    });
-    for (at, outcome) in [(0, Outcome::Pass), (1, Outcome::Certain("full".into()))] {
-        site.world.feed(at, Input::Check { name: "nginx".into(), part: "disk".into(), outcome });
     }
-    rounds(&mut site, 5, &[0, 1], &[0, 1]);
-    assert_eq!(site.owners(), [0]);
 
-    site.world.set_health(0, false);
-    site.until_served_by(1, SECOND / 10);
+    for checks in [add_disk::<0>, add_disk::<1>] {
+        let mut site = site(2, checks);
+        for (at, outcome) in [(0, Outcome::Pass), (1, Outcome::Certain("full".into()))] {
+            site.world.feed(at, Input::Check { name: "nginx".into(), part: "disk".into(), outcome });
+        }
+        rounds(&mut site, 5, &[0, 1], &[0, 1]);
+        assert_eq!(site.owners(), [0]);
+
+        site.world.set_health(0, false);
+        site.until_served_by(1, SECOND / 10);
+    }
 }
 
 #[test]
@@ -298,4 +329,144 @@ fn flaw_of_the_owner_alone_moves_the_vip_despite_a_shared_silence() {
     site.world.feed(1, Input::Check { name: "backend".into(), part: String::new(), outcome: Outcome::Pass });
     rounds(&mut site, 5, &[1, 0], &[0, 1]);
     assert_eq!(site.owners(), [0, 1]);
+}
+
+/// n2 may not own the VIP.
+fn only_two(at: usize, config: &mut Config) {
+    CHECKS[0](at, config);
+    config.vips[0].only = vec!["n0".into(), "n1".into()];
+}
+
+#[test]
+fn node_that_may_not_own_the_vip_does_not_keep_it_on_a_dead_service() {
+    for silent in [&[0, 1][..], &[0, 1, 2]] {
+        let mut site = site(3, only_two);
+        site.world.hosts[1].has_bad_page = true;
+        site.world.check_pages();
+        rounds(&mut site, 5, &[0, 1, 2], silent);
+
+        site.world.set_health(0, false);
+        rounds(&mut site, 1, &[0, 1, 2], silent);
+        assert_eq!(site.owners(), [0, 1], "{silent:?}");
+    }
+}
+
+#[test]
+fn only_node_with_the_router_gets_the_vip_unless_it_is_in_standby() {
+    let mut site = site(3, CHECKS[0]);
+    standby(&mut site, 2, true);
+    rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
+
+    standby(&mut site, 2, false);
+    rounds(&mut site, 3, &[0, 1, 2], &[0, 1]);
+    assert_eq!(site.answered_by(), Some(2));
+}
+
+#[test]
+fn closed_firewall_moves_the_vip_while_the_router_is_away() {
+    let mut site = site(3, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1, 2], &[0, 1, 2]);
+
+    site.set_firewall([0], Firewall::Closed);
+    rounds(&mut site, 15, &[0, 1, 2], &[0, 1, 2]);
+    assert_eq!(site.owners(), [0, 1]);
+}
+
+#[test]
+fn commands_work_while_the_router_is_away() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+    site.move_to(1, false).unwrap();
+    rounds(&mut site, 2, &[0, 1], &[0, 1]);
+
+    standby(&mut site, 1, true);
+    rounds(&mut site, 2, &[0, 1], &[0, 1]);
+    assert_eq!(site.owners(), [0, 1, 0]);
+}
+
+#[test]
+fn restart_of_a_daemon_moves_nothing_while_the_router_is_away() {
+    for at in [0, 1] {
+        let mut site = site(2, CHECKS[0]);
+        rounds(&mut site, 2, &[0, 1], &[0, 1]);
+
+        site.world.restart(at, SECOND / 10);
+        site.run(SECOND / 2);
+        rounds(&mut site, 10, &[0, 1], &[0, 1]);
+        assert_eq!(site.owners(), [0], "n{at} has restarted");
+    }
+}
+
+/// After a power failure, hosts can be back before their router.
+#[test]
+fn backup_that_starts_while_the_router_is_away_does_not_get_the_vip() {
+    let mut site = site(2, CHECKS[0]);
+    site.world.stop(1, false);
+    rounds(&mut site, 8, &[0], &[0]);
+
+    site.world.start(1);
+    rounds(&mut site, 1, &[0], &[0]);
+    rounds(&mut site, 10, &[1, 0], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
+}
+
+#[test]
+fn short_outage_does_not_bring_the_vip_back_to_a_node_without_the_router() {
+    for seconds in [1, 3] {
+        let mut site = site(2, CHECKS[0]);
+        rounds(&mut site, 10, &[0, 1], &[0]);
+
+        rounds(&mut site, seconds, &[0, 1], &[0, 1]);
+        rounds(&mut site, 10, &[0, 1], &[0]);
+        assert_eq!(site.owners(), [0, 1], "for {seconds} s");
+    }
+}
+
+#[test]
+fn link_that_goes_down_ends_the_excuse() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+    let outcome = Outcome::Fail("the link is down".into());
+    site.world.feed(0, Input::Check { name: "gateway".into(), part: String::new(), outcome });
+    site.until_served_by(1, SECOND / 10);
+}
+
+#[test]
+fn vip_is_released_without_the_router_if_the_operator_wants_that() {
+    let mut site = site(2, |at, config| {
+        CHECKS[0](at, config);
+        config.release_if_all_failed = true;
+    });
+
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+    assert!(site.world.holders(vip(0)).is_empty());
+}
+
+/// The verdict of this node, once it has the problems of all nodes.
+fn verdict(site: &Site, at: usize) -> State {
+    let of = |at: usize| site.world.engine(at).snapshot_and_problems(site.world.local(at));
+    let reported = (0..site.world.hosts.len()).flat_map(|at| of(at).1).collect();
+    of(at).0.summary_with(reported).state
+}
+
+#[test]
+fn verdict_shows_the_outage_of_the_router() {
+    for (check, state) in [(CHECKS[0], State::Down), (CHECKS[1], State::Degraded)] {
+        let mut site = site_of(Plan { witness: true, ..one_vip(1, 3) }, check);
+        let verdicts = |site: &Site| [0, 1, 2].map(|at| verdict(site, at));
+        site.world.set_health(2, false);
+
+        rounds(&mut site, 1, &[0, 1, 2], &[0, 1, 2]);
+        assert!(!verdicts(&site).contains(&State::Down));
+
+        rounds(&mut site, 5, &[0, 1, 2], &[0, 1, 2]);
+        assert_eq!(verdicts(&site), [state; 3]);
+
+        site.world.set_health(2, true);
+        rounds(&mut site, 3, &[0, 1, 2], &[]);
+        assert_eq!(verdicts(&site), [State::Ok; 3]);
+    }
 }

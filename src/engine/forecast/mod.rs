@@ -37,11 +37,12 @@ impl Engine {
 
     /// Tells all members what this node could serve, unless its adverts say it all.
     pub(crate) fn send_readiness(&mut self, now: Instant) {
-        let view = self.view(now);
+        let checks = &self.node.health.checks;
         let of_vips = self.vips.iter().map(|vip| (vip.id(), vip.config().tracks()));
         let of_routers = self.routers.iter().map(|router| (router.id(), router.tracks()));
-        let answering =
-            of_vips.chain(of_routers).filter(|(id, tracks)| view.own().answers_anyway(*id, *tracks));
+        let answering = of_vips
+            .chain(of_routers)
+            .filter(|(id, tracks)| checks.shows_answers(*id, *tracks, self.node.trust(now)));
 
         let macs = self.own_macs();
         let mut readiness = Readiness {
@@ -57,10 +58,7 @@ impl Engine {
         readiness.routers.sort_unstable();
 
         // While a check fails, an empty list of answers is news too, and one message can be lost.
-        if self.node.health.checks.is_unhealthy()
-            || readiness != Readiness::default()
-            || readiness != self.node.readiness
-        {
+        if checks.is_unhealthy() || readiness != Readiness::default() || readiness != self.node.readiness {
             self.outbox.send_to_all(self.election.listeners(), &Message::Readiness(readiness.clone()));
         }
         self.node.readiness = readiness;

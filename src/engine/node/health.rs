@@ -88,6 +88,26 @@ impl CheckSet {
         }
     }
 
+    /// G11: while a check is excused, it is reported as it is, but counts as passed. Returns true if that has changed.
+    pub(crate) fn set_excused(&mut self, name: &str, is_excused: bool) -> bool {
+        let check = self.checks.iter_mut().find(|check| check.name() == name);
+        check.is_some_and(|check| std::mem::replace(&mut check.is_excused, is_excused) != is_excused)
+    }
+
+    /// The reason of a check that would leave no priority if it were not excused. `None`: there is none.
+    pub(crate) fn excused_outage(&self, tracks: Option<&[Track]>) -> Option<String> {
+        let (check, ..) = self.counted(tracks).find(|(check, weight, reverse)| {
+            let is_essential = check.importance(*weight) == u16::MAX && *reverse != Some(true);
+            is_essential && check.is_excused && check.health() == Health::Failed
+        })?;
+        Some(check.reason())
+    }
+
+    /// Whether the check has failed, also if it is excused.
+    pub(crate) fn has_failed(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|check| check.health() == Health::Failed)
+    }
+
     fn get(&self, name: &str) -> Option<&Check> {
         self.checks.iter().find(|check| check.name() == name)
     }
@@ -110,7 +130,7 @@ impl CheckSet {
     /// no result.
     pub(crate) fn leaves_healthy(&self, name: &str, is_strict: bool) -> Option<bool> {
         let check = self.get(name).filter(|check| check.health() != Health::Unknown)?;
-        Some(check.health() != Health::Failed || (!is_strict && check.effect() != Effect::Ineligible))
+        Some(check.failure_as(None).is_none() || (!is_strict && check.effect() != Effect::Ineligible))
     }
 
     /// The checks that count, each with the `weight` and `reverse` that replace its own.
@@ -195,25 +215,6 @@ impl CheckSet {
         self.has_only_flaws(tracks, trust, |_, outage| {
             outage.dead.contains(&vip) || outage.starting.contains(&vip)
         })
-    }
-
-    /// Whether the service answers, by all checks but the `ignored` ones.
-    pub(crate) fn answers_without(
-        &self,
-        ignored: &[&str],
-        vip: VipId,
-        tracks: Option<&[Track]>,
-        trust: Trust,
-    ) -> bool {
-        let mut others = Vec::new();
-        for (check, weight, reverse) in self.counted(tracks) {
-            if !ignored.contains(&check.name()) {
-                others.push(Track { check: check.name().to_owned(), weight, reverse });
-            }
-        }
-
-        self.worst_degree(Some(&others)) != Some(Degree::Down)
-            || self.shows_answers(vip, Some(&others), trust)
     }
 
     /// Like [`CheckSet::shows_answers`]. `counts`: whether the outage that the named script has found is more than a flaw.

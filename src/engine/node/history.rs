@@ -65,6 +65,11 @@ impl History {
         is_recent(degree, now.since(at), memory).then_some(degree)
     }
 
+    /// Whether the check has failed since an earlier result than that of `now`.
+    pub fn has_failed_before(&self, now: Instant) -> bool {
+        self.failed_since.is_some_and(|since| since < now)
+    }
+
     /// Whether the page has failed so often in a row that chance is no longer a likely cause.
     pub fn has_long_streak(&self) -> bool {
         self.streaks.values().any(|streak| streak.len() == LONG_STREAK)

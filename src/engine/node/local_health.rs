@@ -73,11 +73,11 @@ impl LocalHealth {
         if self.checks.is_role(name) || !self.checks.has_part(name, part) {
             return state;
         }
-        let has_failed = self.checks.failure_of(name).is_some();
+        let has_failed = self.checks.has_failed(name);
         let degree = self.checks.degree_of(name, outcome);
         let history = self.histories.entry(name.to_owned()).or_default();
         history.note(part, degree, has_failed, now);
-        history.silence.note(outcome, has_failed, now);
+        history.silence.note(outcome, degree.is_some(), now);
 
         let health = state.as_ref().map(|state| state.health);
         self.failed += u64::from(health == Some(Health::Failed));
@@ -161,11 +161,6 @@ impl LocalHealth {
             .iter()
             .map(|(name, history)| (name.as_str(), history))
             .filter(move |(name, _)| counts(name))
-    }
-
-    /// Those of [`LocalHealth::histories`] whose check has failed.
-    pub fn failed_histories(&self, tracks: Option<&[Track]>) -> Vec<(&str, &History)> {
-        self.histories(tracks).filter(|(name, _)| self.checks.failure_of(name).is_some()).collect()
     }
 
     /// The degree in which the check fails now or has failed lately, at most `memory` ago. `None`: it has not.

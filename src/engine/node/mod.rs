@@ -12,7 +12,7 @@ pub mod hold_down;
 mod host;
 mod local_health;
 pub(crate) mod ports;
-mod silence;
+pub(crate) mod silence;
 mod stalls;
 
 use crate::election::Election;

@@ -27,7 +27,6 @@ use haclusterd_proto::reach::{Access, PortTest, Reach};
 use haclusterd_proto::readiness::{Readiness, RouterRank};
 use haclusterd_proto::{NodeId, VipId};
 use ipnet::IpNet;
-use std::cmp::Ordering;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -425,43 +424,12 @@ impl<'a> PeerFacts<'a> {
     pub fn answers_anyway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
         let View { node, now, .. } = *self.view;
         if self.is_me() {
-            return node.health.checks.shows_answers(vip, tracks, node.trust(now))
-                || (self.answers_without_gateway(vip, tracks) && self.fails_least(tracks));
+            return node.health.checks.shows_answers(vip, tracks, node.trust(now));
         }
 
         // Voters relay no readiness, so that of a relayed node may be old.
         self.is_alive()
             && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
-    }
-
-    /// G12: whether this node would answer but for gateways that all nodes miss. Clients in the subnet need none.
-    fn answers_without_gateway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
-        let View { node, now, .. } = *self.view;
-        let failed = node.health.failed_histories(tracks).into_iter();
-        let missed = failed.filter(|(name, history)| self.view.all_miss_gateway(name, history));
-        let names = Vec::from_iter(missed.map(|(name, _)| name));
-
-        !names.is_empty() && node.health.checks.answers_without(&names, vip, tracks, node.trust(now))
-    }
-
-    /// G12: whether a check fails worse on another node than on this one, and no node is only better.
-    fn fails_least(self, tracks: Option<&[Track]>) -> bool {
-        let checks = &self.view.node.health.checks;
-        let mut is_any_worse = false;
-
-        for peer in self.view.peers() {
-            let Some((findings, _)) = peer.findings() else { continue };
-            let counted = findings.checks.iter().filter(|one| self.counts(&one.check, tracks));
-            let may_own = !peer.is_in_standby() && !self.view.election.is_witness(peer.node());
-            let compared = Vec::from_iter(counted.map(|one| one.failure.cmp(&checks.failure_of(&one.check))));
-
-            if compared.contains(&Ordering::Greater) {
-                is_any_worse = true;
-            } else if compared.contains(&Ordering::Less) && may_own {
-                return false;
-            }
-        }
-        is_any_worse
     }
 
     /// Whether the service of this virtual router is known to be down there.

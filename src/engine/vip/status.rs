@@ -122,6 +122,13 @@ impl Vip {
         for why in self.lasting_conflict(view).into_iter().chain(self.conflicts.unmanaged()) {
             warnings.push(ProblemKind::AddressInUse { vip, why: &why.to_string() }.into());
         }
+        // G11: the ranking does not show this to other nodes.
+        if self.is_owned_here()
+            && let Some(why) = &view.node.health.checks.excused_outage(self.config.tracks())
+        {
+            let owner = &view.node.config.record.name;
+            warnings.push(ProblemKind::OwnerFails { vip, owner, why, in_standby: None }.into());
+        }
         warnings.extend(self.cloud.cloud_warnings(view));
         if self.is_balanced_here() {
             warnings.extend(self.balancing.warnings(vip, view));

@@ -35,6 +35,9 @@ pub(super) struct Check {
     pub is_role: bool,
     /// A VIP names the check, but this node has none of that name.
     pub is_missing: bool,
+    /// G11: its gateway answers no node, so it counts as passed.
+    #[serde(skip)] // the model has no such result
+    pub is_excused: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -84,6 +87,7 @@ impl Check {
             is_new: false,
             is_role: false,
             is_missing: false,
+            is_excused: false,
         }
     }
 
@@ -113,6 +117,7 @@ impl Check {
             return check;
         }
         check.number = self.number;
+        check.is_excused = self.is_excused && check.config.reverse == self.config.reverse;
         for (name, part) in check.config.parts.iter().zip(&mut check.parts) {
             let Some(old) = self.parts.iter().zip(&self.config.parts).find(|(_, n)| *n == name) else {
                 continue;
@@ -166,6 +171,13 @@ impl Check {
         }
         self.parts[at].report(outcome, &self.config);
         self.is_new &= !self.has_all_results();
+
+        // The excuse also covers the answers that `rise` needs.
+        self.is_excused &= match outcome {
+            Outcome::Silent(_) => true,
+            Outcome::Pass => !self.is_up(),
+            _ => false,
+        };
     }
 
     pub fn effect(&self) -> Effect {
@@ -182,7 +194,8 @@ impl Check {
         if let Some(number) = self.number {
             return numeric_effect(number, weight, reverse);
         }
-        let good = self.is_trusted(trust) || (self.has_all_results() && self.is_up() != reverse);
+        let is_up = self.is_up() || self.is_excused;
+        let good = self.is_trusted(trust) || (self.has_all_results() && is_up != reverse);
         match weight {
             0 if !good => Effect::Ineligible,
             1.. if good => Effect::Add(weight),
@@ -199,7 +212,7 @@ impl Check {
 
     /// How badly the check has failed, with another `reverse` if that is given. `None`: it has not.
     pub fn failure_as(&self, reverse: Option<bool>) -> Option<Degree> {
-        let health = self.health();
+        let health = if self.is_excused { Health::Ok } else { self.health() };
         if reverse.is_some_and(|reverse| reverse != self.config.reverse) {
             return (!matches!(health, Health::Failed | Health::Unknown)).then_some(Degree::Down);
         }
@@ -239,7 +252,8 @@ impl Check {
             if !part.has_result {
                 return (trust == Trust::All).then_some((subject, true));
             }
-            Some((subject, part.counter >= self.config.rise || part.degree == Some(Degree::Page)))
+            let is_up = part.counter >= self.config.rise || self.is_excused;
+            Some((subject, is_up || part.degree == Some(Degree::Page)))
         })
     }
 

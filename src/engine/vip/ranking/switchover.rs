@@ -1,4 +1,4 @@
-//! Whether a move from this node to a better one would help clients (G1 to G3, G11).
+//! Whether a move from this node to a better one would help clients (G1 to G3).
 
 use super::{Fitness, Place, Ranking, Severity};
 use crate::node::history::History;
@@ -44,8 +44,7 @@ impl<'a> Switchover<'a> {
 
         // A switchover to a node with the same problem would not help, unless an operator has just asked for it.
         let is_healthier = first.health.is_sound() || self.grade(first) < self.grade(own) || serves_better;
-        let helps = is_healthier && self.is_own_fault() && !self.shares_silence(first);
-        (is_asked || helps).then_some(first.node)
+        (is_asked || (is_healthier && self.is_own_fault())).then_some(first.node)
     }
 
     /// The first candidate that is worth considering now.
@@ -87,13 +86,9 @@ impl<'a> Switchover<'a> {
             _ => (Service::Dead, Severity::WORST),
         };
 
-        let is_better =
-            |rival: &Place| self.grade(rival) < (group, Some(severity)) && !self.shares_silence(rival);
-        let is_down = severity.degree == Degree::Down && !self.has_only_pages_beside_gateway();
-
         view.admits_new_owners()
-            && self.ahead().any(|rival| rival.bid.is_ready && is_better(rival))
-            && (is_down || self.is_own_fault())
+            && self.ahead().any(|rival| rival.bid.is_ready && self.grade(rival) < (group, Some(severity)))
+            && (severity.degree == Degree::Down || self.is_own_fault())
     }
 
     /// Whether this node is a candidate, and no other one is healthier. Those that are not ready may be in a moment.
@@ -128,9 +123,7 @@ impl<'a> Switchover<'a> {
     fn is_own_fault(&self) -> bool {
         let Fitness { config, view, .. } = self.fitness;
         let health = &view.node.health;
-        if health.checks.failure(config.tracks()) != Some(Degree::Page)
-            && !self.has_only_pages_beside_gateway()
-        {
+        if health.checks.failure(config.tracks()) != Some(Degree::Page) {
             return true;
         }
 
@@ -153,41 +146,6 @@ impl<'a> Switchover<'a> {
             }
         }
         false
-    }
-
-    /// G12: whether pages fail on this node, and otherwise only gateways that all nodes miss.
-    fn has_only_pages_beside_gateway(&self) -> bool {
-        let Fitness { config, view, .. } = self.fitness;
-        let health = &view.node.health;
-        if !health.misses_gateway() || !health.is_host_sound() {
-            return false;
-        }
-
-        let mut failed = health.failed_histories(config.tracks());
-        failed.retain(|(name, history)| !view.all_miss_gateway(name, history));
-        !failed.is_empty()
-            && failed.iter().all(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page))
-    }
-
-    /// G11: whether this node misses gateways that the rival has just missed too, and otherwise serves as well.
-    fn shares_silence(&self, rival: &Place) -> bool {
-        let Fitness { config, view, checks, .. } = self.fitness;
-        let (health, findings) = (&view.node.health, view.of(rival.node).findings());
-        let failure_there = |name| findings?.0.of_check(name)?.failure;
-
-        let mut shared = Vec::new();
-        for (name, history) in health.failed_histories(config.tracks()) {
-            if history.silence.is_shared(name, findings) {
-                shared.push(name);
-            } else if health.checks.failure_of(name) > failure_there(name) {
-                return false;
-            }
-        }
-
-        // A full disk and a dead service can fail the same check.
-        health.is_host_sound()
-            && !shared.is_empty()
-            && health.checks.answers_without(&shared, config.id, config.tracks(), checks.trust())
     }
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
