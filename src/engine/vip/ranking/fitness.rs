@@ -131,6 +131,12 @@ impl<'a> Fitness<'a> {
         true
     }
 
+    /// Whether another node owns the VIP, and its service answers.
+    pub fn has_serving_owner(&self) -> bool {
+        let owner = self.facts.owning_peer(self.view);
+        owner.is_some_and(|(node, _)| self.health(node, true).service() <= Service::Impaired)
+    }
+
     // Ports and links.
 
     pub(super) fn ports(&self) -> VipPorts<'a> {

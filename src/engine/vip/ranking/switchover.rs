@@ -108,6 +108,11 @@ impl<'a> Switchover<'a> {
         self.answering().next().is_some()
     }
 
+    /// Whether another node could own the VIP at once, whatever its checks say.
+    pub fn has_ready_host(&self) -> bool {
+        self.rivals().any(|rival| rival.bid.is_ready)
+    }
+
     fn answering(&self) -> impl Iterator<Item = &Place> {
         self.rivals()
             .filter(|rival| rival.health.is_sound() || self.ranking.order.group(rival) == Service::Impaired)

@@ -71,6 +71,8 @@ pub(crate) struct Reachability {
     /// G10: when this node last offered to take the VIP back.
     offered_at: Option<Instant>,
     stand_in: StandIn,
+    /// G10: this node has given the VIP back unserved, and no owner has served it since.
+    has_stood_in_vain: bool,
     /// The dead port because of which this node has handed the VIP over, and the end of its [`DEAD_PORT_PAUSE`].
     dead_port: Option<(Ineligible, Instant)>,
 }
@@ -165,6 +167,7 @@ impl Reachability {
     pub(super) fn forgive(&mut self) {
         (self.recovered_at, self.handed_over_at) = (None, None);
         self.stand_in = StandIn::default();
+        self.has_stood_in_vain = false;
     }
 
     /// G10: notes whether this node would take the VIP back, and until when it refuses it otherwise.
@@ -324,6 +327,23 @@ impl Reachability {
 
     pub(super) fn stand_in(&self) -> &StandIn {
         &self.stand_in
+    }
+
+    /// G10: whether this node stands in, but has ignored clients and answered nobody.
+    pub(super) fn stands_in_vain(&self, now: Instant) -> bool {
+        self.stand_in.awaits_answer(now) && self.is_handover_due(now) && self.clients.are_ignored()
+    }
+
+    pub(super) fn note_giving_back(&mut self, now: Instant) {
+        self.has_stood_in_vain = self.stands_in_vain(now);
+    }
+
+    pub(super) fn has_stood_in_vain(&self) -> bool {
+        self.has_stood_in_vain
+    }
+
+    pub(super) fn note_serving_owner(&mut self) {
+        self.has_stood_in_vain = false;
     }
 
     /// Notes that this node hands the VIP over because of this dead port.
