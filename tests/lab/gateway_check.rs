@@ -3,7 +3,8 @@
 use crate::in_parallel;
 use crate::lab::Lab;
 use crate::net::STRANGER;
-use crate::orders::ends;
+use crate::node::Node;
+use crate::orders::{ends, said};
 
 const ROUTER: usize = STRANGER;
 
@@ -53,6 +54,29 @@ fn probes_of_other_hosts_do_not_answer_for_a_dead_router() {
 
         lab.net.ip(ROUTER, "address add 10.0.9.1/32 dev eth0");
         until_check_passes(&lab);
+    });
+}
+
+#[test]
+fn dead_router_is_reported_on_all_nodes_and_prevents_no_failover() {
+    in_parallel(|| {
+        let mut lab = Lab::form_with(&["member"; 2], "10.0.0.100/24", |node| {
+            node.extra_config = "[[check]]\nkind = 'gateway'\naddress = '10.0.0.19'\n".to_owned();
+        });
+        lab.until_ok(1..=2);
+
+        lab.net.add_switch_rules("router", "forward", "arp daddr ip 10.0.0.19 drop");
+        lab.until("both nodes blame the gateway", |lab| {
+            let is_down = |node: &Node| {
+                let output = node.run(&["status"]);
+                output.status.code() == Some(2) && said(&output).contains("10.0.0.19: no answer")
+            };
+            lab.nodes.iter().all(is_down)
+        });
+        lab.until_only_at(1);
+
+        lab.node(1).kill_nginx();
+        lab.until_only_at(2);
     });
 }
 

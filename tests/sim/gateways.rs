@@ -315,6 +315,7 @@ fn witness_that_has_the_router_does_not_keep_the_vip_on_a_dead_service() {
     site.world.hosts[1].has_bad_page = true;
     site.world.check_pages();
     rounds(&mut site, 5, &[0, 1, 2], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
 
     site.world.set_health(0, false);
     rounds(&mut site, 1, &[0, 1, 2], &[0, 1]);
@@ -344,6 +345,7 @@ fn node_that_may_not_own_the_vip_does_not_keep_it_on_a_dead_service() {
         site.world.hosts[1].has_bad_page = true;
         site.world.check_pages();
         rounds(&mut site, 5, &[0, 1, 2], silent);
+        assert_eq!(site.owners(), [0], "{silent:?}");
 
         site.world.set_health(0, false);
         rounds(&mut site, 1, &[0, 1, 2], silent);
