@@ -43,8 +43,14 @@ pub struct Summary {
 
 impl Summary {
     /// The codes of the problems for which a VIP does not count as served.
-    pub const OUTAGE_CODES: [&str; 6] =
-        [OWNER_FAILS, "vip_moving", "vip_owner_unknown", "vip_unowned", "vip_conflict", "vip_unreachable"];
+    pub const OUTAGE_CODES: [&str; 6] = [
+        "vip_owner_fails",
+        "vip_moving",
+        "vip_owner_unknown",
+        "vip_unowned",
+        "vip_conflict",
+        "vip_unreachable",
+    ];
 
     /// Why this VIP does not count as served. `None`: it does, or this node was removed.
     #[must_use]
@@ -66,8 +72,6 @@ impl Summary {
         self.problems.iter().any(Problem::is_removal)
     }
 }
-
-const OWNER_FAILS: &str = "vip_owner_fails";
 
 /// A member that has sent no advert counts as failed once it has been known for this long.
 const MAX_JOINING_MS: u64 = 3000;
@@ -112,7 +116,7 @@ impl Snapshot {
         );
         problems.extend(self.standby_problem());
         problems.extend(self.size_problem());
-        problems.extend(reported.into_iter().filter(|problem| problem.code != OWNER_FAILS));
+        problems.extend(reported.into_iter().filter(|problem| !problem.is_owner_failure()));
         // Any other problem is the likely cause of these, and has a better remedy.
         if problems.is_empty() {
             problems.extend(self.redundancy_problem());
@@ -434,8 +438,8 @@ fn is_dead(vip: &Vip, owner: &Member) -> bool {
 /// Why the VIP is not served, if only its owner can find that.
 fn reported_outage(vip: &Vip, reported: &[Problem]) -> Option<Problem> {
     let owner = vip.owner.as_deref().unwrap_or_default();
-    let id = Problem::from(ProblemKind::OwnerFails { vip: &vip.name, owner, why: "", in_standby: None }).id();
-    let failure = reported.iter().find(|it| it.code == OWNER_FAILS && it.id() == id);
+    let own = Problem::from(ProblemKind::OwnerFails { vip: &vip.name, owner, why: "", in_standby: None });
+    let failure = reported.iter().find(|it| it.is_owner_failure() && it.id() == own.id());
 
     failure.cloned().or_else(|| reported_conflict(vip, reported))
 }

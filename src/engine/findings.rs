@@ -19,7 +19,9 @@ impl Engine {
         self.outbox.due.state_changed();
         let before = self.node.health.checks.effects();
         let state = self.node.health.report(name, part, outcome, now);
+        let is_silent = matches!(outcome, Outcome::Silent(_));
         if state.is_some()
+            || is_silent
             || self.node.health.checks.effects() != before
             || self.node.health.has_failed_page()
         {
@@ -27,7 +29,6 @@ impl Engine {
             self.outbox.due.members_must_know_soon();
         }
         // An owner whose page or gateway fails needs the next results of all nodes.
-        let is_silent = matches!(outcome, Outcome::Silent(_));
         let checks = &self.node.health.checks;
         let is_awaited = !checks.is_role(name) && self.is_page_failing_elsewhere(Some(name), now);
         if checks.degree_of(name, outcome) == Some(Degree::Page) || is_awaited || is_silent {
@@ -83,7 +84,8 @@ impl Engine {
         }
         let view = self.view(now);
         let is_same = |(old, _): (&Findings, Instant)| has_same_failures(old, &findings);
-        if !view.of(from).findings().is_some_and(is_same) || self.node.health.has_failed_page() {
+        let is_awaited = self.node.health.has_failed_page() || self.node.health.misses_gateway();
+        if !view.of(from).findings().is_some_and(is_same) || is_awaited {
             self.vips.mark_all();
         }
         // The sender must know soon that this node can report its results.

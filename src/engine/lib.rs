@@ -304,12 +304,12 @@ impl Engine {
     fn refresh(&mut self, now: Instant) {
         self.pacing.expect_adverts(&mut self.election, now);
         self.expire_subnets(now);
-        self.excuse_silences(now);
         let Parts { view, vips, outbox, .. } = self.parts(now);
         vips.compare(&view, outbox);
         if vips.are_all_due() {
             let has_links = !vips.iter().any(|vip| vip.has_interface_failed() || vip.link_down().is_some());
             self.node.health.set_links(has_links && !self.node.ports.dead.has_any_failed());
+            self.excuse_silences(now);
         }
         self.test_ports(now);
         self.update_hold_downs(now);

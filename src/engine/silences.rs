@@ -1,8 +1,7 @@
 //! G11: decides whether a check whose gateway does not answer counts against this node.
 
 use crate::Engine;
-use crate::node::history::History;
-use crate::node::silence::Elsewhere;
+use crate::node::silence::{Elsewhere, Silence};
 use crate::time::Instant;
 use crate::view::{PeerFacts, View};
 use haclusterd_proto::control::Health;
@@ -15,59 +14,49 @@ impl Engine {
         }
 
         let view = self.view(now);
-        let mut verdicts = Vec::new();
-        for (name, history) in self.node.health.histories(None) {
-            verdicts.extend(view.is_gateway_away(name, history).map(|is_away| (name.to_owned(), is_away)));
+        let mut evidence = Vec::new();
+        for (name, history) in self.node.health.histories(None).filter(|(_, it)| it.silence.has_begun()) {
+            evidence.push((name.to_owned(), self.elsewhere(name, &history.silence, &view)));
         }
 
-        for (name, is_away) in verdicts {
-            if self.node.health.checks.set_excused(&name, is_away) {
+        let is_owner = self.vips.iter().any(|vip| vip.is_owned_here())
+            || self.routers.iter().any(|router| router.leads());
+        for (name, others) in evidence {
+            // With `release`, the operator wants no owner if a check fails on all nodes.
+            let is_away = match self.node.config.release_if_all_failed {
+                true => Some(false),
+                false => self.node.health.judge_silence(&name, &others, is_owner, now),
+            };
+
+            if is_away.is_some_and(|is_away| self.node.health.checks.set_excused(&name, is_away)) {
                 self.vips.mark_all();
                 self.outbox.due.state_changed();
                 self.outbox.due.members_must_know();
             }
         }
     }
-}
 
-impl View<'_> {
-    /// Whether the other nodes miss the gateway of this check too. `None`: there is no evidence, so the last verdict stays.
-    fn is_gateway_away(&self, name: &str, history: &History) -> Option<bool> {
-        if !history.silence.has_begun() {
-            return None;
-        }
-        // The operator wants no owner if a check fails on all nodes.
-        if self.node.config.release_if_all_failed {
-            return Some(false);
-        }
-
-        let mut is_away = None;
-        for peer in self.active().filter(|peer| !peer.is_me()) {
+    /// What the other nodes that have this check find.
+    fn elsewhere(&self, name: &str, silence: &Silence, view: &View) -> Vec<Elsewhere> {
+        let mut others = Vec::new();
+        for peer in view.active().filter(|peer| !peer.is_me()) {
             let state = peer.record().and_then(|record| record.checks.iter().find(|it| it.name == name));
-            let passes = state.is_some_and(|state| state.health == Health::Ok && !state.is_unproven());
             let reported = peer.findings().and_then(|(findings, at)| Some((findings.of_check(name)?, at)));
-
-            match history.silence.elsewhere(passes, reported) {
-                Elsewhere::Answered if self.could_replace_me(peer) => return Some(false),
-                Elsewhere::Missed if !history.has_failed_before(self.now) => is_away = Some(true),
-                Elsewhere::Lost => is_away = Some(true),
-                _ => {}
+            if state.is_none() && reported.is_none() {
+                continue;
             }
+
+            let is_up = state.is_some_and(|state| state.health == Health::Ok && !state.is_unproven());
+            others.push(silence.elsewhere(self.is_rival(peer, view), is_up, reported));
         }
-        is_away
+        others
     }
 
-    /// Whether another node may own a VIP or a virtual router of this one.
-    fn could_replace_me(&self, peer: PeerFacts) -> bool {
-        if peer.is_in_standby() || self.election.is_witness(peer.node()) {
-            return false;
-        }
+    /// Whether another node would serve a VIP or a virtual router of this one.
+    fn is_rival(&self, peer: PeerFacts, view: &View) -> bool {
+        let mut routers = self.routers.iter().filter(|router| peer.router(router.id()).is_some());
 
-        let config = &self.node.config;
-        let both = [&config.record.name, &self.name_of(peer.node())];
-        let mut lists = config.vips.iter().map(|vip| &vip.only);
-
-        !config.routers.is_empty()
-            || lists.any(|only| only.is_empty() || both.iter().all(|name| only.contains(name)))
+        self.vips.iter().any(|vip| vip.fitness(view).could_replace_me(peer))
+            || (!peer.is_in_standby() && routers.any(|router| !router.is_dead_on(peer.node(), view)))
     }
 }

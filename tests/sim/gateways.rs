@@ -82,7 +82,12 @@ fn owner_that_alone_loses_the_router_hands_over_without_a_further_round() {
 fn owner_hands_over_if_the_router_only_returns_for_the_backup() {
     let mut site = site(2, CHECKS[0]);
     rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+    // The owner's second question was sent before the backup's first answer.
     rounds(&mut site, 2, &[0, 1], &[0]);
+    assert_eq!(site.owners(), [0]);
+
+    rounds(&mut site, 1, &[0, 1], &[0]);
     assert_eq!(site.owners(), [0, 1]);
 }
 
@@ -415,8 +420,8 @@ fn backup_that_starts_while_the_router_is_away_does_not_get_the_vip() {
 }
 
 #[test]
-fn short_outage_does_not_bring_the_vip_back_to_a_node_without_the_router() {
-    for seconds in [1, 3] {
+fn outage_does_not_bring_the_vip_back_to_a_node_without_the_router() {
+    for seconds in [1, 3, 20] {
         let mut site = site(2, CHECKS[0]);
         rounds(&mut site, 10, &[0, 1], &[0]);
 
@@ -424,6 +429,64 @@ fn short_outage_does_not_bring_the_vip_back_to_a_node_without_the_router() {
         rounds(&mut site, 10, &[0, 1], &[0]);
         assert_eq!(site.owners(), [0, 1], "for {seconds} s");
     }
+}
+
+#[test]
+fn node_that_has_lost_the_router_first_takes_over_from_a_dead_service() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 10, &[0, 1], &[1]);
+    rounds(&mut site, 1, &[0, 1], &[0, 1]);
+
+    site.world.set_health(0, false);
+    site.until_served_by(1, SECOND / 2);
+}
+
+#[test]
+fn only_node_with_the_router_does_not_keep_the_vip_if_it_cannot_serve() {
+    let faults: [fn(&mut Site); 3] = [
+        |site| site.world.set_health(2, false),
+        |site| site.set_firewall([2], Firewall::Closed),
+        |site| site.set_firewall([2], Firewall::NotToVips),
+    ];
+
+    for fault in faults {
+        let mut site = site(3, CHECKS[0]);
+        rounds(&mut site, 5, &[0, 1, 2], &[0, 1]);
+        assert_eq!(site.answered_by(), Some(2));
+
+        let moves = site.owners().len();
+        fault(&mut site);
+        rounds(&mut site, 60, &[0, 1, 2], &[0, 1]);
+        assert!(site.owners().len() <= moves + 2, "{:?}", site.owners());
+        assert_eq!(site.answered_by(), Some(0));
+    }
+}
+
+#[test]
+fn dead_node_with_the_router_prevents_no_failover_and_causes_no_move() {
+    for check in CHECKS {
+        let mut site = site(3, check);
+        site.world.set_health(2, false);
+        rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
+        rounds(&mut site, 10, &[1, 0, 2], &[]);
+        rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
+        assert_eq!(site.owners(), [0]);
+
+        site.world.set_health(0, false);
+        site.until_served_by(1, SECOND / 10);
+    }
+}
+
+#[test]
+fn restart_of_the_only_node_with_the_router_moves_nothing() {
+    let mut site = site(3, CHECKS[0]);
+    rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
+    let before = site.owners().to_vec();
+
+    site.world.restart(2, SECOND / 10);
+    site.run(SECOND / 2);
+    rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
+    assert_eq!(site.owners(), before);
 }
 
 #[test]

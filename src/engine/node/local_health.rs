@@ -3,6 +3,7 @@
 use super::health::{CheckSet, Outcome, Trust};
 use super::history::History;
 use super::hold_down::HoldDown;
+use super::silence::Elsewhere;
 use crate::interface::Config;
 use crate::interface::checks::Track;
 use crate::reason::Ineligible;
@@ -10,6 +11,7 @@ use crate::time::Instant;
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::findings::{Finding, Findings};
 use haclusterd_proto::member::CheckState;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::{Priority, Role};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,6 +129,12 @@ impl LocalHealth {
         (!reason.is_empty()).then_some(Ineligible::Reported(reason))
     }
 
+    /// G11: the problem of a VIP that this node owns, if an excused check would make it `DOWN`. Other nodes cannot find that.
+    pub fn excused_outage(&self, vip: &str, owner: &str, tracks: Option<&[Track]>) -> Option<Problem> {
+        let why = &self.checks.excused_outage(tracks)?;
+        Some(ProblemKind::OwnerFails { vip, owner, why, in_standby: None }.into())
+    }
+
     /// Whether the check of this name is a role on the nodes that have it.
     pub fn is_role(&self, name: &str) -> bool {
         self.roles.contains(name)
@@ -172,6 +180,20 @@ impl LocalHealth {
     /// Whether a check gets no answer from its gateway.
     pub fn misses_gateway(&self) -> bool {
         self.histories.values().any(|history| history.silence.has_begun())
+    }
+
+    /// See [`Silence::judge`](super::silence::Silence::judge). `is_owner`: of any VIP or virtual router.
+    pub fn judge_silence(
+        &mut self,
+        name: &str,
+        others: &[Elsewhere],
+        is_owner: bool,
+        now: Instant,
+    ) -> Option<bool> {
+        let history = self.histories.get_mut(name)?;
+        let has_stepped_back =
+            !is_owner && history.has_failed_before(now) && self.checks.failure_of(name).is_some();
+        history.silence.judge(others, has_stepped_back, now)
     }
 
     /// Whether a check fails only because of its page.

@@ -8,27 +8,23 @@ use crate::time::Instant;
 use haclusterd_proto::findings::Finding;
 use std::time::Duration;
 
-/// A node that has already lost the gateway only trusts another one's silence after this time. Otherwise, one lost answer
-/// would bring the VIP back to it.
-const LASTING: Duration = Duration::from_secs(5);
-
 /// When a gateway has not answered one check of this node, since its last answer.
 #[derive(Clone, Default)]
 pub(crate) struct Silence {
     last: Option<Instant>,
+    /// The last question was sent after this time.
     before_last: Option<Instant>,
+    /// Since when a rival is known to get answers.
+    answered_at: Option<Instant>,
 }
 
 /// What the same check finds on another node.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Elsewhere {
-    /// It has kept passing during this node's last question.
-    Answered,
-    /// It has failed meanwhile.
-    Missed,
-    /// It has not passed for some seconds.
-    Lost,
-    Unknown,
+pub(crate) struct Elsewhere {
+    /// That node would serve in place of this one.
+    is_rival: bool,
+    passes: bool,
+    /// It has failed in this round.
+    has_missed: bool,
 }
 
 impl Silence {
@@ -45,23 +41,36 @@ impl Silence {
         self.last.is_some()
     }
 
-    /// `passes`: the other node's record says so. `reported`: its finding, and when that arrived.
-    pub fn elsewhere(&self, passes: bool, reported: Option<(&Finding, Instant)>) -> Elsewhere {
+    /// `is_up`: the other node's record says that the check passes. `reported`: its finding, and when that arrived.
+    pub fn elsewhere(&self, is_rival: bool, is_up: bool, reported: Option<(&Finding, Instant)>) -> Elsewhere {
+        let (mut fails, mut has_just_failed) = (false, false);
         if let Some((finding, at)) = reported
             && let Some((_, age)) = finding.last_failure
         {
-            let failed = Duration::from_millis(age.into());
-            let passed = finding.passed_ms.first().map(|(_, age)| Duration::from_millis((*age).into()));
-            let passed = passed.unwrap_or(Duration::MAX);
-
-            if failed < passed {
-                return if passed < LASTING { Elsewhere::Missed } else { Elsewhere::Lost };
-            }
-            if self.before_last.or(self.last).is_some_and(|since| failed < at.since(since)) {
-                return Elsewhere::Missed;
-            }
+            let round = self.before_last.or(self.last).map(|start| at.since(start));
+            fails = finding.passed_ms.iter().all(|(_, passed)| age < *passed);
+            has_just_failed = Some(Duration::from_millis(age.into())) < round;
         }
 
-        if passes && self.before_last.is_some() { Elsewhere::Answered } else { Elsewhere::Unknown }
+        Elsewhere { is_rival, passes: is_up && !fails, has_missed: fails || has_just_failed }
+    }
+
+    /// Whether the gateway is away for all nodes. `None`: there is no evidence, so the last verdict stays.
+    ///
+    /// `has_stepped_back`: the check had already failed, and this node owns nothing. It may have lost the gateway for good, so
+    /// it leaves the VIPs to its rivals.
+    pub fn judge(&mut self, others: &[Elsewhere], has_stepped_back: bool, now: Instant) -> Option<bool> {
+        let mut rivals = others.iter().filter(|other| other.is_rival);
+        let is_answered = rivals.clone().any(|rival| rival.passes);
+        self.answered_at = is_answered.then(|| self.answered_at.unwrap_or(now));
+
+        if others.iter().any(|other| other.has_missed)
+            && rivals.all(|rival| rival.has_missed && !has_stepped_back)
+        {
+            return Some(true);
+        }
+
+        // The router may have returned just after a question of this node.
+        (is_answered && self.answered_at <= self.before_last).then_some(false)
     }
 }

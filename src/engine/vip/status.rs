@@ -122,12 +122,9 @@ impl Vip {
         for why in self.lasting_conflict(view).into_iter().chain(self.conflicts.unmanaged()) {
             warnings.push(ProblemKind::AddressInUse { vip, why: &why.to_string() }.into());
         }
-        // G11: the ranking does not show this to other nodes.
-        if self.is_owned_here()
-            && let Some(why) = &view.node.health.checks.excused_outage(self.config.tracks())
-        {
+        if self.is_owned_here() {
             let owner = &view.node.config.record.name;
-            warnings.push(ProblemKind::OwnerFails { vip, owner, why, in_standby: None }.into());
+            warnings.extend(view.node.health.excused_outage(vip, owner, self.config.tracks()));
         }
         warnings.extend(self.cloud.cloud_warnings(view));
         if self.is_balanced_here() {

@@ -456,6 +456,12 @@ impl RouterState {
         Some(ProblemKind::TwoMasters { vip: &self.config.name, why: &why }.into())
     }
 
+    /// The warning that this master does not reach a gateway that it needs (G11). `None`: it does, or is no master.
+    pub fn gateway_warning(&self, view: &View) -> Option<Problem> {
+        let owner = &view.node.config.record.name;
+        view.node.health.excused_outage(&self.config.name, owner, self.tracks()).filter(|_| self.leads())
+    }
+
     /// The warning that an interface or the kernel keeps this host from being the master. `None`: neither does.
     pub fn host_warning(&self, view: &View) -> Option<Problem> {
         let (node, vip) = (&view.node.config.record.name, &self.config.name);
