@@ -63,7 +63,7 @@ pub enum Ineligible {
     /// What the daemon has reported about an interface, the kernel or the checks.
     #[error("{0}")]
     Reported(String),
-    #[error("it was unreachable here, so this node only stands in while no other one serves")]
+    #[error("it was unreachable here, and may still be")]
     StoodIn,
 }
 

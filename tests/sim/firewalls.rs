@@ -645,36 +645,40 @@ fn stand_in_that_has_answered_nobody_returns_the_vip_before_observers_miss_it() 
     site.until_served_by(1, SECOND / 2);
 }
 
-/// The host with the dead service may have another one, which no check watches.
+/// The host with the dead service may have another one, whose clients nobody watches.
 #[test]
 fn stand_in_that_turns_out_closed_returns_the_vip_until_the_next_failure() {
-    for mut site in pairs_after_handover(Firewall::NotToVips) {
-        kill_service(&mut site, 1);
-        site.until(20 * SECOND, |site| site.owners() == [0, 1, 0, 1]);
-        site.stays(60 * SECOND, |site| site.owners() == [0, 1, 0, 1]);
+    for has_client in [true, false] {
+        for mut site in pairs_after_handover(Firewall::NotToVips) {
+            site.has_client = has_client;
+            kill_service(&mut site, 1);
+            site.until(20 * SECOND, |site| site.owners() == [0, 1, 0, 1]);
+            site.stays(60 * SECOND, |site| site.owners() == [0, 1, 0, 1]);
 
-        site.world.set_health(1, true);
-        site.until_served_by(1, SECOND);
-        site.set_firewall([0], Firewall::Open);
-        site.stays_served_by(1, 5 * SECOND);
+            site.has_client = true;
+            site.world.set_health(1, true);
+            site.until_served_by(1, SECOND);
+            site.set_firewall([0], Firewall::Open);
+            site.stays_served_by(1, 5 * SECOND);
 
-        kill_service(&mut site, 1);
-        site.until_served_by(0, NEXT_ATTEMPT);
+            kill_service(&mut site, 1);
+            site.until_served_by(0, NEXT_ATTEMPT);
+        }
     }
 }
 
-/// Only a client can show that the firewall admits it.
 #[test]
-fn stand_in_without_clients_keeps_the_vip_from_a_dead_service() {
-    for mut site in pairs_after_handover(Firewall::NotToVips) {
-        site.set_firewall([0], Firewall::VipsOnlyFromClients);
-        site.has_client = false;
-        kill_service(&mut site, 1);
-        site.run(30 * SECOND);
+fn stand_in_that_only_serves_https_keeps_the_vip_from_a_dead_service() {
+    let mut site = with_proxy_behind(&[Firewall::NotToVips, Firewall::VipsOnlyForHttps], |site| {
+        site.client_port = HTTPS_PORT
+    });
+    site.until_served_by(1, 20 * SECOND);
+    site.stays_served_by(1, 10 * SECOND);
 
-        site.has_client = true;
-        site.until_served_by(0, SECOND);
-    }
+    site.set_firewall([0], Firewall::VipsOnlyForHttps);
+    kill_service(&mut site, 1);
+    site.until_served_by(0, 5 * SECOND);
+    site.stays_served_by(0, 60 * SECOND);
 }
 
 #[test]

@@ -246,8 +246,8 @@ impl Vip {
         if let Some(why) = self.dead_port(view).or_else(|| self.unreachable_handover_reason(view)) {
             return Some(Handover::Ineligible(why));
         }
-        if let Some(why) = self.give_back_reason(view) {
-            return Some(Handover::Ineligible(why));
+        if self.must_give_back(view) {
+            return Some(Handover::Ineligible(Ineligible::StoodIn));
         }
         let (better, _) = self.better_candidate?;
         (view.now >= self.preemption_at(view)?).then(|| self.switchover(view).reason(better))
@@ -269,16 +269,16 @@ impl Vip {
         if self.switchover(view).has_reachable_host() { self.reachability.unreachable(view) } else { None }
     }
 
-    /// G10: why this node gives back a VIP for which it has only stood in. `None`: it keeps the VIP.
-    pub(super) fn give_back_reason(&self, view: &View) -> Option<Ineligible> {
-        // The host with the dead service may have other services, which clients can reach there.
-        if self.reachability.stands_in_vain(view.now) && self.switchover(view).has_ready_host() {
-            return self.reachability.unreachable(view);
+    /// G10: whether this node has only stood in for a dead service, and another one would serve now, or at least be reachable.
+    pub(super) fn must_give_back(&self, view: &View) -> bool {
+        // The host with the dead service may have others, which no check watches.
+        if self.reachability.stands_in_vain(view.now) {
+            return self.switchover(view).has_ready_host();
         }
 
         let is_observed = self.leftovers.finishing_nodes(view).is_empty();
-        let is_in_doubt = self.reachability.stand_in().is_in_doubt(is_observed, view.now);
-        (is_in_doubt && self.switchover(view).has_answering_host()).then_some(Ineligible::StoodIn)
+        self.reachability.stand_in().is_in_doubt(is_observed, view.now)
+            && self.switchover(view).has_answering_host()
     }
 
     /// When the better candidate gets the VIP from this node. `None`: there is none, or it has not been reached yet.

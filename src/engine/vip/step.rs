@@ -106,10 +106,6 @@ impl Vip {
         self.note_contest(view, outbox);
         let has_new_owner = self.refresh_owner(view, outbox);
 
-        if self.reachability.has_stood_in_vain() && self.fitness(view).has_serving_owner() {
-            self.reachability.note_serving_owner();
-        }
-
         let facts = self.facts(view);
         let refused_until = if self.takes_back(view) { self.local.ready_at() } else { None };
         self.reachability.note_offer(refused_until, &facts, view);
@@ -261,9 +257,9 @@ impl Vip {
                     self.reachability.leave_dead_port(reason, now);
                 } else if let Some(reason) = self.unreachable_handover_reason(view) {
                     self.local.note_failure(reason, reachability::HANDOVER_INTERVAL, now);
-                } else if let Some(reason) = self.give_back_reason(view) {
+                } else if self.must_give_back(view) {
                     let time_left = self.reachability.stand_in().ends_at().since(now);
-                    self.local.note_failure(reason, time_left, now);
+                    self.local.note_failure(Ineligible::StoodIn, time_left, now);
                     self.reachability.note_giving_back(now);
                 }
                 self.last_loss.announce_release(&why, &self.facts(view), view, outbox);

@@ -145,12 +145,6 @@ impl<'a> Fitness<'a> {
             && self.health(peer.node(), is_owner).service() <= Service::Impaired
     }
 
-    /// Whether another node owns the VIP, and its service answers.
-    pub fn has_serving_owner(&self) -> bool {
-        let owner = self.facts.owning_peer(self.view);
-        owner.is_some_and(|(node, _)| self.health(node, true).service() <= Service::Impaired)
-    }
-
     // Ports and links.
 
     pub(super) fn ports(&self) -> VipPorts<'a> {

@@ -115,12 +115,6 @@ impl Clients {
         }
     }
 
-    /// Whether clients have come during the watch, and got no answer.
-    pub fn are_ignored(&self) -> bool {
-        let seen = self.watch.as_ref().and_then(|watch| watch.seen);
-        matches!(seen, Some(Traffic::ClientIgnored | Traffic::ClientLost))
-    }
-
     /// The evidence for the verdict that follows `previous`. `None`: this node does not watch.
     pub fn evidence(&self, reports: &Reports, previous: Option<Serving>, now: Instant) -> Option<Evidence> {
         let watch = self.watch.as_ref()?;

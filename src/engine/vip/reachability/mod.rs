@@ -257,6 +257,9 @@ impl Reachability {
         if serving == Some(Serving::Yes) {
             self.proxy_port.note_clients();
         }
+        if serving == Some(Serving::Yes) || self.observer.has_connected() == Some(true) {
+            self.has_stood_in_vain = false;
+        }
 
         if self.all_clear_at.take_if(|at| *at <= now).is_some() {
             outbox.info(VipNotice::Reachable.of(&facts.config.name), now);
@@ -329,9 +332,13 @@ impl Reachability {
         &self.stand_in
     }
 
-    /// G10: whether this node stands in, but has ignored clients and answered nobody.
+    /// G10: whether this node stands in, but has answered nobody, although clients or observers have tried.
     pub(super) fn stands_in_vain(&self, now: Instant) -> bool {
-        self.stand_in.awaits_answer(now) && self.is_handover_due(now) && self.clients.are_ignored()
+        let is_missed = self.reports.is_missed(now)
+            && self.reports.missed_for(now) >= VERDICT_TIME + ANNOUNCEMENT_TIMEOUT
+            && self.verdict != Some(Serving::Yes);
+
+        self.stand_in.awaits_answer(now) && (is_missed || self.is_handover_due(now))
     }
 
     pub(super) fn note_giving_back(&mut self, now: Instant) {
@@ -340,10 +347,6 @@ impl Reachability {
 
     pub(super) fn has_stood_in_vain(&self) -> bool {
         self.has_stood_in_vain
-    }
-
-    pub(super) fn note_serving_owner(&mut self) {
-        self.has_stood_in_vain = false;
     }
 
     /// Notes that this node hands the VIP over because of this dead port.
