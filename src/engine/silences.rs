@@ -4,7 +4,6 @@ use crate::Engine;
 use crate::node::silence::{Elsewhere, Silence};
 use crate::time::Instant;
 use crate::view::{PeerFacts, View};
-use haclusterd_proto::control::Health;
 
 impl Engine {
     /// Excuses the checks whose gateway no node reaches, and ends that once one does.
@@ -42,12 +41,10 @@ impl Engine {
         for peer in view.active().filter(|peer| !peer.is_me()) {
             let state = peer.record().and_then(|record| record.checks.iter().find(|it| it.name == name));
             let reported = peer.findings().and_then(|(findings, at)| Some((findings.of_check(name)?, at)));
-            if state.is_none() && reported.is_none() {
-                continue;
-            }
 
-            let is_up = state.is_some_and(|state| state.health == Health::Ok && !state.is_unproven());
-            others.push(silence.elsewhere(self.is_rival(peer, view), is_up, reported));
+            if state.is_some() || reported.is_some() {
+                others.push(silence.elsewhere(self.is_rival(peer, view), state, reported));
+            }
         }
         others
     }

@@ -409,14 +409,16 @@ fn restart_of_a_daemon_moves_nothing_while_the_router_is_away() {
 /// After a power failure, hosts can be back before their router.
 #[test]
 fn backup_that_starts_while_the_router_is_away_does_not_get_the_vip() {
-    let mut site = site(2, CHECKS[0]);
-    site.world.stop(1, false);
-    rounds(&mut site, 8, &[0], &[0]);
+    for check in CHECKS {
+        let mut site = site(2, check);
+        site.world.stop(1, false);
+        rounds(&mut site, 8, &[0], &[0]);
 
-    site.world.start(1);
-    rounds(&mut site, 1, &[0], &[0]);
-    rounds(&mut site, 10, &[1, 0], &[0, 1]);
-    assert_eq!(site.owners(), [0]);
+        site.world.start(1);
+        rounds(&mut site, 1, &[0], &[0]);
+        rounds(&mut site, 10, &[1, 0], &[0, 1]);
+        assert_eq!(site.owners(), [0]);
+    }
 }
 
 #[test]

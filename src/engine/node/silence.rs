@@ -5,7 +5,9 @@
 
 use crate::interface::checks::Outcome;
 use crate::time::Instant;
+use haclusterd_proto::control::Health;
 use haclusterd_proto::findings::Finding;
+use haclusterd_proto::member::CheckState;
 use std::time::Duration;
 
 /// When a gateway has not answered one check of this node, since its last answer.
@@ -23,7 +25,7 @@ pub(crate) struct Elsewhere {
     /// That node would serve in place of this one.
     is_rival: bool,
     passes: bool,
-    /// It has failed in this round.
+    /// It has failed in this round, or has had no answer yet.
     has_missed: bool,
 }
 
@@ -41,8 +43,13 @@ impl Silence {
         self.last.is_some()
     }
 
-    /// `is_up`: the other node's record says that the check passes. `reported`: its finding, and when that arrived.
-    pub fn elsewhere(&self, is_rival: bool, is_up: bool, reported: Option<(&Finding, Instant)>) -> Elsewhere {
+    /// `state`: the check in the other node's record. `reported`: its finding, and when that arrived.
+    pub fn elsewhere(
+        &self,
+        is_rival: bool,
+        state: Option<&CheckState>,
+        reported: Option<(&Finding, Instant)>,
+    ) -> Elsewhere {
         let (mut fails, mut has_just_failed) = (false, false);
         if let Some((finding, at)) = reported
             && let Some((_, age)) = finding.last_failure
@@ -52,7 +59,11 @@ impl Silence {
             has_just_failed = Some(Duration::from_millis(age.into())) < round;
         }
 
-        Elsewhere { is_rival, passes: is_up && !fails, has_missed: fails || has_just_failed }
+        // A gateway answers at once, but the first failure takes a timeout.
+        let waits = state.is_some_and(CheckState::is_unproven);
+        let is_up = state.is_some_and(|state| state.health == Health::Ok) && !waits;
+
+        Elsewhere { is_rival, passes: is_up && !fails, has_missed: fails || has_just_failed || waits }
     }
 
     /// Whether the gateway is away for all nodes. `None`: there is no evidence, so the last verdict stays.
