@@ -101,12 +101,6 @@ impl Problem {
         self.code == Problem::from(ProblemKind::Removed).code
     }
 
-    /// Whether this is [`ProblemKind::OwnerFails`].
-    #[must_use]
-    pub fn is_owner_failure(&self) -> bool {
-        self.code == "vip_owner_fails"
-    }
-
     /// Whether this is [`ProblemKind::StateUnwritable`].
     #[must_use]
     pub fn is_unwritable_state(&self) -> bool {

@@ -101,7 +101,7 @@ impl Snapshot {
         let mut problems: Vec<Problem> = self
             .vips
             .iter()
-            .filter_map(|vip| self.vip_problem(vip).or_else(|| reported_outage(vip, &reported)))
+            .filter_map(|vip| self.vip_problem(vip).or_else(|| reported_conflict(vip, &reported)))
             .collect();
         let served = self.vips.len() - problems.len();
         if self.is_stranded() {
@@ -116,7 +116,7 @@ impl Snapshot {
         );
         problems.extend(self.standby_problem());
         problems.extend(self.size_problem());
-        problems.extend(reported.into_iter().filter(|problem| !problem.is_owner_failure()));
+        problems.extend(reported);
         // Any other problem is the likely cause of these, and has a better remedy.
         if problems.is_empty() {
             problems.extend(self.redundancy_problem());
@@ -433,15 +433,6 @@ fn is_dead(vip: &Vip, owner: &Member) -> bool {
         (None, None) => vip.checks.is_none() && owner.health == Health::Failed && owner.priority.is_none(),
         (degree, _) => degree == Some(Degree::Down) && !vip.owner_answers,
     }
-}
-
-/// Why the VIP is not served, if only its owner can find that.
-fn reported_outage(vip: &Vip, reported: &[Problem]) -> Option<Problem> {
-    let owner = vip.owner.as_deref().unwrap_or_default();
-    let own = Problem::from(ProblemKind::OwnerFails { vip: &vip.name, owner, why: "", in_standby: None });
-    let failure = reported.iter().find(|it| it.is_owner_failure() && it.id() == own.id());
-
-    failure.cloned().or_else(|| reported_conflict(vip, reported))
 }
 
 /// The conflict of a virtual router, on a backup. Only its masters can find it.

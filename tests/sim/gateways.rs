@@ -512,11 +512,8 @@ fn vip_is_released_without_the_router_if_the_operator_wants_that() {
     assert!(site.world.holders(vip(0)).is_empty());
 }
 
-/// The verdict of this node, once it has the problems of all nodes.
 fn verdict(site: &Site, at: usize) -> State {
-    let of = |at: usize| site.world.engine(at).snapshot_and_problems(site.world.local(at));
-    let reported = (0..site.world.hosts.len()).flat_map(|at| of(at).1).collect();
-    of(at).0.summary_with(reported).state
+    site.world.engine(at).snapshot(site.world.local(at)).summary().state
 }
 
 #[test]
@@ -531,6 +528,9 @@ fn verdict_shows_the_outage_of_the_router() {
 
         rounds(&mut site, 5, &[0, 1, 2], &[0, 1, 2]);
         assert_eq!(verdicts(&site), [state; 3]);
+        for at in 0..3 {
+            assert_eq!(site.status(at).needs.is_none(), state == State::Down, "the forecast of n{at}");
+        }
 
         site.world.set_health(2, true);
         rounds(&mut site, 3, &[0, 1, 2], &[]);

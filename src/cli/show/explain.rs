@@ -234,13 +234,14 @@ fn calculation(vip: &Vip, member: &Member, roles: &[String]) -> Vec<Vec<Cell>> {
     }
     if let Some(result) = result.map(i32::from).filter(|result| Some(*result) != expected) {
         let value = expected.map_or("in".to_owned(), |expected| format!("{:+}", result - expected));
-        rows.push(row(
-            "",
-            "this VIP",
-            &value,
-            None,
-            "it has its own priority on this node, or its own weights",
-        ));
+        let is_excused = member.failure.is_none()
+            && checks.iter().any(|check| check.health == Health::Failed && check.priority_change.is_none())
+            && vip.priorities.iter().all(|own| own.node != member.name);
+        let (part, why) = match is_excused {
+            true => ("all nodes", "no other node reaches the gateway either"),
+            false => ("this VIP", "it has its own priority on this node, or its own weights"),
+        };
+        rows.push(row("", part, &value, None, why));
     }
     let value = result.map_or("out".to_owned(), |priority| priority.to_string());
     rows.push(row("", "= priority", &value, None, &remarks(vip, member, sum)));

@@ -413,10 +413,8 @@ impl Reports {
     /// Reports this node's own problems, and adds the differences between the nodes. Returns the problems of all alive
     /// members.
     fn share_problems(&self, own: Vec<Problem>, snapshot: &mut Snapshot) -> Vec<Problem> {
-        // An owner only lists its own failure if the ranking does not show it.
-        let is_news =
-            |problem: &&Problem| problem.scope() != Some(Scope::Everywhere) || problem.is_owner_failure();
-        let reported = own.iter().filter(is_news).cloned().collect();
+        let reported =
+            own.iter().filter(|problem| problem.scope() != Some(Scope::Everywhere)).cloned().collect();
         self.change(|report| {
             report.warnings = reported;
             report.notes = locked(&self.notes).all();

@@ -83,6 +83,17 @@ impl<'a> Outlook<'a> {
 
     /// The host that would answer the clients.
     pub fn server(&self, served: Served) -> Server {
+        match (served, self.server_by_rank(served)) {
+            (Served::Vip(vip), Server::Node(node))
+                if self.view.of(node).has_excused_outage(vip.config().tracks()) =>
+            {
+                Server::Nobody
+            }
+            (_, server) => server,
+        }
+    }
+
+    fn server_by_rank(&self, served: Served) -> Server {
         let (view, owner) = (self.view, served.owner(self.view));
         match (served, owner) {
             (_, Server::Outsider(_)) if self.lost.iter().any(|node| view.of(*node).hides_routers()) => {

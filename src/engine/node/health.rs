@@ -94,13 +94,10 @@ impl CheckSet {
         check.is_some_and(|check| std::mem::replace(&mut check.is_excused, is_excused) != is_excused)
     }
 
-    /// The reason of a check that would leave no priority if it were not excused. `None`: there is none.
-    pub(crate) fn excused_outage(&self, tracks: Option<&[Track]>) -> Option<String> {
-        let (check, ..) = self.counted(tracks).find(|(check, weight, reverse)| {
-            let is_essential = check.importance(*weight) == u16::MAX && *reverse != Some(true);
-            is_essential && check.is_excused && check.health() == Health::Failed
-        })?;
-        Some(check.reason())
+    /// Whether a check would leave no priority if it were not excused.
+    pub(crate) fn has_excused_outage(&self, tracks: Option<&[Track]>) -> bool {
+        self.counted(tracks)
+            .any(|(check, weight, reverse)| reverse != Some(true) && check.is_excused_outage(weight))
     }
 
     /// Whether the check has failed, also if it is excused.

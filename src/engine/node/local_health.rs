@@ -11,7 +11,6 @@ use crate::time::Instant;
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::findings::{Finding, Findings};
 use haclusterd_proto::member::CheckState;
-use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::{Priority, Role};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,12 +126,6 @@ impl LocalHealth {
     pub fn problem_of_checks(&self, tracks: Option<&[Track]>) -> Option<Ineligible> {
         let reason = self.checks.reason_of(tracks);
         (!reason.is_empty()).then_some(Ineligible::Reported(reason))
-    }
-
-    /// G11: the problem of a VIP that this node owns, if an excused check would make it `DOWN`. Other nodes cannot find that.
-    pub fn excused_outage(&self, vip: &str, owner: &str, tracks: Option<&[Track]>) -> Option<Problem> {
-        let why = &self.checks.excused_outage(tracks)?;
-        Some(ProblemKind::OwnerFails { vip, owner, why, in_standby: None }.into())
     }
 
     /// Whether the check of this name is a role on the nodes that have it.

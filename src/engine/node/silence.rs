@@ -55,7 +55,7 @@ impl Silence {
             && let Some((_, age)) = finding.last_failure
         {
             let round = self.before_last.or(self.last).map(|start| at.since(start));
-            fails = finding.passed_ms.iter().all(|(_, passed)| age < *passed);
+            fails = has_failed_last(finding);
             has_just_failed = Some(Duration::from_millis(age.into())) < round;
         }
 
@@ -84,4 +84,11 @@ impl Silence {
         // The router may have returned just after a question of this node.
         (is_answered && self.answered_at <= self.before_last).then_some(false)
     }
+}
+
+/// Whether the last result of a check with one part was a failure.
+pub(crate) fn has_failed_last(finding: &Finding) -> bool {
+    finding
+        .last_failure
+        .is_some_and(|(_, failed)| finding.passed_ms.iter().all(|(_, passed)| failed < *passed))
 }

@@ -50,7 +50,6 @@ impl<'a> Warnings<'a> {
         warnings.extend(self.routers.iter().filter_map(|router| router.conflict(now)));
         for router in self.routers.iter().filter(|router| self.vips.get(router.id()).is_none()) {
             warnings.extend(router.host_warning(view));
-            warnings.extend(router.gateway_warning(view));
         }
 
         for why in self.routers.iter().flat_map(|router| router.troubles(now)) {

@@ -18,10 +18,11 @@ use crate::interface::checks::Track;
 use crate::node::STARTUP_TIMEOUT;
 use crate::node::health::Trust;
 use crate::node::ports::{self, TRY_INTERVAL};
+use crate::node::silence;
 use crate::time::{self, Instant};
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::control::{Degree, Health, MemberState};
-use haclusterd_proto::findings::{Findings, Standing};
+use haclusterd_proto::findings::{Finding, Findings, Standing};
 use haclusterd_proto::member::{CheckState, MemberRecord};
 use haclusterd_proto::reach::{Access, PortTest, Reach};
 use haclusterd_proto::readiness::{Readiness, RouterRank};
@@ -430,6 +431,29 @@ impl<'a> PeerFacts<'a> {
         // Voters relay no readiness, so that of a relayed node may be old.
         self.is_alive()
             && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
+    }
+
+    /// G11: whether a check without a weight gets no answer from its gateway. It counts as passed, except for the verdict.
+    pub fn has_excused_outage(self, tracks: Option<&[Track]>) -> bool {
+        if self.is_me() {
+            let health = &self.view.node.health;
+            return health.misses_gateway() && health.checks.has_excused_outage(tracks);
+        }
+
+        let Some((findings, _)) = self.findings() else { return false };
+        let mut excused =
+            findings.checks.iter().filter(|it| it.failure.is_none() && silence::has_failed_last(it));
+
+        excused.any(|Finding { check, .. }| {
+            let weight = tracks
+                .into_iter()
+                .flatten()
+                .find(|track| track.check == *check)
+                .and_then(|track| track.weight);
+            let is_essential =
+                |state: &CheckState| weight.map_or(state.priority_change.is_none(), |weight| weight == 0);
+            self.counts(check, tracks) && self.failed_check(check).is_some_and(is_essential)
+        })
     }
 
     /// Whether the service of this virtual router is known to be down there.

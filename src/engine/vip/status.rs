@@ -8,9 +8,11 @@ use crate::time::ms;
 use crate::view::View;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cloud::CloudStatus;
-use haclusterd_proto::control::{self, Mode, VipState};
+use haclusterd_proto::control::{self, Degree, Mode, VipState};
 use haclusterd_proto::problem::{Problem, ProblemKind};
+use haclusterd_proto::ranking::{Rank, Service};
 use haclusterd_proto::reach::Serving;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A VIP without an owner counts as moving for this long after it has become free.
@@ -94,13 +96,28 @@ impl Vip {
                 .owner()
                 .map(|owner| owner.health.standing)
                 .filter(|standing| standing.is_last_resort)
-                .and_then(|standing| standing.failure),
+                .and_then(|standing| standing.failure)
+                .max(owner.filter(|node| self.has_excused_outage(*node, view)).map(|_| Degree::Down)),
             priorities: ranking.priorities(),
-            ranking: ranking.ranks(),
+            ranking: self.with_excused_outages(ranking.ranks(), ranking, view),
             unowned_ms: owner.is_none().then(|| ms(now.since(self.ownership.since()))),
             blocked: names_where(view, |node| fitness.blockage(node).is_some() && fitness.allows(node)),
             unverified: names_where(view, |node| Some(node) != owner && fitness.is_unverified(node)),
         }
+    }
+
+    /// G11: nodes rank as if their gateway answered, but clients behind it are not served.
+    fn with_excused_outages(&self, mut ranks: Arc<[Rank]>, ranking: &Ranking, view: &View) -> Arc<[Rank]> {
+        for (at, place) in ranking.places().iter().enumerate() {
+            if self.has_excused_outage(place.node, view) {
+                Arc::make_mut(&mut ranks)[at].service = Service::Dead;
+            }
+        }
+        ranks
+    }
+
+    fn has_excused_outage(&self, node: NodeId, view: &View) -> bool {
+        view.of(node).has_excused_outage(self.config.tracks())
     }
 
     /// A host that keeps answering for the VIP although it must not. With a virtual router, any host may be the master.
@@ -121,10 +138,6 @@ impl Vip {
         let (vip, mut warnings) = (self.name(), Vec::new());
         for why in self.lasting_conflict(view).into_iter().chain(self.conflicts.unmanaged()) {
             warnings.push(ProblemKind::AddressInUse { vip, why: &why.to_string() }.into());
-        }
-        if self.is_owned_here() {
-            let owner = &view.node.config.record.name;
-            warnings.extend(view.node.health.excused_outage(vip, owner, self.config.tracks()));
         }
         warnings.extend(self.cloud.cloud_warnings(view));
         if self.is_balanced_here() {

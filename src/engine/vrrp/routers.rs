@@ -382,9 +382,10 @@ impl RouterState {
         self.config.track.as_deref()
     }
 
-    /// Whether its service is down on that node, although the weights may let the node be the master.
+    /// Whether its service is down on that node, although the weights or G11 may let the node be the master.
     pub(crate) fn is_dead_on(&self, node: NodeId, view: &View) -> bool {
-        view.of(node).is_router_dead(self.id(), self.tracks())
+        let peer = view.of(node);
+        peer.is_router_dead(self.id(), self.tracks()) || peer.has_excused_outage(self.tracks())
     }
 
     fn new(config: RouterConfig, now: Instant) -> RouterState {
@@ -454,12 +455,6 @@ impl RouterState {
     pub fn conflict(&self, now: Instant) -> Option<Problem> {
         let why = self.second_master.found(now)?.to_string();
         Some(ProblemKind::TwoMasters { vip: &self.config.name, why: &why }.into())
-    }
-
-    /// The warning that this master does not reach a gateway that it needs (G11). `None`: it does, or is no master.
-    pub fn gateway_warning(&self, view: &View) -> Option<Problem> {
-        let owner = &view.node.config.record.name;
-        view.node.health.excused_outage(&self.config.name, owner, self.tracks()).filter(|_| self.leads())
     }
 
     /// The warning that an interface or the kernel keeps this host from being the master. `None`: neither does.

@@ -204,6 +204,11 @@ impl Check {
         }
     }
 
+    /// Whether only its excuse leaves the node a priority, with another weight if that is given.
+    pub fn is_excused_outage(&self, weight: Option<i16>) -> bool {
+        self.is_excused && weight.unwrap_or(self.config.weight) == 0 && self.health() == Health::Failed
+    }
+
     /// Whether the check counts as passed because its result is not known yet.
     pub fn is_trusted(&self, trust: Trust) -> bool {
         let is_covered = trust == Trust::All || (trust == Trust::New && self.is_new);
@@ -330,6 +335,8 @@ impl Check {
     /// What other nodes and operators learn of the check.
     pub fn state(&self) -> CheckState {
         let priority_change = match self.effect() {
+            // G11: other nodes need this for their verdict.
+            _ if self.is_excused_outage(None) => None,
             Effect::Ineligible => None,
             Effect::Add(weight) => Some(weight),
         };
