@@ -491,6 +491,17 @@ fn restart_of_the_only_node_with_the_router_moves_nothing() {
     assert_eq!(site.owners(), before);
 }
 
+/// A backup with a longer interval notices the outage too late. The connections of the first owner wait for 5 s.
+#[test]
+fn vip_returns_soon_from_a_backup_that_notices_the_outage_late() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 3, &[0], &[0]);
+    assert_eq!(site.owners(), [0, 1]);
+
+    rounds(&mut site, 1, &[1, 0], &[0, 1]);
+    assert_eq!(site.owners(), [0, 1, 0]);
+}
+
 #[test]
 fn link_that_goes_down_ends_the_excuse() {
     let mut site = site(2, CHECKS[0]);

@@ -65,9 +65,9 @@ impl History {
         is_recent(degree, now.since(at), memory).then_some(degree)
     }
 
-    /// Whether the check has failed since an earlier result than that of `now`.
-    pub fn has_failed_before(&self, now: Instant) -> bool {
-        self.failed_since.is_some_and(|since| since < now)
+    /// Whether the check has failed for so long that other nodes would have noticed a shared cause.
+    pub fn has_failed_for_long(&self, now: Instant) -> bool {
+        self.failed_since.is_some_and(|since| now.since(since) >= DOWN_MEMORY)
     }
 
     /// Whether the page has failed so often in a row that chance is no longer a likely cause.

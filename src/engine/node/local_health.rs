@@ -185,7 +185,7 @@ impl LocalHealth {
     ) -> Option<bool> {
         let history = self.histories.get_mut(name)?;
         let has_stepped_back =
-            !is_owner && history.has_failed_before(now) && self.checks.failure_of(name).is_some();
+            !is_owner && history.has_failed_for_long(now) && self.checks.failure_of(name).is_some();
         history.silence.judge(others, has_stepped_back, now)
     }
 
