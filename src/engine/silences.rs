@@ -54,7 +54,6 @@ impl Engine {
         let mut routers = self.routers.iter().filter(|router| peer.router(router.id()).is_some());
 
         self.vips.iter().any(|vip| vip.fitness(view).could_replace_me(peer))
-            || (!peer.is_in_standby()
-                && routers.any(|router| !peer.is_router_dead(router.id(), router.tracks())))
+            || (!peer.is_in_standby() && routers.any(|router| !router.is_dead_on(peer.node(), view)))
     }
 }

@@ -385,6 +385,10 @@ fn commands_work_while_the_router_is_away() {
     let mut site = site(2, CHECKS[0]);
     rounds(&mut site, 5, &[0, 1], &[0, 1]);
 
+    let forecast = |down: &[String]| site.world.engine(0).forecast(down, site.world.local(0)).unwrap();
+    assert!(!forecast(&[]).safe_to_stop);
+    assert!(forecast(&["n0".into()]).safe_to_stop);
+
     site.move_to(1, false).unwrap();
     rounds(&mut site, 2, &[0, 1], &[0, 1]);
 

@@ -69,7 +69,7 @@ impl<'a> Forecaster<'a> {
                     row.unfit_nodes = self.unfit_nodes(vip, owner, &nodes, &present);
                     row.owner_answers = view.of(owner).answers_anyway(vip.id(), vip.config().tracks());
                 }
-                Served::Router(router) if router.is_dead_on(owner, view) => {
+                Served::Router(router) if present.server(served) == Server::Nobody => {
                     row.owner_failure = Some(Degree::Down);
                     // The verdict must only blame these.
                     row.checks = router

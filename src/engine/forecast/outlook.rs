@@ -83,13 +83,17 @@ impl<'a> Outlook<'a> {
 
     /// The host that would answer the clients.
     pub fn server(&self, served: Served) -> Server {
-        match (served, self.server_by_rank(served)) {
-            (Served::Vip(vip), Server::Node(node))
-                if self.view.of(node).has_excused_outage(vip.config().tracks()) =>
-            {
+        let tracks = match served {
+            Served::Vip(vip) => vip.config().tracks(),
+            Served::Router(router) => router.tracks(),
+        };
+
+        // G11: a missing router is an outage now, but no reason against stopping a node.
+        match self.server_by_rank(served) {
+            Server::Node(node) if self.lost.is_empty() && self.view.of(node).has_excused_outage(tracks) => {
                 Server::Nobody
             }
-            (_, server) => server,
+            server => server,
         }
     }
 

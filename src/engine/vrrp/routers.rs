@@ -382,10 +382,9 @@ impl RouterState {
         self.config.track.as_deref()
     }
 
-    /// Whether its service is down on that node, although the weights or G11 may let the node be the master.
+    /// Whether its service is down on that node, although the weights may let the node be the master.
     pub(crate) fn is_dead_on(&self, node: NodeId, view: &View) -> bool {
-        let peer = view.of(node);
-        peer.is_router_dead(self.id(), self.tracks()) || peer.has_excused_outage(self.tracks())
+        view.of(node).is_router_dead(self.id(), self.tracks())
     }
 
     fn new(config: RouterConfig, now: Instant) -> RouterState {
