@@ -18,13 +18,11 @@ impl Engine {
             evidence.push((name.to_owned(), self.elsewhere(name, &history.silence, &view)));
         }
 
-        let is_owner = self.vips.iter().any(|vip| vip.is_owned_here())
-            || self.routers.iter().any(|router| router.leads());
         for (name, others) in evidence {
             // With `release`, the operator wants no owner if a check fails on all nodes.
             let is_away = match self.node.config.release_if_all_failed {
                 true => Some(false),
-                false => self.node.health.judge_silence(&name, &others, is_owner, now),
+                false => self.node.health.judge_silence(&name, &others, now),
             };
 
             if is_away.is_some_and(|is_away| self.node.health.checks.set_excused(&name, is_away)) {

@@ -175,17 +175,10 @@ impl LocalHealth {
         self.histories.values().any(|history| history.silence.has_begun())
     }
 
-    /// See [`Silence::judge`](super::silence::Silence::judge). `is_owner`: of any VIP or virtual router.
-    pub fn judge_silence(
-        &mut self,
-        name: &str,
-        others: &[Elsewhere],
-        is_owner: bool,
-        now: Instant,
-    ) -> Option<bool> {
+    /// See [`Silence::judge`](super::silence::Silence::judge).
+    pub fn judge_silence(&mut self, name: &str, others: &[Elsewhere], now: Instant) -> Option<bool> {
         let history = self.histories.get_mut(name)?;
-        let has_stepped_back =
-            !is_owner && history.has_failed_for_long(now) && self.checks.failure_of(name).is_some();
+        let has_stepped_back = history.has_failed_for_long(now) && self.checks.failure_of(name).is_some();
         history.silence.judge(others, has_stepped_back, now)
     }
 

@@ -68,8 +68,8 @@ impl Silence {
 
     /// Whether the gateway is away for all nodes. `None`: there is no evidence, so the last verdict stays.
     ///
-    /// `has_stepped_back`: the check has counted against this node for some seconds, and it owns nothing. It may have lost the gateway
-    /// for good, so it leaves the VIPs to its rivals.
+    /// `has_stepped_back`: the check has counted against this node for some seconds. It may have lost the gateway for good, so
+    /// it leaves the VIPs to its rivals.
     pub fn judge(&mut self, others: &[Elsewhere], has_stepped_back: bool, now: Instant) -> Option<bool> {
         let mut rivals = others.iter().filter(|other| other.is_rival);
         let is_answered = rivals.clone().any(|rival| rival.passes);
