@@ -1,6 +1,6 @@
 //! G11: an outage of the router moves no VIP, but an owner that alone has lost it hands over.
 
-use super::clusters::one_vip;
+use super::clusters::{isolate, one_vip};
 use super::sites::{PRIVATE, Site};
 use super::verdicts::command;
 use haclusterd_engine::health::{CheckConfig, Outcome, Subject};
@@ -514,6 +514,39 @@ fn link_that_goes_down_ends_the_excuse() {
     let outcome = Outcome::Fail("the link is down".into());
     site.world.feed(0, Input::Check { name: "gateway".into(), part: String::new(), outcome });
     site.until_served_by(1, SECOND / 10);
+}
+
+fn virtual_routers_without_gateway() -> Site {
+    let mut site = site(2, CHECKS[0]);
+    site.world.routers.push(vip(0));
+    (0..2).for_each(|at| site.world.reload(at));
+
+    rounds(&mut site, 5, &[0, 1], &[]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+    assert_eq!(site.world.holders(vip(0)), [0]);
+    site
+}
+
+#[test]
+fn split_leaves_no_master_on_the_side_without_the_router() {
+    let mut site = virtual_routers_without_gateway();
+    isolate(&mut site.world, 0);
+
+    rounds(&mut site, 6, &[0, 1], &[0]);
+    assert_eq!(site.world.holders(vip(0)), [1]);
+}
+
+#[test]
+fn master_stays_without_the_router_if_the_backup_is_away_for_a_second() {
+    let mut site = virtual_routers_without_gateway();
+    site.world.stop(1, false);
+    rounds(&mut site, 1, &[0], &[0]);
+
+    site.world.start(1);
+    for _ in 0..5 {
+        assert_eq!(site.world.holders(vip(0)), [0]);
+        rounds(&mut site, 1, &[0, 1], &[0, 1]);
+    }
 }
 
 #[test]

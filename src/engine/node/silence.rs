@@ -16,8 +16,8 @@ pub(crate) struct Silence {
     last: Option<Instant>,
     /// The last question was sent after this time.
     before_last: Option<Instant>,
-    /// Since when a rival is known to get answers.
-    answered_at: Option<Instant>,
+    /// Since when a rival is known to get answers, or no other node has this check.
+    alone_since: Option<Instant>,
 }
 
 /// What the same check finds on another node.
@@ -72,8 +72,9 @@ impl Silence {
     /// it leaves the VIPs to its rivals.
     pub fn judge(&mut self, others: &[Elsewhere], has_stepped_back: bool, now: Instant) -> Option<bool> {
         let mut rivals = others.iter().filter(|other| other.is_rival);
-        let is_answered = rivals.clone().any(|rival| rival.passes);
-        self.answered_at = is_answered.then(|| self.answered_at.unwrap_or(now));
+        // After a split, the router may have returned for the other side.
+        let is_alone = others.is_empty() || rivals.clone().any(|rival| rival.passes);
+        self.alone_since = is_alone.then(|| self.alone_since.unwrap_or(now));
 
         if others.iter().any(|other| other.has_missed)
             && rivals.all(|rival| rival.has_missed && !has_stepped_back)
@@ -81,8 +82,8 @@ impl Silence {
             return Some(true);
         }
 
-        // The router may have returned just after a question of this node.
-        (is_answered && self.answered_at <= self.before_last).then_some(false)
+        // The router may have returned just after a question of this node, or the other daemon may only restart.
+        (is_alone && self.alone_since <= self.before_last).then_some(false)
     }
 }
 
