@@ -21,13 +21,14 @@ impl Engine {
         let state = self.node.health.report(name, part, outcome, now);
         let is_silent = matches!(outcome, Outcome::Silent(_));
         if state.is_some()
-            || is_silent
             || self.node.health.checks.effects() != before
             || self.node.health.has_failed_page()
         {
             self.vips.mark_all();
             self.outbox.due.members_must_know_soon();
         }
+        self.excuse_silences(now);
+
         // An owner whose page or gateway fails needs the next results of all nodes.
         let checks = &self.node.health.checks;
         let is_awaited = !checks.is_role(name) && self.is_page_failing_elsewhere(Some(name), now);
@@ -84,8 +85,7 @@ impl Engine {
         }
         let view = self.view(now);
         let is_same = |(old, _): (&Findings, Instant)| has_same_failures(old, &findings);
-        let is_awaited = self.node.health.has_failed_page() || self.node.health.misses_gateway();
-        if !view.of(from).findings().is_some_and(is_same) || is_awaited {
+        if !view.of(from).findings().is_some_and(is_same) || self.node.health.has_failed_page() {
             self.vips.mark_all();
         }
         // The sender must know soon that this node can report its results.
@@ -93,6 +93,7 @@ impl Engine {
             self.outbox.due.members_must_know_soon();
         }
         self.election.peers.set_findings(from, findings, now);
+        self.excuse_silences(now);
     }
 
     /// Counts the failures of this node, except those that all nodes share.
