@@ -519,6 +519,15 @@ fn pairs_after_handover(firewall: Firewall) -> [Site; 3] {
     })
 }
 
+fn https_pair_after_handover() -> Site {
+    let mut site = with_proxy_behind(&[Firewall::NotToVips, Firewall::VipsOnlyForHttps], |site| {
+        site.client_port = HTTPS_PORT
+    });
+    site.until_served_by(1, 20 * SECOND);
+    site.stays_served_by(1, 10 * SECOND);
+    site
+}
+
 /// The check also says that the service is gone, because with a weight, its failure alone is only a flaw.
 fn kill_service(site: &mut Site, at: usize) {
     site.world.set_health(at, false);
@@ -669,12 +678,7 @@ fn stand_in_that_turns_out_closed_returns_the_vip_until_the_next_failure() {
 
 #[test]
 fn stand_in_that_only_serves_https_keeps_the_vip_from_a_dead_service() {
-    let mut site = with_proxy_behind(&[Firewall::NotToVips, Firewall::VipsOnlyForHttps], |site| {
-        site.client_port = HTTPS_PORT
-    });
-    site.until_served_by(1, 20 * SECOND);
-    site.stays_served_by(1, 10 * SECOND);
-
+    let mut site = https_pair_after_handover();
     site.set_firewall([0], Firewall::VipsOnlyForHttps);
     kill_service(&mut site, 1);
     site.until_served_by(0, 5 * SECOND);
@@ -745,12 +749,7 @@ fn stand_in_returns_the_vip_to_a_node_that_still_finishes_connections() {
 
 #[test]
 fn vip_for_https_is_only_taken_back_if_the_owner_refuses_tests() {
-    let mut site = with_proxy_behind(&[Firewall::NotToVips, Firewall::VipsOnlyForHttps], |site| {
-        site.client_port = HTTPS_PORT
-    });
-    site.until_served_by(1, 20 * SECOND);
-    site.stays_served_by(1, 10 * SECOND);
-
+    let mut site = https_pair_after_handover();
     kill_service(&mut site, 1);
     site.world.hosts[1].healthy = true;
     site.stays_served_by(1, 15 * SECOND);
