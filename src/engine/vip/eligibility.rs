@@ -153,7 +153,7 @@ impl Vip {
     pub(super) fn takes_back(&self, view: &View) -> bool {
         self.held_term().is_none()
             && self.local.was_unreachable(view.now)
-            && !self.reachability.has_stood_in_vain()
+            && !self.reachability.stand_in().has_given_up()
             && self.fitness(view).is_only_server()
     }
 

@@ -68,11 +68,7 @@ pub(crate) struct Reachability {
     all_clear_at: Option<Instant>,
     /// When an owner last handed the VIP over because it was unreachable.
     handed_over_at: Option<Instant>,
-    /// G10: when this node last offered to take the VIP back.
-    offered_at: Option<Instant>,
     stand_in: StandIn,
-    /// G10: this node has given the VIP back unserved, and no owner has served it since.
-    has_stood_in_vain: bool,
     /// The dead port because of which this node has handed the VIP over, and the end of its [`DEAD_PORT_PAUSE`].
     dead_port: Option<(Ineligible, Instant)>,
 }
@@ -167,24 +163,17 @@ impl Reachability {
     pub(super) fn forgive(&mut self) {
         (self.recovered_at, self.handed_over_at) = (None, None);
         self.stand_in = StandIn::default();
-        self.has_stood_in_vain = false;
     }
 
     /// G10: notes whether this node would take the VIP back, and until when it refuses it otherwise.
     pub(super) fn note_offer(&mut self, refused_until: Option<Instant>, facts: &Facts, view: &View) {
-        if refused_until.is_some() {
-            self.offered_at = Some(view.now);
-        }
-        // It takes a VIP without an owner anyway.
-        if facts.owning_peer(view).is_some() {
-            self.stand_in = refused_until.map(StandIn::until).unwrap_or_default();
-        }
+        self.stand_in.note_offer(refused_until, facts.owning_peer(view).is_some(), view.now);
     }
 
     /// Like [`Reachability::note_new_owner`], if that is this node. After an offer, the VIP may still be closed here.
     pub(super) fn note_takeover(&mut self, position: usize, now: Instant) {
         self.note_new_owner(position, now);
-        if self.offered_at.take().is_some_and(|at| now.since(at) < HANDOVER_INTERVAL) {
+        if self.stand_in.note_takeover(now) {
             self.handed_over_at = None;
         }
     }
@@ -258,7 +247,7 @@ impl Reachability {
             self.proxy_port.note_clients();
         }
         if serving == Some(Serving::Yes) || self.observer.has_connected() == Some(true) {
-            self.has_stood_in_vain = false;
+            self.stand_in.note_service();
         }
 
         if self.all_clear_at.take_if(|at| *at <= now).is_some() {
@@ -342,11 +331,9 @@ impl Reachability {
     }
 
     pub(super) fn note_giving_back(&mut self, now: Instant) {
-        self.has_stood_in_vain = self.stands_in_vain(now);
-    }
-
-    pub(super) fn has_stood_in_vain(&self) -> bool {
-        self.has_stood_in_vain
+        if self.stands_in_vain(now) {
+            self.stand_in.give_up();
+        }
     }
 
     /// Notes that this node hands the VIP over because of this dead port.
