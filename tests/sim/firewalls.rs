@@ -7,7 +7,7 @@ use haclusterd_engine::health::{Outage, Outcome};
 use haclusterd_engine::observers::Traffic;
 use haclusterd_proto::cloud::Cloud::{Aws, Azure};
 use haclusterd_proto::cluster::{Message, Observation};
-use haclusterd_proto::control::VipState;
+use haclusterd_proto::control::{NodeCommand, VipState};
 use haclusterd_proto::summary::State;
 use haclusterd_sim::connections::{Firewall, HTTPS_PORT};
 use haclusterd_sim::world::{Micros, Plan, SECOND};
@@ -711,19 +711,66 @@ fn stand_in_that_observers_have_missed_returns_the_vip_until_its_ten_minutes_end
     }
 }
 
+/// The firewall may only admit the other nodes, or only some ports.
 #[test]
-fn stand_in_that_has_recovered_keeps_the_vip() {
+fn stand_in_that_seems_open_returns_the_vip_too() {
     for has_client in [true, false] {
-        for mut site in pairs_after_handover(Firewall::Closed) {
-            site.has_client = has_client;
-            site.set_firewall([0], Firewall::Open);
-            kill_service(&mut site, 1);
-            site.run(10 * SECOND);
-
+        for mut site in pairs_with_open_stand_in(has_client) {
             site.world.set_health(1, true);
-            site.stays(20 * SECOND, |site| site.owners() == [0, 1, 0]);
+            site.until(NEXT_ATTEMPT, |site| site.owners() == [0, 1, 0, 1]);
+            site.stays(20 * SECOND, |site| site.owners() == [0, 1, 0, 1]);
+
+            site.has_client = true;
+            kill_service(&mut site, 1);
+            site.until_served_by(0, NEXT_ATTEMPT);
         }
     }
+}
+
+fn pairs_with_open_stand_in(has_client: bool) -> [Site; 3] {
+    pairs_after_handover(Firewall::Closed).map(|mut site| {
+        site.has_client = has_client;
+        site.set_firewall([0], Firewall::Open);
+        kill_service(&mut site, 1);
+
+        site.run(10 * SECOND);
+        assert_eq!(site.owners(), [0, 1, 0]);
+        site
+    })
+}
+
+#[test]
+fn operator_can_keep_the_vip_on_a_stand_in() {
+    let commands: [fn(&mut Site); 2] = [
+        |site| site.move_to(0, false).unwrap(),
+        |site| site.world.feed(0, Input::NodeCommand(NodeCommand::ClearFailures)),
+    ];
+
+    for command in commands {
+        for mut site in pairs_with_open_stand_in(true) {
+            command(&mut site);
+            site.run(20 * SECOND);
+
+            site.world.set_health(1, true);
+            site.stays_served_by(0, 20 * SECOND);
+        }
+    }
+}
+
+#[test]
+fn earlier_move_does_not_keep_the_vip_on_a_stand_in() {
+    let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
+    site.move_to(0, false).unwrap();
+    site.set_firewall([0], Firewall::Closed);
+    site.run(20 * SECOND);
+
+    site.set_firewall([0], Firewall::Open);
+    kill_service(&mut site, 1);
+    site.until_served_by(0, 5 * SECOND);
+
+    site.world.set_health(1, true);
+    site.until_served_by(1, NEXT_ATTEMPT);
+    site.stays_served_by(1, 20 * SECOND);
 }
 
 /// n1 cannot observe the VIP while it finishes connections.

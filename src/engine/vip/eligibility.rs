@@ -276,9 +276,7 @@ impl Vip {
             return self.switchover(view).has_ready_host();
         }
 
-        let is_observed = self.leftovers.finishing_nodes(view).is_empty();
-        self.reachability.stand_in().is_in_doubt(is_observed, view.now)
-            && self.switchover(view).has_answering_host()
+        self.reachability.stand_in().is_active(view.now) && self.switchover(view).has_answering_host()
     }
 
     /// When the better candidate gets the VIP from this node. `None`: there is none, or it has not been reached yet.

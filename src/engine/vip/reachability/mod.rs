@@ -170,6 +170,11 @@ impl Reachability {
         self.stand_in.note_offer(refused_until, facts.owning_peer(view).is_some(), view.now);
     }
 
+    /// G10: an operator wants the VIP on this node.
+    pub(super) fn note_move(&mut self) {
+        self.stand_in.end();
+    }
+
     /// Like [`Reachability::note_new_owner`], if that is this node. After an offer, the VIP may still be closed here.
     pub(super) fn note_takeover(&mut self, position: usize, now: Instant) {
         self.note_new_owner(position, now);
@@ -196,10 +201,6 @@ impl Reachability {
         }
 
         let signs = self.signs(facts, view);
-        if signs.is_some_and(|signs| signs.is_missed) {
-            self.stand_in.note_miss();
-        }
-
         self.clients.watch(signs, &facts.config, view, outbox);
         let verdict = self.judge(facts, view);
         if std::mem::replace(&mut self.verdict, verdict) != verdict {

@@ -1,7 +1,7 @@
 //! G10: a node that was unreachable only stands in for an owner whose service is dead.
 //!
-//! Its firewall may still be closed, and that takes some seconds to show. One client that it admits would hide it for good. So
-//! in doubt, the VIP returns as soon as another node would serve it.
+//! No answer proves that its firewall is open again: it may only admit one client, the other nodes, or some ports. So the VIP
+//! returns as soon as another node would serve it.
 
 use super::HANDOVER_INTERVAL;
 use crate::time::Instant;
@@ -10,20 +10,12 @@ use crate::time::Instant;
 pub(in crate::vip) struct StandIn {
     /// When this node last offered to take the VIP back.
     offered_at: Option<Instant>,
-    trial: Trial,
+    /// If it has got the VIP by that offer: until when it would have refused it.
+    until: Instant,
+    /// The VIP has answered a client or an observer here since the offer.
+    has_answered: bool,
     /// It has given the VIP back unserved, and no owner has served it since.
     has_given_up: bool,
-}
-
-/// What the VIP does on this node after an offer.
-#[derive(Clone, Default)]
-struct Trial {
-    /// Until when this node would have refused the VIP.
-    until: Instant,
-    /// The VIP has answered a client or an observer here.
-    has_answered: bool,
-    /// Observers have missed it here. They may stop reporting that.
-    was_missed: bool,
 }
 
 impl StandIn {
@@ -35,7 +27,7 @@ impl StandIn {
 
         // It takes a VIP without an owner anyway.
         if has_other_owner {
-            self.trial = Trial { until: refused_until.unwrap_or_default(), ..Trial::default() };
+            (self.until, self.has_answered) = (refused_until.unwrap_or_default(), false);
         }
     }
 
@@ -46,11 +38,12 @@ impl StandIn {
     }
 
     pub fn note_answer(&mut self) {
-        self.trial.has_answered = true;
+        self.has_answered = true;
     }
 
-    pub fn note_miss(&mut self) {
-        self.trial.was_missed = true;
+    /// Makes this node an ordinary owner.
+    pub fn end(&mut self) {
+        self.until = Instant::default();
     }
 
     pub fn give_up(&mut self) {
@@ -66,18 +59,17 @@ impl StandIn {
         self.has_given_up
     }
 
-    /// Whether this node must watch its clients.
-    pub fn awaits_answer(&self, now: Instant) -> bool {
-        now < self.trial.until && !self.trial.has_answered
+    /// Whether this node, if it owns the VIP, only stands in.
+    pub fn is_active(&self, now: Instant) -> bool {
+        now < self.until
     }
 
-    /// Whether the VIP may still be closed here. `is_observed`: the previous owner can try it.
-    pub fn is_in_doubt(&self, is_observed: bool, now: Instant) -> bool {
-        let Trial { until, has_answered, was_missed } = self.trial;
-        now < until && (!has_answered || was_missed || !is_observed)
+    /// Whether this node must watch its clients.
+    pub fn awaits_answer(&self, now: Instant) -> bool {
+        self.is_active(now) && !self.has_answered
     }
 
     pub fn ends_at(&self) -> Instant {
-        self.trial.until
+        self.until
     }
 }
