@@ -18,8 +18,9 @@ impl Engine {
         // A result can also change a reason, a degree or a number alone.
         self.outbox.due.state_changed();
         let before = self.node.health.checks.effects();
+        let overruled = self.overrule_silence(name, outcome, now);
+        let outcome = overruled.as_ref().unwrap_or(outcome);
         let state = self.node.health.report(name, part, outcome, now);
-        let is_silent = matches!(outcome, Outcome::Silent(_));
         if state.is_some()
             || self.node.health.checks.effects() != before
             || self.node.health.has_failed_page()
@@ -27,12 +28,10 @@ impl Engine {
             self.vips.mark_all();
             self.outbox.due.members_must_know_soon();
         }
-        self.excuse_silences(now);
-
-        // An owner whose page or gateway fails needs the next results of all nodes.
+        // An owner whose page fails waits for the next results of all nodes.
         let checks = &self.node.health.checks;
         let is_awaited = !checks.is_role(name) && self.is_page_failing_elsewhere(Some(name), now);
-        if checks.degree_of(name, outcome) == Some(Degree::Page) || is_awaited || is_silent {
+        if checks.degree_of(name, outcome) == Some(Degree::Page) || is_awaited {
             self.outbox.due.members_must_know();
         }
         let Some(state) = state else { return };
@@ -69,7 +68,7 @@ impl Engine {
             || health
                 .histories(None)
                 .any(|(name, _)| health.recent_failure(name, PAGE_MEMORY, now).is_some())
-            || health.misses_gateway()
+            || health.checks.has_excuse()
             || self.is_page_failing_elsewhere(None, now);
         // After a problem, one more message says that it is over.
         if std::mem::replace(&mut self.has_sent_findings, has_news) || has_news {
@@ -93,7 +92,6 @@ impl Engine {
             self.outbox.due.members_must_know_soon();
         }
         self.election.peers.set_findings(from, findings, now);
-        self.excuse_silences(now);
     }
 
     /// Counts the failures of this node, except those that all nodes share.

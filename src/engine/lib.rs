@@ -309,7 +309,6 @@ impl Engine {
         if vips.are_all_due() {
             let has_links = !vips.iter().any(|vip| vip.has_interface_failed() || vip.link_down().is_some());
             self.node.health.set_links(has_links && !self.node.ports.dead.has_any_failed());
-            self.excuse_silences(now);
         }
         self.test_ports(now);
         self.update_hold_downs(now);

@@ -1,50 +1,43 @@
-//! G11: decides whether a check whose gateway does not answer counts against this node.
+//! G11: a gateway that answers no host says nothing about which node is best, and clients in the subnet need none.
 
 use crate::Engine;
-use crate::node::silence::{Elsewhere, Silence};
+use crate::interface::checks::Outcome;
 use crate::time::Instant;
 use crate::view::{PeerFacts, View};
+use haclusterd_proto::control::Health;
 
 impl Engine {
-    /// Excuses the checks whose gateway no node reaches, and ends that once one does.
-    pub(crate) fn excuse_silences(&mut self, now: Instant) {
-        if !self.node.health.misses_gateway() {
-            return;
-        }
+    /// The plain failure as which this result counts, because a rival keeps getting answers. `None`: it counts as it is.
+    pub(crate) fn overrule_silence(
+        &mut self,
+        name: &str,
+        outcome: &Outcome,
+        now: Instant,
+    ) -> Option<Outcome> {
+        let reason = match outcome {
+            Outcome::Silent(reason) if self.is_answered_elsewhere(name, now) => Some(reason),
+            _ => None,
+        };
 
-        let view = self.view(now);
-        let mut evidence = Vec::new();
-        for (name, history) in self.node.health.histories(None).filter(|(_, it)| it.silence.has_begun()) {
-            evidence.push((name.to_owned(), self.elsewhere(name, &history.silence, &view)));
-        }
-
-        for (name, others) in evidence {
-            // With `release`, the operator wants no owner if a check fails on all nodes.
-            let is_away = match self.node.config.release_if_all_failed {
-                true => Some(false),
-                false => self.node.health.judge_silence(&name, &others, now),
-            };
-
-            if is_away.is_some_and(|is_away| self.node.health.checks.set_excused(&name, is_away)) {
-                self.vips.mark_all();
-                self.outbox.due.state_changed();
-                self.outbox.due.members_must_know();
-            }
-        }
+        // Each node asks at another moment, so their checks fail and recover up to one round apart.
+        let was_outdone = self.node.health.note_outdone(name, reason.is_some());
+        reason.filter(|_| was_outdone).cloned().map(Outcome::Fail)
     }
 
-    /// What the other nodes that have this check find.
-    fn elsewhere(&self, name: &str, silence: &Silence, view: &View) -> Vec<Elsewhere> {
-        let mut others = Vec::new();
-        for peer in view.active().filter(|peer| !peer.is_me()) {
+    /// Whether the check has failed here, but not on a rival.
+    fn is_answered_elsewhere(&self, name: &str, now: Instant) -> bool {
+        let view = self.view(now);
+        let passes = |peer: &PeerFacts| {
             let state = peer.record().and_then(|record| record.checks.iter().find(|it| it.name == name));
-            let reported = peer.findings().and_then(|(findings, at)| Some((findings.of_check(name)?, at)));
+            state.is_some_and(|state| state.health != Health::Failed)
+        };
 
-            if state.is_some() || reported.is_some() {
-                others.push(silence.elsewhere(self.is_rival(peer, view), state, reported));
-            }
-        }
-        others
+        self.node.health.checks.has_failed(name)
+            && view
+                .active()
+                .filter(|peer| !peer.is_me())
+                .filter(passes)
+                .any(|peer| self.is_rival(peer, &view))
     }
 
     /// Whether another node would serve a VIP or a virtual router of this one.

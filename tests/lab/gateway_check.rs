@@ -65,7 +65,7 @@ fn dead_router_is_reported_on_all_nodes_and_prevents_no_failover() {
         });
         lab.until_ok(1..=2);
 
-        lab.net.add_switch_rules("router", "forward", "arp daddr ip 10.0.0.19 drop");
+        lab.net.add_switch_rules("router", "forward", "arp saddr ip 10.0.0.19 drop");
         lab.until("both nodes blame the gateway", |lab| {
             let is_down = |node: &Node| {
                 let output = node.run(&["status"]);

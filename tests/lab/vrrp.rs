@@ -4,6 +4,7 @@ mod adverts;
 mod bench;
 pub mod cpu;
 mod elections;
+mod gateway;
 mod group;
 mod pair;
 mod places;

@@ -38,10 +38,16 @@ fn site_of(plan: Plan, check: Adjust) -> Site {
     site
 }
 
-/// Each second, the nodes ask in this order. The gateway does not answer those in `silent`.
+/// Each second, the nodes ask in this order. The gateway does not answer those in `silent`, which hear each other's questions.
 fn rounds(site: &mut Site, count: usize, order: &[usize], silent: &[usize]) {
     for at in order.repeat(count) {
-        let outcome = if silent.contains(&at) { Outcome::Silent("no answer".into()) } else { Outcome::Pass };
+        let is_heard = |other: &usize| *other != at && !site.world.cut.contains(&(*other, at));
+        let outcome = match (silent.contains(&at), silent.iter().any(is_heard)) {
+            (true, true) => Outcome::Silent("no answer".into()),
+            (true, false) => Outcome::Fail("no answer".into()),
+            (false, _) => Outcome::Pass,
+        };
+
         site.world.feed(at, Input::Check { name: "gateway".into(), part: String::new(), outcome });
         site.run(SECOND / order.len() as u64);
     }
@@ -83,8 +89,7 @@ fn owner_hands_over_if_the_router_only_returns_for_the_backup() {
     let mut site = site(2, CHECKS[0]);
     rounds(&mut site, 5, &[0, 1], &[0, 1]);
 
-    // The owner's second question was sent before the backup's first answer.
-    rounds(&mut site, 2, &[0, 1], &[0]);
+    rounds(&mut site, 1, &[0, 1], &[0]);
     assert_eq!(site.owners(), [0]);
 
     rounds(&mut site, 1, &[0, 1], &[0]);
@@ -366,7 +371,7 @@ fn only_node_with_the_router_gets_the_vip_unless_it_is_in_standby() {
     assert_eq!(site.owners(), [0]);
 
     standby(&mut site, 2, false);
-    rounds(&mut site, 3, &[0, 1, 2], &[0, 1]);
+    rounds(&mut site, 5, &[0, 1, 2], &[0, 1]);
     assert_eq!(site.answered_by(), Some(2));
 }
 
@@ -413,27 +418,28 @@ fn restart_of_a_daemon_moves_nothing_while_the_router_is_away() {
 /// After a power failure, hosts can be back before their router.
 #[test]
 fn backup_that_starts_while_the_router_is_away_does_not_get_the_vip() {
-    for check in CHECKS {
+    for check in [CHECKS[0], CHECKS[1]] {
         let mut site = site(2, check);
         site.world.stop(1, false);
         rounds(&mut site, 8, &[0], &[0]);
 
+        // The owner hears its first question before that has a result.
         site.world.start(1);
-        rounds(&mut site, 1, &[0], &[0]);
+        rounds(&mut site, 1, &[0], &[0, 1]);
         rounds(&mut site, 10, &[1, 0], &[0, 1]);
         assert_eq!(site.owners(), [0]);
     }
 }
 
 #[test]
-fn outage_does_not_bring_the_vip_back_to_a_node_without_the_router() {
+fn node_without_the_router_does_not_keep_the_vip_after_an_outage() {
     for seconds in [1, 3, 20] {
         let mut site = site(2, CHECKS[0]);
         rounds(&mut site, 10, &[0, 1], &[0]);
 
         rounds(&mut site, seconds, &[0, 1], &[0, 1]);
-        rounds(&mut site, 10, &[0, 1], &[0]);
-        assert_eq!(site.owners(), [0, 1], "for {seconds} s");
+        rounds(&mut site, 2, &[0, 1], &[0]);
+        assert_eq!(site.answered_by(), Some(1), "for {seconds} s");
     }
 }
 
@@ -507,13 +513,44 @@ fn vip_returns_soon_from_a_backup_that_notices_the_outage_late() {
 }
 
 #[test]
-fn link_that_goes_down_ends_the_excuse() {
+fn excuse_ends_after_as_many_plain_failures_as_the_check_needs() {
     let mut site = site(2, CHECKS[0]);
     rounds(&mut site, 5, &[0, 1], &[0, 1]);
 
-    let outcome = Outcome::Fail("the link is down".into());
-    site.world.feed(0, Input::Check { name: "gateway".into(), part: String::new(), outcome });
-    site.until_served_by(1, SECOND / 10);
+    for _ in 0..3 {
+        rounds(&mut site, 1, &[0], &[0]);
+        rounds(&mut site, 1, &[0, 1], &[0, 1]);
+    }
+    assert_eq!(site.owners(), [0]);
+
+    rounds(&mut site, 2, &[0], &[0]);
+    assert_eq!(site.owners(), [0, 1]);
+}
+
+#[test]
+fn excuse_outlasts_a_reload() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+    site.world.reload(0);
+    site.stays_served_by(0, SECOND);
+}
+
+#[test]
+fn outage_of_the_router_moves_nothing_if_one_result_decides() {
+    for order in [&[0, 1][..], &[1, 0], &[2, 0, 1]] {
+        let mut site = site(order.len(), |at, config| {
+            CHECKS[0](at, config);
+            config.checks[1].fall = 1;
+        });
+        rounds(&mut site, 6, order, order);
+
+        // The router returns after the owner's question, which the others still hear.
+        rounds(&mut site, 1, &order[order.len() - 1..], &[]);
+        rounds(&mut site, 1, &[0], order);
+        rounds(&mut site, 5, order, &[]);
+        assert_eq!(site.owners(), [0], "{order:?}");
+    }
 }
 
 fn virtual_routers_without_gateway() -> Site {
@@ -550,13 +587,17 @@ fn master_stays_without_the_router_if_the_backup_is_away_for_a_second() {
 }
 
 #[test]
-fn vip_is_released_without_the_router_if_the_operator_wants_that() {
+fn outage_of_the_router_does_not_release_the_vip() {
     let mut site = site(2, |at, config| {
         CHECKS[0](at, config);
         config.release_if_all_failed = true;
     });
 
     rounds(&mut site, 5, &[0, 1], &[0, 1]);
+    assert_eq!(site.world.holders(vip(0)), [0]);
+
+    rounds(&mut site, 2, &[0], &[0]);
+    rounds(&mut site, 2, &[1], &[1]);
     assert!(site.world.holders(vip(0)).is_empty());
 }
 

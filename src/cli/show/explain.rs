@@ -238,7 +238,7 @@ fn calculation(vip: &Vip, member: &Member, roles: &[String]) -> Vec<Vec<Cell>> {
             && checks.iter().any(|check| check.health == Health::Failed && check.priority_change.is_none())
             && vip.priorities.iter().all(|own| own.node != member.name);
         let (part, why) = match is_excused {
-            true => ("all nodes", "no other node reaches the gateway either"),
+            true => ("excused", "another host gets no answer from the gateway either"),
             false => ("this VIP", "it has its own priority on this node, or its own weights"),
         };
         rows.push(row("", part, &value, None, why));

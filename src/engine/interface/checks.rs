@@ -81,7 +81,7 @@ pub enum Outcome {
     /// Like `Fail`, for a web port of this host that refuses connections, while the checked nginx may only be an
     /// application. So that nginx does not show that clients are served.
     NoProxy(String),
-    /// Like `Fail`, for a gateway that does not answer ARP. The other nodes may be about to find the same.
+    /// Like `Fail`, for a gateway that answers neither this host nor the check of another one.
     Silent(String),
 }
 

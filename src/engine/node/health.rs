@@ -88,10 +88,9 @@ impl CheckSet {
         }
     }
 
-    /// G11: while a check is excused, it is reported as it is, but counts as passed. Returns true if that has changed.
-    pub(crate) fn set_excused(&mut self, name: &str, is_excused: bool) -> bool {
-        let check = self.checks.iter_mut().find(|check| check.name() == name);
-        check.is_some_and(|check| std::mem::replace(&mut check.is_excused, is_excused) != is_excused)
+    /// G11: whether a check is reported as failed, but counts as passed.
+    pub(crate) fn has_excuse(&self) -> bool {
+        self.checks.iter().any(Check::is_excused)
     }
 
     /// Whether a check would leave no priority if it were not excused.

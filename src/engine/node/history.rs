@@ -4,7 +4,6 @@
 //! failed page only counts against this node if the same check has kept passing on another one.
 
 use super::hold_down::HoldDown;
-use super::silence::Silence;
 use crate::time::{Instant, ms};
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::findings::{Finding, Findings};
@@ -35,7 +34,8 @@ pub(crate) struct History {
     passed: BTreeMap<String, Instant>,
     /// For each part whose page fails: the times of its last failures in a row.
     streaks: BTreeMap<String, VecDeque<Instant>>,
-    pub silence: Silence,
+    /// G11: at its last result, the gateway only answered a rival.
+    pub is_outdone: bool,
     /// Only concerns the VIPs for which this check counts.
     pub hold_down: HoldDown,
 }
@@ -63,11 +63,6 @@ impl History {
     pub fn recent_failure(&self, memory: Duration, now: Instant) -> Option<Degree> {
         let (degree, at) = self.last_failure?;
         is_recent(degree, now.since(at), memory).then_some(degree)
-    }
-
-    /// Whether the check has failed for so long that other nodes would have noticed a shared cause.
-    pub fn has_failed_for_long(&self, now: Instant) -> bool {
-        self.failed_since.is_some_and(|since| now.since(since) >= DOWN_MEMORY)
     }
 
     /// Whether the page has failed so often in a row that chance is no longer a likely cause.
@@ -100,6 +95,13 @@ impl History {
                 .collect(),
         }
     }
+}
+
+/// Whether the last result of a check with one part was a failure.
+pub(crate) fn has_failed_last(finding: &Finding) -> bool {
+    finding
+        .last_failure
+        .is_some_and(|(_, failed)| finding.passed_ms.iter().all(|(_, passed)| failed < *passed))
 }
 
 fn millis(age: u32) -> Duration {

@@ -3,7 +3,6 @@
 use super::health::{CheckSet, Outcome, Trust};
 use super::history::History;
 use super::hold_down::HoldDown;
-use super::silence::Elsewhere;
 use crate::interface::Config;
 use crate::interface::checks::Track;
 use crate::reason::Ineligible;
@@ -74,12 +73,9 @@ impl LocalHealth {
         if self.checks.is_role(name) || !self.checks.has_part(name, part) {
             return state;
         }
-        let has_failed = self.checks.has_failed(name);
+        let has_failed = self.checks.failure_of(name).is_some();
         let degree = self.checks.degree_of(name, outcome);
-        let history = self.histories.entry(name.to_owned()).or_default();
-        history.note(part, degree, has_failed, now);
-        history.silence.note(outcome, degree.is_some(), now);
-
+        self.histories.entry(name.to_owned()).or_default().note(part, degree, has_failed, now);
         let health = state.as_ref().map(|state| state.health);
         self.failed += u64::from(health == Some(Health::Failed));
         self.saturated += u64::from(health == Some(Health::Saturated));
@@ -170,16 +166,10 @@ impl LocalHealth {
         self.checks.failure_of(name).or_else(|| history.recent_failure(memory, now))
     }
 
-    /// Whether a check gets no answer from its gateway.
-    pub fn misses_gateway(&self) -> bool {
-        self.histories.values().any(|history| history.silence.has_begun())
-    }
-
-    /// See [`Silence::judge`](super::silence::Silence::judge).
-    pub fn judge_silence(&mut self, name: &str, others: &[Elsewhere], now: Instant) -> Option<bool> {
-        let history = self.histories.get_mut(name)?;
-        let has_stepped_back = history.has_failed_for_long(now) && self.checks.failure_of(name).is_some();
-        history.silence.judge(others, has_stepped_back, now)
+    /// G11: notes whether the gateway only answers a rival. Returns true if it did so at the last result.
+    pub fn note_outdone(&mut self, name: &str, is_outdone: bool) -> bool {
+        let history = self.histories.get_mut(name);
+        history.is_some_and(|history| std::mem::replace(&mut history.is_outdone, is_outdone))
     }
 
     /// Whether a check fails only because of its page.

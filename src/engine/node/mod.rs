@@ -12,7 +12,6 @@ pub mod hold_down;
 mod host;
 mod local_health;
 pub(crate) mod ports;
-pub(crate) mod silence;
 mod stalls;
 
 use crate::election::Election;

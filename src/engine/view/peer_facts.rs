@@ -17,8 +17,8 @@ use crate::interface::VipConfig;
 use crate::interface::checks::Track;
 use crate::node::STARTUP_TIMEOUT;
 use crate::node::health::Trust;
+use crate::node::history;
 use crate::node::ports::{self, TRY_INTERVAL};
-use crate::node::silence;
 use crate::time::{self, Instant};
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::control::{Degree, Health, MemberState};
@@ -436,13 +436,12 @@ impl<'a> PeerFacts<'a> {
     /// G11: whether a check without a weight gets no answer from its gateway. It counts as passed, except for the verdict.
     pub fn has_excused_outage(self, tracks: Option<&[Track]>) -> bool {
         if self.is_me() {
-            let health = &self.view.node.health;
-            return health.misses_gateway() && health.checks.has_excused_outage(tracks);
+            return self.view.node.health.checks.has_excused_outage(tracks);
         }
 
         let Some((findings, _)) = self.findings() else { return false };
         let mut excused =
-            findings.checks.iter().filter(|it| it.failure.is_none() && silence::has_failed_last(it));
+            findings.checks.iter().filter(|it| it.failure.is_none() && history::has_failed_last(it));
 
         excused.any(|Finding { check, .. }| {
             let weight = tracks

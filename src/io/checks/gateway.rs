@@ -5,7 +5,8 @@ use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
 use crate::config::{Check, Gateway, Method, is_link_local};
 use crate::engine::health::Outcome;
-use crate::io::sys::neighbor::{self, NeighborError, source};
+use crate::io::sys::neighbor::inquiry::{self, Reply};
+use crate::io::sys::neighbor::{NeighborError, source};
 use arc_swap::ArcSwap;
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::checksum::Sum;
@@ -53,8 +54,7 @@ impl Checker {
         Checker { gateway, timeout, request, vips, tentative_since: None }
     }
 
-    /// Returns false if an ARP request was sent, but not answered.
-    async fn ask(&mut self) -> Result<bool, String> {
+    async fn ask(&mut self) -> Result<Reply, String> {
         let vips = self.vips.load_full();
         match &mut self.request {
             Request::Arp(links) => {
@@ -68,7 +68,7 @@ impl Checker {
                 let failed =
                     |error: WorkerError| Err(error.describe(http::timeout_reason("answer", self.timeout)));
                 // `ping` has the same timeout and normally ends first.
-                worker.run((), self.timeout * 2).await.unwrap_or_else(failed).map(|()| true)
+                worker.run((), self.timeout * 2).await.unwrap_or_else(failed).map(|()| Reply::Answer)
             }
         }
     }
@@ -78,17 +78,18 @@ impl super::Checker for Checker {
     async fn next(&mut self, schedule: &mut Interval) -> Outcome {
         schedule.tick().await;
         let address = self.gateway.address;
+        let no_answer = http::timeout_reason("answer", self.timeout);
+
         match self.ask().await {
-            Ok(true) => Outcome::Pass,
-            Ok(false) => {
-                Outcome::Silent(format!("{address}: {}", http::timeout_reason("answer", self.timeout)))
-            }
+            Ok(Reply::Answer) => Outcome::Pass,
+            Ok(Reply::Silence) => Outcome::Fail(format!("{address}: {no_answer}")),
+            Ok(Reply::SharedSilence) => Outcome::Silent(format!("{address}: {no_answer}")),
             Err(reason) => Outcome::Fail(format!("{address}: {reason}")),
         }
     }
 }
 
-/// Whether the gateway answers an ARP request or a neighbor solicitation. Opens a new socket each time, because an interface that
+/// Asks the gateway by ARP or neighbor solicitation. Opens a new socket each time, because an interface that
 /// was removed and added again has another index.
 async fn send_arp(
     links: &mut Links,
@@ -96,7 +97,7 @@ async fn send_arp(
     vips: &[IpAddr],
     tentative_since: &mut Option<Instant>,
     timeout: Duration,
-) -> Result<bool, String> {
+) -> Result<Reply, String> {
     loop {
         let since = tentative_since.take().unwrap_or_else(Instant::now);
         let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
@@ -118,14 +119,13 @@ async fn send_arp(
         }
 
         // Without a source, the question is a probe.
+        let mut reply = Reply::Silence;
         if gateway.address.is_ipv4() || !sources.is_empty() {
-            let answers = neighbor::answers_any(index, mac, &sources, gateway.address, timeout).await;
-            if answers.map_err(|error| error.to_string())? {
-                return Ok(true);
-            }
+            let asked = inquiry::ask_gateway(index, mac, &sources, gateway.address, timeout).await;
+            reply = asked.map_err(|error| error.to_string())?;
         }
-        if !may_wait {
-            return Ok(false);
+        if !may_wait || matches!(reply, Reply::Answer) {
+            return Ok(reply);
         }
 
         let _ = timeout_at((since + TENTATIVE_TIME).into(), links.changed()).await;

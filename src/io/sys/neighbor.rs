@@ -9,10 +9,13 @@
 pub(crate) mod arrivals;
 pub(crate) mod broadcasts;
 pub(crate) mod budget;
+pub(crate) mod inquiry;
 pub(crate) mod known;
 mod packet_socket;
 mod proxies;
 pub(crate) mod source;
+
+pub use inquiry::answers;
 
 use super::{netlink, sysctl};
 use crate::engine::acks::Question;
@@ -35,9 +38,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 /// Maximum length of a frame, which leaves room for some NDP options. The kernel cuts off the rest of a longer frame,
 /// which makes it malformed.
@@ -92,6 +93,9 @@ pub trait Ears: Send + Sync {
 
     /// `peer`, which is at `mac`, asked where the watched address `wanted` is.
     fn question(&self, _wanted: IpAddr, _peer: IpAddr, _mac: MacAddr) {}
+
+    /// That question came from a `gateway` check which has no answer yet.
+    fn unanswered_check(&self) {}
 }
 
 /// A closure only receives claims.
@@ -290,62 +294,6 @@ impl Neighbor {
     }
 }
 
-/// Whether a host answers for this address within `max_wait`, when it is asked by ARP or neighbor solicitation. Uses
-/// sockets of its own. `from`: the address that asks. Without one, this is a probe, and a host that is just testing whether
-/// it may use the address gives it up.
-pub async fn answers(
-    ifindex: u32,
-    mac: MacAddr,
-    from: Option<IpAddr>,
-    addr: IpAddr,
-    max_wait: Duration,
-) -> Result<bool, NeighborError> {
-    answers_any(ifindex, mac, from.as_slice(), addr, max_wait).await
-}
-
-/// Like [`answers`]. The further `sources` only ask if the first one gets no quick answer.
-pub(crate) async fn answers_any(
-    ifindex: u32,
-    mac: MacAddr,
-    sources: &[IpAddr],
-    addr: IpAddr,
-    max_wait: Duration,
-) -> Result<bool, NeighborError> {
-    budget::give_way_to_takeover(ifindex).await;
-
-    let from = sources.first().copied();
-    let answered = Arc::new(Notify::new());
-    let answer_notify = answered.clone();
-    let note = move |claim: Claim| {
-        if claim.is_answer(from) {
-            known::note_answer(ifindex, addr, claim.mac);
-            answer_notify.notify_one();
-        }
-    };
-    let neighbor = Neighbor::open(ifindex, mac, [addr].into(), Arc::new(note))?;
-    let ask = async |sources: &[IpAddr], mac: Option<MacAddr>, wait: Duration| {
-        for &from in sources {
-            _ = neighbor.ask(&[Question { ifindex, from, to: addr, mac }]);
-        }
-        match (from, mac) {
-            (Some(_), _) => {}
-            (None, Some(mac)) => neighbor.probe_host(addr, mac)?,
-            (None, None) => neighbor.probe(addr)?,
-        }
-        Ok::<_, NeighborError>(timeout(wait, answered.notified()).await.is_ok())
-    };
-    let has_answered = match known::mac(ifindex, addr) {
-        None if sources.len() <= 1 => ask(sources, None, max_wait).await?,
-        mac => ask(from.as_slice(), mac, max_wait / 5).await? || ask(sources, None, max_wait * 4 / 5).await?,
-    };
-    if !has_answered {
-        known::note_silence(ifindex, addr);
-    }
-
-    neighbor.close().await;
-    Ok(has_answered)
-}
-
 impl NeighborError {
     fn of(verb: &'static str, ifindex: u32, source: io::Error) -> NeighborError {
         match Errno::from_io_error(&source) {
@@ -441,7 +389,10 @@ impl Reader {
                 self.ears.answer(asker, addr);
             }
             SecondAddress::AsksFor(wanted) if watched.contains(&wanted) => {
-                self.ears.question(wanted, addr, mac)
+                self.ears.question(wanted, addr, mac);
+                if inquiry::has_mark(frame) {
+                    self.ears.unanswered_check();
+                }
             }
             _ => {}
         }

@@ -35,14 +35,14 @@ pub(super) struct Check {
     pub is_role: bool,
     /// A VIP names the check, but this node has none of that name.
     pub is_missing: bool,
-    /// G11: its gateway answers no node, so it counts as passed.
-    #[serde(skip)] // the model has no such result
-    pub is_excused: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
 struct Part {
     counter: u32,
+    /// G11: what `counter` would be if [`Outcome::Silent`] were a success. `None`: the same.
+    #[serde(skip)] // the model has no such result
+    lenient_counter: Option<u32>,
     has_result: bool,
     /// It only counts as passed because of its initial state.
     is_presumed: bool,
@@ -87,7 +87,6 @@ impl Check {
             is_new: false,
             is_role: false,
             is_missing: false,
-            is_excused: false,
         }
     }
 
@@ -117,19 +116,20 @@ impl Check {
             return check;
         }
         check.number = self.number;
-        check.is_excused = self.is_excused && check.config.reverse == self.config.reverse;
         for (name, part) in check.config.parts.iter().zip(&mut check.parts) {
             let Some(old) = self.parts.iter().zip(&self.config.parts).find(|(_, n)| *n == name) else {
                 continue;
             };
-            let up = old.0.counter >= self.config.rise;
-            let failures = self.config.max_counter().saturating_sub(old.0.counter);
-            let counter = if up {
-                check.config.max_counter().saturating_sub(failures).max(check.config.rise)
-            } else {
-                old.0.counter.min(check.config.rise - 1)
+            let convert = |counter: u32| {
+                let failures = self.config.max_counter().saturating_sub(counter);
+                if counter >= self.config.rise {
+                    check.config.max_counter().saturating_sub(failures).max(check.config.rise)
+                } else {
+                    counter.min(check.config.rise - 1)
+                }
             };
-            *part = Part { counter, ..old.0.clone() };
+            let (counter, lenient_counter) = (convert(old.0.counter), old.0.lenient_counter.map(convert));
+            *part = Part { counter, lenient_counter, ..old.0.clone() };
         }
         // A check that still waits for its first results since the start is not new.
         check.is_new &= !check.has_all_results() && (self.is_new || self.has_all_results());
@@ -171,13 +171,12 @@ impl Check {
         }
         self.parts[at].report(outcome, &self.config);
         self.is_new &= !self.has_all_results();
+    }
 
-        // The excuse also covers the answers that `rise` needs.
-        self.is_excused &= match outcome {
-            Outcome::Silent(_) => true,
-            Outcome::Pass => !self.is_up(),
-            _ => false,
-        };
+    /// G11: whether it counts as passed only because its gateway answers no other host either.
+    pub fn is_excused(&self) -> bool {
+        let is_up = |part: &Part| part.lenient_counter.unwrap_or(part.counter) >= self.config.rise;
+        !self.is_up() && self.parts.iter().all(is_up) && !self.config.reverse
     }
 
     pub fn effect(&self) -> Effect {
@@ -194,7 +193,7 @@ impl Check {
         if let Some(number) = self.number {
             return numeric_effect(number, weight, reverse);
         }
-        let is_up = self.is_up() || self.is_excused;
+        let is_up = self.is_up() || self.is_excused();
         let good = self.is_trusted(trust) || (self.has_all_results() && is_up != reverse);
         match weight {
             0 if !good => Effect::Ineligible,
@@ -206,7 +205,7 @@ impl Check {
 
     /// Whether only its excuse leaves the node a priority, with another weight if that is given.
     pub fn is_excused_outage(&self, weight: Option<i16>) -> bool {
-        self.is_excused && weight.unwrap_or(self.config.weight) == 0 && self.health() == Health::Failed
+        self.is_excused() && weight.unwrap_or(self.config.weight) == 0 && self.health() == Health::Failed
     }
 
     /// Whether the check counts as passed because its result is not known yet.
@@ -217,7 +216,7 @@ impl Check {
 
     /// How badly the check has failed, with another `reverse` if that is given. `None`: it has not.
     pub fn failure_as(&self, reverse: Option<bool>) -> Option<Degree> {
-        let health = if self.is_excused { Health::Ok } else { self.health() };
+        let health = if self.is_excused() { Health::Ok } else { self.health() };
         if reverse.is_some_and(|reverse| reverse != self.config.reverse) {
             return (!matches!(health, Health::Failed | Health::Unknown)).then_some(Degree::Down);
         }
@@ -257,7 +256,7 @@ impl Check {
             if !part.has_result {
                 return (trust == Trust::All).then_some((subject, true));
             }
-            let is_up = part.counter >= self.config.rise || self.is_excused;
+            let is_up = part.counter >= self.config.rise || self.is_excused();
             Some((subject, is_up || part.degree == Some(Degree::Page)))
         })
     }
@@ -366,8 +365,6 @@ impl Part {
     /// Counts a result. Only results in a row count: a failure of a failed part resets its counter, and so does a
     /// success of a part that passes.
     fn report(&mut self, outcome: &Outcome, config: &CheckConfig) {
-        let CheckConfig { rise, .. } = *config;
-        let up = self.counter >= rise;
         self.has_result = true;
         self.is_closing = matches!(outcome, Outcome::Closing(_));
         self.misses_proxy = matches!(outcome, Outcome::NoProxy(_));
@@ -381,13 +378,12 @@ impl Part {
             Outcome::Fail(_) | Outcome::NoProxy(_) if self.doubts > 0 => (self.degree, self.doubts - 1),
             _ => (outcome.degree().or(self.degree), 0),
         };
-        self.counter = match outcome {
-            Outcome::Certain(_) | Outcome::Closing(_) => 0,
-            _ if outcome.degree().is_some() && self.counter > rise => self.counter - 1,
-            _ if outcome.degree().is_some() => 0,
-            _ if up || self.counter + 1 == rise => config.max_counter(),
-            _ => self.counter + 1,
-        };
+
+        let lenient = if matches!(outcome, Outcome::Silent(_)) { &Outcome::Pass } else { outcome };
+        let lenient_counter = config.count(self.lenient_counter.unwrap_or(self.counter), lenient);
+        self.counter = config.count(self.counter, outcome);
+        self.lenient_counter = (lenient_counter != self.counter).then_some(lenient_counter);
+
         self.message = match outcome {
             Outcome::Pass | Outcome::Number(_) => None,
             Outcome::Warn(text) => Some(Message { health: Health::Warn, text: text.clone() }),
@@ -404,6 +400,17 @@ impl Part {
 }
 
 impl CheckConfig {
+    /// The counter of a part after this result.
+    fn count(&self, counter: u32, outcome: &Outcome) -> u32 {
+        match outcome {
+            Outcome::Certain(_) | Outcome::Closing(_) => 0,
+            _ if outcome.degree().is_some() && counter > self.rise => counter - 1,
+            _ if outcome.degree().is_some() => 0,
+            _ if counter + 1 >= self.rise => self.max_counter(),
+            _ => counter + 1,
+        }
+    }
+
     /// A check with one part and the usual settings.
     #[must_use]
     pub fn new(name: &str, rise: u32, fall: u32, weight: i16) -> CheckConfig {

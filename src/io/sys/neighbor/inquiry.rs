@@ -1,0 +1,178 @@
+//! Asks whether one address answers ARP or a neighbor solicitation. Each inquiry has sockets of its own.
+//!
+//! A gateway check only asks all hosts if the gateway has not answered it alone. It marks that question, so that the checks of
+//! other hosts can tell a gateway that is away from one that only they have lost. Questions of other programs do not count,
+//! because a host that is cut off can still hear its own guests.
+
+use super::{Claim, ClaimKind, Ears, Neighbor, NeighborError, broadcasts, budget, known};
+use crate::engine::acks::Question;
+use haclusterd_proto::{MacAddr, arp, ndp};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// The target's hardware address, which has no meaning in a request (RFC 826).
+const ARP_MARK: MacAddr = MacAddr(*b"\x02hacld");
+/// The flow label, which a sender may choose (RFC 6437).
+const NDP_MARK: u32 = 0x4_ac1d;
+
+pub(crate) enum Reply {
+    Answer,
+    Silence,
+    /// Another host's check gets no answer either.
+    SharedSilence,
+}
+
+/// Whether a host answers for this address within `max_wait`, when it is asked by ARP or neighbor solicitation. Uses
+/// sockets of its own. `from`: the address that asks. Without one, this is a probe, and a host that is just testing whether
+/// it may use the address gives it up.
+pub async fn answers(
+    ifindex: u32,
+    mac: MacAddr,
+    from: Option<IpAddr>,
+    addr: IpAddr,
+    max_wait: Duration,
+) -> Result<bool, NeighborError> {
+    let inquiry = Inquiry::open(ifindex, mac, from, addr).await?;
+
+    let has_answered = match known::mac(ifindex, addr) {
+        Some(mac) => {
+            inquiry.ask(Some(mac), max_wait / 5).await? || inquiry.ask(None, max_wait * 4 / 5).await?
+        }
+        None => inquiry.ask(None, max_wait).await?,
+    };
+
+    inquiry.close(has_answered).await;
+    Ok(has_answered)
+}
+
+/// Like [`answers`], for a check. The further `sources` only ask if the first one gets no quick answer.
+pub(crate) async fn ask_gateway(
+    ifindex: u32,
+    mac: MacAddr,
+    sources: &[IpAddr],
+    addr: IpAddr,
+    max_wait: Duration,
+) -> Result<Reply, NeighborError> {
+    let inquiry = Inquiry::open(ifindex, mac, sources.first().copied(), addr).await?;
+
+    // It always asks twice, because another host can be between two of its own inquiries.
+    let is_quick = match known::mac(ifindex, addr) {
+        Some(mac) => inquiry.ask(Some(mac), max_wait / 5).await?,
+        None => inquiry.ask_with_mark(inquiry.heard.from.as_slice(), max_wait / 5).await?,
+    };
+    let has_answered = is_quick || inquiry.ask_with_mark(sources, max_wait * 4 / 5).await?;
+
+    let is_shared = inquiry.heard.is_shared.load(Ordering::Relaxed);
+    inquiry.close(has_answered).await;
+
+    Ok(match (has_answered, is_shared) {
+        (true, _) => Reply::Answer,
+        (false, true) => Reply::SharedSilence,
+        (false, false) => Reply::Silence,
+    })
+}
+
+/// Whether a question comes from a gateway check.
+pub(super) fn has_mark(frame: &[u8]) -> bool {
+    arp::Packet::check(frame).is_ok_and(|packet| packet.target_mac() == ARP_MARK)
+        || ndp::Repr::parse(frame).is_ok_and(|question| question.class_and_flow == NDP_MARK)
+}
+
+struct Inquiry {
+    neighbor: Neighbor,
+    addr: IpAddr,
+    heard: Arc<Heard>,
+}
+
+struct Heard {
+    /// The address that asks. `None`: the questions are probes.
+    from: Option<IpAddr>,
+    answer: Notify,
+    is_shared: AtomicBool,
+}
+
+impl Ears for Heard {
+    fn claim(&self, claim: Claim) {
+        if claim.is_answer(self.from) {
+            known::note_answer(claim.ifindex, claim.addr, claim.mac);
+            self.answer.notify_one();
+        }
+
+        // Checks without an address send probes, and so do those of 0.5.0.
+        if claim.kind == ClaimKind::Probe {
+            self.unanswered_check();
+        }
+    }
+
+    fn unanswered_check(&self) {
+        self.is_shared.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Inquiry {
+    async fn open(
+        ifindex: u32,
+        mac: MacAddr,
+        from: Option<IpAddr>,
+        addr: IpAddr,
+    ) -> Result<Inquiry, NeighborError> {
+        budget::give_way_to_takeover(ifindex).await;
+
+        let heard = Arc::new(Heard { from, answer: Notify::new(), is_shared: AtomicBool::new(false) });
+        let neighbor = Neighbor::open(ifindex, mac, [addr].into(), heard.clone())?;
+        Ok(Inquiry { neighbor, addr, heard })
+    }
+
+    /// Asks the host `mac`, or else all. Returns true if an answer arrives in time.
+    async fn ask(&self, mac: Option<MacAddr>, wait: Duration) -> Result<bool, NeighborError> {
+        let Inquiry { neighbor, addr, heard } = self;
+        match (heard.from, mac) {
+            (Some(from), _) => {
+                _ = neighbor.ask(&[Question { ifindex: neighbor.ifindex, from, to: *addr, mac }])
+            }
+            (None, Some(mac)) => neighbor.probe_host(*addr, mac)?,
+            (None, None) => neighbor.probe(*addr)?,
+        }
+
+        Ok(timeout(wait, heard.answer.notified()).await.is_ok())
+    }
+
+    /// Asks all hosts, once from each source. A probe needs no mark.
+    async fn ask_with_mark(&self, sources: &[IpAddr], wait: Duration) -> Result<bool, NeighborError> {
+        if sources.is_empty() {
+            return self.ask(None, wait).await;
+        }
+
+        let Inquiry { neighbor, addr, heard } = self;
+        for source in sources {
+            broadcasts::note(neighbor.ifindex, *addr);
+
+            // A filter may refuse one of the sources.
+            _ = match (*source, *addr) {
+                (IpAddr::V4(from), IpAddr::V4(to)) => {
+                    let request = arp::Repr::request(neighbor.mac, from, to);
+                    neighbor.send(&neighbor.arp, &arp::Repr { target_mac: ARP_MARK, ..request }.emit())
+                }
+                (IpAddr::V6(from), IpAddr::V6(to)) => {
+                    let question = ndp::Repr::question(neighbor.mac, from, to, None);
+                    neighbor.send(&neighbor.ndp, &ndp::Repr { class_and_flow: NDP_MARK, ..question }.emit())
+                }
+                _ => continue,
+            };
+        }
+
+        Ok(timeout(wait, heard.answer.notified()).await.is_ok())
+    }
+
+    async fn close(self, has_answered: bool) {
+        if !has_answered {
+            known::note_silence(self.neighbor.ifindex, self.addr);
+        }
+
+        self.neighbor.close().await;
+    }
+}

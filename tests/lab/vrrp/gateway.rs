@@ -1,0 +1,34 @@
+//! Virtual routers with a `gateway` check, on hosts that form no cluster.
+
+use super::group::{Group, Program};
+use super::way::V3;
+use crate::net::STRANGER;
+use crate::{in_parallel, timing};
+
+#[test]
+fn master_stays_without_the_gateway_while_it_hears_another_check() {
+    in_parallel(|| {
+        for gateway in ["10.0.0.19", "fd00::19"] {
+            let check = format!("[[check]]\nkind = 'gateway'\naddress = '{gateway}'\ninterface = 'eth0'\n");
+            let mut group =
+                Group::form(V3, &[150, 100].map(|priority| Program::haclusterd(V3, priority, &check)));
+            let net = group.net;
+
+            let seen = group.observe("the gateway is away", |group| {
+                net.ip(STRANGER, "address flush dev eth0");
+                timing::until("both checks have failed", || {
+                    group.log().lines().filter(|line| line.contains("check failed")).count() == 2
+                });
+            });
+            assert_eq!((seen.failed(), &seen.holding.order[..]), (0, &[1][..]), "{seen:?}");
+
+            // The other host's kernel still asks.
+            group.stop(2);
+            timing::until("the master gives up", || {
+                net.ip(2, "neighbor flush dev eth0");
+                net.command(2, "bash").args(["-c", &format!("echo >/dev/udp/{gateway}/9")]).status().unwrap();
+                !net.has_address(1, V3.address())
+            });
+        }
+    });
+}
