@@ -108,10 +108,9 @@ impl Vip {
 
         let facts = self.facts(view);
         let refused_until = if self.takes_back(view) { self.local.ready_at() } else { None };
-        self.reachability.note_offer(refused_until, &facts, view);
-        if self.pin.is_here(now) && self.pin.is_fresh(now) {
-            self.reachability.note_move();
-        }
+        let stand_in = self.reachability.stand_in_mut();
+        stand_in.note_offer(refused_until, facts.owning_peer(view).map(|(node, _)| node), now);
+        stand_in.end_if_needless(self.pin.is_here(now) && self.pin.is_fresh(now), view);
 
         if self.reachability.step(has_new_owner, &facts, view, outbox) {
             self.local.addresses.announce_again(now);

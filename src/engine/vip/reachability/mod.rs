@@ -165,16 +165,6 @@ impl Reachability {
         self.stand_in = StandIn::default();
     }
 
-    /// G10: notes whether this node would take the VIP back, and until when it refuses it otherwise.
-    pub(super) fn note_offer(&mut self, refused_until: Option<Instant>, facts: &Facts, view: &View) {
-        self.stand_in.note_offer(refused_until, facts.owning_peer(view).is_some(), view.now);
-    }
-
-    /// G10: an operator wants the VIP on this node.
-    pub(super) fn note_move(&mut self) {
-        self.stand_in.end();
-    }
-
     /// Like [`Reachability::note_new_owner`], if that is this node. After an offer, the VIP may still be closed here.
     pub(super) fn note_takeover(&mut self, position: usize, now: Instant) {
         self.note_new_owner(position, now);
@@ -320,6 +310,10 @@ impl Reachability {
 
     pub(super) fn stand_in(&self) -> &StandIn {
         &self.stand_in
+    }
+
+    pub(super) fn stand_in_mut(&mut self) -> &mut StandIn {
+        &mut self.stand_in
     }
 
     /// G10: whether this node stands in, but has answered nobody, although clients or observers have tried.

@@ -5,11 +5,15 @@
 
 use super::HANDOVER_INTERVAL;
 use crate::time::Instant;
+use crate::view::{PeerFacts, View};
+use haclusterd_proto::NodeId;
 
 #[derive(Clone, Default)]
 pub(in crate::vip) struct StandIn {
     /// When this node last offered to take the VIP back.
     offered_at: Option<Instant>,
+    /// The owner that it would replace, or has replaced.
+    replaced: Option<NodeId>,
     /// If it has got the VIP by that offer: until when it would have refused it.
     until: Instant,
     /// The VIP has answered a client or an observer here since the offer.
@@ -20,13 +24,14 @@ pub(in crate::vip) struct StandIn {
 
 impl StandIn {
     /// `refused_until`: this node would take the VIP back, and refuses it otherwise until then.
-    pub fn note_offer(&mut self, refused_until: Option<Instant>, has_other_owner: bool, now: Instant) {
+    pub fn note_offer(&mut self, refused_until: Option<Instant>, other_owner: Option<NodeId>, now: Instant) {
         if refused_until.is_some() {
             self.offered_at = Some(now);
         }
 
         // It takes a VIP without an owner anyway.
-        if has_other_owner {
+        if other_owner.is_some() {
+            self.replaced = other_owner;
             (self.until, self.has_answered) = (refused_until.unwrap_or_default(), false);
         }
     }
@@ -41,9 +46,15 @@ impl StandIn {
         self.has_answered = true;
     }
 
-    /// Makes this node an ordinary owner.
-    pub fn end(&mut self) {
-        self.until = Instant::default();
+    /// Makes this node an ordinary owner if it would have got the VIP without its offer. `is_moved_here`: by an operator, just now.
+    pub fn end_if_needless(&mut self, is_moved_here: bool, view: &View) {
+        let is_away = |peer: PeerFacts| !peer.is_present() || peer.is_stopping() || peer.is_in_standby();
+
+        if self.is_active(view.now)
+            && (is_moved_here || self.replaced.is_some_and(|node| is_away(view.of(node))))
+        {
+            self.until = Instant::default();
+        }
     }
 
     pub fn give_up(&mut self) {
