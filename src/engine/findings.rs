@@ -18,8 +18,6 @@ impl Engine {
         // A result can also change a reason, a degree or a number alone.
         self.outbox.due.state_changed();
         let before = self.node.health.checks.effects();
-        let overruled = self.overrule_silence(name, outcome, now);
-        let outcome = overruled.as_ref().unwrap_or(outcome);
         let state = self.node.health.report(name, part, outcome, now);
         if state.is_some()
             || self.node.health.checks.effects() != before

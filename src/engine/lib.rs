@@ -22,7 +22,7 @@
 //! | `vip/` | all that concerns one VIP, and the steps of those that are due |
 //! | [`vrrp`]`/` | virtual routers |
 //! | `majority`, `yielding` | whether the voters can decide, and how a stopping one yields |
-//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `silences`, `voter_updates`, `command/`, `forecast/`, `report/` | the methods of [`Engine`] |
+//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `voter_updates`, `command/`, `forecast/`, `report/` | the methods of [`Engine`] |
 //! | `document/`, [`pool`], [`acks`], [`alerts`] | the cluster document, real servers, neighbors and alerts; independent of [`Engine`] |
 
 #![warn(missing_docs)]
@@ -57,7 +57,6 @@ pub mod reason;
 mod relays;
 mod report;
 mod schedule;
-mod silences;
 mod slices;
 pub mod time;
 mod view;

@@ -364,15 +364,16 @@ fn node_that_may_not_own_the_vip_does_not_keep_it_on_a_dead_service() {
 }
 
 #[test]
-fn only_node_with_the_router_gets_the_vip_unless_it_is_in_standby() {
+fn two_nodes_without_the_router_report_it_and_leave_the_move_to_the_operator() {
     let mut site = site(3, CHECKS[0]);
-    standby(&mut site, 2, true);
-    rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
+    rounds(&mut site, 20, &[0, 1, 2], &[0, 1]);
     assert_eq!(site.owners(), [0]);
+    assert_eq!([0, 1, 2].map(|at| verdict(&site, at)), [State::Down; 3]);
 
-    standby(&mut site, 2, false);
+    site.move_to(2, false).unwrap();
     rounds(&mut site, 5, &[0, 1, 2], &[0, 1]);
-    assert_eq!(site.answered_by(), Some(2));
+    assert_eq!(site.owners(), [0, 2]);
+    assert_eq!(verdict(&site, 0), State::Degraded);
 }
 
 #[test]
@@ -454,27 +455,6 @@ fn node_that_has_lost_the_router_first_takes_over_from_a_dead_service() {
 }
 
 #[test]
-fn only_node_with_the_router_does_not_keep_the_vip_if_it_cannot_serve() {
-    let faults: [fn(&mut Site); 3] = [
-        |site| site.world.set_health(2, false),
-        |site| site.set_firewall([2], Firewall::Closed),
-        |site| site.set_firewall([2], Firewall::NotToVips),
-    ];
-
-    for fault in faults {
-        let mut site = site(3, CHECKS[0]);
-        rounds(&mut site, 5, &[0, 1, 2], &[0, 1]);
-        assert_eq!(site.answered_by(), Some(2));
-
-        let moves = site.owners().len();
-        fault(&mut site);
-        rounds(&mut site, 60, &[0, 1, 2], &[0, 1]);
-        assert!(site.owners().len() <= moves + 2, "{:?}", site.owners());
-        assert_eq!(site.answered_by(), Some(0));
-    }
-}
-
-#[test]
 fn dead_node_with_the_router_prevents_no_failover_and_causes_no_move() {
     for check in CHECKS {
         let mut site = site(3, check);
@@ -487,18 +467,6 @@ fn dead_node_with_the_router_prevents_no_failover_and_causes_no_move() {
         site.world.set_health(0, false);
         site.until_served_by(1, SECOND / 10);
     }
-}
-
-#[test]
-fn restart_of_the_only_node_with_the_router_moves_nothing() {
-    let mut site = site(3, CHECKS[0]);
-    rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
-    let before = site.owners().to_vec();
-
-    site.world.restart(2, SECOND / 10);
-    site.run(SECOND / 2);
-    rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
-    assert_eq!(site.owners(), before);
 }
 
 /// A backup with a longer interval notices the outage too late. The connections of the first owner wait for 5 s.
@@ -525,6 +493,17 @@ fn excuse_ends_after_as_many_plain_failures_as_the_check_needs() {
 
     rounds(&mut site, 2, &[0], &[0]);
     assert_eq!(site.owners(), [0, 1]);
+}
+
+#[test]
+fn single_answer_to_the_backup_moves_nothing() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+    rounds(&mut site, 1, &[1], &[]);
+    rounds(&mut site, 2, &[0], &[0, 1]);
+    rounds(&mut site, 5, &[1, 0], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
 }
 
 #[test]

@@ -99,11 +99,6 @@ impl CheckSet {
             .any(|(check, weight, reverse)| reverse != Some(true) && check.is_excused_outage(weight))
     }
 
-    /// Whether the check has failed, also if it is excused.
-    pub(crate) fn has_failed(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|check| check.health() == Health::Failed)
-    }
-
     fn get(&self, name: &str) -> Option<&Check> {
         self.checks.iter().find(|check| check.name() == name)
     }

@@ -34,8 +34,6 @@ pub(crate) struct History {
     passed: BTreeMap<String, Instant>,
     /// For each part whose page fails: the times of its last failures in a row.
     streaks: BTreeMap<String, VecDeque<Instant>>,
-    /// G11: at its last result, the gateway only answered a rival.
-    pub is_outdone: bool,
     /// Only concerns the VIPs for which this check counts.
     pub hold_down: HoldDown,
 }

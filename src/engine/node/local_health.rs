@@ -166,12 +166,6 @@ impl LocalHealth {
         self.checks.failure_of(name).or_else(|| history.recent_failure(memory, now))
     }
 
-    /// G11: notes whether the gateway only answers a rival. Returns true if it did so at the last result.
-    pub fn note_outdone(&mut self, name: &str, is_outdone: bool) -> bool {
-        let history = self.histories.get_mut(name);
-        history.is_some_and(|history| std::mem::replace(&mut history.is_outdone, is_outdone))
-    }
-
     /// Whether a check fails only because of its page.
     pub fn has_failed_page(&self) -> bool {
         self.histories.keys().any(|name| self.checks.failure_of(name) == Some(Degree::Page))

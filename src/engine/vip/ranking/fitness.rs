@@ -3,7 +3,7 @@
 use super::Health;
 use crate::interface::VipConfig;
 use crate::reason::{Blockage, Ineligible, number};
-use crate::view::{PeerFacts, View};
+use crate::view::View;
 use crate::vip::bids::Bids;
 use crate::vip::cloud::CloudState;
 use crate::vip::facts::Facts;
@@ -129,20 +129,6 @@ impl<'a> Fitness<'a> {
             }
         }
         true
-    }
-
-    /// Whether this node may own the VIP, and another one serves it or would do so at once.
-    pub fn could_replace_me(&self, peer: PeerFacts) -> bool {
-        let Some(bid) = self.bids.of(peer) else { return false };
-        let is_owner = bid.holds.is_some();
-        let is_available = match is_owner {
-            true => !self.reachability.is_handover_due(self.view.now),
-            false => bid.ready && bid.priority.is_some(),
-        };
-
-        is_available
-            && self.allows(self.view.me())
-            && self.health(peer.node(), is_owner).service() <= Service::Impaired
     }
 
     // Ports and links.
