@@ -760,24 +760,31 @@ fn operator_can_keep_the_vip_on_a_stand_in() {
 /// It would have got the VIP anyway, and the other host may return with a closed firewall.
 #[test]
 fn stand_in_keeps_the_vip_once_the_replaced_owner_was_away() {
-    fn standby(site: &mut Site, on: bool) {
-        site.world.feed(1, Input::NodeCommand(NodeCommand::Standby { on, force: true }));
-    }
-
-    let absences: [[fn(&mut Site); 2]; 3] = [
-        [|site| site.world.stop(1, false), |site| site.world.start(1)],
-        [|site| site.world.kill(1), |site| site.world.start(1)],
-        [|site| standby(site, true), |site| standby(site, false)],
-    ];
-
-    for ([leave, come_back], span) in absences.into_iter().zip([SECOND / 5, 5 * SECOND, SECOND]) {
+    for is_killed in [false, true] {
         for mut site in pairs_with_open_stand_in(true) {
-            leave(&mut site);
-            site.run(span);
+            if is_killed {
+                site.world.kill(1);
+                site.run(5 * SECOND);
+            } else {
+                site.world.stop(1, false);
+                site.run(SECOND / 5);
+            }
 
             site.world.set_health(1, true);
-            come_back(&mut site);
+            site.world.start(1);
             site.stays_served_by(0, 20 * SECOND);
+        }
+    }
+}
+
+#[test]
+fn stand_in_returns_the_vip_after_a_repair_in_standby() {
+    for mut site in pairs_with_open_stand_in(true) {
+        for on in [true, false] {
+            site.world.feed(1, Input::NodeCommand(NodeCommand::Standby { on, force: false }));
+            site.world.set_health(1, true);
+            site.run(3 * SECOND);
+            assert_eq!(site.answered_by(), Some(usize::from(!on)));
         }
     }
 }

@@ -48,7 +48,7 @@ impl StandIn {
 
     /// Makes this node an ordinary owner if it would have got the VIP without its offer. `is_moved_here`: by an operator, just now.
     pub fn end_if_needless(&mut self, is_moved_here: bool, view: &View) {
-        let is_away = |peer: PeerFacts| !peer.is_present() || peer.is_stopping() || peer.is_in_standby();
+        let is_away = |peer: PeerFacts| !peer.is_present() || peer.is_stopping();
 
         if self.is_active(view.now)
             && (is_moved_here || self.replaced.is_some_and(|node| is_away(view.of(node))))
