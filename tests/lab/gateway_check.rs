@@ -5,6 +5,7 @@ use crate::lab::Lab;
 use crate::net::STRANGER;
 use crate::node::Node;
 use crate::orders::{ends, said};
+use std::time::{Duration, Instant};
 
 const ROUTER: usize = STRANGER;
 
@@ -77,6 +78,47 @@ fn dead_router_is_reported_on_all_nodes_and_prevents_no_failover() {
 
         lab.node(1).kill_nginx();
         lab.until_only_at(2);
+    });
+}
+
+/// After a power failure, hosts can be back before their router.
+#[test]
+fn backup_that_starts_while_the_router_is_away_does_not_get_the_vip() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member"; 2], "10.0.0.100/24");
+        lab.node(2).stop();
+
+        // A round is longer than the backup needs to get ready.
+        for node in &lab.nodes {
+            let check = "[[check]]\nkind = 'gateway'\naddress = '10.0.0.1'\nweight = -20\ninterval = '8s'\n";
+            node.set_config(&(node.config() + check));
+        }
+        lab.node(1).must(&["reload"]);
+        lab.until("lb1 misses the router", |lab| lab.nodes[0].log().contains("10.0.0.1: no answer"));
+
+        lab.node(2).start();
+        lab.until("lb2 misses the router", |lab| lab.nodes[1].log().contains("10.0.0.1: no answer"));
+        assert!(!lab.nodes[1].log().contains(": taken over"));
+    });
+}
+
+/// Each one can make a starting router give its address up (RFC 5227).
+#[test]
+fn check_broadcasts_one_probe_in_each_round_of_an_outage() {
+    in_parallel(|| {
+        let lab = form(1, "10.0.9.1");
+        lab.until("lb1 misses the router", |lab| lab.nodes[0].log().contains("10.0.9.1: no answer"));
+
+        let start = Instant::now();
+        lab.net.nft(
+            ROUTER,
+            "table arp seen { chain in { type filter hook input priority 0; arp daddr ip 10.0.9.1 counter; }; }",
+        );
+        lab.until("20 probes have arrived", |lab| {
+            let listed = lab.net.nft(ROUTER, "list table arp seen");
+            (0..20).all(|count| !listed.contains(&format!("packets {count} ")))
+        });
+        assert!(start.elapsed() > 18 * Duration::from_millis(300), "{:?}", start.elapsed());
     });
 }
 

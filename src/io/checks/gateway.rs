@@ -5,7 +5,7 @@ use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
 use crate::config::{Check, Gateway, Method, is_link_local};
 use crate::engine::health::Outcome;
-use crate::io::sys::neighbor::inquiry::{self, Reply};
+use crate::io::sys::neighbor::inquiry::{GatewayInquiries, Reply};
 use crate::io::sys::neighbor::{NeighborError, source};
 use arc_swap::ArcSwap;
 use haclusterd_proto::MacAddr;
@@ -28,6 +28,7 @@ pub(super) struct Checker {
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
     /// When a test first found one of the interface's addresses tentative. A duplicate stays so.
     tentative_since: Option<Instant>,
+    inquiries: GatewayInquiries,
 }
 
 /// How to ask the gateway.
@@ -51,7 +52,8 @@ impl Checker {
             Method::Arp => Request::Arp(None),
             Method::Icmp => Request::Ping(ping()),
         };
-        Checker { gateway, timeout, request, vips, tentative_since: None }
+        let inquiries = GatewayInquiries::new(check.counting.rise);
+        Checker { gateway, timeout, request, vips, tentative_since: None, inquiries }
     }
 
     async fn ask(&mut self) -> Result<Reply, String> {
@@ -62,7 +64,8 @@ impl Checker {
                     Some(links) => links,
                     None => links.insert(Links::watch().await?),
                 };
-                send_arp(links, &self.gateway, &vips, &mut self.tentative_since, self.timeout).await
+                let Checker { gateway, timeout, tentative_since, inquiries, .. } = self;
+                send_arp(links, gateway, &vips, tentative_since, inquiries, *timeout).await
             }
             Request::Ping(worker) => {
                 let failed =
@@ -96,6 +99,7 @@ async fn send_arp(
     gateway: &Gateway,
     vips: &[IpAddr],
     tentative_since: &mut Option<Instant>,
+    inquiries: &mut GatewayInquiries,
     timeout: Duration,
 ) -> Result<Reply, String> {
     loop {
@@ -121,7 +125,7 @@ async fn send_arp(
         // Without a source, the question is a probe.
         let mut reply = Reply::Silence;
         if gateway.address.is_ipv4() || !sources.is_empty() {
-            let asked = inquiry::ask_gateway(index, mac, &sources, gateway.address, timeout).await;
+            let asked = inquiries.ask(index, mac, &sources, gateway.address, timeout).await;
             reply = asked.map_err(|error| error.to_string())?;
         }
         if !may_wait || matches!(reply, Reply::Answer) {

@@ -9,10 +9,9 @@ use crate::engine::acks::Question;
 use haclusterd_proto::{MacAddr, arp, ndp};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::sync::{Notify, SetOnce};
+use tokio::time::sleep;
 
 /// The target's hardware address, which has no meaning in a request (RFC 826).
 const ARP_MARK: MacAddr = MacAddr(*b"\x02hacld");
@@ -49,31 +48,54 @@ pub async fn answers(
     Ok(has_answered)
 }
 
-/// Like [`answers`], for a check. The further `sources` only ask if the first one gets no quick answer.
-pub(crate) async fn ask_gateway(
-    ifindex: u32,
-    mac: MacAddr,
-    sources: &[IpAddr],
-    addr: IpAddr,
-    max_wait: Duration,
-) -> Result<Reply, NeighborError> {
-    let inquiry = Inquiry::open(ifindex, mac, sources.first().copied(), addr).await?;
+/// The inquiries of one gateway check.
+pub(crate) struct GatewayInquiries {
+    rise: u32,
+    /// The last one got no answer.
+    is_silent: bool,
+    /// How many more shared silences the check needs for its excuse (G11). Until then, each ends its inquiry at once, because the
+    /// host that has just begun to ask may soon be ready for the VIP. Other inquiries wait, because the gateway may only be slow.
+    missing_excuses: u32,
+}
 
-    // It always asks twice, because another host can be between two of its own inquiries.
-    let is_quick = match known::mac(ifindex, addr) {
-        Some(mac) => inquiry.ask(Some(mac), max_wait / 5).await?,
-        None => inquiry.ask_with_mark(inquiry.heard.from.as_slice(), max_wait / 5).await?,
-    };
-    let has_answered = is_quick || inquiry.ask_with_mark(sources, max_wait * 4 / 5).await?;
+impl GatewayInquiries {
+    pub fn new(rise: u32) -> GatewayInquiries {
+        GatewayInquiries { rise, is_silent: false, missing_excuses: 0 }
+    }
 
-    let is_shared = inquiry.heard.is_shared.load(Ordering::Relaxed);
-    inquiry.close(has_answered).await;
+    /// Like [`answers`]. The further `sources` only ask if the first one gets no quick answer.
+    pub async fn ask(
+        &mut self,
+        ifindex: u32,
+        mac: MacAddr,
+        sources: &[IpAddr],
+        addr: IpAddr,
+        max_wait: Duration,
+    ) -> Result<Reply, NeighborError> {
+        let mut inquiry = Inquiry::open(ifindex, mac, sources.first().copied(), addr).await?;
+        inquiry.ends_if_shared = self.missing_excuses > 0;
 
-    Ok(match (has_answered, is_shared) {
-        (true, _) => Reply::Answer,
-        (false, true) => Reply::SharedSilence,
-        (false, false) => Reply::Silence,
-    })
+        // Another host can be between two of its own inquiries at first, so the later question is the one that must be sent.
+        let is_quick = match known::mac(ifindex, addr) {
+            Some(mac) => inquiry.ask(Some(mac), max_wait / 5).await?,
+            // Each probe can make a starting router give its address up.
+            None if self.is_silent && sources.is_empty() => inquiry.await_answer(max_wait / 5).await,
+            None => inquiry.ask_with_mark(inquiry.heard.from.as_slice(), max_wait / 5).await?,
+        };
+        let has_answered = is_quick || inquiry.ask_with_mark(sources, max_wait * 4 / 5).await?;
+
+        let is_shared = inquiry.heard.other_check.initialized();
+        inquiry.close(has_answered).await;
+
+        let reply;
+        self.is_silent = !has_answered;
+        (reply, self.missing_excuses) = match (has_answered, is_shared) {
+            (true, _) => (Reply::Answer, 0),
+            (false, true) => (Reply::SharedSilence, self.missing_excuses.saturating_sub(1)),
+            (false, false) => (Reply::Silence, self.rise),
+        };
+        Ok(reply)
+    }
 }
 
 /// Whether a question comes from a gateway check.
@@ -86,13 +108,15 @@ struct Inquiry {
     neighbor: Neighbor,
     addr: IpAddr,
     heard: Arc<Heard>,
+    /// It stops waiting when another host's check asks too.
+    ends_if_shared: bool,
 }
 
 struct Heard {
     /// The address that asks. `None`: the questions are probes.
     from: Option<IpAddr>,
     answer: Notify,
-    is_shared: AtomicBool,
+    other_check: SetOnce<()>,
 }
 
 impl Ears for Heard {
@@ -109,7 +133,7 @@ impl Ears for Heard {
     }
 
     fn unanswered_check(&self) {
-        self.is_shared.store(true, Ordering::Relaxed);
+        _ = self.other_check.set(());
     }
 }
 
@@ -122,14 +146,14 @@ impl Inquiry {
     ) -> Result<Inquiry, NeighborError> {
         budget::give_way_to_takeover(ifindex).await;
 
-        let heard = Arc::new(Heard { from, answer: Notify::new(), is_shared: AtomicBool::new(false) });
+        let heard = Arc::new(Heard { from, answer: Notify::new(), other_check: SetOnce::new() });
         let neighbor = Neighbor::open(ifindex, mac, [addr].into(), heard.clone())?;
-        Ok(Inquiry { neighbor, addr, heard })
+        Ok(Inquiry { neighbor, addr, heard, ends_if_shared: false })
     }
 
     /// Asks the host `mac`, or else all. Returns true if an answer arrives in time.
     async fn ask(&self, mac: Option<MacAddr>, wait: Duration) -> Result<bool, NeighborError> {
-        let Inquiry { neighbor, addr, heard } = self;
+        let Inquiry { neighbor, addr, heard, .. } = self;
         match (heard.from, mac) {
             (Some(from), _) => {
                 _ = neighbor.ask(&[Question { ifindex: neighbor.ifindex, from, to: *addr, mac }])
@@ -138,7 +162,7 @@ impl Inquiry {
             (None, None) => neighbor.probe(*addr)?,
         }
 
-        Ok(timeout(wait, heard.answer.notified()).await.is_ok())
+        Ok(self.await_answer(wait).await)
     }
 
     /// Asks all hosts, once from each source. A probe needs no mark.
@@ -147,7 +171,7 @@ impl Inquiry {
             return self.ask(None, wait).await;
         }
 
-        let Inquiry { neighbor, addr, heard } = self;
+        let Inquiry { neighbor, addr, .. } = self;
         for source in sources {
             broadcasts::note(neighbor.ifindex, *addr);
 
@@ -165,7 +189,17 @@ impl Inquiry {
             };
         }
 
-        Ok(timeout(wait, heard.answer.notified()).await.is_ok())
+        Ok(self.await_answer(wait).await)
+    }
+
+    /// Returns true if an answer arrives in time.
+    async fn await_answer(&self, wait: Duration) -> bool {
+        tokio::select! {
+            biased;
+            () = self.heard.answer.notified() => true,
+            () = self.heard.other_check.wait(), if self.ends_if_shared => false,
+            () = sleep(wait) => false,
+        }
     }
 
     async fn close(self, has_answered: bool) {
