@@ -24,6 +24,7 @@ use haclusterd_proto::MacAddr;
 use haclusterd_proto::arp::{self, Operation};
 use haclusterd_proto::ethernet::{BadFrame, Header};
 use haclusterd_proto::ndp::{self, Kind as NdpKind};
+use inquiry::Mark;
 use ipnet::IpNet;
 use packet_socket::PacketSocket;
 use proxies::Proxies;
@@ -251,6 +252,10 @@ impl Neighbor {
     /// address is, even within its lock time, and its answer confirms that.
     #[must_use]
     pub fn ask(&self, questions: &[Question]) -> usize {
+        self.send_questions(questions, Mark::NONE)
+    }
+
+    fn send_questions(&self, questions: &[Question], mark: Mark) -> usize {
         let (mut arp, mut ndp) = (Vec::new(), Vec::new());
         for question in questions {
             if question.mac.is_none() {
@@ -260,10 +265,12 @@ impl Neighbor {
                 (IpAddr::V4(from), IpAddr::V4(to)) => {
                     let to_all = || arp::Repr::request(self.mac, from, to);
                     let to_one = |mac| arp::Repr::request_to(mac, self.mac, from, to);
-                    arp.push(question.mac.map_or_else(to_all, to_one).emit().to_vec());
+                    let request = question.mac.map_or_else(to_all, to_one);
+                    arp.push(arp::Repr { target_mac: mark.target_mac, ..request }.emit().to_vec());
                 }
                 (IpAddr::V6(from), IpAddr::V6(to)) => {
-                    ndp.push(ndp::Repr::question(self.mac, from, to, question.mac).emit());
+                    let request = ndp::Repr::question(self.mac, from, to, question.mac);
+                    ndp.push(ndp::Repr { class_and_flow: mark.flow_label, ..request }.emit());
                 }
                 _ => {} // the addresses are not of the same family
             }

@@ -1,10 +1,10 @@
 //! Asks whether one address answers ARP or a neighbor solicitation. Each inquiry has sockets of its own.
 //!
 //! A gateway check only asks all hosts if the gateway has not answered it alone. It marks that question, so that the checks of
-//! other hosts can tell a gateway that is away from one that only they have lost. Questions of other programs do not count,
-//! because a host that is cut off can still hear its own guests.
+//! other hosts can tell a gateway that is away from one that only they have lost. A probe for the gateway counts too,
+//! whoever sends it. Other questions do not, because a host that is cut off can still hear its own guests.
 
-use super::{Claim, ClaimKind, Ears, Neighbor, NeighborError, broadcasts, budget, known};
+use super::{Claim, ClaimKind, Ears, Neighbor, NeighborError, budget, known};
 use crate::engine::acks::Question;
 use haclusterd_proto::{MacAddr, arp, ndp};
 use std::net::IpAddr;
@@ -13,10 +13,20 @@ use std::time::Duration;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::sleep;
 
-/// The target's hardware address, which has no meaning in a request (RFC 826).
-const ARP_MARK: MacAddr = MacAddr(*b"\x02hacld");
-/// The flow label, which a sender may choose (RFC 6437).
-const NDP_MARK: u32 = 0x4_ac1d;
+const MARK: Mark = Mark { target_mac: MacAddr(*b"\x02hacld"), flow_label: 0x4_ac1d };
+
+/// The fields of a question that its sender may choose.
+#[derive(Clone, Copy)]
+pub(super) struct Mark {
+    /// For ARP. It has no meaning in a request (RFC 826).
+    pub target_mac: MacAddr,
+    /// For IPv6 (RFC 6437).
+    pub flow_label: u32,
+}
+
+impl Mark {
+    pub const NONE: Mark = Mark { target_mac: MacAddr::ZERO, flow_label: 0 };
+}
 
 pub(crate) enum Reply {
     Answer,
@@ -100,8 +110,8 @@ impl GatewayInquiries {
 
 /// Whether a question comes from a gateway check.
 pub(super) fn has_mark(frame: &[u8]) -> bool {
-    arp::Packet::check(frame).is_ok_and(|packet| packet.target_mac() == ARP_MARK)
-        || ndp::Repr::parse(frame).is_ok_and(|question| question.class_and_flow == NDP_MARK)
+    arp::Packet::check(frame).is_ok_and(|packet| packet.target_mac() == MARK.target_mac)
+        || ndp::Repr::parse(frame).is_ok_and(|question| question.class_and_flow == MARK.flow_label)
 }
 
 struct Inquiry {
@@ -171,22 +181,10 @@ impl Inquiry {
             return self.ask(None, wait).await;
         }
 
-        let Inquiry { neighbor, addr, .. } = self;
-        for source in sources {
-            broadcasts::note(neighbor.ifindex, *addr);
-
-            // A filter may refuse one of the sources.
-            _ = match (*source, *addr) {
-                (IpAddr::V4(from), IpAddr::V4(to)) => {
-                    let request = arp::Repr::request(neighbor.mac, from, to);
-                    neighbor.send(&neighbor.arp, &arp::Repr { target_mac: ARP_MARK, ..request }.emit())
-                }
-                (IpAddr::V6(from), IpAddr::V6(to)) => {
-                    let question = ndp::Repr::question(neighbor.mac, from, to, None);
-                    neighbor.send(&neighbor.ndp, &ndp::Repr { class_and_flow: NDP_MARK, ..question }.emit())
-                }
-                _ => continue,
-            };
+        // One at a time, because a filter may refuse one of the sources.
+        for from in sources {
+            let question = Question { ifindex: self.neighbor.ifindex, from: *from, to: self.addr, mac: None };
+            self.neighbor.send_questions(&[question], MARK);
         }
 
         Ok(self.await_answer(wait).await)
