@@ -173,7 +173,7 @@ impl Check {
         self.is_new &= !self.has_all_results();
     }
 
-    /// G11: whether it counts as passed only because its gateway answers no other host either.
+    /// G11: whether it counts as passed only because another host gets no answer from the gateway either.
     pub fn is_excused(&self) -> bool {
         let is_up = |part: &Part| part.lenient_counter.unwrap_or(part.counter) >= self.config.rise;
         !self.is_up() && self.parts.iter().all(is_up) && !self.config.reverse
