@@ -108,9 +108,8 @@ impl Vip {
 
         let facts = self.facts(view);
         let refused_until = if self.takes_back(view) { self.local.ready_at() } else { None };
-        let stand_in = self.reachability.stand_in_mut();
-        stand_in.note_offer(refused_until, facts.owning_peer(view).map(|(node, _)| node), now);
-        stand_in.end_if_needless(self.pin.is_here(now) && self.pin.is_fresh(now), view);
+        let is_moved_here = self.pin.is_here(now) && self.pin.is_fresh(now);
+        self.reachability.update_stand_in(refused_until, is_moved_here, &facts, view);
 
         if self.reachability.step(has_new_owner, &facts, view, outbox) {
             self.local.addresses.announce_again(now);

@@ -312,8 +312,17 @@ impl Reachability {
         &self.stand_in
     }
 
-    pub(super) fn stand_in_mut(&mut self) -> &mut StandIn {
-        &mut self.stand_in
+    /// G10: see [`StandIn::note_offer`] and [`StandIn::end_if_needless`].
+    pub(super) fn update_stand_in(
+        &mut self,
+        refused_until: Option<Instant>,
+        is_moved_here: bool,
+        facts: &Facts,
+        view: &View,
+    ) {
+        let other_owner = facts.owning_peer(view).map(|(node, _)| node);
+        self.stand_in.note_offer(refused_until, other_owner, view.now);
+        self.stand_in.end_if_needless(is_moved_here, view);
     }
 
     /// G10: whether this node stands in, but has answered nobody, although clients or observers have tried.
