@@ -2,9 +2,17 @@
 
 use crate::in_parallel;
 use crate::lab::Lab;
+use crate::nemesis::packet;
 use crate::net::STRANGER;
 use crate::node::Node;
 use crate::orders::{ends, said};
+use crate::timing::PATIENCE;
+use haclusterd_proto::MacAddr;
+use haclusterd_proto::arp::{self, Operation};
+use nix::net::if_::if_nametoindex;
+use socket2::Socket;
+use std::io::Read;
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 const ROUTER: usize = STRANGER;
@@ -16,6 +24,56 @@ fn form(hosts: usize, router: &str) -> Lab {
              interval = '300ms'\ntimeout = '300ms'\n"
         );
     })
+}
+
+fn add_check(node: &Node, keys: &str) {
+    node.set_config(&format!("{}[[check]]\nkind = 'gateway'\n{keys}\n", node.config()));
+}
+
+/// A router that only does what the case tells it.
+struct Router {
+    socket: Socket,
+    address: Ipv4Addr,
+}
+
+impl Router {
+    const MAC: MacAddr = MacAddr([2, 0, 0, 0, 9, 9]);
+
+    fn new(lab: &Lab, address: &str) -> Router {
+        lab.net.ip(ROUTER, "link set eth0 promisc on");
+        let open = || packet::bound(if_nametoindex("eth0").unwrap(), arp::ETHERTYPE);
+        let socket = lab.net.inside(ROUTER, open).join().unwrap();
+
+        socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
+        Router { socket, address: address.parse().unwrap() }
+    }
+
+    /// `None`: nobody asks for its address just now.
+    fn question(&self) -> Option<arp::Repr> {
+        let mut frame = [0; 128];
+        let length = (&self.socket).read(&mut frame).ok()?;
+        arp::Repr::parse(&frame[..length]).ok().filter(|question| question.target == self.address)
+    }
+
+    fn next_question(&self) -> arp::Repr {
+        let start = Instant::now();
+        loop {
+            assert!(start.elapsed() < PATIENCE, "nobody asks for the router");
+            if let Some(question) = self.question() {
+                return question;
+            }
+        }
+    }
+
+    fn answer(&self, question: &arp::Repr) {
+        let request = arp::Repr::request_to(question.sender_mac, Router::MAC, self.address, question.sender);
+        let answer = arp::Repr { operation: Operation::Reply, target_mac: question.sender_mac, ..request };
+        self.socket.send(&answer.emit()).unwrap();
+    }
+
+    fn probe(&self) {
+        self.socket.send(&arp::Repr::probe(Router::MAC, self.address).emit()).unwrap();
+    }
 }
 
 fn until_check_passes(lab: &Lab) {
@@ -90,8 +148,7 @@ fn backup_that_starts_while_the_router_is_away_does_not_get_the_vip() {
 
         // A round is longer than the backup needs to get ready.
         for node in &lab.nodes {
-            let check = "[[check]]\nkind = 'gateway'\naddress = '10.0.0.1'\nweight = -20\ninterval = '8s'\n";
-            node.set_config(&(node.config() + check));
+            add_check(node, "address = '10.0.0.1'\nweight = -20\ninterval = '8s'");
         }
         lab.node(1).must(&["reload"]);
         lab.until("lb1 misses the router", |lab| lab.nodes[0].log().contains("10.0.0.1: no answer"));
@@ -110,15 +167,56 @@ fn check_broadcasts_one_probe_in_each_round_of_an_outage() {
         lab.until("lb1 misses the router", |lab| lab.nodes[0].log().contains("10.0.9.1: no answer"));
 
         let start = Instant::now();
-        lab.net.nft(
-            ROUTER,
-            "table arp seen { chain in { type filter hook input priority 0; arp daddr ip 10.0.9.1 counter; }; }",
-        );
-        lab.until("20 probes have arrived", |lab| {
-            let listed = lab.net.nft(ROUTER, "list table arp seen");
-            (0..20).all(|count| !listed.contains(&format!("packets {count} ")))
-        });
+        let router = Router::new(&lab, "10.0.9.1");
+        for _ in 0..20 {
+            router.next_question();
+        }
         assert!(start.elapsed() > 18 * Duration::from_millis(300), "{:?}", start.elapsed());
+    });
+}
+
+#[test]
+fn check_sends_no_probe_between_those_of_a_starting_router() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"], "10.0.0.100/24");
+        let router = Router::new(&lab, "10.0.9.1");
+        add_check(&lab.nodes[0], "address = '10.0.9.1'\ninterface = 'eth0'\ninterval = '12s'");
+        lab.nodes[0].must(&["reload"]);
+        router.next_question();
+
+        // Until the second inquiry has run for a while.
+        let start = Instant::now();
+        while start.elapsed() < Duration::from_secs(15) {
+            router.probe();
+            assert_eq!(router.question(), None, "after {:?}", start.elapsed());
+        }
+
+        router.answer(&router.next_question());
+        lab.until_ok([1]);
+    });
+}
+
+#[test]
+fn slow_router_that_misses_one_round_does_not_fail_the_check() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"], "10.0.0.100/24");
+        let router = Router::new(&lab, "10.0.0.1");
+        add_check(&lab.nodes[0], "address = '10.0.0.1'\ninterval = '4s'\nrise = 3");
+        lab.nodes[0].must(&["reload"]);
+
+        // A round without an answer has two questions.
+        router.answer(&router.next_question());
+        router.next_question();
+        router.next_question();
+
+        // The check of another host asks before the answer comes.
+        let question = router.next_question();
+        router.probe();
+        std::thread::sleep(Duration::from_millis(200));
+        router.answer(&question);
+
+        router.answer(&router.next_question());
+        assert!(!lab.nodes[0].log().contains("no answer"));
     });
 }
 

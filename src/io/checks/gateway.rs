@@ -5,7 +5,7 @@ use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
 use crate::config::{Check, Gateway, Method, is_link_local};
 use crate::engine::health::Outcome;
-use crate::io::sys::neighbor::inquiry::{GatewayInquiries, Reply};
+use crate::io::sys::neighbor::gateway::{GatewayInquiries, Reply};
 use crate::io::sys::neighbor::{NeighborError, source};
 use arc_swap::ArcSwap;
 use haclusterd_proto::MacAddr;
@@ -52,7 +52,7 @@ impl Checker {
             Method::Arp => Request::Arp(None),
             Method::Icmp => Request::Ping(ping()),
         };
-        let inquiries = GatewayInquiries::new(check.counting.rise);
+        let inquiries = GatewayInquiries::new(check.counting.rise, check.counting.fall);
         Checker { gateway, timeout, request, vips, tentative_since: None, inquiries }
     }
 

@@ -9,7 +9,8 @@
 pub(crate) mod arrivals;
 pub(crate) mod broadcasts;
 pub(crate) mod budget;
-pub(crate) mod inquiry;
+pub(crate) mod gateway;
+mod inquiry;
 pub(crate) mod known;
 mod packet_socket;
 mod proxies;

@@ -1,0 +1,159 @@
+//! The inquiries of one gateway check, and the evidence for G11.
+//!
+//! A check only asks all hosts if the gateway has not answered it alone. So the checks of other hosts can tell a gateway
+//! that is away from one that only they have lost. They count marked questions, and probes, whoever sends those. Other
+//! questions do not count, because a host that is cut off can still hear its own guests.
+
+use super::inquiry::Inquiry;
+use super::{NeighborError, known};
+use haclusterd_proto::MacAddr;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub(crate) enum Reply {
+    Answer,
+    Silence,
+    /// Another host asks for the gateway too.
+    SharedSilence,
+}
+
+pub(crate) struct GatewayInquiries {
+    hurry: Hurry,
+    /// The last inquiry, if it got no answer. It listens until the next one does.
+    unanswered: Option<Inquiry>,
+}
+
+impl GatewayInquiries {
+    pub fn new(rise: u32, fall: u32) -> GatewayInquiries {
+        // The first result decides at once.
+        let hurry = Hurry { rise, fall, silences_until_down: 1, rounds: 0 };
+        GatewayInquiries { hurry, unanswered: None }
+    }
+
+    /// Asks the gateway `addr` once. Without `sources`, the questions are probes.
+    pub async fn ask(
+        &mut self,
+        ifindex: u32,
+        mac: MacAddr,
+        sources: &[IpAddr],
+        addr: IpAddr,
+        max_wait: Duration,
+    ) -> Result<Reply, NeighborError> {
+        let inquiry = Inquiry::open(ifindex, mac, sources.first().copied(), addr).await?;
+        let (quick_time, end) = (max_wait / 5, Instant::now() + max_wait);
+        if let Some(previous) = self.unanswered.take() {
+            if sources.is_empty() {
+                inquiry.keep_other_question(&previous, quick_time);
+            }
+            previous.close().await;
+        }
+
+        // If a late answer has made it known, the gateway is only slow.
+        let known_mac = known::mac(ifindex, addr);
+        let is_hurried = self.hurry.rounds > 0 && known_mac.is_none();
+        let round = Round { inquiry: &inquiry, known_mac, quick_time, end, is_hurried };
+
+        let has_answered = if sources.is_empty() { round.probe().await? } else { round.ask(sources).await? };
+        let reply = match (has_answered, inquiry.other_question_at()) {
+            (true, _) => Reply::Answer,
+            (false, Some(_)) => Reply::SharedSilence,
+            (false, None) => Reply::Silence,
+        };
+        self.hurry.count(&reply);
+
+        if has_answered {
+            inquiry.close().await;
+        } else {
+            known::note_silence(ifindex, addr);
+            self.unanswered = Some(inquiry);
+        }
+        Ok(reply)
+    }
+}
+
+/// A check that is down without an excuse needs `rise` shared silences, before the host that has just begun to ask
+/// is ready for the VIP. So these inquiries end as soon as another host asks.
+struct Hurry {
+    rise: u32,
+    fall: u32,
+    silences_until_down: u32,
+    /// How many such inquiries are left.
+    rounds: u32,
+}
+
+impl Hurry {
+    fn count(&mut self, reply: &Reply) {
+        self.silences_until_down = match reply {
+            Reply::Answer => self.fall,
+            _ => self.silences_until_down.saturating_sub(1),
+        };
+        self.rounds = match reply {
+            Reply::Answer => 0,
+            Reply::Silence if self.silences_until_down == 0 => self.rise,
+            _ => self.rounds.saturating_sub(1),
+        };
+    }
+}
+
+/// The questions of one inquiry. Its methods return true if the gateway has answered.
+struct Round<'a> {
+    inquiry: &'a Inquiry,
+    known_mac: Option<MacAddr>,
+    quick_time: Duration,
+    end: Instant,
+    is_hurried: bool,
+}
+
+impl Round<'_> {
+    /// Asks twice, because another host can be between two of its own inquiries. The first time, only one source asks.
+    async fn ask(&self, sources: &[IpAddr]) -> Result<bool, NeighborError> {
+        match self.known_mac {
+            Some(mac) => self.inquiry.send(Some(mac))?,
+            None => self.inquiry.send_with_mark(&sources[..1]),
+        }
+        if self.await_answer(Instant::now() + self.quick_time).await {
+            return Ok(true);
+        }
+
+        self.inquiry.send_with_mark(sources);
+        Ok(self.await_answer(self.end).await)
+    }
+
+    /// A starting router gives its address up if a probe arrives between its own (RFC 5227). So all hosts get only one, and
+    /// not soon after another host's.
+    async fn probe(&self) -> Result<bool, NeighborError> {
+        if let Some(mac) = self.known_mac {
+            self.inquiry.send(Some(mac))?;
+            if self.await_answer(Instant::now() + self.quick_time).await {
+                return Ok(true);
+            }
+        }
+
+        while let Some(quiet_at) = self.quiet_at() {
+            if self.inquiry.await_answer(quiet_at.min(self.end)).await {
+                return Ok(true);
+            }
+            if quiet_at >= self.end {
+                return Ok(false);
+            }
+        }
+
+        self.inquiry.send(None)?;
+        Ok(self.await_answer(self.end).await)
+    }
+
+    /// `None`: no other host has asked recently.
+    fn quiet_at(&self) -> Option<Instant> {
+        let at = self.inquiry.other_question_at()? + self.quick_time;
+        (at > Instant::now()).then_some(at)
+    }
+
+    async fn await_answer(&self, until: Instant) -> bool {
+        tokio::select! {
+            biased;
+            has_answered = self.inquiry.await_answer(until) => has_answered,
+            () = self.inquiry.await_other_question(), if self.is_hurried => false,
+        }
+    }
+}
