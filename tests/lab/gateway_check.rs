@@ -197,6 +197,42 @@ fn check_sends_no_probe_between_those_of_a_starting_router() {
 }
 
 #[test]
+fn probes_of_another_check_postpone_none() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"], "10.0.0.100/24");
+        let router = Router::new(&lab, "10.0.9.1");
+        add_check(&lab.nodes[0], "address = '10.0.9.1'\ninterface = 'eth0'\ninterval = '6s'");
+        lab.nodes[0].must(&["reload"]);
+        let other = arp::Repr { sender_mac: Router::MAC, ..router.next_question() };
+
+        let start = Instant::now();
+        while router.question().is_none() {
+            router.socket.send(&other.emit()).unwrap();
+            assert!(start.elapsed() < Duration::from_secs(10), "the second inquiry waits");
+        }
+    });
+}
+
+/// A check of 0.5.0 with a short interval does that.
+#[test]
+fn check_finds_the_router_although_another_host_never_stops_probing() {
+    in_parallel(|| {
+        let lab = form(1, "10.0.9.1");
+        let router = Router::new(&lab, "10.0.9.1");
+        lab.until("lb1 misses the router", |lab| lab.nodes[0].log().contains("10.0.9.1: no answer"));
+
+        let start = Instant::now();
+        while !lab.nodes[0].log().contains("check gateway passes") {
+            assert!(start.elapsed() < PATIENCE, "the check still fails");
+            router.probe();
+            if let Some(question) = router.question().filter(|_| start.elapsed() > Duration::from_secs(1)) {
+                router.answer(&question);
+            }
+        }
+    });
+}
+
+#[test]
 fn slow_router_that_misses_one_round_does_not_fail_the_check() {
     in_parallel(|| {
         let lab = Lab::form(&["member"], "10.0.0.100/24");

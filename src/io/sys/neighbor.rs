@@ -98,6 +98,9 @@ pub trait Ears: Send + Sync {
 
     /// That question came from a `gateway` check which has no answer yet.
     fn unanswered_check(&self) {}
+
+    /// That claim was a probe without the mark of such a check.
+    fn unmarked_probe(&self) {}
 }
 
 /// A closure only receives claims.
@@ -381,6 +384,9 @@ impl Reader {
                 kind != ClaimKind::Probe && !self.ears.trusts(mac) && self.test_for_proxy(mac, addr);
             let kind = if is_proxy { ClaimKind::Proxy } else { kind };
             self.ears.claim(Claim { addr, mac, ifindex: self.ifindex, kind });
+            if kind == ClaimKind::Probe && !inquiry::has_mark(frame) {
+                self.ears.unmarked_probe();
+            }
         } else if kind != ClaimKind::Probe && !matches!(second, SecondAddress::AsksFor(_)) {
             let claimed = locked(&self.proxies).answered(mac, addr);
             if let Some(first) = claimed.first() {

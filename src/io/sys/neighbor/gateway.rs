@@ -7,7 +7,7 @@
 use super::inquiry::Inquiry;
 use super::{NeighborError, known};
 use haclusterd_proto::MacAddr;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -41,10 +41,10 @@ impl GatewayInquiries {
         max_wait: Duration,
     ) -> Result<Reply, NeighborError> {
         let inquiry = Inquiry::open(ifindex, mac, sources.first().copied(), addr).await?;
-        let (quick_time, end) = (max_wait / 5, Instant::now() + max_wait);
         if let Some(previous) = self.unanswered.take() {
+            // Another host's only probe may have come just before this round.
             if sources.is_empty() {
-                inquiry.keep_other_question(&previous, quick_time);
+                inquiry.follow(&previous, max_wait / 5);
             }
             previous.close().await;
         }
@@ -52,7 +52,7 @@ impl GatewayInquiries {
         // If a late answer has made it known, the gateway is only slow.
         let known_mac = known::mac(ifindex, addr);
         let is_hurried = self.hurry.rounds > 0 && known_mac.is_none();
-        let round = Round { inquiry: &inquiry, known_mac, quick_time, end, is_hurried };
+        let round = Round { inquiry: &inquiry, known_mac, start: Instant::now(), max_wait, is_hurried };
 
         let has_answered = if sources.is_empty() { round.probe().await? } else { round.ask(sources).await? };
         let reply = match (has_answered, inquiry.other_question_at()) {
@@ -73,7 +73,7 @@ impl GatewayInquiries {
 }
 
 /// A check that is down without an excuse needs `rise` shared silences, before the host that has just begun to ask
-/// is ready for the VIP. So these inquiries end as soon as another host asks.
+/// is ready for the VIP. So these inquiries end as soon as another host asks. The engine counts; this is an estimate.
 struct Hurry {
     rise: u32,
     fall: u32,
@@ -100,8 +100,8 @@ impl Hurry {
 struct Round<'a> {
     inquiry: &'a Inquiry,
     known_mac: Option<MacAddr>,
-    quick_time: Duration,
-    end: Instant,
+    start: Instant,
+    max_wait: Duration,
     is_hurried: bool,
 }
 
@@ -112,41 +112,46 @@ impl Round<'_> {
             Some(mac) => self.inquiry.send(Some(mac))?,
             None => self.inquiry.send_with_mark(&sources[..1]),
         }
-        if self.await_answer(Instant::now() + self.quick_time).await {
+        if self.await_answer(self.quick_end()).await {
             return Ok(true);
         }
 
         self.inquiry.send_with_mark(sources);
-        Ok(self.await_answer(self.end).await)
+        Ok(self.await_answer(self.end()).await)
     }
 
-    /// A starting router gives its address up if a probe arrives between its own (RFC 5227). So all hosts get only one, and
-    /// not soon after another host's.
+    /// A starting router gives its address up if a probe arrives between its own (RFC 5227). So a round broadcasts only one,
+    /// and waits while the router may be sending its three. That saves a router which needs less time than a round.
     async fn probe(&self) -> Result<bool, NeighborError> {
         if let Some(mac) = self.known_mac {
             self.inquiry.send(Some(mac))?;
-            if self.await_answer(Instant::now() + self.quick_time).await {
+            if self.await_answer(self.quick_end()).await {
                 return Ok(true);
             }
         }
 
         while let Some(quiet_at) = self.quiet_at() {
-            if self.inquiry.await_answer(quiet_at.min(self.end)).await {
+            if self.inquiry.await_answer(quiet_at).await {
                 return Ok(true);
-            }
-            if quiet_at >= self.end {
-                return Ok(false);
             }
         }
 
-        self.inquiry.send(None)?;
-        Ok(self.await_answer(self.end).await)
+        self.inquiry.send_with_mark(&[Ipv4Addr::UNSPECIFIED.into()]);
+        Ok(self.await_answer(self.end()).await)
     }
 
-    /// `None`: no other host has asked recently.
+    /// Until when the probe must wait, at most to the end of the round. `None`: it need not.
     fn quiet_at(&self) -> Option<Instant> {
-        let at = self.inquiry.other_question_at()? + self.quick_time;
+        let at = self.end().min(self.inquiry.unmarked_probe_at()? + self.max_wait / 3);
         (at > Instant::now()).then_some(at)
+    }
+
+    fn quick_end(&self) -> Instant {
+        self.start + self.max_wait / 5
+    }
+
+    fn end(&self) -> Instant {
+        self.start + self.max_wait
     }
 
     async fn await_answer(&self, until: Instant) -> bool {

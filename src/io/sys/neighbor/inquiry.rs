@@ -2,9 +2,10 @@
 
 use super::{Claim, ClaimKind, Ears, Neighbor, NeighborError, budget, known};
 use crate::engine::acks::Question;
+use crate::io::locked;
 use haclusterd_proto::{MacAddr, arp, ndp};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
@@ -70,6 +71,7 @@ struct Heard {
     from: Option<IpAddr>,
     answer: Notify,
     other_question_at: watch::Sender<Option<Instant>>,
+    unmarked_probe_at: Mutex<Option<Instant>>,
 }
 
 impl Ears for Heard {
@@ -88,6 +90,10 @@ impl Ears for Heard {
     fn unanswered_check(&self) {
         self.other_question_at.send_replace(Some(Instant::now()));
     }
+
+    fn unmarked_probe(&self) {
+        *locked(&self.unmarked_probe_at) = Some(Instant::now());
+    }
 }
 
 impl Inquiry {
@@ -99,16 +105,23 @@ impl Inquiry {
     ) -> Result<Inquiry, NeighborError> {
         budget::give_way_to_takeover(ifindex).await;
 
-        let heard =
-            Arc::new(Heard { from, answer: Notify::new(), other_question_at: watch::Sender::new(None) });
+        let heard = Arc::new(Heard {
+            from,
+            answer: Notify::new(),
+            other_question_at: watch::Sender::new(None),
+            unmarked_probe_at: Mutex::new(None),
+        });
         let neighbor = Neighbor::open(ifindex, mac, [addr].into(), heard.clone())?;
         Ok(Inquiry { neighbor, addr, heard })
     }
 
-    /// Lets another host's question count here too, if an earlier inquiry has heard it within `max_age`.
-    pub fn keep_other_question(&self, earlier: &Inquiry, max_age: Duration) {
+    /// Takes over what an earlier inquiry has heard of other hosts. Their questions only count within `max_age`.
+    pub fn follow(&self, earlier: &Inquiry, max_age: Duration) {
         let recent = earlier.other_question_at().filter(|at| at.elapsed() < max_age);
         self.heard.other_question_at.send_modify(|at| *at = recent.max(*at));
+
+        let mut probe_at = locked(&self.heard.unmarked_probe_at);
+        *probe_at = earlier.unmarked_probe_at().max(*probe_at);
     }
 
     /// Asks the host `mac`, or else all.
@@ -146,6 +159,11 @@ impl Inquiry {
     /// Waits until there is such a question.
     pub async fn await_other_question(&self) {
         _ = self.heard.other_question_at.subscribe().wait_for(Option::is_some).await;
+    }
+
+    /// When another host has last sent a probe without the mark.
+    pub fn unmarked_probe_at(&self) -> Option<Instant> {
+        *locked(&self.heard.unmarked_probe_at)
     }
 
     pub async fn close(self) {
