@@ -221,14 +221,21 @@ fn check_finds_the_router_although_another_host_never_stops_probing() {
         let router = Router::new(&lab, "10.0.9.1");
         lab.until("lb1 misses the router", |lab| lab.nodes[0].log().contains("10.0.9.1: no answer"));
 
-        let start = Instant::now();
-        while !lab.nodes[0].log().contains("check gateway passes") {
-            assert!(start.elapsed() < PATIENCE, "the check still fails");
-            router.probe();
-            if let Some(question) = router.question().filter(|_| start.elapsed() > Duration::from_secs(1)) {
-                router.answer(&question);
+        let probe_until = |what: &str, is_true: &dyn Fn() -> bool| {
+            let start = Instant::now();
+            while !is_true() {
+                assert!(start.elapsed() < Duration::from_secs(10), "not within 10 s: {what}");
+                router.probe();
+                std::thread::sleep(Duration::from_millis(20));
             }
-        }
+        };
+
+        let start = Instant::now();
+        probe_until("some rounds have passed", &|| start.elapsed() > Duration::from_secs(2));
+
+        // The kernel answers before the check can begin its next round.
+        lab.net.ip(ROUTER, "address add 10.0.9.1/32 dev eth0");
+        probe_until("the check passes", &|| lab.nodes[0].log().contains("check gateway passes"));
     });
 }
 

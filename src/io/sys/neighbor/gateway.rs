@@ -121,7 +121,7 @@ impl Round<'_> {
     }
 
     /// A starting router gives its address up if a probe arrives between its own (RFC 5227). So a round broadcasts only one,
-    /// and waits while the router may be sending its three. That saves a router which needs less time than a round.
+    /// and waits for a pause in foreign probes. That only saves a router which needs less time than `max_wait`.
     async fn probe(&self) -> Result<bool, NeighborError> {
         if let Some(mac) = self.known_mac {
             self.inquiry.send(Some(mac))?;
@@ -140,9 +140,10 @@ impl Round<'_> {
         Ok(self.await_answer(self.end()).await)
     }
 
-    /// Until when the probe must wait, at most to the end of the round. `None`: it need not.
+    /// Until when the probe must wait. The answer still has a fifth of the round. `None`: it need not wait.
     fn quiet_at(&self) -> Option<Instant> {
-        let at = self.end().min(self.inquiry.unmarked_probe_at()? + self.max_wait / 3);
+        let latest = self.end() - self.max_wait / 5;
+        let at = latest.min(self.inquiry.unmarked_probe_at()? + self.max_wait / 3);
         (at > Instant::now()).then_some(at)
     }
 
