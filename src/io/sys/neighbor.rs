@@ -285,9 +285,17 @@ impl Neighbor {
 
     /// Asks which host uses `addr`, without saying that this host has it.
     pub fn probe(&self, addr: IpAddr) -> Result<(), NeighborError> {
+        self.send_probe(addr, Mark::NONE)
+    }
+
+    /// Only IPv4 has probes with a mark.
+    fn send_probe(&self, addr: IpAddr, mark: Mark) -> Result<(), NeighborError> {
         broadcasts::note(self.ifindex, addr);
         match addr {
-            IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::probe(self.mac, addr).emit()),
+            IpAddr::V4(addr) => {
+                let probe = arp::Repr { target_mac: mark.target_mac, ..arp::Repr::probe(self.mac, addr) };
+                self.send(&self.arp, &probe.emit())
+            }
             IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::probe(self.mac, addr).emit()),
         }
     }

@@ -7,7 +7,7 @@
 use super::inquiry::Inquiry;
 use super::{NeighborError, known};
 use haclusterd_proto::MacAddr;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -136,7 +136,7 @@ impl Round<'_> {
             }
         }
 
-        self.inquiry.send_with_mark(&[Ipv4Addr::UNSPECIFIED.into()]);
+        self.inquiry.probe_with_mark()?;
         Ok(self.await_answer(self.end()).await)
     }
 

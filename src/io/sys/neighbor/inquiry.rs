@@ -142,6 +142,10 @@ impl Inquiry {
         }
     }
 
+    pub fn probe_with_mark(&self) -> Result<(), NeighborError> {
+        self.neighbor.send_probe(self.addr, MARK)
+    }
+
     fn question(&self, from: IpAddr, mac: Option<MacAddr>) -> Question {
         Question { ifindex: self.neighbor.ifindex, from, to: self.addr, mac }
     }
