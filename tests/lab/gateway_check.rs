@@ -76,6 +76,16 @@ impl Router {
     }
 }
 
+/// One host whose check asks a [`Router`].
+fn host_with_router(address: &str, keys: &str) -> (Lab, Router) {
+    let lab = Lab::form(&["member"], "10.0.0.100/24");
+    let router = Router::new(&lab, address);
+
+    add_check(&lab.nodes[0], &format!("address = '{address}'\ninterface = 'eth0'\n{keys}"));
+    lab.nodes[0].must(&["reload"]);
+    (lab, router)
+}
+
 fn until_check_passes(lab: &Lab) {
     lab.until("the check passes", |lab| lab.nodes[0].run(&["check", "--run"]).status.success());
 }
@@ -178,10 +188,7 @@ fn check_broadcasts_one_probe_in_each_round_of_an_outage() {
 #[test]
 fn check_sends_no_probe_between_those_of_a_starting_router() {
     in_parallel(|| {
-        let lab = Lab::form(&["member"], "10.0.0.100/24");
-        let router = Router::new(&lab, "10.0.9.1");
-        add_check(&lab.nodes[0], "address = '10.0.9.1'\ninterface = 'eth0'\ninterval = '12s'");
-        lab.nodes[0].must(&["reload"]);
+        let (lab, router) = host_with_router("10.0.9.1", "interval = '12s'");
         router.next_question();
 
         // Until the second inquiry has run for a while.
@@ -199,10 +206,7 @@ fn check_sends_no_probe_between_those_of_a_starting_router() {
 #[test]
 fn probes_of_another_check_postpone_none() {
     in_parallel(|| {
-        let lab = Lab::form(&["member"], "10.0.0.100/24");
-        let router = Router::new(&lab, "10.0.9.1");
-        add_check(&lab.nodes[0], "address = '10.0.9.1'\ninterface = 'eth0'\ninterval = '6s'");
-        lab.nodes[0].must(&["reload"]);
+        let (_lab, router) = host_with_router("10.0.9.1", "interval = '6s'");
         let other = arp::Repr { sender_mac: Router::MAC, ..router.next_question() };
 
         let start = Instant::now();
@@ -242,10 +246,7 @@ fn check_finds_the_router_although_another_host_never_stops_probing() {
 #[test]
 fn slow_router_that_misses_one_round_does_not_fail_the_check() {
     in_parallel(|| {
-        let lab = Lab::form(&["member"], "10.0.0.100/24");
-        let router = Router::new(&lab, "10.0.0.1");
-        add_check(&lab.nodes[0], "address = '10.0.0.1'\ninterval = '4s'\nrise = 3");
-        lab.nodes[0].must(&["reload"]);
+        let (lab, router) = host_with_router("10.0.0.1", "interval = '4s'\nrise = 3");
 
         // A round without an answer has two questions.
         router.answer(&router.next_question());
