@@ -36,6 +36,12 @@ struct Router {
     address: Ipv4Addr,
 }
 
+#[derive(Debug, PartialEq)]
+struct Question {
+    request: arp::Repr,
+    padding: Vec<u8>,
+}
+
 impl Router {
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 9, 9]);
 
@@ -49,13 +55,14 @@ impl Router {
     }
 
     /// `None`: nobody asks for its address just now.
-    fn question(&self) -> Option<arp::Repr> {
+    fn question(&self) -> Option<Question> {
         let mut frame = [0; 128];
         let length = (&self.socket).read(&mut frame).ok()?;
-        arp::Repr::parse(&frame[..length]).ok().filter(|question| question.target == self.address)
+        let request = arp::Repr::parse(&frame[..length]).ok().filter(|it| it.target == self.address)?;
+        Some(Question { request, padding: frame[arp::LEN..length].to_vec() })
     }
 
-    fn next_question(&self) -> arp::Repr {
+    fn next_question(&self) -> Question {
         let start = Instant::now();
         loop {
             assert!(start.elapsed() < PATIENCE, "nobody asks for the router");
@@ -65,7 +72,8 @@ impl Router {
         }
     }
 
-    fn answer(&self, question: &arp::Repr) {
+    fn answer(&self, question: &Question) {
+        let question = question.request;
         let request = arp::Repr::request_to(question.sender_mac, Router::MAC, self.address, question.sender);
         let answer = arp::Repr { operation: Operation::Reply, target_mac: question.sender_mac, ..request };
         self.socket.send(&answer.emit()).unwrap();
@@ -207,11 +215,12 @@ fn check_sends_no_probe_between_those_of_a_starting_router() {
 fn probes_of_another_check_postpone_none() {
     in_parallel(|| {
         let (_lab, router) = host_with_router("10.0.9.1", "interval = '6s'");
-        let other = arp::Repr { sender_mac: Router::MAC, ..router.next_question() };
+        let Question { request, padding } = router.next_question();
+        let other = [&arp::Repr { sender_mac: Router::MAC, ..request }.emit(), &padding[..]].concat();
 
         let start = Instant::now();
         while router.question().is_none() {
-            router.socket.send(&other.emit()).unwrap();
+            router.socket.send(&other).unwrap();
             assert!(start.elapsed() < Duration::from_secs(10), "the second inquiry waits");
         }
     });
@@ -261,6 +270,26 @@ fn slow_router_that_misses_one_round_does_not_fail_the_check() {
 
         router.answer(&router.next_question());
         assert!(!lab.nodes[0].log().contains("no answer"));
+    });
+}
+
+/// RFC 5227 recommends zeros there, and tells receivers to ignore that field.
+#[test]
+fn check_finds_a_router_that_insists_on_an_empty_target_mac() {
+    in_parallel(|| {
+        for address in ["10.0.0.1", "10.0.9.1"] {
+            let (lab, router) = host_with_router(address, "interval = '300ms'");
+            lab.until("lb1 misses the router", |lab| lab.nodes[0].log().contains(": no answer"));
+
+            let start = Instant::now();
+            while !lab.nodes[0].log().contains("check gateway passes") {
+                assert!(start.elapsed() < PATIENCE, "the check does not find {address}");
+                if let Some(question) = router.question().filter(|it| it.request.target_mac == MacAddr::ZERO)
+                {
+                    router.answer(&question);
+                }
+            }
+        }
     });
 }
 

@@ -269,12 +269,10 @@ impl Neighbor {
                 (IpAddr::V4(from), IpAddr::V4(to)) => {
                     let to_all = || arp::Repr::request(self.mac, from, to);
                     let to_one = |mac| arp::Repr::request_to(mac, self.mac, from, to);
-                    let request = question.mac.map_or_else(to_all, to_one);
-                    arp.push(arp::Repr { target_mac: mark.target_mac, ..request }.emit().to_vec());
+                    arp.push(mark.arp_frame(&question.mac.map_or_else(to_all, to_one)));
                 }
                 (IpAddr::V6(from), IpAddr::V6(to)) => {
-                    let request = ndp::Repr::question(self.mac, from, to, question.mac);
-                    ndp.push(ndp::Repr { class_and_flow: mark.flow_label, ..request }.emit());
+                    ndp.push(mark.ndp_frame(ndp::Repr::question(self.mac, from, to, question.mac)));
                 }
                 _ => {} // the addresses are not of the same family
             }
@@ -292,10 +290,7 @@ impl Neighbor {
     fn send_probe(&self, addr: IpAddr, mark: Mark) -> Result<(), NeighborError> {
         broadcasts::note(self.ifindex, addr);
         match addr {
-            IpAddr::V4(addr) => {
-                let probe = arp::Repr { target_mac: mark.target_mac, ..arp::Repr::probe(self.mac, addr) };
-                self.send(&self.arp, &probe.emit())
-            }
+            IpAddr::V4(addr) => self.send(&self.arp, &mark.arp_frame(&arp::Repr::probe(self.mac, addr))),
             IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::probe(self.mac, addr).emit()),
         }
     }

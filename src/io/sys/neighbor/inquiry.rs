@@ -11,19 +11,27 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
 /// Shows that a question comes from a gateway check.
-const MARK: Mark = Mark { target_mac: MacAddr(*b"\x02hacld"), flow_label: 0x4_ac1d };
+const MARK: Mark = Mark { padding: b"haclusterd", flow_label: 0x4_ac1d };
 
-/// The fields of a question that its sender may choose.
+/// The parts of a question that its receiver ignores.
 #[derive(Clone, Copy)]
 pub(super) struct Mark {
-    /// For ARP. It has no meaning in a request (RFC 826).
-    pub target_mac: MacAddr,
+    /// For ARP: the start of Ethernet's padding. So all fields of the request are the usual ones.
+    padding: &'static [u8],
     /// For IPv6 (RFC 6437).
-    pub flow_label: u32,
+    flow_label: u32,
 }
 
 impl Mark {
-    pub const NONE: Mark = Mark { target_mac: MacAddr::ZERO, flow_label: 0 };
+    pub const NONE: Mark = Mark { padding: &[], flow_label: 0 };
+
+    pub fn arp_frame(self, request: &arp::Repr) -> Vec<u8> {
+        [&request.emit(), self.padding].concat()
+    }
+
+    pub fn ndp_frame(self, question: ndp::Repr) -> Vec<u8> {
+        ndp::Repr { class_and_flow: self.flow_label, ..question }.emit()
+    }
 }
 
 /// Whether a host answers for this address within `max_wait`, when it is asked by ARP or neighbor solicitation. Uses
@@ -56,7 +64,7 @@ pub async fn answers(
 
 /// Whether a question comes from a gateway check.
 pub(super) fn has_mark(frame: &[u8]) -> bool {
-    arp::Packet::check(frame).is_ok_and(|packet| packet.target_mac() == MARK.target_mac)
+    arp::Packet::check(frame).is_ok_and(|_| frame[arp::LEN..].starts_with(MARK.padding))
         || ndp::Repr::parse(frame).is_ok_and(|question| question.class_and_flow == MARK.flow_label)
 }
 
