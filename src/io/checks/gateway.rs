@@ -26,16 +26,21 @@ pub(super) struct Checker {
     timeout: Duration,
     request: Request,
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
-    /// When a test first found one of the interface's addresses tentative. A duplicate stays so.
-    tentative_since: Option<Instant>,
-    inquiries: GatewayInquiries,
 }
 
 /// How to ask the gateway.
 enum Request {
-    /// `None`: the interfaces are not known yet.
-    Arp(Option<Links>),
+    Arp(Box<Arp>),
     Ping(BlockingWorker<(), Result<(), String>>),
+}
+
+/// Asks by ARP or neighbor solicitation.
+struct Arp {
+    /// `None`: the interfaces are not known yet.
+    links: Option<Links>,
+    /// When a test first found one of the interface's addresses tentative. A duplicate stays so.
+    tentative_since: Option<Instant>,
+    inquiries: GatewayInquiries,
 }
 
 impl Checker {
@@ -49,24 +54,18 @@ impl Checker {
             })
         };
         let request = match gateway.method {
-            Method::Arp => Request::Arp(None),
+            Method::Arp => {
+                let inquiries = GatewayInquiries::new(check.counting.rise, check.counting.fall);
+                Request::Arp(Box::new(Arp { links: None, tentative_since: None, inquiries }))
+            }
             Method::Icmp => Request::Ping(ping()),
         };
-        let inquiries = GatewayInquiries::new(check.counting.rise, check.counting.fall);
-        Checker { gateway, timeout, request, vips, tentative_since: None, inquiries }
+        Checker { gateway, timeout, request, vips }
     }
 
     async fn ask(&mut self) -> Result<Reply, String> {
-        let vips = self.vips.load_full();
         match &mut self.request {
-            Request::Arp(links) => {
-                let links = match links {
-                    Some(links) => links,
-                    None => links.insert(Links::watch().await?),
-                };
-                let Checker { gateway, timeout, tentative_since, inquiries, .. } = self;
-                send_arp(links, gateway, &vips, tentative_since, inquiries, *timeout).await
-            }
+            Request::Arp(arp) => arp.ask(&self.gateway, &self.vips.load_full(), self.timeout).await,
             Request::Ping(worker) => {
                 let failed =
                     |error: WorkerError| Err(error.describe(http::timeout_reason("answer", self.timeout)));
@@ -92,47 +91,47 @@ impl super::Checker for Checker {
     }
 }
 
-/// Asks the gateway by ARP or neighbor solicitation. Opens a new socket each time, because an interface that
-/// was removed and added again has another index.
-async fn send_arp(
-    links: &mut Links,
-    gateway: &Gateway,
-    vips: &[IpAddr],
-    tentative_since: &mut Option<Instant>,
-    inquiries: &mut GatewayInquiries,
-    timeout: Duration,
-) -> Result<Reply, String> {
-    loop {
-        let since = tentative_since.take().unwrap_or_else(Instant::now);
-        let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
-        if !links.can_send(index) {
-            return Err(NeighborError::Down { ifindex: index }.to_string());
-        }
+impl Arp {
+    /// Opens a new socket each time, because an interface that was removed and added again has another index.
+    async fn ask(&mut self, gateway: &Gateway, vips: &[IpAddr], timeout: Duration) -> Result<Reply, String> {
+        let links = match &mut self.links {
+            Some(links) => links,
+            None => self.links.insert(Links::watch().await?),
+        };
 
-        // A question from a VIP would draw the gateway's packets to this host.
-        let (mut own, mut tentative) = (links.own_addresses(index), links.unusable_addresses(index));
-        own.retain(|net| !vips.contains(&net.addr()));
-        tentative
-            .retain(|net| gateway.address.is_ipv6() && net.addr().is_ipv6() && !vips.contains(&net.addr()));
+        loop {
+            let since = self.tentative_since.take().unwrap_or_else(Instant::now);
+            let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
+            if !links.can_send(index) {
+                return Err(NeighborError::Down { ifindex: index }.to_string());
+            }
 
-        *tentative_since = (!tentative.is_empty()).then_some(since);
-        let may_wait = !tentative.is_empty() && since.elapsed() < TENTATIVE_TIME;
-        let mut sources = sources(&own, &tentative, mac, gateway.address);
-        if may_wait {
-            sources.retain(|source| tentative.iter().all(|net| net.addr() != *source));
-        }
+            // A question from a VIP would draw the gateway's packets to this host.
+            let (mut own, mut tentative) = (links.own_addresses(index), links.unusable_addresses(index));
+            own.retain(|net| !vips.contains(&net.addr()));
+            tentative.retain(|net| {
+                gateway.address.is_ipv6() && net.addr().is_ipv6() && !vips.contains(&net.addr())
+            });
 
-        // Without a source, the question is a probe.
-        let mut reply = Reply::Silence;
-        if gateway.address.is_ipv4() || !sources.is_empty() {
-            let asked = inquiries.ask(index, mac, &sources, gateway.address, timeout).await;
-            reply = asked.map_err(|error| error.to_string())?;
-        }
-        if !may_wait || matches!(reply, Reply::Answer) {
-            return Ok(reply);
-        }
+            self.tentative_since = (!tentative.is_empty()).then_some(since);
+            let may_wait = !tentative.is_empty() && since.elapsed() < TENTATIVE_TIME;
+            let mut sources = sources(&own, &tentative, mac, gateway.address);
+            if may_wait {
+                sources.retain(|source| tentative.iter().all(|net| net.addr() != *source));
+            }
 
-        let _ = timeout_at((since + TENTATIVE_TIME).into(), links.changed()).await;
+            // Without a source, the question is a probe.
+            let mut reply = Reply::Silence;
+            if gateway.address.is_ipv4() || !sources.is_empty() {
+                let asked = self.inquiries.ask(index, mac, &sources, gateway.address, timeout).await;
+                reply = asked.map_err(|error| error.to_string())?;
+            }
+            if !may_wait || matches!(reply, Reply::Answer) {
+                return Ok(reply);
+            }
+
+            let _ = timeout_at((since + TENTATIVE_TIME).into(), links.changed()).await;
+        }
     }
 }
 
