@@ -1,7 +1,7 @@
 //! The inquiries of one gateway check, and the evidence for G11.
 //!
 //! A check only asks all hosts if the gateway has not answered it alone. So the checks of other hosts can tell a gateway
-//! that is away from one that only they have lost. They count marked questions, and probes, whoever sends those. Other
+//! that is away from one that only they have lost. They count marked questions, and the probes of any host. Other
 //! questions do not count, because a host that is cut off can still hear its own guests.
 
 use super::inquiry::Inquiry;
@@ -121,7 +121,7 @@ impl Round<'_> {
     }
 
     /// A starting router gives its address up if a probe arrives between its own (RFC 5227). So a round broadcasts only one,
-    /// and waits for a pause in foreign probes. That only saves a router which needs less time than `max_wait`.
+    /// and waits for a pause in foreign probes. That only saves a router which needs less than 4/5 of `max_wait`.
     async fn probe(&self) -> Result<bool, NeighborError> {
         if let Some(mac) = self.known_mac {
             self.inquiry.send(Some(mac))?;
