@@ -294,6 +294,26 @@ fn check_finds_a_router_that_insists_on_an_empty_target_mac() {
 }
 
 #[test]
+fn check_hears_another_through_a_switch_that_drops_the_padding() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"; 2], "10.0.0.100/24");
+        let router = Router::new(&lab, "10.0.0.1");
+        add_check(&lab.nodes[0], "address = '10.0.0.1'\nweight = -20");
+        lab.nodes[0].must(&["reload"]);
+
+        // A third host asks as lb1 does, for six rounds.
+        let other = arp::Repr::request(Router::MAC, Ipv4Addr::new(10, 0, 0, 13), router.address);
+        for _ in 0..12 {
+            let target_mac = router.next_question().request.target_mac;
+            router.socket.send(&arp::Repr { target_mac, ..other }.emit()).unwrap();
+        }
+
+        assert!(lab.nodes[0].log().contains("10.0.0.1: no answer"));
+        assert!(!lab.nodes[1].log().contains(": taken over"));
+    });
+}
+
+#[test]
 fn check_passes_behind_port_security_and_names_a_link_that_is_down() {
     in_parallel(|| {
         let lab = form(1, "10.0.0.19");

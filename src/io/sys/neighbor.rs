@@ -269,7 +269,7 @@ impl Neighbor {
                 (IpAddr::V4(from), IpAddr::V4(to)) => {
                     let to_all = || arp::Repr::request(self.mac, from, to);
                     let to_one = |mac| arp::Repr::request_to(mac, self.mac, from, to);
-                    arp.push(mark.arp_frame(&question.mac.map_or_else(to_all, to_one)));
+                    arp.push(mark.arp_frame(question.mac.map_or_else(to_all, to_one)));
                 }
                 (IpAddr::V6(from), IpAddr::V6(to)) => {
                     ndp.push(mark.ndp_frame(ndp::Repr::question(self.mac, from, to, question.mac)));
@@ -290,7 +290,7 @@ impl Neighbor {
     fn send_probe(&self, addr: IpAddr, mark: Mark) -> Result<(), NeighborError> {
         broadcasts::note(self.ifindex, addr);
         match addr {
-            IpAddr::V4(addr) => self.send(&self.arp, &mark.arp_frame(&arp::Repr::probe(self.mac, addr))),
+            IpAddr::V4(addr) => self.send(&self.arp, &mark.arp_frame(arp::Repr::probe(self.mac, addr))),
             IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::probe(self.mac, addr).emit()),
         }
     }

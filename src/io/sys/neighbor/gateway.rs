@@ -4,7 +4,7 @@
 //! that is away from one that only they have lost. They count marked questions, and the probes of any host. Other
 //! questions do not count, because a host that is cut off can still hear its own guests.
 
-use super::inquiry::Inquiry;
+use super::inquiry::{Inquiry, Mark};
 use super::{NeighborError, known};
 use haclusterd_proto::MacAddr;
 use std::net::IpAddr;
@@ -110,13 +110,13 @@ impl Round<'_> {
     async fn ask(&self, sources: &[IpAddr]) -> Result<bool, NeighborError> {
         match self.known_mac {
             Some(mac) => self.inquiry.send(Some(mac))?,
-            None => self.inquiry.send_with_mark(&sources[..1]),
+            None => self.inquiry.send_with_mark(&sources[..1], Mark::LIGHT),
         }
         if self.await_answer(self.quick_end()).await {
             return Ok(true);
         }
 
-        self.inquiry.send_with_mark(sources);
+        self.inquiry.send_with_mark(sources, Mark::FULL);
         Ok(self.await_answer(self.end()).await)
     }
 

@@ -10,23 +10,26 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-/// Shows that a question comes from a gateway check.
-const MARK: Mark = Mark { padding: b"haclusterd", flow_label: 0x4_ac1d };
-
-/// The parts of a question that its receiver ignores.
+/// Shows that a question comes from a gateway check, in those parts that its receiver should ignore.
 #[derive(Clone, Copy)]
 pub(super) struct Mark {
-    /// For ARP: the start of Ethernet's padding. So all fields of the request are the usual ones.
+    /// For ARP: the start of Ethernet's padding.
     padding: &'static [u8],
+    /// For ARP. It has no meaning in a request (RFC 826).
+    target_mac: MacAddr,
     /// For IPv6 (RFC 6437).
     flow_label: u32,
 }
 
 impl Mark {
-    pub const NONE: Mark = Mark { padding: &[], flow_label: 0 };
+    pub const NONE: Mark = Mark { padding: &[], target_mac: MacAddr::ZERO, flow_label: 0 };
+    /// Leaves ARP's fields alone, so even a strict router answers.
+    pub const LIGHT: Mark = Mark { padding: b"haclusterd", flow_label: 0x4_ac1d, ..Mark::NONE };
+    /// Also survives a switch that drops the padding.
+    pub const FULL: Mark = Mark { target_mac: MacAddr(*b"\x02hacld"), ..Mark::LIGHT };
 
-    pub fn arp_frame(self, request: &arp::Repr) -> Vec<u8> {
-        [&request.emit(), self.padding].concat()
+    pub fn arp_frame(self, request: arp::Repr) -> Vec<u8> {
+        [&arp::Repr { target_mac: self.target_mac, ..request }.emit(), self.padding].concat()
     }
 
     pub fn ndp_frame(self, question: ndp::Repr) -> Vec<u8> {
@@ -64,8 +67,12 @@ pub async fn answers(
 
 /// Whether a question comes from a gateway check.
 pub(super) fn has_mark(frame: &[u8]) -> bool {
-    arp::Packet::check(frame).is_ok_and(|_| frame[arp::LEN..].starts_with(MARK.padding))
-        || ndp::Repr::parse(frame).is_ok_and(|question| question.class_and_flow == MARK.flow_label)
+    let Mark { padding, target_mac, flow_label } = Mark::FULL;
+    let is_marked =
+        |packet: arp::Packet<'_>| packet.target_mac() == target_mac || frame[arp::LEN..].starts_with(padding);
+
+    arp::Packet::check(frame).is_ok_and(is_marked)
+        || ndp::Repr::parse(frame).is_ok_and(|question| question.class_and_flow == flow_label)
 }
 
 pub(super) struct Inquiry {
@@ -143,15 +150,16 @@ impl Inquiry {
     }
 
     /// Asks all hosts, once from each source.
-    pub fn send_with_mark(&self, sources: &[IpAddr]) {
+    pub fn send_with_mark(&self, sources: &[IpAddr], mark: Mark) {
         // One at a time, because a filter may refuse one of the sources.
         for from in sources {
-            self.neighbor.send_questions(&[self.question(*from, None)], MARK);
+            self.neighbor.send_questions(&[self.question(*from, None)], mark);
         }
     }
 
+    /// The light mark is enough, because other checks count any probe.
     pub fn probe_with_mark(&self) -> Result<(), NeighborError> {
-        self.neighbor.send_probe(self.addr, MARK)
+        self.neighbor.send_probe(self.addr, Mark::LIGHT)
     }
 
     fn question(&self, from: IpAddr, mac: Option<MacAddr>) -> Question {
