@@ -79,12 +79,6 @@ impl Router {
         self.socket.send(&answer.emit()).unwrap();
     }
 
-    /// Sends the probe of another host's check.
-    fn probe_like(&self, question: &Question) {
-        let probe = arp::Repr::probe(Router::MAC, self.address);
-        self.socket.send(&[&probe.emit(), &question.padding[..]].concat()).unwrap();
-    }
-
     fn probe(&self) {
         self.socket.send(&arp::Repr::probe(Router::MAC, self.address).emit()).unwrap();
     }
@@ -221,57 +215,14 @@ fn check_sends_no_probe_between_those_of_a_starting_router() {
 fn probes_of_another_check_postpone_none() {
     in_parallel(|| {
         let (_lab, router) = host_with_router("10.0.9.1", "interval = '6s'");
-        let question = router.next_question();
+        let Question { request, padding } = router.next_question();
+        let other = [&arp::Repr { sender_mac: Router::MAC, ..request }.emit(), &padding[..]].concat();
 
         let start = Instant::now();
         while router.question().is_none() {
-            router.probe_like(&question);
+            router.socket.send(&other).unwrap();
             assert!(start.elapsed() < Duration::from_secs(10), "the second inquiry waits");
         }
-    });
-}
-
-/// Its sender may only have a slow router.
-#[test]
-fn probe_just_before_a_round_does_not_excuse_the_check() {
-    in_parallel(|| {
-        let lab = Lab::form(&["member"; 2], "10.0.0.100/24");
-        let router = Router::new(&lab, "10.0.9.1");
-        let timers = "interval = '8s'\ntimeout = '6s'";
-        add_check(
-            &lab.nodes[0],
-            &format!("address = '10.0.9.1'\ninterface = 'eth0'\nweight = -20\n{timers}"),
-        );
-        lab.nodes[0].must(&["reload"]);
-
-        // The first round may begin late, because it waits for the takeover.
-        router.next_question();
-        lab.until_only_at(2);
-
-        let question = router.next_question();
-        std::thread::sleep(Duration::from_millis(6900));
-        router.probe_like(&question);
-
-        // Until the next round has ended.
-        router.next_question();
-        router.next_question();
-        assert_eq!(lab.nodes[0].log().matches(": taken over").count(), 1);
-    });
-}
-
-/// Otherwise, a host whose rounds begin a moment later would never hear it.
-#[test]
-fn check_that_has_heard_another_probes_later_in_its_next_round() {
-    in_parallel(|| {
-        let (_lab, router) = host_with_router("10.0.9.1", "interval = '8s'\ntimeout = '6s'");
-
-        // The first round may begin late, because it waits for the takeover.
-        router.next_question();
-        router.probe_like(&router.next_question());
-
-        let start = Instant::now();
-        router.next_question();
-        assert!(start.elapsed() > Duration::from_millis(8300), "{:?}", start.elapsed());
     });
 }
 

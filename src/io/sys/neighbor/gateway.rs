@@ -22,15 +22,13 @@ pub(crate) struct GatewayInquiries {
     hurry: Hurry,
     /// The last inquiry, if it got no answer. It listens until the next one does.
     unanswered: Option<Inquiry>,
-    /// The last reply was [`Reply::SharedSilence`].
-    has_heard_other: bool,
 }
 
 impl GatewayInquiries {
     pub fn new(rise: u32, fall: u32) -> GatewayInquiries {
         // The first result decides at once.
         let hurry = Hurry { rise, fall, silences_until_down: 1, rounds: 0 };
-        GatewayInquiries { hurry, unanswered: None, has_heard_other: false }
+        GatewayInquiries { hurry, unanswered: None }
     }
 
     /// Asks the gateway `addr` once. Without `sources`, the questions are probes.
@@ -44,7 +42,10 @@ impl GatewayInquiries {
     ) -> Result<Reply, NeighborError> {
         let inquiry = Inquiry::open(ifindex, mac, sources.first().copied(), addr).await?;
         if let Some(previous) = self.unanswered.take() {
-            inquiry.follow(&previous);
+            // Another host's only probe may have come just before this round.
+            if sources.is_empty() {
+                inquiry.follow(&previous, max_wait / 5);
+            }
             previous.close().await;
         }
 
@@ -53,17 +54,13 @@ impl GatewayInquiries {
         let is_hurried = self.hurry.rounds > 0 && known_mac.is_none();
         let round = Round { inquiry: &inquiry, known_mac, start: Instant::now(), max_wait, is_hurried };
 
-        let has_answered = match sources {
-            [] => round.probe(self.has_heard_other).await?,
-            _ => round.ask(sources).await?,
-        };
-        let reply = match (has_answered, inquiry.has_other_question()) {
+        let has_answered = if sources.is_empty() { round.probe().await? } else { round.ask(sources).await? };
+        let reply = match (has_answered, inquiry.other_question_at()) {
             (true, _) => Reply::Answer,
-            (false, true) => Reply::SharedSilence,
-            (false, false) => Reply::Silence,
+            (false, Some(_)) => Reply::SharedSilence,
+            (false, None) => Reply::Silence,
         };
         self.hurry.count(&reply);
-        self.has_heard_other = matches!(reply, Reply::SharedSilence);
 
         if has_answered {
             inquiry.close().await;
@@ -125,15 +122,12 @@ impl Round<'_> {
 
     /// A starting router gives its address up if a probe arrives between its own (RFC 5227). So a round broadcasts only one,
     /// and waits for a pause in foreign probes. That only saves a router which needs less than 4/5 of `max_wait`.
-    async fn probe(&self, has_heard_other: bool) -> Result<bool, NeighborError> {
+    async fn probe(&self) -> Result<bool, NeighborError> {
         if let Some(mac) = self.known_mac {
             self.inquiry.send(Some(mac))?;
-        }
-
-        // The other host's round may begin a moment later, and it must hear this probe too.
-        let is_deferred = self.known_mac.is_some() || has_heard_other;
-        if is_deferred && self.await_answer(self.quick_end()).await {
-            return Ok(true);
+            if self.await_answer(self.quick_end()).await {
+                return Ok(true);
+            }
         }
 
         while let Some(quiet_at) = self.quiet_at() {

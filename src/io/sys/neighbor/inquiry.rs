@@ -85,7 +85,7 @@ struct Heard {
     /// The address that asks. `None`: the questions are probes.
     from: Option<IpAddr>,
     answer: Notify,
-    has_other_question: watch::Sender<bool>,
+    other_question_at: watch::Sender<Option<Instant>>,
     unmarked_probe_at: Mutex<Option<Instant>>,
 }
 
@@ -103,7 +103,7 @@ impl Ears for Heard {
     }
 
     fn unanswered_check(&self) {
-        self.has_other_question.send_replace(true);
+        self.other_question_at.send_replace(Some(Instant::now()));
     }
 
     fn unmarked_probe(&self) {
@@ -123,15 +123,18 @@ impl Inquiry {
         let heard = Arc::new(Heard {
             from,
             answer: Notify::new(),
-            has_other_question: watch::Sender::new(false),
+            other_question_at: watch::Sender::new(None),
             unmarked_probe_at: Mutex::new(None),
         });
         let neighbor = Neighbor::open(ifindex, mac, [addr].into(), heard.clone())?;
         Ok(Inquiry { neighbor, addr, heard })
     }
 
-    /// Takes over when an earlier inquiry has heard a probe without the mark.
-    pub fn follow(&self, earlier: &Inquiry) {
+    /// Takes over what an earlier inquiry has heard of other hosts. Their questions only count within `max_age`.
+    pub fn follow(&self, earlier: &Inquiry, max_age: Duration) {
+        let recent = earlier.other_question_at().filter(|at| at.elapsed() < max_age);
+        self.heard.other_question_at.send_modify(|at| *at = recent.max(*at));
+
         let mut probe_at = locked(&self.heard.unmarked_probe_at);
         *probe_at = earlier.unmarked_probe_at().max(*probe_at);
     }
@@ -168,14 +171,14 @@ impl Inquiry {
         timeout_at(until, self.heard.answer.notified()).await.is_ok()
     }
 
-    /// Whether another host has sent a probe or a marked question for the address.
-    pub fn has_other_question(&self) -> bool {
-        *self.heard.has_other_question.borrow()
+    /// When another host has last sent a probe or a marked question for the address.
+    pub fn other_question_at(&self) -> Option<Instant> {
+        *self.heard.other_question_at.borrow()
     }
 
     /// Waits until there is such a question.
     pub async fn await_other_question(&self) {
-        _ = self.heard.has_other_question.subscribe().wait_for(|&has_asked| has_asked).await;
+        _ = self.heard.other_question_at.subscribe().wait_for(Option::is_some).await;
     }
 
     /// When another host has last sent a probe without the mark.
