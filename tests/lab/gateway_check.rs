@@ -79,6 +79,12 @@ impl Router {
         self.socket.send(&answer.emit()).unwrap();
     }
 
+    /// Sends the probe of another host's check.
+    fn probe_like(&self, question: &Question) {
+        let probe = arp::Repr::probe(Router::MAC, self.address);
+        self.socket.send(&[&probe.emit(), &question.padding[..]].concat()).unwrap();
+    }
+
     fn probe(&self) {
         self.socket.send(&arp::Repr::probe(Router::MAC, self.address).emit()).unwrap();
     }
@@ -215,14 +221,45 @@ fn check_sends_no_probe_between_those_of_a_starting_router() {
 fn probes_of_another_check_postpone_none() {
     in_parallel(|| {
         let (_lab, router) = host_with_router("10.0.9.1", "interval = '6s'");
-        let Question { request, padding } = router.next_question();
-        let other = [&arp::Repr { sender_mac: Router::MAC, ..request }.emit(), &padding[..]].concat();
+        let question = router.next_question();
 
         let start = Instant::now();
         while router.question().is_none() {
-            router.socket.send(&other).unwrap();
+            router.probe_like(&question);
             assert!(start.elapsed() < Duration::from_secs(10), "the second inquiry waits");
         }
+    });
+}
+
+#[test]
+fn probe_just_before_a_round_only_counts_if_its_sender_has_missed_a_round() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"; 2], "10.0.0.100/24");
+        let router = Router::new(&lab, "10.0.9.1");
+        let keys = "address = '10.0.9.1'\ninterface = 'eth0'\nweight = -20\nfall = 1";
+        add_check(&lab.nodes[0], &format!("{keys}\ninterval = '8s'\ntimeout = '6s'"));
+        lab.nodes[0].must(&["reload"]);
+
+        // After an answer, lb1 first asks the router alone.
+        router.answer(&router.next_question());
+        router.next_question();
+        let after_answer = router.next_question();
+        lab.until_only_at(2);
+        let after_silence = router.next_question();
+
+        let takeovers = || lab.nodes[0].log().matches(": taken over").count();
+        let probe_before_next_round = |question| {
+            std::thread::sleep(Duration::from_millis(6900));
+            router.probe_like(question);
+            router.next_question();
+        };
+
+        probe_before_next_round(&after_answer);
+        router.next_question();
+        assert_eq!(takeovers(), 1);
+
+        probe_before_next_round(&after_silence);
+        lab.until("lb1 is excused", |_| takeovers() == 2);
     });
 }
 

@@ -96,10 +96,10 @@ pub trait Ears: Send + Sync {
     /// `peer`, which is at `mac`, asked where the watched address `wanted` is.
     fn question(&self, _wanted: IpAddr, _peer: IpAddr, _mac: MacAddr) {}
 
-    /// That question came from a `gateway` check which has no answer yet.
+    /// That question or probe came from a `gateway` check which has no answer yet.
     fn unanswered_check(&self) {}
 
-    /// That claim was a probe without the mark of such a check.
+    /// That claim was a probe without the mark of a `gateway` check.
     fn unmarked_probe(&self) {}
 }
 
@@ -387,8 +387,10 @@ impl Reader {
                 kind != ClaimKind::Probe && !self.ears.trusts(mac) && self.test_for_proxy(mac, addr);
             let kind = if is_proxy { ClaimKind::Proxy } else { kind };
             self.ears.claim(Claim { addr, mac, ifindex: self.ifindex, kind });
-            if kind == ClaimKind::Probe && !inquiry::has_mark(frame) {
-                self.ears.unmarked_probe();
+            match kind {
+                ClaimKind::Probe if inquiry::has_mark(frame) => self.ears.unanswered_check(),
+                ClaimKind::Probe if !inquiry::has_slow_mark(frame) => self.ears.unmarked_probe(),
+                _ => {}
             }
         } else if kind != ClaimKind::Probe && !matches!(second, SecondAddress::AsksFor(_)) {
             let claimed = locked(&self.proxies).answered(mac, addr);

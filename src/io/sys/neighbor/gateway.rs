@@ -55,10 +55,10 @@ impl GatewayInquiries {
         let round = Round { inquiry: &inquiry, known_mac, start: Instant::now(), max_wait, is_hurried };
 
         let has_answered = if sources.is_empty() { round.probe().await? } else { round.ask(sources).await? };
-        let reply = match (has_answered, inquiry.other_question_at()) {
+        let reply = match (has_answered, inquiry.has_other_question()) {
             (true, _) => Reply::Answer,
-            (false, Some(_)) => Reply::SharedSilence,
-            (false, None) => Reply::Silence,
+            (false, true) => Reply::SharedSilence,
+            (false, false) => Reply::Silence,
         };
         self.hurry.count(&reply);
 
@@ -136,7 +136,8 @@ impl Round<'_> {
             }
         }
 
-        self.inquiry.probe_with_mark()?;
+        // Other checks count any probe, so none needs the full mark.
+        self.inquiry.probe_with_mark(if self.known_mac.is_some() { Mark::SLOW } else { Mark::LIGHT })?;
         Ok(self.await_answer(self.end()).await)
     }
 

@@ -27,6 +27,8 @@ impl Mark {
     pub const LIGHT: Mark = Mark { padding: b"haclusterd", flow_label: 0x4_ac1d, ..Mark::NONE };
     /// Also survives a switch that drops the padding.
     pub const FULL: Mark = Mark { target_mac: MacAddr(*b"\x02hacld"), ..Mark::LIGHT };
+    /// For the probe of a check whose last round was answered. Its gateway may only be slow.
+    pub const SLOW: Mark = Mark { padding: b"hacl-slow", ..Mark::NONE };
 
     pub fn arp_frame(self, request: arp::Repr) -> Vec<u8> {
         [&arp::Repr { target_mac: self.target_mac, ..request }.emit(), self.padding].concat()
@@ -65,7 +67,12 @@ pub async fn answers(
     Ok(has_answered)
 }
 
-/// Whether a question comes from a gateway check.
+/// Whether a probe has [`Mark::SLOW`].
+pub(super) fn has_slow_mark(frame: &[u8]) -> bool {
+    frame.get(arp::LEN..).is_some_and(|padding| padding.starts_with(Mark::SLOW.padding))
+}
+
+/// Whether a question has [`Mark::LIGHT`] or [`Mark::FULL`].
 pub(super) fn has_mark(frame: &[u8]) -> bool {
     let Mark { padding, target_mac, flow_label } = Mark::FULL;
     let is_marked =
@@ -85,7 +92,8 @@ struct Heard {
     /// The address that asks. `None`: the questions are probes.
     from: Option<IpAddr>,
     answer: Notify,
-    other_question_at: watch::Sender<Option<Instant>>,
+    has_other_question: watch::Sender<bool>,
+    unanswered_check_at: Mutex<Option<Instant>>,
     unmarked_probe_at: Mutex<Option<Instant>>,
 }
 
@@ -98,12 +106,13 @@ impl Ears for Heard {
 
         // Checks without an address send probes, and so do those of 0.5.0.
         if claim.kind == ClaimKind::Probe {
-            self.unanswered_check();
+            self.has_other_question.send_replace(true);
         }
     }
 
     fn unanswered_check(&self) {
-        self.other_question_at.send_replace(Some(Instant::now()));
+        self.has_other_question.send_replace(true);
+        *locked(&self.unanswered_check_at) = Some(Instant::now());
     }
 
     fn unmarked_probe(&self) {
@@ -123,17 +132,21 @@ impl Inquiry {
         let heard = Arc::new(Heard {
             from,
             answer: Notify::new(),
-            other_question_at: watch::Sender::new(None),
+            has_other_question: watch::Sender::new(false),
+            unanswered_check_at: Mutex::new(None),
             unmarked_probe_at: Mutex::new(None),
         });
         let neighbor = Neighbor::open(ifindex, mac, [addr].into(), heard.clone())?;
         Ok(Inquiry { neighbor, addr, heard })
     }
 
-    /// Takes over what an earlier inquiry has heard of other hosts. Their questions only count within `max_age`.
+    /// Takes over what an earlier inquiry has heard of other hosts. Their questions only count within `max_age`,
+    /// and not with [`Mark::SLOW`].
     pub fn follow(&self, earlier: &Inquiry, max_age: Duration) {
-        let recent = earlier.other_question_at().filter(|at| at.elapsed() < max_age);
-        self.heard.other_question_at.send_modify(|at| *at = recent.max(*at));
+        let question_at = earlier.unmarked_probe_at().max(*locked(&earlier.heard.unanswered_check_at));
+        if question_at.is_some_and(|at| at.elapsed() < max_age) {
+            self.heard.has_other_question.send_replace(true);
+        }
 
         let mut probe_at = locked(&self.heard.unmarked_probe_at);
         *probe_at = earlier.unmarked_probe_at().max(*probe_at);
@@ -157,9 +170,8 @@ impl Inquiry {
         }
     }
 
-    /// The light mark is enough, because other checks count any probe.
-    pub fn probe_with_mark(&self) -> Result<(), NeighborError> {
-        self.neighbor.send_probe(self.addr, Mark::LIGHT)
+    pub fn probe_with_mark(&self, mark: Mark) -> Result<(), NeighborError> {
+        self.neighbor.send_probe(self.addr, mark)
     }
 
     fn question(&self, from: IpAddr, mac: Option<MacAddr>) -> Question {
@@ -171,17 +183,17 @@ impl Inquiry {
         timeout_at(until, self.heard.answer.notified()).await.is_ok()
     }
 
-    /// When another host has last sent a probe or a marked question for the address.
-    pub fn other_question_at(&self) -> Option<Instant> {
-        *self.heard.other_question_at.borrow()
+    /// Whether another host has sent a probe or a marked question for the address.
+    pub fn has_other_question(&self) -> bool {
+        *self.heard.has_other_question.borrow()
     }
 
     /// Waits until there is such a question.
     pub async fn await_other_question(&self) {
-        _ = self.heard.other_question_at.subscribe().wait_for(Option::is_some).await;
+        _ = self.heard.has_other_question.subscribe().wait_for(|&has_asked| has_asked).await;
     }
 
-    /// When another host has last sent a probe without the mark.
+    /// When another host has last sent a probe without a mark.
     pub fn unmarked_probe_at(&self) -> Option<Instant> {
         *locked(&self.heard.unmarked_probe_at)
     }
