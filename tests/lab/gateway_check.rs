@@ -263,6 +263,42 @@ fn probe_just_before_a_round_only_counts_if_its_sender_has_missed_a_round() {
     });
 }
 
+#[test]
+fn slow_router_does_not_return_the_vip_to_a_host_that_has_lost_it() {
+    in_parallel(|| {
+        for address in ["10.0.0.1", "10.0.9.1"] {
+            let lab = Lab::form(&["member"; 2], "10.0.0.100/24");
+            let router = Router::new(&lab, address);
+            let start_check = |node: &Node| {
+                add_check(node, &format!("address = '{address}'\ninterface = 'eth0'\ninterval = '2s'"));
+                node.must(&["reload"]);
+            };
+
+            // The router only answers lb2.
+            start_check(&lab.nodes[1]);
+            let first = router.next_question();
+            router.answer(&first);
+            let is_of_lb2 = |it: &Question| it.request.sender_mac == first.request.sender_mac;
+
+            start_check(&lab.nodes[0]);
+            let start = Instant::now();
+            while !lab.nodes[1].log().contains(": taken over") {
+                assert!(start.elapsed() < PATIENCE, "lb1 keeps the VIP");
+                if let Some(question) = router.question().filter(is_of_lb2) {
+                    router.answer(&question);
+                }
+            }
+
+            // Now it only answers when lb2 has asked all hosts.
+            let questions = std::iter::repeat_with(|| router.next_question());
+            for question in questions.filter(|it| is_of_lb2(it) && !it.padding.is_empty()).take(4) {
+                router.answer(&question);
+            }
+            assert_eq!(lab.nodes[0].log().matches(": taken over").count(), 1, "{address}");
+        }
+    });
+}
+
 /// A check of 0.5.0 with a short interval does that.
 #[test]
 fn check_finds_the_router_although_another_host_never_stops_probing() {

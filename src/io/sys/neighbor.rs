@@ -96,8 +96,11 @@ pub trait Ears: Send + Sync {
     /// `peer`, which is at `mac`, asked where the watched address `wanted` is.
     fn question(&self, _wanted: IpAddr, _peer: IpAddr, _mac: MacAddr) {}
 
-    /// That question or probe came from a `gateway` check which has no answer yet.
+    /// That question or probe came from a `gateway` check whose last round had no answer.
     fn unanswered_check(&self) {}
+
+    /// It came from a check whose last round had one. So the gateway may only be slow.
+    fn waiting_check(&self) {}
 
     /// That claim was a probe without the mark of a `gateway` check.
     fn unmarked_probe(&self) {}
@@ -387,10 +390,8 @@ impl Reader {
                 kind != ClaimKind::Probe && !self.ears.trusts(mac) && self.test_for_proxy(mac, addr);
             let kind = if is_proxy { ClaimKind::Proxy } else { kind };
             self.ears.claim(Claim { addr, mac, ifindex: self.ifindex, kind });
-            match kind {
-                ClaimKind::Probe if inquiry::has_mark(frame) => self.ears.unanswered_check(),
-                ClaimKind::Probe if !inquiry::has_slow_mark(frame) => self.ears.unmarked_probe(),
-                _ => {}
+            if kind == ClaimKind::Probe {
+                self.report_mark(frame, kind);
             }
         } else if kind != ClaimKind::Probe && !matches!(second, SecondAddress::AsksFor(_)) {
             let claimed = locked(&self.proxies).answered(mac, addr);
@@ -409,11 +410,19 @@ impl Reader {
             }
             SecondAddress::AsksFor(wanted) if watched.contains(&wanted) => {
                 self.ears.question(wanted, addr, mac);
-                if inquiry::has_mark(frame) {
-                    self.ears.unanswered_check();
-                }
+                self.report_mark(frame, kind);
             }
             _ => {}
+        }
+    }
+
+    fn report_mark(&self, question: &[u8], kind: ClaimKind) {
+        if Mark::SLOW.is_in(question) {
+            self.ears.waiting_check();
+        } else if Mark::LIGHT.full().is_in(question) {
+            self.ears.unanswered_check();
+        } else if kind == ClaimKind::Probe {
+            self.ears.unmarked_probe();
         }
     }
 }

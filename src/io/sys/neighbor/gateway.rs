@@ -55,7 +55,7 @@ impl GatewayInquiries {
         let round = Round { inquiry: &inquiry, known_mac, start: Instant::now(), max_wait, is_hurried };
 
         let has_answered = if sources.is_empty() { round.probe().await? } else { round.ask(sources).await? };
-        let reply = match (has_answered, inquiry.has_other_question()) {
+        let reply = match (has_answered, round.has_other_question()) {
             (true, _) => Reply::Answer,
             (false, true) => Reply::SharedSilence,
             (false, false) => Reply::Silence,
@@ -110,13 +110,13 @@ impl Round<'_> {
     async fn ask(&self, sources: &[IpAddr]) -> Result<bool, NeighborError> {
         match self.known_mac {
             Some(mac) => self.inquiry.send(Some(mac))?,
-            None => self.inquiry.send_with_mark(&sources[..1], Mark::LIGHT),
+            None => self.inquiry.send_with_mark(&sources[..1], self.mark()),
         }
         if self.await_answer(self.quick_end()).await {
             return Ok(true);
         }
 
-        self.inquiry.send_with_mark(sources, Mark::FULL);
+        self.inquiry.send_with_mark(sources, self.mark().full());
         Ok(self.await_answer(self.end()).await)
     }
 
@@ -137,8 +137,17 @@ impl Round<'_> {
         }
 
         // Other checks count any probe, so none needs the full mark.
-        self.inquiry.probe_with_mark(if self.known_mac.is_some() { Mark::SLOW } else { Mark::LIGHT })?;
+        self.inquiry.probe_with_mark(self.mark())?;
         Ok(self.await_answer(self.end()).await)
+    }
+
+    fn mark(&self) -> Mark {
+        if self.known_mac.is_some() { Mark::SLOW } else { Mark::LIGHT }
+    }
+
+    /// A check that is down only believes a host that has missed a round. Otherwise, a slow gateway would bring the VIP back.
+    fn has_other_question(&self) -> bool {
+        self.inquiry.other_question_at().is_some() || (!self.is_hurried && self.inquiry.has_slow_question())
     }
 
     /// Until when the probe must wait. The answer still has a fifth of the round. `None`: it need not wait.

@@ -1,10 +1,11 @@
 //! Asks whether one address answers ARP or a neighbor solicitation. Each inquiry has sockets of its own.
 
-use super::{Claim, ClaimKind, Ears, Neighbor, NeighborError, budget, known};
+use super::{Claim, Ears, Neighbor, NeighborError, budget, known};
 use crate::engine::acks::Question;
 use crate::io::locked;
 use haclusterd_proto::{MacAddr, arp, ndp};
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -25,10 +26,24 @@ impl Mark {
     pub const NONE: Mark = Mark { padding: &[], target_mac: MacAddr::ZERO, flow_label: 0 };
     /// Leaves ARP's fields alone, so even a strict router answers.
     pub const LIGHT: Mark = Mark { padding: b"haclusterd", flow_label: 0x4_ac1d, ..Mark::NONE };
-    /// Also survives a switch that drops the padding.
-    pub const FULL: Mark = Mark { target_mac: MacAddr(*b"\x02hacld"), ..Mark::LIGHT };
-    /// For the probe of a check whose last round was answered. Its gateway may only be slow.
-    pub const SLOW: Mark = Mark { padding: b"hacl-slow", ..Mark::NONE };
+    /// The same for a check whose last round was answered. Its gateway may only be slow.
+    pub const SLOW: Mark = Mark { padding: b"hacl-slow", flow_label: 0x4_ac1e, ..Mark::NONE };
+
+    /// Behind a switch that drops the padding, this still counts as [`Mark::LIGHT`].
+    pub fn full(self) -> Mark {
+        Mark { target_mac: MacAddr(*b"\x02hacld"), ..self }
+    }
+
+    /// Whether the question has any part of this mark.
+    pub fn is_in(self, question: &[u8]) -> bool {
+        let is_marked = |packet: arp::Packet<'_>| {
+            question[arp::LEN..].starts_with(self.padding)
+                || (self.target_mac != MacAddr::ZERO && packet.target_mac() == self.target_mac)
+        };
+
+        arp::Packet::check(question).is_ok_and(is_marked)
+            || ndp::Repr::parse(question).is_ok_and(|it| it.class_and_flow == self.flow_label)
+    }
 
     pub fn arp_frame(self, request: arp::Repr) -> Vec<u8> {
         [&arp::Repr { target_mac: self.target_mac, ..request }.emit(), self.padding].concat()
@@ -67,21 +82,6 @@ pub async fn answers(
     Ok(has_answered)
 }
 
-/// Whether a probe has [`Mark::SLOW`].
-pub(super) fn has_slow_mark(frame: &[u8]) -> bool {
-    frame.get(arp::LEN..).is_some_and(|padding| padding.starts_with(Mark::SLOW.padding))
-}
-
-/// Whether a question has [`Mark::LIGHT`] or [`Mark::FULL`].
-pub(super) fn has_mark(frame: &[u8]) -> bool {
-    let Mark { padding, target_mac, flow_label } = Mark::FULL;
-    let is_marked =
-        |packet: arp::Packet<'_>| packet.target_mac() == target_mac || frame[arp::LEN..].starts_with(padding);
-
-    arp::Packet::check(frame).is_ok_and(is_marked)
-        || ndp::Repr::parse(frame).is_ok_and(|question| question.class_and_flow == flow_label)
-}
-
 pub(super) struct Inquiry {
     neighbor: Neighbor,
     addr: IpAddr,
@@ -92,8 +92,8 @@ struct Heard {
     /// The address that asks. `None`: the questions are probes.
     from: Option<IpAddr>,
     answer: Notify,
-    has_other_question: watch::Sender<bool>,
-    unanswered_check_at: Mutex<Option<Instant>>,
+    other_question_at: watch::Sender<Option<Instant>>,
+    has_slow_question: AtomicBool,
     unmarked_probe_at: Mutex<Option<Instant>>,
 }
 
@@ -103,19 +103,19 @@ impl Ears for Heard {
             known::note_answer(claim.ifindex, claim.addr, claim.mac);
             self.answer.notify_one();
         }
-
-        // Checks without an address send probes, and so do those of 0.5.0.
-        if claim.kind == ClaimKind::Probe {
-            self.has_other_question.send_replace(true);
-        }
     }
 
     fn unanswered_check(&self) {
-        self.has_other_question.send_replace(true);
-        *locked(&self.unanswered_check_at) = Some(Instant::now());
+        self.other_question_at.send_replace(Some(Instant::now()));
+    }
+
+    fn waiting_check(&self) {
+        self.has_slow_question.store(true, Ordering::Relaxed);
     }
 
     fn unmarked_probe(&self) {
+        // The checks of 0.5.0 send these.
+        self.unanswered_check();
         *locked(&self.unmarked_probe_at) = Some(Instant::now());
     }
 }
@@ -132,8 +132,8 @@ impl Inquiry {
         let heard = Arc::new(Heard {
             from,
             answer: Notify::new(),
-            has_other_question: watch::Sender::new(false),
-            unanswered_check_at: Mutex::new(None),
+            other_question_at: watch::Sender::new(None),
+            has_slow_question: AtomicBool::new(false),
             unmarked_probe_at: Mutex::new(None),
         });
         let neighbor = Neighbor::open(ifindex, mac, [addr].into(), heard.clone())?;
@@ -143,10 +143,8 @@ impl Inquiry {
     /// Takes over what an earlier inquiry has heard of other hosts. Their questions only count within `max_age`,
     /// and not with [`Mark::SLOW`].
     pub fn follow(&self, earlier: &Inquiry, max_age: Duration) {
-        let question_at = earlier.unmarked_probe_at().max(*locked(&earlier.heard.unanswered_check_at));
-        if question_at.is_some_and(|at| at.elapsed() < max_age) {
-            self.heard.has_other_question.send_replace(true);
-        }
+        let recent = earlier.other_question_at().filter(|at| at.elapsed() < max_age);
+        self.heard.other_question_at.send_modify(|at| *at = recent.max(*at));
 
         let mut probe_at = locked(&self.heard.unmarked_probe_at);
         *probe_at = earlier.unmarked_probe_at().max(*probe_at);
@@ -183,14 +181,19 @@ impl Inquiry {
         timeout_at(until, self.heard.answer.notified()).await.is_ok()
     }
 
-    /// Whether another host has sent a probe or a marked question for the address.
-    pub fn has_other_question(&self) -> bool {
-        *self.heard.has_other_question.borrow()
+    /// When another host has last sent a probe or a marked question for the address, except with [`Mark::SLOW`].
+    pub fn other_question_at(&self) -> Option<Instant> {
+        *self.heard.other_question_at.borrow()
     }
 
     /// Waits until there is such a question.
     pub async fn await_other_question(&self) {
-        _ = self.heard.has_other_question.subscribe().wait_for(|&has_asked| has_asked).await;
+        _ = self.heard.other_question_at.subscribe().wait_for(Option::is_some).await;
+    }
+
+    /// Whether another host has asked with [`Mark::SLOW`].
+    pub fn has_slow_question(&self) -> bool {
+        self.heard.has_slow_question.load(Ordering::Relaxed)
     }
 
     /// When another host has last sent a probe without a mark.
