@@ -12,11 +12,13 @@ pub(crate) mod budget;
 pub(crate) mod gateway;
 mod inquiry;
 pub(crate) mod known;
+mod mark;
 mod packet_socket;
 mod proxies;
 pub(crate) mod source;
 
 pub use inquiry::answers;
+pub use mark::Asker;
 
 use super::{netlink, sysctl};
 use crate::engine::acks::Question;
@@ -25,8 +27,8 @@ use haclusterd_proto::MacAddr;
 use haclusterd_proto::arp::{self, Operation};
 use haclusterd_proto::ethernet::{BadFrame, Header};
 use haclusterd_proto::ndp::{self, Kind as NdpKind};
-use inquiry::Mark;
 use ipnet::IpNet;
+use mark::Mark;
 use packet_socket::PacketSocket;
 use proxies::Proxies;
 use rustix::io::Errno;
@@ -96,14 +98,8 @@ pub trait Ears: Send + Sync {
     /// `peer`, which is at `mac`, asked where the watched address `wanted` is.
     fn question(&self, _wanted: IpAddr, _peer: IpAddr, _mac: MacAddr) {}
 
-    /// That question or probe came from a `gateway` check whose last round had no answer.
-    fn unanswered_check(&self) {}
-
-    /// It came from a check whose last round had one. So the gateway may only be slow.
-    fn waiting_check(&self) {}
-
-    /// That claim was a probe without the mark of a `gateway` check.
-    fn unmarked_probe(&self) {}
+    /// What has sent that question or probe. Not called for a question without a mark.
+    fn asker(&self, _asker: Asker) {}
 }
 
 /// A closure only receives claims.
@@ -417,12 +413,9 @@ impl Reader {
     }
 
     fn report_mark(&self, question: &[u8], kind: ClaimKind) {
-        if Mark::SLOW.is_in(question) {
-            self.ears.waiting_check();
-        } else if Mark::LIGHT.full().is_in(question) {
-            self.ears.unanswered_check();
-        } else if kind == ClaimKind::Probe {
-            self.ears.unmarked_probe();
+        match Asker::of(question) {
+            Asker::Unknown if kind != ClaimKind::Probe => {}
+            asker => self.ears.asker(asker),
         }
     }
 }

@@ -4,7 +4,8 @@
 //! that is away from one that only they have lost. They count marked questions, and the probes of any host. Other
 //! questions do not count, because a host that is cut off can still hear its own guests.
 
-use super::inquiry::{Inquiry, Mark};
+use super::inquiry::Inquiry;
+use super::mark::Mark;
 use super::{NeighborError, known};
 use haclusterd_proto::MacAddr;
 use std::net::IpAddr;
@@ -110,13 +111,13 @@ impl Round<'_> {
     async fn ask(&self, sources: &[IpAddr]) -> Result<bool, NeighborError> {
         match self.known_mac {
             Some(mac) => self.inquiry.send(Some(mac))?,
-            None => self.inquiry.send_with_mark(&sources[..1], self.mark()),
+            None => self.inquiry.send_with_mark(&sources[..1], self.mark().light()),
         }
         if self.await_answer(self.quick_end()).await {
             return Ok(true);
         }
 
-        self.inquiry.send_with_mark(sources, self.mark().full());
+        self.inquiry.send_with_mark(sources, self.mark());
         Ok(self.await_answer(self.end()).await)
     }
 
@@ -137,12 +138,12 @@ impl Round<'_> {
         }
 
         // Other checks count any probe, so none needs the full mark.
-        self.inquiry.probe_with_mark(self.mark())?;
+        self.inquiry.probe_with_mark(self.mark().light())?;
         Ok(self.await_answer(self.end()).await)
     }
 
     fn mark(&self) -> Mark {
-        if self.known_mac.is_some() { Mark::SLOW } else { Mark::LIGHT }
+        if self.known_mac.is_some() { Mark::SLOW } else { Mark::UNANSWERED }
     }
 
     /// A check that is down only believes a host that has missed a round. Otherwise, a slow gateway would bring the VIP back.

@@ -1,58 +1,16 @@
 //! Asks whether one address answers ARP or a neighbor solicitation. Each inquiry has sockets of its own.
 
+use super::mark::{Asker, Mark};
 use super::{Claim, Ears, Neighbor, NeighborError, budget, known};
 use crate::engine::acks::Question;
 use crate::io::locked;
-use haclusterd_proto::{MacAddr, arp, ndp};
+use haclusterd_proto::MacAddr;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
-
-/// Shows that a question comes from a gateway check, in those parts that its receiver should ignore.
-#[derive(Clone, Copy)]
-pub(super) struct Mark {
-    /// For ARP: the start of Ethernet's padding.
-    padding: &'static [u8],
-    /// For ARP. It has no meaning in a request (RFC 826).
-    target_mac: MacAddr,
-    /// For IPv6 (RFC 6437).
-    flow_label: u32,
-}
-
-impl Mark {
-    pub const NONE: Mark = Mark { padding: &[], target_mac: MacAddr::ZERO, flow_label: 0 };
-    /// Leaves ARP's fields alone, so even a strict router answers.
-    pub const LIGHT: Mark = Mark { padding: b"haclusterd", flow_label: 0x4_ac1d, ..Mark::NONE };
-    /// The same for a check whose last round was answered. Its gateway may only be slow.
-    pub const SLOW: Mark = Mark { padding: b"hacl-slow", flow_label: 0x4_ac1e, ..Mark::NONE };
-
-    /// Behind a switch that drops the padding, this still counts as [`Mark::LIGHT`].
-    pub fn full(self) -> Mark {
-        Mark { target_mac: MacAddr(*b"\x02hacld"), ..self }
-    }
-
-    /// Whether the question has any part of this mark.
-    pub fn is_in(self, question: &[u8]) -> bool {
-        let is_marked = |packet: arp::Packet<'_>| {
-            question[arp::LEN..].starts_with(self.padding)
-                || (self.target_mac != MacAddr::ZERO && packet.target_mac() == self.target_mac)
-        };
-
-        arp::Packet::check(question).is_ok_and(is_marked)
-            || ndp::Repr::parse(question).is_ok_and(|it| it.class_and_flow == self.flow_label)
-    }
-
-    pub fn arp_frame(self, request: arp::Repr) -> Vec<u8> {
-        [&arp::Repr { target_mac: self.target_mac, ..request }.emit(), self.padding].concat()
-    }
-
-    pub fn ndp_frame(self, question: ndp::Repr) -> Vec<u8> {
-        ndp::Repr { class_and_flow: self.flow_label, ..question }.emit()
-    }
-}
 
 /// Whether a host answers for this address within `max_wait`, when it is asked by ARP or neighbor solicitation. Uses
 /// sockets of its own. `from`: the address that asks. Without one, this is a probe, and a host that is just testing whether
@@ -105,18 +63,17 @@ impl Ears for Heard {
         }
     }
 
-    fn unanswered_check(&self) {
-        self.other_question_at.send_replace(Some(Instant::now()));
-    }
-
-    fn waiting_check(&self) {
-        self.has_slow_question.store(true, Ordering::Relaxed);
-    }
-
-    fn unmarked_probe(&self) {
-        // The checks of 0.5.0 send these.
-        self.unanswered_check();
-        *locked(&self.unmarked_probe_at) = Some(Instant::now());
+    fn asker(&self, asker: Asker) {
+        let now = Some(Instant::now());
+        match asker {
+            Asker::UnansweredCheck => _ = self.other_question_at.send_replace(now),
+            Asker::WaitingCheck => self.has_slow_question.store(true, Ordering::Relaxed),
+            // The checks of 0.5.0 send such probes.
+            Asker::Unknown => {
+                self.other_question_at.send_replace(now);
+                *locked(&self.unmarked_probe_at) = now;
+            }
+        }
     }
 }
 

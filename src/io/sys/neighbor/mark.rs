@@ -1,0 +1,70 @@
+//! Shows that a question comes from a gateway check, in those parts that its receiver should ignore.
+
+use haclusterd_proto::{MacAddr, arp, ndp};
+
+/// What has sent a question or a probe, by its mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Asker {
+    /// A `gateway` check whose last round had no answer.
+    UnansweredCheck,
+    /// A check whose last round had one. So the gateway may only be slow.
+    WaitingCheck,
+    /// There is no mark.
+    Unknown,
+}
+
+impl Asker {
+    pub(super) fn of(question: &[u8]) -> Asker {
+        if Mark::SLOW.light().is_in(question) {
+            Asker::WaitingCheck
+        } else if Mark::UNANSWERED.is_in(question) {
+            Asker::UnansweredCheck
+        } else {
+            Asker::Unknown
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Mark {
+    /// For ARP: the start of Ethernet's padding. Some switches drop it.
+    padding: &'static [u8],
+    /// For ARP. It has no meaning in a request (RFC 826).
+    target_mac: MacAddr,
+    /// For IPv6 (RFC 6437).
+    flow_label: u32,
+}
+
+impl Mark {
+    pub const NONE: Mark = Mark { padding: &[], target_mac: MacAddr::ZERO, flow_label: 0 };
+    /// Of an [`Asker::UnansweredCheck`].
+    pub const UNANSWERED: Mark =
+        Mark { padding: b"haclusterd", target_mac: MacAddr(*b"\x02hacld"), flow_label: 0x4_ac1d };
+    /// Of an [`Asker::WaitingCheck`].
+    pub const SLOW: Mark =
+        Mark { padding: b"hacl-slow", target_mac: MacAddr(*b"\x02hacld"), flow_label: 0x4_ac1e };
+
+    /// Leaves ARP's fields alone, so even a strict router answers.
+    pub fn light(self) -> Mark {
+        Mark { target_mac: MacAddr::ZERO, ..self }
+    }
+
+    pub fn arp_frame(self, request: arp::Repr) -> Vec<u8> {
+        [&arp::Repr { target_mac: self.target_mac, ..request }.emit(), self.padding].concat()
+    }
+
+    pub fn ndp_frame(self, question: ndp::Repr) -> Vec<u8> {
+        ndp::Repr { class_and_flow: self.flow_label, ..question }.emit()
+    }
+
+    /// Whether the question has any part of this mark.
+    fn is_in(self, question: &[u8]) -> bool {
+        let is_marked = |packet: arp::Packet<'_>| {
+            question[arp::LEN..].starts_with(self.padding)
+                || (self.target_mac != MacAddr::ZERO && packet.target_mac() == self.target_mac)
+        };
+
+        arp::Packet::check(question).is_ok_and(is_marked)
+            || ndp::Repr::parse(question).is_ok_and(|it| it.class_and_flow == self.flow_label)
+    }
+}
