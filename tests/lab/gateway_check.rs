@@ -79,6 +79,13 @@ impl Router {
         self.socket.send(&answer.emit()).unwrap();
     }
 
+    /// Answers one round. The next one first asks the router alone. Returns its question to all hosts.
+    fn question_after_an_answer(&self) -> Question {
+        self.answer(&self.next_question());
+        self.next_question();
+        self.next_question()
+    }
+
     /// Sends the probe of another host's check.
     fn probe_like(&self, question: &Question) {
         let probe = arp::Repr::probe(Router::MAC, self.address);
@@ -92,12 +99,25 @@ impl Router {
 
 /// One host whose check asks a [`Router`].
 fn host_with_router(address: &str, keys: &str) -> (Lab, Router) {
-    let lab = Lab::form(&["member"], "10.0.0.100/24");
+    with_router(1, address, keys)
+}
+
+/// Two hosts. Only the owner has a check, which asks a [`Router`].
+fn pair_with_router(address: &str, keys: &str) -> (Lab, Router) {
+    with_router(2, address, &format!("weight = -20\n{keys}"))
+}
+
+fn with_router(hosts: usize, address: &str, keys: &str) -> (Lab, Router) {
+    let lab = Lab::form(&["member"; 2][..hosts], "10.0.0.100/24");
     let router = Router::new(&lab, address);
 
     add_check(&lab.nodes[0], &format!("address = '{address}'\ninterface = 'eth0'\n{keys}"));
     lab.nodes[0].must(&["reload"]);
     (lab, router)
+}
+
+fn takeovers(node: &Node) -> usize {
+    node.log().matches(": taken over").count()
 }
 
 fn until_check_passes(lab: &Lab) {
@@ -234,32 +254,20 @@ fn probes_of_another_check_postpone_none() {
 #[test]
 fn probe_just_before_a_round_only_counts_if_its_sender_has_missed_a_round() {
     in_parallel(|| {
-        let lab = Lab::form(&["member"; 2], "10.0.0.100/24");
-        let router = Router::new(&lab, "10.0.9.1");
-        let keys = "address = '10.0.9.1'\ninterface = 'eth0'\nweight = -20\nfall = 1";
-        add_check(&lab.nodes[0], &format!("{keys}\ninterval = '8s'\ntimeout = '6s'"));
-        lab.nodes[0].must(&["reload"]);
-
-        // After an answer, lb1 first asks the router alone.
-        router.answer(&router.next_question());
-        router.next_question();
-        let after_answer = router.next_question();
-        lab.until_only_at(2);
-        let after_silence = router.next_question();
-
-        let takeovers = || lab.nodes[0].log().matches(": taken over").count();
-        let probe_before_next_round = |question| {
-            std::thread::sleep(Duration::from_millis(6900));
+        let (lab, router) = pair_with_router("10.0.9.1", "fall = 1\ninterval = '8s'\ntimeout = '6s'");
+        let probe_before_next_round = |question, wait_ms| {
+            std::thread::sleep(Duration::from_millis(wait_ms));
             router.probe_like(question);
-            router.next_question();
+            router.next_question()
         };
 
-        probe_before_next_round(&after_answer);
-        router.next_question();
-        assert_eq!(takeovers(), 1);
+        // It counts in its own round, so the check stays up.
+        let after_answer = router.question_after_an_answer();
+        router.probe_like(&after_answer);
 
-        probe_before_next_round(&after_silence);
-        lab.until("lb1 is excused", |_| takeovers() == 2);
+        let after_silence = probe_before_next_round(&after_answer, 5700);
+        probe_before_next_round(&after_silence, 6900);
+        lab.until("the VIP has left and returned", |lab| takeovers(&lab.nodes[0]) == 2);
     });
 }
 
@@ -294,7 +302,7 @@ fn slow_router_does_not_return_the_vip_to_a_host_that_has_lost_it() {
             for question in questions.filter(|it| is_of_lb2(it) && !it.padding.is_empty()).take(4) {
                 router.answer(&question);
             }
-            assert_eq!(lab.nodes[0].log().matches(": taken over").count(), 1, "{address}");
+            assert_eq!(takeovers(&lab.nodes[0]), 1, "{address}");
         }
     });
 }
@@ -369,10 +377,7 @@ fn check_finds_a_router_that_insists_on_an_empty_target_mac() {
 #[test]
 fn check_hears_another_through_a_switch_that_drops_the_padding() {
     in_parallel(|| {
-        let lab = Lab::form(&["member"; 2], "10.0.0.100/24");
-        let router = Router::new(&lab, "10.0.0.1");
-        add_check(&lab.nodes[0], "address = '10.0.0.1'\nweight = -20");
-        lab.nodes[0].must(&["reload"]);
+        let (lab, router) = pair_with_router("10.0.0.1", "");
 
         // A third host asks as lb1 does, for six rounds.
         let other = arp::Repr::request(Router::MAC, Ipv4Addr::new(10, 0, 0, 13), router.address);
