@@ -272,6 +272,41 @@ fn probe_just_before_a_round_only_counts_if_its_sender_has_missed_a_round() {
 }
 
 #[test]
+fn excused_check_that_misses_one_round_still_counts_questions_to_a_slow_router() {
+    in_parallel(|| {
+        let (lab, router) = pair_with_router("10.0.9.1", "interval = '2s'\ntimeout = '2s'");
+        let after_answer = router.question_after_an_answer();
+        router.probe_like(&after_answer);
+        for _ in 0..2 {
+            router.probe_like(&router.next_question());
+        }
+
+        router.next_question();
+        for _ in 0..3 {
+            router.next_question();
+            router.probe_like(&after_answer);
+        }
+        assert_eq!(takeovers(&lab.nodes[1]), 0);
+    });
+}
+
+#[test]
+fn check_that_stays_down_after_one_answer_still_ignores_questions_to_a_slow_router() {
+    in_parallel(|| {
+        let (lab, router) = pair_with_router("10.0.9.1", "rise = 2\ninterval = '2s'\ntimeout = '2s'");
+        router.next_question();
+        let after_answer = router.question_after_an_answer();
+
+        for _ in 0..4 {
+            router.next_question();
+            router.probe_like(&after_answer);
+        }
+        lab.until_only_at(2);
+        assert_eq!(takeovers(&lab.nodes[0]), 1);
+    });
+}
+
+#[test]
 fn slow_router_does_not_return_the_vip_to_a_host_that_has_lost_it() {
     in_parallel(|| {
         for address in ["10.0.0.1", "10.0.9.1"] {

@@ -3,13 +3,14 @@
 use super::http;
 use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
-use crate::config::{Check, Gateway, Method, is_link_local};
-use crate::engine::health::Outcome;
+use crate::config::{Check, Counting, Gateway, Method, is_link_local};
+use crate::engine::health::{CheckConfig, CheckSet, Outcome};
 use crate::io::sys::neighbor::gateway::{GatewayInquiries, Reply};
 use crate::io::sys::neighbor::{NeighborError, source};
 use arc_swap::ArcSwap;
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::checksum::Sum;
+use haclusterd_proto::control::Health;
 use ipnet::IpNet;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{self, Read};
@@ -41,6 +42,8 @@ struct Arp {
     /// When a test first found one of the interface's addresses tentative. A duplicate stays so.
     tentative_since: Option<Instant>,
     inquiries: GatewayInquiries,
+    /// Counts the rounds as the engine does for the election, where a shared silence is a pass (G11).
+    rounds: CheckSet,
 }
 
 impl Checker {
@@ -54,10 +57,7 @@ impl Checker {
             })
         };
         let request = match gateway.method {
-            Method::Arp => {
-                let inquiries = GatewayInquiries::new(check.counting.rise, check.counting.fall);
-                Request::Arp(Box::new(Arp { links: None, tentative_since: None, inquiries }))
-            }
+            Method::Arp => Request::Arp(Box::new(Arp::new(check.counting))),
             Method::Icmp => Request::Ping(ping()),
         };
         Checker { gateway, timeout, request, vips }
@@ -65,7 +65,7 @@ impl Checker {
 
     async fn ask(&mut self) -> Result<Reply, String> {
         match &mut self.request {
-            Request::Arp(arp) => arp.ask(&self.gateway, &self.vips.load_full(), self.timeout).await,
+            Request::Arp(arp) => arp.round(&self.gateway, &self.vips.load_full(), self.timeout).await,
             Request::Ping(worker) => {
                 let failed =
                     |error: WorkerError| Err(error.describe(http::timeout_reason("answer", self.timeout)));
@@ -92,6 +92,27 @@ impl super::Checker for Checker {
 }
 
 impl Arp {
+    fn new(counting: Counting) -> Arp {
+        let rounds = CheckSet::new(&[CheckConfig::new("", counting.rise, counting.fall, 0)]);
+        Arp { links: None, tentative_since: None, inquiries: GatewayInquiries::default(), rounds }
+    }
+
+    async fn round(
+        &mut self,
+        gateway: &Gateway,
+        vips: &[IpAddr],
+        timeout: Duration,
+    ) -> Result<Reply, String> {
+        let reply = self.ask(gateway, vips, timeout).await;
+        let outcome = match reply {
+            Ok(Reply::Answer | Reply::SharedSilence) => Outcome::Pass,
+            Ok(Reply::Silence) | Err(_) => Outcome::Fail(String::new()),
+        };
+
+        self.rounds.report("", "", &outcome);
+        reply
+    }
+
     /// Opens a new socket each time, because an interface that was removed and added again has another index.
     async fn ask(&mut self, gateway: &Gateway, vips: &[IpAddr], timeout: Duration) -> Result<Reply, String> {
         let links = match &mut self.links {
@@ -123,7 +144,8 @@ impl Arp {
             // Without a source, the question is a probe.
             let mut reply = Reply::Silence;
             if gateway.address.is_ipv4() || !sources.is_empty() {
-                let asked = self.inquiries.ask(index, mac, &sources, gateway.address, timeout).await;
+                let is_down = self.rounds.health() == Health::Failed;
+                let asked = self.inquiries.ask(index, mac, &sources, gateway.address, timeout, is_down).await;
                 reply = asked.map_err(|error| error.to_string())?;
             }
             if !may_wait || matches!(reply, Reply::Answer) {

@@ -19,20 +19,17 @@ pub(crate) enum Reply {
     SharedSilence,
 }
 
+#[derive(Default)]
 pub(crate) struct GatewayInquiries {
-    hurry: Hurry,
     /// The last inquiry, if it got no answer. It listens until the next one does.
     unanswered: Option<Inquiry>,
 }
 
 impl GatewayInquiries {
-    pub fn new(rise: u32, fall: u32) -> GatewayInquiries {
-        // The first result decides at once.
-        let hurry = Hurry { rise, fall, silences_until_down: 1, rounds: 0 };
-        GatewayInquiries { hurry, unanswered: None }
-    }
-
     /// Asks the gateway `addr` once. Without `sources`, the questions are probes.
+    ///
+    /// `is_down`: the check has failed without an excuse. It then needs `rise` shared silences, before the host that has
+    /// just begun to ask is ready for the VIP. So its inquiries end as soon as another host asks.
     pub async fn ask(
         &mut self,
         ifindex: u32,
@@ -40,6 +37,7 @@ impl GatewayInquiries {
         sources: &[IpAddr],
         addr: IpAddr,
         max_wait: Duration,
+        is_down: bool,
     ) -> Result<Reply, NeighborError> {
         let inquiry = Inquiry::open(ifindex, mac, sources.first().copied(), addr).await?;
         if let Some(previous) = self.unanswered.take() {
@@ -52,7 +50,7 @@ impl GatewayInquiries {
 
         // If a late answer has made it known, the gateway is only slow.
         let known_mac = known::mac(ifindex, addr);
-        let is_hurried = self.hurry.rounds > 0 && known_mac.is_none();
+        let is_hurried = is_down && known_mac.is_none();
         let round = Round { inquiry: &inquiry, known_mac, start: Instant::now(), max_wait, is_hurried };
 
         let has_answered = if sources.is_empty() { round.probe().await? } else { round.ask(sources).await? };
@@ -61,7 +59,6 @@ impl GatewayInquiries {
             (false, true) => Reply::SharedSilence,
             (false, false) => Reply::Silence,
         };
-        self.hurry.count(&reply);
 
         if has_answered {
             inquiry.close().await;
@@ -70,30 +67,6 @@ impl GatewayInquiries {
             self.unanswered = Some(inquiry);
         }
         Ok(reply)
-    }
-}
-
-/// A check that is down without an excuse needs `rise` shared silences, before the host that has just begun to ask
-/// is ready for the VIP. So these inquiries end as soon as another host asks. The engine counts; this is an estimate.
-struct Hurry {
-    rise: u32,
-    fall: u32,
-    silences_until_down: u32,
-    /// How many such inquiries are left.
-    rounds: u32,
-}
-
-impl Hurry {
-    fn count(&mut self, reply: &Reply) {
-        self.silences_until_down = match reply {
-            Reply::Answer => self.fall,
-            _ => self.silences_until_down.saturating_sub(1),
-        };
-        self.rounds = match reply {
-            Reply::Answer => 0,
-            Reply::Silence if self.silences_until_down == 0 => self.rise,
-            _ => self.rounds.saturating_sub(1),
-        };
     }
 }
 
