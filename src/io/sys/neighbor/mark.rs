@@ -15,7 +15,7 @@ pub enum Asker {
 
 impl Asker {
     pub(super) fn of(question: &[u8]) -> Asker {
-        if Mark::SLOW.light().is_in(question) {
+        if Mark::SLOW.is_in(question) {
             Asker::WaitingCheck
         } else if Mark::UNANSWERED.is_in(question) {
             Asker::UnansweredCheck
@@ -42,7 +42,7 @@ impl Mark {
         Mark { padding: b"haclusterd", target_mac: MacAddr(*b"\x02hacld"), flow_label: 0x4_ac1d };
     /// Of an [`Asker::WaitingCheck`].
     pub const SLOW: Mark =
-        Mark { padding: b"hacl-slow", target_mac: MacAddr(*b"\x02hacld"), flow_label: 0x4_ac1e };
+        Mark { padding: b"hacl-slow", target_mac: MacAddr(*b"\x02hacls"), flow_label: 0x4_ac1e };
 
     /// Leaves ARP's fields alone, so even a strict router answers.
     pub fn light(self) -> Mark {
@@ -60,11 +60,33 @@ impl Mark {
     /// Whether the question has any part of this mark.
     fn is_in(self, question: &[u8]) -> bool {
         let is_marked = |packet: arp::Packet<'_>| {
-            question[arp::LEN..].starts_with(self.padding)
-                || (self.target_mac != MacAddr::ZERO && packet.target_mac() == self.target_mac)
+            question[arp::LEN..].starts_with(self.padding) || packet.target_mac() == self.target_mac
         };
 
         arp::Packet::check(question).is_ok_and(is_marked)
             || ndp::Repr::parse(question).is_ok_and(|it| it.class_and_flow == self.flow_label)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_part_of_a_mark_names_the_asker() {
+        let mac = MacAddr([2, 0, 0, 0, 0, 1]);
+        let request = arp::Repr::request(mac, [10, 0, 0, 11].into(), [10, 0, 0, 1].into());
+        let solicitation =
+            ndp::Repr::question(mac, "fe80::11".parse().unwrap(), "fe80::1".parse().unwrap(), None);
+
+        for (mark, asker) in [
+            (Mark::NONE, Asker::Unknown),
+            (Mark::UNANSWERED, Asker::UnansweredCheck),
+            (Mark::SLOW, Asker::WaitingCheck),
+        ] {
+            assert_eq!(Asker::of(&mark.light().arp_frame(request)), asker, "by the padding");
+            assert_eq!(Asker::of(&mark.arp_frame(request)[..arp::LEN]), asker, "by the target MAC");
+            assert_eq!(Asker::of(&mark.ndp_frame(solicitation.clone())), asker, "by the flow label");
+        }
     }
 }
