@@ -261,7 +261,7 @@ fn probe_just_before_a_round_only_counts_if_its_sender_has_missed_a_round() {
             router.next_question()
         };
 
-        // It counts in its own round, so the check stays up.
+        // A probe during the round counts, so the check stays up.
         let after_answer = router.question_after_an_answer();
         router.probe_like(&after_answer);
 

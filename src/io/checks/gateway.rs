@@ -43,6 +43,7 @@ struct Arp {
     tentative_since: Option<Instant>,
     inquiries: GatewayInquiries,
     /// Counts the rounds as the engine does for the election, where a shared silence is a pass (G11).
+    /// Its first result decides, even if the engine has kept a state from `initial` or from before a reload.
     rounds: CheckSet,
 }
 

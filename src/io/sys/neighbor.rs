@@ -98,7 +98,7 @@ pub trait Ears: Send + Sync {
     /// `peer`, which is at `mac`, asked where the watched address `wanted` is.
     fn question(&self, _wanted: IpAddr, _peer: IpAddr, _mac: MacAddr) {}
 
-    /// What has sent that question or probe. Not called for a question without a mark.
+    /// Names the sender of that question or probe. It is not called for a question without a mark.
     fn asker(&self, _asker: Asker) {}
 }
 

@@ -28,8 +28,8 @@ pub(crate) struct GatewayInquiries {
 impl GatewayInquiries {
     /// Asks the gateway `addr` once. Without `sources`, the questions are probes.
     ///
-    /// `is_down`: the check has failed without an excuse. It then needs `rise` shared silences, before the host that has
-    /// just begun to ask is ready for the VIP. So its inquiries end as soon as another host asks.
+    /// `is_down`: the check has failed without an excuse. It then needs `rise` shared silences, before the
+    /// host that has just begun to ask is ready for the VIP. So its inquiries end as soon as another host asks.
     pub async fn ask(
         &mut self,
         ifindex: u32,
@@ -110,7 +110,8 @@ impl Round<'_> {
             }
         }
 
-        // Other checks count any probe, so none needs the full mark.
+        // A strict router must answer the only broadcast. If the padding is lost, other checks still count it,
+        // but cannot tell that the router may only be slow.
         self.inquiry.probe_with_mark(self.mark().light())?;
         Ok(self.await_answer(self.end()).await)
     }

@@ -2,12 +2,12 @@
 
 use haclusterd_proto::{MacAddr, arp, ndp};
 
-/// What has sent a question or a probe, by its mark.
+/// The sender of a question or probe, as its mark shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Asker {
     /// A `gateway` check whose last round had no answer.
     UnansweredCheck,
-    /// A check whose last round had one. So the gateway may only be slow.
+    /// A check whose last round had an answer. So the gateway may only be slow.
     WaitingCheck,
     /// There is no mark.
     Unknown,
@@ -37,10 +37,10 @@ pub(super) struct Mark {
 
 impl Mark {
     pub const NONE: Mark = Mark { padding: &[], target_mac: MacAddr::ZERO, flow_label: 0 };
-    /// Of an [`Asker::UnansweredCheck`].
+    /// An [`Asker::UnansweredCheck`] sends this.
     pub const UNANSWERED: Mark =
         Mark { padding: b"haclusterd", target_mac: MacAddr(*b"\x02hacld"), flow_label: 0x4_ac1d };
-    /// Of an [`Asker::WaitingCheck`].
+    /// An [`Asker::WaitingCheck`] sends this.
     pub const SLOW: Mark =
         Mark { padding: b"hacl-slow", target_mac: MacAddr(*b"\x02hacls"), flow_label: 0x4_ac1e };
 
