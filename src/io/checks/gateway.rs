@@ -6,7 +6,7 @@ use super::worker::{BlockingWorker, WorkerError};
 use crate::config::{Check, Counting, Gateway, Method, is_link_local};
 use crate::engine::health::{CheckConfig, CheckSet, Outcome};
 use crate::io::sys::neighbor::gateway::{GatewayInquiries, Reply};
-use crate::io::sys::neighbor::{NeighborError, source};
+use crate::io::sys::neighbor::source;
 use arc_swap::ArcSwap;
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::checksum::Sum;
@@ -115,6 +115,7 @@ impl Arp {
     }
 
     /// Opens a new socket each time, because an interface that was removed and added again has another index.
+    /// It also asks and listens without a carrier. After a switch's restart, all hosts then pass with the first question.
     async fn ask(&mut self, gateway: &Gateway, vips: &[IpAddr], timeout: Duration) -> Result<Reply, String> {
         let links = match &mut self.links {
             Some(links) => links,
@@ -124,9 +125,6 @@ impl Arp {
         loop {
             let since = self.tentative_since.take().unwrap_or_else(Instant::now);
             let (index, mac) = links.interface_for(gateway.address, gateway.interface.as_deref())?;
-            if !links.can_send(index) {
-                return Err(NeighborError::Down { ifindex: index }.to_string());
-            }
 
             // A question from a VIP would draw the gateway's packets to this host.
             let (mut own, mut tentative) = (links.own_addresses(index), links.unusable_addresses(index));

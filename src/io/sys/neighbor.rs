@@ -255,29 +255,37 @@ impl Neighbor {
     /// address is, even within its lock time, and its answer confirms that.
     #[must_use]
     pub fn ask(&self, questions: &[Question]) -> usize {
-        self.send_questions(questions, Mark::NONE)
-    }
-
-    fn send_questions(&self, questions: &[Question], mark: Mark) -> usize {
         let (mut arp, mut ndp) = (Vec::new(), Vec::new());
         for question in questions {
-            if question.mac.is_none() {
-                broadcasts::note(self.ifindex, question.to);
-            }
-            match (question.from, question.to) {
-                (IpAddr::V4(from), IpAddr::V4(to)) => {
-                    let to_all = || arp::Repr::request(self.mac, from, to);
-                    let to_one = |mac| arp::Repr::request_to(mac, self.mac, from, to);
-                    arp.push(mark.arp_frame(question.mac.map_or_else(to_all, to_one)));
-                }
-                (IpAddr::V6(from), IpAddr::V6(to)) => {
-                    ndp.push(mark.ndp_frame(ndp::Repr::question(self.mac, from, to, question.mac)));
-                }
-                _ => {} // the addresses are not of the same family
-            }
+            let frames = if question.to.is_ipv4() { &mut arp } else { &mut ndp };
+            frames.extend(self.prepare(question, Mark::NONE));
         }
         budget::note_sent(self.ifindex, questions.len());
         send_all(&self.arp, &arp) + send_all(&self.ndp, &ndp)
+    }
+
+    fn send_question(&self, question: &Question, mark: Mark) -> Result<(), NeighborError> {
+        let socket = if question.to.is_ipv4() { &self.arp } else { &self.ndp };
+        self.prepare(question, mark).map_or(Ok(()), |frame| self.send(socket, &frame))
+    }
+
+    /// Notes a broadcast, and returns the frame. `None`: the addresses are not of the same family.
+    fn prepare(&self, question: &Question, mark: Mark) -> Option<Vec<u8>> {
+        if question.mac.is_none() {
+            broadcasts::note(self.ifindex, question.to);
+        }
+
+        match (question.from, question.to) {
+            (IpAddr::V4(from), IpAddr::V4(to)) => {
+                let to_all = || arp::Repr::request(self.mac, from, to);
+                let to_one = |mac| arp::Repr::request_to(mac, self.mac, from, to);
+                Some(mark.arp_frame(question.mac.map_or_else(to_all, to_one)))
+            }
+            (IpAddr::V6(from), IpAddr::V6(to)) => {
+                Some(mark.ndp_frame(ndp::Repr::question(self.mac, from, to, question.mac)))
+            }
+            _ => None,
+        }
     }
 
     /// Asks which host uses `addr`, without saying that this host has it.

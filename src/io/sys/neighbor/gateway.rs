@@ -82,15 +82,13 @@ struct Round<'a> {
 impl Round<'_> {
     /// Asks twice, because another host can be between two of its own inquiries. The first time, only one source asks.
     async fn ask(&self, sources: &[IpAddr]) -> Result<bool, NeighborError> {
-        match self.known_mac {
-            Some(mac) => self.inquiry.send(Some(mac))?,
-            None => self.inquiry.send_with_mark(&sources[..1], self.mark().light()),
-        }
+        let first_mark = if self.known_mac.is_some() { Mark::NONE } else { self.mark().light() };
+        self.inquiry.send_from(&sources[..1], self.known_mac, first_mark)?;
         if self.await_answer(self.quick_end()).await {
             return Ok(true);
         }
 
-        self.inquiry.send_with_mark(sources, self.mark());
+        self.inquiry.send_from(sources, None, self.mark())?;
         Ok(self.await_answer(self.end()).await)
     }
 

@@ -117,12 +117,21 @@ impl Inquiry {
         Ok(())
     }
 
-    /// Asks all hosts, once from each source.
-    pub fn send_with_mark(&self, sources: &[IpAddr], mark: Mark) {
-        // One at a time, because a filter may refuse one of the sources.
+    /// Asks the host `mac`, or else all, once from each source. Only fails if the interface is down, because a filter may
+    /// refuse one of the sources.
+    pub fn send_from(
+        &self,
+        sources: &[IpAddr],
+        mac: Option<MacAddr>,
+        mark: Mark,
+    ) -> Result<(), NeighborError> {
         for from in sources {
-            self.neighbor.send_questions(&[self.question(*from, None)], mark);
+            let sent = self.neighbor.send_question(&self.question(*from, mac), mark);
+            if matches!(sent, Err(NeighborError::Down { .. })) {
+                return sent;
+            }
         }
+        Ok(())
     }
 
     pub fn probe_with_mark(&self, mark: Mark) -> Result<(), NeighborError> {
