@@ -495,3 +495,17 @@ fn check_passes_although_the_link_local_address_is_a_duplicate() {
         until_check_passes(&lab);
     });
 }
+
+#[test]
+fn check_does_not_wait_for_a_tentative_address_without_a_carrier() {
+    in_parallel(|| {
+        let lab = form(1, "fd00::19");
+        lab.net.set_carrier(1, false);
+        lab.net.must(1, "sysctl -w net.ipv6.conf.eth0.accept_dad=1 net.ipv6.conf.eth0.dad_transmits=60");
+        lab.net.ip(1, "address add fd00::77/64 dev eth0");
+
+        let start = Instant::now();
+        ends(&lab, 1, "check --run", 2, "no answer within 300ms");
+        assert!(start.elapsed() < Duration::from_secs(3), "it took {:?}", start.elapsed());
+    });
+}

@@ -115,7 +115,7 @@ impl Arp {
     }
 
     /// Opens a new socket each time, because an interface that was removed and added again has another index.
-    /// It also asks and listens without a carrier. After a switch's restart, all hosts then pass with the first question.
+    /// It also asks and listens without a carrier. After a switch's restart, all hosts then hear the first question.
     async fn ask(&mut self, gateway: &Gateway, vips: &[IpAddr], timeout: Duration) -> Result<Reply, String> {
         let links = match &mut self.links {
             Some(links) => links,
@@ -133,8 +133,9 @@ impl Arp {
                 gateway.address.is_ipv6() && net.addr().is_ipv6() && !vips.contains(&net.addr())
             });
 
-            self.tentative_since = (!tentative.is_empty()).then_some(since);
-            let may_wait = !tentative.is_empty() && since.elapsed() < TENTATIVE_TIME;
+            // The kernel only tests an address while there is a carrier.
+            self.tentative_since = (!tentative.is_empty() && links.can_send(index)).then_some(since);
+            let may_wait = self.tentative_since.is_some() && since.elapsed() < TENTATIVE_TIME;
             let mut sources = sources(&own, &tentative, mac, gateway.address);
             if may_wait {
                 sources.retain(|source| tentative.iter().all(|net| net.addr() != *source));

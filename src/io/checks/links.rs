@@ -84,6 +84,11 @@ impl Links {
         Ok((index, mac))
     }
 
+    /// Whether the interface with this index is up and has a carrier.
+    pub fn can_send(&self, index: u32) -> bool {
+        self.state.borrow().links.get(&index).is_some_and(|link| link.up)
+    }
+
     /// The addresses of an interface in the order of the kernel's reports, except tentative ones and those that the daemon has added.
     pub fn own_addresses(&self, index: u32) -> Vec<IpNet> {
         self.state.borrow().own.iter().filter(|(at, _)| *at == index).map(|(_, net)| *net).collect()
