@@ -37,14 +37,14 @@ fn master_stays_without_the_gateway_while_it_hears_another_check() {
 fn master_is_the_same_after_a_restart_of_the_switch() {
     in_parallel(|| {
         let check = "[[check]]\nkind = 'gateway'\naddress = '10.0.0.19'\nfall = 1\n";
-        // The backup's next round comes long before the master's.
-        let programs = [(150, "interval = '8s'\n"), (100, "interval = '500ms'\nrise = 3\n")]
+        // The master must hear the backup's question, because its own next one comes too late.
+        let programs = [(150, "interval = '15s'\n"), (100, "interval = '500ms'\nrise = 3\n")]
             .map(|(priority, keys)| Program::haclusterd(V3, priority, &format!("{check}{keys}")));
         let mut group = Group::form(V3, &programs);
 
         let seen = group.observe("the switch restarts", |group| {
             (1..=2).for_each(|host| group.net.set_carrier(host, false));
-            timing::until("both checks have failed", || group.log().matches("check failed").count() == 2);
+            timing::until("the master's check has failed", || group.log().contains("no answer within 15s"));
 
             (1..=2).for_each(|host| group.net.set_carrier(host, true));
             timing::until("the master is back", || group.net.has_address_alone(2, 1, V3.address()));
