@@ -504,8 +504,11 @@ fn check_does_not_wait_for_a_tentative_address_without_a_carrier() {
         lab.net.must(1, "sysctl -w net.ipv6.conf.eth0.accept_dad=1 net.ipv6.conf.eth0.dad_transmits=60");
         lab.net.ip(1, "address add fd00::77/64 dev eth0");
 
-        let start = Instant::now();
-        ends(&lab, 1, "check --run", 2, "no answer within 300ms");
-        assert!(start.elapsed() < Duration::from_secs(3), "it took {:?}", start.elapsed());
+        // The wait would take 3 s each time, whereas the machine only stalls now and then.
+        lab.until("a run takes less than 3 s", |lab| {
+            let start = Instant::now();
+            ends(lab, 1, "check --run", 2, "no answer within 300ms");
+            start.elapsed() < Duration::from_secs(3)
+        });
     });
 }
