@@ -7,8 +7,8 @@ use crate::net::STRANGER;
 use crate::node::Node;
 use crate::orders::{ends, said};
 use crate::timing::PATIENCE;
-use haclusterd_proto::MacAddr;
 use haclusterd_proto::arp::{self, Operation};
+use haclusterd_proto::{MacAddr, ndp};
 use nix::net::if_::if_nametoindex;
 use socket2::Socket;
 use std::io::Read;
@@ -510,5 +510,25 @@ fn check_does_not_wait_for_a_tentative_address_without_a_carrier() {
             ends(lab, 1, "check --run", 2, "no answer within 300ms");
             start.elapsed() < Duration::from_secs(3)
         });
+    });
+}
+
+#[test]
+fn new_process_sends_no_question_to_all_nodes() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"], "10.0.0.100/24");
+        let open = || packet::bound(if_nametoindex("eth0").unwrap(), ndp::ETHERTYPE);
+        let socket = lab.net.inside(ROUTER, open).join().unwrap();
+        socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+
+        add_check(&lab.nodes[0], "address = 'fd00::19'\ninterface = 'eth0'\ninterval = '30s'");
+        until_check_passes(&lab);
+
+        let (mut frame, mut groups) = ([0; 256], Vec::new());
+        while let Ok(length) = (&socket).read(&mut frame) {
+            let question = ndp::Repr::parse(&frame[..length]).ok().filter(|it| it.class_and_flow != 0);
+            groups.extend(question.map(|it| it.to.to_string()));
+        }
+        assert_eq!(groups, ["ff02::1:ff00:19"]);
     });
 }

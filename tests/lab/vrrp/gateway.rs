@@ -35,20 +35,28 @@ fn master_stays_without_the_gateway_while_it_hears_another_check() {
 
 #[test]
 fn master_is_the_same_after_a_restart_of_the_switch() {
-    in_parallel(|| {
-        let check = "[[check]]\nkind = 'gateway'\naddress = '10.0.0.19'\nfall = 1\n";
-        // The master must hear the backup's question, because its own next one comes too late.
-        let programs = [(150, "interval = '15s'\n"), (100, "interval = '500ms'\nrise = 3\n")]
-            .map(|(priority, keys)| Program::haclusterd(V3, priority, &format!("{check}{keys}")));
-        let mut group = Group::form(V3, &programs);
+    in_parallel(|| restart_switch("10.0.0.19"));
+}
 
-        let seen = group.observe("the switch restarts", |group| {
-            (1..=2).for_each(|host| group.net.set_carrier(host, false));
-            timing::until("the master's check has failed", || group.log().contains("no answer within 15s"));
+#[test]
+fn master_is_the_same_after_a_restart_of_a_switch_that_filters_ipv6_multicast() {
+    in_parallel(|| restart_switch("fd00::19"));
+}
 
-            (1..=2).for_each(|host| group.net.set_carrier(host, true));
-            timing::until("the master is back", || group.net.has_address_alone(2, 1, V3.address()));
-        });
-        assert!(!seen.holding.order.contains(&2), "{seen:?}");
+fn restart_switch(gateway: &str) {
+    let check = format!("[[check]]\nkind = 'gateway'\naddress = '{gateway}'\nfall = 1\n");
+    // The master must hear the backup's question, because its own next one comes too late.
+    let programs = [(150, "interval = '15s'\n"), (100, "interval = '500ms'\nrise = 3\n")]
+        .map(|(priority, keys)| Program::haclusterd(V3, priority, &format!("{check}{keys}")));
+    let mut group = Group::form(V3, &programs);
+    group.net.add_switch_rules("filter", "forward", "oifname { p1, p2 } ip6 daddr ff02::1:ff00:19 drop");
+
+    let seen = group.observe("the switch restarts", |group| {
+        (1..=2).for_each(|host| group.net.set_carrier(host, false));
+        timing::until("the master's check has failed", || group.log().contains("no answer within 15s"));
+
+        (1..=2).for_each(|host| group.net.set_carrier(host, true));
+        timing::until("the master is back", || group.net.has_address_alone(2, 1, V3.address()));
     });
+    assert!(!seen.holding.order.contains(&2), "{seen:?}");
 }

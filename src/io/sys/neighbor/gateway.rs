@@ -61,6 +61,11 @@ impl GatewayInquiries {
         };
 
         if has_answered {
+            // The checks that are down must pass together, or the VIP moves there and back. An earlier copy would make two
+            // hosts that have lost the gateway keep the VIP from a third.
+            if is_down {
+                inquiry.repeat_for_all_nodes(sources, Mark::UNANSWERED);
+            }
             inquiry.close().await;
         } else {
             known::note_silence(ifindex, addr);

@@ -1,10 +1,10 @@
 //! Asks whether one address answers ARP or a neighbor solicitation. Each inquiry has sockets of its own.
 
 use super::mark::{Asker, Mark};
-use super::{Claim, Ears, Neighbor, NeighborError, budget, known};
+use super::{Claim, Ears, Neighbor, NeighborError, broadcasts, budget, known};
 use crate::engine::acks::Question;
 use crate::io::locked;
-use haclusterd_proto::MacAddr;
+use haclusterd_proto::{MacAddr, ndp};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -132,6 +132,17 @@ impl Inquiry {
             }
         }
         Ok(())
+    }
+
+    /// Cards and switches keep an IPv6 question from hosts that are not in its target's group. This copy reaches their checks.
+    pub fn repeat_for_all_nodes(&self, sources: &[IpAddr], mark: Mark) {
+        for from in sources {
+            if let (IpAddr::V6(from), IpAddr::V6(to)) = (*from, self.addr) {
+                broadcasts::note(self.neighbor.ifindex, self.addr);
+                let copy = ndp::Repr::question(self.neighbor.mac, from, to, None).for_all_nodes();
+                _ = self.neighbor.send(&self.neighbor.ndp, &mark.ndp_frame(copy));
+            }
+        }
     }
 
     pub fn probe_with_mark(&self, mark: Mark) -> Result<(), NeighborError> {
