@@ -513,22 +513,61 @@ fn check_does_not_wait_for_a_tentative_address_without_a_carrier() {
     });
 }
 
+/// Records the IPv6 questions for `fd00::19` that reach the router's link.
+struct Solicitations(Socket);
+
+impl Solicitations {
+    fn new(lab: &Lab) -> Solicitations {
+        let open = || packet::bound(if_nametoindex("eth0").unwrap(), ndp::ETHERTYPE);
+        let socket = lab.net.inside(ROUTER, open).join().unwrap();
+
+        socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
+        Solicitations(socket)
+    }
+
+    /// The destinations of the marked ones since the last call. Only those from the link-local address count.
+    fn marked(&self) -> Vec<String> {
+        let (mut frame, mut groups) = ([0; 256], Vec::new());
+        while let Ok(length) = (&self.0).read(&mut frame) {
+            let question = ndp::Repr::parse(&frame[..length]).ok();
+            let marked = question.filter(|it| it.class_and_flow != 0 && it.from.is_unicast_link_local());
+            groups.extend(marked.map(|it| it.to.to_string()));
+        }
+        groups
+    }
+}
+
+/// One host whose check asks `fd00::19`, which the router does not have yet.
+fn host_without_ipv6_router(keys: &str) -> (Lab, Solicitations) {
+    let lab = Lab::form(&["member"], "10.0.0.100/24");
+    let questions = Solicitations::new(&lab);
+    lab.net.ip(ROUTER, "address del fd00::19/64 dev eth0");
+
+    add_check(&lab.nodes[0], &format!("address = 'fd00::19'\ninterface = 'eth0'\n{keys}"));
+    lab.nodes[0].must(&["reload"]);
+    (lab, questions)
+}
+
 #[test]
 fn new_process_sends_no_question_to_all_nodes() {
     in_parallel(|| {
         let lab = Lab::form(&["member"], "10.0.0.100/24");
-        let open = || packet::bound(if_nametoindex("eth0").unwrap(), ndp::ETHERTYPE);
-        let socket = lab.net.inside(ROUTER, open).join().unwrap();
-        socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+        let questions = Solicitations::new(&lab);
 
         add_check(&lab.nodes[0], "address = 'fd00::19'\ninterface = 'eth0'\ninterval = '30s'");
         until_check_passes(&lab);
+        assert_eq!(questions.marked(), ["ff02::1:ff00:19"]);
+    });
+}
 
-        let (mut frame, mut groups) = ([0; 256], Vec::new());
-        while let Ok(length) = (&socket).read(&mut frame) {
-            let question = ndp::Repr::parse(&frame[..length]).ok().filter(|it| it.class_and_flow != 0);
-            groups.extend(question.map(|it| it.to.to_string()));
-        }
-        assert_eq!(groups, ["ff02::1:ff00:19"]);
+#[test]
+fn recovering_check_only_tells_all_nodes_once() {
+    in_parallel(|| {
+        let (lab, questions) = host_without_ipv6_router("interval = '300ms'\ntimeout = '2s'\nrise = 4");
+        lab.until("the check has failed", |lab| lab.nodes[0].log().contains("check failed"));
+
+        lab.net.ip(ROUTER, "address add fd00::19/64 dev eth0 nodad");
+        lab.until("the check is up", |lab| lab.nodes[0].log().contains("check gateway passes"));
+        assert_eq!(questions.marked().iter().filter(|to| *to == "ff02::1").count(), 1);
     });
 }

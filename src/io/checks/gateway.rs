@@ -5,7 +5,7 @@ use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
 use crate::config::{Check, Counting, Gateway, Method, is_link_local};
 use crate::engine::health::{CheckConfig, CheckSet, Outcome};
-use crate::io::sys::neighbor::gateway::{GatewayInquiries, Reply};
+use crate::io::sys::neighbor::gateway::{GatewayInquiries, Reply, State};
 use crate::io::sys::neighbor::source;
 use arc_swap::ArcSwap;
 use haclusterd_proto::MacAddr;
@@ -45,6 +45,7 @@ struct Arp {
     /// Counts the rounds as the engine does for the election, where a shared silence is a pass (G11).
     /// Its first result decides, even if the engine has kept a state from `initial` or from before a reload.
     rounds: CheckSet,
+    state: State,
 }
 
 impl Checker {
@@ -95,7 +96,8 @@ impl super::Checker for Checker {
 impl Arp {
     fn new(counting: Counting) -> Arp {
         let rounds = CheckSet::new(&[CheckConfig::new("", counting.rise, counting.fall, 0)]);
-        Arp { links: None, tentative_since: None, inquiries: GatewayInquiries::default(), rounds }
+        let inquiries = GatewayInquiries::default();
+        Arp { links: None, tentative_since: None, inquiries, rounds, state: State::Up }
     }
 
     async fn round(
@@ -111,6 +113,11 @@ impl Arp {
         };
 
         self.rounds.report("", "", &outcome);
+        self.state = match (self.rounds.health(), &reply) {
+            (Health::Failed, Ok(Reply::Answer)) => State::Rising,
+            (Health::Failed, _) => State::Down,
+            _ => State::Up,
+        };
         reply
     }
 
@@ -144,9 +151,8 @@ impl Arp {
             // Without a source, the question is a probe.
             let mut reply = Reply::Silence;
             if gateway.address.is_ipv4() || !sources.is_empty() {
-                let is_down = self.rounds.health() == Health::Failed;
-                let asked = self.inquiries.ask(index, mac, &sources, gateway.address, timeout, is_down).await;
-                reply = asked.map_err(|error| error.to_string())?;
+                let asked = self.inquiries.ask(index, mac, &sources, gateway.address, timeout, self.state);
+                reply = asked.await.map_err(|error| error.to_string())?;
             }
             if !may_wait || matches!(reply, Reply::Answer) {
                 return Ok(reply);

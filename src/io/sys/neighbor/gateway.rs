@@ -1,8 +1,8 @@
 //! The inquiries of one gateway check, and the evidence for G11.
 //!
-//! A check only asks all hosts if the gateway has not answered it alone. So the checks of other hosts can tell a gateway
-//! that is away from one that only they have lost. They count marked questions, and the probes of any host. Other
-//! questions do not count, because a host that is cut off can still hear its own guests.
+//! A check asks all hosts if the gateway has not answered it alone, and for IPv6 once more when it recovers. So the checks of
+//! other hosts can tell a gateway that is away from one that only they have lost. They count marked questions, and the probes
+//! of any host. Other questions do not count, because a host that is cut off can still hear its own guests.
 
 use super::inquiry::Inquiry;
 use super::mark::Mark;
@@ -19,6 +19,16 @@ pub(crate) enum Reply {
     SharedSilence,
 }
 
+/// The state of a check before a round.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    /// Also a check without a result, and one whose silences are excused.
+    Up,
+    Down,
+    /// It is still down, but its last round was answered.
+    Rising,
+}
+
 #[derive(Default)]
 pub(crate) struct GatewayInquiries {
     /// The last inquiry, if it got no answer. It listens until the next one does.
@@ -28,8 +38,8 @@ pub(crate) struct GatewayInquiries {
 impl GatewayInquiries {
     /// Asks the gateway `addr` once. Without `sources`, the questions are probes.
     ///
-    /// `is_down`: the check has failed without an excuse. It then needs `rise` shared silences, before the
-    /// host that has just begun to ask is ready for the VIP. So its inquiries end as soon as another host asks.
+    /// A check that is down needs `rise` shared silences, before the host that has just begun to ask is ready for the VIP.
+    /// So its inquiries end as soon as another host asks.
     pub async fn ask(
         &mut self,
         ifindex: u32,
@@ -37,7 +47,7 @@ impl GatewayInquiries {
         sources: &[IpAddr],
         addr: IpAddr,
         max_wait: Duration,
-        is_down: bool,
+        state: State,
     ) -> Result<Reply, NeighborError> {
         let inquiry = Inquiry::open(ifindex, mac, sources.first().copied(), addr).await?;
         if let Some(previous) = self.unanswered.take() {
@@ -50,7 +60,7 @@ impl GatewayInquiries {
 
         // If a late answer has made it known, the gateway is only slow.
         let known_mac = known::mac(ifindex, addr);
-        let is_hurried = is_down && known_mac.is_none();
+        let is_hurried = state != State::Up && known_mac.is_none();
         let round = Round { inquiry: &inquiry, known_mac, start: Instant::now(), max_wait, is_hurried };
 
         let has_answered = if sources.is_empty() { round.probe().await? } else { round.ask(sources).await? };
@@ -62,8 +72,8 @@ impl GatewayInquiries {
 
         if has_answered {
             // The checks that are down must pass together, or the VIP moves there and back. An earlier copy would make two
-            // hosts that have lost the gateway keep the VIP from a third.
-            if is_down {
+            // hosts that have lost the gateway keep the VIP from a third. Later ones would excuse a host that loses it.
+            if state == State::Down {
                 inquiry.repeat_for_all_nodes(sources, Mark::UNANSWERED);
             }
             inquiry.close().await;

@@ -5,7 +5,7 @@ use haclusterd_proto::{MacAddr, arp, ndp};
 /// The sender of a question or probe, as its mark shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Asker {
-    /// A `gateway` check whose last round had no answer.
+    /// A `gateway` check whose last round had no answer, or that is just recovering.
     UnansweredCheck,
     /// A check whose last round had an answer. So the gateway may only be slow.
     WaitingCheck,
