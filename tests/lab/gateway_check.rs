@@ -6,7 +6,7 @@ use crate::nemesis::packet;
 use crate::net::STRANGER;
 use crate::node::Node;
 use crate::orders::{ends, said};
-use crate::timing::PATIENCE;
+use crate::timing::{self, PATIENCE};
 use haclusterd_proto::arp::{self, Operation};
 use haclusterd_proto::{MacAddr, ndp};
 use nix::net::if_::if_nametoindex;
@@ -569,5 +569,21 @@ fn recovering_check_only_tells_all_nodes_once() {
         lab.net.ip(ROUTER, "address add fd00::19/64 dev eth0 nodad");
         lab.until("the check is up", |lab| lab.nodes[0].log().contains("check gateway passes"));
         assert_eq!(questions.marked().iter().filter(|to| *to == "ff02::1").count(), 1);
+    });
+}
+
+#[test]
+fn ipv6_router_that_returns_within_a_round_does_not_fail_the_check() {
+    in_parallel(|| {
+        let (lab, questions) = host_without_ipv6_router("interval = '10s'");
+        let mut count = 0;
+        timing::until("the check has asked twice", || {
+            count += questions.marked().len();
+            count >= 2
+        });
+
+        lab.net.ip(ROUTER, "address add fd00::19/64 dev eth0 nodad");
+        lab.until("the check is up", |lab| lab.nodes[0].log().contains("check gateway passes"));
+        assert!(!lab.nodes[0].log().contains("check failed"), "{}", lab.nodes[0].log());
     });
 }

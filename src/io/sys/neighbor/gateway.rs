@@ -104,6 +104,14 @@ impl Round<'_> {
         }
 
         self.inquiry.send_from(sources, None, self.mark())?;
+
+        // With IPv6, 0.5.0 also counts the answers to other hosts, so a short gap does not fail it. This makes up for those.
+        if sources[0].is_ipv6() && !self.is_hurried {
+            if self.await_answer(self.late_end()).await {
+                return Ok(true);
+            }
+            self.inquiry.send_from(sources, None, Mark::NONE)?;
+        }
         Ok(self.await_answer(self.end()).await)
     }
 
@@ -138,15 +146,19 @@ impl Round<'_> {
         self.inquiry.other_question_at().is_some() || (!self.is_hurried && self.inquiry.has_slow_question())
     }
 
-    /// Until when the probe must wait. The answer still has a fifth of the round. `None`: it need not wait.
+    /// Until when the probe must wait. `None`: it need not wait.
     fn quiet_at(&self) -> Option<Instant> {
-        let latest = self.end() - self.max_wait / 5;
-        let at = latest.min(self.inquiry.unmarked_probe_at()? + self.max_wait / 3);
+        let at = self.late_end().min(self.inquiry.unmarked_probe_at()? + self.max_wait / 3);
         (at > Instant::now()).then_some(at)
     }
 
     fn quick_end(&self) -> Instant {
         self.start + self.max_wait / 5
+    }
+
+    /// The answer to a question at this time still has a fifth of the round.
+    fn late_end(&self) -> Instant {
+        self.end() - self.max_wait / 5
     }
 
     fn end(&self) -> Instant {
