@@ -587,3 +587,25 @@ fn ipv6_router_that_returns_within_a_round_does_not_fail_the_check() {
         assert!(!lab.nodes[0].log().contains("check failed"), "{}", lab.nodes[0].log());
     });
 }
+
+#[test]
+fn check_that_is_down_keeps_asking_while_an_address_is_tentative() {
+    in_parallel(|| {
+        let (lab, questions) = host_without_ipv6_router("interval = '300ms'");
+        lab.until("the check has failed", |lab| lab.nodes[0].log().contains("check failed"));
+        lab.net.must(1, "sysctl -w net.ipv6.conf.eth0.accept_dad=1 net.ipv6.conf.eth0.dad_transmits=60");
+
+        // The wait would take 3 s each time, whereas the machine only stalls now and then.
+        lab.until("five rounds take less than 3 s", |lab| {
+            lab.net.ip(1, "address add fd00::77/64 dev eth0");
+            let (start, mut count) = (Instant::now(), 0);
+            questions.marked();
+            while count < 10 && start.elapsed() < Duration::from_millis(2500) {
+                count += questions.marked().len();
+            }
+
+            lab.net.ip(1, "address del fd00::77/64 dev eth0");
+            count >= 10 && start.elapsed() < Duration::from_secs(3)
+        });
+    });
+}

@@ -154,7 +154,10 @@ impl Arp {
                 let asked = self.inquiries.ask(index, mac, &sources, gateway.address, timeout, self.state);
                 reply = asked.await.map_err(|error| error.to_string())?;
             }
-            if !may_wait || matches!(reply, Reply::Answer) {
+
+            // A check that is down has nothing to lose, and must not miss another one's recovery.
+            let must_listen = self.state != State::Up && !sources.is_empty();
+            if !may_wait || must_listen || matches!(reply, Reply::Answer) {
                 return Ok(reply);
             }
 
