@@ -95,7 +95,7 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Asks twice, because another host can be between two of its own inquiries. The first time, only one source asks.
+    /// Asks at least twice, because another host can be between two of its own inquiries. The first time, only one source asks.
     async fn ask(&self, sources: &[IpAddr]) -> Result<bool, NeighborError> {
         let first_mark = if self.known_mac.is_some() { Mark::NONE } else { self.mark().light() };
         self.inquiry.send_from(&sources[..1], self.known_mac, first_mark)?;
@@ -105,7 +105,7 @@ impl Round<'_> {
 
         self.inquiry.send_from(sources, None, self.mark())?;
 
-        // With IPv6, 0.5.0 also counts the answers to other hosts, so a short gap does not fail it. This makes up for those.
+        // A short gap must not fail the check more often than in 0.5.0, where IPv6 answers reach all hosts.
         if sources[0].is_ipv6() && !self.is_hurried {
             if self.await_answer(self.late_end()).await {
                 return Ok(true);
