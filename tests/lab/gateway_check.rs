@@ -573,6 +573,29 @@ fn recovering_check_only_tells_all_nodes_once() {
 }
 
 #[test]
+fn ipv6_check_passes_as_soon_as_another_host_finds_the_router() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"; 2], "10.0.0.100/24");
+        let questions = Solicitations::new(&lab);
+        lab.net.ip(ROUTER, "address del fd00::19/64 dev eth0");
+        lab.net.add_switch_rules("filter", "forward", "oifname { p1, p2 } ip6 daddr ff02::1:ff00:19 drop");
+
+        // Its own next question comes after two minutes.
+        add_check(&lab.nodes[0], "address = 'fd00::19'\ninterface = 'eth0'\ninterval = '10m'");
+        lab.nodes[0].must(&["reload"]);
+        timing::until("the first host has asked", || !questions.marked().is_empty());
+
+        add_check(&lab.nodes[1], "address = 'fd00::19'\ninterface = 'eth0'\ninterval = '300ms'");
+        lab.nodes[1].must(&["reload"]);
+        lab.until("the second host's check has failed", |lab| lab.nodes[1].log().contains("check failed"));
+
+        lab.net.ip(ROUTER, "address add fd00::19/64 dev eth0 nodad");
+        lab.until("the first host's check is up", |lab| lab.nodes[0].log().contains("check gateway passes"));
+        assert_eq!(questions.marked().iter().filter(|to| *to == "ff02::1").count(), 1);
+    });
+}
+
+#[test]
 fn ipv6_router_that_returns_within_a_round_does_not_fail_the_check() {
     in_parallel(|| {
         let (lab, questions) = host_without_ipv6_router("interval = '10s'");

@@ -1,8 +1,10 @@
 //! The inquiries of one gateway check, and the evidence for G11.
 //!
-//! A check asks all hosts if the gateway has not answered it alone, and for IPv6 once more when it recovers. So the checks of
-//! other hosts can tell a gateway that is away from one that only they have lost. They count marked questions, and the probes
-//! of any host. Other questions do not count, because a host that is cut off can still hear its own guests.
+//! A check only asks all hosts if the gateway has not answered it alone. So the checks of other hosts can tell a gateway
+//! that is away from one that only they have lost. They count marked questions, and the probes of any host. Other
+//! questions do not count, because a host that is cut off can still hear its own guests.
+//!
+//! IPv6 questions often miss the other hosts. So a check that recovers tells all nodes, and they count that as an answer.
 
 use super::inquiry::Inquiry;
 use super::mark::Mark;
@@ -72,9 +74,9 @@ impl GatewayInquiries {
 
         if has_answered {
             // The checks that are down must pass together, or the VIP moves there and back. An earlier copy would make two
-            // hosts that have lost the gateway keep the VIP from a third. Later ones would excuse a host that loses it.
+            // hosts that have lost the gateway keep the VIP from a third. Later ones would pass a host that loses it.
             if state == State::Down {
-                inquiry.repeat_for_all_nodes(sources, Mark::UNANSWERED);
+                inquiry.repeat_for_all_nodes(sources);
             }
             inquiry.close().await;
         } else {
@@ -169,6 +171,7 @@ impl Round<'_> {
         tokio::select! {
             biased;
             has_answered = self.inquiry.await_answer(until) => has_answered,
+            () = self.inquiry.await_other_recovery() => true,
             () = self.inquiry.await_other_question(), if self.is_hurried => false,
         }
     }

@@ -50,6 +50,7 @@ struct Heard {
     /// The address that asks. `None`: the questions are probes.
     from: Option<IpAddr>,
     answer: Notify,
+    other_recovery: Notify,
     other_question_at: watch::Sender<Option<Instant>>,
     has_slow_question: AtomicBool,
     unmarked_probe_at: Mutex<Option<Instant>>,
@@ -68,6 +69,7 @@ impl Ears for Heard {
         match asker {
             Asker::UnansweredCheck => _ = self.other_question_at.send_replace(now),
             Asker::WaitingCheck => self.has_slow_question.store(true, Ordering::Relaxed),
+            Asker::RecoveringCheck => self.other_recovery.notify_one(),
             // The checks of 0.5.0 send such probes.
             Asker::Unknown => {
                 self.other_question_at.send_replace(now);
@@ -89,6 +91,7 @@ impl Inquiry {
         let heard = Arc::new(Heard {
             from,
             answer: Notify::new(),
+            other_recovery: Notify::new(),
             other_question_at: watch::Sender::new(None),
             has_slow_question: AtomicBool::new(false),
             unmarked_probe_at: Mutex::new(None),
@@ -135,12 +138,12 @@ impl Inquiry {
     }
 
     /// Cards and switches keep an IPv6 question from hosts that are not in its target's group. This copy reaches their checks.
-    pub fn repeat_for_all_nodes(&self, sources: &[IpAddr], mark: Mark) {
+    pub fn repeat_for_all_nodes(&self, sources: &[IpAddr]) {
         for from in sources {
             if let (IpAddr::V6(from), IpAddr::V6(to)) = (*from, self.addr) {
                 broadcasts::note(self.neighbor.ifindex, self.addr);
                 let copy = ndp::Repr::question(self.neighbor.mac, from, to, None).for_all_nodes();
-                _ = self.neighbor.send(&self.neighbor.ndp, &mark.ndp_frame(copy));
+                _ = self.neighbor.send(&self.neighbor.ndp, &Mark::RECOVERING.ndp_frame(copy));
             }
         }
     }
@@ -158,7 +161,12 @@ impl Inquiry {
         timeout_at(until, self.heard.answer.notified()).await.is_ok()
     }
 
-    /// When another host has last sent a probe or a marked question for the address, except with [`Mark::SLOW`].
+    /// Waits until another host reports that the address answers again.
+    pub async fn await_other_recovery(&self) {
+        self.heard.other_recovery.notified().await;
+    }
+
+    /// When another host has last sent a probe for the address, or a question with [`Mark::UNANSWERED`].
     pub fn other_question_at(&self) -> Option<Instant> {
         *self.heard.other_question_at.borrow()
     }

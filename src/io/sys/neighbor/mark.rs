@@ -5,10 +5,12 @@ use haclusterd_proto::{MacAddr, arp, ndp};
 /// The sender of a question or probe, as its mark shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Asker {
-    /// A `gateway` check whose last round had no answer, or that is just recovering.
+    /// A `gateway` check whose last round had no answer.
     UnansweredCheck,
     /// A check whose last round had an answer. So the gateway may only be slow.
     WaitingCheck,
+    /// A check that is down, and has just got an answer.
+    RecoveringCheck,
     /// There is no mark.
     Unknown,
 }
@@ -19,6 +21,8 @@ impl Asker {
             Asker::WaitingCheck
         } else if Mark::UNANSWERED.is_in(question) {
             Asker::UnansweredCheck
+        } else if Mark::RECOVERING.is_in(question) {
+            Asker::RecoveringCheck
         } else {
             Asker::Unknown
         }
@@ -43,6 +47,9 @@ impl Mark {
     /// An [`Asker::WaitingCheck`] sends this.
     pub const SLOW: Mark =
         Mark { padding: b"hacl-slow", target_mac: MacAddr(*b"\x02hacls"), flow_label: 0x4_ac1e };
+    /// An [`Asker::RecoveringCheck`] sends this, but only for IPv6.
+    pub const RECOVERING: Mark =
+        Mark { padding: b"hacl-back", target_mac: MacAddr(*b"\x02haclb"), flow_label: 0x4_ac1f };
 
     /// Leaves ARP's fields alone, so even a strict router answers.
     pub fn light(self) -> Mark {
@@ -83,6 +90,7 @@ mod tests {
             (Mark::NONE, Asker::Unknown),
             (Mark::UNANSWERED, Asker::UnansweredCheck),
             (Mark::SLOW, Asker::WaitingCheck),
+            (Mark::RECOVERING, Asker::RecoveringCheck),
         ] {
             assert_eq!(Asker::of(&mark.light().arp_frame(request)), asker, "by the padding");
             assert_eq!(Asker::of(&mark.arp_frame(request)[..arp::LEN]), asker, "by the target MAC");
