@@ -560,38 +560,51 @@ fn new_process_sends_no_question_to_all_nodes() {
     });
 }
 
-#[test]
-fn recovering_check_only_tells_all_nodes_once() {
-    in_parallel(|| {
-        let (lab, questions) = host_without_ipv6_router("interval = '300ms'\ntimeout = '2s'\nrise = 4");
-        lab.until("the check has failed", |lab| lab.nodes[0].log().contains("check failed"));
+/// Two hosts that do not hear each other's questions for `fd00::19`, which the router does not have yet.
+fn pair_without_ipv6_router(first_interval: &str) -> (Lab, Solicitations) {
+    let lab = Lab::form(&["member"; 2], "10.0.0.100/24");
+    let questions = Solicitations::new(&lab);
+    lab.net.ip(ROUTER, "address del fd00::19/64 dev eth0");
+    lab.net.add_switch_rules("filter", "forward", "oifname { p1, p2 } ip6 daddr ff02::1:ff00:19 drop");
 
-        lab.net.ip(ROUTER, "address add fd00::19/64 dev eth0 nodad");
-        lab.until("the check is up", |lab| lab.nodes[0].log().contains("check gateway passes"));
-        assert_eq!(questions.marked().iter().filter(|to| *to == "ff02::1").count(), 1);
-    });
+    for (node, interval) in lab.nodes.iter().zip([first_interval, "300ms"]) {
+        add_check(node, &format!("address = 'fd00::19'\ninterface = 'eth0'\ninterval = '{interval}'"));
+        node.must(&["reload"]);
+        timing::until("a host has asked", || !questions.marked().is_empty());
+    }
+
+    lab.until("the second host's check has failed", |lab| lab.nodes[1].log().contains("check failed"));
+    (lab, questions)
 }
 
 #[test]
 fn ipv6_check_passes_as_soon_as_another_host_finds_the_router() {
     in_parallel(|| {
-        let lab = Lab::form(&["member"; 2], "10.0.0.100/24");
-        let questions = Solicitations::new(&lab);
-        lab.net.ip(ROUTER, "address del fd00::19/64 dev eth0");
-        lab.net.add_switch_rules("filter", "forward", "oifname { p1, p2 } ip6 daddr ff02::1:ff00:19 drop");
-
-        // Its own next question comes after two minutes.
-        add_check(&lab.nodes[0], "address = 'fd00::19'\ninterface = 'eth0'\ninterval = '10m'");
-        lab.nodes[0].must(&["reload"]);
-        timing::until("the first host has asked", || !questions.marked().is_empty());
-
-        add_check(&lab.nodes[1], "address = 'fd00::19'\ninterface = 'eth0'\ninterval = '300ms'");
-        lab.nodes[1].must(&["reload"]);
-        lab.until("the second host's check has failed", |lab| lab.nodes[1].log().contains("check failed"));
+        // Otherwise, the first host's next question comes after two minutes.
+        let (lab, _) = pair_without_ipv6_router("10m");
 
         lab.net.ip(ROUTER, "address add fd00::19/64 dev eth0 nodad");
         lab.until("the first host's check is up", |lab| lab.nodes[0].log().contains("check gateway passes"));
-        assert_eq!(questions.marked().iter().filter(|to| *to == "ff02::1").count(), 1);
+    });
+}
+
+#[test]
+fn host_that_has_lost_the_ipv6_router_does_not_recover_with_another_one() {
+    in_parallel(|| {
+        let (lab, questions) = pair_without_ipv6_router("300ms");
+        lab.net.add_switch_rules("cut", "forward", "oifname p1 ip6 saddr fd00::19 drop");
+        lab.until("the first host's check has failed", |lab| lab.nodes[0].log().contains("check failed"));
+
+        lab.net.ip(ROUTER, "address add fd00::19/64 dev eth0 nodad");
+        lab.until("the second host's check is up", |lab| lab.nodes[1].log().contains("check gateway passes"));
+
+        questions.marked();
+        let mut count = 0;
+        timing::until("the first host has asked in two more rounds", || {
+            count += questions.marked().len();
+            count >= 4
+        });
+        assert!(!lab.nodes[0].log().contains("check gateway passes"), "{}", lab.nodes[0].log());
     });
 }
 

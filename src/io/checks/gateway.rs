@@ -5,7 +5,7 @@ use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
 use crate::config::{Check, Counting, Gateway, Method, is_link_local};
 use crate::engine::health::{CheckConfig, CheckSet, Outcome};
-use crate::io::sys::neighbor::gateway::{GatewayInquiries, Reply, State};
+use crate::io::sys::neighbor::gateway::{GatewayInquiries, Reply};
 use crate::io::sys::neighbor::source;
 use arc_swap::ArcSwap;
 use haclusterd_proto::MacAddr;
@@ -45,7 +45,6 @@ struct Arp {
     /// Counts the rounds as the engine does for the election, where a shared silence is a pass (G11).
     /// Its first result decides, even if the engine has kept a state from `initial` or from before a reload.
     rounds: CheckSet,
-    state: State,
 }
 
 impl Checker {
@@ -96,8 +95,7 @@ impl super::Checker for Checker {
 impl Arp {
     fn new(counting: Counting) -> Arp {
         let rounds = CheckSet::new(&[CheckConfig::new("", counting.rise, counting.fall, 0)]);
-        let inquiries = GatewayInquiries::default();
-        Arp { links: None, tentative_since: None, inquiries, rounds, state: State::Up }
+        Arp { links: None, tentative_since: None, inquiries: GatewayInquiries::default(), rounds }
     }
 
     async fn round(
@@ -113,11 +111,6 @@ impl Arp {
         };
 
         self.rounds.report("", "", &outcome);
-        self.state = match (self.rounds.health(), &reply) {
-            (Health::Failed, Ok(Reply::Answer)) => State::Rising,
-            (Health::Failed, _) => State::Down,
-            _ => State::Up,
-        };
         reply
     }
 
@@ -128,6 +121,8 @@ impl Arp {
             Some(links) => links,
             None => self.links.insert(Links::watch().await?),
         };
+
+        let is_down = self.rounds.health() == Health::Failed;
 
         loop {
             let since = self.tentative_since.take().unwrap_or_else(Instant::now);
@@ -151,12 +146,12 @@ impl Arp {
             // Without a source, the question is a probe.
             let mut reply = Reply::Silence;
             if gateway.address.is_ipv4() || !sources.is_empty() {
-                let asked = self.inquiries.ask(index, mac, &sources, gateway.address, timeout, self.state);
+                let asked = self.inquiries.ask(index, mac, &sources, gateway.address, timeout, is_down);
                 reply = asked.await.map_err(|error| error.to_string())?;
             }
 
             // A check that is down has nothing to lose, and must not miss another one's recovery.
-            let must_listen = self.state != State::Up && !sources.is_empty();
+            let must_listen = is_down && !sources.is_empty();
             if !may_wait || must_listen || matches!(reply, Reply::Answer) {
                 return Ok(reply);
             }

@@ -4,12 +4,13 @@
 //! that is away from one that only they have lost. They count marked questions, and the probes of any host. Other
 //! questions do not count, because a host that is cut off can still hear its own guests.
 //!
-//! IPv6 questions often miss the other hosts. So a check that recovers tells all nodes, and they count that as an answer.
+//! IPv6 questions often miss the other hosts. So a check that recovers tells all nodes, and their checks ask again at once.
 
 use super::inquiry::Inquiry;
 use super::mark::Mark;
 use super::{NeighborError, known};
 use haclusterd_proto::MacAddr;
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,16 +22,6 @@ pub(crate) enum Reply {
     SharedSilence,
 }
 
-/// The state of a check before a round.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
-    /// Also a check without a result, and one whose silences are excused.
-    Up,
-    Down,
-    /// It is still down, but its last round was answered.
-    Rising,
-}
-
 #[derive(Default)]
 pub(crate) struct GatewayInquiries {
     /// The last inquiry, if it got no answer. It listens until the next one does.
@@ -40,8 +31,8 @@ pub(crate) struct GatewayInquiries {
 impl GatewayInquiries {
     /// Asks the gateway `addr` once. Without `sources`, the questions are probes.
     ///
-    /// A check that is down needs `rise` shared silences, before the host that has just begun to ask is ready for the VIP.
-    /// So its inquiries end as soon as another host asks.
+    /// `is_down`: the check has failed without an excuse. It then needs `rise` shared silences, before the
+    /// host that has just begun to ask is ready for the VIP. So its inquiries end as soon as another host asks.
     pub async fn ask(
         &mut self,
         ifindex: u32,
@@ -49,7 +40,7 @@ impl GatewayInquiries {
         sources: &[IpAddr],
         addr: IpAddr,
         max_wait: Duration,
-        state: State,
+        is_down: bool,
     ) -> Result<Reply, NeighborError> {
         let inquiry = Inquiry::open(ifindex, mac, sources.first().copied(), addr).await?;
         if let Some(previous) = self.unanswered.take() {
@@ -62,10 +53,15 @@ impl GatewayInquiries {
 
         // If a late answer has made it known, the gateway is only slow.
         let known_mac = known::mac(ifindex, addr);
-        let is_hurried = state != State::Up && known_mac.is_none();
+        let is_hurried = is_down && known_mac.is_none();
         let round = Round { inquiry: &inquiry, known_mac, start: Instant::now(), max_wait, is_hurried };
 
-        let has_answered = if sources.is_empty() { round.probe().await? } else { round.ask(sources).await? };
+        let questions =
+            async { if sources.is_empty() { round.probe().await } else { round.ask(sources).await } };
+        let has_answered = tokio::select! {
+            has_answered = questions => has_answered?,
+            never = round.follow_other_recovery(sources) => match never {},
+        };
         let reply = match (has_answered, round.has_other_question()) {
             (true, _) => Reply::Answer,
             (false, true) => Reply::SharedSilence,
@@ -74,8 +70,8 @@ impl GatewayInquiries {
 
         if has_answered {
             // The checks that are down must pass together, or the VIP moves there and back. An earlier copy would make two
-            // hosts that have lost the gateway keep the VIP from a third. Later ones would pass a host that loses it.
-            if state == State::Down {
+            // hosts that have lost the gateway keep the VIP from a third.
+            if is_down {
                 inquiry.repeat_for_all_nodes(sources);
             }
             inquiry.close().await;
@@ -139,6 +135,13 @@ impl Round<'_> {
         Ok(self.await_answer(self.end()).await)
     }
 
+    /// Asks once more when another host has found the gateway. That is no answer, because this host may have lost it.
+    async fn follow_other_recovery(&self, sources: &[IpAddr]) -> Infallible {
+        self.inquiry.await_other_recovery().await;
+        _ = self.inquiry.send_from(sources, None, Mark::NONE);
+        std::future::pending().await
+    }
+
     fn mark(&self) -> Mark {
         if self.known_mac.is_some() { Mark::SLOW } else { Mark::UNANSWERED }
     }
@@ -171,7 +174,6 @@ impl Round<'_> {
         tokio::select! {
             biased;
             has_answered = self.inquiry.await_answer(until) => has_answered,
-            () = self.inquiry.await_other_recovery() => true,
             () = self.inquiry.await_other_question(), if self.is_hurried => false,
         }
     }
