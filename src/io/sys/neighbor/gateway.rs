@@ -4,7 +4,7 @@
 //! that is away from one that only they have lost. They count marked questions, and the probes of any host. Other
 //! questions do not count, because a host that is cut off can still hear its own guests.
 //!
-//! IPv6 questions often miss the other hosts. So a check that recovers tells all nodes, and their checks ask again at once.
+//! IPv6 questions often miss the other hosts. So a check that recovers tells all nodes, and their running rounds ask again.
 
 use super::inquiry::Inquiry;
 use super::mark::Mark;

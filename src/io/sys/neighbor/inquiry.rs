@@ -166,7 +166,7 @@ impl Inquiry {
         self.heard.other_recovery.notified().await;
     }
 
-    /// When another host has last sent a probe for the address, or a question with [`Mark::UNANSWERED`].
+    /// When another host has last asked for the address with [`Mark::UNANSWERED`], or with a probe without a mark.
     pub fn other_question_at(&self) -> Option<Instant> {
         *self.heard.other_question_at.borrow()
     }
