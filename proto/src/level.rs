@@ -51,8 +51,10 @@ impl Level {
     pub const DEAD_PORTS: Level = Level(5);
     /// Adds `check.is_proxy`.
     pub const PROXIES: Level = Level(5);
+    /// Adds `vip.finish_ports`.
+    pub const FINISH_PORTS: Level = Level(6);
     /// The level of this release.
-    pub const NEWEST: Level = Level::RESET_DELAY;
+    pub const NEWEST: Level = Level::FINISH_PORTS;
 
     /// This level and all lower ones, the highest first.
     pub fn and_lower(self) -> impl Iterator<Item = Level> {
