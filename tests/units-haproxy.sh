@@ -34,7 +34,6 @@ on lb2 run systemctl disable --now nginx
 on_both install_packages haclusterd.deb
 on_both configure_haproxy
 on lb1 run haclusterd init --vip "$vip/24" --priority 150 --haproxy
-grep -q 'finish = "0s"' output || fail "init must name the key for databases"
 on lb1 run systemctl start haclusterd
 on lb1 run haclusterd token create
 on lb2 paste_line

@@ -107,7 +107,7 @@ mod tests {
         for line in ["cloud = 'aws'", "announce = 'bgp'"] {
             let config = parse(&format!("{VIP}{line}")).unwrap();
             assert_eq!(config.vips[0].interface.as_deref(), Some("lo"));
-            assert!(config.vips[0].finish.is_zero());
+            assert!(config.finish(&config.vips[0]).is_zero());
             assert_eq!(config.checks.iter().any(|check| check.kind == Kind::Bgp), line.contains("bgp"));
             assert_eq!(parse(&config.shared_toml()).unwrap().vips, config.vips);
         }

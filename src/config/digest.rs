@@ -1,5 +1,6 @@
 //! A digest of everything that must be the same on all nodes, so that nodes can compare their configurations.
 
+use super::proxies::USUAL_FINISH;
 use super::{Cluster, Config, Vip};
 use crate::engine::time::Timers;
 use haclusterd_proto::Level;
@@ -79,6 +80,7 @@ fn canonical_vip(vip: &Vip) -> String {
         priority: _,
         // These do not affect which node owns the VIP.
         name: _,
+        finish_ports: _,
         preempts_at_once: _,
         routes: _,
         rules: _,
@@ -101,7 +103,7 @@ fn canonical_vip(vip: &Vip) -> String {
     text.extend(nets.iter().map(|net| format!(" {net}")));
     let _ = write!(text, " preempt {preempt} delay_us {}", preempt_delay.as_micros());
     text.extend(balance.iter().map(|port| format!(" balance {port}")));
-    let _ = writeln!(text, " finish_us {}", finish.as_micros());
+    let _ = writeln!(text, " finish_us {}", finish.unwrap_or(USUAL_FINISH).as_micros());
     text.extend(reset_delay.map(|delay| format!("reset_delay_us {}\n", delay.as_micros())));
     if announce.is_routed() {
         text += &announce.to_toml();
@@ -150,6 +152,13 @@ mod tests {
         ] {
             assert_ne!(base, digest(other), "{other}");
         }
+    }
+
+    #[test]
+    fn unwritten_finish_counts_as_ten_minutes_whatever_the_checks_are() {
+        let vip = "[[vip]]\naddresses = ['10.0.0.9']\n";
+        assert_eq!(digest(vip), digest(&format!("{vip}finish = '10m'")));
+        assert_eq!(digest(vip), digest(&format!("{vip}[[check]]\nkind = 'nginx'")));
     }
 
     #[test]

@@ -264,7 +264,7 @@ impl Merger {
                 continue;
             }
             let [wanted_text, now_text] = [new, present].map(|table| table.text(&key));
-            if before == now {
+            if before == now || before.is_none() && present.has_stored_default(&key) {
                 self.merged.changes.push(format!("{label}: {key} = {wanted_text}"));
                 changes.push((key, wanted.cloned()));
             } else if new.has(&key) {

@@ -54,7 +54,7 @@ pub use seed::Seed;
 pub use source::{Membership, Source};
 pub use vip::Vip;
 pub use vrrp::{Hmac, VirtualMac, Vrrp};
-pub use write::{NO_FINISH, NewNode, SETTINGS_HEADER, vip_section};
+pub use write::{NewNode, SETTINGS_HEADER, vip_section};
 
 use crate::engine::time::Timers;
 use haclusterd_proto::cloud::Cloud;

@@ -266,8 +266,8 @@ mod tests {
 
     #[test]
     fn role_resets_connections_by_default() {
-        assert_eq!(with("role = 'primary'").vips[0].finish, Duration::ZERO);
-        assert_eq!(with("role = 'primary'\nfinish = '3s'").vips[0].finish, Duration::from_secs(3));
+        assert_eq!(with("role = 'primary'").vips[0].finish, Some(Duration::ZERO));
+        assert_eq!(with("role = 'primary'\nfinish = '3s'").vips[0].finish, Some(Duration::from_secs(3)));
     }
 
     #[test]

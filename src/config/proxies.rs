@@ -5,7 +5,6 @@
 //! | Question | Rule | Goes by |
 //! |---|---|---|
 //! | May two hosts serve it? | `Config::is_proxy` | nginx, `is_proxy`, `balance` |
-//! | Whose socket is this? | `Proxies::includes` | three names, `is_proxy` |
 //! | Which ports count? | `ignores_nginx`, `proxied_vips` | nginx; `is_proxy` on port 80 |
 //! | Is a failed check an outage? | `checks::subject`, `outage.rs` | six names; ports 80 and 443 |
 //! | Does it need time to start? | `Config::start_time` | the kind of check; at boot, `is_proxy` |
@@ -13,8 +12,11 @@
 //! | Hand over at shutdown? | `haclusterd-handover.service` | three names |
 
 use super::{Config, Vip};
+use haclusterd_proto::service::Target;
 use std::time::Duration;
 
+/// The default of `finish` for a proxy. It is enough for most downloads. Endless connections, such as WebSockets, move after that.
+pub(super) const USUAL_FINISH: Duration = Duration::from_secs(600);
 /// The default of `reset_delay`. It outlasts a pause of 2 s, and keepalived takes about as long to fail over.
 const DEFAULT_RESET_DELAY: Duration = Duration::from_secs(3);
 /// An operator who chooses a shorter lease wants clients to learn of a failure soon. So the default is zero then.
@@ -35,7 +37,20 @@ impl Config {
     /// For how long a previous owner finishes the VIP's connections.
     #[must_use]
     pub fn finish(&self, vip: &Vip) -> Duration {
-        if self.never_finishes { Duration::ZERO } else { vip.finish }
+        match vip.finish {
+            _ if self.never_finishes => Duration::ZERO,
+            Some(time) => time,
+            None if self.is_proxy(vip) || self.has_service(vip) => USUAL_FINISH,
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Whether a `[[service]]` gets connections to the VIP. One with a firewall mark may get those of any address.
+    fn has_service(&self, vip: &Vip) -> bool {
+        self.services.iter().flat_map(|service| &service.targets).any(|target| match target {
+            Target::Socket(_, socket) => vip.ips().any(|ip| ip == socket.ip()),
+            Target::Mark { .. } => true,
+        })
     }
 
     /// For how long the connections of a silent owner are not reset. Zero unless that host could finish them on its return.
@@ -57,7 +72,7 @@ impl Config {
             Some("it has a role")
         } else if vip.announce.is_routed() {
             Some("a cloud or BGP moves it")
-        } else if self.finish(vip).is_zero() {
+        } else if self.never_finishes || vip.finish == Some(Duration::ZERO) {
             Some("it has finish = \"0s\"")
         } else if interface == Some("lo") || vip.all().any(|address| vip.link_of(address) != interface) {
             Some("it is on lo, or on several interfaces")
@@ -119,9 +134,31 @@ mod tests {
     }
 
     #[test]
+    fn only_proxies_finish_by_default() {
+        let (nginx, database) = ("kind = 'nginx'", "kind = 'tcp'\naddress = '127.0.0.1:5432'");
+        let service =
+            |ip| format!("[[service]]\naddress = '{ip}:80'\n[[service.server]]\naddress = '10.0.0.20:80'");
+        for (vip, check, seconds) in [
+            ("", nginx, 600),
+            ("", "kind = 'process'\nprogram = 'haproxy'\nis_proxy = true", 600),
+            ("", "kind = 'process'\nprogram = 'haproxy'", 0),
+            ("", database, 0),
+            ("checks = []", nginx, 0),
+            ("role = 'nginx'", nginx, 0),
+            ("balance = [80]", database, 600),
+            (&service("10.0.0.9"), database, 600),
+            (&service("10.0.0.8"), database, 0),
+            ("finish = '1m'", database, 60),
+        ] {
+            let config = config("", vip, check);
+            assert_eq!(config.finish(&config.vips[0]).as_secs(), seconds, "{vip} {check}");
+        }
+    }
+
+    #[test]
     fn only_a_written_key_needs_a_level() {
         let level =
             |vip| super::super::level::of_settings(&config("", vip, "kind = 'nginx'").shared_toml()).level.0;
-        assert_eq!([level(""), level("reset_delay = '3s'")], [1, 5]);
+        assert_eq!([level(""), level("reset_delay = '3s'"), level("finish_ports = []")], [1, 5, 6]);
     }
 }

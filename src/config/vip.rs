@@ -48,7 +48,10 @@ pub struct Vip {
     /// Interval of announcements while this node owns the VIP. `None`: announce only after a takeover.
     pub announce_refresh: Option<Duration>,
     /// `[[vip]]` only: time for which a previous owner finishes its connections. Zero: it resets them at once.
-    pub finish: Duration,
+    /// `None`: that depends on the checks. [`Config::finish`](super::Config::finish) has the value that counts.
+    pub finish: Option<Duration>,
+    /// `[[vip]]` only: the ports whose connections are finished. `None`: the web ports.
+    pub finish_ports: Option<BTreeSet<u16>>,
     /// `[[vip]]` only. `None`: the default. [`Config::reset_delay`](super::Config::reset_delay) has the value that counts.
     pub reset_delay: Option<Duration>,
     /// `[[vip]]` only: TCP ports whose connections the owner balances among the nodes.
@@ -128,13 +131,13 @@ pub(super) fn read(
     let is_routed = vip.as_ref().is_some_and(|vip| vip.announce.is_routed());
     let placement = placement::read(section, problems);
     // Clients must not go on writing to a former primary.
-    let default_finish =
-        if placement.role.is_some() { Duration::ZERO } else { key::vip::FINISH.default_value() };
-    let finish = if is_routed { Duration::ZERO } else { finish.unwrap_or(default_finish) };
+    let finish =
+        if is_routed || finish.is_none() && placement.role.is_some() { Some(Duration::ZERO) } else { finish };
+    let finish_ports = section.read(problems, key::vip::FINISH_PORTS);
     let priority = section.read(problems, key::vip::PRIORITY);
     let find_interface = section.get(problems, key::vip::FIND_INTERFACE);
     let reset_delay = section.read(problems, key::vip::RESET_DELAY);
-    Some(Vip { finish, reset_delay, balance, placement, priority, find_interface, ..vip? })
+    Some(Vip { finish, finish_ports, reset_delay, balance, placement, priority, find_interface, ..vip? })
 }
 
 /// Reads the keys that `[[vip]]` and `[[vrrp]]` have in common. `addresses` is required only if
@@ -238,7 +241,8 @@ pub(super) fn read_common(
         preempt_delay,
         preempts_at_once: section.has(key::vip::PREEMPT_DELAY) && preempt_delay.is_zero(),
         announce_refresh: (!announce_refresh.is_zero()).then_some(announce_refresh),
-        finish: Duration::ZERO,
+        finish: Some(Duration::ZERO),
+        finish_ports: None,
         reset_delay: None,
         balance: Vec::new(),
         announce,
@@ -331,6 +335,7 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         preempt_delay,
         announce_refresh,
         finish,
+        finish_ports,
         reset_delay,
         balance,
         announce,
@@ -363,7 +368,11 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         list(key::vip::RULES, rules.iter().map(|rule| &rule.text)),
         preemption(*preempt, *preempt_delay),
         text_line(key::vip::ANNOUNCE_REFRESH, show(announce_refresh.unwrap_or_default())),
-        text_line(key::vip::FINISH, show(*finish)),
+        finish.map(|time| text_line(key::vip::FINISH, show(time))).unwrap_or_default(),
+        finish_ports
+            .as_ref()
+            .map(|ports| line(key::vip::FINISH_PORTS, format!("{:?}", Vec::from_iter(ports))))
+            .unwrap_or_default(),
         reset_delay.map(|delay| text_line(key::vip::RESET_DELAY, show(delay))).unwrap_or_default(),
         balanced(balance),
         announce.to_toml(),

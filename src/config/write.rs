@@ -13,8 +13,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(super) const VIP: &str = "\n[[vip]]\n";
-/// The line of a `[[vip]]` whose connections end with a move.
-pub const NO_FINISH: &str = "finish = \"0s\"\n";
 /// The check that `--haproxy` stands for.
 const HAPROXY_CHECK: &str =
     "\n[[check]]\nname = \"haproxy\"\nkind = \"process\"\nprogram = \"haproxy\"\nis_proxy = true\n";
@@ -118,9 +116,6 @@ impl NewNode {
                 for addresses in &self.vips {
                     text += &(vip_section(None, addresses, true, Duration::ZERO) + &balanced(&self.balance));
                     text += &self.announce.to_toml();
-                    if self.resets_connections() {
-                        text += NO_FINISH;
-                    }
                     if self.by_subnet.contains(addresses) {
                         text += &line(
                             key::vip::FIND_INTERFACE,
@@ -131,17 +126,6 @@ impl NewNode {
             }
         }
         text
-    }
-
-    /// Whether its VIPs get [`NO_FINISH`]. Without a proxy or `balance`, their service may be a database.
-    /// Routed VIPs never finish.
-    #[must_use]
-    pub fn resets_connections(&self) -> bool {
-        !self.nginx
-            && !self.haproxy
-            && self.balance.is_empty()
-            && !self.vips.is_empty()
-            && !self.announce.is_routed()
     }
 
     /// The checks for the cluster settings, or an empty text. They leave out what only applies to this host.
@@ -357,7 +341,7 @@ mod tests {
             let file = node.to_toml_beside(None, &config.first_settings(&node.shared_check()));
 
             assert_eq!(parse(&file).vips, config.vips, "{file}");
-            assert_eq!(file.contains(NO_FINISH), !nginx && !haproxy, "{file}");
+            assert_eq!(config.finish(&config.vips[0]).is_zero(), !nginx && !haproxy, "{file}");
         }
     }
 
@@ -414,6 +398,7 @@ preempt = false
 preempt_delay = "5s"
 announce_refresh = "0s"
 finish = "1m"
+finish_ports = [443, 8443]
 balance = [80, 443]
 cloud = "none"
 checks = ["haproxy", { check = "link", weight = -20, reverse = true }]

@@ -326,8 +326,8 @@ impl Background {
                     self.active.retry_missing_parts();
                     let offers = self.active.workers().checks().nginx_offers();
                     self.reports.set_offer(OwnOffer::new(&offers, self.active.config()));
-                    for input in self.active.port_changes() {
-                        self.node.core.send(ToCore::Input(input));
+                    for message in self.active.port_changes() {
+                        self.node.core.send(message);
                     }
                 }
                 Some(job) = work.recv() => self.perform(job),

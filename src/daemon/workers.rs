@@ -26,6 +26,8 @@ pub(super) struct Workers {
     view: web::View,
     /// The last [`Input::Sockets`] and [`Input::Proxied`].
     ports: (Vec<SocketAddr>, Vec<(VipId, bool)>),
+    /// The last [`ToCore::HttpSockets`].
+    http_sockets: Vec<SocketAddr>,
 }
 
 impl Workers {
@@ -53,7 +55,7 @@ impl Workers {
         if let Some(warning) = local::missing_web_address(config) {
             tracing::warn!("{warning}");
         }
-        Workers { checks, report, hooks, web, view, ports: Default::default() }
+        Workers { checks, report, hooks, web, view, ports: Default::default(), http_sockets: Vec::new() }
     }
 
     pub fn reconfigure(&mut self, config: &Config) {
@@ -67,8 +69,8 @@ impl Workers {
         &mut self.checks
     }
 
-    /// Tells the engine which ports other nodes may test, if that has changed.
-    pub fn port_changes(&mut self, config: &Config, of_all: Release) -> Vec<Input> {
+    /// Tells the core thread which ports other nodes may test, and which ones serve HTTP, if that has changed.
+    pub fn port_changes(&mut self, config: &Config, of_all: Release) -> Vec<ToCore> {
         let mut endpoints = self.checks.nginx_endpoints();
         let mut sockets = local::sockets(config, &endpoints);
 
@@ -82,16 +84,21 @@ impl Workers {
             sockets = local::sockets(config, &endpoints);
         }
 
-        let mut inputs = Vec::new();
+        let mut messages = Vec::new();
         if sockets != self.ports.0 {
-            inputs.push(Input::Sockets(sockets.clone()));
+            messages.push(ToCore::Input(Input::Sockets(sockets.clone())));
         }
         if proxied != self.ports.1 {
-            inputs.push(Input::Proxied(proxied.clone()));
+            messages.push(ToCore::Input(Input::Proxied(proxied.clone())));
         }
-
         self.ports = (sockets, proxied);
-        inputs
+
+        let http_sockets = self.checks.nginx_http_sockets();
+        if http_sockets != self.http_sockets {
+            messages.push(ToCore::HttpSockets(http_sockets.clone()));
+            self.http_sockets = http_sockets;
+        }
+        messages
     }
 
     /// Runs the hooks for this change.

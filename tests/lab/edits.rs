@@ -226,7 +226,7 @@ fn settings_edit_checks_the_text_and_keeps_a_wrong_one() {
         let mut lab = Lab::form(&["member"], VIP);
         lab.node(1).variables = vec![("EDITOR", "true")];
         ends(&lab, 1, "settings edit", 0, "nothing was changed");
-        lab.node(1).variables = vec![("EDITOR", "sed -i 's/^finish = .*/finish = \"5S\"/'")];
+        lab.node(1).variables = vec![("EDITOR", "sed -i 's/^announce_refresh = .*/finish = \"5S\"/'")];
         ends(&lab, 1, "settings edit", 0, "+finish = \"5S\"");
         assert!(settings(&lab).contains("finish = \"5s\""));
         lab.node(1).variables = vec![("EDITOR", "sed -i s/^finish/finnish/")];

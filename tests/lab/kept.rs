@@ -67,7 +67,7 @@ fn with_firewalls(lab: Lab) -> Lab {
     lab
 }
 
-fn add_to_vip(lab: &Lab, line: &str) {
+pub fn add_to_vip(lab: &Lab, line: &str) {
     let file = lab.nodes[0].log_file().with_file_name("settings.toml");
     let settings = lab.nodes[0].must(&["settings", "show"]);
     std::fs::write(&file, settings.replace("[[vip]]\n", &format!("[[vip]]\n{line}\n"))).unwrap();
@@ -203,22 +203,22 @@ fn no_connection_hangs_after_a_longer_fault() {
 }
 
 /// A client's idle connection to a program beside the owner's nginx.
-struct Database {
+pub struct Database {
     client: TcpStream,
     server: TcpStream,
     _listener: TcpListener,
 }
 
 impl Database {
-    fn connect(lab: &Lab) -> Database {
-        let listener = Net.inside(owner(lab), || TcpListener::bind("[::]:0").unwrap()).join().unwrap();
+    pub fn connect(lab: &Lab) -> Database {
+        let listener = Net.inside(owner(lab), || TcpListener::bind("[::]:5432").unwrap()).join().unwrap();
         let address = SocketAddr::new(lab.vip[0], listener.local_addr().unwrap().port());
         let client = Net.inside(STRANGER, move || TcpStream::connect(address).unwrap()).join().unwrap();
         client.set_read_timeout(Some(PATIENCE)).unwrap();
         Database { client, server: listener.accept().unwrap().0, _listener: listener }
     }
 
-    fn fate(mut self) -> Fate {
+    pub fn fate(mut self) -> Fate {
         let is_open = self.server.write_all(b"x").is_ok();
         match self.client.read_exact(&mut [0]) {
             Ok(()) => Fate::Lives,
@@ -237,16 +237,15 @@ fn assert_one_writer(hosts: usize) {
         assert_eq!(database.fate(), Fate::Ends, "{fault:?}");
     }
 
-    let (database, node) = (Database::connect(&lab), &lab.nodes[owner(&lab) - 1]);
-    node.must(&["standby"]);
-    sleep(CALM_TIME);
-    assert_eq!(database.fate(), Fate::Lives, "in a switchover");
-    node.must(&["unstandby"]);
-
     add_to_vip(&lab, "reset_delay = '3s'");
     let database = Database::connect(&lab);
     assert_harmless(&lab, &[(Fault::OwnerPauses, 1500)]);
-    assert_eq!(database.fate(), Fate::Lives, "with a written reset_delay");
+    assert_eq!(database.fate(), Fate::Ends, "with a written reset_delay");
+
+    add_to_vip(&lab, "finish_ports = [80, 5432]");
+    let database = Database::connect(&lab);
+    assert_harmless(&lab, &[(Fault::OwnerPauses, 1500)]);
+    assert_eq!(database.fate(), Fate::Lives, "with its port in finish_ports");
 }
 
 #[test]

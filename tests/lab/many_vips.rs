@@ -62,9 +62,9 @@ fn drain_with_connections(vips: usize) {
     add_vips(&lab, vips);
     lab.net.ip(CLIENT, "route add 10.2.0.0/16 dev eth0");
 
-    let listener = lab.net.inside(1, || TcpListener::bind("0.0.0.0:7000").unwrap()).join().unwrap();
+    let listener = lab.net.inside(1, || TcpListener::bind("0.0.0.0:443").unwrap()).join().unwrap();
     let connect = move |number| {
-        let client = TcpStream::connect((address(number), 7000)).unwrap();
+        let client = TcpStream::connect((address(number), 443)).unwrap();
         (client, listener.accept().unwrap().0)
     };
     let connections: Vec<_> =
@@ -73,7 +73,7 @@ fn drain_with_connections(vips: usize) {
     lab.until("another node can own them", |lab| lab.nodes[0].run(&["standby"]).status.success());
     lab.until("lb2 forwards all connections", |lab| {
         let ruleset = lab.net.nft(2, "list ruleset");
-        (0..vips).all(|number| ruleset.contains(&format!("{} . 7000", address(number))))
+        (0..vips).all(|number| ruleset.contains(&format!("{} . 443", address(number))))
     });
 
     for (mut client, mut server) in connections {

@@ -1,51 +1,118 @@
 //! A VIP that may belong to a database is never served by two hosts, unless the operator asks for it.
 
-use crate::clients::{assert_reset, connect};
+use crate::clients::{ask, assert_reset, connect};
+use crate::failures::connections::Fate;
 use crate::in_parallel;
+use crate::kept::{Database, add_to_vip};
 use crate::lab::Lab;
 use crate::net::CLIENT;
+use crate::nginx::Place;
 use crate::orders::ends;
+use crate::timing::PATIENCE;
+use socket2::{Domain, Socket, Type};
 use std::fs;
+use std::io::Read;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 
 const VIP: &str = "10.0.0.100/24";
-const NO_FINISH: &str = "finish = \"0s\"";
+/// nginx serves HTTP on two ports, and passes a third one on.
+const WITH_STREAM: &str = "
+    http { access_log off; keepalive_timeout 1h; server { listen 80; listen 8088; return 200; } }
+    stream { server { listen 6432; proxy_pass 127.0.0.1:80; } }";
 
 fn doctor(lab: &Lab) -> String {
     String::from_utf8(lab.nodes[0].run(&["doctor"]).stdout).unwrap()
 }
 
-#[test]
-fn only_a_vip_of_nginx_finishes_connections_by_default() {
-    in_parallel(|| {
-        let lab = Lab::form(&["member", "member", "witness"], VIP);
-        for (host, address) in [(1, "10.0.0.101/24"), (3, "10.0.0.102/24")] {
-            ends(
-                &lab,
-                host,
-                &format!("vip add {address}"),
-                0,
-                "finishes its connections; if the VIP leads to a database",
-            );
-        }
-        assert!(!lab.nodes[0].must(&["settings", "show"]).contains(NO_FINISH));
-        ends(&lab, 1, "vip add 10.0.0.103/24 --name db --no-checks", 0, NO_FINISH);
-        ends(&lab, 1, "move db lb1", 0, "");
-        let pool = connect(&lab, CLIENT, &[[10, 0, 0, 103].into()], 2);
-        ends(&lab, 1, "move db lb2", 0, "");
-        assert_reset(&pool);
+/// A connection from a host to this port of the VIP.
+fn open(lab: &Lab, host: usize, port: u16) -> TcpStream {
+    let address = SocketAddr::new(lab.vip[0], port);
+    let stream = lab.net.inside(host, move || TcpStream::connect(address).unwrap()).join().unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream
+}
 
-        assert!(!doctor(&lab).contains("finishes connections"));
-        ends(&lab, 1, "vip set 10.0.0.101 --no-checks", 0, "");
-        lab.until("doctor names it", |lab| doctor(lab).contains("10.0.0.101 finishes connections"));
+fn move_to(lab: &Lab, host: usize) {
+    lab.until("the move is accepted", |lab| {
+        lab.nodes[0].run(&["move", "10.0.0.100", &format!("lb{host}")]).status.success()
     });
 }
 
 #[test]
-fn init_without_nginx_finishes_no_connections() {
+fn only_a_vip_of_a_proxy_finishes_connections_by_default() {
     in_parallel(|| {
-        let lab = Lab::hosts(1, VIP);
-        ends(&lab, 1, &format!("init --name lb1 --listen 10.0.0.11 --vip {VIP}"), 0, NO_FINISH);
-        assert!(lab.nodes[0].config().contains(NO_FINISH));
+        let lab = Lab::form(&["member", "member", "witness"], VIP);
+        let pool = connect(&lab, CLIENT, &lab.vip, 2);
+        move_to(&lab, 2);
+        pool.iter().for_each(|stream| ask(stream).unwrap());
+        drop(pool);
+
+        ends(&lab, 3, "vip set 10.0.0.100 --no-checks", 0, "");
+        let pool = connect(&lab, CLIENT, &lab.vip, 2);
+        move_to(&lab, 1);
+        assert_reset(&pool);
+    });
+}
+
+#[test]
+fn previous_owner_only_keeps_the_connections_to_web_ports() {
+    in_parallel(|| {
+        let lab = Lab::form_with(&["member"; 2], VIP, |node| {
+            node.finds_nginx = true;
+            node.nginx.serve(WITH_STREAM, Place::Host);
+        });
+        let [web, other_web, stream] = [80, 8088, 6432].map(|port| open(&lab, CLIENT, port));
+        [&web, &other_web, &stream].into_iter().for_each(|stream| ask(stream).unwrap());
+        let database = Database::connect(&lab);
+
+        let remote = lab.net.inside(CLIENT, || TcpListener::bind("10.0.0.10:0").unwrap()).join().unwrap();
+        let (from, to) = (SocketAddr::new(lab.vip[0], 0), remote.local_addr().unwrap());
+        let from_vip = move || {
+            let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+            socket.bind(&from.into()).and_then(|()| socket.connect(&to.into())).unwrap();
+            TcpStream::from(socket)
+        };
+        let outgoing = lab.net.inside(1, from_vip).join().unwrap();
+        outgoing.set_read_timeout(Some(PATIENCE)).unwrap();
+
+        move_to(&lab, 2);
+        assert_reset(&[stream]);
+        assert_eq!(database.fate(), Fate::Ends);
+        ask(&web).unwrap();
+        ask(&other_web).unwrap();
+        drop(remote.accept().unwrap());
+        assert_eq!((&outgoing).read(&mut [0]).unwrap(), 0, "the host's own connection ends in order");
+        drop((web, other_web, outgoing));
+
+        add_to_vip(&lab, "finish_ports = [6432]");
+        let [web, stream] = [80, 6432].map(|port| open(&lab, CLIENT, port));
+        [&web, &stream].into_iter().for_each(|stream| ask(stream).unwrap());
+        move_to(&lab, 1);
+        assert_reset(&[web]);
+        ask(&stream).unwrap();
+    });
+}
+
+#[test]
+fn program_on_the_previous_owner_does_not_stay_with_its_database() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"; 2], VIP);
+        let listen =
+            |host| lab.net.inside(host, || TcpListener::bind("0.0.0.0:5432").unwrap()).join().unwrap();
+        let databases = [1, 2].map(listen);
+        let web = connect(&lab, CLIENT, &lab.vip, 1);
+
+        let first = open(&lab, 1, 5432);
+        move_to(&lab, 2);
+        assert_reset(&[first]);
+        ask(&web[0]).unwrap();
+
+        // It still reaches its own host, which then ends all connections to get rid of the VIP.
+        assert_reset(&[open(&lab, 1, 5432)]);
+        assert_reset(&web);
+        lab.until_only_at(2);
+        let third = open(&lab, 1, 5432);
+        assert_eq!(databases[1].accept().unwrap().1, third.local_addr().unwrap());
     });
 }
 

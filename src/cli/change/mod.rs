@@ -3,7 +3,6 @@
 mod effect;
 pub(super) mod last_two;
 pub(super) mod new_vip;
-pub(super) mod one_writer;
 pub(super) mod orders;
 pub(super) mod placement;
 pub(super) mod priority;

@@ -1,6 +1,5 @@
 //! `haclusterd vip`: lists, adds, changes and removes VIPs in the cluster settings.
 
-use super::one_writer::{self, ProxyChecks};
 use super::settings::{Force, change, try_change};
 use super::{new_vip, placement};
 use crate::cli::output::print::{self, Output};
@@ -242,23 +241,10 @@ fn execute(command: &Command, paths: &Paths) -> u8 {
             // A delay asks for preemption.
             let preempt = preemption.value(&placement).unwrap_or(true)
                 || !preemption.no_preempt && !preempt_delay.is_zero();
-            let mut section = vip_section(name.as_deref(), addresses, preempt, *preempt_delay)
+            let section = vip_section(name.as_deref(), addresses, preempt, *preempt_delay)
                 + &keys
                 + &placement.to_toml();
-            let snapshot = control::snapshot(socket, ANSWER_TIMEOUT).ok();
-            let resets = !announce.is_routed()
-                && !ProxyChecks::find(config.as_ref(), snapshot.as_ref(), &paths.state_dir)
-                    .count_for(&placement);
-            if resets {
-                section += config::NO_FINISH;
-            }
-            let code = place(SettingsRequest::Add { section }, &placement, (*force, *dry_run), socket);
-            if code == 0 && resets {
-                print::text(one_writer::RESETS);
-            } else if code == 0 && !announce.is_routed() && placement.role.is_none() {
-                print::text(one_writer::FINISHES);
-            }
-            code
+            place(SettingsRequest::Add { section }, &placement, (*force, *dry_run), socket)
         }
         Command::Set { name, placement, preemption, interface, clear, force, dry_run } => {
             let placement = placement.placement();

@@ -7,9 +7,9 @@ mod firewall;
 mod host;
 mod services;
 mod unreached;
+mod vips;
 
 use super::{check, migrate};
-use crate::cli::change::one_writer;
 use crate::cli::output::print;
 use crate::cli::output::table::{self, Cell, Tone};
 use crate::cli::{ANSWER_TIMEOUT, Paths, absent, fail};
@@ -87,10 +87,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     let firewall =
         config.as_ref().ok().filter(|_| !is_open).and_then(|config| firewall::advice(&config.node));
     let docker = config.as_ref().ok().and_then(super::docker::note);
-    let advice = config
-        .as_ref()
-        .map(|config| one_writer::advice(config, snapshot.as_ref().ok(), &paths.state_dir))
-        .unwrap_or_default();
+    let advice = config.as_ref().map(vips::advice).unwrap_or_default();
     let mut warnings = warnings_of_file(config.as_ref().ok(), &paths.socket);
     let problems = match config {
         Ok(config) => {
@@ -125,7 +122,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     if crate::io::sys::sockets::cannot_reset() {
         print::text(
             "note: this kernel lacks SOCK_DESTROY (CONFIG_INET_DIAG_DESTROY), so this host cannot reset connections when \
-             a VIP leaves it; their programs wait for a timeout, and a database beside nginx needs finish = \"0s\"\n",
+             a VIP leaves it; their programs wait for a timeout\n",
         );
     }
     for suggestion in snapshot.iter().flat_map(daemon::suggestions) {

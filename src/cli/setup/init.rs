@@ -2,7 +2,7 @@
 
 use super::existing::{self, Existing};
 use super::{bgp, new_node};
-use crate::cli::change::{new_vip, one_writer};
+use crate::cli::change::new_vip;
 use crate::cli::output::print;
 use crate::cli::{NodeArgs, Paths, fail};
 use crate::config::file::write_config;
@@ -239,23 +239,18 @@ pub(in crate::cli) fn init(args: &NodeArgs, cluster: &NewCluster, paths: &Paths)
     }
     let cluster = created?;
 
-    let Draft { new, file, config, .. } = draft;
+    let Draft { file, config, .. } = draft;
     let node = &config.node;
     note_applied(&file, &paths.state_dir)?;
     args.note_address(node, &paths.state_dir);
     warn_of_vips(&config);
-    let note = match new {
-        Some(new) if new.resets_connections() => one_writer::RESETS,
-        Some(new) if new.haproxy && !new.announce.is_routed() => one_writer::FINISHES,
-        _ => "",
-    };
     let is_unwatched = node.role == Role::Member
         && config.service_checks().next().is_none()
         && checks::nginx_runs(&config.vips);
     let unwatched = if is_unwatched { UNWATCHED_NGINX } else { "" };
     let docker = super::docker::note(&config).map(|note| format!("note: {note}\n")).unwrap_or_default();
     Ok(format!(
-        "created cluster {cluster} with node {}\n{}{note}{docker}{unwatched}\
+        "created cluster {cluster} with node {}\n{}{docker}{unwatched}\
          Start the daemon: systemctl start haclusterd\n\
          Then create a join token for each further node: haclusterd token create\n",
         node.name,

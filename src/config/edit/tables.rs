@@ -2,7 +2,9 @@
 
 use crate::config::error::Problems;
 use crate::config::key::{self, Flag, KeySpec, Scope};
+use crate::config::parse::values::show;
 use crate::config::parse::{parsed, settled, syntax};
+use crate::config::proxies::USUAL_FINISH;
 use crate::config::write::shared_vip;
 use crate::config::{Address, Cluster, ConfigError, ParsedSettings, Vip, place};
 use haclusterd_proto::VipId;
@@ -208,6 +210,11 @@ impl Table {
     /// `None`: the key has neither a value nor a default.
     pub fn get_or_default(&self, key: &str) -> Option<Value> {
         self.get(key).cloned().or_else(|| key::find(&[self.rows()], key)?.default_toml())
+    }
+
+    /// Whether the value is the `finish` that `init` has stored up to 0.6.0 for a VIP without that key. Nobody has changed it then.
+    pub fn has_stored_default(&self, key: &str) -> bool {
+        key == key::vip::FINISH.name() && self.get(key).and_then(Value::as_str) == Some(&show(USUAL_FINISH))
     }
 
     /// The keys that such a table can have.

@@ -146,6 +146,14 @@ fn role_changes_the_default_of_finish() {
 }
 
 #[test]
+fn file_can_write_and_remove_finish_whether_or_not_init_has_stored_it() {
+    let (long, none) = (format!("{WEB}finish = '10m'\n"), format!("{WEB}finish = '0s'\n"));
+    assert_gives(WEB, &none, &long, &none);
+    assert_gives(WEB, &long, WEB, &long);
+    assert_gives(&long, WEB, &long, WEB);
+}
+
+#[test]
 fn dev_of_an_address_belongs_to_one_host() {
     let on = |dev: &str| WEB.replace("/24", &format!("/24 dev {dev}"));
     assert_eq!(merge("", &on("ens5"), &on("eth1")).unwrap().text, None);

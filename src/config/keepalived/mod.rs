@@ -53,7 +53,7 @@ pub(super) fn load_as_member(
     // `finish` is part of the digest, which must equal that of the other members, also of earlier releases.
     config.never_finishes = true;
     for vip in &mut config.vips {
-        vip.finish = super::key::vip::FINISH.default_value();
+        vip.finish = Some(super::proxies::USUAL_FINISH);
     }
     // The translation only writes this key for IPv6.
     for vip in config.vips.iter_mut().filter(|vip| !vip.is_ipv6()) {

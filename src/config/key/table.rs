@@ -258,18 +258,19 @@ keys! {
         /// Values: 0 s to 1 h.
         ANNOUNCE_REFRESH("announce_refresh", Cluster, Caseless): Duration = time(ZERO..=MINUTE * 60),
             default("'30s'");
-        // The default is enough for most downloads. Endless connections, such as WebSockets, move after that.
-        /// How long a previous owner [finishes connections](vips.md#connections-after-a-switchover); with `role`, the
-        /// default is 0 s.
-        /// Values: 0 s to 24 h.
-        FINISH("finish", Cluster, Caseless): Duration = time(ZERO..=DAY), default("'10m'");
+        /// How long a previous owner [finishes connections](vips.md#connections-after-a-switchover).
+        /// Values: 0 s to 24 h. Default: 10 min for a proxy's VIP without a `role`, otherwise 0 s.
+        FINISH("finish", Cluster, Caseless): Duration = time(ZERO..=DAY);
+        /// The ports whose connections a previous owner [finishes](vips.md#connections-after-a-switchover). It resets the others.
+        /// Values: list of TCP ports. Default: 80, 443, and those of `balance` and of nginx's `http` block.
+        FINISH_PORTS("finish_ports", Cluster): BTreeSet<u16> = tcp_ports(MAX_FINISH_PORTS), since(Level::FINISH_PORTS);
         /// How long the [connections of a silent owner](vips.md#connections-after-a-failover) are not reset; 3 s, or 0 s with a lease
         /// under 500 ms.
         /// Values: 0 s to 20 s.
         RESET_DELAY("reset_delay", Cluster, Caseless): Duration = time(ZERO..=Duration::from_secs(20)), since(Level::RESET_DELAY);
         /// [All nodes serve them](../guide/balancing.md#let-all-nodes-serve-requests).
         /// Values: list of TCP ports.
-        BALANCE("balance", Cluster): BTreeSet<u16> = balanced_ports;
+        BALANCE("balance", Cluster): BTreeSet<u16> = tcp_ports(MAX_BALANCED_PORTS);
         /// [Its API moves the VIP](cloud.md).
         /// Values: `aws`, `azure`, `digitalocean`, `google`, `hetzner`, `oracle`, `none`.
         CLOUD("cloud", Cluster, Caseless): Announce = text(Announce::parse_cloud);

@@ -289,7 +289,7 @@ mod tests {
                 "t.toml:5: service.check.kind: unknown kind",
             ),
             (format!("{SERVICE}{vip} [8080]"), "is already in `balance` of the VIP 10.0.0.100"),
-            (format!("{vip} true"), "write balance = [80, 443]"),
+            (format!("{vip} true"), "write a list such as [80, 443]"),
         ] {
             let error = parse(&text).unwrap_err();
             assert!(error.contains(message) && error.lines().count() == 1, "{message} is not in\n{error}");

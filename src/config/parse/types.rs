@@ -15,7 +15,8 @@ const MAX_WORDS: usize = 64;
 const MAX_RECIPIENTS: usize = 16;
 const MAX_PASSWORD: usize = 1024;
 /// Maximum number of ports in `balance`. Each has rules in the fence.
-const MAX_BALANCED_PORTS: usize = 16;
+pub const MAX_BALANCED_PORTS: usize = 16;
+pub const MAX_FINISH_PORTS: usize = 256;
 
 /// Parses a text.
 pub fn text<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
@@ -145,15 +146,13 @@ pub fn mail_password(value: &DeValue<'_>) -> Result<Secret, Fault> {
     text.map(Secret::from).ok_or_else(|| Fault::new("is not a valid password", remedy))
 }
 
-pub fn balanced_ports(value: &DeValue<'_>) -> Result<BTreeSet<u16>, Fault> {
-    match value {
-        DeValue::Array(all) if all.len() <= MAX_BALANCED_PORTS => {
+/// A list of at most `max` TCP ports.
+pub fn tcp_ports(max: usize) -> impl Fn(&DeValue<'_>) -> Result<BTreeSet<u16>, Fault> {
+    move |value| match value {
+        DeValue::Array(all) if all.len() <= max => {
             all.iter().map(|port| count(1..=65_535)(port.get_ref())).collect()
         }
-        _ => Err(Fault::new(
-            format!("expected up to {MAX_BALANCED_PORTS} TCP ports"),
-            "write balance = [80, 443]",
-        )),
+        _ => Err(Fault::new(format!("expected up to {max} TCP ports"), "write a list such as [80, 443]")),
     }
 }
 

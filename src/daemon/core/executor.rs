@@ -48,7 +48,7 @@ use haclusterd_proto::{Level, NodeId, Term, VipId};
 use ipnet::IpNet;
 use socket2::Socket;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -220,6 +220,11 @@ impl Executor {
     pub async fn remove_copies(&mut self) {
         let _ =
             self.installer.set_copies(BTreeSet::new(), |old| self.finisher.connections.reset_all(old)).await;
+    }
+
+    /// See [`Command::HttpSockets`].
+    pub(super) fn set_http_sockets(&self, sockets: Vec<SocketAddr>) {
+        self.finisher.connections.send(Command::HttpSockets(sockets));
     }
 
     /// Spares this member the tests for ARP proxies.

@@ -71,6 +71,8 @@ pub(in crate::daemon) enum ToCore {
     OtherMayServe(oneshot::Sender<bool>),
     Forecast(Vec<String>, oneshot::Sender<Result<Forecast, String>>),
     Reload(Box<Config>),
+    /// The `http` blocks of the checked nginx listen on these addresses.
+    HttpSockets(Vec<SocketAddr>),
 }
 
 /// Messages from the core thread to the background thread.

@@ -453,6 +453,7 @@ impl Core {
                     self.decide(input).await;
                 }
             }
+            ToCore::HttpSockets(sockets) => self.executor.set_http_sockets(sockets),
             ToCore::Snapshot(answer) => drop(answer.send(self.snapshot())),
             ToCore::Instances(answer) => drop(answer.send(self.engine.instance_reports(clock::now()))),
             ToCore::Voters(request, answer) => {

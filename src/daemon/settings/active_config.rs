@@ -94,7 +94,7 @@ impl ActiveConfig {
     }
 
     /// See [`Workers::port_changes`].
-    pub fn port_changes(&mut self) -> Vec<crate::engine::Input> {
+    pub fn port_changes(&mut self) -> Vec<ToCore> {
         self.workers.port_changes(&self.config, self.node.directory.common_release())
     }
 

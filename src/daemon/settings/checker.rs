@@ -261,9 +261,8 @@ fn set_vip(
     let sets_role = keys.contains_key(key::vip::ROLE.name());
     let had_role = config.vips[at].placement.role.is_some();
     let has_role = sets_role || had_role && !clear.iter().any(|cleared| cleared == key::vip::ROLE.name());
-    // The default of `finish` depends on the role, and the text may spell out the previous default. Without a proxy, "0s" stays.
-    let has_proxy = config.checks.iter().any(|check| check.kind.is_of_proxy());
-    let is_old_default = if config.vips[at].finish.is_zero() { had_role && has_proxy } else { !had_role };
+    // The default of `finish` depends on the role, and the text may spell out the previous default.
+    let is_old_default = config.finish(&config.vips[at]).is_zero() == had_role;
     if has_role != had_role && is_old_default {
         clear.push(key::vip::FINISH.name().into());
     }

@@ -432,8 +432,8 @@ pub enum Action {
     ResetStale {
         /// The VIP.
         vip: VipId,
-        /// The kind.
-        which: Stale,
+        /// The kind. `None`: reset those of the earlier kinds no longer, because the service has recovered.
+        which: Option<Stale>,
     },
     /// Also send the VIP's packets to its previous owner, which has not listed its connections yet.
     CopyPackets {
@@ -662,7 +662,4 @@ pub enum Stale {
     Unread,
     /// The service has answered the last request.
     Idle,
-    /// It has outlasted a fault, but belongs to another program than a proxy. That program may allow only one writer. This replaces
-    /// the other kinds. It concerns the next list of the connections, also if it comes before [`Action::Finish`].
-    Unproxied,
 }

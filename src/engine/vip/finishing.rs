@@ -389,9 +389,8 @@ impl Leftovers {
         finishing.reopened_at = now + REOPEN_TIME;
 
         outbox.push(Action::FinishKept { vip, until });
-        match kept.finish_by {
-            Some(ends) => (finishing.ends_at, finishing.healthy_end) = ends,
-            None => outbox.push(Action::ResetStale { vip, which: Stale::Unproxied }),
+        if let Some(ends) = kept.finish_by {
+            (finishing.ends_at, finishing.healthy_end) = ends;
         }
         self.continue_finishing(finishing, conditions, facts, view, outbox);
     }
@@ -436,14 +435,14 @@ impl Leftovers {
         if is_cut_short && conditions.is_healthy && is_open && finishing.reset_at.is_none() {
             finishing.ends_at = finishing.healthy_end;
             finishing.stale = None;
-            outbox.push(Action::ResetStale { vip, which: Stale::Unproxied });
+            outbox.push(Action::ResetStale { vip, which: None });
         }
 
         let is_late = idle_reset_at(view).is_some_and(|at| at <= now);
         let stale = is_late.then_some(Stale::Idle).or(conditions.is_down.then_some(Stale::Unread));
         if let Some(which) = stale.filter(|which| is_open && finishing.stale.replace(*which) != Some(*which))
         {
-            outbox.push(Action::ResetStale { vip, which });
+            outbox.push(Action::ResetStale { vip, which: Some(which) });
         }
         if finishing.ends_at(view) <= now && finishing.reset_at.is_none() {
             finishing.reset_at = Some(now);

@@ -7,7 +7,7 @@ use super::decider::Decider;
 use super::{Vip, finishing, reachability};
 use crate::addresses::{AddressAction, Target};
 use crate::event::{Notice, VipNotice};
-use crate::interface::{Action, Stale};
+use crate::interface::Action;
 use crate::outbox::{Effect, Outbox};
 use crate::reason::Ineligible;
 use crate::schedule::{Next, spread};
@@ -188,8 +188,6 @@ impl Vip {
             may_finish && !is_cut_off && self.leftovers.begin_finishing(is_healthy, &self.facts(view), view);
         if !finishes {
             outbox.push(Action::ResetConnections { vip: self.id(), until: self.until });
-        } else if is_second_owner {
-            outbox.push(Action::ResetStale { vip: self.id(), which: Stale::Unproxied });
         }
         finishes
     }

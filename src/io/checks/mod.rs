@@ -26,7 +26,6 @@ mod worker;
 
 pub use bind::{allow_listening_on_vips, try_listening_on_vips};
 pub use links::{answering_hosts, in_use, second_interfaces};
-pub(in crate::io) use proxies::Proxies;
 pub(crate) use tls::Validity;
 
 use crate::config::{Address, Check, Config, Kind, Vip};
@@ -175,6 +174,11 @@ impl Running {
     #[must_use]
     pub fn nginx_endpoints(&self) -> Vec<SocketAddr> {
         self.checks.iter().flat_map(|started| started.shared.nginx.endpoints()).collect()
+    }
+
+    /// Where the `http` blocks of the checked nginx listen. These addresses can be wildcards.
+    pub(crate) fn nginx_http_sockets(&self) -> Vec<SocketAddr> {
+        self.checks.iter().flat_map(|started| started.shared.nginx.http_sockets()).collect()
     }
 
     /// The VIPs whose port 80 belongs to a process with `is_proxy`, each with whether that check counts for it. `is_listed`: another

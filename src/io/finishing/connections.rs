@@ -12,7 +12,7 @@ mod state;
 
 use super::forwarder::{Forwarder, Way};
 use super::hangs::Hangs;
-use super::unproxied::Unproxied;
+use super::ports::FinishPorts;
 use crate::engine::Stale;
 use crate::io::Inputs;
 use crate::io::sys::ipvs::connections as ipvs;
@@ -22,7 +22,7 @@ use haclusterd_proto::cluster::{Connection, Connections};
 use haclusterd_proto::{NodeId, VipId};
 use state::State;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -60,10 +60,12 @@ pub(crate) enum Command {
     List(VipId),
     /// Report the changes soon, because all connections of the VIP are being reset.
     Hurry(VipId),
-    /// Before each list of the VIP's connections, reset those of this kind.
-    ResetStale(VipId, Stale),
+    /// Before each list of the VIP's connections, reset those of this kind too. `None`: those of no kind.
+    ResetStale(VipId, Option<Stale>),
     /// Use the rules of a new configuration.
-    Reconfigure(Unproxied),
+    Reconfigure(FinishPorts),
+    /// The `http` blocks of the checked nginx listen on these addresses.
+    HttpSockets(Vec<SocketAddr>),
     /// Reset the connections of this host's own programs with these addresses, which it no longer has.
     ResetOwn(BTreeSet<IpAddr>),
     /// Report the connections of the VIP no longer.

@@ -3,7 +3,7 @@
 use super::connections::{Command, ConnectionThread};
 use super::forwarder::Way;
 use super::loopback_arp::LoopbackArp;
-use super::unproxied::Unproxied;
+use super::ports::FinishPorts;
 use crate::config::Config;
 use crate::engine::Input;
 use crate::engine::time::Instant;
@@ -75,7 +75,7 @@ impl Finisher {
 
     pub fn reconfigure(&self, config: &Config) {
         self.connections.forget_hung();
-        self.connections.send(Command::Reconfigure(Unproxied::new(config)));
+        self.connections.send(Command::Reconfigure(FinishPorts::new(config)));
     }
 
     /// Performs the batch's resets. Takes the VIPs that must stay meanwhile out of its removals. Returns the

@@ -8,7 +8,7 @@ pub mod forwarding;
 mod hangs;
 mod loopback_arp;
 mod own;
+mod ports;
 mod reported;
 mod stored;
 mod tap;
-mod unproxied;

@@ -98,6 +98,11 @@ pub(in crate::io) struct Listener {
 }
 
 impl Listener {
+    /// A socket of which only the address is known.
+    pub fn at(address: SocketAddr) -> Listener {
+        Listener { address, inode: 0, waiting: 0, is_full: false }
+    }
+
     /// Whether the socket listens on this address, or on its port of all addresses.
     pub fn accepts(&self, address: SocketAddr) -> bool {
         let ip = self.address.ip();
@@ -161,7 +166,7 @@ pub fn reset_if(is_wanted: impl Fn(&Connection, Activity) -> bool) -> io::Result
 /// Like [`reset_if`], but faster. `of`: the only addresses of this host that `is_wanted` accepts. Empty: unknown.
 pub(in crate::io) fn reset_among(
     of: &BTreeSet<IpAddr>,
-    is_wanted: impl Fn(&Connection, Activity) -> bool,
+    mut is_wanted: impl FnMut(&Connection, Activity) -> bool,
 ) -> io::Result<()> {
     let mut requests = Vec::new();
     dump_with(open_states(), 1 << (INET_DIAG_INFO - 1), &filter(of), |answer, bytes| {

@@ -77,7 +77,7 @@ pub(super) fn differences_from_init(config: &Config) -> Vec<String> {
     };
     add_for_vips(
         "finish = \"0s\"",
-        |vip| vip.finish.is_zero(),
+        |vip| vip.finish.is_some_and(|time| time.is_zero()),
         "a move resets open connections, instead of finishing them",
     );
     add_for_vips(

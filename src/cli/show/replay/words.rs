@@ -236,11 +236,11 @@ impl Names {
             }
             Action::ResetStale { vip, which } => {
                 let which = match which {
-                    crate::engine::Stale::Idle => "idle",
-                    crate::engine::Stale::Unread => "unread",
-                    crate::engine::Stale::Unproxied => "unproxied",
+                    Some(crate::engine::Stale::Idle) => "the idle",
+                    Some(crate::engine::Stale::Unread) => "the unread",
+                    None => "no further",
                 };
-                (Some(*vip), false, format!("reset the {which} connections of {}", self.vip(*vip)))
+                (Some(*vip), false, format!("reset {which} connections of {}", self.vip(*vip)))
             }
             Action::HoldResets { vip, .. } => (
                 Some(*vip),

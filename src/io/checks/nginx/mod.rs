@@ -79,6 +79,8 @@ pub(crate) struct Shared {
     is_unpublished: AtomicBool,
     /// See [`Plan::endpoints`].
     endpoints: Mutex<Vec<SocketAddr>>,
+    /// Where the `http` block listens, by the last configuration that could be read. An nginx that stops still has its connections.
+    http_sockets: Mutex<Vec<SocketAddr>>,
     /// `None`: nginx has not run yet, or has a network of its own.
     offer: Mutex<Option<Offer>>,
     /// Time of the last attempt to restart nginx, or of its end if it succeeded.
@@ -96,6 +98,10 @@ impl Shared {
 
     pub(super) fn offer(&self) -> Option<Offer> {
         locked(&self.offer).clone()
+    }
+
+    pub(super) fn http_sockets(&self) -> Vec<SocketAddr> {
+        locked(&self.http_sockets).clone()
     }
 
     pub(super) fn endpoints(&self) -> Vec<SocketAddr> {

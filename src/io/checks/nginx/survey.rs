@@ -56,6 +56,10 @@ impl Survey {
 
     /// Begins again, because nginx has started, stopped or reloaded.
     pub fn follow(&mut self, state: &NginxState) {
+        if let Some(info) = &state.info {
+            locked(&self.shared.http_sockets).clone_from(&info.http_sockets);
+        }
+
         // nginx has not loaded an invalid configuration, nor the certificates that it names.
         if state.info.is_none() && !state.workers.is_empty() && state.workers == self.workers {
             return;

@@ -6,9 +6,9 @@ use crate::io::Inputs;
 use crate::io::finishing::forwarder::{Forwarder, MAX_FORWARDED};
 use crate::io::finishing::hangs::Hangs;
 use crate::io::finishing::own::Own;
+use crate::io::finishing::ports::{self, FinishPorts};
 use crate::io::finishing::reported::{Handover, Purpose, Reported};
 use crate::io::finishing::stored::Stored;
-use crate::io::finishing::unproxied::Unproxied;
 use crate::io::sys::challenges::Challenges;
 use crate::io::sys::ipvs::connections::{self as ipvs, Importer};
 use crate::io::sys::{clock, sockets};
@@ -16,7 +16,7 @@ use arc_swap::ArcSwap;
 use haclusterd_proto::VipId;
 use haclusterd_proto::cluster::{Connection, Connections};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -49,9 +49,9 @@ pub(super) struct State {
     /// The VIPs whose connections are reported.
     reported: BTreeMap<VipId, ListedVip>,
     stored: Stored,
-    unproxied: Unproxied,
-    /// The VIPs that wait for [`Stale::Unproxied`]. Their reports may not have begun yet.
-    failed_over: BTreeSet<VipId>,
+    finish_ports: FinishPorts,
+    /// See [`Command::HttpSockets`].
+    http_sockets: Vec<SocketAddr>,
     challenges: Challenges,
     is_slow: bool,
     /// When the last list was finished. One list serves all VIPs.
@@ -82,6 +82,17 @@ struct ListedVip {
     is_urgent: bool,
     /// The kinds of connections that are reset before each list.
     stale: Vec<Stale>,
+    other_ports: OtherPorts,
+}
+
+/// The state of the connections to ports that are not among a VIP's `finish_ports`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OtherPorts {
+    /// They stay, because this host is not a previous owner.
+    Open,
+    /// They are reset before the next list.
+    Due,
+    Reset,
 }
 
 impl ListedVip {
@@ -111,8 +122,8 @@ impl State {
             report,
             reported,
             stored,
-            unproxied: Unproxied::default(),
-            failed_over: BTreeSet::new(),
+            finish_ports: FinishPorts::default(),
+            http_sockets: Vec::new(),
             challenges,
             is_slow,
             listed_at: Instant::now(),
@@ -133,13 +144,27 @@ impl State {
     }
 
     /// Reports the VIP's connections from now on.
-    fn begin_reports(&mut self, id: VipId, addrs: BTreeSet<IpAddr>, purpose: Purpose) {
+    fn begin_reports(
+        &mut self,
+        id: VipId,
+        addrs: BTreeSet<IpAddr>,
+        purpose: Purpose,
+        other_ports: OtherPorts,
+    ) {
         let (reported, now) = (Reported::new(id, purpose), Instant::now());
         // Not at once: a list takes the kernel some milliseconds, and the VIP is moving now.
         let (not_before, hurry_until) = (now + HURRIED_PACE.0, now + HANDOVER_TIME);
         self.reported.insert(
             id,
-            ListedVip { addrs, reported, not_before, hurry_until, is_urgent: true, stale: Vec::new() },
+            ListedVip {
+                addrs,
+                reported,
+                not_before,
+                hurry_until,
+                is_urgent: true,
+                stale: Vec::new(),
+                other_ports,
+            },
         );
     }
 
@@ -196,7 +221,6 @@ impl State {
     fn carry_out(&mut self, command: Command) {
         match command {
             Command::Share(vip, addrs) => {
-                self.failed_over.remove(&vip);
                 if let Some(listed) = self.reported.get_mut(&vip)
                     && listed.reported.is_shared()
                 {
@@ -207,7 +231,7 @@ impl State {
                 // The previous owner sends no list if it has lost its lease.
                 self.continue_balanced(vip);
                 self.imported = 0;
-                self.begin_reports(vip, addrs, Purpose::Share { only_old: self.is_slow });
+                self.begin_reports(vip, addrs, Purpose::Share { only_old: self.is_slow }, OtherPorts::Open);
             }
             Command::Store(owner, report) => self.stored.store(owner, report, Instant::now()),
             Command::ResetClients(vip) => {
@@ -215,10 +239,12 @@ impl State {
                 self.challenges.add(self.stored.take_earlier(vip), Instant::now());
             }
             Command::Finish { vip, addrs, next_hops } => {
-                self.begin_reports(vip, addrs, Purpose::Finish { next_hops, handover: Handover::Waiting });
+                let purpose = Purpose::Finish { next_hops, handover: Handover::Waiting };
+                self.begin_reports(vip, addrs, purpose, OtherPorts::Due);
             }
             Command::Drain { vip, addrs, next_hops } => {
-                self.begin_reports(vip, addrs, Purpose::Finish { next_hops, handover: Handover::Done });
+                let purpose = Purpose::Finish { next_hops, handover: Handover::Done };
+                self.begin_reports(vip, addrs, purpose, OtherPorts::Open);
             }
             Command::List(vip) => {
                 if let Some(vip) = self.reported.get_mut(&vip) {
@@ -227,17 +253,14 @@ impl State {
                 }
             }
             Command::Hurry(vip) => self.reported.get_mut(&vip).into_iter().for_each(ListedVip::list_now),
-            Command::Reconfigure(unproxied) => self.unproxied = unproxied,
-            Command::ResetStale(vip, Stale::Unproxied) => {
-                self.failed_over.insert(vip);
-                if let Some(vip) = self.reported.get_mut(&vip) {
-                    vip.stale.clear();
-                    vip.list_now();
-                }
-            }
+            Command::Reconfigure(finish_ports) => self.finish_ports = finish_ports,
+            Command::HttpSockets(sockets) => self.http_sockets = sockets,
             Command::ResetStale(vip, stale) => {
                 if let Some(vip) = self.reported.get_mut(&vip) {
-                    vip.stale.push(stale);
+                    match stale {
+                        Some(stale) => vip.stale.push(stale),
+                        None => vip.stale.clear(),
+                    }
                     vip.list_now();
                 }
             }
@@ -342,7 +365,6 @@ impl State {
             let is = |kind: &Stale| match kind {
                 Stale::Unread => has_unread && since_received.min(since_sent) >= UNREAD_TIME,
                 Stale::Idle => !has_unread && !has_unconfirmed && since_sent <= since_received,
-                Stale::Unproxied => false,
             };
             !spared.contains(connection.server)
                 && kinds.get(&connection.server.ip()).is_some_and(|all| all.iter().any(is))
@@ -352,20 +374,38 @@ impl State {
         }
     }
 
-    /// Resets what must not outlast a failover, before the owner learns of it.
-    fn reset_unproxied(&mut self, now: Instant) {
-        let mut due = Vec::new();
-        for (id, vip) in &self.reported {
-            if vip.not_before <= now && !vip.reported.is_shared() && self.failed_over.remove(id) {
-                due.push(*id);
+    /// Resets the connections to the other ports than `finish_ports` of the VIPs that are due. Returns those ports.
+    fn reset_other_ports(&mut self, now: Instant) -> BTreeSet<SocketAddr> {
+        let spared = &self.balanced.load().spared;
+        let mut due: Vec<&mut ListedVip> = self.reported.values_mut().collect();
+        due.retain(|vip| vip.not_before <= now && vip.other_ports != OtherPorts::Open);
+
+        let addrs = due.iter().flat_map(|vip| &vip.addrs).copied().collect();
+        let others = self.finish_ports.others(&addrs, &self.http_sockets, spared);
+        // `doctor` names a kernel that cannot do this. The owner then resets the clients, because the list leaves them out.
+        let used = ports::reset(&others).unwrap_or_default();
+
+        for vip in due {
+            let is_first = std::mem::replace(&mut vip.other_ports, OtherPorts::Reset) == OtherPorts::Due;
+            let names = used.iter().filter(|server| vip.addrs.contains(&server.ip()));
+            let names = Vec::from_iter(names.map(SocketAddr::to_string)).join(", ");
+            if names.is_empty() {
+                continue;
+            }
+
+            if is_first {
+                tracing::info!(
+                    "connections to {names} were reset; to finish them instead, list the port in finish_ports"
+                );
+            } else {
+                // Only this host's programs and guests can still connect. They reach the owner once no connection is left here.
+                tracing::info!(
+                    "resetting all connections, because a program behind this host needs the owner of {names}"
+                );
+                let _ = sockets::reset(&vip.addrs, spared, usize::MAX);
             }
         }
-
-        if let Err(error) = self.unproxied.reset(&due, &self.balanced.load().spared) {
-            tracing::warn!(
-                "cannot reset connections, so two hosts may serve a program that is not a proxy: {error}"
-            );
-        }
+        others
     }
 
     /// Lists the connections if that is due, and reports what has changed.
@@ -374,9 +414,9 @@ impl State {
         if self.next_list().is_none_or(|at| now < at) {
             return;
         }
-        self.reset_unproxied(now);
 
         let used_before = clock::thread_time();
+        let other_ports = self.reset_other_ports(now);
         self.reset_stale(now);
         let found = self.find_connections(now);
         let mut found =
@@ -388,7 +428,9 @@ impl State {
                 vip.not_before = now + SLOW_INTERVAL;
             }
             let Ok(found) = &mut found else { continue };
-            let list = vip.addrs.iter().filter_map(|addr| found.remove(addr)).flatten().collect();
+            let mut list: BTreeSet<Connection> =
+                vip.addrs.iter().filter_map(|addr| found.remove(addr)).flatten().collect();
+            list.retain(|one| one.balanced.is_some() || !other_ports.contains(&one.server));
             for part in vip.reported.update(list, &settings.spared, now) {
                 let is_last = part.complete;
                 (self.report)(Input::Connections(part));

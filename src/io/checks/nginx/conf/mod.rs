@@ -49,6 +49,8 @@ pub struct NginxInfo {
     pub worker_connections: u32,
     /// The addresses at which a connection without data is harmless, the best first. They can be wildcards.
     pub endpoints: Vec<SocketAddr>,
+    /// All addresses on which the `http` block listens. They can be wildcards.
+    pub http_sockets: Vec<SocketAddr>,
     /// There is a `server` block.
     pub has_server: bool,
     pub tls_sites: Vec<TlsSite>,
@@ -122,6 +124,7 @@ impl Collected {
             log_dirs,
             worker_connections: self.worker_connections.unwrap_or(WORKER_CONNECTIONS),
             endpoints: servers::endpoints(&self.servers),
+            http_sockets: servers::http_sockets(&self.servers),
             has_server: !self.servers.is_empty(),
             tls_sites: servers::tls_sites(&self.servers, self.certificate.as_deref(), dir),
         }

@@ -104,6 +104,12 @@ pub(super) fn endpoints(servers: &[Server]) -> Vec<SocketAddr> {
     unique(addresses)
 }
 
+/// Returns the addresses of the `http` block as configured, so with wildcards.
+pub(super) fn http_sockets(servers: &[Server]) -> Vec<SocketAddr> {
+    let of_http = servers.iter().filter(|server| server.is_http);
+    unique(of_http.flat_map(Server::listens).map(|listen| listen.address))
+}
+
 /// Returns one site for each name and port. `inherited`: the certificate of the `http` block. `dir`: where relative paths begin.
 pub(super) fn tls_sites(servers: &[Server], inherited: Option<&str>, dir: &Path) -> Vec<TlsSite> {
     let harmless: HashSet<SocketAddr> = endpoints(servers).into_iter().collect();

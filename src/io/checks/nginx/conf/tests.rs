@@ -43,6 +43,7 @@ fn debians_configuration_is_read() {
         log_dirs: paths(&["/var/log/nginx"]),
         worker_connections: 768,
         endpoints: endpoints(&["0.0.0.0:80", "[::]:80"]),
+        http_sockets: endpoints(&["0.0.0.0:80", "[::]:80"]),
         has_server: true,
         tls_sites: Vec::new(),
     };
@@ -65,6 +66,7 @@ fn configuration_with_several_sites_is_read() {
         log_dirs: paths(&["/usr/share/nginx/logs", "/var/log/nginx", "/var/log/nginx/shop", "/var/log/php"]),
         worker_connections: 4096,
         endpoints: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
+        http_sockets: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
         has_server: true,
         tls_sites: Vec::new(),
     };
@@ -85,6 +87,7 @@ fn openresty_configuration_with_lua_is_read() {
         log_dirs: paths(&["/usr/local/openresty/nginx/logs"]),
         worker_connections: 512,
         endpoints: endpoints(&["127.0.0.1:8080", "127.0.0.2:8081"]),
+        http_sockets: endpoints(&["127.0.0.1:8080", "127.0.0.2:8081"]),
         has_server: true,
         tls_sites: Vec::new(),
     };
@@ -157,6 +160,7 @@ async fn configuration_of_a_real_nginx_is_read() {
         log_dirs: vec![root.to_owned()],
         worker_connections: 99,
         endpoints: vec![address],
+        http_sockets: vec![address],
         has_server: true,
         tls_sites: Vec::new(),
     };
