@@ -81,7 +81,7 @@ lab:
 	tests/run.sh '^lab '
 
 # Builds each of these releases once. With VM_KERNEL, also runs the cases that need virtual time.
-RELEASES = a03b87d c6f502c 1d7c95e a9a3312 d079c79 cebd6f0
+RELEASES = a03b87d c6f502c 1d7c95e a9a3312 d079c79 cebd6f0 7ba19eb
 lab-releases: ## Test clusters that also have nodes of earlier releases (root)
 	for release in $(RELEASES); do tests/released/build.sh $$release || exit; done
 	tests/run.sh "^lab releases::mixed::.*($$(echo $(RELEASES) | tr ' ' '|'))"

@@ -23,7 +23,7 @@ binary=$(realpath "${1:?usage: units.sh BINARY}") source=$(dirname "$(realpath "
 # shellcheck source=/dev/null
 [ "${UNITS_CASE-}" != haproxy ] || . "$source/tests/need.sh" haproxy:haproxy curl:curl
 
-releases=(1d7c95e a9a3312 d079c79 cebd6f0)
+releases=(1d7c95e a9a3312 d079c79 cebd6f0 7ba19eb)
 if [ "${UNITS_CASE-}" = upgrade ]; then
     for release in "${releases[@]}"; do "$source/tests/released/build.sh" "$release" >/dev/null; done
 fi

@@ -11,6 +11,7 @@ const OF_1D7C95E: &str = include_str!("../released/1d7c95e/journal.jsonl");
 const OF_A9A3312: &str = include_str!("../released/a9a3312/journal.jsonl");
 const OF_D079C79: &str = include_str!("../released/d079c79/journal.jsonl");
 const OF_CEBD6F0: &str = include_str!("../released/cebd6f0/journal.jsonl");
+const OF_7BA19EB: &str = include_str!("../released/7ba19eb/journal.jsonl");
 /// The ID of 10.0.0.101 in all journals.
 const SECOND_VIP: &str = "3115018181556409182";
 
@@ -72,6 +73,7 @@ fn journals() -> Vec<(String, &'static str)> {
         (OF_A9A3312.into(), "0.3.0+a9a3312"),
         (OF_D079C79.into(), "0.4.0+d079c79"),
         (OF_CEBD6F0.into(), "0.5.0+cebd6f0"),
+        (OF_7BA19EB.into(), "0.6.0+7ba19eb"),
         (with_schema(OF_7D0CA8E, 4), "0.1.0 (a commit between 7d0ca8e and a03b87d)"),
         (by(&with_schema(OF_A03B87D, 999), "9.0.0"), "9.0.0"),
         (by(&unknown_input, "0.1.0+1234567"), "0.1.0+1234567"),
@@ -115,7 +117,7 @@ fn exit_code_is_0_only_if_all_decisions_were_repeated() {
         assert_eq!(printed.code, expected, "{build}: {}", printed.errors);
         assert_eq!(
             same.is_some(),
-            [OF_A03B87D, OF_C6F502C, OF_1D7C95E, OF_A9A3312, OF_D079C79, OF_CEBD6F0]
+            [OF_A03B87D, OF_C6F502C, OF_1D7C95E, OF_A9A3312, OF_D079C79, OF_CEBD6F0, OF_7BA19EB]
                 .contains(&journal.as_str())
                 && haclusterd_journal::SCHEMA == 7,
             "{build}"

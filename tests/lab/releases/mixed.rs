@@ -17,6 +17,7 @@ const OF_1D7C95E: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/1
 const A9A3312: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/a9a3312/haclusterd");
 const D079C79: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/d079c79/haclusterd");
 const CEBD6F0: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/cebd6f0/haclusterd");
+const OF_7BA19EB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/7ba19eb/haclusterd");
 const SECOND: Duration = Duration::from_secs(1);
 /// A failover of one release takes at most the lease of 500 ms.
 const MAX_GAP: Duration = Duration::from_millis(600);
@@ -174,6 +175,13 @@ fn upgrade_from_cebd6f0_keeps_what_is_in_force() {
 }
 
 #[test]
+fn upgrade_from_7ba19eb_keeps_what_is_in_force() {
+    if is_built(OF_7BA19EB) {
+        in_parallel(|| upgrade_with_outdated_copies(OF_7BA19EB, &[]));
+    }
+}
+
+#[test]
 fn upgrade_keeps_what_1d7c95e_has_made_of_a_node_of_c6f502c() {
     if is_built(C6F502C) && is_built(OF_1D7C95E) {
         in_parallel(|| upgrade_with_outdated_copies(C6F502C, &[OF_1D7C95E]));
@@ -230,6 +238,7 @@ cases_of_each_release! {
     a9a3312: A9A3312, "0.3.0+a9a3312";
     d079c79: D079C79, "0.4.0+d079c79";
     cebd6f0: CEBD6F0, "0.5.0+cebd6f0";
+    of_7ba19eb: OF_7BA19EB, "0.6.0+7ba19eb";
 }
 
 #[test]
@@ -429,4 +438,5 @@ sites_of_each_release! {
     site_of_a9a3312: A9A3312;
     site_of_d079c79: D079C79;
     site_of_cebd6f0: CEBD6F0;
+    site_of_7ba19eb: OF_7BA19EB;
 }

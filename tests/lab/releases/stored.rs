@@ -155,6 +155,11 @@ fn cluster_of_cebd6f0_opens_whole() {
 }
 
 #[test]
+fn cluster_of_7ba19eb_opens_whole() {
+    in_parallel(|| drop(four_nodes_open_whole("7ba19eb")));
+}
+
+#[test]
 fn cluster_of_7d0ca8e_opens_whole() {
     in_parallel(|| {
         let mut lab = four_nodes_open_whole(WITH_CA);
@@ -170,7 +175,7 @@ fn cluster_of_7d0ca8e_opens_whole() {
 #[test]
 fn small_clusters_of_each_release_open_years_later() {
     in_parallel(|| {
-        for commit in [WITH_CA, "a03b87d", "c6f502c", "1d7c95e", "a9a3312", "d079c79", "cebd6f0"] {
+        for commit in [WITH_CA, "a03b87d", "c6f502c", "1d7c95e", "a9a3312", "d079c79", "cebd6f0", "7ba19eb"] {
             for (cluster, hosts) in [("single", 1), ("pair", 2), ("keepalived", 1)] {
                 let recorded = Recorded::of(commit, cluster);
                 let mut lab = recorded.install(hosts, 3 * YEAR_S);
