@@ -301,7 +301,7 @@ impl Document {
     fn overrules(&self, other: &Document) -> bool {
         let is_by_removed =
             |split: &Split| self.voters.removed.contains(&split.by) && !self.stamp.splits.contains(split);
-        // At level 1, this is what makes a recovery last: the voters that it has declared lost are removed too.
+        // Earlier releases do not count every recovery. It then lasts because the voters that it has declared lost are removed too.
         let remaining = other.voters.voters.iter().filter(|node| !self.voters.removed.contains(node));
         let own_branch = self.stamp.branch_beside(&other.stamp).first();
         if remaining.count() < other.voters.quorum()

@@ -17,8 +17,8 @@ impl Level {
     pub const MIGRATION: Level = Level(2);
     /// Adds the messages with which voters relay the state of nodes that cannot reach each other.
     pub const RELAYS: Level = Level(2);
-    /// Adds `cluster.level`, and two rules for the cluster document: a recovery prevails over the voters that it has declared
-    /// lost, and nodes act by a version before their disks have it.
+    /// Adds `cluster.level`, and two rules for the cluster document: nodes order versions by their recoveries, and act by a
+    /// version before their disks have it.
     pub const RECOVERIES: Level = Level(2);
     /// Adds the keys `checks`, `role`, `prefer` and `only` of a VIP.
     pub const PLACEMENT: Level = Level(2);

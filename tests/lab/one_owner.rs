@@ -71,25 +71,22 @@ fn recovery_by_a_removed_node_is_void() {
 }
 
 #[test]
-fn recovery_at_the_first_level_names_the_hosts_to_remove() {
+fn recovery_lasts_without_the_key_level() {
     in_parallel(|| {
         let mut lab = Lab::form_with(THREE, VIP, |node| {
             node.only_files = true;
             node.config_changes = vec![("level = 2", String::new())];
         });
-        ends(&lab, 1, "members", 0, "lb3");
-        assert!(String::from_utf8_lossy(&lab.nodes[0].run(&["doctor"]).stdout).contains("add `level = 2`"));
         lose_majority(&mut lab, "token create");
-        ends(&lab, 1, RECOVER, 0, "  haclusterd remove lb3 --powered-off\n");
-        for lost in ["lb2", "lb3"] {
-            ends(&lab, 1, &format!("remove {lost} --powered-off --yes"), 0, "");
-        }
-        let seen = lab.observe("removed voters return", SECOND * 2, |lab| {
-            (2..=3).for_each(|host| lab.node(host).start())
+        ends(&lab, 1, RECOVER, 0, "voters: lb1\n");
+        ends(&lab, 1, "token create --node lb9", 0, "");
+
+        (2..=3).for_each(|host| lab.node(host).start());
+        lab.until("the lost voters give their change up", |lab| {
+            (2..=3).all(|host| has_event(lab, host, "a change is lost"))
         });
-        seen.ends_with(1);
-        lab.until_voters(&[1, 2, 3], &["lb1"]);
-        ends(&lab, 2, "status", 2, "this node was removed");
+        lab.until_ok(1..=3);
+        ends(&lab, 2, "token list", 0, "lb9");
     });
 }
 

@@ -4,9 +4,9 @@ use super::world::{Event, Host, Micros, World};
 use haclusterd_engine::Input;
 use haclusterd_engine::consensus::{Change, ChangeQueue, Consensus, Document, Message, Output, Votes};
 use haclusterd_engine::terms::StoredTerm;
+use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::document::{self, Stamp};
-use haclusterd_proto::{Level, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Minimum and maximum time for storing a document on a quick disk.
@@ -137,9 +137,8 @@ impl World {
     pub(crate) fn start_consensus(&mut self, at: usize) {
         let proposer = self.rng.u64(..);
         let Some((document, votes)) = self.hosts[at].disk.clone() else { return };
-        let mut changes =
+        let changes =
             ChangeQueue::new(Consensus::new(self.id(at), document, votes, proposer), self.local(at));
-        changes.set_level(Level::NEWEST);
         let (requested, abstaining) = Default::default();
         self.hosts[at].keeper =
             Some(Keeper { changes, writes_until: 0, waits: false, renewal: None, requested, abstaining });

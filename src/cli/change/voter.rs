@@ -7,7 +7,6 @@ use crate::cli::output::prompt::{self, Confirmation};
 use crate::cli::{ANSWER_TIMEOUT, ask, complete, fail, no_daemon};
 use crate::io::api::control;
 use clap::Subcommand;
-use haclusterd_proto::Level;
 use haclusterd_proto::control::{Cluster, Member, MemberState, Mode, Request, Snapshot, VoterRequest};
 use haclusterd_proto::document::MAX_MEMBERS;
 use std::path::Path;
@@ -269,23 +268,8 @@ fn describe_voters(cluster: &Cluster) -> String {
     text
 }
 
-/// At the first level, a lost voter that returns can undo a recovery. Returns what prevents that.
-fn after_recovery(before: &Cluster, after: &Cluster) -> Option<String> {
-    let lost = before.voters.iter().filter(|name| !after.voters.contains(name));
-    let commands: String = lost.map(|name| format!("  haclusterd remove {name} --powered-off\n")).collect();
-    (after.level < Level::RECOVERIES && !commands.is_empty()).then(|| {
-        format!(
-            "This cluster has level {}, so the lost hosts could undo the recovery if they start again. Remove them now, and \
-             later run `haclusterd reset` on them and join them again:\n{commands}",
-            after.level
-        )
-    })
-}
-
 /// Requests a change, waits until it is done, and returns the exit code.
 fn change(socket: &Path, request: VoterRequest) -> u8 {
-    let is_recovery = matches!(request, VoterRequest::Recover { .. });
-    let before = if is_recovery { control::snapshot(socket, ANSWER_TIMEOUT).ok() } else { None };
     let text = match ask::request_change(socket, &Request::Voters(request), ANSWER_TIMEOUT) {
         Ok(text) => text,
         Err(code) => return code,
@@ -300,9 +284,7 @@ fn change(socket: &Path, request: VoterRequest) -> u8 {
             fail(&format!("{why}; see `haclusterd status`, and then repeat the command"))
         }
         Ok(Some(Snapshot { cluster, .. })) => {
-            let advice =
-                before.and_then(|before| after_recovery(&before.cluster, &cluster)).unwrap_or_default();
-            print::text(&format!("{text}\n{}{advice}", describe(&cluster)));
+            print::text(&format!("{text}\n{}", describe(&cluster)));
             0
         }
         Ok(None) => fail(&format!(

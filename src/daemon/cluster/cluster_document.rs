@@ -330,7 +330,6 @@ impl Keeper {
             }
             Job::Voters(set) => {
                 let request = set.map(|set| self.change_of_voters(set));
-                self.changes.set_level(self.level());
                 self.changes.request_voters(request, clock::now())
             }
             Job::SendTo(node) => {

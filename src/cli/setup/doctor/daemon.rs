@@ -2,9 +2,9 @@
 
 use crate::cli::change::orders;
 use crate::cli::show::status;
+use haclusterd_proto::Role;
 use haclusterd_proto::control::{Member, MemberState, Snapshot, VipState};
 use haclusterd_proto::problem::ProblemKind;
-use haclusterd_proto::{Level, Role};
 
 pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     let unreachable =
@@ -76,7 +76,7 @@ pub(super) fn suggestions(snapshot: &Snapshot) -> Vec<String> {
         )];
     }
 
-    higher_level(snapshot).into_iter().chain(voters_in_rooms(snapshot)).collect()
+    voters_in_rooms(snapshot).into_iter().collect()
 }
 
 /// The cluster knows no rooms. A witness beside more than two hosts suggests that there are some.
@@ -89,19 +89,6 @@ fn voters_in_rooms(snapshot: &Snapshot) -> Option<String> {
             "only {} vote; if two of them share a room, its failure ends the service: for five voters, set voters_max = 5 \
              with `haclusterd settings edit`, or name one voter in each room with `haclusterd voter add` and `voter remove`",
             snapshot.cluster.voters.join(", ")
-        )
-    })
-}
-
-fn higher_level(snapshot: &Snapshot) -> Option<String> {
-    let level = Level::RECOVERIES;
-    let members: Vec<_> =
-        snapshot.members.iter().filter(|member| member.state != MemberState::Left).collect();
-    let is_possible = members.len() > 1 && members.iter().all(|member| member.level >= Some(level));
-    (is_possible && snapshot.cluster.level < level).then(|| {
-        format!(
-            "all members have level {level}, at which no repaired host can undo `voter recover`; once you no longer need \
-             a rollback, add `level = {level}` to [cluster] with `haclusterd settings edit`"
         )
     })
 }

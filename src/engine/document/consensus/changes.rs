@@ -3,8 +3,8 @@
 use super::writes::Writes;
 use super::{Consensus, Document, Failure, Message, Output};
 use crate::time::{Instant, MAX_LEASE, Timers};
+use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{Step, VoterSet};
-use haclusterd_proto::{Level, NodeId};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -45,8 +45,6 @@ pub struct ChangeQueue<D> {
     proposed_at: Instant,
     /// Since when this incarnation has the present voter set.
     voters_since: Instant,
-    /// The level whose rules the cluster uses.
-    level: Level,
     /// The deciders that may not vote about the next version.
     abstained: BTreeSet<NodeId>,
 }
@@ -69,14 +67,8 @@ impl<D: Document> ChangeQueue<D> {
             attempts: 0,
             proposed_at: now,
             voters_since: now,
-            level: Level::FIRST,
             abstained: BTreeSet::new(),
         }
-    }
-
-    /// Sets the level whose rules the cluster uses.
-    pub fn set_level(&mut self, level: Level) {
-        self.level = level;
     }
 
     /// The deciders that are known not to vote about the next version (D3).
@@ -245,9 +237,10 @@ impl<D: Document> ChangeQueue<D> {
         let (document, me) = (self.consensus.document(), self.consensus.me);
         if self.alone_after(&next).is_some_and(|wait| now >= since + wait) {
             let sets = document.voter_set().zip(next.voter_set());
-            let stamp = match sets.is_some_and(|(present, next)| present.is_recovered_by(next)) {
-                true if self.level >= Level::RECOVERIES => document.stamp().next_recovery(me), // D4
-                _ => self.consensus.stamp_alone(),
+            let stamp = if sets.is_some_and(|(present, next)| present.is_recovered_by(next)) {
+                document.stamp().next_recovery(me) // D4
+            } else {
+                self.consensus.stamp_alone()
             };
             return vec![Output::Decided { document: next.with_stamp(stamp), acceptances: Vec::new() }];
         }

@@ -96,3 +96,14 @@ fn one_of_two_voters_decides_no_new_key_alone() {
     next.members[0].key = next.members[0].key.replaced_by(&key(2));
     assert_eq!(queue.alone_after(&next), None);
 }
+
+#[test]
+fn recovery_replaces_what_the_lost_voters_have_decided() {
+    let mut queue = queue(document(1, Step::Plain));
+    queue.request_voters(Some((9, Box::new(|_| Ok(Some(document(2, Step::Recover)))))), at(0));
+
+    let outputs = queue.advance(at(0) + ALONE_AFTER);
+    let Some(Output::Decided { document: recovered, .. }) = outputs.first() else { panic!("{outputs:?}") };
+    assert_eq!(recovered.stamp.recoveries(), 1);
+    assert!(recovered.replaces(&document(50, Step::Plain)));
+}
