@@ -198,7 +198,7 @@ pub fn welcome_is_proven(key: &TokenKey, exporter: &Exporter, welcome: &[u8], pr
 }
 
 /// Hides a token's secret, or reveals it again. From level 4 on, the hidden secret follows the request, as in SCRAM (RFC 5802).
-/// Members require it on such connections, and for a token that never expires, because the key alone is in the cluster document.
+/// Members always require it, because the key alone is in the cluster document.
 #[must_use]
 pub fn mask_secret(secret: [u8; 16], key: &TokenKey, exporter: &Exporter) -> [u8; 16] {
     let mask = prove(key, &[b"haclusterd secret v1\0", &exporter[..]].concat());

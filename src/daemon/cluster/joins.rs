@@ -14,7 +14,7 @@ use haclusterd_proto::NodeId;
 use haclusterd_proto::control::{MemberState, VoterRequest};
 use haclusterd_proto::document::{Document, Member};
 use haclusterd_proto::join::JoinRefusal;
-use haclusterd_proto::token::{NEVER, TokenId};
+use haclusterd_proto::token::TokenId;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -29,13 +29,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) -> Arc<JoinServer> {
     let (document, directory) = (node.document.clone(), node.directory.clone());
     let (key_source, dir) = (document.clone(), node.state_dir.clone());
-    let find = move |id| {
+    let key = move |id| {
         let tokens = tokens::with_waiting(&key_source.newest().document, &dir).tokens;
-        tokens.into_iter().find(|token| token.id == id)
+        tokens.into_iter().find(|token| token.id == id).map(|token| token.key)
     };
-    let find_key = find.clone();
-    let key = move |id| find_key(id).map(|token| token.key);
-    let is_lasting = move |id| find(id).is_some_and(|token| token.expires == NEVER);
     let (left, dir) = (directory.clone(), node.state_dir.clone());
     let core = node.core.clone();
     let admit = move |member: Member, token: TokenId, level: Level| {
@@ -85,7 +82,7 @@ pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) ->
         peers.extend(directory.addresses());
         Offer { peers, settings: locked(&for_file).clone() }
     };
-    Arc::new(JoinServer::new(Box::new(key), Box::new(admit), Box::new(offer)).requiring_secret(is_lasting))
+    Arc::new(JoinServer::new(Box::new(key), Box::new(admit), Box::new(offer)))
 }
 
 /// With `forget_after`, removes the failed member whose name a new host has.

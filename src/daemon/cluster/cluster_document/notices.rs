@@ -1,8 +1,8 @@
 //! Which version of the cluster document a removed node is sent.
 //!
 //! A removed node must learn of its removal, and only believes a whole, signed version. But later versions have the keys of later
-//! tokens, and a key can be enough to join. So each node keeps the version that has removed it. If this node has missed that
-//! version, it sends the last one in which no key is enough to join.
+//! tokens, and a member of 0.6.0 or earlier can take a key for the token. So each node keeps the version that has removed it. If this
+//! node has missed that version, it sends the last one in which no key is enough to join.
 
 use crate::config::level;
 use crate::io::cluster::state::removals::Removal;
@@ -87,8 +87,8 @@ impl Notices {
     }
 }
 
-/// When the last token expires whose key is enough to join. That only concerns hosts below level 4: all others must prove the secret,
-/// and so must all hosts for a token that never expires.
+/// When the last token expires whose key is enough for a member of 0.6.0 or earlier. Such a member only requires the secret in a
+/// cluster that needs level 4, and for a token that never expires.
 fn keys_suffice_until(document: &Document) -> u64 {
     let unused = document.tokens.iter().filter(|token| token.revoked.is_none() && token.uses_left > 0);
     let last = unused.map(|token| token.expires).filter(|expires| *expires != NEVER).max();

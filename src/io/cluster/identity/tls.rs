@@ -61,30 +61,40 @@ pub fn server_config(identity: &Identity) -> Result<quinn::ServerConfig, Identit
 
 /// The client configuration with which a member connects to other members.
 pub fn client_config(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
-    client(identity, AcceptedKeys::Members(identity.members.clone()), Protocol::Cluster)
+    client(identity, AcceptedKeys::Members(identity.members.clone()), Protocol::Cluster, level::own())
 }
 
 /// The client configuration of a node that wants to join.
 pub fn client_config_for_join(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
-    client(identity, AcceptedKeys::Any, Protocol::Join)
+    client_config_for_join_at(identity, level::own())
+}
+
+/// Like [`client_config_for_join`], but offers no level above `highest`.
+pub fn client_config_for_join_at(
+    identity: &Identity,
+    highest: Level,
+) -> Result<quinn::ClientConfig, IdentityError> {
+    client(identity, AcceptedKeys::Any, Protocol::Join, highest)
 }
 
 /// The client configuration with which a node asks any host whether it was removed.
 pub fn client_config_for_notice(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
-    client(identity, AcceptedKeys::Any, Protocol::Cluster)
+    client(identity, AcceptedKeys::Any, Protocol::Cluster, level::own())
 }
 
 fn client(
     identity: &Identity,
     accepted: AcceptedKeys,
     protocol: Protocol,
+    highest: Level,
 ) -> Result<quinn::ClientConfig, IdentityError> {
     let builder = rustls::ClientConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(IdentityError::ours)?;
     let key = identity.keys.clone();
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(accepted));
     let mut config = builder.with_client_cert_resolver(key);
-    config.alpn_protocols = protocol.names().map(|(_, name)| name).collect();
+    config.alpn_protocols =
+        protocol.names().filter(|(level, _)| *level <= highest).map(|(_, name)| name).collect();
     config.resumption = rustls::client::Resumption::disabled();
     config.enable_early_data = false;
     let quic = QuicClientConfig::try_from(config).map_err(IdentityError::ours)?;

@@ -44,7 +44,6 @@ pub struct JoinServer {
     admit: Box<Admit>,
     offer: Box<MakeOffer>,
     slots: Arc<ConnectionLimit<IpAddr>>,
-    needs_secret: Box<dyn Fn(TokenId) -> bool + Send + Sync>,
 }
 
 impl JoinServer {
@@ -54,22 +53,7 @@ impl JoinServer {
         admit: Box<Admit>,
         offer: Box<MakeOffer>,
     ) -> JoinServer {
-        JoinServer {
-            key,
-            admit,
-            offer,
-            slots: ConnectionLimit::new(LIMITS),
-            needs_secret: Box::new(|_| false),
-        }
-    }
-
-    /// Names the tokens whose key is not enough: see [`mask_secret`].
-    #[must_use]
-    pub fn requiring_secret(
-        self,
-        needs_secret: impl Fn(TokenId) -> bool + Send + Sync + 'static,
-    ) -> JoinServer {
-        JoinServer { needs_secret: Box::new(needs_secret), ..self }
+        JoinServer { key, admit, offer, slots: ConnectionLimit::new(LIMITS) }
     }
 
     /// Serves one connection of the join protocol until its end.
@@ -143,14 +127,11 @@ impl JoinServer {
             return Err(JoinRefusal::BadProof);
         }
         let bad_request = |what: String| JoinRefusal::BadRequest(what);
-        // Every host of this level sends the secret. So a cluster that needs the level accepts no key alone.
-        if (self.needs_secret)(request.token) || tls::level_of(connection) >= Level::UNATTENDED {
-            let masked =
-                masked.ok_or_else(|| bad_request("this token needs haclusterd 0.3.0 or later".into()))?;
-            let token = Token { id: request.token, secret: mask_secret(masked, &key, &exporter) };
-            if token.key() != key {
-                return Err(JoinRefusal::BadProof);
-            }
+        // The key is in the cluster document, so backups and removed hosts have it too.
+        let masked = masked.ok_or_else(|| bad_request("a join needs haclusterd 0.3.0 or later".into()))?;
+        let token = Token { id: request.token, secret: mask_secret(masked, &key, &exporter) };
+        if token.key() != key {
+            return Err(JoinRefusal::BadProof);
         }
         check_name(&request.name).map_err(|error| bad_request(error.to_string()))?;
         let public = tls::peer_key(connection).ok_or_else(|| bad_request("no key".into()))?;
