@@ -231,6 +231,7 @@ impl Files {
 impl Start {
     /// Reads all files, migrates them if necessary, and notes this start in them.
     pub fn prepare(options: Options) -> Result<Start, DaemonError> {
+        side_files::remove_surplus_copies(&options.state_dir);
         state::rejoined::adopt(&options.state_dir)?;
         let Files { configured, identity, cluster, migration, unreadable, saved_state } =
             Files::read(&options)?;
@@ -246,7 +247,7 @@ impl Start {
             reports.extend(migration.warnings());
         }
         let saved_state = saved_state.unwrap_or_else(|error| {
-            let _ = state::set_aside(&saved_state::path_for(&options.socket), state::UNREADABLE);
+            let _ = side_files::keep_unreadable(&saved_state::path_for(&options.socket));
             reports.push(cannot_resume(&error));
             None
         });

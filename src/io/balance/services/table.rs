@@ -57,7 +57,7 @@ impl Table {
             tracing::debug!("requested the kernel module ip_vs");
         }
         let owned = state::load(&file).unwrap_or_else(|error| {
-            let _ = state::set_aside(&file, state::UNREADABLE);
+            let _ = state::side_files::keep_unreadable(&file);
             tracing::warn!("{error}; services of the previous daemon process may stay in the kernel");
             None
         });

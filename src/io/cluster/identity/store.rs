@@ -1,4 +1,4 @@
-//! The state directory: small private files, each of which is always replaced as a whole.
+//! The state directory: private files, each of which is always replaced as a whole.
 //!
 //! A new version is written to a temporary file, synced and renamed; then the directory is synced. So readers need no
 //! lock, and the old file stays if the disk is full or the power fails. The daemon and the commands use a lock file,
@@ -11,8 +11,6 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Maximum file size in bytes. The largest file is the one with the cluster document.
-const MAX_FILE: u64 = 1024 * 1024;
 /// Time to wait for the lock. A writer normally holds it for two syncs, and each can take a second on a busy disk.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(8);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -37,8 +35,6 @@ pub enum StoreError {
     DirectoryTooOpen { path: PathBuf, mode: u32 },
     #[error("{} is locked by another haclusterd process: wait until it has ended, then try again", .0.display())]
     Busy(PathBuf),
-    #[error("{} is larger than {MAX_FILE} bytes, so haclusterd has not written it: move it away", .0.display())]
-    TooLarge(PathBuf),
 }
 
 fn remedy(error: &io::Error) -> &'static str {
@@ -196,12 +192,13 @@ fn give(file: File, (user, group): (u32, u32)) -> File {
     file
 }
 
-/// Reads a private file. Returns `None` if it does not exist.
+/// Reads a private file. Returns `None` if it does not exist. Its size has no limit here, because only haclusterd writes such files,
+/// and limits their content.
 ///
 /// # Errors
-/// If other users may open the file, if it is too large, or if it cannot be read.
+/// If other users may open the file, or if it cannot be read.
 pub fn read_private(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
-    let file = match File::open(path) {
+    let mut file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error("read", path)(error)),
@@ -211,10 +208,7 @@ pub fn read_private(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
         return Err(StoreError::TooOpen { path: path.into(), mode });
     }
     let mut bytes = Vec::new();
-    file.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(io_error("read", path))?;
-    if bytes.len() as u64 > MAX_FILE {
-        return Err(StoreError::TooLarge(path.into()));
-    }
+    file.read_to_end(&mut bytes).map_err(io_error("read", path))?;
     Ok(Some(bytes))
 }
 

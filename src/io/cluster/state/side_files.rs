@@ -1,12 +1,12 @@
 //! The files of the state directory without which a node can start. One that cannot be read is renamed to
-//! `NAME.unreadable` and reported. It is never overwritten.
+//! `NAME.unreadable` and reported, instead of being overwritten.
 
 use super::applied::Applied;
 use super::migration::{self, Record};
 use super::removals::Removal;
 use super::{
     ALERTS, APPLIED, Alerts, COPIES, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, OUTAGES,
-    OWNERS, PEERS, Peers, REMOVALS, StateError, TERM, TOKENS, UNCHANGED, format,
+    OWNERS, PEERS, Peers, REMOVALS, StateError, TERM, TOKENS, UNCHANGED, UNREADABLE, format,
 };
 use crate::config::Copies;
 use crate::io::api::events;
@@ -15,7 +15,11 @@ use crate::io::cluster::identity::store::StateDir;
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::token::TokenRecord;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// Maximum number of unreadable versions that are kept of one file.
+const MAX_COPIES: u64 = 3;
 
 /// A file that cannot be read.
 #[derive(Debug)]
@@ -105,9 +109,30 @@ impl Unreadable {
 
     fn rename(&self, dir: &Path) -> Result<String, StateError> {
         let path = dir.join(self.name);
-        match format::set_aside(&path, super::UNREADABLE) {
+        match keep_unreadable(&path) {
             Ok(aside) => Ok(format!("{self}; the file is kept as {}", aside.display())),
             Err(error) => Err(format::unreadable(&path, format!("it cannot be renamed either: {error}"))),
+        }
+    }
+}
+
+/// Renames a file that cannot be read to `NAME.unreadable`, `NAME.unreadable.2` and so on. Returns the new path. The first copies stay,
+/// because they have the most of the lost content. The newest one replaces the last.
+pub fn keep_unreadable(path: &Path) -> io::Result<PathBuf> {
+    let mut last = path.as_os_str().to_owned();
+    last.push(format!(".{UNREADABLE}.{MAX_COPIES}"));
+    let _ = fs::remove_file(last);
+    format::set_aside(path, UNREADABLE)
+}
+
+/// Deletes the copies beyond the limit of [`keep_unreadable`]. Earlier releases have filled disks with them.
+pub fn remove_surplus_copies(dir: &Path) {
+    let infix = format!(".{UNREADABLE}.");
+    for file in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let name = file.file_name();
+        let Some((_, number)) = name.to_str().and_then(|name| name.rsplit_once(&infix)) else { continue };
+        if number.parse::<u64>().is_ok_and(|number| number > MAX_COPIES) {
+            let _ = fs::remove_file(file.path());
         }
     }
 }

@@ -96,6 +96,73 @@ fn file_that_is_damaged_while_the_daemon_runs_is_not_overwritten() {
     assert_eq!([HISTORY, "history.json.unreadable"].map(|name| read(dir.path(), name)), ["[]", "[1]"]);
 }
 
+fn copies_in(dir: &Path) -> Vec<String> {
+    let names = fs::read_dir(dir).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+    let mut copies: Vec<String> = names.filter(|name| name.contains(UNREADABLE)).collect();
+    copies.sort();
+    copies
+}
+
+#[test]
+fn full_history_with_the_longest_texts_is_read_back() {
+    let dir = safe_dir();
+    let text = "\"".repeat(1000);
+    let change = OwnerChange {
+        unix_ms: u64::MAX,
+        vip: text.clone(),
+        term: u64::MAX,
+        from: Some(text.clone()),
+        to: text.clone(),
+        cause: text.clone(),
+        unowned_ms: Some(u64::MAX),
+        noted_by: text,
+    };
+    let changes = vec![change.bounded(); crate::io::api::history::MAX_CHANGES];
+
+    for _ in 0..2 {
+        store_owners(dir.path(), &changes).unwrap();
+    }
+    assert!(read(dir.path(), OWNERS).len() > 4 << 20);
+    assert!(load_owners(dir.path()) == changes);
+    assert_eq!(copies_in(dir.path()), [""; 0]);
+}
+
+#[test]
+fn document_with_the_longest_settings_is_read_back_beside_a_proposal() {
+    let dir = safe_dir();
+    let mut cluster = one_member();
+    cluster.newest.document.settings.text = "\u{1}".repeat(haclusterd_proto::settings::MAX_TEXT);
+    cluster.votes.accepted = Some((Default::default(), cluster.newest.document.clone()));
+
+    keep_cluster(&StateDir::lock(dir.path()).unwrap(), &cluster).unwrap();
+    assert!(read(dir.path(), CLUSTER).len() > 2 << 20);
+    assert!(load_cluster(dir.path()).unwrap() == cluster);
+}
+
+#[test]
+fn only_the_first_two_and_the_last_unreadable_version_are_kept() {
+    let dir = safe_dir();
+    for round in 1..=9 {
+        write(dir.path(), HISTORY, &format!("[{round}]"));
+        store_history(dir.path(), &[]).unwrap();
+    }
+
+    let kept: Vec<String> = copies_in(dir.path()).iter().map(|name| read(dir.path(), name)).collect();
+    assert_eq!(kept, ["[1]", "[2]", "[9]"]);
+}
+
+#[test]
+fn surplus_copies_of_an_earlier_release_are_deleted() {
+    let dir = safe_dir();
+    let name = |ending: &str| format!("{OWNERS}.unreadable{ending}");
+    for ending in ["", ".2", ".3", ".4", ".250", ".mine"] {
+        write(dir.path(), &name(ending), "[]");
+    }
+
+    side_files::remove_surplus_copies(dir.path());
+    assert_eq!(copies_in(dir.path()), ["", ".2", ".3", ".mine"].map(name));
+}
+
 #[test]
 fn node_that_left_must_rejoin_before_starting() {
     let dir = safe_dir();
