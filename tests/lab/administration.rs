@@ -316,6 +316,19 @@ fn standby_says_once_how_its_wait_ends() {
 }
 
 #[test]
+fn timeout_of_standby_ends_only_the_wait() {
+    in_parallel(|| {
+        let lab = pair();
+        let _connection =
+            lab.net.inside(CLIENT, || TcpStream::connect("10.0.0.100:80")).join().unwrap().unwrap();
+
+        ends(&lab, 1, "standby --wait --timeout 1s", 0, "stopped waiting after 1s");
+        lab.until_owned_by(2);
+        assert_eq!(lab.vip_status(1)["finishing"][0]["connections"], 1);
+    });
+}
+
+#[test]
 fn nginx_without_a_check_is_named_with_the_command_that_adds_one() {
     in_parallel(|| {
         let mut lab = Lab::hosts(1, VIP);

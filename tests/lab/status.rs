@@ -175,12 +175,16 @@ fn node_that_is_alone_after_a_power_cut_lists_the_others() {
 fn commands_warn_if_the_host_must_not_be_stopped() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);
-        assert!(!errors(&lab.nodes[0].run(&["standby", "lb2"])).contains("WARNING"));
+        let done = lab.nodes[0].run(&["standby", "lb2"]);
+        assert!(done.status.success() && !errors(&done).contains("WARNING"), "{done:?}");
         lab.nodes[0].must(&["unstandby", "lb2"]);
         lab.node(3).kill();
         until_only_problem(&lab, &[1, 2], "lb3 has failed");
-        let done = lab.nodes[0].run(&["standby", "--wait"]);
-        assert!(done.status.success() && errors(&done).contains("DO NOT STOP lb1"), "{done:?}");
+        for (host, words) in [(0, &["standby", "--wait"][..]), (0, &["standby"]), (1, &["standby", "lb1"])] {
+            let done = lab.nodes[host].run(words);
+            assert!(done.status.code() == Some(2) && errors(&done).contains("DO NOT STOP lb1"), "{done:?}");
+        }
+        assert!(lab.nodes[0].state().join("standby").exists());
         assert_eq!(answering_host(lab.net, IpAddr::from([10, 0, 0, 100])), Some("lb2".into()));
         assert!(errors(&lab.nodes[0].run(&["remove", "lb2"])).contains("DO NOT STOP lb2"));
         assert!(!errors(&lab.nodes[0].run(&["remove", "lb3"])).contains("WARNING"));

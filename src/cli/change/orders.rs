@@ -3,6 +3,7 @@
 use super::{effect, settings};
 use crate::cli::output::print;
 use crate::cli::output::prompt::{CANCELED, Confirmation};
+use crate::cli::output::table::printable;
 use crate::cli::show::{explain, simulate, status};
 use crate::cli::{ANSWER_TIMEOUT, ask, complete, fail, no_daemon};
 use crate::io::api::control;
@@ -40,14 +41,14 @@ impl Target {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The node still votes. It stays in standby after a restart, too. If a VIP would have no
-owner once its host is stopped, this warns and asks, but the exit code does not change.
-So a script must also run `haclusterd simulate --down NODE` before it stops the host.
+owner once its host is stopped, this prints DO NOT STOP. On a terminal, it asks first.
 
-Example: haclusterd standby lb2 --wait
+Example: haclusterd standby --wait && reboot
 
 Exit codes:
-  0  done
+  0  done, and the host can be stopped
   1  refused, or a VIP has no new owner within 30 s (120 s in a slow cloud)
+  2  the node is in standby, but its host must not be stopped
   3  the daemon does not answer")]
 pub(in crate::cli) struct Standby {
     #[command(flatten)]
@@ -55,6 +56,9 @@ pub(in crate::cli) struct Standby {
     /// Wait until other nodes own its VIPs, and until it has finished all connections
     #[arg(long)]
     wait: bool,
+    /// Like --wait, but wait for connections at most this long [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::config_parser(humantime::parse_duration))]
+    timeout: Option<Duration>,
     /// Continue even if a VIP then has no owner, or loses HTTPS
     #[arg(long)]
     force: bool,
@@ -96,19 +100,43 @@ pub(in crate::cli) struct Move {
 
 pub(in crate::cli) fn standby(args: &Standby, socket: &Path) -> u8 {
     let node = args.target.node.as_deref();
+    let name = match ask::snapshot(socket, None) {
+        Ok(snapshot) => node.map_or(snapshot.node, str::to_owned),
+        Err(code) => return code,
+    };
     simulate::warn_of_missing_ports(socket);
-    if simulate::warn_of_outage(node, socket)
+
+    let earlier_warning = simulate::outage_without(&name, socket);
+    if let Some(warning) = &earlier_warning
         && !args.force
-        && !args.confirmation.agrees("Put it in standby anyway?")
+        && !args.confirmation.agrees(&format!("{}\nPut it in standby anyway?", printable(warning)))
     {
         return fail(&CANCELED);
     }
-    let code = effect::after(enter_standby(args, socket), node, socket);
-    // Another node may have failed meanwhile, and the last line is the one that an operator acts on.
-    if code == 0 && args.wait {
-        simulate::warn_of_outage(node, socket);
+
+    match effect::after(enter_standby(args, socket), node, socket) {
+        0 => judge_stop(&name, earlier_warning, socket),
+        code => code,
     }
-    code
+}
+
+/// Says if the host of a node in standby must not be stopped, and returns the exit code. Only the state after the handover
+/// counts, because another node may have failed or become ready meanwhile.
+fn judge_stop(name: &str, earlier_warning: Option<String>, socket: &Path) -> u8 {
+    let forecast = match simulate::forecast(vec![name.to_owned()], socket) {
+        Ok(forecast) => forecast,
+        Err(code) => return code,
+    };
+
+    let mut warning = simulate::outage(name, &forecast);
+    // A stop takes nothing from a VIP that has lost its owner by this command, as with `--force`.
+    if forecast.vips.iter().any(|vip| vip.owner.is_none() && vip.new_owner.is_none()) {
+        warning = warning.or(earlier_warning);
+    }
+
+    let Some(warning) = warning else { return 0 };
+    print::error(&printable(&warning));
+    simulate::UNOWNED
 }
 
 fn enter_standby(args: &Standby, socket: &Path) -> u8 {
@@ -129,12 +157,12 @@ fn enter_standby(args: &Standby, socket: &Path) -> u8 {
                 .iter()
                 .all(|vip| vip.owner.as_ref().map_or(args.force, |owner| owner != name && has_arrived(vip)))
     };
-    if !args.wait {
+    if !args.wait && args.timeout.is_none() {
         return ask::succeed(&text);
     }
     let began = Instant::now();
     match wait_for_move(socket, None, is_handed_over, || ()) {
-        Ok(Some(_)) => match wait_for_connections(socket, node) {
+        Ok(Some(_)) => match wait_for_connections(socket, node, began, args.timeout) {
             Ok(()) => ask::succeed(&text),
             Err(code) => code,
         },
@@ -184,8 +212,13 @@ pub(in crate::cli) fn has_arrived(vip: &Vip) -> bool {
 }
 
 /// Waits until the node has finished the connections of all VIPs, and prints how many are left. The daemon limits this time
-/// (`finish` in `[[vip]]`).
-fn wait_for_connections(socket: &Path, node: Option<&str>) -> Result<(), u8> {
+/// (`finish` in `[[vip]]`). `timeout` counts from `began`.
+fn wait_for_connections(
+    socket: &Path,
+    node: Option<&str>,
+    began: Instant,
+    timeout: Option<Duration>,
+) -> Result<(), u8> {
     let mut printed = Vec::new();
     let mut has_explained = false;
     loop {
@@ -205,13 +238,15 @@ fn wait_for_connections(socket: &Path, node: Option<&str>) -> Result<(), u8> {
             return Ok(());
         }
         if lines != printed {
-            print::text(
-                &lines
-                    .iter()
-                    .map(|line| crate::cli::output::table::printable(line) + "\n")
-                    .collect::<String>(),
-            );
+            print::text(&lines.iter().map(|line| printable(line) + "\n").collect::<String>());
             printed = lines;
+        }
+        if let Some(timeout) = timeout
+            && began.elapsed() >= timeout
+        {
+            let timeout = humantime::format_duration(timeout);
+            print::text(&format!("stopped waiting after {timeout}; the remaining connections stay open\n"));
+            return Ok(());
         }
         std::thread::sleep(ask::POLL_INTERVAL);
     }
@@ -223,7 +258,7 @@ fn explain_wait(node: &str, socket: &Path) {
     if checks_nginx(socket) {
         note += &format!("; a reload of nginx on {node} ends HTTP/2 and gRPC connections sooner");
     }
-    print::error(&crate::cli::output::table::printable(&note));
+    print::error(&printable(&note));
 }
 
 fn checks_nginx(socket: &Path) -> bool {
@@ -248,7 +283,7 @@ pub(in crate::cli) fn reload(force: settings::Force, socket: &Path) -> u8 {
     {
         if settings::is_used_by_all(&now) {
             for warning in now.warnings.iter().filter(|warning| !before.warnings.contains(warning)) {
-                print::error(&format!("warning: {}", crate::cli::output::table::printable(warning)));
+                print::error(&format!("warning: {}", printable(warning)));
             }
             break;
         }

@@ -11,7 +11,7 @@ use std::path::Path;
 const HEADER: [&str; 3] = ["VIP", "NOW", "THEN"];
 
 /// Exit code if a VIP would have no owner.
-const UNOWNED: u8 = 2;
+pub(in crate::cli) const UNOWNED: u8 = 2;
 
 /// Show which node would own each VIP if some nodes were down. Changes nothing.
 #[derive(Debug, clap::Args)]
@@ -33,12 +33,7 @@ pub(in crate::cli) struct Args {
 }
 
 pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
-    let request = Request::Forecast { down: args.down.clone() };
-    let forecast = ask::request(socket, &request, ANSWER_TIMEOUT, |response| match response {
-        Response::Forecast(forecast) => Some(forecast),
-        _ => None,
-    });
-    let forecast = match forecast {
+    let forecast = match forecast(args.down.clone(), socket) {
         Ok(forecast) => forecast,
         Err(code) => return code,
     };
@@ -48,6 +43,14 @@ pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
     });
     warn_of_missing_ports(socket);
     if forecast.vips.iter().any(|vip| vip.new_owner.is_none()) { UNOWNED } else { 0 }
+}
+
+/// The state without these nodes. Fails like [`ask::request`].
+pub(in crate::cli) fn forecast(down: Vec<String>, socket: &Path) -> Result<Forecast, u8> {
+    ask::request(socket, &Request::Forecast { down }, ANSWER_TIMEOUT, |response| match response {
+        Response::Forecast(forecast) => Some(forecast),
+        _ => None,
+    })
 }
 
 /// Prints the ports that a node's nginx lacks. Neither the ranking nor a forecast considers them.
@@ -73,7 +76,8 @@ pub(in crate::cli) fn warn_of_outage(node: Option<&str>, socket: &Path) -> bool 
     warning.inspect(|warning| print::error(&table::printable(warning))).is_some()
 }
 
-fn outage(name: &str, forecast: &Forecast) -> Option<String> {
+/// Why the node must not be stopped, according to the forecast without it.
+pub(in crate::cli) fn outage(name: &str, forecast: &Forecast) -> Option<String> {
     let Forecast { voters, needed, vips, safe_to_stop: false } = forecast else { return None };
     let mut lost = vips.iter().filter(|vip| vip.owner.is_some() && vip.new_owner.is_none());
     let first = &lost.next()?.name;
