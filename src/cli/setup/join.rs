@@ -12,6 +12,7 @@ use crate::config::file::{replace_config, set_node_key};
 use crate::config::{self, Announce, Config, NewNode, Seed, Vip, key};
 use crate::engine::membership;
 use crate::io::cloud;
+use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::join::peers::Peers;
 use crate::io::cluster::join::{Joined, NodeRequest, join, token_file};
 use crate::io::cluster::state;
@@ -106,14 +107,42 @@ pub(in crate::cli) fn join_cluster(args: &Args, paths: &Paths) -> Result<(), Fai
     {
         return repeat(node, args, paths).map_err(failed);
     }
+    if is_unfinished(paths)
+        && let Ok(Some(node)) = Existing::find(paths)
+        && has_token(&node, args)
+    {
+        return repeat(node, args, paths).map_err(failed);
+    }
 
     if args.waits() && !args.node.use_config {
         set_old_file_aside(&paths.config).map_err(failed)?;
     }
     // These need no network, so that a mistake does not use up the token.
     new_node::refuse_used_host(paths, !args.node.use_config).map_err(failed)?;
+    refuse_full_disk(&paths.config).map_err(failed)?;
     let (joined, new_node) = Search::run(args, paths)?;
     finish(args, paths, &joined, new_node).map_err(failed)
+}
+
+/// Whether an earlier run may have ended before its last step.
+fn is_unfinished(paths: &Paths) -> bool {
+    let dir = &paths.state_dir;
+    !paths.config.exists() || (state::applied::load(dir).is_none() && state::last_generation(dir) == 0)
+}
+
+/// Whether the command's token belongs to the node's cluster.
+fn has_token(node: &Existing, args: &Args) -> bool {
+    let token = token_file::read(args.token_file.as_deref());
+    token.is_ok_and(|token| node.document.tokens.iter().any(|it| it.id == token.id))
+}
+
+/// Fails if the configuration file will find no room.
+fn refuse_full_disk(config: &Path) -> Result<(), String> {
+    let Some(dir) = config.ancestors().skip(1).find(|dir| dir.exists()) else { return Ok(()) };
+    match StateDir::check_writable(dir) {
+        Err(error) if error.is_full_disk() => Err(error.to_string()),
+        _ => Ok(()),
+    }
 }
 
 /// A boot script must also work on a host that has only lost its state directory.
@@ -131,13 +160,15 @@ fn set_old_file_aside(path: &Path) -> Result<(), String> {
 
 /// The command on a host that has a node.
 fn repeat(node: Existing, args: &Args, paths: &Paths) -> Result<(), String> {
-    // The first run was interrupted before its last step.
-    if !paths.config.exists()
+    if is_unfinished(paths)
         && let Some(member) = node.document.member(node.identity.node)
     {
         let peers = Peers::look_up(&args.peers).addresses;
-        let new_node =
-            NodeArgs { name: Some(member.name.clone()), ..args.node.clone() }.new_node(peers.clone())?;
+        let mut new_node = None;
+        if !paths.config.exists() {
+            let named = NodeArgs { name: Some(member.name.clone()), ..args.node.clone() };
+            new_node = named.new_node(peers.clone())?;
+        }
         let joined =
             Joined { identity: node.identity, document: node.document, peers, settings: String::new() };
         return finish(args, paths, &joined, new_node);
@@ -149,10 +180,8 @@ fn repeat(node: Existing, args: &Args, paths: &Paths) -> Result<(), String> {
         known.extend(state::load_peers(&paths.state_dir).into_iter().map(|(_, address)| address));
         known.push(config.node.listen);
 
-        let token = token_file::read(args.token_file.as_deref());
-        let has_token = token.is_ok_and(|token| node.document.tokens.iter().any(|it| it.id == token.id));
-        let is_same =
-            has_token || Peers::look_up(&args.peers).addresses.iter().any(|peer| known.contains(peer));
+        let is_same = has_token(&node, args)
+            || Peers::look_up(&args.peers).addresses.iter().any(|peer| known.contains(peer));
         existing::require("the cluster of these members", is_same)?;
     } else if let Ok(config) = paths.load() {
         warn_of_missing_vips(&args.node, &config);
@@ -242,13 +271,17 @@ fn finish(args: &Args, paths: &Paths, joined: &Joined, new_node: Option<NewNode>
             with_way_back(&text, &seeds, args, joined)?
         }
     };
-    replace_config(&paths.config, &text).map_err(|error| {
-        format!(
-            "joined the cluster, but {error}\nWrite this text to {} yourself:\n{text}",
-            paths.config.display()
-        )
-    })?;
-    init::note_applied(&text, &paths.state_dir)?;
+    // The operator may have followed the advice below.
+    if !config::read(&paths.config).is_ok_and(|present| present == text) {
+        replace_config(&paths.config, &text).map_err(|error| {
+            format!(
+                "joined the cluster, but {error}\nCorrect that and repeat the command, or write this text to {} yourself:\n{text}",
+                paths.config.display()
+            )
+        })?;
+    }
+    init::note_applied(&text, &paths.state_dir)
+        .map_err(|error| format!("{error}; then repeat the command"))?;
     let mut config = Config::parse_with(&text, &paths.config, settings).map_err(|error| {
         format!(
             "joined the cluster, but the daemon cannot start before you correct the configuration:\n{error}"

@@ -44,6 +44,9 @@ pub fn admit(
         Some(_) => {
             return Err(JoinRefusal::BadRequest("this key belongs to a node with another name".into()));
         }
+        None if document.voters.removed.contains(&node) => {
+            return Err(JoinRefusal::BadRequest("this key belongs to a removed node".into()));
+        }
         None => {}
     }
     let mut next = forget(document, left).unwrap_or_else(|| document.clone());

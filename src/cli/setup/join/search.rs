@@ -202,7 +202,7 @@ impl Search<'_> {
     fn is_final(&self, error: &JoinError) -> bool {
         use JoinRefusal::{BadProof, Expired, NameTaken, Revoked, Used, WrongName, WrongRole};
         match error {
-            JoinError::Identity(_) => true,
+            JoinError::Identity(_) | JoinError::NotStored(_) => true,
             // A host can boot before the one that it replaces has stopped.
             JoinError::Refused(NameTaken { .. }) => self.args.create_with.is_none(),
             JoinError::Refused(why) => matches!(

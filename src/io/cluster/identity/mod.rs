@@ -3,6 +3,7 @@
 //! ```text
 //! <state dir>/identity.pem        the node's private key
 //! <state dir>/identity.next.pem   the key that will replace it, until the cluster has accepted that
+//! <state dir>/identity.join.pem   the key with which this host has asked to join, until it has stored the answer
 //! ```
 //! There are no certificates. A node belongs to the cluster if its public key is in the cluster document ([`Members`]), until it is removed
 //! there.
@@ -29,6 +30,7 @@ use store::{StateDir, read_private};
 
 const IDENTITY_FILE: &str = "identity.pem";
 pub(super) const NEXT_FILE: &str = "identity.next.pem";
+pub(super) const JOIN_FILE: &str = "identity.join.pem";
 
 /// Why a node's identity cannot be loaded, created or changed.
 #[derive(Debug, thiserror::Error)]
@@ -106,6 +108,27 @@ impl Identity {
             StoreError::Exists(path) => IdentityError::Exists { path },
             other => other.into(),
         })
+    }
+
+    /// The key that [`Identity::save_for_join`] has stored. `None`: there is none, or it cannot be read.
+    pub(super) fn of_unfinished_join(dir: &Path) -> Option<Identity> {
+        let pem = read_private(&dir.join(JOIN_FILE)).ok()??;
+        let (key, node) = Key::from_pem(&pem).ok()?;
+        Some(Identity::new(node, key, None))
+    }
+
+    /// Stores the key before a cluster can admit it. That does not make the host a node.
+    pub(super) fn save_for_join(&self, state: &StateDir) -> Result<(), StoreError> {
+        state.replace(JOIN_FILE, self.keys.present.load().to_pem(self.node).as_bytes())
+    }
+
+    /// Makes the key of [`Identity::save_for_join`] the node's identity. That needs no more room on the disk.
+    pub(super) fn finish_join(&self, state: &StateDir) -> Result<(), StoreError> {
+        // Another `join` on this host may have replaced the file.
+        if Identity::of_unfinished_join(state.dir()).is_none_or(|stored| stored.node != self.node) {
+            self.save_for_join(state)?;
+        }
+        state.rename(JOIN_FILE, IDENTITY_FILE)
     }
 
     #[must_use]

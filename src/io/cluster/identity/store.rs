@@ -37,11 +37,16 @@ pub enum StoreError {
     Busy(PathBuf),
 }
 
+impl StoreError {
+    #[must_use]
+    pub fn is_full_disk(&self) -> bool {
+        matches!(self, StoreError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+    }
+}
+
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "nothing was changed: make room on that file system"
-        }
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "that disk is full: make room on it",
         io::ErrorKind::PermissionDenied => "run this as the user that owns it, usually root",
         io::ErrorKind::ReadOnlyFilesystem => "mount it writable or set another --state-dir",
         io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => "set another --state-dir",
@@ -148,14 +153,29 @@ impl StateDir {
         self.sync()
     }
 
+    /// Gives a file another name, and replaces the file with that name.
+    pub fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        let path = self.path(to);
+        fs::rename(self.path(from), &path).map_err(io_error("write", &path))?;
+        self.sync()
+    }
+
     /// Removes a file that [`StateDir::create`] has created, if a later step has failed.
     pub fn remove(&self, name: &str) {
         let _ = fs::remove_file(self.path(name));
     }
 
-    /// Checks that a file can be written, before a step that cannot be undone.
+    /// Checks that a small file can be written, before a step that cannot be undone.
     pub fn check_room(&self) -> Result<(), StoreError> {
-        let draft = self.write_draft("room", &[0; 16 * 1024])?;
+        self.check_room_for(16 * 1024)
+    }
+
+    /// Like [`StateDir::check_room`], for this number of bytes.
+    pub fn check_room_for(&self, size: usize) -> Result<(), StoreError> {
+        let draft = self.write_draft("room", &vec![0; size]).map_err(|error| match error {
+            StoreError::Io { source, .. } => io_error("write to", &self.path)(source),
+            other => other,
+        })?;
         let _ = fs::remove_file(draft);
         Ok(())
     }

@@ -3,8 +3,8 @@
 use super::{BRIEF_TIMEOUT, BUSY, DONE, NO_CLUSTER, exporter};
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::identity::tls::{SERVER_NAME, client_config_for_join, level_of};
-use crate::io::cluster::identity::{Identity, IdentityError, refuse_existing};
-use crate::io::cluster::state::{StoredCluster, keep_cluster};
+use crate::io::cluster::identity::{Identity, IdentityError, JOIN_FILE, refuse_existing};
+use crate::io::cluster::state::{StateError, StoredCluster, keep_cluster};
 use crate::io::sys::netlink::vrf::Vrf;
 use haclusterd_proto::document::Document;
 use haclusterd_proto::join::{
@@ -17,7 +17,7 @@ use haclusterd_proto::{Level, Role, codec};
 use socket2::{Domain, Socket, Type};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
@@ -28,6 +28,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of attempts if an answer is lost.
 const ATTEMPTS: usize = 3;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Free bytes that the state directory must have before the token is used. The cluster document is not known yet. If it is larger,
+/// the host is a member that cannot start until the join is repeated.
+const ROOM: usize = 128 * 1024;
 /// TLS alert `no_application_protocol` as QUIC carries it (RFC 9001 4.8).
 const NO_SUCH_PROTOCOL: u64 = 0x100 + 120;
 
@@ -76,21 +79,30 @@ pub enum JoinError {
     Busy { peer: SocketAddr },
     #[error("the cluster has refused the join: {0}")]
     Refused(JoinRefusal),
-    #[error(
-        "the connection to {peer} was lost before the answer arrived ({what}): nothing was saved here, but \
-         the token may have been used: run `haclusterd token list` on a member"
-    )]
+    #[error("the connection to {peer} was lost before the answer arrived ({what}): repeat the command")]
     Lost { peer: SocketAddr, what: String },
     #[error(
         "{peer} has sent an invalid answer ({what}): nothing was saved; use the same version of haclusterd \
          on both hosts"
     )]
     BadAnswer { peer: SocketAddr, what: String },
+    #[error("the cluster has admitted this host, but: {0}; then repeat the command, with the same token")]
+    NotStored(StateError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
 impl JoinError {
+    /// Whether the cluster may have admitted the node, or may still do so.
+    fn may_be_admitted(&self) -> bool {
+        matches!(
+            self,
+            JoinError::Lost { .. }
+                | JoinError::BadAnswer { .. }
+                | JoinError::Refused(JoinRefusal::Undecided(_))
+        )
+    }
+
     /// The exit code, from 10 to 29, so that scripts can tell the causes apart.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
@@ -103,7 +115,7 @@ impl JoinError {
             JoinError::NotHaclusterd { .. } => 13,
             JoinError::Busy { .. } => 14,
             JoinError::Lost { .. } | JoinError::BadAnswer { .. } => 15,
-            JoinError::Identity(_) => 16,
+            JoinError::Identity(_) | JoinError::NotStored(_) => 16,
             JoinError::Refused(refusal) => match refusal {
                 JoinRefusal::UnknownToken => 20,
                 JoinRefusal::Expired { .. } => 21,
@@ -122,6 +134,9 @@ impl JoinError {
 
 /// Joins a cluster through `peer`, and saves the new identity. `bind` is this node's own address; its port may be 0.
 ///
+/// A cluster gives a key that it has admitted the same answer again. So the key is stored first, and a join that has failed at any
+/// later step can be repeated.
+///
 /// # Errors
 /// If the peer cannot be reached, does not belong to the token's cluster, or refuses, or if the identity cannot be
 /// saved.
@@ -132,18 +147,51 @@ pub async fn join(
     request: NodeRequest,
 ) -> Result<Joined, JoinError> {
     check_name(&request.name).map_err(IdentityError::from)?;
-    check_state_dir(&request)?;
-    let identity = Identity::generate()?;
-    let mut welcome = ask_to_join(peer, bind, token, &request, &identity).await;
-    for _ in 1..ATTEMPTS {
-        // The node may be a member already. With the same key, it gets the same answer.
-        if !matches!(welcome, Err(JoinError::Lost { .. })) {
-            break;
+    let dir = request.state_dir.clone();
+    check_state_dir(&dir)?;
+
+    if let Some(identity) = Identity::of_unfinished_join(&dir) {
+        match ask_until_answered(peer, bind, token, &request, &identity).await {
+            // The cluster has that key under another name, or has removed it.
+            Err(JoinError::Refused(JoinRefusal::BadRequest(_))) => {}
+            welcome => return keep(peer, welcome?, identity, request),
         }
-        sleep(RETRY_INTERVAL).await;
-        welcome = ask_to_join(peer, bind, token, &request, &identity).await;
+    }
+
+    let identity = Identity::generate()?;
+    StateDir::lock(&dir).and_then(|state| identity.save_for_join(&state)).map_err(IdentityError::from)?;
+    let welcome = ask_until_answered(peer, bind, token, &request, &identity).await;
+    // Hosts that are copied from this one must not begin with one key.
+    if welcome.as_ref().is_err_and(|error| !error.may_be_admitted())
+        && let Ok(state) = StateDir::lock(&dir)
+    {
+        state.remove(JOIN_FILE);
     }
     keep(peer, welcome?, identity, request)
+}
+
+/// Asks again if the answer is lost. If no later attempt gets one, returns that loss.
+async fn ask_until_answered(
+    peer: SocketAddr,
+    bind: SocketAddr,
+    token: &Token,
+    request: &NodeRequest,
+    identity: &Identity,
+) -> Result<Welcome, JoinError> {
+    let first = ask_to_join(peer, bind, token, request, identity).await;
+    if !matches!(first, Err(JoinError::Lost { .. })) {
+        return first;
+    }
+
+    for _ in 1..ATTEMPTS {
+        sleep(RETRY_INTERVAL).await;
+        match ask_to_join(peer, bind, token, request, identity).await {
+            Err(JoinError::Lost { .. }) => {}
+            answer @ (Ok(_) | Err(JoinError::Refused(_))) => return answer,
+            Err(_) => break,
+        }
+    }
+    first
 }
 
 /// Makes one attempt to join.
@@ -206,9 +254,9 @@ impl Session {
 }
 
 /// Checks that the identity can be saved, before the token is used.
-fn check_state_dir(request: &NodeRequest) -> Result<(), IdentityError> {
-    refuse_existing(&request.state_dir)?;
-    Ok(StateDir::lock(&request.state_dir)?.check_room()?)
+fn check_state_dir(dir: &Path) -> Result<(), IdentityError> {
+    refuse_existing(dir)?;
+    Ok(StateDir::lock(dir)?.check_room_for(ROOM)?)
 }
 
 async fn exchange(
@@ -286,9 +334,8 @@ fn keep(
     let document = newest.document.clone();
     let state = StateDir::lock(&node.state_dir).map_err(IdentityError::from)?;
     refuse_existing(&node.state_dir)?;
-    let stored = keep_cluster(&state, &StoredCluster::new(newest, state_id));
-    stored.map_err(|error| IdentityError::Ours(error.to_string()))?;
-    identity.save(&state)?;
+    keep_cluster(&state, &StoredCluster::new(newest, state_id)).map_err(JoinError::NotStored)?;
+    identity.finish_join(&state).map_err(|error| JoinError::NotStored(error.into()))?;
 
     // With 1:1 NAT, members do not know the address at which this node reaches them.
     if !peers.contains(&peer) {
