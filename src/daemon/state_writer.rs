@@ -43,7 +43,7 @@ impl StateWriter {
         }
     }
 
-    /// Waits until all earlier writes were tried.
+    /// Waits until all earlier writes were tried, and those that had failed once more.
     pub async fn flush(&self) {
         let (sender, done) = oneshot::channel();
         let _ = self.0.send(Job::Flush(sender)).await;
@@ -56,12 +56,13 @@ async fn run(dir: PathBuf, mut jobs: mpsc::Receiver<Job>) {
     let mut retry = tokio::time::interval(RETRY_INTERVAL);
     retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
+        let mut flushed = None;
         let writes = tokio::select! {
             job = jobs.recv() => match job {
                 Some(Job::Write(what, write)) => BTreeMap::from([(what, write)]),
                 Some(Job::Flush(done)) => {
-                    let _ = done.send(());
-                    continue;
+                    flushed = Some(done);
+                    failed.clone()
                 }
                 None => return,
             },
@@ -77,6 +78,9 @@ async fn run(dir: PathBuf, mut jobs: mpsc::Receiver<Job>) {
                 }
                 _ => drop(failed.remove(what)),
             }
+        }
+        if let Some(done) = flushed {
+            let _ = done.send(());
         }
     }
 }

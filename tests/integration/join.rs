@@ -10,7 +10,7 @@ use haclusterd_proto::codec;
 use haclusterd_proto::document::{Document, Member, ProvenDocument};
 use haclusterd_proto::join::{EXPORTER_LABEL, JoinRefusal, JoinReply, JoinRequest, mask_secret};
 use haclusterd_proto::token::{Token, TokenId, TokenRecord};
-use haclusterd_proto::{ClusterId, Level, Role};
+use haclusterd_proto::{ClusterId, Level, NodeId, Role};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -131,6 +131,7 @@ impl Node {
         let (dir, joined) = self.join(name, token).await;
         assert!(begun.elapsed() < Duration::from_secs(3), "a refusal is immediate");
         assert!(matches!(Identity::load(dir.path()), Err(IdentityError::Missing(_))), "nothing was saved");
+        assert!(!dir.path().join("identity.join.pem").exists());
         match joined {
             Err(JoinError::Refused(refusal)) => refusal,
             other => panic!("{other:?}"),
@@ -253,6 +254,49 @@ async fn existing_identity_is_noticed_before_the_token_is_used() {
     let error = joined.unwrap_err();
     assert!(matches!(error, JoinError::Identity(IdentityError::Exists { .. })), "{error:?}");
     first.join("lb2", &token).await.1.unwrap();
+}
+
+/// Has the cluster admit lb2, which then cannot store the cluster document. Returns its directory and its ID.
+async fn fail_after_admission(first: &Node, token: &Token) -> (TempDir, NodeId) {
+    let dir = tempfile::tempdir().unwrap();
+    let obstacle = dir.path().join(".cluster.json.tmp");
+    std::fs::create_dir(&obstacle).unwrap();
+
+    let joined = join(first.address, LOCALHOST.parse().unwrap(), token, node("lb2", dir.path())).await;
+    let error = joined.unwrap_err().to_string();
+    assert!(error.contains("cluster.json") && error.contains("repeat the command"), "{error}");
+
+    std::fs::remove_dir(obstacle).unwrap();
+    let admitted = first.document.lock().unwrap().document.named("lb2").unwrap().node();
+    (dir, admitted)
+}
+
+#[tokio::test]
+async fn join_whose_answer_was_not_stored_can_be_repeated_with_the_used_token() {
+    let first = Node::first().await;
+    let token = first.token(wanted());
+    let (dir, admitted) = fail_after_admission(&first, &token).await;
+
+    join(first.address, LOCALHOST.parse().unwrap(), &token, node("lb2", dir.path())).await.unwrap();
+    assert_eq!(Identity::load(dir.path()).unwrap().node, admitted);
+    assert!(!dir.path().join("identity.join.pem").exists());
+}
+
+#[tokio::test]
+async fn unfinished_join_takes_a_new_key_after_a_removal_or_with_another_name() {
+    for (name, is_removed) in [("lb2", true), ("lb3", false)] {
+        let first = Node::first().await;
+        let (dir, admitted) = fail_after_admission(&first, &first.token(wanted())).await;
+        if is_removed {
+            let document = &mut first.document.lock().unwrap().document;
+            document.members.retain(|member| member.node() != admitted);
+            document.voters.removed.push(admitted);
+        }
+
+        let token = first.token(wanted());
+        let joined = join(first.address, LOCALHOST.parse().unwrap(), &token, node(name, dir.path())).await;
+        assert_ne!(joined.unwrap().identity.node, admitted, "{name}");
+    }
 }
 
 async fn send_changed_request(

@@ -3,7 +3,7 @@
 use crate::disk::Disk;
 use crate::lab::{JOINS_LATER, Lab};
 use crate::nemesis::clocks;
-use crate::orders::ends;
+use crate::orders::{ends, said};
 use crate::{in_parallel, timed, timing};
 use std::process::Stdio;
 use std::time::Duration;
@@ -220,6 +220,101 @@ fn standby_on_all_hosts_at_once_is_refused_on_one() {
             lab.until_owned_by(1);
             lab.until_ok(1..=3);
         }
+    });
+}
+
+/// Restarts the node with its state directory on a disk of its own.
+fn own_disk(lab: &mut Lab, host: usize) -> Disk {
+    lab.node(host).stop();
+    lab.node(host).back_up("state-before");
+    let state = lab.nodes[host - 1].state();
+    let disk = Disk::new(&state);
+    let before = state.with_file_name("state-before");
+    lab.net.must(host, &format!("cp -a {}/. {}", before.display(), state.display()));
+    lab.node(host).start();
+    disk
+}
+
+#[test]
+fn move_to_a_full_disk_is_refused_and_lasts_when_repeated() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member", "member"], VIP);
+        let disk = own_disk(&mut lab, 2);
+        lab.until_ok(1..=2);
+
+        disk.fill();
+        for host in 1..=2 {
+            ends(&lab, host, "move 10.0.0.100 lb2", 1, "No space left on device");
+        }
+        assert!(lab.vip_status(1)["moved_to"].is_null());
+        disk.free();
+        ends(&lab, 1, "move 10.0.0.100 lb2", 0, "moves to lb2");
+        lab.node(2).restart();
+        lab.until("the move is back", |lab| lab.vip_status(1)["moved_to"] == "lb2");
+        lab.until_ok(1..=2);
+
+        disk.fill();
+        ends(&lab, 1, "move 10.0.0.100 auto", 0, "");
+        lab.until("the end is stored", |lab| !lab.nodes[1].state().join("moves.json").exists());
+        ends(&lab, 1, "move 10.0.0.100 lb2 --force", 1, "a restart of a daemon will undo that");
+        lab.until_owned_by(2);
+        ends(&lab, 1, "vip add 10.0.0.101/24", 0, "decided alone, because lb2 cannot store its state");
+        lab.node(2).stop();
+    });
+}
+
+#[test]
+fn changes_name_the_full_disks_of_voters_and_work_when_repeated() {
+    in_parallel(|| {
+        let mut lab = Lab::form(THREE, VIP);
+        let mut disks = Vec::new();
+        for host in 2..=3 {
+            disks.push(own_disk(&mut lab, host));
+            lab.until_ok(1..=3);
+        }
+        lab.until_voters(&[1, 2, 3], &["lb1", "lb2", "lb3"]);
+
+        for command in ["vip add 10.0.0.101/24", "token create", "voter remove lb3"] {
+            disks.iter().for_each(Disk::fill);
+            let output = lab.nodes[0].run(&command.split(' ').collect::<Vec<_>>());
+            let said = said(&output);
+            assert_eq!(output.status.code(), Some(1), "{command}: {said}");
+            assert!(said.contains("lb2 cannot store") && said.contains("lb3 cannot store"), "{said}");
+            assert!(said.contains("No space left") && !said.contains("no answer"), "{said}");
+
+            disks.iter().for_each(Disk::free);
+            ends(&lab, 1, command, 0, "");
+        }
+        (2..=3).for_each(|host| lab.node(host).kill());
+    });
+}
+
+#[test]
+fn join_on_a_full_disk_keeps_the_token() {
+    in_parallel(|| {
+        let mut lab = Lab::form(&["member", JOINS_LATER], VIP);
+        let state = lab.nodes[1].state();
+        let token = state.with_file_name("token");
+        std::fs::write(&token, lab.nodes[0].must(&["token", "create"])).unwrap();
+        let join = format!("join 10.0.0.11 --name lb2 --token-file {}", token.display());
+
+        std::fs::create_dir_all(&state).unwrap();
+        let disk = Disk::new(&state);
+        std::fs::write(state.join("spare"), [1; 32 * 1024]).unwrap();
+        disk.fill();
+        std::fs::remove_file(state.join("spare")).unwrap();
+        ends(&lab, 2, &join, 16, "that disk is full");
+        assert!(!lab.nodes[0].must(&["members"]).contains("lb2"));
+
+        disk.free();
+        // Only the last step fails.
+        let obstacle = state.join(".applied.json.tmp");
+        std::fs::create_dir(&obstacle).unwrap();
+        ends(&lab, 2, &join, 1, "repeat the command");
+        std::fs::remove_dir(obstacle).unwrap();
+        ends(&lab, 2, &join, 0, "lb2 joined");
+        ends(&lab, 2, &join, 1, "already has an identity");
+        lab.node(1).stop();
     });
 }
 

@@ -1,5 +1,6 @@
 //! Commands that change a running cluster: its settings, its members and the owners of its VIPs.
 
+mod disks;
 mod effect;
 pub(super) mod last_two;
 pub(super) mod new_vip;

@@ -1,6 +1,6 @@
 //! `haclusterd standby`, `unstandby`, `move` and `reload`.
 
-use super::{effect, settings};
+use super::{disks, effect, settings};
 use crate::cli::output::print;
 use crate::cli::output::prompt::{CANCELED, Confirmation};
 use crate::cli::output::table::printable;
@@ -81,7 +81,7 @@ Example: haclusterd move 10.0.0.100 lb2 --for 1h
 
 Exit codes:
   0  the node owns the VIP
-  1  refused, or not done within 30 s (120 s in a slow cloud)
+  1  refused, not stored, or not done within 30 s (120 s in a slow cloud)
   3  the daemon does not answer")]
 pub(in crate::cli) struct Move {
     /// Name or address of the VIP
@@ -93,7 +93,7 @@ pub(in crate::cli) struct Move {
     /// End the move after this time, for example 1h
     #[arg(long = "for", value_name = "TIME", value_parser = crate::cli::config_parser(humantime::parse_duration))]
     lasts: Option<Duration>,
-    /// Move it even if that node's ports are closed, or the cloud's API fails
+    /// Move it even if that node's ports are closed or its disk is full, or the cloud's API fails
     #[arg(long)]
     force: bool,
 }
@@ -308,6 +308,15 @@ fn request_move(args: &Move, socket: &Path) -> u8 {
     simulate::warn_of_missing_ports(socket);
 
     let to = (args.node != AUTO).then(|| args.node.clone());
+    if let Some(to) = &to
+        && !args.force
+        && let Some(problem) = disks::lasting(|| disks::problem_of(to, &snapshot, socket))
+    {
+        return fail(&format!(
+            "{vip} was not moved: {problem}; to move it only until the daemon there restarts, add --force"
+        ));
+    }
+
     let for_s = args.lasts.map(|span| u32::try_from(span.as_secs()).unwrap_or(u32::MAX).max(1));
     let request = Request::Node(match to.clone() {
         Some(to) if args.force => NodeCommand::ForcedMove { vip: vip.clone(), to, for_s },
@@ -321,9 +330,9 @@ fn request_move(args: &Move, socket: &Path) -> u8 {
     let began = Instant::now();
     match ask::request_change(socket, &request, ask::CHANGE_TIMEOUT) {
         Err(code) => code,
-        Ok(text) if to.is_none() => ask::succeed(&text),
+        Ok(text) if to.is_none() => confirm_move(&text, &vip, None, &snapshot, socket),
         Ok(text) => match wait_for_move(socket, Some((&vip, &args.node)), is_moved, repeat) {
-            Ok(Some(_)) => ask::succeed(&text),
+            Ok(Some(_)) => confirm_move(&text, &vip, to.as_deref(), &snapshot, socket),
             Ok(None)
                 if ask::snapshot(socket, None)
                     .is_ok_and(|now| now.vips.iter().any(|one| one.name == vip && one.owner == to)) =>
@@ -336,6 +345,24 @@ fn request_move(args: &Move, socket: &Path) -> u8 {
             Ok(None) => cancel_move(socket, &vip, &args.node, &request, began.elapsed()),
             Err(code) => code,
         },
+    }
+}
+
+/// Prints the result of a move that is done, and returns the exit code. It fails if a node could not store its part.
+fn confirm_move(text: &str, vip: &str, to: Option<&str>, before: &Snapshot, socket: &Path) -> u8 {
+    let mut storing = Vec::from_iter(to);
+
+    // The target of the last move must store its end. If that was its only one, it deletes the file, which needs no room.
+    let target_of = |name: &str| before.vips.iter().find(|one| one.name == name)?.moved_to.as_deref();
+    if let Some(last) = target_of(vip)
+        && before.vips.iter().any(|other| other.name != vip && other.moved_to.as_deref() == Some(last))
+    {
+        storing.push(last);
+    }
+
+    match disks::lasting(|| storing.iter().find_map(|node| disks::problem_of(node, before, socket))) {
+        Some(problem) => fail(&format!("{text}, but a restart of a daemon will undo that: {problem}")),
+        None => ask::succeed(text),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `haclusterd voter` and `haclusterd remove`: change the voters and the members, one
 //! voter at a time.
 
-use super::{effect, last_two};
+use super::{disks, effect, last_two};
 use crate::cli::output::print;
 use crate::cli::output::prompt::{self, Confirmation};
 use crate::cli::{ANSWER_TIMEOUT, ask, complete, fail, no_daemon};
@@ -270,7 +270,11 @@ fn describe_voters(cluster: &Cluster) -> String {
 
 /// Requests a change, waits until it is done, and returns the exit code.
 fn change(socket: &Path, request: VoterRequest) -> u8 {
-    let text = match ask::request_change(socket, &Request::Voters(request), ANSWER_TIMEOUT) {
+    if let Some(problems) = disks::lasting(|| disks::obstacle_to(&request, socket)) {
+        return fail(&format!("nothing has changed: {problems}"));
+    }
+
+    let text = match ask::request_change(socket, &Request::Voters(request.clone()), ANSWER_TIMEOUT) {
         Ok(text) => text,
         Err(code) => return code,
     };
@@ -287,10 +291,14 @@ fn change(socket: &Path, request: VoterRequest) -> u8 {
             print::text(&format!("{text}\n{}", describe(&cluster)));
             0
         }
-        Ok(None) => fail(&format!(
-            "not done within {} s: {text}; the change continues, and `haclusterd voter list` shows it",
-            ask::CHANGE_TIMEOUT.as_secs()
-        )),
+        Ok(None) => {
+            let cause = disks::obstacle_to(&request, socket).map(|problems| format!("; {problems}"));
+            fail(&format!(
+                "not done within {} s: {text}; the change continues, and `haclusterd voter list` shows it{}",
+                ask::CHANGE_TIMEOUT.as_secs(),
+                cause.unwrap_or_default()
+            ))
+        }
         Err(code) => code,
     }
 }

@@ -27,7 +27,7 @@ use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::document::{Change, Document, Member, ProvenDocument};
 use haclusterd_proto::{Level, NodeId};
 use serde::de::DeserializeOwned;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -48,6 +48,9 @@ pub(in crate::daemon) type HasOtherStart = Box<dyn Fn(NodeId, u64, u64) -> bool 
 /// A write that is under way. Its result says whether it has succeeded.
 type Write = BoxFuture<'static, bool>;
 
+/// The members that report that they cannot store their state, each with the text of that problem.
+type Unwritable = Arc<Mutex<BTreeMap<NodeId, String>>>;
+
 enum Job {
     Change { id: u64, text: String, edit: Edit, answer: oneshot::Sender<Result<(), String>> },
     Voters(Option<VoterSet>),
@@ -63,6 +66,7 @@ pub(in crate::daemon) struct ClusterDocument {
     /// The voters that do not vote about the document (D3).
     pub abstaining: watch::Receiver<Vec<NodeId>>,
     write_failure: Arc<Mutex<Option<String>>>,
+    unwritable: Unwritable,
     /// See [`releases::shared_files`].
     shared_files: Arc<Mutex<String>>,
     notices: Arc<Mutex<Notices>>,
@@ -92,6 +96,7 @@ impl ClusterDocument {
         let consensus = Consensus::new(identity.node, stored.newest.document.clone(), stored.votes, proposer);
         let (abstaining_sender, abstaining) = watch::channel(Vec::new());
         let write_failure = Arc::<Mutex<_>>::default();
+        let unwritable = Unwritable::default();
 
         let message = encode(DOCUMENT, &stored.newest).ok();
         let notices =
@@ -105,6 +110,7 @@ impl ClusterDocument {
             changes: ChangeQueue::new(consensus, clock::now()),
             write: None,
             write_failure: write_failure.clone(),
+            unwritable: unwritable.clone(),
             shared_files: shared_files.clone(),
             abstaining: abstaining_sender,
             compared: HashMap::new(),
@@ -133,6 +139,7 @@ impl ClusterDocument {
             newest,
             abstaining,
             write_failure,
+            unwritable,
             shared_files,
             notices,
             transport,
@@ -196,11 +203,22 @@ impl ClusterDocument {
         locked(&self.write_failure).clone()
     }
 
+    /// Sets the members that cannot store their state, each with the text of that problem.
+    pub fn set_unwritable(&self, problems: BTreeMap<NodeId, String>) {
+        *locked(&self.unwritable) = problems;
+    }
+
     /// If this node has decided the newest version alone, says so.
     pub fn decided_alone(&self) -> Option<String> {
         let document = &self.newest().document;
         document.stamp.decided_alone_by().filter(|node| *node == self.node)?;
         let others = document.voters.voters.iter().filter(|node| **node != self.node);
+        if let Some(problem) =
+            others.clone().find_map(|node| disk::problem_of(*node, &self.unwritable, &self.transport))
+        {
+            return Some(format!("this node has decided alone, because {problem}"));
+        }
+
         let names: Vec<String> = others.map(|node| document.name_of(*node)).collect();
         let names = names.join(", ");
         (!names.is_empty()).then(|| {
@@ -266,6 +284,7 @@ struct Keeper {
     state_dir: PathBuf,
     write: Option<Write>,
     write_failure: Arc<Mutex<Option<String>>>,
+    unwritable: Unwritable,
     shared_files: Arc<Mutex<String>>,
     abstaining: watch::Sender<Vec<NodeId>>,
     /// For each voter, the number of its last start after which it was sent the document to compare.
@@ -619,7 +638,7 @@ impl Keeper {
     }
 
     fn describe(&self, failure: Failure) -> String {
-        let (silent, abstained) = match failure {
+        let (mut silent, abstained) = match failure {
             Failure::Refused(why) => return why,
             Failure::Undecided { silent, abstained } => (silent, abstained),
         };
@@ -632,6 +651,9 @@ impl Keeper {
         };
         let (count, quorum) = (document.voters.deciders().len(), document.voters.deciders().len() / 2 + 1);
         let mut text = format!("{quorum} of {count} voters must agree");
+        let disk_of = |node: &NodeId| disk::problem_of(*node, &self.unwritable, &self.transport);
+        let disks: Vec<String> = silent.iter().filter_map(disk_of).collect();
+        silent.retain(|node| disk_of(node).is_none());
         if !silent.is_empty() {
             text += &format!(", but no answer has come from: {}", names(&silent));
         }
@@ -641,6 +663,9 @@ impl Keeper {
                  copied: {}",
                 names(&abstained)
             );
+        }
+        if !disks.is_empty() {
+            return format!("{text}; {}", disks.join("; "));
         }
         text + "; start the voters that are down, or if too many stay off, see `haclusterd voter recover --help`"
     }

@@ -399,12 +399,17 @@ impl Reports {
         locked(&self.by_node).retain(|node, _| *node == self.node.identity.node || members.contains(node));
     }
 
-    /// Tells the engine which nodes cannot store their state, if that has changed.
+    /// Tells the cluster document and the engine which nodes cannot store their state.
     fn tell_unwritable(&self) {
         let reports = locked(&self.by_node);
-        let failing =
-            reports.iter().filter(|(_, report)| report.warnings.iter().any(Problem::is_unwritable_state));
-        let nodes: Vec<NodeId> = failing.map(|(node, _)| *node).collect();
+        let mut failing = BTreeMap::new();
+        for (node, report) in reports.iter() {
+            if let Some(problem) = report.warnings.iter().find(|problem| problem.is_unwritable_state()) {
+                failing.insert(*node, problem.text.clone());
+            }
+        }
+        let nodes: Vec<NodeId> = failing.keys().copied().collect();
+        self.node.document.set_unwritable(failing);
         if std::mem::replace(&mut *locked(&self.unwritable), nodes.clone()) != nodes {
             self.node.core.send(ToCore::Input(Input::Unwritable(nodes)));
         }

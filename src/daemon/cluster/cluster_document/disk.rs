@@ -1,14 +1,21 @@
 //! Stores the cluster document and this node's votes. A slow disk must not delay the voter set, because a node that acts by an
 //! older one than the others gets no lease.
 
-use super::{Keeper, Write};
+use super::{Keeper, Unwritable, Write};
+use crate::io::cluster::quic::Transport;
 use crate::io::cluster::state::{self, StoredCluster};
 use crate::io::locked;
 use futures::FutureExt;
 use futures::future::ready;
-use haclusterd_proto::Level;
 use haclusterd_proto::cluster::Step;
 use haclusterd_proto::document::Document;
+use haclusterd_proto::{Level, NodeId};
+
+/// Why another node cannot store its vote, and so does not answer. `None`: it reports no such problem, or is not connected.
+pub(super) fn problem_of(node: NodeId, unwritable: &Unwritable, transport: &Transport) -> Option<String> {
+    transport.level(node)?;
+    locked(unwritable).get(&node).cloned()
+}
 
 impl Keeper {
     /// Begins to write the present state.

@@ -22,12 +22,19 @@ pub(super) struct Stored {
 
 /// `wall`: seconds since 1970.
 pub fn store(dir: &Path, moves: &[StoredMove], wall: i64) -> Result<(), StateError> {
+    let state = StateDir::lock(dir)?;
+    // The end of a move must also last on a full disk.
+    if moves.is_empty() {
+        state.remove(MOVES);
+        return Ok(());
+    }
+
     let stored = |StoredMove { vip, to, rest, unaware, overruled }| {
         let for_s = rest.map(|rest| rest.as_secs() + u64::from(rest.subsec_nanos() > 0));
         Stored { vip, to, unaware, overruled, for_s, unix_s: wall }
     };
     let stored: Vec<Stored> = moves.iter().cloned().map(stored).collect();
-    side_files::replace(&StateDir::lock(dir)?, MOVES, &json(&stored))
+    side_files::replace(&state, MOVES, &json(&stored))
 }
 
 /// Returns the moves with the times that are left now. A clock that has gone back cannot make them longer.
