@@ -70,6 +70,7 @@ fn canonical_vip(vip: &Vip) -> String {
     let Vip {
         addresses,
         preempt,
+        stays_by_role,
         preempt_delay,
         balance,
         finish,
@@ -101,6 +102,7 @@ fn canonical_vip(vip: &Vip) -> String {
     nets.sort_unstable();
     let mut text = "vip".to_owned();
     text.extend(nets.iter().map(|net| format!(" {net}")));
+    let preempt = *preempt || *stays_by_role;
     let _ = write!(text, " preempt {preempt} delay_us {}", preempt_delay.as_micros());
     text.extend(balance.iter().map(|port| format!(" balance {port}")));
     let _ = writeln!(text, " finish_us {}", finish.unwrap_or(USUAL_FINISH).as_micros());

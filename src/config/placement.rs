@@ -265,6 +265,24 @@ mod tests {
     }
 
     #[test]
+    fn vip_with_a_role_stays_on_its_owner_unless_its_keys_ask_for_preemption() {
+        for (keys, preempts) in [
+            ("", false),
+            ("preempt = false", false),
+            ("preempt = true", true),
+            ("preempt_delay = '5s'", true),
+        ] {
+            let config = with(&format!("role = 'primary'\n{keys}"));
+            assert_eq!(config.vips[0].preempt, preempts, "{keys}");
+
+            let joined = read(&format!("{NODE}{}{CHECKS}", config.shared_toml()), None).unwrap();
+            assert_eq!((joined.vips[0].preempt, joined.digest()), (preempts, config.digest()), "{keys}");
+        }
+        // 0.6.0 has this digest too.
+        assert_eq!(with("role = 'primary'").digest(), with("role = 'primary'\npreempt = true").digest());
+    }
+
+    #[test]
     fn role_resets_connections_by_default() {
         assert_eq!(with("role = 'primary'").vips[0].finish, Some(Duration::ZERO));
         assert_eq!(with("role = 'primary'\nfinish = '3s'").vips[0].finish, Some(Duration::from_secs(3)));

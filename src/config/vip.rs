@@ -42,6 +42,8 @@ pub struct Vip {
     /// Interface with the virtual MAC on top of `interface`, if the addresses are on one.
     pub virtual_mac: Option<VirtualMac>,
     pub preempt: bool,
+    /// `preempt` is not written, and false because of the `role`.
+    pub stays_by_role: bool,
     pub preempt_delay: Duration,
     /// `preempt_delay` is written, and zero.
     pub preempts_at_once: bool,
@@ -137,7 +139,12 @@ pub(super) fn read(
     let priority = section.read(problems, key::vip::PRIORITY);
     let find_interface = section.get(problems, key::vip::FIND_INTERFACE);
     let reset_delay = section.read(problems, key::vip::RESET_DELAY);
-    Some(Vip { finish, finish_ports, reset_delay, balance, placement, priority, find_interface, ..vip? })
+    let mut vip = vip?;
+    // An old primary that boots may still claim its role. A delay asks for preemption.
+    vip.stays_by_role =
+        placement.role.is_some() && !section.has(key::vip::PREEMPT) && vip.preempt_delay.is_zero();
+    vip.preempt &= !vip.stays_by_role;
+    Some(Vip { finish, finish_ports, reset_delay, balance, placement, priority, find_interface, ..vip })
 }
 
 /// Reads the keys that `[[vip]]` and `[[vrrp]]` have in common. `addresses` is required only if
@@ -238,6 +245,7 @@ pub(super) fn read_common(
         real_prefix,
         virtual_mac: None,
         preempt,
+        stays_by_role: false,
         preempt_delay,
         preempts_at_once: section.has(key::vip::PREEMPT_DELAY) && preempt_delay.is_zero(),
         announce_refresh: (!announce_refresh.is_zero()).then_some(announce_refresh),
@@ -332,6 +340,7 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         routes,
         rules,
         preempt,
+        stays_by_role,
         preempt_delay,
         announce_refresh,
         finish,
@@ -366,7 +375,12 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
         list(key::vip::ADDRESSES, addresses.iter().map(shared)),
         list(key::vip::ROUTES, routes.iter().map(|route| &route.text)),
         list(key::vip::RULES, rules.iter().map(|rule| &rule.text)),
-        preemption(*preempt, *preempt_delay),
+        preemption(*preempt || *stays_by_role, *preempt_delay),
+        if *preempt && placement.role.is_some() && preempt_delay.is_zero() {
+            line(key::vip::PREEMPT, true)
+        } else {
+            String::new()
+        },
         text_line(key::vip::ANNOUNCE_REFRESH, show(announce_refresh.unwrap_or_default())),
         finish.map(|time| text_line(key::vip::FINISH, show(time))).unwrap_or_default(),
         finish_ports

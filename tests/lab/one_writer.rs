@@ -20,10 +20,6 @@ const WITH_STREAM: &str = "
     http { access_log off; keepalive_timeout 1h; server { listen 80; listen 8088; return 200; } }
     stream { server { listen 6432; proxy_pass 127.0.0.1:80; } }";
 
-fn doctor(lab: &Lab) -> String {
-    String::from_utf8(lab.nodes[0].run(&["doctor"]).stdout).unwrap()
-}
-
 /// A connection from a host to this port of the VIP.
 fn open(lab: &Lab, host: usize, port: u16) -> TcpStream {
     let address = SocketAddr::new(lab.vip[0], port);
@@ -126,7 +122,7 @@ fn old_primary_that_returns_does_not_take_the_vip() {
                 "[[check]]\nname = 'primary'\nkind = 'script'\ntimeout = '9s'\ncommand = {command}\n"
             );
         });
-        ends(&lab, 1, "vip set 10.0.0.100 --role primary", 0, "");
+        add_to_vip(&lab, "role = 'primary'");
         lab.nodes[2].must(&["standby"]);
         lab.node(1).kill();
         lab.until_only_at(2);
@@ -136,11 +132,7 @@ fn old_primary_that_returns_does_not_take_the_vip() {
         });
         assert_eq!(seen.holding.order, [2], "{seen:?}");
 
-        assert!(!doctor(&lab).contains("--no-preempt"));
         ends(&lab, 1, "vip set 10.0.0.100 --role primary --preempt", 0, "");
         lab.until_owned_by(1);
-        lab.until("doctor names it", |lab| doctor(lab).contains("vip set 10.0.0.100 --no-preempt"));
-        ends(&lab, 1, "vip set 10.0.0.100 --no-preempt", 0, "");
-        lab.until("the remedy works", |lab| !doctor(lab).contains("--no-preempt"));
     });
 }

@@ -241,9 +241,12 @@ fn execute(command: &Command, paths: &Paths) -> u8 {
             // A delay asks for preemption.
             let preempt = preemption.value(&placement).unwrap_or(true)
                 || !preemption.no_preempt && !preempt_delay.is_zero();
-            let section = vip_section(name.as_deref(), addresses, preempt, *preempt_delay)
+            let mut section = vip_section(name.as_deref(), addresses, preempt, *preempt_delay)
                 + &keys
                 + &placement.to_toml();
+            if preemption.preempt && placement.role.is_some() {
+                section += &format!("{} = true\n", key::vip::PREEMPT.name());
+            }
             place(SettingsRequest::Add { section }, &placement, (*force, *dry_run), socket)
         }
         Command::Set { name, placement, preemption, interface, clear, force, dry_run } => {

@@ -223,7 +223,7 @@ keys! {
         /// Routing rules that [move with the VIP](vips.md#routes-and-rules).
         /// Values: lists of texts.
         RULES("rules", Cluster, FileWins), keepalived("virtual_rules");
-        /// Move the VIP to a preferred node, or one with higher priority.
+        /// Move the VIP to a preferred node, or one with higher priority; with `role`, the default is `false`.
         /// Values: `true`, `false`.
         PREEMPT("preempt", Cluster, Switch, AlwaysShown): bool = boolean, default("true");
         /// Delay before a move to higher priority.

@@ -3,7 +3,7 @@
 use crate::config::Config;
 use haclusterd_proto::Role;
 
-/// A line for each `reset_delay` without effect, and for each role that an old primary could take back.
+/// A line for each `reset_delay` without effect.
 pub(super) fn advice(config: &Config) -> Vec<String> {
     let mut lines = Vec::new();
     for vip in &config.vips {
@@ -15,12 +15,6 @@ pub(super) fn advice(config: &Config) -> Vec<String> {
                 (delay <= config.cluster.timers.lease).then_some("it is not longer than the lease");
             let why = config.why_no_reset_delay(vip).or(ends_early);
             lines.extend(why.map(|why| format!("reset_delay has no effect on {name}, because {why}")));
-        }
-        if vip.preempt && vip.placement.role.is_some() {
-            lines.push(format!(
-                "{name} has a role but not preempt = false, so an old primary that boots can take it back; to prevent \
-                 that: haclusterd vip set {name} --no-preempt"
-            ));
         }
     }
     lines
