@@ -136,8 +136,11 @@ mod tests {
     #[test]
     fn only_proxies_finish_by_default() {
         let (nginx, database) = ("kind = 'nginx'", "kind = 'tcp'\naddress = '127.0.0.1:5432'");
-        let service =
-            |ip| format!("[[service]]\naddress = '{ip}:80'\n[[service.server]]\naddress = '10.0.0.20:80'");
+        let service = |ip| {
+            format!(
+                "[[service]]\naddresses = ['{ip}:80']\nmethod = 'dr'\n[[service.server]]\naddress = '10.0.0.20'"
+            )
+        };
         for (vip, check, seconds) in [
             ("", nginx, 600),
             ("", "kind = 'process'\nprogram = 'haproxy'\nis_proxy = true", 600),
