@@ -135,8 +135,10 @@ fn migrate(args: &Args, running: &Running, before: &Snapshot, socket: &Path) -> 
     }
 
     let dir = migration::directory(&running.state_dir);
-    // Only an attempt that has failed can have left it.
-    let _ = std::fs::remove_dir_all(&dir);
+    // Only an attempt that has failed can have left a node there. Without one, it may have the key of an unfinished join.
+    if !crate::io::cluster::state::is_unused(&dir) {
+        let _ = std::fs::remove_dir_all(&dir);
+    }
     become_member(args, running, &dir).map_err(|error| fail(&error))?;
     if wait(socket, "the daemon is a member", |now| now.cluster.id != before.cluster.id).is_none() {
         return Err(fail(&"the daemon has not become a member yet; its log says why"));

@@ -46,7 +46,7 @@ pub(crate) use format::load;
 pub use format::set_aside;
 
 use super::identity::store::{StateDir, read_private};
-use super::identity::{NEXT_FILE as NEXT_IDENTITY, StoreError};
+use super::identity::{JOIN_FILE as JOIN_IDENTITY, NEXT_FILE as NEXT_IDENTITY, StoreError};
 use crate::compat::last_run::GENERATION_PREFIX;
 use crate::config::level;
 use crate::engine::alerts::Told;
@@ -213,6 +213,7 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
     let names = [
         IDENTITY,
         NEXT_IDENTITY,
+        JOIN_IDENTITY,
         CLUSTER,
         SETTINGS,
         APPLIED,
