@@ -142,8 +142,7 @@ keys! {
         /// All other nodes refuse to [change the cluster](security.md#a-member), also by a reload.
         /// Values: list of node names. Default: all nodes.
         MANAGED_FROM("managed_from", Cluster, Caseless): Vec<String> = texts(name);
-        /// With 2, nodes of [release 0.1.1](releases.md#formats) cannot be members, and old voters that return cannot undo a
-        /// [recovery](../guide/recovery.md#recover-without-a-majority). `init` writes it.
+        /// With 2, nodes of [release 0.1.1](releases.md#formats) cannot be members. `init` writes it.
         /// Values: 2. Default: none: level 1.
         LEVEL("level", Cluster): Level = number(level), since(Level::RECOVERIES);
     }
