@@ -137,13 +137,27 @@ impl Snapshot {
         let vips = if cut_off {
             "this node is cut off, and does not know whether the VIPs are served".into()
         } else {
-            format!("{served} of {} VIPs served", self.vips.len())
+            let word = if self.vips.iter().all(|vip| self.is_checked(vip)) { "served" } else { "owned" };
+            format!("{served} of {} VIPs {word}", self.vips.len())
         };
         let mut text = format!("{vips}, {} of {nodes} nodes alive", self.cluster.members_alive);
         let in_standby =
             self.members.iter().filter(|member| member.standby && member.state == MemberState::Alive);
         text.extend(in_standby.map(|member| format!(", {} in standby", member.name)));
         Summary { state, text, problems, cut_off }
+    }
+
+    /// Whether a check counts for the VIP on its owner, or on any member if the owner is unknown. Without a check, nothing
+    /// shows that a service runs. That of the BGP sessions does not show it either.
+    fn is_checked(&self, vip: &Vip) -> bool {
+        let has_check = |member: &Member| {
+            member.checks.iter().any(|check| check.name != "bgp" && vip.counts(check, &self.cluster.roles))
+        };
+        match vip.owner.as_ref().and_then(|name| self.member(name)) {
+            _ if vip.role.is_some() => true,
+            Some(owner) => has_check(owner),
+            None => self.members.iter().any(has_check),
+        }
     }
 
     fn nodes(&self) -> usize {

@@ -400,6 +400,20 @@ DEGRADED  1 of 1 VIPs served, 2 of 3 nodes alive
     }
 
     #[test]
+    fn vip_without_a_check_is_only_owned() {
+        let says = |change: fn(&mut Snapshot)| {
+            let mut snapshot = sample::three_nodes();
+            change(&mut snapshot);
+            snapshot.summary().text
+        };
+        let owned = "1 of 1 VIPs owned, 3 of 3 nodes alive";
+        assert_eq!(says(|it| it.members[0].checks.clear()), owned);
+        assert_eq!(says(|it| it.vips[0].checks = Some(Vec::new())), owned);
+        assert_eq!(says(|it| it.members[0].checks[0].name = "bgp".into()), owned);
+        assert_eq!(says(|it| it.members[1].checks.clear()), owned.replace("owned", "served"));
+    }
+
+    #[test]
     fn vip_on_a_node_without_nginx_is_down() {
         let mut snapshot = sample::three_nodes();
         snapshot.members[0].health = Health::Failed;
