@@ -4,6 +4,7 @@ use super::{Config, Vip};
 use haclusterd_proto::Role;
 use ipnet::IpNet;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// The interface with a subnet that contains the address: `preferred` if it has one, otherwise the one with the smallest.
@@ -39,8 +40,11 @@ impl Config {
         if self.node.role == Role::Witness {
             return;
         }
-        // A host can have a thousand VIPs.
-        let networks: Vec<_> = networks.iter().filter(|(_, net)| is_subnet(net)).cloned().collect();
+        // An owner without another address in a VIP's subnet can have the VIP with its prefix length. That says nothing about the network.
+        let vips: BTreeSet<IpAddr> = self.vips.iter().flat_map(Vip::ips).collect();
+        let mut networks = networks.to_vec();
+        networks.retain(|(_, net)| is_subnet(net) && !vips.contains(&net.addr()));
+
         for vip in self.vips.iter_mut().filter(|vip| vip.is_placed_by_subnet()) {
             let placed_here = vip.addresses.iter().filter(|address| address.interface.is_none());
             let nets: Vec<IpNet> = placed_here.map(|address| address.net).collect();
@@ -76,6 +80,7 @@ mod tests {
             ("eth1", "10.1.0.11/24"),
             ("tun0", "10.0.9.1/8"),
             ("eth0", "192.0.2.9/32"),
+            ("eth0", "198.51.100.9/24"),
         ];
         config.find_interfaces(&networks.map(|(name, net)| (name.to_owned(), net.parse().unwrap())));
         (config.vips[0].interface.clone().unwrap(), !config.lacks.is_empty())
@@ -97,5 +102,10 @@ mod tests {
     fn subnet_that_the_host_lacks_is_a_warning() {
         assert_eq!(place("find_interface = true\naddresses = ['192.0.2.9/24']"), ("eth0".into(), true));
         assert_eq!(place("find_interface = true\naddresses = ['192.0.2.9/32']"), ("eth0".into(), false));
+    }
+
+    #[test]
+    fn vip_that_the_host_owns_is_not_an_address_in_its_subnet() {
+        assert_eq!(place("find_interface = true\naddresses = ['198.51.100.9/24']"), ("eth0".into(), true));
     }
 }

@@ -97,6 +97,8 @@ fn vip_of_another_subnet_is_a_warning_until_the_operator_confirms_it() {
         ends(&lab, 1, init, 0, "no address in the subnet of 192.0.2.100/24");
         lab.node(1).start();
         lab.until_owned_by(1);
+        // The host has the VIP now, with its prefix length.
+        ends(&lab, 1, "reload", 0, "");
         ends(&lab, 1, "status", 1, "run `haclusterd vip set 192.0.2.100 --interface eth0`");
         ends(&lab, 1, "vip set 192.0.2.100 --interface eth0", 0, "in force");
         lab.until_ok([1]);
