@@ -38,7 +38,7 @@ until_master() { wait_for is_told "$1" MASTER && wait_for is_told "$2" BACKUP; }
 replace() { apt "$1" install /root/new.deb /root/name.deb && until_master lb1 lb2; }
 kill_nginx() { at lb1 killall -KILL nginx && wait_for is_told lb2 MASTER; }
 repair() { at lb1 systemctl restart nginx && at lb1 /etc/init.d/keepalived start && until_master lb1 lb2; }
-migrate() { at lb2 haclusterd migrate | tee printed && at lb1 bash -ec "$(grep ^echo printed)"; }
+migrate() { at lb2 haclusterd migrate --hosts 2 | tee printed && at lb1 bash -ec "$(grep ^echo printed)"; }
 no_request_failed() { grep -qw '0 failed' seen || fail "requests have failed"; }
 
 say "Starting two containers with keepalived"

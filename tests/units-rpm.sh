@@ -86,7 +86,7 @@ runs() {
 }
 
 migrate() {
-    on lb1 run haclusterd migrate
+    on lb1 run haclusterd migrate --hosts 2
     on lb2 paste_line
     on_both expect keepalived
 }

@@ -255,7 +255,7 @@ on_both run systemctl stop haclusterd
 on_both expect keepalived
 
 say "After migrate"
-on lb1 run haclusterd migrate
+on lb1 run haclusterd migrate --hosts 2
 on lb2 paste_line
 on_both expect keepalived
 reboot_to keepalived

@@ -555,9 +555,10 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
             printed
         };
         until_master(1);
-        let token = site.write(1, "token", 0o600, &step("backup migrates", 2, &["--name", "lb2"]));
+        let token =
+            site.write(1, "token", 0o600, &step("backup migrates", 2, &["--hosts", "2", "--name", "lb2"]));
         fail_over();
-        step("master migrates", 1, &["10.0.0.12", "--name", "lb1", "--token-file", &token]);
+        step("master migrates", 1, &["10.0.0.12", "--hosts", "2", "--name", "lb1", "--token-file", &token]);
         site.until("VRRP has ended", || {
             site.nodes.iter().all(|node| {
                 node.ask("status").is_some_and(|status| {
@@ -587,6 +588,27 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
         step("master goes back", 1, &["--undo"]);
         fail_over();
         assert!(!site.read(1, "told").contains("-vrrp"));
+    });
+}
+
+#[test]
+fn migration_needs_the_number_of_hosts_unless_the_file_lists_them() {
+    in_parallel(|| {
+        let site = Site::new(2);
+        let unicast = instance("U", 52, 100, "10.0.0.101/24", "unicast_peer {\n10.0.0.13\n10.0.0.14\n}");
+        site.start(1, &(instance("M", 51, 100, &format!("{VIP}/24"), "") + &unicast));
+        site.start(2, &unicast.replace("10.0.0.101", "10.0.0.102"));
+        for node in &site.nodes {
+            site.until("the daemon answers", || node.run(&["members"]).status.success());
+        }
+        assert!(site.nodes[1].must(&["migrate", "--name", "lb2"]).contains("--hosts 3"));
+
+        for command in ["migrate --name lb1", "migrate 10.0.0.12 --name lb1"] {
+            site.refuses(1, command, "M uses multicast");
+            assert!(!site.path(1, "state/keepalived-cluster").exists());
+        }
+        site.nodes[0].must(&["migrate", "--name", "lb1", "--hosts", "4"]);
+        assert!(site.nodes[0].must(&["migrate"]).contains("--hosts 4"));
     });
 }
 

@@ -43,7 +43,7 @@ Run it on one host first. It prints the command for the others. VRRP decides unt
 all have joined. The keepalived.conf stays the configuration until --finish, which
 you run on one host at a time.
 
-Example: haclusterd migrate
+Example: haclusterd migrate --hosts 2
 
 Exit codes:
   0  done
@@ -56,7 +56,7 @@ pub(in crate::cli) struct Args {
     /// File with the token for MEMBER, or - for standard input
     #[arg(long, value_name = "FILE", requires = "member")]
     token_file: Option<String>,
-    /// Number of hosts in the VRRP group [default: by unicast_peer, or 2]
+    /// Number of hosts in the VRRP group; required with multicast [default: by unicast_peer]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=64))]
     hosts: Option<u8>,
     /// Name of this node [default: the host name]
@@ -184,6 +184,9 @@ fn become_member(args: &Args, running: &Running, dir: &Path) -> Result<(), Strin
         .for_each(|warning| print::error(&format!("warning: {warning}")));
     if config.vips.is_empty() {
         return Err("no instance can become a VIP of a cluster; nothing has changed".into());
+    }
+    if args.hosts.is_none() {
+        site::check_hosts_are_listed(&config)?;
     }
     check_listen(listen)?;
     // Another program may use the port.

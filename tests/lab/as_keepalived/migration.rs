@@ -28,10 +28,19 @@ impl Site {
             site.until_vip_on(1);
         }
 
-        let printed = site.nodes[0].must(&["migrate", "--name", "lb1"]);
+        let printed = site.nodes[0].must(&["migrate", "--hosts", "2", "--name", "lb1"]);
         assert!(printed.contains("lease 6s, advert interval 1s"), "{printed}");
         let token = site.write(2, "token", 0o600, &printed);
-        site.nodes[1].must(&["migrate", "10.0.0.11", "--name", "lb2", "--token-file", &token]);
+        site.nodes[1].must(&[
+            "migrate",
+            "10.0.0.11",
+            "--hosts",
+            "2",
+            "--name",
+            "lb2",
+            "--token-file",
+            &token,
+        ]);
 
         if hosts == 3 {
             let token =
@@ -162,8 +171,9 @@ fn finish_with_weights(weights: [i32; 2]) -> (Site, String, String) {
         site.until("the daemon answers", || site.nodes[host - 1].run(&["members"]).status.success());
     }
 
-    let token = site.write(2, "token", 0o600, &site.nodes[0].must(&["migrate", "--name", "lb1"]));
-    site.nodes[1].must(&["migrate", "10.0.0.11", "--name", "lb2", "--token-file", &token]);
+    let token =
+        site.write(2, "token", 0o600, &site.nodes[0].must(&["migrate", "--hosts", "2", "--name", "lb1"]));
+    site.nodes[1].must(&["migrate", "10.0.0.11", "--hosts", "2", "--name", "lb2", "--token-file", &token]);
     let can_finish = |node: &Node| node.run(&["migrate", "--finish", "--dry-run"]).status.success();
     site.until("the cluster elects the owners", || site.nodes.iter().all(can_finish));
 

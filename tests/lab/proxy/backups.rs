@@ -305,8 +305,8 @@ fn migrated() -> Lab {
         lab.until_ok([host]);
     }
 
-    fs::write("/run/token", lab.nodes[0].must(&["migrate", "--name", "lb1"])).unwrap();
-    ends(&lab, 2, "migrate 10.0.0.11 --name lb2 --token-file /run/token", 0, "");
+    fs::write("/run/token", lab.nodes[0].must(&["migrate", "--hosts", "2", "--name", "lb1"])).unwrap();
+    ends(&lab, 2, "migrate 10.0.0.11 --hosts 2 --name lb2 --token-file /run/token", 0, "");
     lab
 }
 

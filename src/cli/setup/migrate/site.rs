@@ -53,6 +53,16 @@ pub(super) fn check(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
+/// Fails if the file does not say how many hosts there are. Backups send nothing, so the network does not say it either.
+pub(super) fn check_hosts_are_listed(config: &Config) -> Result<(), String> {
+    let Some(router) = moving(config).find(|router| router.peers.is_empty()) else { return Ok(()) };
+    Err(format!(
+        "{} uses multicast, so the number of hosts is unknown; add --hosts N, and count this host and all backups, also \
+         those that are switched off; nothing has changed",
+        router.instance_name()
+    ))
+}
+
 /// Fails if an instance's interface has its address from another program. A virtual router serves such an
 /// address, but a cluster would block it.
 pub(super) fn check_addresses(config: &Config) -> Result<(), String> {
