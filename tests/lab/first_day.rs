@@ -162,3 +162,28 @@ fn check_finds_what_the_daemon_could_not_use() {
         }
     });
 }
+
+#[test]
+fn purge_removes_all_files_except_the_operators_programs() {
+    let root = tempfile::tempdir().unwrap();
+    let mut script = include_str!("../../deploy/debian/postrm").replace("deb-systemd-helper", "true");
+    for top in ["/etc/", "/var/", "/run/"] {
+        script = script.replace(top, &format!(".{top}"));
+    }
+    let purge_after = |commands: &str| {
+        let all = format!("{commands}\n{script}\nfind . -path '*haclusterd*' | sort");
+        let mut shell = std::process::Command::new("sh");
+        let done = shell.args(["-ec", &all, "postrm", "purge"]).current_dir(&root).output().unwrap();
+        assert!(done.status.success(), "{done:?}");
+        String::from_utf8(done.stdout).unwrap()
+    };
+
+    let node = "mkdir -p etc/haclusterd/programs var/lib/haclusterd
+                touch etc/haclusterd/haclusterd.toml etc/haclusterd/cloud-token var/lib/haclusterd/identity.pem";
+    assert_eq!(purge_after(""), "");
+    assert_eq!(purge_after(node), "");
+    assert_eq!(
+        purge_after(&format!("{node} etc/haclusterd/programs/check-app")),
+        "./etc/haclusterd\n./etc/haclusterd/programs\n./etc/haclusterd/programs/check-app\n"
+    );
+}
