@@ -2,6 +2,7 @@
 
 use crate::in_parallel;
 use crate::lab::{JOINS_LATER, Lab};
+use crate::net::CLIENT;
 use crate::orders::ends;
 use std::fs;
 
@@ -37,7 +38,8 @@ fn host_that_has_run_init_too_or_has_left_can_join_by_the_advice() {
         ends(&lab, 2, "status", 3, "this host is in no cluster");
         ends(&lab, 2, "join first", 1, "haclusterd token create");
         let init = "init --name lb2 --vip 10.0.0.100/24";
-        ends(&lab, 2, init, 0, "a host already answers for 10.0.0.100");
+        ends(&lab, 2, init, 1, "join its cluster instead");
+        ends(&lab, 2, &format!("{init} --force"), 0, "a host already answers for 10.0.0.100");
         ends(&lab, 2, init, 1, "run `haclusterd reset`");
         lab.node(2).start();
         lab.until("lb2 advises to join", |lab| {
@@ -102,6 +104,48 @@ fn vip_of_another_subnet_is_a_warning_until_the_operator_confirms_it() {
         ends(&lab, 1, "status", 1, "run `haclusterd vip set 192.0.2.100 --interface eth0`");
         ends(&lab, 1, "vip set 192.0.2.100 --interface eth0", 0, "in force");
         lab.until_ok([1]);
+    });
+}
+
+#[test]
+fn address_in_use_is_refused_on_any_interface() {
+    in_parallel(|| {
+        let mut lab = Lab::hosts(1, VIP);
+        lab.net.second_path(1);
+        lab.net.second_path(CLIENT);
+        // Otherwise, the client would answer for its second address on eth0 too.
+        lab.net.must(CLIENT, "sysctl -qw net.ipv4.conf.all.arp_ignore=1");
+        lab.net.ip(CLIENT, "address add 192.0.2.10/24 dev eth0");
+        let taken = [
+            "10.0.0.10/24",
+            "fd00::10/64",
+            "192.0.2.10/24",
+            "10.1.0.10/24",
+            "10.1.0.10/24 --interface eth0",
+            "10.0.0.101/24,10.1.0.10/24",
+        ];
+
+        let file = lab.nodes[0].state().with_file_name("haclusterd.toml");
+        for vip in taken {
+            let init = format!("init --name lb1 --listen 10.0.0.11 --vip {vip}");
+            ends(&lab, 1, &init, 1, "a host already answers");
+            assert!(!file.exists() && !lab.nodes[0].state().exists(), "{vip}");
+        }
+
+        lab.nodes[0].set_config(
+            "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n[[vip]]\naddresses = ['10.0.0.10/24']\n",
+        );
+        ends(&lab, 1, "init --use-config", 0, "warning: a host already answers");
+        lab.nodes[0].delete_state();
+
+        lab.nodes[0].init(150, VIP);
+        lab.node(1).start();
+        lab.until_ok([1]);
+        for vip in taken {
+            ends(&lab, 1, &format!("vip add {}", vip.replace(',', " ")), 1, "a host already answers");
+        }
+        ends(&lab, 1, "vip add 10.0.0.101/24 --interface eht0", 1, "it has no interface eht0");
+        ends(&lab, 1, "vip add 10.0.0.101/24 --interface eht0 --force", 0, "version 2");
     });
 }
 

@@ -3,9 +3,9 @@
 use crate::cli::output::print;
 use crate::config;
 use crate::io::checks;
-use crate::io::sys::local;
+use crate::io::sys::{local, netlink};
 use ipnet::IpNet;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// This host's interface with the subnet of the addresses, if possible `preferred`. `None`: there is none.
@@ -41,13 +41,35 @@ pub(in crate::cli) fn warn_of_subnets(addresses: &[IpNet], on: &str) {
     }
 }
 
-/// Those of the addresses for which a host on the interface already answers. Warns if that cannot be found out.
-pub(in crate::cli) fn in_use(addresses: BTreeSet<IpAddr>, on: &str) -> BTreeSet<IpAddr> {
-    let Some(first) = addresses.first().copied() else { return addresses };
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string());
-    runtime.and_then(|runtime| runtime.block_on(checks::in_use(addresses, on))).unwrap_or_else(|error| {
-        print::error(&format!("warning: cannot find out whether another host uses {first}: {error}"));
-        BTreeSet::new()
-    })
+/// Those of the addresses for which a host already answers, on the interface `on` or on one with their subnet. Warns if that
+/// cannot be found out.
+pub(in crate::cli) fn in_use(addresses: BTreeSet<IpAddr>, on: Option<&str>) -> BTreeSet<IpAddr> {
+    let networks = local::networks().unwrap_or_default();
+    let mut questions: BTreeMap<&str, BTreeSet<IpAddr>> = BTreeMap::new();
+    if let Some(on) = on {
+        questions.insert(on, addresses.clone());
+    }
+    for (name, net) in &networks {
+        questions.entry(name).or_default().extend(addresses.iter().filter(|ip| net.contains(*ip)));
+    }
+
+    let mut found = BTreeSet::new();
+    for (name, addresses) in questions {
+        let Some(first) = addresses.first().copied() else { continue };
+        if name == "lo" || netlink::index_of(name).is_none() || local::lacks_mac(name) {
+            continue;
+        }
+        match probe(addresses, name) {
+            Ok(answered) => found.extend(answered),
+            Err(error) => print::error(&format!(
+                "warning: cannot find out whether another host on {name} uses {first}: {error}"
+            )),
+        }
+    }
+    found
+}
+
+fn probe(addresses: BTreeSet<IpAddr>, on: &str) -> Result<BTreeSet<IpAddr>, String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| error.to_string())?.block_on(checks::in_use(addresses, on))
 }

@@ -9,6 +9,7 @@ use crate::cli::{ANSWER_TIMEOUT, Paths, ask, complete, config_parser, fail};
 use crate::config::{self, Announce, Config, Placement, key, vip_section};
 use crate::io::api::control;
 use crate::io::cloud;
+use crate::io::sys::netlink;
 use clap::Subcommand;
 use haclusterd_proto::control::{MemberState, Request, Response, SettingsRequest};
 use haclusterd_proto::settings::Settings;
@@ -85,7 +86,7 @@ Exit codes:
         /// Succeed without a change if the cluster already has such a VIP
         #[arg(long)]
         if_needed: bool,
-        /// Continue even if a host already answers for an address, or no member has a check
+        /// Continue even if a host already answers for an address, or the interface or a check is missing
         #[arg(long)]
         force: bool,
         /// Only check the change, and show it
@@ -225,19 +226,19 @@ fn execute(command: &Command, paths: &Paths) -> u8 {
             let of_first_vip = || Some(config.as_ref()?.vips.first()?.announce);
             let detected = || cloud::detect().map(Announce::Cloud);
             let announce = cloud.or(*announce).or_else(of_first_vip).or_else(detected).unwrap_or_default();
+            let placement = placement.placement();
             let keys = match interface {
                 Some(_) if announce.is_routed() => {
                     return fail(&"a VIP that a cloud or BGP moves is always on lo; remove --interface");
                 }
                 None if announce.is_routed() => Ok(announce.to_toml()),
-                named => find_interface(addresses, named.as_deref(), paths, *force)
+                named => find_interface(addresses, named.as_deref(), &placement, paths, *force)
                     .map(|keys| keys + &announce.to_toml()),
             };
             let keys = match keys {
                 Ok(keys) => keys,
                 Err(code) => return code,
             };
-            let placement = placement.placement();
             // A delay asks for preemption.
             let preempt = preemption.value(&placement).unwrap_or(true)
                 || !preemption.no_preempt && !preempt_delay.is_zero();
@@ -313,10 +314,12 @@ fn find_line() -> String {
 /// Checks the addresses of a new VIP, and returns the keys that put it on the right interface. `named`: `--interface`.
 ///
 /// # Errors
-/// Prints the reason and returns the exit code if a host already answers for an address, unless `force` is set.
+/// Prints the reason and returns the exit code if a host already answers for an address, or if this node could own the VIP
+/// but lacks the interface. With `force`, these are warnings.
 fn find_interface(
     addresses: &[IpNet],
     named: Option<&str>,
+    placement: &Placement,
     paths: &Paths,
     force: bool,
 ) -> Result<String, u8> {
@@ -327,22 +330,35 @@ fn find_interface(
     if named.or(default) == Some("lo") {
         return Ok(named.map(interface_line).unwrap_or_default());
     }
-    let found = node.as_ref().and_then(|_| new_vip::interface(addresses, default));
-    if let Some(on) = named.or(found.as_deref()).or(default).filter(|_| node.is_some()) {
-        // Addresses of nodes are left to the daemon, which refuses them with a better message.
-        let is_node = |ip: &_| snapshot.members.iter().any(|member| member.address.ip() == *ip);
-        let in_use =
-            new_vip::in_use(addresses.iter().map(IpNet::addr).filter(|ip| !is_node(ip)).collect(), on);
-        if let Some(ip) = in_use.first() {
-            let text = format!("a host already answers for {ip}: remove the address there");
-            // Earlier releases only looked on the node's interface, and scripts must keep working.
-            if !force && named.or(default) == Some(on) {
-                return Err(fail(&format!("{text}, or add the VIP anyway with --force")));
-            }
-            print::error(&format!("warning: {text}"));
+
+    let refuse = |text: String| {
+        if !force {
+            return Err(fail(&format!("{text}, or add the VIP anyway with --force")));
         }
+        print::error(&format!("warning: {text}"));
+        Ok(())
+    };
+    if let (Some(name), Some(node)) = (named, &node)
+        && placement.allows(&node.name)
+        && netlink::index_of(name).is_none()
+    {
+        refuse(format!(
+            "{} could not own the VIP: it has no interface {name}; correct --interface",
+            node.name
+        ))?;
+    }
+
+    let found = node.as_ref().and_then(|_| new_vip::interface(addresses, default));
+    let on = named.or(found.as_deref()).or(default).filter(|_| node.is_some());
+    // Addresses of nodes are left to the daemon, which refuses them with a better message.
+    let is_node = |ip: &_| snapshot.members.iter().any(|member| member.address.ip() == *ip);
+    for ip in new_vip::in_use(addresses.iter().map(IpNet::addr).filter(|ip| !is_node(ip)).collect(), on) {
+        refuse(format!("a host already answers for {ip}: remove the address there"))?;
+    }
+    if let Some(on) = on {
         new_vip::warn_of_subnets(addresses, on);
     }
+
     if let Some(name) = named {
         return Ok(interface_line(name));
     }

@@ -59,6 +59,9 @@ pub(in crate::cli) struct Args {
     /// Succeed without a change if this host already has such a node
     #[arg(long)]
     if_needed: bool,
+    /// Continue even if a host already answers for an address
+    #[arg(long)]
+    force: bool,
 }
 
 /// What a new cluster gets, besides its first node's options.
@@ -116,7 +119,7 @@ fn init_if_needed(args: &Args, paths: &Paths) -> Result<String, String> {
         return init_with_bgp(args, paths);
     }
     let (announce, note) = choose_cloud(args.cloud, &args.node);
-    Ok(note + &init(&args.node, &args.cluster(announce)?, paths)?)
+    Ok(note + &init_by_options(args, announce, paths)?)
 }
 
 /// How the VIPs move, and a note if a cloud was detected. `chosen`: the value of `--cloud`.
@@ -145,7 +148,29 @@ fn init_with_bgp(args: &Args, paths: &Paths) -> Result<String, String> {
     if args.node.vip.is_empty() && !args.node.use_config {
         return Ok(configurations);
     }
-    Ok(init(&args.node, &args.cluster(Announce::Bgp)?, paths)? + "\n" + &configurations)
+    Ok(init_by_options(args, Announce::Bgp, paths)? + "\n" + &configurations)
+}
+
+/// Like [`init`], but first asks the network whether the VIPs are free.
+fn init_by_options(args: &Args, announce: Announce, paths: &Paths) -> Result<String, String> {
+    let draft = Draft::new(args.node.new_node(Vec::new())?, &args.cluster(announce)?, paths)?;
+    new_node::refuse_used_host(paths, draft.new.is_some())?;
+
+    for ip in addresses_in_use(&draft.config) {
+        // With a file from `import`, keepalived may still have the VIP.
+        if !args.force && !args.node.use_config {
+            return Err(format!(
+                "a host already answers for {ip}; if it runs haclusterd, join its cluster instead, with the command that \
+                 `haclusterd token create` prints there; otherwise choose a free address, remove the address there, or \
+                 add --force; nothing has changed"
+            ));
+        }
+        print::error(&format!(
+            "warning: a host already answers for {ip}; remove the address there before you start the daemon; if that host \
+             runs haclusterd, run `haclusterd reset` here, and join its cluster instead"
+        ));
+    }
+    create(draft, &args.node, paths)
 }
 
 /// A cluster that has passed all checks, but is not stored yet.
@@ -230,6 +255,10 @@ impl Draft {
 pub(in crate::cli) fn init(args: &NodeArgs, cluster: &NewCluster, paths: &Paths) -> Result<String, String> {
     let draft = Draft::new(args.new_node(Vec::new())?, cluster, paths)?;
     new_node::refuse_used_host(paths, draft.new.is_some())?;
+    create(draft, args, paths)
+}
+
+fn create(draft: Draft, args: &NodeArgs, paths: &Paths) -> Result<String, String> {
     if draft.new.is_some() {
         write_config(&paths.config, &draft.file)?;
     }
@@ -243,7 +272,7 @@ pub(in crate::cli) fn init(args: &NodeArgs, cluster: &NewCluster, paths: &Paths)
     let node = &config.node;
     note_applied(&file, &paths.state_dir)?;
     args.note_address(node, &paths.state_dir);
-    warn_of_vips(&config);
+    warn_of_subnets(&config);
     let is_unwatched = node.role == Role::Member
         && config.service_checks().next().is_none()
         && checks::nginx_runs(&config.vips);
@@ -264,27 +293,29 @@ pub(in crate::cli) fn note_applied(file: &str, dir: &Path) -> Result<(), String>
     applied::store(dir, &applied).map_err(|error| format!("the node was created, but {error}"))
 }
 
-/// Warns of VIPs that are in another subnet, or that a host already has.
-fn warn_of_vips(config: &Config) {
-    let mut probed: BTreeMap<&str, BTreeSet<IpAddr>> = BTreeMap::new();
+fn warn_of_subnets(config: &Config) {
     for vip in &config.vips {
-        // keepalived still has the address of a VIP that is also a virtual router.
-        let is_router = config.routers.iter().any(|router| router.vip.id == vip.id);
         for address in &vip.addresses {
-            let Some(on) = vip.link_of(address).filter(|name| *name != "lo") else { continue };
-            new_vip::warn_of_subnets(&[address.net], on);
-            if !is_router && new_vip::interface(&[address.net], Some(on)).as_deref() == Some(on) {
-                probed.entry(on).or_default().insert(address.ip());
+            if let Some(on) = vip.link_of(address).filter(|name| *name != "lo") {
+                new_vip::warn_of_subnets(&[address.net], on);
             }
         }
     }
-    for ip in probed.into_iter().flat_map(|(on, addresses)| new_vip::in_use(addresses, on)) {
-        print::error(&format!(
-            "warning: a host already answers for {ip}. If it runs haclusterd, join its cluster instead: run `haclusterd \
-             reset` here, and then the command that `haclusterd token create` prints there. Otherwise remove the address \
-             there, or run `haclusterd reset` and choose a free one"
-        ));
+}
+
+/// The addresses of the VIPs that a host already has.
+fn addresses_in_use(config: &Config) -> BTreeSet<IpAddr> {
+    let mut by_interface: BTreeMap<Option<&str>, BTreeSet<IpAddr>> = BTreeMap::new();
+    for vip in &config.vips {
+        // keepalived still has the address of a VIP that is also a virtual router.
+        if config.routers.iter().any(|router| router.vip.id == vip.id) {
+            continue;
+        }
+        for address in vip.addresses.iter().filter(|address| vip.link_of(address) != Some("lo")) {
+            by_interface.entry(vip.link_of(address)).or_default().insert(address.ip());
+        }
     }
+    by_interface.into_iter().flat_map(|(on, addresses)| new_vip::in_use(addresses, on)).collect()
 }
 
 /// Creates this node's identity, and the first cluster document, in which this node is the only member. Returns the first characters of the

@@ -83,7 +83,7 @@ pub(super) fn create_or_join_cluster(
         }
     }
     for (interface, addresses) in places {
-        if let Some(vip) = new_vip::in_use(addresses.into_iter().collect(), &interface).first() {
+        if let Some(vip) = new_vip::in_use(addresses.into_iter().collect(), Some(&interface)).first() {
             wait_for_operator(*vip);
         }
     }
