@@ -295,7 +295,7 @@ on_both expect none
 [[ $(quietly haclusterd status 2>&1) = *'haclusterd init'* ]] || fail "status must say what to run"
 
 say "After init and join"
-on lb1 run haclusterd init --vip $vip/24
+on lb1 run haclusterd init --vip $vip/24 --no-checks
 on lb1 run systemctl start haclusterd
 on lb1 run haclusterd token create
 sed -i 's/haclusterd join/& --nginx/' output

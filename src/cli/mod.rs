@@ -119,7 +119,7 @@ Exit codes:
 Run this on the first host only; the others join. It writes the configuration file
 and the cluster settings, and creates this node's key.
 
-Example: haclusterd init --vip 10.0.0.100/24 --nginx
+Example: haclusterd init --vip 10.0.0.100/24
 
 Exit codes:
   0  done

@@ -2,8 +2,9 @@
 
 use crate::in_parallel;
 use crate::lab::{JOINS_LATER, Lab};
-use crate::net::CLIENT;
+use crate::net::{CLIENT, Net};
 use crate::orders::ends;
+use crate::proxy::backups::Server;
 use std::fs;
 
 const VIP: &str = "10.0.0.100/24";
@@ -146,6 +147,49 @@ fn address_in_use_is_refused_on_any_interface() {
         }
         ends(&lab, 1, "vip add 10.0.0.101/24 --interface eht0", 1, "it has no interface eht0");
         ends(&lab, 1, "vip add 10.0.0.101/24 --interface eht0 --force", 0, "version 2");
+    });
+}
+
+#[test]
+fn init_checks_the_proxy_that_has_a_web_port() {
+    in_parallel(|| {
+        let mut lab = Lab::hosts(1, VIP);
+        let written_by = |lab: &Lab, options: &str| {
+            ends(lab, 1, &format!("init --name lb1 --listen 10.0.0.11{options}"), 0, "created cluster");
+            let written = lab.nodes[0].config() + &lab.nodes[0].document().settings.text;
+            lab.nodes[0].delete_state();
+            written
+        };
+        let is_like = |lab: &Lab, option: &str| {
+            assert_eq!(
+                written_by(lab, &format!(" --vip {VIP}")),
+                written_by(lab, &format!(" --vip {VIP} {option}"))
+            );
+        };
+        let haproxy_on = |address: &str| {
+            let config = format!("global\n maxconn 10\nfrontend web\n timeout client 1m\n bind {address}\n");
+            fs::write("/run/haproxy.cfg", config).unwrap();
+            let server = Server::start(1, "/usr/sbin/haproxy", "-db -f /run/haproxy.cfg");
+            crate::timing::until("HAProxy listens", || {
+                Net.must(1, "ss -Hltn").contains(&format!("{address} "))
+            });
+            server
+        };
+
+        is_like(&lab, "--nginx");
+        assert!(!written_by(&lab, &format!(" --vip {VIP} --no-checks")).contains("[[check]]"));
+        assert!(!written_by(&lab, "").contains("[[check]]"));
+
+        let haproxy = haproxy_on("0.0.0.0:443");
+        is_like(&lab, "--nginx --haproxy");
+        lab.node(1).kill_nginx();
+        is_like(&lab, "--haproxy");
+        drop(haproxy);
+
+        for address in ["127.0.0.1:80", "0.0.0.0:8080"] {
+            let _haproxy = haproxy_on(address);
+            is_like(&lab, "--no-checks");
+        }
     });
 }
 

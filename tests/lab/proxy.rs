@@ -1,7 +1,7 @@
 //! The recipe "nginx as a reverse proxy": README's steps for an application that is slow and unreliable, with many
 //! configurations of nginx. The check must test nginx, and leave the application and the logs alone.
 
-mod backups;
+pub mod backups;
 
 use crate::disk::Disk;
 use crate::health::until_all_report;

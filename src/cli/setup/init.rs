@@ -8,6 +8,8 @@ use crate::cli::{NodeArgs, Paths, fail};
 use crate::config::file::write_config;
 use crate::config::{self, Announce, Config, NewNode, Vip};
 use crate::engine::membership;
+use crate::io::checks::WebProxies;
+use crate::io::cloud;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::identity::{self, Identity, IdentityError, random};
 use crate::io::cluster::join::token_file;
@@ -15,7 +17,6 @@ use crate::io::cluster::state::applied::{self, Applied};
 use crate::io::cluster::state::{StateError, StoredCluster, keep_cluster};
 use crate::io::sys::clock;
 use crate::io::sys::local;
-use crate::io::{checks, cloud};
 use haclusterd_proto::document::{Change, Document, Member, ProvenDocument};
 use haclusterd_proto::settings::{MAX_TEXT, Settings};
 use haclusterd_proto::token::{NEVER, Token, TokenRecord, UNLIMITED};
@@ -27,13 +28,13 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-const UNWATCHED_NGINX: &str = "note: nginx runs on this host, but without --nginx, its failure moves no VIP; \
-    to add the check once the daemon runs: haclusterd settings watch-nginx\n";
-
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     node: NodeArgs,
+    /// Add no check [default: check the nginx or HAProxy that listens on port 80 or 443]
+    #[arg(long, conflicts_with_all = ["nginx", "nginx_pid", "nginx_url", "haproxy", "use_config"])]
+    no_checks: bool,
     /// Balance these TCP ports of the VIPs among all nodes (80,443 if left out)
     #[arg(long, value_name = "PORT,...", requires = "vip", value_delimiter = ',')]
     #[arg(num_args = 0..=1, default_missing_value = "80,443")]
@@ -151,9 +152,31 @@ fn init_with_bgp(args: &Args, paths: &Paths) -> Result<String, String> {
     Ok(init_by_options(args, Announce::Bgp, paths)? + "\n" + &configurations)
 }
 
-/// Like [`init`], but first asks the network whether the VIPs are free.
+/// Gives a member with VIPs and without a check those of the proxies on its web ports. Returns what to print.
+fn add_checks(new: &mut NewNode) -> String {
+    if new.nginx || new.haproxy || new.vips.is_empty() || new.role != Role::Member {
+        return String::new();
+    }
+
+    let vips: Vec<IpAddr> = new.vips.iter().flatten().map(IpNet::addr).collect();
+    WebProxies { nginx: new.nginx, haproxy: new.haproxy } = WebProxies::find(&vips);
+    let names = match (new.nginx, new.haproxy) {
+        (true, true) => "nginx and HAProxy",
+        (true, false) => "nginx",
+        (false, true) => "HAProxy",
+        (false, false) => return String::new(),
+    };
+    format!("found {names} on port 80 or 443, which all nodes will check\n")
+}
+
+/// Like [`init`], but first looks for proxies to check, and asks the network whether the VIPs are free.
 fn init_by_options(args: &Args, announce: Announce, paths: &Paths) -> Result<String, String> {
-    let draft = Draft::new(args.node.new_node(Vec::new())?, &args.cluster(announce)?, paths)?;
+    let mut new = args.node.new_node(Vec::new())?;
+    let found = match &mut new {
+        Some(new) if !args.no_checks => add_checks(new),
+        _ => String::new(),
+    };
+    let draft = Draft::new(new, &args.cluster(announce)?, paths)?;
     new_node::refuse_used_host(paths, draft.new.is_some())?;
 
     for ip in addresses_in_use(&draft.config) {
@@ -170,7 +193,7 @@ fn init_by_options(args: &Args, announce: Announce, paths: &Paths) -> Result<Str
              runs haclusterd, run `haclusterd reset` here, and join its cluster instead"
         ));
     }
-    create(draft, &args.node, paths)
+    Ok(found + &create(draft, &args.node, paths)?)
 }
 
 /// A cluster that has passed all checks, but is not stored yet.
@@ -273,13 +296,9 @@ fn create(draft: Draft, args: &NodeArgs, paths: &Paths) -> Result<String, String
     note_applied(&file, &paths.state_dir)?;
     args.note_address(node, &paths.state_dir);
     warn_of_subnets(&config);
-    let is_unwatched = node.role == Role::Member
-        && config.service_checks().next().is_none()
-        && checks::nginx_runs(&config.vips);
-    let unwatched = if is_unwatched { UNWATCHED_NGINX } else { "" };
     let docker = super::docker::note(&config).map(|note| format!("note: {note}\n")).unwrap_or_default();
     Ok(format!(
-        "created cluster {cluster} with node {}\n{}{docker}{unwatched}\
+        "created cluster {cluster} with node {}\n{}{docker}\
          Start the daemon: systemctl start haclusterd\n\
          Then create a join token for each further node: haclusterd token create\n",
         node.name,

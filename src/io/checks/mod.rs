@@ -26,6 +26,7 @@ mod worker;
 
 pub use bind::{allow_listening_on_vips, try_listening_on_vips};
 pub use links::{answering_hosts, in_use, second_interfaces};
+pub(crate) use proxies::WebProxies;
 pub(crate) use tls::Validity;
 
 use crate::config::{Address, Check, Config, Kind, Vip};

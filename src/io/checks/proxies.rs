@@ -1,15 +1,51 @@
-//! Finds out from `/proc` where a checked proxy listens on port 80.
+//! Finds out from `/proc` which proxies listen on the web ports, and at which addresses.
 
-use super::nginx::processes;
+use super::nginx::{master, processes};
+use super::published::Published;
 use crate::io::locked;
 use crate::io::sys::local;
 use crate::io::sys::sockets::Listener;
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 
 /// Number of each process's open files that are looked at. Servers open their ports first, and can have very many connections.
 const MAX_FILES: usize = 4096;
+
+/// The proxies that would get the clients of new VIPs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct WebProxies {
+    pub nginx: bool,
+    pub haproxy: bool,
+}
+
+impl WebProxies {
+    /// Finds those with port 80 or 443 of a wildcard address or a VIP, also if Docker publishes it. This can block.
+    pub fn find(vips: &[IpAddr]) -> WebProxies {
+        let mut listeners = local::listeners();
+        listeners.retain(|Listener { address, .. }| {
+            local::WEB_PORTS.contains(&address.port())
+                && (address.ip().is_unspecified() || vips.contains(&address.ip()))
+        });
+        let mut published = Published::find(vips);
+        published.retain(Published::is_web);
+        let has_port = |pid| {
+            !take_open_in(pid, &mut listeners.clone()).is_empty()
+                || published.iter().any(|port| port.leads_to(pid, false))
+        };
+
+        let mut found = WebProxies::default();
+        for pid in processes::all() {
+            let name = processes::name(pid);
+            if master::PROGRAMS.iter().any(|known| name.starts_with(known)) {
+                found.nginx = found.nginx || has_port(pid);
+            } else if name == "haproxy" {
+                found.haproxy = found.haproxy || has_port(pid);
+            }
+        }
+        found
+    }
+}
 
 /// Where a proxy listens on port 80. Port 443 is left out: in TCP mode, each test of it would reach a backend.
 #[derive(Debug, Default)]

@@ -241,10 +241,10 @@ impl Pair {
 }
 
 /// A process that is killed when it is dropped.
-struct Server(Child);
+pub struct Server(Child);
 
 impl Server {
-    fn start(host: usize, program: &str, options: &str) -> Server {
+    pub fn start(host: usize, program: &str, options: &str) -> Server {
         Server(Net.command(host, program).args(options.split(' ')).stdout(Stdio::null()).spawn().unwrap())
     }
 }
