@@ -95,6 +95,50 @@ fn pair_whose_hosts_have_removed_each_other_gets_one_owner() {
     });
 }
 
+/// strace disturbs each call that changes a file, one per attempt.
+#[test]
+fn init_can_be_repeated_after_a_kill_or_a_full_disk_at_any_point() {
+    in_parallel(|| {
+        let lab = Lab::hosts(1, VIP);
+        let node = &lab.nodes[0];
+        let init = ["init", "--name", "lb1", "--vip", VIP, "--if-needed"];
+        let written = || {
+            let read = |name| std::fs::read_to_string(node.state().join(name)).ok();
+            let all = (node.config(), node.document().settings, ["applied.json", "address.json"].map(read));
+            node.must(&["check"]);
+            node.delete_state();
+            all
+        };
+        node.must(&init);
+        let expected = written();
+
+        let kills =
+            ["write", "/^link", "/^rename", "fsync"].map(|calls| format!("{calls}:signal=KILL:when=N"));
+        for fault in kills.into_iter().chain(["fsync:error=ENOSPC:when=N+".into()]) {
+            for at in 1.. {
+                let inject = format!("inject={}", fault.replace("=N", &format!("={at}")));
+                let strace = ["strace", "-o", "/dev/null", "-e", &inject].map(String::from);
+                let first = node.daemon_command(&strace, &init).output().unwrap();
+                let error = String::from_utf8_lossy(&first.stderr);
+                assert!(
+                    first.status.code() != Some(1) || error.contains("No space left"),
+                    "{inject}: {error}"
+                );
+
+                node.must(&init);
+                assert_eq!(written(), expected, "{inject}");
+                if first.status.success() {
+                    assert!(at > 1, "{inject} has missed the files");
+                    break;
+                }
+            }
+        }
+
+        node.set_config("# the operator's own file\n");
+        ends(&lab, 1, &init.join(" "), 1, "already exists");
+    });
+}
+
 #[test]
 fn commands_can_be_repeated_and_a_node_follows_its_address() {
     in_parallel(|| {

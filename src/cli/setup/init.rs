@@ -8,13 +8,14 @@ use crate::cli::{NodeArgs, Paths, fail};
 use crate::config::file::write_config;
 use crate::config::{self, Announce, Config, NewNode, Vip};
 use crate::engine::membership;
+use crate::io::api::events;
 use crate::io::checks::WebProxies;
 use crate::io::cloud;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::identity::{self, Identity, IdentityError, random};
 use crate::io::cluster::join::token_file;
 use crate::io::cluster::state::applied::{self, Applied};
-use crate::io::cluster::state::{StateError, StoredCluster, keep_cluster};
+use crate::io::cluster::state::{self, StateError, StoredCluster, keep_cluster};
 use crate::io::sys::clock;
 use crate::io::sys::local;
 use haclusterd_proto::document::{Change, Document, Member, ProvenDocument};
@@ -113,6 +114,10 @@ fn init_if_needed(args: &Args, paths: &Paths) -> Result<String, String> {
         }
         let forgets = args.forget_after.is_none() || args.forget_after == config.cluster.forget_after;
         existing::require("--forget-after", forgets)?;
+        // The first run was interrupted before its last step.
+        if !has_daemon_run(&paths.state_dir) && applied::load(&paths.state_dir).is_none() {
+            note_applied(&config::read(&paths.config).map_err(|error| error.to_string())?, &paths.state_dir)?;
+        }
         return Ok(node.describe());
     }
 
@@ -177,7 +182,8 @@ fn init_by_options(args: &Args, announce: Announce, paths: &Paths) -> Result<Str
         _ => String::new(),
     };
     let draft = Draft::new(new, &args.cluster(announce)?, paths)?;
-    new_node::refuse_used_host(paths, draft.new.is_some())?;
+    let replaces_file = args.if_needed && draft.was_interrupted(paths);
+    new_node::refuse_used_host(paths, draft.new.is_some() && !replaces_file)?;
 
     for ip in addresses_in_use(&draft.config) {
         // With a file from `import`, keepalived may still have the VIP.
@@ -192,6 +198,10 @@ fn init_by_options(args: &Args, announce: Announce, paths: &Paths) -> Result<Str
             "warning: a host already answers for {ip}; remove the address there before you start the daemon; if that host \
              runs haclusterd, run `haclusterd reset` here, and join its cluster instead"
         ));
+    }
+    if replaces_file {
+        fs::remove_file(&paths.config)
+            .map_err(|error| format!("cannot replace {}: {error}", paths.config.display()))?;
     }
     Ok(found + &create(draft, &args.node, paths)?)
 }
@@ -251,6 +261,14 @@ impl Draft {
         Ok(Draft { new, file, config, settings, token, size: cluster.size })
     }
 
+    /// Whether the host has this draft's file or the start of it, but no node has run with it. So nothing is lost with that file.
+    fn was_interrupted(&self, paths: &Paths) -> bool {
+        self.new.is_some()
+            && !has_daemon_run(&paths.state_dir)
+            && !paths.config.is_symlink()
+            && fs::read(&paths.config).is_ok_and(|text| self.file.as_bytes().starts_with(&text))
+    }
+
     /// Writes the state directory. Returns the first characters of the cluster's ID.
     pub fn store(&self, dir: &Path) -> Result<String, String> {
         let Config { node, cluster, .. } = &self.config;
@@ -281,20 +299,38 @@ pub(in crate::cli) fn init(args: &NodeArgs, cluster: &NewCluster, paths: &Paths)
     create(draft, args, paths)
 }
 
-fn create(draft: Draft, args: &NodeArgs, paths: &Paths) -> Result<String, String> {
+/// Whether a daemon has used the state directory. Its events stay when the node leaves.
+fn has_daemon_run(dir: &Path) -> bool {
+    state::last_generation(dir) > 0 || events::exist(dir)
+}
+
+/// Writes all files of the node. After an error, the host has neither a node nor a new configuration file.
+fn write(draft: &Draft, args: &NodeArgs, paths: &Paths) -> Result<String, String> {
+    let dir = &paths.state_dir;
     if draft.new.is_some() {
         write_config(&paths.config, &draft.file)?;
     }
-    let created = draft.store(&paths.state_dir);
-    if created.is_err() && draft.new.is_some() {
+    // Once the identity exists, `--if-needed` no longer knows whether the address was found or chosen.
+    args.note_address(&draft.config.node, dir);
+    let mut created = draft.store(dir);
+    if created.is_ok()
+        && let Err(error) = applied::store(dir, &Applied::default().after(&draft.file))
+    {
+        let _ = state::retire(dir);
+        created = Err(error.to_string());
+    }
+
+    // An identity is that of another command, which has run at the same time.
+    if created.is_err() && draft.new.is_some() && identity::refuse_existing(dir).is_ok() {
         let _ = fs::remove_file(&paths.config);
     }
-    let cluster = created?;
+    created
+}
 
-    let Draft { file, config, .. } = draft;
+fn create(draft: Draft, args: &NodeArgs, paths: &Paths) -> Result<String, String> {
+    let cluster = write(&draft, args, paths)?;
+    let config = draft.config;
     let node = &config.node;
-    note_applied(&file, &paths.state_dir)?;
-    args.note_address(node, &paths.state_dir);
     warn_of_subnets(&config);
     let docker = super::docker::note(&config).map(|note| format!("note: {note}\n")).unwrap_or_default();
     Ok(format!(
@@ -346,6 +382,7 @@ pub(in crate::cli) fn create_cluster(
     complete: impl FnOnce(&mut Document),
 ) -> Result<String, String> {
     let failed = |error: IdentityError| error.to_string();
+    let state = StateDir::lock(dir).map_err(|error| error.to_string())?;
     identity::refuse_existing(dir).map_err(failed)?;
     let identity = Identity::generate().map_err(failed)?;
     let state_id = u64::from_le_bytes(random());
@@ -354,7 +391,6 @@ pub(in crate::cli) fn create_cluster(
     let mut document = Document::first(cluster, member);
     complete(&mut document);
     let document = ProvenDocument::first(document);
-    let state = StateDir::lock(dir).map_err(|error| error.to_string())?;
     // The identity comes last: without it, the next attempt begins again.
     let stored = keep_cluster(&state, &StoredCluster::new(document, state_id));
     stored.map_err(|error: StateError| error.to_string())?;

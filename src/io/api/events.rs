@@ -27,6 +27,11 @@ const MAX_TEXT: usize = 1024;
 /// Maximum number of events waiting to be written. When 1,000 VIPs move at once, each causes several events.
 const MAX_QUEUED: usize = 4096;
 
+/// Whether a daemon has stored events in this state directory.
+pub(crate) fn exist(dir: &Path) -> bool {
+    dir.join(CURRENT_FILE).exists()
+}
+
 /// This node's last events.
 #[derive(Debug)]
 pub struct Events {
