@@ -332,12 +332,14 @@ fn timeout_of_standby_ends_only_the_wait() {
 fn nginx_without_a_check_is_named_with_the_command_that_adds_one() {
     in_parallel(|| {
         let mut lab = Lab::hosts(1, VIP);
-        let init = format!("init --name lb1 --listen 10.0.0.11 --interface eth0 --vip {VIP}");
-        ends(&lab, 1, &init, 0, "haclusterd settings watch-nginx");
+        let init = format!("init --name lb1 --listen 10.0.0.11 --interface eth0 --vip {VIP} --no-checks");
+        ends(&lab, 1, &init, 0, "created cluster");
         lab.node(1).variables.push(crate::timing::FORCE_LONG_TIMERS);
         lab.node(1).start();
         lab.until_ok([1]);
-        ends(&lab, 1, "status", 0, "no check counts for 10.0.0.100");
+        for text in ["1 of 1 VIPs owned", "no check counts for 10.0.0.100", "settings watch-nginx"] {
+            ends(&lab, 1, "status", 0, text);
+        }
 
         ends(&lab, 1, "settings watch-nginx", 0, "is in force");
         ends(&lab, 1, "settings watch-nginx", 0, "already");
