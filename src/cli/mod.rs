@@ -473,7 +473,7 @@ fn prepare_nginx(paths: &Paths) -> u8 {
     let _flush = log::start(log::LogFormat::default());
     match paths.load() {
         Ok(config) => {
-            checks::allow_listening_on_vips(&config);
+            checks::allow_listening_on_vips(&config, &paths.state_dir);
             0
         }
         Err(error) => fail(&error),

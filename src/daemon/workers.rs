@@ -15,6 +15,7 @@ use futures::FutureExt;
 use haclusterd_proto::VipId;
 use haclusterd_proto::compat::Release;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 pub(super) struct Workers {
@@ -24,6 +25,7 @@ pub(super) struct Workers {
     hooks: Hooks,
     web: web::Running,
     view: web::View,
+    state_dir: PathBuf,
     /// The last [`Input::Sockets`] and [`Input::Proxied`].
     ports: (Vec<SocketAddr>, Vec<(VipId, bool)>),
     /// The last [`ToCore::HttpSockets`].
@@ -49,17 +51,26 @@ impl Workers {
         let view =
             web::View { ask: Arc::new(ask), events: node.events.clone(), owners: owners.history().clone() };
         let (mut checks, mut web) = (checks::Running::default(), web::Running::default());
-        checks::allow_listening_on_vips(config);
+        checks::allow_listening_on_vips(config, &node.state_dir);
         checks.update(config, &report);
         web.update(config.web.as_ref(), &view);
         if let Some(warning) = local::missing_web_address(config) {
             tracing::warn!("{warning}");
         }
-        Workers { checks, report, hooks, web, view, ports: Default::default(), http_sockets: Vec::new() }
+        Workers {
+            checks,
+            report,
+            hooks,
+            web,
+            view,
+            state_dir: node.state_dir.clone(),
+            ports: Default::default(),
+            http_sockets: Vec::new(),
+        }
     }
 
     pub fn reconfigure(&mut self, config: &Config) {
-        checks::allow_listening_on_vips(config);
+        checks::allow_listening_on_vips(config, &self.state_dir);
         self.checks.update(config, &self.report);
         self.hooks.reconfigure(config);
         self.web.update(config.web.as_ref(), &self.view);

@@ -260,6 +260,37 @@ fn nginx_that_listens_only_on_the_vip_starts_on_every_host() {
 }
 
 #[test]
+fn leave_and_reset_restore_nonlocal_bind_unless_the_admin_has_set_it() {
+    in_parallel(|| {
+        let mut lab = Lab::hosts(1, VIP);
+        let values =
+            |lab: &Lab| lab.net.must(1, "sysctl -n net.ipv4.ip_nonlocal_bind net.ipv6.ip_nonlocal_bind");
+        let start = |lab: &mut Lab| {
+            lab.node(1).start();
+            lab.until_ok([1]);
+            assert_eq!(values(lab), "1\n1\n");
+        };
+        let both = "10.0.0.100/24,fd00::100/64";
+
+        lab.nodes[0].init(150, both);
+        lab.nodes[0].must(&["prepare-nginx"]);
+        start(&mut lab);
+        ends(&lab, 1, "leave", 0, "left the cluster");
+        lab.node(1).reap();
+        assert_eq!(values(&lab), "0\n0\n");
+
+        lab.net.must(1, "sysctl -w net.ipv6.ip_nonlocal_bind=1");
+        ends(&lab, 1, "reset", 0, "a copy is in");
+        lab.nodes[0].init(150, both);
+        start(&mut lab);
+        lab.node(1).stop();
+        assert_eq!(values(&lab), "1\n1\n");
+        ends(&lab, 1, "reset", 0, "a copy is in");
+        assert_eq!(values(&lab), "0\n1\n");
+    });
+}
+
+#[test]
 fn nonlocal_bind_follows_the_admin_until_a_reload_and_hides_no_wrong_address() {
     in_parallel(|| {
         let lab = Lab::form_with(&["member"], "10.0.0.100/24", |node| {

@@ -6,6 +6,7 @@ use crate::cli::output::prompt::Confirmation;
 use crate::cli::{ANSWER_TIMEOUT, LEAVE_TIMEOUT, Paths, ask, fail, no_daemon};
 use crate::daemon::failure;
 use crate::io::api::control::{self, ControlError};
+use crate::io::checks;
 use crate::io::cluster::identity::Identity;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::{saved_state, state};
@@ -105,6 +106,9 @@ fn reset(files: &[PathBuf], daemon: Option<&Snapshot>, paths: &Paths) -> Result<
         if snapshot.members.len() > 1 {
             state::mark_left(&copy).map_err(|error| fail(&error))?;
         }
+    }
+    if let Err(error) = checks::forbid_listening_on_vips(&paths.state_dir) {
+        print::error(&format!("warning: {error}"));
     }
     let rest = state::files(&paths.state_dir).into_iter();
     for file in rest.chain([paths.config.clone(), saved_state::path_for(&paths.socket)]) {

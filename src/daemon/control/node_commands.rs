@@ -148,6 +148,9 @@ pub(in crate::daemon) async fn leave(
     if end.wait_for(|ended| *ended).await.is_err() {
         return Err("the daemon failed before it had left the cluster; see its log".into());
     }
+    if let Err(error) = crate::io::checks::forbid_listening_on_vips(&node.state_dir) {
+        tracing::warn!("{error}");
+    }
     state::retire(&node.state_dir)
         .map_err(|error| format!("this node has left, but its identity could not be removed: {error}"))?;
     let done = match is_copy {

@@ -24,7 +24,7 @@ mod tls;
 mod udp;
 mod worker;
 
-pub use bind::{allow_listening_on_vips, try_listening_on_vips};
+pub use bind::{allow_listening_on_vips, forbid_listening_on_vips, try_listening_on_vips};
 pub use links::{answering_hosts, in_use, second_interfaces};
 pub(crate) use proxies::WebProxies;
 pub(crate) use tls::Validity;
