@@ -54,7 +54,8 @@ fn shell(node: &Node, line: &str) -> Result<String, String> {
 fn follow(lab: &mut Lab, host: usize, block: &str) -> String {
     let node = lab.node(host);
     let mut output = String::new();
-    for line in block.lines().map(str::trim) {
+    // The test fails with the first command that does, so `&&` is like a new line.
+    for line in block.replace(" && reboot", "\nreboot").lines().map(str::trim) {
         println!("lb{host}# {line}");
         match line {
             START => start(node),

@@ -241,6 +241,7 @@ fn move_to_a_full_disk_is_refused_and_lasts_when_repeated() {
         let mut lab = Lab::form(&["member", "member"], VIP);
         let disk = own_disk(&mut lab, 2);
         lab.until_ok(1..=2);
+        lab.until("lb2 could take over", |lab| lab.vip_status(1)["next_owner"] == "lb2");
 
         disk.fill();
         for host in 1..=2 {

@@ -192,6 +192,15 @@ fn commands_warn_if_the_host_must_not_be_stopped() {
 }
 
 #[test]
+fn forced_standby_of_the_only_host_exits_with_2() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"], VIP);
+        let done = lab.nodes[0].run(&["standby", "--force", "--wait"]);
+        assert!(done.status.code() == Some(2) && errors(&done).contains("DO NOT STOP lb1"), "{done:?}");
+    });
+}
+
+#[test]
 fn nodes_that_return_learn_of_the_outage_that_they_have_caused() {
     in_parallel(|| {
         let mut lab = Lab::form(THREE, VIP);

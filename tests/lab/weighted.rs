@@ -5,6 +5,8 @@ use crate::lab::Lab;
 use crate::node::{Node, own_program};
 use crate::orders::ends;
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 
 const VIP: &str = "10.0.0.100/24";
 /// Passes while the host's web server answers.
@@ -138,6 +140,28 @@ fn script_that_misses_a_running_server_is_only_a_flaw() {
 }
 
 #[test]
+fn standby_waits_for_a_service_that_only_starts_on_the_new_owner() {
+    in_parallel(|| {
+        let mut lab = form(|node| {
+            check_only(node, ASKS_PROCESS);
+            node.extra_config += "[[hook]]\nname = 'start'\ncommand = ['/bin/true']\n";
+        });
+        lab.node(2).kill_nginx();
+        until_backup_has_a_flaw(&lab);
+        lab.node(1).kill_nginx();
+        until_exit_code(&lab, &["status"], 2);
+
+        let mut command = lab.nodes[0].command(&["standby", "--wait"]);
+        let mut standby = command.stdout(Stdio::piped()).spawn().unwrap();
+        // It prints this line after the handover.
+        BufReader::new(standby.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        until_exit_code(&lab, &["simulate", "--down", "lb1"], 2);
+        lab.node(2).start_nginx();
+        assert_eq!(standby.wait().unwrap().code(), Some(0));
+    });
+}
+
+#[test]
 fn backup_with_a_hook_gets_the_vip_and_keeps_it_until_its_service_starts() {
     in_parallel(|| {
         let mut lab = form(|node| {
@@ -150,6 +174,7 @@ fn backup_with_a_hook_gets_the_vip_and_keeps_it_until_its_service_starts() {
         lab.node(1).kill_nginx();
         until_exit_code(&lab, &["status"], 2);
         ends(&lab, 1, "standby", 0, "");
+        ends(&lab, 1, "standby --wait", 2, "DO NOT STOP lb1");
         ends(&lab, 1, "unstandby", 0, "");
         lab.until("lb1 has become a backup that could serve", |lab| lab.vip_status(2)["next_owner"] == "lb1");
         until_exit_code(&lab, &["status"], 2);

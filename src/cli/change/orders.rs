@@ -17,6 +17,9 @@ const CLOUD_TIMEOUT: Duration = Duration::from_secs(120);
 /// An error of the cloud only ends that wait if it lasts this long.
 const CLOUD_PATIENCE: Duration = Duration::from_secs(10);
 
+/// Time that the new owner's service gets to start, for example by a hook, before `standby --wait` warns.
+const SERVICE_PATIENCE: Duration = Duration::from_secs(10);
+
 /// In place of a node's name: ends a move, so that the priorities decide again.
 const AUTO: &str = "auto";
 
@@ -64,6 +67,12 @@ pub(in crate::cli) struct Standby {
     force: bool,
     #[command(flatten)]
     confirmation: Confirmation,
+}
+
+impl Standby {
+    fn waits(&self) -> bool {
+        self.wait || self.timeout.is_some()
+    }
 }
 
 /// Move a VIP to a node, whatever the priorities and preferences are.
@@ -115,7 +124,7 @@ pub(in crate::cli) fn standby(args: &Standby, socket: &Path) -> u8 {
     }
 
     match effect::after(enter_standby(args, socket), node, socket) {
-        0 => judge_stop(&name, earlier_warning, socket),
+        0 if earlier_warning.is_some() || args.waits() => judge_stop(&name, earlier_warning, socket),
         code => code,
     }
 }
@@ -123,16 +132,24 @@ pub(in crate::cli) fn standby(args: &Standby, socket: &Path) -> u8 {
 /// Says if the host of a node in standby must not be stopped, and returns the exit code. Only the state after the handover
 /// counts, because another node may have failed or become ready meanwhile.
 fn judge_stop(name: &str, earlier_warning: Option<String>, socket: &Path) -> u8 {
-    let forecast = match simulate::forecast(vec![name.to_owned()], socket) {
-        Ok(forecast) => forecast,
-        Err(code) => return code,
-    };
+    let began = Instant::now();
+    let warning = loop {
+        let forecast = match simulate::forecast(vec![name.to_owned()], socket) {
+            Ok(forecast) => forecast,
+            Err(code) => return code,
+        };
 
-    let mut warning = simulate::outage(name, &forecast);
-    // A stop takes nothing from a VIP that has lost its owner by this command, as with `--force`.
-    if forecast.vips.iter().any(|vip| vip.owner.is_none() && vip.new_owner.is_none()) {
-        warning = warning.or(earlier_warning);
-    }
+        let warning = simulate::outage(name, &forecast);
+        if earlier_warning.is_some() {
+            // A stop takes nothing from a VIP that has lost its owner by this command, as with `--force`.
+            let has_lost_one = forecast.vips.iter().any(|vip| vip.owner.is_none() && vip.new_owner.is_none());
+            break if has_lost_one { warning.or(earlier_warning) } else { warning };
+        }
+        if warning.is_none() || began.elapsed() >= SERVICE_PATIENCE {
+            break warning;
+        }
+        std::thread::sleep(ask::POLL_INTERVAL);
+    };
 
     let Some(warning) = warning else { return 0 };
     print::error(&printable(&warning));
@@ -157,7 +174,7 @@ fn enter_standby(args: &Standby, socket: &Path) -> u8 {
                 .iter()
                 .all(|vip| vip.owner.as_ref().map_or(args.force, |owner| owner != name && has_arrived(vip)))
     };
-    if !args.wait && args.timeout.is_none() {
+    if !args.waits() {
         return ask::succeed(&text);
     }
     let began = Instant::now();
