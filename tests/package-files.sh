@@ -15,7 +15,7 @@ echo 1 >"$work/target/packaging/version"
 
 secret="a user's secret"
 for file in cloud/aws/example/{terraform.tfvars,terraform.tfstate{,.backup},.terraform/terraform.tfstate,mine.tf,site.pem,url} \
-    cloud/my-init.yaml ansible/group_vars/all.yml prometheus/password grafana/token; do
+    cloud/my-init.yaml ansible/inventory.yml ansible/group_vars/all.yml prometheus/password grafana/token; do
     install -D /dev/stdin "$work/deploy/$file" <<<"$secret"
 done
 "$work/deploy/debian/build.sh" /bin/true all "$work/package.deb" >/dev/null
@@ -27,7 +27,7 @@ for file in alerts.yml haclusterd.json cloud-init.yaml; do
     [ -f "$doc/examples/$file" ] || fail "the package lacks the example $file"
 done
 if [ -e .git ]; then
-    git ls-files deploy/{ansible,cloud,grafana,prometheus} | while read -r file; do
+    git ls-files deploy/{ansible,cloud,grafana,prometheus} ':!deploy/ansible/inventory.yml' | while read -r file; do
         cmp -s "$file" "$doc/$file" || fail "the package lacks $file: add it to deploy/manual.txt"
     done
 fi
