@@ -490,10 +490,9 @@ keys! {
         SERVER("server", HostOverrides, RoutesSecret): (String, u16) = text(mail_server),
             example(r#""mail.example.com:587""#);
         /// `tls`: encrypted from the first byte.
-        /// Values: `starttls`, `tls`, `none`.
+        /// Values: `starttls`, `tls`, `none`. Default: `tls` for port 465, otherwise `starttls`.
         TLS("tls", HostOverrides, RoutesSecret): Security =
-            word(&[("starttls", Security::Starttls), ("tls", Security::Tls), ("none", Security::None)]),
-            default("'starttls'");
+            word(&[("starttls", Security::Starttls), ("tls", Security::Tls), ("none", Security::None)]);
         /// The sender; `node.name` after the `@` becomes the host's full name.
         /// Values: mail address. Default: required.
         FROM("from", HostOverrides): String = text(mailbox), example(r#""haclusterd@example.com""#);

@@ -6,12 +6,14 @@ use super::values::vip_name;
 use crate::config::error::{Fault, Problems};
 use crate::config::hooks::Instance;
 use crate::config::hooks::{
-    AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Proxy, Setup, Webhook,
+    AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Proxy, Security, Setup, Webhook,
 };
 use crate::config::key::{self, KeySpec};
 
 /// Maximum number of hooks of a node. Each of them can run for every VIP at the same time.
 const MAX_HOOKS: usize = 16;
+/// Mail servers expect TLS from the first byte on this port (RFC 8314).
+const SMTPS_PORT: u16 = 465;
 
 /// The `notify…` keys of a VIP, virtual router or group.
 pub(in crate::config) fn notify(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Notify {
@@ -218,7 +220,7 @@ fn login(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Login> {
 pub(super) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Mail> {
     let mut s = file.optional_table(problems, key::root::MAIL)?;
     let server = s.require(problems, key::mail::SERVER);
-    let security = s.get(problems, key::mail::TLS);
+    let security = s.read(problems, key::mail::TLS);
     let from = s.require(problems, key::mail::FROM);
     let to = s.require(problems, key::mail::TO);
     let hello = s.read(problems, key::mail::HELLO);
@@ -228,6 +230,7 @@ pub(super) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Optio
     let alerts = s.get(problems, key::mail::ALERTS);
     s.report_unknown_keys(problems);
     let (host, port) = server?;
+    let security = security.unwrap_or(if port == SMTPS_PORT { Security::Tls } else { Security::Starttls });
     Some(Mail { host, port, security, from: from?, to: to?, hello, router_id, login, alerts, timeout })
 }
 
@@ -281,6 +284,18 @@ mod tests {
         assert_eq!(config.fifo.unwrap().path, Path::new("/run/f"));
         let mail = config.mail.unwrap();
         assert_eq!((mail.host.as_str(), mail.port, mail.security), ("fd00::1", 25, Security::Starttls));
+    }
+
+    #[test]
+    fn mail_to_port_465_uses_tls_unless_the_key_says_otherwise() {
+        for (keys, expected) in [
+            ("server = 'h:465'", Security::Tls),
+            ("server = 'h:587'", Security::Starttls),
+            ("server = 'h:465'\ntls = 'starttls'", Security::Starttls),
+        ] {
+            let config = parse(&format!("[mail]\nfrom = 'a@b'\nto = 'c@d'\n{keys}")).unwrap();
+            assert_eq!(config.mail.unwrap().security, expected, "{keys}");
+        }
     }
 
     #[test]
