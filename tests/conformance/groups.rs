@@ -141,6 +141,7 @@ impl Node {
             interval: SECOND,
             addresses,
             authentic: true,
+            other_checksum: None,
         };
         self.feed(Input::Vrrp(Box::new(heard)));
     }
@@ -383,6 +384,7 @@ fn master_ignores_the_adverts_that_it_sends_to_its_own_address() {
             interval: SECOND,
             addresses: node.config.routers[0].addresses.clone(),
             authentic: true,
+            other_checksum: None,
         })));
     }
     assert_eq!((node.sent, node.announced, node.installed), (vec![], vec![], vec![V4, V6]));

@@ -1163,6 +1163,7 @@ impl World {
                 interval: ROUTER_INTERVAL,
                 addresses: vec![ROUTER_ADDRESS.into()],
                 authentic: true,
+                other_checksum: None,
             };
             if self.reaches(from, to) {
                 self.schedule_input(to, 120, Input::Vrrp(Box::new(advert)));

@@ -135,4 +135,7 @@ pub struct ReceivedAdvert {
     pub addresses: Vec<IpAddr>,
     /// Its password or HMAC is right, or none is required.
     pub authentic: bool,
+    /// Its checksum covers a pseudo header (true) or does not (false), unlike that of this router. `None`: both have the same form.
+    #[serde(default)]
+    pub other_checksum: Option<bool>,
 }

@@ -129,7 +129,7 @@ impl RouterConfig {
             RejectReason::AddressOwner if heard.priority == ADDRESS_OWNER => {
                 "has priority 255, like this host: only the host that owns the addresses may have it".into()
             }
-            RejectReason::AddressOwner => return None,
+            RejectReason::AddressOwner => return checksum_text(heard),
             RejectReason::Password => {
                 "has a different password or key: set the same one on all hosts, or use another VRID for one group"
                     .into()
@@ -159,7 +159,10 @@ impl RouterConfig {
                 list(&self.addresses.iter().copied().collect())
             ));
         }
-        self.has_other_interval(heard).then(|| self.interval_text(heard))
+        if self.has_other_interval(heard) {
+            return Some(self.interval_text(heard));
+        }
+        checksum_text(heard)
     }
 
     pub(super) fn has_other_addresses(&self, heard: &ReceivedAdvert) -> bool {
@@ -176,6 +179,19 @@ impl RouterConfig {
             heard.interval, self.settings.interval
         )
     }
+}
+
+/// This router accepts both forms of the checksum, but the sender may drop the adverts with the other one.
+fn checksum_text(heard: &ReceivedAdvert) -> Option<String> {
+    let (form, in_keepalived) = match heard.other_checksum? {
+        true => ("with a pseudo header", "remove"),
+        false => ("without a pseudo header (RFC 9568)", "add"),
+    };
+    Some(format!(
+        "has a checksum {form}, so its sender may drop this host's adverts: set `checksum_pseudo_header = {}`, or \
+         {in_keepalived} v3_checksum_as_v2 in a keepalived.conf",
+        heard.other_checksum?
+    ))
 }
 
 /// The first three addresses, and the number of the others.
@@ -231,6 +247,7 @@ mod tests {
             interval: SECOND,
             addresses: ours().addresses,
             authentic: true,
+            other_checksum: None,
         }
     }
 
@@ -248,7 +265,7 @@ mod tests {
         let mut old = ours();
         old.settings.version = Version::V2;
         type Case<'a> = (&'a RouterConfig, fn(&mut ReceivedAdvert), &'a str);
-        let cases: [Case<'_>; 10] = [
+        let cases: [Case<'_>; 12] = [
             (&ours(), |_| {}, ""),
             (&ours(), |heard| heard.hops = 254, "arrived with TTL 254 instead of 255"),
             (&ours(), |heard| heard.version = Version::V2, "has version 2: set `version`"),
@@ -259,6 +276,8 @@ mod tests {
                 |heard| (heard.multicast, heard.hops) = (false, 254),
                 "arrived with TTL 254, outside min_ttl and max_ttl of that peer",
             ),
+            (&ours(), |heard| heard.other_checksum = Some(false), "set `checksum_pseudo_header = false`"),
+            (&ours(), |heard| heard.other_checksum = Some(true), "set `checksum_pseudo_header = true`"),
             (&ours(), |heard| heard.authentic = false, "has a different password"),
             (&ours(), |heard| heard.interval = SECOND * 2, "has an interval of 2s, but this host has 1s"),
             (

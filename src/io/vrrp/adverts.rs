@@ -254,6 +254,12 @@ pub fn heard(routers: &[Vrrp], packet: &VrrpPacket) -> Result<Option<ReceivedAdv
         Wired::V2 { auth, .. } => (Version::V2, auth == expected_auth(router)),
         Wired::V3 { .. } => (Version::V3, true),
     };
+    let other_checksum = match advert.version {
+        Wired::V3 { coverage, .. } if packet.source.is_ipv4() => {
+            Some(coverage == Coverage::PseudoHeader).filter(|theirs| *theirs != router.pseudo_header)
+        }
+        _ => None,
+    };
     Ok(Some(ReceivedAdvert {
         vip: router.vip.id,
         source: packet.source,
@@ -264,6 +270,7 @@ pub fn heard(routers: &[Vrrp], packet: &VrrpPacket) -> Result<Option<ReceivedAdv
         interval: advert.version.interval(),
         addresses: advert.addresses,
         authentic: authentic && is_authentic(packet, &key(router)),
+        other_checksum,
     }))
 }
 
@@ -355,5 +362,34 @@ mod tests {
         };
         assert!(heard(&none, &packet).unwrap().unwrap().addresses.is_empty());
         assert_eq!(heard(&one, &packet), Err(Flaw::Count));
+    }
+
+    #[test]
+    fn other_form_of_the_checksum_is_noticed_for_ipv4() {
+        for (address, source, destination, expected) in
+            [("10.0.0.9", "10.0.0.2", "224.0.0.18", Some(false)), ("fd00::9", "fe80::2", "ff02::12", None)]
+        {
+            let [ours, theirs] = [true, false].map(|pseudo_header| {
+                let text = format!(
+                    "[node]\nname = 'n'\nlisten = '10.0.0.1'\ninterface = 'eth0'\n[[vrrp]]\nvrid = 51\n\
+                     addresses = ['{address}']\nchecksum_pseudo_header = {pseudo_header}"
+                );
+                Config::parse(&text, Path::new("t.toml")).unwrap().routers
+            });
+            let (source, destination) = (source.parse().unwrap(), destination.parse().unwrap());
+            let message = advert(&theirs[0], 100).unwrap().emit(source, destination).into();
+            let packet = VrrpPacket {
+                ifindex: 1,
+                source,
+                destination,
+                hops: 255,
+                ah: false,
+                ip_header: Vec::new(),
+                message,
+            };
+            let found =
+                [ours, theirs].map(|routers| heard(&routers, &packet).unwrap().unwrap().other_checksum);
+            assert_eq!(found, [expected, None]);
+        }
     }
 }
