@@ -4,6 +4,7 @@
 //! sends the difference, and each further one waits longer. So another node sends it if the first one has failed or cannot
 //! deliver. Nodes that cannot reach each other may both send it, with the same ID.
 
+pub mod fired;
 pub mod maintenance;
 
 use crate::time::Instant;
@@ -109,6 +110,9 @@ pub struct Told {
     pub situation: Situation,
     /// The next alert sums up the changes until the cluster is calm.
     pub is_flapping: bool,
+    /// Its sender did not know whether the VIPs were served.
+    #[serde(default)]
+    pub is_cut_off: bool,
 }
 
 impl Told {
@@ -269,6 +273,7 @@ impl Alerter {
                 id: digest(content.as_bytes()),
                 situation: self.situation.clone(),
                 is_flapping,
+                is_cut_off: false,
             },
             moves: self.moves.clone(),
             changes: self.told.is_flapping.then_some(self.changes),

@@ -4,6 +4,7 @@ use super::owners::Owners;
 use super::reports::{Finder, Reports};
 use super::status::Status;
 use crate::daemon::handles::Handles;
+use crate::engine::alerts::fired::{Condition, Fired};
 use crate::engine::alerts::maintenance::{self, Maintenance};
 use crate::engine::alerts::{Alerter, Draft, Told};
 use crate::engine::time::Instant;
@@ -56,6 +57,9 @@ struct Channel {
     /// The delivery that is under way, with its alert. `None` for an alert that is only repeated.
     delivery: Option<(Delivery, Option<Draft>)>,
     sent_at: Instant,
+    /// The lasting alert in the last message of this node.
+    sent_condition: Option<Condition>,
+    fired: Fired,
     /// Since when deliveries fail, and the last error.
     failure: Option<(Instant, String)>,
 }
@@ -97,10 +101,19 @@ impl Alerts {
             let channel = self.channels.entry(label.clone()).or_insert_with(|| {
                 let told = self.stored.get(&label).cloned().unwrap_or_default();
                 let alerter = Alerter::new(self.node.document.newest().document.cluster, told, now);
-                Channel { alerter, delivery: None, sent_at: now, failure: None }
+                Channel {
+                    alerter,
+                    delivery: None,
+                    sent_at: now,
+                    sent_condition: None,
+                    fired: Fired::default(),
+                    failure: None,
+                }
             });
             channel.finish_delivery(&label, &self.node.events, now);
+            channel.fired.note(channel.alerter.told());
             for told in self.reports.last_alerts(&label) {
+                channel.fired.note(&told);
                 channel.alerter.adopt(told, now);
             }
             channel.alerter.forget(&moves.excused);
@@ -170,11 +183,14 @@ impl Channel {
                 return;
             }
         }
+        if let Some(condition) = self.sent_condition {
+            self.fired.note_own(condition, self.alerter.told());
+        }
         self.failure = None;
     }
 
     fn send(&mut self, receiver: &Receiver, rank: u32, snapshot: &Snapshot, owners: &Owners, now: Instant) {
-        let draft = self.alerter.due(rank, now);
+        let mut draft = self.alerter.due(rank, now);
         let told = draft.as_ref().map_or(self.alerter.told(), |draft| &draft.told);
         let must_repeat = receiver.forgets()
             && told.situation.state() != State::Ok
@@ -186,8 +202,12 @@ impl Channel {
             }
             return;
         }
-        let mut alert = Alert { summary: self.alerter.summary(snapshot), ..Alert::new(told.id, snapshot) };
-        if let Some(draft) = &draft {
+        let summary = self.alerter.summary(snapshot);
+        self.sent_condition = Condition::of(summary.state, summary.cut_off);
+        let mut alert = Alert { summary, fired: self.fired.open(), ..Alert::new(told.id, snapshot) };
+        if let Some(draft) = &mut draft {
+            draft.told.is_cut_off = alert.summary.cut_off;
+            let told = &draft.told;
             alert.moves = owners.history().last(usize::MAX);
             alert.moves.retain(|change| draft.moves.contains(&(change.vip.clone(), change.term)));
             alert.flapping = (told.is_flapping || draft.changes.is_some())

@@ -4,6 +4,7 @@ use super::webhook::{self, Post};
 use super::{mail, run};
 use crate::config::Config;
 use crate::config::hooks::{AlertFormat, Deed, Hook, Mail};
+use crate::engine::alerts::fired::Condition;
 use haclusterd_proto::control::Snapshot;
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::line;
@@ -49,6 +50,8 @@ pub struct Alert {
     /// The moves since the last alert, the oldest first.
     pub moves: Vec<OwnerChange>,
     pub flapping: Option<Flapping>,
+    /// The lasting alerts that the receiver has got, and whose end it does not know.
+    pub fired: Vec<Condition>,
     pub is_test: bool,
 }
 
@@ -72,6 +75,7 @@ impl Alert {
             summary: snapshot.summary(),
             moves: Vec::new(),
             flapping: None,
+            fired: Vec::new(),
             is_test: false,
         }
     }
@@ -172,7 +176,8 @@ impl Alert {
         Post { content_type: "text/plain; charset=utf-8", headers, body: self.details().join("\n").into() }
     }
 
-    /// Alertmanager knows alerts by their labels, and ends one whose end has passed. So this also names those that are over.
+    /// Alertmanager knows alerts by their labels, and ends one whose end has passed. So this also names those that have
+    /// fired and are over.
     fn for_alertmanager(&self, its_time: Option<SystemTime>) -> Value {
         let alert = |name: &str, severity: &str, is_firing: bool| {
             let mut alert = json!({
@@ -193,14 +198,18 @@ impl Alert {
         if self.is_test {
             return json!([once("HaclusterdTest")]);
         }
-        let (state, mut all) = (self.summary.state, Vec::new());
-        // A node that is cut off must not contradict the others.
-        if self.summary.cut_off || state == State::Ok {
-            all.push(alert("HaclusterdNodeCutOff", "critical", self.summary.cut_off));
-        }
-        if !self.summary.cut_off {
-            all.push(alert("HaclusterdClusterDegraded", "warning", state == State::Degraded));
-            all.push(alert("HaclusterdClusterDown", "critical", state == State::Down));
+        let present = Condition::of(self.summary.state, self.summary.cut_off);
+        let mut all = Vec::new();
+        for condition in Condition::ALL {
+            let (name, severity) = match condition {
+                Condition::CutOff => ("HaclusterdNodeCutOff", "critical"),
+                Condition::Degraded => ("HaclusterdClusterDegraded", "warning"),
+                Condition::Down => ("HaclusterdClusterDown", "critical"),
+            };
+            let is_firing = present == Some(condition);
+            if is_firing || (self.fired.contains(&condition) && condition.is_ended_by(present)) {
+                all.push(alert(name, severity, is_firing));
+            }
         }
         all.extend((!self.moves.is_empty()).then(|| once("HaclusterdVipMoved")));
         all.into()
@@ -309,6 +318,7 @@ mod tests {
             summary,
             moves: Vec::new(),
             flapping: None,
+            fired: Condition::ALL.into(),
             is_test: false,
         }
     }
@@ -349,6 +359,11 @@ mod tests {
         let mut cut_off = alert(State::Down, Vec::new());
         cut_off.summary.cut_off = true;
         assert_eq!(firing(cut_off), ["NodeCutOff true"]);
+
+        let after =
+            |fired: &[Condition], state| firing(Alert { fired: fired.into(), ..alert(state, Vec::new()) });
+        assert_eq!(after(&[], State::Degraded), ["ClusterDegraded true"]);
+        assert_eq!(after(&[Condition::Degraded], State::Ok), ["ClusterDegraded false"]);
     }
 
     #[test]
