@@ -1,6 +1,8 @@
 //! Keeps secrets out of messages. Other nodes, the status page and alerts show what a node reports.
 
+use super::error::Fault;
 use std::fmt;
+use std::net::IpAddr;
 
 /// Shown in place of a secret.
 pub const HIDDEN: &str = "(hidden)";
@@ -40,6 +42,22 @@ pub(super) fn without_query(url: &str) -> String {
     url.split_once('?').map_or_else(|| url.to_owned(), |(page, _)| format!("{page}?{HIDDEN}"))
 }
 
+/// The URL with all hidden but its scheme, host and port.
+pub(super) fn only_server(url: &str) -> String {
+    let public = without_login(url);
+    let server: Vec<&str> = public.split(['/', '?']).take(3).collect();
+    format!("{}/{HIDDEN}", server.join("/"))
+}
+
+/// Refuses a URL that a command has printed without its secret. Otherwise, applying that output would destroy the URL.
+pub(super) fn refuse_hidden(url: &str) -> Result<(), Fault> {
+    if url.ends_with(HIDDEN) {
+        let remedy = "write the whole URL; `haclusterd settings show` only prints it for root";
+        return Err(Fault::new("a part of the URL was hidden", remedy));
+    }
+    Ok(())
+}
+
 /// The URL without `USER:PASSWORD@`.
 pub(super) fn without_login(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
@@ -52,10 +70,34 @@ pub(super) fn has_url_or_login(text: &str) -> bool {
     text.contains("://") || text.rsplit_once('@').is_some_and(|(login, _)| login.contains(':'))
 }
 
-/// A program and its arguments, for a message.
+/// The program of a command line, for a message. Any argument may be a secret.
 #[must_use]
-pub fn shown_command(words: &[String]) -> String {
-    Filter::of_command(words).apply(&words.join(" "))
+pub fn shown_command(words: &[String]) -> &str {
+    words.first().map_or("", String::as_str)
+}
+
+/// A program's output without the arguments that it repeats. Paths, URLs, addresses, ports and the names of options stay,
+/// because they explain a failure.
+#[must_use]
+pub fn without_arguments(output: &str, words: &[String]) -> String {
+    let mut hidden = Vec::new();
+    for word in words.iter().skip(1) {
+        let value = match word.strip_prefix("--") {
+            Some(option) => option.split_once('=').map_or("", |(_, value)| value),
+            // The value may follow the letter at once, as in `-pSECRET`.
+            None => word.strip_prefix('-').map_or(word.as_str(), |option| option.get(1..).unwrap_or(option)),
+        };
+        let is_place = value.starts_with('/')
+            || value.contains("://")
+            || value.parse::<IpAddr>().is_ok()
+            || value.parse::<u16>().is_ok();
+        if value.len() >= MIN_PART && !is_place {
+            hidden.push(value);
+        }
+    }
+
+    hidden.sort_by_key(|value| std::cmp::Reverse(value.len()));
+    hidden.iter().fold(output.to_owned(), |text, value| text.replace(value, HIDDEN))
 }
 
 /// Hides secrets in the answer of a server or program that got them. It compares words, because an answer may quote
@@ -173,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn command_is_shown_without_its_secrets() {
+    fn usual_secrets_of_a_command_line_are_hidden() {
         for arguments in [
             "https://h/S3CR",
             "https://h?to=S3CR@S3CR&key=S3CR",
@@ -182,9 +224,18 @@ mod tests {
             "PGPASSWORD=S3CR",
             "Bearer S3CR",
         ] {
-            let shown = shown_command(&["/bin/key".into(), "one".into(), arguments.into(), "two".into()]);
+            let words = ["/bin/key", "one", arguments, "two"].map(String::from);
+            let shown = Filter::of_command(&words).apply(&words.join(" "));
             assert_eq!(shown, format!("/bin/key one {} two", arguments.replace("S3CR", HIDDEN)));
         }
+    }
+
+    #[test]
+    fn output_does_not_repeat_arguments() {
+        let words =
+            ["/bin/db", "-a", "S3CR", "-pT0PS", "--auth=L0GN", "--host", "10.0.0.1", "6379", "/etc/db"];
+        let output = without_arguments(&words.join(" "), &words.map(String::from));
+        assert_eq!(output, "/bin/db -a (hidden) -p(hidden) --auth=(hidden) --host 10.0.0.1 6379 /etc/db");
     }
 
     #[test]
@@ -198,6 +249,8 @@ mod tests {
             (HOOK, "headers = { 'Bearer S3CR' = '' }"),
             (HOOK, "headers = { a = 'S3CRü' }"),
             (HOOK, "webhook = 'h/S3CR'"),
+            (HOOK, "webhook = 'https://h/(hidden)'"),
+            (CHECK, "url = 'http://127.0.0.1/?(hidden)'"),
             (HOOK, "webhook = 'https://h/S3CR"),
             (HOOK, "webhook = https://h/S3CR"),
             (HOOK, "webhok = 'https://h/S3CR'"),

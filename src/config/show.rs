@@ -4,7 +4,7 @@ use super::edit::{TIMERS, Table};
 use super::key::{self, Flag, KeySpec, Scope};
 use super::parse::shared::NODE;
 use super::parse::values::show;
-use super::secret::{HIDDEN, without_login, without_query};
+use super::secret::{HIDDEN, only_server, without_login, without_query};
 use super::{Config, Vip, cluster_and_vips, counterparts};
 use haclusterd_proto::control::{ConfigTable, ConfigValue, Origin};
 use std::collections::{BTreeMap, BTreeSet};
@@ -326,11 +326,7 @@ impl Values {
 fn hide_secrets(key: &str, value: &mut Value) {
     match value {
         _ if has_flag(key, Flag::Secret) => *value = HIDDEN.into(),
-        Value::String(url) if has_flag(key, Flag::SecretUrl) => {
-            let public = without_login(url);
-            let server: Vec<&str> = public.split(['/', '?']).take(3).collect();
-            *url = format!("{}/{HIDDEN}", server.join("/"));
-        }
+        Value::String(url) if has_flag(key, Flag::SecretUrl) => *url = only_server(url),
         Value::String(url) if has_flag(key, Flag::SecretQuery) => *url = without_query(url),
         Value::Array(all) => all.iter_mut().for_each(|one| hide_secrets(key, one)),
         Value::Table(table) => table.iter_mut().for_each(|(key, one)| hide_secrets(key, one)),

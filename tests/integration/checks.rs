@@ -614,7 +614,7 @@ fn failed_restart_is_reported_with_its_reason() {
     for (command, expected) in [
         ("['/bin/sh', '-c', 'echo no such unit; exit 5']", "failed: exit code 5 no such unit"),
         ("['/bin/true']", "`/bin/true` did not restart it within 300ms: nginx is not running"),
-        ("['/bin/sleep', '60']", "`/bin/sleep 60` failed: it did not exit in time"),
+        ("['/bin/sleep', '60']", "`/bin/sleep` failed: it did not exit in time"),
     ] {
         let watch =
             watch_nginx(&nginx, "process", &format!("restart = {command}\nrestart_timeout = '300ms'"));
@@ -653,7 +653,7 @@ fn other_checks_report_the_state() {
     while tcp.reason() != "pass" {}
 
     let process = Watch::new("kind = 'process'\ncommand = ['/bin/sleep', '98765']\ninterval = '20ms'", "");
-    assert_eq!(process.reason(), "0 processes of /bin/sleep 98765 are running, at least 1 needed");
+    assert_eq!(process.reason(), "0 processes of /bin/sleep are running, at least 1 needed");
     let mut sleeper = Command::new("/bin/sleep").arg("98765").spawn().unwrap();
     while process.reason() != "pass" {}
     sleeper.kill().unwrap();

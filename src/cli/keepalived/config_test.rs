@@ -8,7 +8,7 @@ use crate::config::keepalived::{
     Kind, Mode, Node, Read, program_rules, read, scripts_that_keepalived_drops, to_toml,
 };
 use crate::config::key::{self, Flag};
-use crate::config::secret::shown_command;
+use crate::config::secret::Filter;
 use crate::io::sys::{command, netlink};
 use keepalived_conf::At;
 use std::path::Path;
@@ -27,7 +27,7 @@ pub(super) fn log_translation(file: &Path, id: &str) {
     let is_shown =
         |line: &&str| !line.is_empty() && !key::names_with(Flag::Secret).any(|name| line.starts_with(name));
     for line in to_toml(&mut read(file, id), Mode::Vrrp, &node()).lines().filter(is_shown) {
-        tracing::info!("{}", shown_command(&[line.to_owned()]));
+        tracing::info!("{}", Filter::of_command(&[line.to_owned()]).apply(line));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Parsers of single values: each returns a valid value or a [`Fault`]. The command line uses them too.
 
 use crate::config::error::Fault;
-use crate::config::secret::Secret;
+use crate::config::secret::{Secret, refuse_hidden};
 use crate::config::{DEFAULT_PORT, StatusSet, Url};
 use crate::engine::routers::UnicastPeer;
 use crate::engine::time::Timers;
@@ -141,6 +141,7 @@ pub fn url(text: &str) -> Result<Url, Fault> {
     let port = if tls { 443 } else { 80 };
     let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     refuse_login(host)?;
+    refuse_hidden(text)?;
     let numeric = match host.to_ascii_lowercase().strip_prefix("localhost") {
         Some(port) => format!("127.0.0.1{port}"),
         None => host.to_owned(),

@@ -3,6 +3,7 @@
 use super::values::{MAX_TEXT, is_host, split_scheme, without_brackets};
 use crate::config::error::Fault;
 use crate::config::hooks::{Headers, Proxy, Webhook};
+use crate::config::secret::refuse_hidden;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::net::Ipv6Addr;
 use toml::de::DeValue;
@@ -18,6 +19,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
 
 /// `http://` or `https://`, with a host name or IP address, and optionally a login.
 pub fn url(text: &str) -> Result<Webhook, Fault> {
+    refuse_hidden(text)?;
     parse_url(text).ok_or_else(|| {
         Fault::new(
             "expected a URL such as https://HOST[:PORT]/PATH",

@@ -66,7 +66,7 @@ impl super::Checker for Checker {
 /// Compares the number of processes with the quorum.
 fn outcome(Process { programs, quorum, .. }: &Process, count: u32) -> Outcome {
     let name = match programs {
-        Programs::Named(name) => name.clone(),
+        Programs::Named(name) => name.as_str(),
         Programs::Called(words) => shown_command(words),
     };
     match count {

@@ -7,7 +7,7 @@ mod program;
 pub use program::is_program;
 
 use crate::config::ProgramRules;
-use crate::config::secret::Filter;
+use crate::config::secret::{Filter, without_arguments};
 use crate::io::locked;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
@@ -264,6 +264,9 @@ impl Invocation {
 /// Runs a program until it exits or its timeout ends.
 pub(in crate::io) fn run(invocation: &Invocation) -> RunResult {
     let mut result = run_unfiltered(invocation);
+    if let RunResult::Exited { output, .. } = &mut result {
+        *output = without_arguments(output, &invocation.words);
+    }
     if let RunResult::Exited { output: text, .. } | RunResult::NotStarted(text) = &mut result {
         *text = Filter::of_command(&invocation.words).apply(text);
     }
