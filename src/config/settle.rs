@@ -3,10 +3,12 @@
 //! Commands such as `vip add` edit a `Draft`, and `settings apply` a `Replacement`. The result is parsed as
 //! it will be stored, so that errors name the right lines.
 
+mod public;
 mod replacement;
 mod summary;
 
 use super::key::{self, Flag};
+pub use public::without_secrets;
 pub use replacement::{Replacement, keeps_tables, repeats};
 use std::fmt;
 pub use summary::summary;

@@ -2,10 +2,11 @@
 //! handler.
 
 use super::{ControlError, MAX_REQUEST, io_error};
+use crate::config::settle;
 use crate::io::sys::connection_limit::{ConnectionLimit, Limits, Slot};
 use crate::io::sys::patience;
 use futures::future::BoxFuture;
-use haclusterd_proto::control::{Request, Response};
+use haclusterd_proto::control::{Request, Response, SettingsRequest};
 use rustix::fs::{FlockOperation, Mode, fchmod, flock};
 use rustix::io::Errno;
 use socket2::{Domain, SockAddr, SockRef, Socket, Type};
@@ -158,8 +159,9 @@ async fn serve(
     slot.set_busy(true);
     let request = parse(&line);
     let command = request.as_ref().ok().and_then(Request::command);
+    let shows_settings = request.as_ref().is_ok_and(shows_settings);
     let reads_file = request.as_ref().map(Request::unforced) == Ok(&Request::Reload) && caller.may_act();
-    let response = match request {
+    let mut response = match request {
         Err(why) => Response::Error(why),
         Ok(request) if request.needs_root() && !caller.may_act() => Response::Error(FORBIDDEN.into()),
         Ok(request) => timeout(HANDLER_TIMEOUT, handler(request)).await.unwrap_or_else(|_| {
@@ -177,7 +179,30 @@ async fn serve(
         };
         recorder(Command { caller, text, refusal }).await;
     }
+    if !caller.may_act() {
+        hide_secrets(&mut response, shows_settings);
+    }
     let _ = timeout(ANSWER_TIMEOUT, write_line(&mut stream, &response)).await;
+}
+
+fn shows_settings(request: &Request) -> bool {
+    match request {
+        Request::On { request, .. } | Request::Forced(request) => shows_settings(request),
+        _ => *request == Request::Settings(SettingsRequest::Show),
+    }
+}
+
+/// Removes what the socket's group must not read. No other answer quotes the settings.
+fn hide_secrets(response: &mut Response, shows_settings: bool) {
+    match response {
+        Response::Done(text) if shows_settings => *text = settle::without_secrets(text),
+        Response::History(versions) => {
+            for version in versions {
+                version.text = settle::without_secrets(&version.text);
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Refuses a connection because there are too many. Never waits: a short answer always fits into the empty buffer of
