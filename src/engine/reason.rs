@@ -22,6 +22,8 @@ pub enum Ineligible {
     Standby,
     #[error("in two-node mode, only the two voters can own VIPs")]
     NotOneOfTwo,
+    #[error("{0} has newer cluster settings, without this VIP")]
+    NotInSettings(String),
     #[error("only {} may own it", .0.join(", "))]
     NotListed(Vec<String>),
     #[error("it follows the check {0}, which does not pass")]

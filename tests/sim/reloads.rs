@@ -1,13 +1,15 @@
-//! A reload or new settings forget nothing that the nodes have observed.
+//! A reload or new settings forget nothing that the nodes have observed, and a removed VIP just ends.
 
+use super::clusters::{one_vip, running};
 use super::sites::{PUBLIC, Site};
 use haclusterd_engine::Input;
 use haclusterd_engine::cloud_calls::Cause;
+use haclusterd_engine::hooks::HookState;
 use haclusterd_proto::cloud::Cloud::DigitalOcean;
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_sim::cloud::Api;
 use haclusterd_sim::connections::Firewall;
-use haclusterd_sim::world::SECOND;
+use haclusterd_sim::world::{MS, Plan, SECOND, World, vip};
 
 fn reload_all(site: &mut Site) {
     (0..3).for_each(|at| site.world.reload(at));
@@ -85,4 +87,82 @@ fn closed_port_stays_known_when_a_vip_in_another_subnet_is_added() {
         site.world.feed(at, Input::Subnets(subnets.into()));
     }
     site.stays(5 * SECOND, |site| site.all_warn("n1 cannot take over"));
+}
+
+/// A cluster whose settings have two VIPs. n0 owns both.
+fn with_two_vips(seed: u64, nodes: usize) -> World {
+    let mut world = running(Plan { vips: 2, ..one_vip(seed, nodes) }, nodes);
+    world.adjust = |_, config| config.record.settings = 1;
+    (0..nodes).for_each(|at| world.reload(at));
+    world.run_until(world.now + 3 * SECOND);
+    world.compare_every = Some(7);
+    world.owner_hooks.clear();
+    world.other_hooks.clear();
+    world
+}
+
+/// Applies settings without the second VIP, as the daemon does.
+fn remove_second_vip(world: &mut World, at: usize) {
+    let before = world.adjust;
+    world.adjust = |_, config| {
+        config.record.settings = 2;
+        config.vips.pop();
+    };
+    world.feed(at, Input::Displaced(vec![(vip(1), "it is no longer in the configuration".into())]));
+    // Resetting connections takes this long.
+    world.run_until(world.now + 200 * MS);
+    world.reload(at);
+    world.adjust = before;
+}
+
+#[test]
+fn removed_vip_ends_on_its_owner_however_late_the_others_get_the_settings() {
+    for (seed, nodes) in (1..=12).zip([2, 3, 5].into_iter().cycle()) {
+        let mut world = with_two_vips(seed, nodes);
+        for at in 0..nodes {
+            remove_second_vip(&mut world, at);
+            world.run_until(world.now + 3 * SECOND);
+        }
+
+        let log = world.log.join("\n");
+        assert!(world.owner_hooks.is_empty() && world.violations.is_empty(), "{log}");
+        assert_eq!(world.other_hooks, [(0, HookState::Backup)], "{log}");
+        assert_eq!([0, 1].map(|n| world.holders(vip(n))), [vec![0], vec![]], "{log}");
+    }
+}
+
+#[test]
+fn node_that_starts_with_old_settings_takes_over_only_the_vips_that_remain() {
+    let mut world = with_two_vips(1, 3);
+    world.power_off(1);
+    for at in [0, 2] {
+        remove_second_vip(&mut world, at);
+    }
+    world.run_until(world.now + SECOND);
+    world.start(1);
+    world.run_until(world.now + 10 * SECOND);
+    assert!(world.owner_hooks.is_empty(), "{}", world.log.join("\n"));
+
+    for at in [2, 0] {
+        world.set_health(at, false);
+    }
+    world.run_until(world.now + 5 * SECOND);
+    assert_eq!([0, 1].map(|n| world.holders(vip(n))), [vec![1], vec![]], "{}", world.log.join("\n"));
+}
+
+#[test]
+fn added_vip_or_virtual_router_is_no_fault() {
+    let mut world = with_two_vips(1, 3);
+    world.plan.vips = 3;
+    world.routers.push(vip(7));
+    world.adjust = |_, config| config.record.settings = 2;
+    (0..3).for_each(|at| world.reload(at));
+    world.run_until(world.now + 5 * SECOND);
+
+    assert_eq!(world.holders(vip(2)), [0]);
+    assert!(
+        world.other_hooks.iter().all(|(_, state)| *state == HookState::Backup),
+        "{:?}",
+        world.other_hooks
+    );
 }

@@ -303,6 +303,8 @@ pub struct World {
     pub log: Vec<String>,
     /// The hosts that have run their hooks as owners, in this order.
     pub owner_hooks: Vec<usize>,
+    /// The same for all other states, each with its host.
+    pub other_hooks: Vec<(usize, HookState)>,
     /// What the hosts have added to the history of owners.
     pub history: Vec<OwnerChange>,
     pub journals: Option<Journals>,
@@ -434,6 +436,7 @@ impl World {
             calls: 0,
             log: Vec::new(),
             owner_hooks: Vec::new(),
+            other_hooks: Vec::new(),
             history: Vec::new(),
             journals: None,
             violations: Vec::new(),
@@ -1041,7 +1044,8 @@ impl World {
                 self.cached_owner = self.cached_owner.and(Some(at));
             }
             Action::Notify(change) if change.part == HookState::Owner => self.owner_hooks.push(at),
-            Action::Notify(_) | Action::Quiesce(_) | Action::Verify { .. } => {}
+            Action::Notify(change) => self.other_hooks.push((at, change.part)),
+            Action::Quiesce(_) | Action::Verify { .. } => {}
             Action::Guard(_) => {}
             Action::Record(change) => self.history.push(*change),
             Action::TestPorts { from, targets } => self.test_ports(at, from, targets),

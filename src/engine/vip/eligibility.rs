@@ -2,11 +2,11 @@
 //!
 //! This file only reads. What follows from the conditions is decided in `candidacy` and `step`.
 
-use super::Vip;
 use super::address_probe::Need;
 use super::candidacy::Conditions;
 use super::decider::{Decider, RANK_DELAY};
 use super::ranking::{Kept, Offer, Ranking, Switchover};
+use super::{Vip, removal};
 use crate::election::jitter::jitter_ms;
 use crate::reason::{Handover, Ineligible};
 use crate::time::Instant;
@@ -22,6 +22,8 @@ impl Vip {
         let rank = if self.is_contended() { self.rank(view) } else { None };
         let attempt = u64::from(self.candidacy.failures());
         let jitter = Duration::from_millis(jitter_ms(self.id(), view.me(), attempt, 10));
+        // The lease of a removed VIP must only end with the first advert that lacks it: see `removal`.
+        let awaits_configuration = self.is_displaced() && !view.node.is_stopping();
         Conditions {
             may_request_at: rank.and_then(|rank| self.may_request_at(rank, view)),
             ineligible: self.ineligible(view),
@@ -32,7 +34,7 @@ impl Vip {
                 && self.interface().is_ok()
                 && !self.ownership.is_contested()
                 && !self.tenure.is_contested(),
-            silent: self.local.addresses.is_silent(),
+            silent: self.local.addresses.is_silent() && !awaits_configuration,
             request_timeout: view.request_timeout(),
             retry_delay: RANK_DELAY * rank.unwrap_or(0) + jitter,
         }
@@ -78,6 +80,15 @@ impl Vip {
             .or_else(|| self.interface_fault(view))
             .or_else(|| self.router_exclusion())
             .or(is_third.then_some(Ineligible::NotOneOfTwo))
+            .or_else(|| self.removal(view))
+    }
+
+    /// An owner keeps its VIP until it has the new settings itself.
+    fn removal(&self, view: &View) -> Option<Ineligible> {
+        if self.held_term().is_some() {
+            return None;
+        }
+        removal::exclusion(self.bids(view), self.ownership.vanished_owner(), view)
     }
 
     /// Why this node must not own the VIP, whatever its checks say. `None`: nothing prevents it.

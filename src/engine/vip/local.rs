@@ -214,6 +214,16 @@ impl Vip {
         self.interface.is_reported && self.interface.state.is_err()
     }
 
+    /// Whether the VIP is new, and the state of its interface has not arrived.
+    pub(super) fn awaits_interface(&self) -> bool {
+        self.interface.state == Err(Ineligible::UnknownInterface)
+    }
+
+    /// Whether a reload is about to remove the VIP, or to move it. See [`Vip::displace`].
+    pub(super) fn is_displaced(&self) -> bool {
+        !self.interface.is_reported && !self.awaits_interface()
+    }
+
     /// Why the VIP's interface cannot be used. `None`: it can, or the previous incarnation could.
     pub(super) fn interface_fault(&self, view: &View) -> Option<Ineligible> {
         if self.resumed && !self.interface.is_reported && view.node.is_resuming(view.now) {

@@ -31,6 +31,7 @@ mod pairing;
 pub(crate) mod pin;
 pub(crate) mod ranking;
 pub mod reachability;
+mod removal;
 mod router;
 mod shared;
 mod status;

@@ -88,6 +88,7 @@ impl Vip {
         let Some(state) = self.last_notified.update(state, awaits_checks, view) else { return };
         let (old_owner, new_owner) = self.last_notified.owners(&view.node.config.record.name, state);
         let reason = match state {
+            HookState::Backup if self.is_displaced() => reason::text(&self.interface().err()),
             HookState::Owner | HookState::Backup => self.owner_reason(&self.rank_now(view), view).to_string(),
             HookState::Fault => reason::text(&self.fault(view)),
             HookState::Stop => view.node.why_stop().to_string(),
@@ -104,7 +105,8 @@ impl Vip {
         })));
     }
 
-    /// `None`: the addresses are just being installed or removed, or belong to a virtual router, which has own hooks.
+    /// `None`: the state is not known yet, the addresses are just being installed or removed, or they belong to a virtual router,
+    /// which has own hooks.
     fn hook_state(&self, view: &View) -> Option<HookState> {
         let addresses = &self.local.addresses;
         if self.is_owned_here() {
@@ -121,6 +123,11 @@ impl Vip {
             None
         } else if view.node.is_stopping() {
             Some(HookState::Stop)
+        } else if self.awaits_interface() {
+            None
+        } else if self.is_displaced() {
+            // A reload is no fault, and only news for the owner's hooks.
+            (self.last_notified.state() == Some(HookState::Owner)).then_some(HookState::Backup)
         } else if self.fault(view).is_some() {
             Some(HookState::Fault)
         } else {

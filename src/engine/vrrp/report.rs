@@ -85,6 +85,10 @@ impl VirtualRouters {
         let mut has_any_changed = false;
         for at in 0..self.list.len() {
             let state = self.list[at].hook_state(view, vips);
+            if state == Some(HookState::Fault) && self.group_of(at).any(RouterState::awaits_interface) {
+                continue;
+            }
+
             let awaits_checks = state == Some(HookState::Fault)
                 && self.list[at].last_notified.state().is_none()
                 && self

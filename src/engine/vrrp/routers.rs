@@ -528,6 +528,14 @@ impl RouterState {
         view.renewal_interval().max(self.config.settings.interval)
     }
 
+    /// Whether the router is new, and the state or the address of its interface has not arrived.
+    pub(super) fn awaits_interface(&self) -> bool {
+        match &self.interface {
+            Ok(_) => !self.knows_primary,
+            Err(why) => *why == Ineligible::UnknownInterface,
+        }
+    }
+
     /// Why the router is ineligible, apart from this node's checks. `None`: it is eligible.
     fn fault(&self, now: Instant) -> Option<Ineligible> {
         let why = if self.knows_primary { Ineligible::NoSourceAddress } else { Ineligible::UnknownInterface };
