@@ -343,8 +343,8 @@ impl Background {
         let end = self.end();
         // The core thread's last notifications.
         for job in work.take_local() {
-            if let ToBackground::Work(Work::Notify(change)) = job {
-                self.notify(change);
+            if matches!(job, ToBackground::Work(Work::Notify(_) | Work::ReconfigureHooks(_))) {
+                self.perform(job);
             }
         }
         if self.owners.has_news() {
@@ -549,6 +549,9 @@ impl Background {
                 self.node.writer.store("the moves", move |dir| state::moves::store(dir, &moves, wall));
             }
             ToBackground::Work(Work::Notify(change)) => self.notify(change),
+            ToBackground::Work(Work::ReconfigureHooks(config)) => {
+                self.active.workers().reconfigure_hooks(config)
+            }
             ToBackground::Work(Work::Note(event)) => {
                 self.node.events.note(event.warning, &event.text);
                 self.wake_watch.notify_one();

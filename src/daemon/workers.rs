@@ -72,7 +72,6 @@ impl Workers {
     pub fn reconfigure(&mut self, config: &Config) {
         checks::allow_listening_on_vips(config, &self.state_dir);
         self.checks.update(config, &self.report);
-        self.hooks.reconfigure(config);
         self.web.update(config.web.as_ref(), &self.view);
     }
 
@@ -110,6 +109,11 @@ impl Workers {
             self.http_sockets = http_sockets;
         }
         messages
+    }
+
+    /// Gives the hooks the configuration that the core thread has applied.
+    pub fn reconfigure_hooks(&self, config: Box<Config>) {
+        self.hooks.reconfigure(config);
     }
 
     /// Runs the hooks for this change.

@@ -137,6 +137,8 @@ struct Slot<T> {
     /// When the next run is due.
     due: Instant,
     is_running: bool,
+    /// See [`Queue::hold`].
+    is_held: bool,
     /// A newer change arrived during the run.
     is_outdated: bool,
     /// The hook has succeeded for the last change.
@@ -164,6 +166,7 @@ impl<K: Ord + Clone, T: Clone> Queue<K, T> {
             policy,
             due: now,
             is_running: false,
+            is_held: false,
             is_outdated: false,
             is_delivered: false,
             trouble: None,
@@ -179,6 +182,20 @@ impl<K: Ord + Clone, T: Clone> Queue<K, T> {
     pub fn has_heard(&mut self, key: K, change: T, policy: Policy, now: Instant) {
         self.tell(key.clone(), change, policy, now);
         self.note_success(&key, now);
+    }
+
+    /// Changes the policy for the last state change. A run that waits for its retry is due at once.
+    pub fn set_policy(&mut self, key: &K, policy: Policy, now: Instant) {
+        if let Some(slot) = self.slots.get_mut(key) {
+            (slot.policy, slot.due) = (policy, slot.due.min(now));
+        }
+    }
+
+    /// Until the next call, starts no run of the keys for which `must_wait` returns true.
+    pub fn hold(&mut self, must_wait: impl Fn(&K) -> bool) {
+        for (key, slot) in &mut self.slots {
+            slot.is_held = must_wait(key);
+        }
     }
 
     /// The hooks that must be started now, at most `room`. Those that have waited longest come first.
@@ -259,7 +276,7 @@ impl<K: Ord + Clone, T: Clone> Queue<K, T> {
 
 impl<T> Slot<T> {
     fn is_waiting(&self) -> bool {
-        self.change.is_some() && !self.is_running
+        self.change.is_some() && !self.is_running && !self.is_held
     }
 
     fn fail(&mut self, error: String, now: Instant) {

@@ -1,11 +1,11 @@
 //! Notify scripts and FIFOs get the same calls as from keepalived, and a failed hook is repeated until it succeeds.
 
 use crate::lab::Lab;
-use crate::net::Net;
+use crate::net::{CLIENT, Net};
 use crate::nginx::Nginx;
 use crate::node::Node;
 use crate::rival::Keepalived;
-use crate::{in_parallel, timed, timing};
+use crate::{in_parallel, netns, timed, timing};
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -229,5 +229,74 @@ fn failed_hook_is_repeated_even_if_the_daemon_is_killed_while_it_runs() {
         lab.until_owned_by(1);
         sleep(Duration::from_millis(300));
         assert_eq!(runs(), 4);
+    });
+}
+
+#[test]
+fn hooks_learn_the_end_of_a_renamed_or_removed_vip_and_no_backup_takes_it() {
+    in_parallel(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let (hook, out) = (dir.path().join("hook"), dir.path().join("out"));
+        let line = "$HACLUSTERD_NODE $HACLUSTERD_VIP $HACLUSTERD_STATE";
+        write_script(&hook, &format!("[ $HACLUSTERD_VIP = 10.0.0.100 ] || echo {line} >> {}", out.display()));
+        let more = format!("[[hook]]\nname = 'route'\ncommand = ['{}']\n", hook.display());
+        let lab = Lab::form_with(&["member"; 3], "10.0.0.100/24", |node| node.extra_config = more.clone());
+        let calls = || fs::read_to_string(&out).unwrap_or_default();
+
+        lab.nodes[0].must(&["vip", "add", "10.0.0.101/24", "--name", "api"]);
+        lab.until("the hook of the owner has run", |_| calls().contains("api owner"));
+        let owner = calls().lines().find_map(|line| line.strip_suffix(" api owner")).unwrap().to_owned();
+        let settings = dir.path().join("settings");
+        fs::write(&settings, lab.nodes[0].must(&["settings", "show"]).replace("\"api\"", "\"www\"")).unwrap();
+        lab.nodes[0].must(&["settings", "apply", settings.to_str().unwrap()]);
+        let renamed = format!("{owner} www owner\n");
+        lab.until("the hook has run with the new name", |_| calls().contains(&renamed));
+
+        let _client =
+            lab.net.inside(CLIENT, || std::net::TcpStream::connect("10.0.0.101:80").unwrap()).join().unwrap();
+        lab.nodes.iter().find(|node| node.name() == owner).unwrap().must(&["vip", "remove", "www", "--yes"]);
+        lab.until("the hook has learned the end", |_| calls().contains(&format!("{owner} www backup")));
+
+        let calls = calls();
+        let of_owner: Vec<&str> = calls.lines().filter_map(|line| line.strip_prefix(&owner)).collect();
+        assert!(of_owner.ends_with(&[" api owner", " api backup", " www owner", " www backup"]), "{calls}");
+        assert!(calls.matches("owner").count() == 2 && !calls.contains("fault"), "{calls}");
+    });
+}
+
+#[test]
+fn group_sees_only_the_server_of_a_webhook() {
+    in_parallel(|| {
+        const GROUP: u32 = 4242;
+        let dir = tempfile::tempdir().unwrap();
+        let (groups, settings) = (dir.path().join("group"), dir.path().join("settings"));
+        fs::write(&groups, format!("haclusterd:x:{GROUP}:\n{}", fs::read_to_string("/etc/group").unwrap()))
+            .unwrap();
+        netns::run(&format!("mount --bind {} /etc/group", groups.display()));
+        let lab = Lab::form(&["member"], "10.0.0.100/24");
+        let node = &lab.nodes[0];
+        netns::run(&format!("chmod -R go+X {}", node.log_file().ancestors().nth(2).unwrap().display()));
+        let as_group = |words: &str| {
+            let output = node.run_as((65534, GROUP), &words.split(' ').collect::<Vec<_>>());
+            String::from_utf8(output.stdout).unwrap()
+        };
+        let apply = |text: String| {
+            fs::write(&settings, text).unwrap();
+            node.run(&["settings", "apply", settings.to_str().unwrap()]).status.success()
+        };
+
+        let hook = "\n[[hook]]\nname = 'chat'\nwebhook = 'http://127.0.0.1:9/S3CRET'\n";
+        assert!(apply(node.must(&["settings", "show"]) + hook));
+        lab.until("the hook has failed", |_| as_group("status").contains("hook chat fails"));
+        for words in
+            ["settings show", "settings history -o wide", "settings history -o json", "status -o json"]
+        {
+            let shown = as_group(words);
+            assert!(shown.contains("http://127.0.0.1:9") && !shown.contains("S3CRET"), "{words}: {shown}");
+        }
+        assert!(!as_group("events").contains("S3CRET"));
+
+        assert!(!apply(as_group("settings show")), "that would destroy the URL");
+        assert!(node.must(&["settings", "show"]).contains("S3CRET"));
     });
 }

@@ -71,6 +71,8 @@ pub enum Work {
     StoreMoves(Vec<haclusterd_engine::StoredMove>),
     /// Run the hooks for this change.
     Notify(Box<StateChange>),
+    /// The next changes for the hooks belong to this configuration.
+    ReconfigureHooks(Box<Config>),
     /// Add this change to the history of owners.
     Record(Box<OwnerChange>),
     /// Record this event for `haclusterd events`.

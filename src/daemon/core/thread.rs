@@ -579,6 +579,8 @@ impl Core {
             self.next_config = Some(config);
             return;
         }
+        // Only now: the hooks need the old configuration for the end of the displaced VIPs.
+        self.background.send(ToBackground::Work(Work::ReconfigureHooks(Box::new(config.clone()))));
         // First, because the engine may add addresses at once.
         self.executor.reconfigure(&config, continued, &moved).await;
         self.decide(Input::Reconfigure(Box::new(engine))).await;

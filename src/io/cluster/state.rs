@@ -112,6 +112,9 @@ pub(in crate::io) struct HookRecord {
     pub changed: StateChange,
     /// The hook has not succeeded yet, as far as is known. After a restart, it runs again for the state at that time.
     pub owed: bool,
+    /// The VIP's addresses at that time. Empty if an earlier release has written the record.
+    #[serde(default)]
+    pub addresses: Vec<String>,
 }
 
 /// Why a file of the state directory cannot be used.

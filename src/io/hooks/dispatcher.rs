@@ -1,19 +1,19 @@
 //! Runs hooks and notify programs. The engine's queues decide what to run next, and each run has its own thread.
-//! `tell` adds state changes to the queues.
+//! `tell` adds state changes to the queues, and `farewells` the end of VIPs that are gone.
 
+mod farewells;
 mod tell;
 
-use self::tell::applies_to;
 use super::fifo::{self, FifoWriter};
 use super::instances::Told;
 use super::ledger::{self, Ledger};
 use super::mail::Mailer;
-use super::message::{self, Message};
+use super::message::Message;
 use super::run::{self, Run};
 use super::{Counters, FailingHook, Request};
 use crate::config::Config;
-use crate::config::hooks::Fifo;
-use crate::engine::hooks::{Queue, StateChange};
+use crate::config::hooks::{Fifo, Hook, Program};
+use crate::engine::hooks::{Kind, Queue, StateChange};
 use crate::engine::time::Instant;
 use crate::io::cluster::state::HookRecord;
 use crate::io::locked;
@@ -34,17 +34,36 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest sleep when there is nothing to do.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
-/// For hooks, the names of the hook and the VIP. For notify programs, the kind and name of the VIP, virtual router or group.
-type Key = (String, String);
+/// The kind and name of a VIP, virtual router or group.
+type Key = (Kind, String);
+
+/// A hook and a VIP. For a hook, a VIP with another name or other addresses is another one.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct HookKey {
+    hook: String,
+    vip: String,
+    addresses: Vec<String>,
+}
+
+impl HookKey {
+    /// The VIP's name and addresses.
+    fn words(&self) -> impl Iterator<Item = &str> {
+        self.addresses.iter().chain([&self.vip]).map(String::as_str)
+    }
+}
 
 pub(super) struct Dispatcher {
     config: Arc<Config>,
-    /// State changes for keepalived's notify programs.
-    notifies: Queue<Key, StateChange>,
+    /// The addresses of each configured VIP and virtual router, by its name.
+    addresses: BTreeMap<String, Vec<String>>,
+    /// keepalived's notify programs for each state change. They also run if a reload removes them meanwhile.
+    notifies: Queue<Key, Vec<Program>>,
     /// State changes for hooks.
-    hooks: Queue<Key, StateChange>,
+    hooks: Queue<HookKey, StateChange>,
     /// The last change for each hook and VIP, as stored in the ledger.
-    records: BTreeMap<Key, Arc<HookRecord>>,
+    records: BTreeMap<HookKey, Arc<HookRecord>>,
+    /// The records whose VIP is gone, each with the hook that must still run.
+    farewells: BTreeMap<HookKey, Hook>,
     /// The last change of each VIP, virtual router and group.
     last_changes: BTreeMap<Key, StateChange>,
     told: Told,
@@ -67,30 +86,34 @@ pub(super) struct Dispatcher {
 /// What a thread reports to the dispatcher.
 enum Event {
     NotifyDone(Key, Result<(), String>),
-    HookDone(Key, Result<(), String>),
-    /// A program did not exit before its timeout, and still runs.
-    TimedOut(Key, String),
+    HookDone(HookKey, Result<(), String>),
+    /// The program of a hook did not exit before its timeout, and still runs.
+    TimedOut(HookKey, String),
     FifoOpened(Fifo, Result<OwnedFd, String>),
 }
 
 impl Dispatcher {
     pub fn open(config: Config, state_dir: &Path, counters: Arc<Counters>) -> Dispatcher {
         let (event_sender, events) = mpsc::unbounded_channel();
-        let records = match config.hooks.is_empty() {
-            true => Vec::new(),
-            false => ledger::load(state_dir),
-        };
-        let is_configured = |record: &HookRecord| {
-            config.hooks.iter().any(|h| h.name == record.hook && applies_to(&config, h, &record.changed.name))
-        };
-        let with_key =
-            |record: HookRecord| ((record.hook.clone(), record.changed.name.clone()), Arc::new(record));
-        let records = records.into_iter().filter(is_configured).map(with_key).collect();
-        let dispatcher = Dispatcher {
-            config: Arc::new(config),
+        let (addresses, config) = (addresses_by_name(&config), Arc::new(config));
+        let stored = if config.hooks.is_empty() { Vec::new() } else { ledger::load(state_dir) };
+        let mut records = BTreeMap::new();
+        for mut record in stored {
+            if record.addresses.is_empty() {
+                let Some(present) = addresses.get(&record.changed.name) else { continue };
+                record.addresses.clone_from(present);
+            }
+            let (hook, vip) = (record.hook.clone(), record.changed.name.clone());
+            records.insert(HookKey { hook, vip, addresses: record.addresses.clone() }, Arc::new(record));
+        }
+
+        let mut dispatcher = Dispatcher {
+            config: config.clone(),
+            addresses,
             notifies: Queue::default(),
             hooks: Queue::default(),
             records,
+            farewells: BTreeMap::new(),
             last_changes: BTreeMap::new(),
             told: Told::default(),
             ledger: Ledger::open(state_dir),
@@ -104,6 +127,7 @@ impl Dispatcher {
             events,
             idle_requests: Vec::new(),
         };
+        dispatcher.queue_farewells(&config, clock::now());
         dispatcher.open_fifo(Duration::ZERO);
         dispatcher
     }
@@ -111,6 +135,13 @@ impl Dispatcher {
     /// Handles requests until the other end of `requests` is dropped.
     pub async fn serve(mut self, mut requests: mpsc::Receiver<Request>) {
         loop {
+            self.start_due(clock::now());
+            if self.is_idle() {
+                for request in self.idle_requests.drain(..) {
+                    let _ = request.send(());
+                }
+            }
+
             let due = [self.notifies.deadline(), self.hooks.deadline()].into_iter().flatten().min();
             // The thread that sends mails reports nothing when it is done.
             let longest = if self.idle_requests.is_empty() { MAX_SLEEP } else { IDLE_CHECK_INTERVAL };
@@ -124,12 +155,6 @@ impl Dispatcher {
                 () = self.fifo.flow() => {}
                 // With the maximum number of runs, nothing can start before one of them ends.
                 () = tokio::time::sleep(sleep), if self.running < MAX_RUNS => {}
-            }
-            self.start_due(clock::now());
-            if self.is_idle() {
-                for request in self.idle_requests.drain(..) {
-                    let _ = request.send(());
-                }
             }
         }
         self.ledger.close();
@@ -151,36 +176,47 @@ impl Dispatcher {
 
     /// Starts the runs that are due, up to [`MAX_RUNS`].
     fn start_due(&mut self, now: Instant) {
-        for (key, changed) in self.notifies.start(MAX_RUNS - self.running, now) {
-            let notify = message::notify_of(&self.config, &changed);
-            let programs = notify.map(|notify| message::programs(notify, &changed));
-            let run = programs.map(|programs| match self.config.node.notify_wait {
-                Some(wait) => run::of_overlapping(programs, wait, changed.name),
+        for (key, programs) in self.notifies.start(MAX_RUNS - self.running, now) {
+            let run = match self.config.node.notify_wait {
+                Some(wait) => run::of_overlapping(programs, wait, key.1.clone()),
                 None => run::of_programs(programs),
-            });
-            self.spawn(key, run, Event::NotifyDone);
+            };
+            // `status` only shows failing hooks.
+            self.spawn(key, Some(run), Event::NotifyDone, None);
         }
+
+        self.hold_successors();
         for (key, changed) in self.hooks.start(MAX_RUNS - self.running, now) {
             let run = self.hook_run(&key, &changed);
-            self.spawn(key, run, Event::HookDone);
+            self.spawn(key.clone(), run, Event::HookDone, Some(key));
         }
     }
 
-    /// Returns `None` if the hook or the VIP is no longer configured.
-    fn hook_run(&self, (name, _): &Key, changed: &StateChange) -> Option<Run> {
-        let hook = self.config.hooks.iter().find(|hook| hook.name == *name)?;
-        let message = Message::new(&self.config, name, changed)?;
+    /// Returns `None` if the hook is no longer configured for this VIP.
+    fn hook_run(&self, key: &HookKey, changed: &StateChange) -> Option<Run> {
+        self.records.get(key)?;
+        let configured = self.config.hooks.iter().find(|hook| hook.name == key.hook);
+        let hook = self.farewells.get(key).or(configured)?;
+        let message = Message::new(&self.config.node.name, &key.hook, &key.addresses, changed);
         Some(run::of_hook(hook.clone(), &message, self.ledger.clone(), self.ledger_version))
     }
 
-    /// Runs something in a new thread, which reports `done` at the end. `run` is `None` if the hook, program or VIP is no longer
-    /// configured: that counts as a success.
-    fn spawn(&mut self, key: Key, run: Option<Run>, done: fn(Key, Result<(), String>) -> Event) {
+    /// Runs something in a new thread, which reports `done` at the end, and a timeout for `watched`. No `run` counts as a success.
+    fn spawn<K: Clone + Send + 'static>(
+        &mut self,
+        key: K,
+        run: Option<Run>,
+        done: fn(K, Result<(), String>) -> Event,
+        watched: Option<HookKey>,
+    ) {
         self.running += 1;
         let (events, thread_key) = (self.event_sender.clone(), key.clone());
         let work = move || {
-            let timed_out =
-                |reason: &str| drop(events.send(Event::TimedOut(thread_key.clone(), reason.to_owned())));
+            let timed_out = |reason: &str| {
+                if let Some(key) = &watched {
+                    let _ = events.send(Event::TimedOut(key.clone(), reason.to_owned()));
+                }
+            };
             let result = run.map_or(Ok(()), |run| run(&timed_out));
             let _ = events.send(done(thread_key, result));
         };
@@ -204,7 +240,6 @@ impl Dispatcher {
                 self.running -= 1;
                 self.hook_done(&key, result, now);
             }
-            // `status` only shows failing hooks. The queue ignores the key of a notify program.
             Event::TimedOut(key, reason) => {
                 self.hooks.hangs(&key, reason, now);
                 self.update_failing(now);
@@ -216,26 +251,35 @@ impl Dispatcher {
         }
     }
 
-    fn hook_done(&mut self, key: &Key, result: Result<(), String>, now: Instant) {
+    fn hook_done(&mut self, key: &HookKey, result: Result<(), String>, now: Instant) {
         self.counters.run.fetch_add(1, Ordering::Relaxed);
         if let Err(reason) = &result {
             self.counters.failed.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!("hook {}: {}: {reason}", key.0, key.1);
+            tracing::warn!("hook {}: {}: {reason}", key.hook, key.vip);
         }
         self.hooks.end(key, result, now);
-        let succeeded = !self.hooks.owes(key);
-        if let Some(record) = self.records.get_mut(key).filter(|record| record.owed && succeeded) {
-            Arc::make_mut(record).owed = false;
-            self.ledger_version = self.ledger.put(self.records.values());
+        if !self.hooks.owes(key) {
+            if self.farewells.remove(key).is_some() {
+                self.records.remove(key);
+                self.hooks.retain(|other| self.records.contains_key(other));
+                self.store_records();
+            } else if let Some(record) = self.records.get_mut(key).filter(|record| record.owed) {
+                Arc::make_mut(record).owed = false;
+                self.store_records();
+            }
         }
         self.update_failing(now);
+    }
+
+    fn store_records(&mut self) {
+        self.ledger_version = self.ledger.put(self.records.values());
     }
 
     /// Updates the list of failing hooks that `status` shows.
     fn update_failing(&self, now: Instant) {
         let since = |at: Instant| std::time::Instant::now().checked_sub(now.since(at));
-        let failing = self.hooks.troubles().map(|((hook, _), trouble)| FailingHook {
-            hook: hook.clone(),
+        let failing = self.hooks.troubles().map(|(key, trouble)| FailingHook {
+            hook: key.hook.clone(),
             since: since(trouble.since).unwrap_or_else(std::time::Instant::now),
             error: trouble.error.clone(),
         });
@@ -268,4 +312,13 @@ impl Dispatcher {
             }
         }
     }
+}
+
+fn addresses_by_name(config: &Config) -> BTreeMap<String, Vec<String>> {
+    let mut all = BTreeMap::new();
+    // A VIP comes before a virtual router of the same name.
+    for vip in config.all_vips() {
+        all.entry(vip.name.clone()).or_insert_with(|| vip.all().map(|it| it.ip().to_string()).collect());
+    }
+    all
 }

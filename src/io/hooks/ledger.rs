@@ -104,7 +104,7 @@ mod tests {
         let (old_owner, new_owner, reason) = Default::default();
         let (kind, part, priority) = (Kind::Vip, HookState::Owner, 100);
         let changed = StateChange { kind, name, part, priority, old_owner, new_owner, epoch, reason };
-        HookRecord { hook, changed, owed: true }
+        HookRecord { hook, changed, owed: true, addresses: vec!["10.0.0.9".into()] }
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub(super) struct Message<'a> {
     node: &'a str,
     vip: &'a str,
     /// Without prefix length.
-    addresses: Vec<String>,
+    addresses: &'a [String],
     state: &'static str,
     old_owner: &'a str,
     new_owner: &'a str,
@@ -29,22 +29,25 @@ pub(super) struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// Returns `None` if the VIP is no longer configured.
-    pub fn new(config: &'a Config, hook: &'a str, changed: &'a StateChange) -> Option<Message<'a>> {
-        let vip = config.all_vips().find(|vip| vip.name == changed.name)?;
-        Some(Message {
+    pub fn new(
+        node: &'a str,
+        hook: &'a str,
+        addresses: &'a [String],
+        changed: &'a StateChange,
+    ) -> Message<'a> {
+        Message {
             schema: SCHEMA,
             hook,
-            node: &config.node.name,
+            node,
             vip: &changed.name,
-            addresses: vip.all().map(|address| address.ip().to_string()).collect(),
+            addresses,
             state: changed.part.word(),
             old_owner: &changed.old_owner,
             new_owner: &changed.new_owner,
             epoch: changed.epoch,
             reason: &changed.reason,
-            text: sentence(&config.node.name, &format!("in the state {}", changed.part.word()), changed),
-        })
+            text: sentence(node, &format!("in the state {}", changed.part.word()), changed),
+        }
     }
 
     /// The message as one line. `is_for_chat`: its text may be shown in a chat.
@@ -184,9 +187,9 @@ mod tests {
 
     #[test]
     fn json_and_environment_of_a_hook_are_equal() {
-        let config = config();
+        let addresses = ["10.0.0.9", "fd00::9"].map(String::from);
         let changed = changed(Kind::Vip, "web", HookState::Owner);
-        let message = Message::new(&config, "cloud", &changed).unwrap();
+        let message = Message::new("lb1", "cloud", &addresses, &changed);
         let json: serde_json::Value = serde_json::from_slice(&message.json(false)).unwrap();
         for (key, value) in message.environment() {
             let key = key.trim_start_matches("HACLUSTERD_").to_lowercase();

@@ -101,9 +101,10 @@ impl Hooks {
         self.send(Request::StateChange(changed));
     }
 
-    /// Applies a new configuration. Hooks that are new or have changed run for the current states.
-    pub fn reconfigure(&self, config: &Config) {
-        self.send(Request::Reconfigure(Box::new(config.clone())));
+    /// Applies a new configuration. Hooks that are new or have changed run for the current states, and all learn the end of
+    /// the VIPs that are gone.
+    pub fn reconfigure(&self, config: Box<Config>) {
+        self.send(Request::Reconfigure(config));
     }
 
     fn send(&self, request: Request) {

@@ -23,11 +23,21 @@ impl Case {
         path
     }
 
-    fn config(&self, settings: &str) -> Config {
+    fn config(&self, settings: &str) -> Box<Config> {
+        self.config_with("web", "'10.0.0.9/24'", settings)
+    }
+
+    fn config_with(&self, vip: &str, addresses: &str, settings: &str) -> Box<Config> {
         let text = format!(
-            "[node]\nname = 'lb1'\nlisten = '10.0.0.1'\ninterface = 'eth0'\n[[vip]]\nname = 'web'\naddresses = ['10.0.0.9/24']\n{settings}"
+            "[node]\nname = 'lb1'\nlisten = '10.0.0.1'\ninterface = 'eth0'\n[[vip]]\nname = '{vip}'\naddresses = [{addresses}]\n{settings}"
         );
-        Config::parse(&text, Path::new("t.toml")).unwrap()
+        Box::new(Config::parse(&text, Path::new("t.toml")).unwrap())
+    }
+
+    /// Returns a hook that runs `body`, and then writes what it has got to `out`.
+    fn route_hook(&self, body: &str) -> String {
+        let body = format!("{body}\necho $HACLUSTERD_VIP $HACLUSTERD_STATE $HACLUSTERD_ADDRESSES >> out");
+        format!("[[hook]]\nname = 'route'\ncommand = '{}'\n", self.program("route", &body))
     }
 
     fn start(&self, settings: &str) -> Hooks {
@@ -174,7 +184,7 @@ async fn new_hook_runs_after_a_reload_and_a_hanging_one_is_shown() {
     let program =
         case.program("hook", "echo $HACLUSTERD_STATE >> out; trap '' TERM; sleep 1; sleep 1; sleep 60");
     let settings = format!("[[hook]]\nname = 'cloud'\ncommand = '{program}'\ntimeout = '100ms'\n");
-    hooks.reconfigure(&case.config(&settings));
+    hooks.reconfigure(case.config(&settings));
     assert_eq!(case.lines(1).await, ["owner"]);
     let counters = hooks.counters();
     while counters.problems().is_empty() {
@@ -182,7 +192,7 @@ async fn new_hook_runs_after_a_reload_and_a_hanging_one_is_shown() {
     }
     assert_eq!(counters.all()[0], ("hooks_run", 0), "it has not ended yet");
     assert!(counters.problems()[0].text.ends_with("did not exit within 100ms"), "{:?}", counters.problems());
-    hooks.reconfigure(&case.config(""));
+    hooks.reconfigure(case.config(""));
     while !counters.problems().is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -199,4 +209,66 @@ async fn repeated_ownership_runs_hooks_and_programs_again() {
         hooks.changed(changed(HookState::Owner, 2));
         assert_eq!(case.lines(2 * round).await.iter().filter(|line| *line == "h").count(), round);
     }
+}
+
+#[tokio::test]
+async fn hook_learns_the_end_of_a_vip_before_it_runs_for_its_successor() {
+    for (name, addresses, expected) in [
+        ("www", "'10.0.0.9/24'", &["web backup 10.0.0.9", "www owner 10.0.0.9"][..]),
+        ("web", "'10.0.0.8/24'", &["web backup 10.0.0.9", "web owner 10.0.0.8"]),
+        ("web", "'10.0.0.9/24', '10.0.0.8/24'", &["web owner 10.0.0.9 10.0.0.8"]),
+    ] {
+        let case = Case::new();
+        let hook = case.route_hook("[ $HACLUSTERD_STATE = owner ] || sleep 0.2");
+        let hooks = case.start(&hook);
+        hooks.changed(changed(HookState::Owner, 7));
+        case.lines(1).await;
+
+        hooks.reconfigure(case.config_with(name, addresses, &hook));
+        // The engine reports nothing if only the name changes.
+        if name == "web" {
+            hooks.changed(changed(HookState::Owner, 1));
+        }
+        assert_eq!(case.lines(1 + expected.len()).await[1..], *expected);
+    }
+}
+
+#[tokio::test]
+async fn busy_programs_that_are_removed_with_their_vip_learn_its_end() {
+    let case = Case::new();
+    let wait = "until [ -e go ]; do sleep 0.01; done";
+    let notify = case.program("notify", &format!("{wait}; echo $2 $3 >> out"));
+    let hooks = case.start(&format!("notify = ['{notify}']\n{}vips = ['web']", case.route_hook(wait)));
+    hooks.changed(changed(HookState::Owner, 7));
+    hooks.changed(changed(HookState::Backup, 7));
+    hooks.reconfigure(case.config_with("api", "'10.0.0.8/24'", ""));
+    tokio::task::yield_now().await;
+    std::fs::write(case.path("go"), "").unwrap();
+
+    let mut lines = case.lines(4).await;
+    lines.sort_by_key(|line| line.ends_with("10.0.0.9"));
+    assert_eq!(lines, ["web MASTER", "web BACKUP", "web owner 10.0.0.9", "web backup 10.0.0.9"]);
+}
+
+#[tokio::test]
+async fn end_of_a_vip_that_was_removed_while_no_daemon_ran_is_repeated_until_the_hook_succeeds() {
+    let case = Case::new();
+    let hook = case.route_hook("[ $HACLUSTERD_STATE = owner ] || [ -e failed ] || { touch failed; exit 1; }");
+    let hooks = case.start(&hook);
+    hooks.changed(changed(HookState::Owner, 7));
+    wait_until_stored(&case, false).await;
+
+    let state = case.dir.path().join("state");
+    let _next = Hooks::start(&case.config_with("api", "'10.0.0.8/24'", &hook), &state);
+    assert_eq!(case.lines(2).await, ["web owner 10.0.0.9", "web backup 10.0.0.9"]);
+    while !ledger::load(&state).is_empty() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[test]
+fn failed_program_is_named_without_its_arguments() {
+    let words = ["/bin/false", "-a", "S3CR"].map(String::from).into();
+    let result = run_programs(&[crate::config::hooks::Program { words, user: None }], &|_| ());
+    assert_eq!(result, Err("/bin/false: exit code 1".into()));
 }

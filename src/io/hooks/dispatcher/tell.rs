@@ -3,7 +3,7 @@
 use super::super::fifo::FifoWriter;
 use super::super::mail::QueuedMail;
 use super::super::message;
-use super::{Dispatcher, Key};
+use super::{Dispatcher, HookKey, addresses_by_name};
 use crate::config::hooks::{Hook, Notify};
 use crate::config::{Config, ProgramRules};
 use crate::engine::hooks::{HookState, Kind, Policy, StateChange};
@@ -21,7 +21,7 @@ impl Dispatcher {
             return;
         }
         let config = self.config.clone();
-        let key = |changed: &StateChange| (format!("{:?}", changed.kind), changed.name.clone());
+        let key = |changed: &StateChange| (changed.kind, changed.name.clone());
         let before = self.last_changes.insert(key(changed), changed.clone());
         let is_first = before.is_none();
         let is_repeated =
@@ -33,18 +33,28 @@ impl Dispatcher {
             }
             let Some(notify) = message::notify_of(&config, changed) else { continue };
             self.send_mail(notify, changed, is_first);
-            if !message::programs(notify, changed).is_empty() {
-                self.notifies.tell(key(changed), changed.clone(), Policy::default(), now);
+            let programs = message::programs(notify, changed);
+            if !programs.is_empty() {
+                self.notifies.tell(key(changed), programs, Policy::default(), now);
             }
         }
-        let is_concerned = |hook: &&Hook| changed.kind != Kind::Group && hook.is_for(&changed.name);
-        for hook in config.hooks.iter().filter(is_concerned) {
+        for hook in &config.hooks {
+            let Some(key) = self.hook_key(hook, changed) else { continue };
             if is_repeated {
                 // P8: the other node's hook has undone the last success.
-                self.records.remove(&(hook.name.clone(), changed.name.clone()));
+                self.records.remove(&key);
             }
-            self.queue_hook(hook, changed, now);
+            self.queue_hook(hook, key, changed, now);
         }
+    }
+
+    /// `None`: the hook does not run for this change.
+    fn hook_key(&self, hook: &Hook, changed: &StateChange) -> Option<HookKey> {
+        if changed.kind == Kind::Group || !hook.is_for(&changed.name) {
+            return None;
+        }
+        let addresses = self.addresses.get(&changed.name)?.clone();
+        Some(HookKey { hook: hook.name.clone(), vip: changed.name.clone(), addresses })
     }
 
     /// Sends a mail if the VIP has `smtp_alert`. As in keepalived, there is none when the daemon stops, or starts as a backup.
@@ -61,17 +71,17 @@ impl Dispatcher {
     }
 
     /// Queues a run of a hook, unless the hook has already succeeded for this state before the daemon was restarted.
-    fn queue_hook(&mut self, hook: &Hook, changed: &StateChange, now: Instant) {
-        let key = (hook.name.clone(), changed.name.clone());
+    fn queue_hook(&mut self, hook: &Hook, key: HookKey, changed: &StateChange, now: Instant) {
         let again = hook.reconcile.filter(|_| changed.part == HookState::Owner);
         let policy = Policy { retry: true, again };
         let has_succeeded = |record: &Arc<HookRecord>| !record.owed && record.changed.is_as(changed);
         if self.records.get(&key).is_some_and(has_succeeded) {
             return self.hooks.has_heard(key, changed.clone(), policy, now);
         }
-        let record = HookRecord { hook: hook.name.clone(), changed: changed.clone(), owed: true };
+        let addresses = key.addresses.clone();
+        let record = HookRecord { hook: hook.name.clone(), changed: changed.clone(), owed: true, addresses };
         self.records.insert(key.clone(), Arc::new(record));
-        self.ledger_version = self.ledger.put(self.records.values());
+        self.store_records();
         self.hooks.tell(key, changed.clone(), policy, now);
     }
 
@@ -86,25 +96,29 @@ impl Dispatcher {
         }
     }
 
-    /// Applies a new configuration. Hooks that are new or have changed run for the current states.
+    /// Applies a new configuration. Hooks run for the current states if they or their VIPs are new or have changed.
     pub(super) fn reconfigure(&mut self, config: Config, now: Instant) {
         let old = std::mem::replace(&mut self.config, Arc::new(config));
         let config = self.config.clone();
-        let (unchanged, changed): (Vec<&Hook>, Vec<&Hook>) =
-            config.hooks.iter().partition(|hook| old.hooks.contains(hook));
-        let stays = |(name, vip): &Key| {
-            unchanged.iter().any(|hook| hook.name == *name && applies_to(&config, hook, vip))
-        };
-        self.hooks.retain(stays);
-        self.records.retain(|key, _| stays(key));
-        let states: Vec<StateChange> = self.last_changes.values().cloned().collect();
-        for hook in changed {
-            let is_concerned =
-                |state: &&StateChange| state.kind != Kind::Group && applies_to(&config, hook, &state.name);
-            for state in states.iter().filter(is_concerned) {
-                self.queue_hook(hook, state, now);
-            }
+        self.addresses = addresses_by_name(&config);
+        let had_records = !self.records.is_empty();
+        self.queue_farewells(&old, now);
+        if had_records {
+            self.store_records();
         }
+
+        for (_, mut changed) in std::mem::take(&mut self.last_changes) {
+            let Some(name) = new_name(&changed, &old, &config) else { continue };
+            changed.name = name.into();
+            for hook in &config.hooks {
+                if let Some(key) = self.hook_key(hook, &changed).filter(|key| !self.records.contains_key(key))
+                {
+                    self.queue_hook(hook, key, &changed, now);
+                }
+            }
+            self.last_changes.insert((changed.kind, changed.name.clone()), changed);
+        }
+
         self.update_failing(now);
         if old.fifo != config.fifo {
             self.fifo = FifoWriter::default();
@@ -123,7 +137,19 @@ fn log_as_keepalived(config: &Config, StateChange { kind, name, part, .. }: &Sta
     }
 }
 
-/// Whether the VIP is configured and the hook runs for it.
-pub(super) fn applies_to(config: &Config, hook: &Hook, vip: &str) -> bool {
-    hook.is_for(vip) && config.all_vips().any(|known| known.name == vip)
+/// The name under which a VIP, virtual router or group keeps its state after a reload. `None`: it is gone, or begins again.
+fn new_name<'c>(changed: &StateChange, old: &Config, new: &'c Config) -> Option<&'c str> {
+    match changed.kind {
+        Kind::Vip => {
+            let id = old.vips.iter().find(|vip| vip.name == changed.name)?.id;
+            Some(&new.vips.iter().find(|vip| vip.id == id)?.name)
+        }
+        Kind::Router => {
+            let before = old.routers.iter().find(|router| router.vip.name == changed.name)?;
+            let all = || new.routers.iter().filter(|router| router.vrid == before.vrid).map(|it| &it.vip);
+            let same_addresses = all().find(|vip| vip.id == before.vip.id);
+            Some(&same_addresses.or_else(|| all().find(|vip| vip.name == changed.name))?.name)
+        }
+        Kind::Group => Some(&new.groups.iter().find(|group| group.name == changed.name)?.name),
+    }
 }
