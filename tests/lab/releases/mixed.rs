@@ -85,7 +85,9 @@ fn join_through_each_other(release: &str, version: &str) {
     lab.node(2).program = own_program();
     lab.join_through(1, 2, 100);
     lab.until_in_contact(2, 2);
-    lab.join_through(2, 3, 90);
+    // Releases before 0.3.0 do not send the token's secret, so only their own members admit them.
+    let sends_secret = ![A03B87D, C6F502C, OF_1D7C95E].contains(&release);
+    lab.join_through(if sends_secret { 2 } else { 1 }, 3, 90);
     (1..=3).for_each(|host| lab.until_in_contact(host, 3));
     lab.until_ok(1..=3);
     ends(&lab, 2, "status", 0, &format!("releases {version} (lb1, lb3), "));
