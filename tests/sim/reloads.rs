@@ -91,7 +91,10 @@ fn closed_port_stays_known_when_a_vip_in_another_subnet_is_added() {
 
 /// A cluster whose settings have two VIPs. n0 owns both.
 fn with_two_vips(seed: u64, nodes: usize) -> World {
-    let mut world = running(Plan { vips: 2, ..one_vip(seed, nodes) }, nodes);
+    with_settings(running(Plan { vips: 2, ..one_vip(seed, nodes) }, nodes), nodes)
+}
+
+fn with_settings(mut world: World, nodes: usize) -> World {
     world.adjust = |_, config| config.record.settings = 1;
     (0..nodes).for_each(|at| world.reload(at));
     world.run_until(world.now + 3 * SECOND);
@@ -147,6 +150,19 @@ fn node_that_starts_with_old_settings_takes_over_only_the_vips_that_remain() {
         world.set_health(at, false);
     }
     world.run_until(world.now + 5 * SECOND);
+    assert_eq!([0, 1].map(|n| world.holders(vip(n))), [vec![1], vec![]], "{}", world.log.join("\n"));
+}
+
+#[test]
+fn witness_with_newer_settings_prevents_no_failover_of_a_vip_that_remains() {
+    let mut world = with_settings(running(Plan { vips: 2, witness: true, ..one_vip(1, 3) }, 3), 3);
+    for at in [0, 2] {
+        remove_second_vip(&mut world, at);
+    }
+    world.run_until(world.now + SECOND);
+
+    world.power_off(0);
+    world.run_until(world.now + 2 * SECOND);
     assert_eq!([0, 1].map(|n| world.holders(vip(n))), [vec![1], vec![]], "{}", world.log.join("\n"));
 }
 
