@@ -6,6 +6,7 @@
 
 mod client;
 mod ip_layout;
+mod published;
 mod random;
 mod repair;
 mod saved;

@@ -35,6 +35,7 @@
 //!     @finishing ip saddr @finish4 oifname != @outer udp accept   (and echo replies)
 //!     ip saddr 10.0.0.100 th sport 80 accept
 //!     fib saddr type local drop                                   (in netdev, also neighbor advertisements)
+//!     ip saddr . oifname @home4 fib daddr type != local drop      (answers of a container, after NAT)
 //! }
 //! chain from-arp {
 //!     @leased arp saddr ip @lease4 accept
@@ -275,7 +276,8 @@ impl Kind {
     }
 
     /// Ends the decision chain for IP packets. With [`Features::match_local`], packets that the host only forwards pass,
-    /// for example for containers or routed clients. Without it, an address is only guarded while this host has it.
+    /// for example for containers or routed clients, except those of [`Kind::drop_translated`]. Without it, an address is
+    /// only guarded while this host has it.
     ///
     /// `on_interface`: also use [`rules::require_local_on_interface`].
     pub fn drop_rest(self, batch: &mut Batch, features: Features, on_interface: bool) {
@@ -291,6 +293,24 @@ impl Kind {
         }
         self.add_rule(batch, chain, |list| {
             rules::require_local(list, self.side());
+            drop_packet(list);
+        });
+        if self.side() == SOURCE {
+            self.drop_translated(batch);
+        }
+    }
+
+    /// Drops what leaves from the address by the address's own interface, even after this host has removed it. NAT goes on
+    /// giving that address to the answers of a container, as with a port that Docker publishes. The owner's packets to
+    /// this host's containers and routed clients leave by other interfaces.
+    ///
+    /// The price: this host cannot route the owner's packets back into the network from which they came.
+    fn drop_translated(self, batch: &mut Batch) {
+        self.add_rule(batch, self.decision_chain(), |list| {
+            rules::load_source_and_exit(list, self.family());
+            require_in_set(list, self.family().home_set());
+            // A client may send from another VIP. This host passes its packets on to a previous owner or a real server.
+            rules::require_remote_destination(list);
             drop_packet(list);
         });
     }

@@ -23,7 +23,7 @@ const NFTA_SET_ELEM_DATA: u16 = 2;
 const NFTA_SET_ELEM_TIMEOUT: u16 = 4;
 const NFTA_SET_ELEM_EXPIRATION: u16 = 5;
 
-/// An attribute can have 64 KiB, and an address takes up to 52 bytes of it.
+/// An attribute can have 64 KiB, and an address takes up to 56 bytes of it.
 const MAX_ADDRESSES_PER_MESSAGE: usize = 1024;
 
 /// Adds addresses to a set whose elements time out, each with the time after which it leaves the set. That does not change the timeout of
@@ -65,6 +65,51 @@ fn add_messages(
                 add_message(batch, kind, (NAME, set.name(family)), |list| {
                     part.iter()
                         .for_each(|(addr, timeout)| add_element(list, &address_bytes(*addr), *timeout));
+                });
+            });
+        }
+    }
+}
+
+/// An element of [`Family::home_set`].
+#[derive(Debug)]
+pub struct Home {
+    pub addr: IpAddr,
+    /// The name of the address's interface.
+    pub device: String,
+    pub timeout: Duration,
+}
+
+impl Home {
+    fn key(&self) -> Vec<u8> {
+        [address_bytes(self.addr), interface_key(&self.device)].concat()
+    }
+}
+
+/// Like [`add_for`], for [`Family::home_set`].
+pub fn add_homes(batch: &mut Batch, homes: &[Home]) {
+    add_home_messages(batch, NFT_MSG_NEWSETELEM, homes, |home| Some(home.timeout));
+}
+
+/// Like [`remove`], for [`Family::home_set`].
+pub fn remove_homes(batch: &mut Batch, homes: &[Home]) {
+    add_home_messages(batch, NFT_MSG_NEWSETELEM, homes, |_| None);
+    add_home_messages(batch, NFT_MSG_DELSETELEM, homes, |_| None);
+}
+
+fn add_home_messages(batch: &mut Batch, kind: u8, homes: &[Home], timeout: fn(&Home) -> Option<Duration>) {
+    for family in Family::BOTH {
+        let of_family: Vec<_> = homes.iter().filter(|home| Family::of(home.addr) == family).collect();
+        for part in of_family.chunks(MAX_ADDRESSES_PER_MESSAGE) {
+            batch.in_each_table_for(family, |batch| {
+                // No rule for ARP reads the set.
+                if batch.family() == TableFamily::Arp {
+                    return;
+                }
+                add_message(batch, kind, (NAME, family.home_set()), |list| {
+                    for home in part {
+                        add_element(list, &home.key(), timeout(home));
+                    }
                 });
             });
         }
@@ -116,13 +161,18 @@ pub fn set_outer(batch: &mut Batch, devices: &BTreeMap<u32, String>) {
             message.text(NFTA_SET_ELEM_LIST_TABLE, NAME).text(NFTA_SET_ELEM_LIST_SET, table::OUTER);
         });
         for name in devices.values() {
-            let mut key = name.clone().into_bytes();
-            key.resize(table::INTERFACE_KEY.1 as usize, 0);
+            let key = interface_key(name);
             add_message(batch, NFT_MSG_NEWSETELEM, (NAME, table::OUTER), |list| {
                 add_element(list, &key, None)
             });
         }
     });
+}
+
+fn interface_key(name: &str) -> Vec<u8> {
+    let mut key = name.as_bytes().to_vec();
+    key.resize(table::INTERFACE_KEY.1 as usize, 0);
+    key
 }
 
 fn millis(timeout: Duration) -> u64 {

@@ -18,6 +18,7 @@
 //! - If its [`Layout`] names interfaces, it only covers the VIPs' own and those passed to [`Fence::set_extra_interfaces`].
 //! - nftables counts the kernel's ticks. They stand still while the host is suspended, and can be late on a virtual
 //!   machine that gets too little processor time.
+//! - Once the address is removed, it only stops a container's answers after NAT if they leave by the VIP's interface.
 //! - Root can remove it.
 
 mod chains;
@@ -342,11 +343,13 @@ impl Fence {
 
     /// These addresses are no longer on this host, so they need no guard.
     pub fn forget(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
+        let homes = writer::homes(self.writer.socket(), &self.wanted, addrs);
         let known = self.wanted.forget(addrs);
         self.commit_if_built(|batch| {
             for set in [Set::Lease, Set::Guard, Set::Quiet, Set::Kept, Set::Finish] {
                 elements::remove(batch, set, &known);
             }
+            elements::remove_homes(batch, &homes);
         })
     }
 

@@ -107,6 +107,8 @@ const NFT_REG_VERDICT: u32 = 0;
 /// The register that all expressions use unless they name another one. It has the value that was loaded last.
 pub const NFT_REG_1: u32 = 1;
 const NFT_REG_2: u32 = 2;
+/// The first of the registers with 4 bytes each. [`NFT_REG_1`] has the same place as the first four.
+const NFT_REG32_00: u32 = 8;
 
 pub const ARP: u16 = 0x0806;
 pub const IPV4: u16 = 0x0800;
@@ -188,9 +190,19 @@ pub fn require_link_header(list: &mut Bytes) {
 }
 
 pub fn load_meta(list: &mut Bytes, key: u32) {
+    load_meta_into(list, NFT_REG_1, key);
+}
+
+fn load_meta_into(list: &mut Bytes, register: u32, key: u32) {
     expression(list, "meta", |meta| {
-        meta.number(NFTA_META_KEY, key).number(NFTA_META_DREG, NFT_REG_1);
+        meta.number(NFTA_META_KEY, key).number(NFTA_META_DREG, register);
     });
+}
+
+/// Loads the packet's source address, followed by the name of the interface by which it leaves.
+pub fn load_source_and_exit(list: &mut Bytes, family: Family) {
+    SOURCE.load(list, family);
+    load_meta_into(list, NFT_REG32_00 + family.length() / 4, NFT_META_OIFNAME);
 }
 
 /// Matches packets whose source or destination address belongs to this host.
@@ -205,13 +217,23 @@ pub fn require_local_on_interface(list: &mut Bytes, address: AddressOffset) {
     require_local_route(list, if address == SOURCE { outgoing } else { incoming });
 }
 
+/// Matches packets whose destination does not belong to this host.
+pub fn require_remote_destination(list: &mut Bytes) {
+    load_route_type(list, NFTA_FIB_F_DADDR);
+    require_different(list, &RTN_LOCAL.to_ne_bytes());
+}
+
 fn require_local_route(list: &mut Bytes, flags: u32) {
+    load_route_type(list, flags);
+    require_equal(list, &RTN_LOCAL.to_ne_bytes());
+}
+
+fn load_route_type(list: &mut Bytes, flags: u32) {
     expression(list, "fib", |fib| {
         fib.number(NFTA_FIB_DREG, NFT_REG_1)
             .number(NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE)
             .number(NFTA_FIB_FLAGS, flags);
     });
-    require_equal(list, &RTN_LOCAL.to_ne_bytes());
 }
 
 /// Matches TCP packets in which, of the flags `among`, exactly those in `set` are set.
@@ -336,9 +358,7 @@ pub fn require_further_hop(list: &mut Bytes, family: Family) {
 
 /// Loads the index of the interface at which the packet has arrived into [`NFT_REG_2`].
 fn load_arrival_interface(list: &mut Bytes) {
-    expression(list, "meta", |meta| {
-        meta.number(NFTA_META_KEY, NFT_META_IIF).number(NFTA_META_DREG, NFT_REG_2);
-    });
+    load_meta_into(list, NFT_REG_2, NFT_META_IIF);
 }
 
 /// Sends the packet to the loaded address, by the interface at which it has arrived. That lowers its TTL.

@@ -13,7 +13,7 @@ use rustix::net::{RecvFlags, netdevice, recv};
 use std::io;
 use std::ops::ControlFlow::{Break, Continue};
 
-/// Size of the send buffer in bytes. A transaction is sent as one message, with about 270 bytes for each address.
+/// Size of the send buffer in bytes. A transaction is sent as one message, with some hundred bytes for each address.
 const SEND_BUFFER_SIZE: usize = 4 * 1024 * 1024;
 /// Maximum number of members that are kept of a list. The fence has two chains and 13 rules for each interface.
 const MAX_ANSWERS: usize = 16 * 1024;

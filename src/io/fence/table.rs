@@ -6,6 +6,7 @@
 //!     set kept4 { type ipv4_addr; size 4096; }            (and finish4)
 //!     set alive { type mark; flags timeout,dynamic; }     (and finishing, leased: see `SetKind::Timer`)
 //!     set outer { type ifname; }
+//!     set home4 { type ipv4_addr . ifname; flags timeout; }
 //! }
 //! ```
 //! Tables cannot share a set, so each has its own. Each transaction changes them together.
@@ -168,6 +169,16 @@ impl Family {
         (self.address_type(), self.length())
     }
 
+    /// The set that has each guarded address together with the name of its interface, unless that is `lo`.
+    pub fn home_set(self) -> &'static str {
+        if self == Family::V4 { "home4" } else { "home6" }
+    }
+
+    /// Like [`Family::key`], for [`Family::home_set`]. nft gives each part of a combined type 6 bits.
+    fn home_key(self) -> (u32, u32) {
+        (self.address_type() << 6 | INTERFACE_KEY.0, self.length() + INTERFACE_KEY.1)
+    }
+
     /// The protocol number of ICMP, and the type of the error without which a connection can hang: "destination
     /// unreachable" or "packet too big".
     pub fn icmp(self) -> (u8, u8) {
@@ -227,6 +238,7 @@ pub fn create(batch: &mut Batch) {
         for set in [Set::Guard, Set::Lease, Set::Quiet, Set::Kept, Set::Finish, Set::Await] {
             new_set(batch, NAME, set.name(family), family.key(), set.kind());
         }
+        new_set(batch, NAME, family.home_set(), family.home_key(), SetKind::TimesOut);
     }
     new_set(batch, NAME, OUTER, INTERFACE_KEY, SetKind::Growing);
     for timer in [ALIVE, FINISHING, LEASED] {

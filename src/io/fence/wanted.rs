@@ -132,7 +132,9 @@ impl Wanted {
                 Request::Guard | Request::Finish => Access::Finishing,
             };
             guarded.request(access, now);
-            guarded.ifindex = entry.ifindex;
+            if guarded.ifindex != entry.ifindex {
+                (guarded.ifindex, guarded.sent_at) = (entry.ifindex, None);
+            }
             guarded.follows_router = entry.follows_router;
             if entry.is_lasting && !guarded.is_lasting && guarded.until().is_some() {
                 (guarded.is_lasting, guarded.sent_at) = (true, None);
@@ -234,6 +236,11 @@ impl Wanted {
     /// All guarded addresses.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.guarded.keys().copied()
+    }
+
+    /// The index of the address's interface. `None`: the address is not guarded.
+    pub fn interface_of(&self, addr: &IpAddr) -> Option<u32> {
+        self.guarded.get(addr).map(|guarded| guarded.ifindex)
     }
 
     pub fn access(&self, addr: &IpAddr) -> Access {
@@ -396,6 +403,14 @@ mod tests {
         assert_eq!(wanted.unsent(&[A, B]), [B]);
         wanted.record(&[entry(A, 13)], Request::CommonEnd, |_| true, at(10)).unwrap();
         assert_eq!(wanted.unsent(&[A, B]), [A, B]);
+    }
+
+    #[test]
+    fn address_on_another_interface_is_sent_again() {
+        let mut wanted = sent(Request::Guard, &[entry(A, 0), entry(B, 0)]);
+        let entries = [FenceEntry { ifindex: 3, ..entry(A, 0) }, entry(B, 0)];
+        wanted.record(&entries, Request::Guard, |_| true, at(1)).unwrap();
+        assert_eq!(wanted.unsent(&[A, B]), [A]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Sends the [`Wanted`] state to the kernel, so that no entry ends later than its lease.
 
+use super::elements::Home;
 use super::layout::{Features, Layout};
 use super::renewal::{self, Renewal, Renewals};
 use super::ruleset::Ruleset;
@@ -196,12 +197,15 @@ impl Writer {
 
     fn replace_elements(&mut self, wanted: &mut Wanted, addrs: &[IpAddr]) -> Result<(), FenceError> {
         let started_at = clock::now();
+        let homes = homes(self.socket(), wanted, addrs);
         self.ruleset.commit(self.features.layout, |batch, socket| {
             let now = clock::now();
             for set in [Set::Guard, Set::Lease, Set::Kept, Set::Finish] {
                 elements::remove(batch, set, addrs);
             }
             add_elements(batch, socket, wanted, addrs, now);
+            elements::remove_homes(batch, &homes);
+            elements::add_homes(batch, &homes);
         })?;
         wanted.mark_sent(addrs, started_at);
         Ok(())
@@ -288,6 +292,7 @@ impl Writer {
                 }
             });
             add_elements(batch, socket, wanted, all, now);
+            elements::add_homes(batch, &homes(socket, wanted, all));
             for renewal in Renewal::BOTH {
                 renewal.set(batch, remaining(wanted.end(renewal), now), renewals);
             }
@@ -308,6 +313,21 @@ fn wanted_devices(wanted: &Wanted, layout: Layout, socket: &Socket) -> BTreeMap<
     } else {
         BTreeMap::new()
     }
+}
+
+/// Each of these addresses that is guarded, with its interface. The element for an earlier interface is left to time out.
+pub fn homes(socket: &Socket, wanted: &Wanted, addrs: &[IpAddr]) -> Vec<Home> {
+    let mut devices = present(socket, addrs.iter().filter_map(|addr| wanted.interface_of(addr)));
+    // The packets of a VIP on `lo` leave by any interface, like those that this host routes for the owner.
+    devices.remove(&LOOPBACK);
+
+    let mut homes = Vec::new();
+    for addr in addrs {
+        if let Some(device) = wanted.interface_of(addr).and_then(|ifindex| devices.get(&ifindex)) {
+            homes.push(Home { addr: *addr, device: device.clone(), timeout: wanted.guard_time(addr) });
+        }
+    }
+    homes
 }
 
 /// Adds each of these addresses to the guarded ones, and to the set for its access.
