@@ -2,10 +2,11 @@
 
 mod keepalived;
 
+use crate::client::send_request;
 use crate::finishing::{BACKEND, WebSocket, start_backend};
 use crate::lab::{Lab, answering_host};
 use crate::net::{CLIENT, Net, STRANGER};
-use crate::{in_parallel, with_ipvs};
+use crate::{in_parallel, timing, with_ipvs};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -116,10 +117,52 @@ fn all_nodes_serve_a_balanced_vip_and_keep_their_connections() {
         lab.node(2).reap();
         connections.survive("the owner has stopped");
         assert_eq!(lab.net.must(2, "ipvsadm -Sn"), "");
+        assert_eq!(lab.net.nft(2, "list tables"), "");
         assert!(!lab.net.must(2, "ip address").contains("10.0.0.100"));
 
         lab.node(3).kill_nginx();
         until_served_by(&lab, &["lb1"]);
+    });
+}
+
+/// The hosts that answer three connections from this host to each address of the VIP. `None`: there was no answer.
+fn answers_from(lab: &Lab, host: usize) -> BTreeSet<Option<String>> {
+    let mut answers = BTreeSet::new();
+    for vip in lab.vip.iter().flat_map(|vip| [*vip; 3]) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let request = move || runtime.block_on(send_request((vip, 80).into(), timing::request_timeout()));
+        answers.insert(lab.net.inside(host, request).join().unwrap().answer.ok());
+    }
+    answers
+}
+
+#[test]
+fn programs_and_containers_of_a_node_are_served_by_that_node() {
+    const CONTAINER: usize = 21;
+    with_ipvs(|| {
+        let mut lab = form_balanced();
+        lab.net.add_behind(1, CONTAINER);
+        let only = |name: &str| BTreeSet::from([Some(name.to_owned())]);
+        let all_reach_their_node = |lab: &Lab, case: &str| {
+            until_served_by(lab, &["lb1", "lb2", "lb3"]);
+            for (host, node) in [(1, "lb1"), (CONTAINER, "lb1"), (2, "lb2"), (3, "lb3")] {
+                assert_eq!(answers_from(lab, host), only(node), "{case}: from host {host}");
+            }
+        };
+        all_reach_their_node(&lab, "lb1 owns the VIP");
+        assert!(!lab.nodes[0].must(&["services"]).contains("127.0.0.1"));
+
+        let saved = lab.nodes[0].log_file().with_file_name("nftables.conf");
+        std::fs::write(&saved, lab.net.nft(1, "list ruleset")).unwrap();
+        lab.net.nft(1, "flush ruleset");
+        lab.until("the rules are back", |lab| lab.net.nft(1, "list tables").contains("haclusterd-local"));
+        all_reach_their_node(&lab, "after a flush");
+        lab.net.must(CLIENT, &format!("nft --check --file {}", saved.display()));
+
+        restart(&mut lab, 1);
+        all_reach_their_node(&lab, "after a restart");
+        lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);
+        all_reach_their_node(&lab, "lb2 owns the VIP");
     });
 }
 

@@ -187,7 +187,15 @@ impl RealServer {
             }
             node_services.extend(vip.balanced().map(|target| {
                 let nodes = nodes.iter().filter(|node| node.address.is_ipv6() == target.is_ipv6());
-                NodeService { name: vip.name.clone(), target, nodes: nodes.cloned().collect() }
+                let address =
+                    vip.all().find(|address| target.socket().is_some_and(|it| it.ip() == address.ip()));
+                let interface = address.and_then(|address| vip.link_of(address)).unwrap_or_default();
+                NodeService {
+                    name: vip.name.clone(),
+                    target,
+                    interface: interface.into(),
+                    nodes: nodes.cloned().collect(),
+                }
             }));
         }
         Some(Plan {

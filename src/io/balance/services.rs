@@ -4,6 +4,7 @@
 
 mod balancer;
 mod checked;
+mod local;
 mod table;
 
 use crate::config::service::{Ipvs, Service};
@@ -41,6 +42,8 @@ pub struct NodeService {
     /// The VIP's name.
     pub name: String,
     pub target: Target,
+    /// The name of the interface at which clients reach the address.
+    pub interface: String,
     pub nodes: Vec<NodeServer>,
 }
 

@@ -1,12 +1,12 @@
-//! Small nftables tables beside the fence. No lease depends on them, so nothing checks whether they have been changed.
+//! Small nftables tables beside the fence. No lease depends on them, so nothing checks whether their rules have been changed.
 //! Each update replaces the whole table in one transaction.
 
 use super::elements;
 use super::rules;
 use super::saved::TIMER_KEY;
 use super::socket::Socket;
-use super::table::{self, Hook, NFT_MSG_NEWTABLE, NFTA_TABLE_NAME};
-use super::wire::{Batch, Bytes, NLM_F_CREATE};
+use super::table::{self, Family, Hook, NFT_MSG_NEWTABLE, NFTA_TABLE_NAME};
+use super::wire::{self, Batch, Bytes, NLM_F_CREATE};
 use super::{FenceError, socket};
 use std::time::Duration;
 
@@ -25,6 +25,22 @@ pub fn replace(name: &str, fill: impl FnOnce(&mut Batch, &Socket)) -> Result<(),
     remove_everywhere(&mut batch, &mut socket, name);
     fill(&mut batch, &socket);
     if batch.is_empty() { Ok(()) } else { Ok(socket.commit(batch)?) }
+}
+
+/// The kernel's handles of the tables with this name in the families ip and ip6. A table that was removed and loaded again
+/// has another one. `None`: they cannot be read now.
+pub fn handles(name: &str) -> Option<Vec<Vec<u8>>> {
+    let mut socket = socket().ok()?;
+    let is_named = |table: &[u8]| wire::attribute(table, NFTA_TABLE_NAME).and_then(wire::text) == Some(name);
+
+    let mut handles = Vec::new();
+    for family in Family::BOTH {
+        let tables = socket.list(family.into(), table::NFT_MSG_GETTABLE, "list tables", |_| (), is_named);
+        for table in tables.ok()?? {
+            handles.push(wire::attribute(&table, table::NFTA_TABLE_HANDLE)?.to_vec());
+        }
+    }
+    Some(handles)
 }
 
 /// Creates the table's timer for [`require_current`], and starts it.

@@ -31,6 +31,7 @@ const NFTA_VERDICT_CHAIN: u16 = 2;
 
 const NFTA_META_DREG: u16 = 1;
 const NFTA_META_KEY: u16 = 2;
+const NFTA_META_SREG: u16 = 3;
 const NFT_META_PROTOCOL: u32 = 1;
 const NFT_META_MARK: u32 = 3;
 pub const NFT_META_IIF: u32 = 4;
@@ -170,10 +171,20 @@ pub fn require_ethertype(list: &mut Bytes, ethertype: u16) {
 /// Matches if the name or kind of an interface is this text. nft can load such a rule while the interface is missing,
 /// but not a rule with its index.
 pub fn require_text(list: &mut Bytes, key: u32, text: &str) {
+    load_meta(list, key);
+    require_equal(list, &padded(text));
+}
+
+/// The opposite of [`require_text`]. It also matches packets without such an interface.
+pub fn require_other_text(list: &mut Bytes, key: u32, text: &str) {
+    load_meta(list, key);
+    require_different(list, &padded(text));
+}
+
+fn padded(text: &str) -> Vec<u8> {
     let mut padded = text.as_bytes().to_vec();
     padded.resize(libc::IFNAMSIZ, 0);
-    load_meta(list, key);
-    require_equal(list, &padded);
+    padded
 }
 
 /// Matches packets on `lo`. `interface`: [`NFT_META_IIF`] or [`NFT_META_OIF`].
@@ -394,6 +405,14 @@ pub fn load_value_into(list: &mut Bytes, register: u32, value: &[u8]) {
     expression(list, "immediate", |immediate| {
         immediate.number(NFTA_IMMEDIATE_DREG, register);
         add_value(immediate, NFTA_IMMEDIATE_DATA, value);
+    });
+}
+
+/// Replaces the packet's firewall mark.
+pub fn set_mark(list: &mut Bytes, mark: u32) {
+    load_value(list, &mark.to_ne_bytes());
+    expression(list, "meta", |meta| {
+        meta.number(NFTA_META_KEY, NFT_META_MARK).number(NFTA_META_SREG, NFT_REG_1);
     });
 }
 

@@ -30,7 +30,7 @@ const COMMENT: &[u8] = b"kept by haclusterd, and rebuilt when changed\0";
 
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
 pub const NFT_MSG_NEWTABLE: u8 = 0;
-const NFT_MSG_GETTABLE: u8 = 1;
+pub const NFT_MSG_GETTABLE: u8 = 1;
 pub const NFT_MSG_DELTABLE: u8 = 2;
 const NFT_MSG_NEWCHAIN: u8 = 3;
 pub const NFT_MSG_GETCHAIN: u8 = 4;
@@ -42,7 +42,7 @@ pub const NFTA_TABLE_NAME: u16 = 1;
 pub const NFTA_TABLE_FLAGS: u16 = 2;
 /// The number of the table's chains, sets and other objects.
 const NFTA_TABLE_USE: u16 = 3;
-const NFTA_TABLE_HANDLE: u16 = 4;
+pub const NFTA_TABLE_HANDLE: u16 = 4;
 const NFTA_TABLE_USERDATA: u16 = 6;
 
 const NFTA_CHAIN_TABLE: u16 = 1;
@@ -248,8 +248,13 @@ pub fn create(batch: &mut Batch) {
 
 /// Creates a chain that packets only reach from another chain.
 pub fn new_plain_chain(batch: &mut Batch, name: &str) {
+    new_plain_chain_in(batch, NAME, name);
+}
+
+/// Like [`new_plain_chain`], for another table.
+pub fn new_plain_chain_in(batch: &mut Batch, table: &str, name: &str) {
     batch.add(NFT_MSG_NEWCHAIN, NLM_F_CREATE, "create an nftables chain", |chain| {
-        chain.text(NFTA_CHAIN_TABLE, NAME).text(NFTA_CHAIN_NAME, name);
+        chain.text(NFTA_CHAIN_TABLE, table).text(NFTA_CHAIN_NAME, name);
     });
 }
 

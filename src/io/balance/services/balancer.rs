@@ -1,6 +1,7 @@
 //! The loop of the thread: combines the plan with the results of the checks, and passes the weights to the kernel.
 
 use super::checked::{CheckResult, CheckedService, Earlier, Notifier};
+use super::local::{self, Marks};
 use super::table::Table;
 use super::{Log, NodeService, Plan, Status};
 use crate::config::service::{Scheduling, Server, Service};
@@ -40,11 +41,14 @@ struct Balancer {
     /// By their first targets.
     services: BTreeMap<Target, CheckedService>,
     table: Table,
+    marks: Marks,
     /// Nodes that are in the table, but not in the plan, and since when.
     missing_nodes: BTreeMap<(Target, SocketAddr), Instant>,
     states: BTreeMap<Target, ServiceState>,
     /// A problem that concerns all services.
     error: Option<String>,
+    /// Why [`local`] clients are balanced like others.
+    local_error: Option<String>,
     notifier: Notifier,
 }
 
@@ -70,9 +74,11 @@ pub(super) async fn run(
         plan: Plan::default(),
         services: BTreeMap::new(),
         table: Table::open(file),
+        marks: Marks::default(),
         missing_nodes: BTreeMap::new(),
         states: BTreeMap::new(),
         error: None,
+        local_error: None,
         notifier: Notifier::start(log),
     };
     // The checks run on this thread, so the queue has about one result of each at most.
@@ -166,9 +172,10 @@ impl Balancer {
     fn set_all(&mut self) {
         let Plan { services, node_services, ipvs, copies, .. } = self.plan.clone();
         let targets = services.iter().flat_map(|service| service.targets.iter().copied());
-        let targets: BTreeSet<Target> =
+        let mut targets: BTreeSet<Target> =
             targets.chain(node_services.iter().map(|service| service.target)).collect();
         self.states.retain(|target, _| targets.contains(target));
+        targets.extend(local::services(&node_services).into_keys());
         let is_needed = !targets.is_empty() || ipvs.sync.is_some();
         let mut error =
             self.table.own(targets, &ipvs).err().filter(|_| is_needed).map(|error| error.to_string());
@@ -182,6 +189,30 @@ impl Balancer {
         let missing_before = std::mem::take(&mut self.missing_nodes);
         node_services.iter().for_each(|service| self.set_node_service(service, &missing_before));
         services.iter().for_each(|service| self.set_service(service.targets[0]));
+
+        // This comes last, because it can wait for another program's change of the ruleset.
+        self.serve_local_clients(&node_services);
+    }
+
+    /// See [`local`].
+    fn serve_local_clients(&mut self, services: &[NodeService]) {
+        let settings =
+            Destination { method: Forwarding::Dr, weight: 1, max_connections: 0, resume_connections: 0 };
+        let mut result = Ok(());
+        for (target, server) in local::services(services) {
+            result = result.and(self.table.set(target, &round_robin(), &[(server, settings)].into()));
+        }
+        let marked = self.marks.set(services).map_err(|error| error.to_string());
+
+        // Without IPVS, nothing is balanced. Without services, no rule is needed.
+        let is_needed = self.error.is_none() && !services.is_empty();
+        let error = result.map_err(|error| error.to_string()).and(marked).err().filter(|_| is_needed);
+        let error = error
+            .map(|error| format!("programs on this host may get no answer from a balanced VIP: {error}"));
+        if let Some(new) = error.as_ref().filter(|_| error != self.local_error) {
+            self.notifier.log(true, new.clone());
+        }
+        self.local_error = error;
     }
 
     fn set_service(&mut self, key: Target) {
@@ -221,7 +252,8 @@ impl Balancer {
         service: &NodeService,
         missing_before: &BTreeMap<(Target, SocketAddr), Instant>,
     ) {
-        let (NodeService { name, target, nodes }, Some(socket)) = (service, service.target.socket()) else {
+        let (NodeService { name, target, nodes, .. }, Some(socket)) = (service, service.target.socket())
+        else {
             return;
         };
         let wanted = |address, node, is_used: bool, reason: Option<String>| Wanted {
@@ -338,6 +370,7 @@ impl Balancer {
             warnings: self
                 .error
                 .iter()
+                .chain(&self.local_error)
                 .map(|error| ProblemKind::BalancerFails { error }.into())
                 .chain(warnings)
                 .collect(),
