@@ -2,9 +2,11 @@
 
 use super::error::Fault;
 use super::write::text_line;
-use super::{Route, Vip, key, routing};
+use super::{Config, Route, Vip, key, routing};
 use haclusterd_proto::Term;
 use haclusterd_proto::cloud::Cloud;
+use ipnet::{IpNet, Ipv6Net};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// How the network learns which host has a VIP.
@@ -53,6 +55,15 @@ impl Announce {
         matches!(self, Announce::Cloud(_) | Announce::Bgp)
     }
 
+    /// The addresses that can only move together with this one. On Hetzner Cloud, a floating IP for IPv6 is a whole /64.
+    #[must_use]
+    pub fn moved_network(self, ip: IpAddr) -> IpNet {
+        match (self, ip) {
+            (Announce::Cloud(Cloud::Hetzner), IpAddr::V6(ip)) => Ipv6Net::new_assert(ip, 64).trunc().into(),
+            _ => ip.into(),
+        }
+    }
+
     /// The line for a `[[vip]]`. Empty for the default.
     #[must_use]
     pub fn to_toml(self) -> String {
@@ -87,6 +98,49 @@ impl Vip {
         // The kernel adds a route with this metric for an IPv6 address. It must differ from the one for BIRD.
         (self.announce == Announce::Bgp).then(|| term.metric() + 1)
     }
+}
+
+impl Config {
+    /// A warning for each network that a cloud moves as a whole, but in which several VIPs have addresses. Such a
+    /// configuration is valid, so that a cluster that has it keeps running.
+    #[must_use]
+    pub fn shared_networks(&self) -> Vec<String> {
+        self.vips_by_shared_network().iter().map(|(network, vips)| describe_sharing(*network, vips)).collect()
+    }
+
+    /// # Errors
+    /// If more VIPs share such a network than in the `present` configuration.
+    pub fn refuse_new_sharing(&self, present: Option<&Config>) -> Result<(), String> {
+        let before = present.map(Config::vips_by_shared_network).unwrap_or_default();
+        for (network, vips) in self.vips_by_shared_network() {
+            if before.get(&network).is_none_or(|known| known.len() < vips.len()) {
+                return Err(describe_sharing(network, &vips));
+            }
+        }
+        Ok(())
+    }
+
+    fn vips_by_shared_network(&self) -> BTreeMap<IpNet, Vec<&str>> {
+        let mut networks: BTreeMap<IpNet, Vec<&str>> = BTreeMap::new();
+        for vip in self.vips.iter().filter(|vip| vip.announce.cloud().is_some()) {
+            for ip in vip.ips() {
+                let names = networks.entry(vip.announce.moved_network(ip)).or_default();
+                if !names.contains(&vip.name.as_str()) {
+                    names.push(&vip.name);
+                }
+            }
+        }
+        networks.retain(|_, names| names.len() > 1);
+        networks
+    }
+}
+
+fn describe_sharing(network: IpNet, vips: &[&str]) -> String {
+    format!(
+        "the VIPs {} share the floating IP {network}, so two owners would keep taking it from each other; put its \
+         addresses into one VIP, or give each VIP a floating IP of its own",
+        vips.join(", ")
+    )
 }
 
 #[cfg(test)]
@@ -124,6 +178,39 @@ mod tests {
             );
             assert_eq!(config.unwrap().vips[0].interface.as_deref(), Some(interface));
         }
+    }
+
+    /// A VIP for each word of `vips`, with the addresses between its commas.
+    fn in_cloud(cloud: &str, vips: &str) -> Config {
+        let table =
+            |vip: &str| format!("[[vip]]\ncloud = '{cloud}'\naddresses = ['{}']\n", vip.replace(',', "', '"));
+        parse(&vips.split(' ').map(table).collect::<String>()).unwrap()
+    }
+
+    #[test]
+    fn only_vips_in_one_floating_network_are_reported() {
+        for (cloud, vips, is_shared) in [
+            ("hetzner", "2001:db8:7::1 2001:db8:7:0:8000::2", true),
+            ("hetzner", "203.0.113.1,2001:db8:7::1/48 203.0.113.2,2001:db8:7::2/128", true),
+            ("hetzner", "2001:db8:7::1,2001:db8:7::2", false),
+            ("hetzner", "2001:db8:7::1/48 2001:db8:7:1::1/48", false),
+            ("hetzner", "203.0.113.1/24 203.0.113.2/24", false),
+            ("aws", "2001:db8:7::1 2001:db8:7::2", false),
+        ] {
+            let config = in_cloud(cloud, vips);
+            assert_eq!(config.advice().concat().contains("2001:db8:7::/64"), is_shared, "{vips}");
+            assert_eq!(config.refuse_new_sharing(None).is_err(), is_shared, "{vips}");
+        }
+    }
+
+    #[test]
+    fn shared_floating_network_may_stay_but_gets_no_further_vip() {
+        let two = in_cloud("hetzner", "2001:db8::1 2001:db8::2");
+        let three = in_cloud("hetzner", "2001:db8::1 2001:db8::2 2001:db8::3");
+        assert_eq!(two.refuse_new_sharing(Some(&two)), Ok(()));
+        assert_eq!(two.refuse_new_sharing(Some(&three)), Ok(()));
+        assert!(three.refuse_new_sharing(Some(&two)).is_err());
+        assert!(two.refuse_new_sharing(Some(&in_cloud("aws", "2001:db8::1 2001:db8::2"))).is_err());
     }
 
     #[test]

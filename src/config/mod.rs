@@ -184,6 +184,7 @@ impl Config {
         let warnings =
             unencrypted.map(password).chain(self.checks_of_vips()).chain(self.named_checks_advice());
         let mail = self.mail.iter().flat_map(hooks::Mail::advice);
+        let warnings = warnings.chain(self.shared_networks());
         warnings.chain(mail).chain(self.unused_notifications()).chain(self.detached_hooks()).collect()
     }
 

@@ -256,6 +256,7 @@ impl ActiveConfig {
 
     fn update_report(&self) {
         let mut problems: Vec<String> = self.refused_edit.iter().chain(&self.config.lacks).cloned().collect();
+        problems.extend(self.config.shared_networks());
         let mut notes = Vec::from_iter(self.waiting_edit.clone());
         notes.extend(self.config.copies.ignored());
         if !self.file.is_empty() && self.config.node.role == Role::Member {

@@ -71,6 +71,7 @@ impl Checker {
             old_settings::refuse_new_programs(before.as_ref(), &after)?;
         }
         let (next, new) = self.with_settings(document, &after)?;
+        new.refuse_new_sharing(present.as_ref().ok())?;
         if !is_undo {
             check_node_names(&new, present.as_ref().ok(), document)?;
         }
@@ -157,13 +158,15 @@ impl Checker {
         let Some(text) = edit.merge(&before)?.text else { return Ok(None) };
         let settings = Settings { version: before.version() + 1, text };
         let (next, new) = self.with_settings(document, &parse(&settings)?)?;
+        let present = self.present(&before).ok();
+        new.refuse_new_sharing(present.as_ref())?;
 
         // A playbook may name a node before it lets that node join. But the VIP must not lose its owner meanwhile.
         let can_own = |name: &String| document.named(name).is_some_and(|member| member.role == Role::Member);
         let is_ownerless =
             |vip: &&Vip| !vip.placement.only.is_empty() && !vip.placement.only.iter().any(can_own);
         let vips = new.vips.iter().filter(is_ownerless).cloned().collect();
-        check_node_names(&Config { vips, ..new }, self.present(&before).as_ref().ok(), document)?;
+        check_node_names(&Config { vips, ..new }, present.as_ref(), document)?;
         Ok(Some(next))
     }
 

@@ -193,6 +193,7 @@ impl Reloader {
                 checked.merged.changes.join("; ")
             ));
         }
+        checked.config.refuse_new_sharing(Some(active.config()))?;
         let trial = requests::trial(&self.node, caution).await?;
         checked.advice.extend(trial.replaced_vips(&checked.config));
 

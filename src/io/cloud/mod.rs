@@ -28,7 +28,7 @@ use async_trait::async_trait;
 use error::{Error, Result, if_allowed};
 use futures::future::join_all;
 use haclusterd_proto::VipId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -107,7 +107,10 @@ impl Clouds {
             let Some(thread) = &self.thread else { return };
             let (sender, calls) = watch::channel(None);
             let address = |ip| CloudAddress::new(settings.clone(), ip, self.host.clone());
-            let addresses = vip.ips().map(address).collect();
+            // A second move of the same network would be refused while the first one runs.
+            let mut networks = BTreeSet::new();
+            let ips = vip.ips().filter(|ip| networks.insert(vip.announce.moved_network(*ip)));
+            let addresses = ips.map(address).collect();
             thread.spawn(serve(vip.id, addresses, self.host.clone(), calls, self.inputs.clone()));
             self.tasks.insert(vip.id, (settings, sender));
         }

@@ -9,6 +9,7 @@ mod rules;
 use crate::lab::{Lab, answering_host};
 use crate::net::{Net, STRANGER};
 use crate::node::Node;
+use crate::orders::{ends, said};
 use crate::{in_parallel, in_virtual_time};
 use fake::{Fake, Fault, Request};
 use rustix::process::Signal;
@@ -177,6 +178,55 @@ fn google_moves_a_route() {
 #[test]
 fn hetzner_moves_a_floating_ip() {
     in_parallel(|| fails_over(&mut form("hetzner", "2001:db8::7", |_| ()), "Read & Write"));
+}
+
+#[test]
+fn hetzner_moves_a_floating_network_once_and_for_only_one_vip() {
+    in_parallel(|| {
+        let (lab, fake) = form_in(Fake::new("hetzner", "2001:db8::7"), "2001:db8::7,2001:db8::8", |_| ());
+        let moves =
+            || fake.state().requests.iter().filter(|(request, _)| request.body.contains("server")).count();
+        let before = moves();
+        lab.nodes[0].must(&["move", "2001:db8::7", "lb2"]);
+        until_served_by(&lab, 2);
+        assert_eq!(moves() - before, 1);
+
+        let refusal = "share the floating IP 2001:db8::/64";
+        let second = "\n[[vip]]\naddresses = ['2001:db8::9']\ncloud = 'hetzner'\n";
+        let settings = lab.nodes[0].must(&["settings", "show"]);
+        let file = lab.nodes[0].log_file().with_file_name("settings.toml");
+        fs::write(&file, settings.clone() + second).unwrap();
+        ends(&lab, 1, &format!("settings apply --force {}", file.display()), 1, refusal);
+        ends(&lab, 1, "vip add 2001:db8::9", 1, refusal);
+        lab.nodes[0].set_config(&(lab.nodes[0].config() + second));
+        ends(&lab, 1, "check", 1, refusal);
+        ends(&lab, 1, "reload", 1, refusal);
+        assert_eq!(lab.nodes[0].must(&["settings", "show"]), settings);
+    });
+}
+
+/// An earlier release has accepted them.
+#[test]
+fn stored_vips_in_one_floating_network_are_served_and_reported() {
+    in_parallel(|| {
+        let fake = Fake::new("hetzner", "2001:db8::7");
+        let mut lab = Lab::form_with(&["member"], "2001:db8::7", |node| connect(node, &fake));
+        lab.node(1).stop();
+        let mut document = lab.nodes[0].document();
+        document.settings.text +=
+            "\n[[vip]]\nname = 'blog'\naddresses = ['2001:db8::9']\ncloud = 'hetzner'\n";
+        lab.nodes[0].set_document(document);
+        lab.node(1).start();
+
+        let report = "share the floating IP 2001:db8::/64";
+        until_status_has(&lab, 1, report);
+        until_served_by(&lab, 1);
+        ends(&lab, 1, "check", 0, report);
+        lab.nodes[0].must(&["reload"]);
+        lab.nodes[0].must(&["vip", "add", "2001:db8:1::9"]);
+        lab.nodes[0].must(&["vip", "remove", "blog"]);
+        lab.until("the report has ended", |lab| !said(&lab.nodes[0].run(&["status"])).contains(report));
+    });
 }
 
 #[test]
