@@ -123,3 +123,49 @@ fn run(program: &str, words: &[&str]) {
     let error = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "{program} {words:?}: {error}");
 }
+
+/// What the check of nginx needs of such a disk, and what follows if it fails on all nodes.
+mod checked {
+    use crate::health::{SMALL_DISK_LIMITS, until_all_report};
+    use crate::in_parallel;
+    use crate::lab::Lab;
+    use crate::nginx::Options;
+    use crate::orders::ends;
+    use std::fs;
+
+    const VIP: &str = "10.0.0.100/24";
+
+    /// The daemon sees the logs as in a sandbox, and nobody may delete them.
+    #[test]
+    fn check_needs_no_right_to_change_the_log_directory() {
+        in_parallel(|| {
+            let mut lab = Lab::form_with(&["member"], VIP, |node| {
+                node.nginx.set(Options { disk: true, ..Options::default() });
+                node.extra_config = SMALL_DISK_LIMITS.to_owned();
+            });
+            let logs = lab.nodes[0].nginx.root().join("logs");
+            let files = || fs::read_dir(&logs).unwrap().count();
+            let before = files();
+            lab.net.must(1, &format!("chattr -R +a {}", logs.display()));
+            lab.node(1).restart();
+            ends(&lab, 1, "check --run", 0, "nginx logs");
+            until_all_report(&lab, 1, "ok", "");
+            assert_eq!(files(), before);
+            lab.net.must(1, &format!("chattr -R -a {}", logs.display()));
+
+            lab.node(1).stop();
+            let sandbox = format!("mount --bind -o ro {0} {0} && exec \"$@\"", logs.display());
+            lab.node(1).wrapper = ["unshare", "--mount", "sh", "-c", &sandbox, "sh"].map(String::from).into();
+            lab.nodes[0]
+                .set_config(&(lab.nodes[0].config() + &format!("log_dirs = ['{}']\n", logs.display())));
+            lab.node(1).start();
+            until_all_report(&lab, 1, "ok", "");
+            lab.node(1).nginx.disk().fill();
+            until_all_report(&lab, 1, "failed", "is full");
+            lab.node(1).nginx.disk().free();
+            until_all_report(&lab, 1, "ok", "");
+            lab.node(1).nginx.disk().fail();
+            until_all_report(&lab, 1, "failed", "is read-only");
+        });
+    }
+}

@@ -5,14 +5,11 @@
 use super::processes;
 use haclusterd_proto::member::LOG_DISK;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{
-    AtFlags, Mode, OFlags, StatVfs, StatVfsMountFlags, major, minor, openat, statvfs, unlinkat,
-};
+use rustix::fs::{Mode, OFlags, StatVfs, StatVfsMountFlags, major, minor, statvfs};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,8 +17,7 @@ use std::time::Duration;
 
 /// The contents of the test file. Some file systems store less than a page without using free space.
 const PAGE: [u8; 4096] = [0; 4096];
-/// Name of the test file, which no other program uses.
-const TEST_FILE: &str = ".haclusterd-probe";
+const MOUNTS: &str = "/proc/self/mountinfo";
 /// Interval of the test file while the check passes. Each one makes a journaling file system write.
 pub(super) const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -65,7 +61,7 @@ impl Mounts {
         if let Some((_, points)) = &self.known {
             return Ok(points.clone());
         }
-        let file = File::open("/proc/self/mountinfo")?;
+        let file = File::open(MOUNTS)?;
         let points: Arc<[PathBuf]> = mount_points(&io::read_to_string(&file)?).into();
         self.known = Some((file, points.clone()));
         Ok(points)
@@ -99,28 +95,50 @@ impl LogDisk {
                 .as_deref()
                 .filter(|before| !mounted.iter().any(|mount| mount == *before));
             check_mount_point(unmounted, now.as_deref(), &dir)?;
-            let disk = statvfs(&dir).map_err(|error| describe(&dir, &error.into()))?;
-            self.check_free_space(&dir, &disk)?;
-            if writes || may_refuse_writes(&dir, &disk) {
-                write_test_file(&dir).map_err(|error| describe(&dir, &error))?;
-            }
+            self.check_directory(&dir, now.as_deref(), writes)?;
             self.mount_points[at] = now;
         }
         for file in self.required.open_in.map(open_logs).unwrap_or_default() {
             // nginx may have closed the file meanwhile.
             let Ok(path) = fs::read_link(&file) else { continue };
             let dir = path.parent().unwrap_or(&path);
-            if has_shut_down(&file) {
-                return Err(describe(dir, &Errno::IO.into()));
-            }
+            check_shutdown(&file, dir)?;
 
             let Ok(disk) = statvfs(&file) else { continue };
-            if is_read_only(&file, &disk) {
-                return Err(describe(dir, &io::ErrorKind::ReadOnlyFilesystem.into()));
-            }
+            check_read_only(&file, dir, &disk)?;
             self.check_free_space(dir, &disk)?;
         }
         self.was_full = false;
+        Ok(())
+    }
+
+    /// A right that only this process lacks is no failure. `mount_point`: that of the directory's file system.
+    fn check_directory(
+        &mut self,
+        dir: &Path,
+        mount_point: Option<&Path>,
+        writes: bool,
+    ) -> Result<(), String> {
+        let mut disk = match statvfs(dir) {
+            Ok(disk) => disk,
+            Err(Errno::ACCESS) => return Ok(()),
+            Err(error) => return Err(describe(dir, &error.into())),
+        };
+        self.check_free_space(dir, &disk)?;
+        check_shutdown(dir, dir)?;
+
+        // A sandbox or a container may give this process a read-only view of a file system that nginx writes to.
+        let is_view = disk.f_flag.contains(StatVfsMountFlags::RDONLY)
+            && mount_point
+                .is_some_and(|point| is_writable(&fs::read_to_string(MOUNTS).unwrap_or_default(), point));
+        if is_view {
+            disk.f_flag.remove(StatVfsMountFlags::RDONLY);
+        }
+        check_read_only(dir, dir, &disk)?;
+
+        if !is_view && (writes || may_refuse_writes(dir, &disk)) {
+            write_test_file(dir).map_err(|error| describe(dir, &error))?;
+        }
         Ok(())
     }
 
@@ -147,7 +165,23 @@ impl LogDisk {
 
 /// Whether there is a reason to write the test file before its time. `disk`: the file system of `dir`.
 fn may_refuse_writes(dir: &Path, disk: &StatVfs) -> bool {
-    disk.f_bavail == 0 || is_read_only(dir, disk) || has_shut_down(dir) || has_had_errors(dir)
+    disk.f_bavail == 0 || has_had_errors(dir)
+}
+
+/// `path`: a log in `dir`, or `dir` itself. `disk`: its file system.
+fn check_read_only(path: &Path, dir: &Path, disk: &StatVfs) -> Result<(), String> {
+    if is_read_only(path, disk) {
+        return Err(describe(dir, &io::ErrorKind::ReadOnlyFilesystem.into()));
+    }
+    Ok(())
+}
+
+/// `path`: a log in `dir`, or `dir` itself.
+fn check_shutdown(path: &Path, dir: &Path) -> Result<(), String> {
+    if has_shut_down(path) {
+        return Err(describe(dir, &Errno::IO.into()));
+    }
+    Ok(())
 }
 
 /// `disk`: the file system of `path`.
@@ -207,25 +241,17 @@ fn open_logs(pid: u32) -> Vec<PathBuf> {
     logs.into_values().collect()
 }
 
-/// Writes a file and deletes it again. nginx's own files are not touched.
+/// Writes a file without a name. It ends when it is closed, so the directory never changes, and may be append-only.
+///
+/// nginx only appends to files that exist. So it is no failure if this process may not create one, or if the file system
+/// has no such files, like NFS. The price: errors that only a write shows are not noticed there.
 fn write_test_file(dir: &Path) -> io::Result<()> {
-    // Opens the directory once, so that no user can replace it by a link in between.
-    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let dir = rustix::fs::open(dir.canonicalize()?, flags, Mode::empty())?;
-    let written = create_test_file(&dir).and_then(|mut file| file.write_all(&PAGE));
-    let _ = unlinkat(&dir, TEST_FILE, AtFlags::empty());
-    written
-}
-
-fn create_test_file(dir: &OwnedFd) -> io::Result<File> {
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let create = || openat(dir, TEST_FILE, flags, Mode::RUSR | Mode::WUSR);
-    let file = create().or_else(|error| match error {
-        // Left by a daemon that was killed. If a user has put a link there, it is removed, not followed.
-        Errno::EXIST => unlinkat(dir, TEST_FILE, AtFlags::empty()).and_then(|()| create()),
-        _ => Err(error),
-    });
-    Ok(file?.into())
+    let flags = OFlags::TMPFILE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
+    match rustix::fs::open(dir, flags, Mode::empty()) {
+        Ok(file) => File::from(file).write_all(&PAGE),
+        Err(Errno::ACCESS | Errno::PERM | Errno::OPNOTSUPP) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Describes an error of the log disk.
@@ -268,6 +294,14 @@ fn mount_points(mountinfo: &str) -> Vec<PathBuf> {
     mountinfo.lines().filter_map(field).collect()
 }
 
+/// Whether the file system at this mount point is writable, even if the mount is not. Its own options are the third field
+/// after the dash. Of several mounts at one place, the last one is on top.
+fn is_writable(mountinfo: &str, mount_point: &Path) -> bool {
+    let line = mountinfo.lines().rfind(|line| mount_points(line) == [mount_point]);
+    let options = line.and_then(|line| line.split_once(" - ")?.1.split(' ').nth(2));
+    options.is_some_and(|options| options.split(',').next() == Some("rw"))
+}
+
 fn unescape(text: &str) -> PathBuf {
     let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     codes.iter().fold(text.to_owned(), |text, (code, character)| text.replace(code, character)).into()
@@ -288,31 +322,53 @@ mod tests {
         })
     }
 
-    #[test]
-    fn test_file_is_written_and_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join(TEST_FILE), "left over").unwrap();
-        assert_eq!(log_disk(dir.path(), 1).check(true), Ok(()));
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    fn chattr(change: &str, path: &Path) -> bool {
+        std::process::Command::new("chattr")
+            .arg(change)
+            .arg(path)
+            .output()
+            .is_ok_and(|it| it.status.success())
     }
 
     #[test]
-    fn run_without_a_test_file_leaves_the_directory_alone() {
+    fn test_file_never_appears_in_the_directory() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join(TEST_FILE), "left over").unwrap();
-        assert_eq!(log_disk(dir.path(), 1).check(false), Ok(()));
-        assert!(dir.path().join(TEST_FILE).exists());
-        assert!(log_disk(dir.path(), u64::MAX / 8).check(false).unwrap_err().contains("is full"));
+        File::open(dir.path()).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        assert_eq!(log_disk(dir.path(), 1).check(true), Ok(()));
+        assert_eq!(fs::metadata(dir.path()).unwrap().mtime(), 0);
     }
 
     #[test]
-    fn link_in_place_of_the_test_file_is_not_followed() {
-        let dir = tempfile::tempdir().unwrap();
-        let victim = dir.path().join("victim");
-        std::fs::write(&victim, "precious").unwrap();
-        std::os::unix::fs::symlink(&victim, dir.path().join(TEST_FILE)).unwrap();
-        assert_eq!(log_disk(dir.path(), 1).check(true), Ok(()));
-        assert_eq!(std::fs::read_to_string(victim).unwrap(), "precious");
+    fn append_only_and_immutable_directories_pass_and_stay_empty() {
+        for attribute in ["a", "i"] {
+            let dir = tempfile::tempdir().unwrap();
+            if !chattr(&format!("+{attribute}"), dir.path()) {
+                return println!("NOT RUN: this user or file system cannot set attributes");
+            }
+            let mut disk = log_disk(dir.path(), 1);
+            let results = [disk.check(true), disk.check(true)];
+            let full = log_disk(dir.path(), u64::MAX / 8).check(true);
+            assert!(chattr(&format!("-{attribute}"), dir.path()));
+
+            assert_eq!(results, [Ok(()), Ok(())], "{attribute}");
+            assert!(full.unwrap_err().contains("is full"), "{attribute}");
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "{attribute}");
+        }
+    }
+
+    #[test]
+    fn file_system_without_unnamed_files_passes() {
+        assert!(write_test_file(Path::new("/proc")).is_ok());
+    }
+
+    #[test]
+    fn read_only_mount_is_told_from_a_read_only_file_system() {
+        let text = "22 1 8:1 / / ro shared:1 - ext4 /dev/a rw,errors=remount-ro\n\
+                    23 22 8:2 / /logs rw - ext4 /dev/b rw\n24 23 8:3 / /logs ro - ext4 /dev/c ro\n";
+        assert_eq!(
+            ["/", "/logs", "/none"].map(|point| is_writable(text, Path::new(point))),
+            [true, false, false]
+        );
     }
 
     #[test]
