@@ -132,6 +132,7 @@ mod checked {
     use crate::nginx::Options;
     use crate::orders::ends;
     use std::fs;
+    use std::time::Duration;
 
     const VIP: &str = "10.0.0.100/24";
 
@@ -166,6 +167,38 @@ mod checked {
             until_all_report(&lab, 1, "ok", "");
             lab.node(1).nginx.disk().fail();
             until_all_report(&lab, 1, "failed", "is read-only");
+        });
+    }
+
+    #[test]
+    fn full_log_disks_release_no_vip_but_a_missing_mount_does() {
+        in_parallel(|| {
+            let mut lab = Lab::form_with(&["member"; 2], VIP, |node| {
+                node.nginx.set(Options { disk: true, ..Options::default() });
+                let logs = node.nginx.root().join("logs");
+                node.extra_config = format!("{SMALL_DISK_LIMITS}mounts = ['{}']\n", logs.display());
+            });
+            for host in [2, 1] {
+                lab.node(host).nginx.disk().fill();
+                until_all_report(&lab, host, "failed", "is full");
+            }
+            let seen = lab.observe("release with full log disks", Duration::from_secs(3), |lab| {
+                let settings =
+                    lab.nodes[0].must(&["settings", "show"]).replace("all_failed = \"hold\"\n", "");
+                let file = lab.nodes[0].log_file().with_file_name("settings.toml");
+                fs::write(&file, settings.replace("[cluster]\n", "[cluster]\nall_failed = 'release'\n"))
+                    .unwrap();
+                lab.nodes[0].must(&["settings", "apply", file.to_str().unwrap()]);
+            });
+            assert_eq!((seen.failed(), &seen.holding.order[..]), (0, &[1][..]), "{seen:?}");
+
+            for host in [2, 1] {
+                lab.node(host).nginx.disk().unmount_lazily();
+                until_all_report(&lab, host, "failed", "is not mounted");
+            }
+            lab.until("no host has the VIP", |lab| {
+                !(1..=2).any(|host| lab.net.has_address(host, lab.vip[0]))
+            });
         });
     }
 }

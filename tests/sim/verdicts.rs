@@ -156,6 +156,48 @@ fn full_log_disks_are_no_outage_while_nginx_answers() {
 }
 
 #[test]
+fn full_log_disks_alone_release_no_vip() {
+    for nodes in [1, 2, 3] {
+        let mut world = cluster(nodes, |at, config| {
+            config.record.base_priority = [150, 100, 50][at];
+            config.release_if_all_failed = true;
+            config.checks[0].parts.push("logs".into());
+            config.checks[0].subjects = vec![Subject::Nginx, Subject::Other];
+        });
+        let report_logs = |world: &mut World, at: usize, outcome: Outcome| {
+            world.feed(at, Input::Check { name: "nginx".into(), part: "logs".into(), outcome });
+        };
+        let holders_after = |world: &mut World, seconds: u64| {
+            pass(world, seconds);
+            world.holders(world.vips()[0])
+        };
+        (0..nodes).for_each(|at| report_logs(&mut world, at, Outcome::Pass));
+        assert_eq!(holders_after(&mut world, 10), [0]);
+
+        world.log.clear();
+        for at in (0..nodes).rev() {
+            report_logs(&mut world, at, Outcome::Certain("full".into()));
+            assert_eq!(holders_after(&mut world, 3), [0], "{nodes} nodes");
+        }
+        assert!(!world.log.iter().any(|line| line.contains("taken over")), "{}", world.log.join("\n"));
+        assert_eq!(status(&world, 0).summary().state, State::Degraded);
+
+        // Any other failure still counts.
+        for at in 0..nodes {
+            world.set_health(at, false);
+            assert_eq!(
+                holders_after(&mut world, 3),
+                Vec::from_iter((at + 1..nodes).take(1)),
+                "{nodes} nodes"
+            );
+        }
+        world.set_health(nodes - 1, true);
+        assert_eq!(holders_after(&mut world, 5), [nodes - 1], "{nodes} nodes");
+        assert_eq!(world.violations, [""; 0]);
+    }
+}
+
+#[test]
 fn stopped_node_has_not_failed() {
     for (nodes, at) in [(2, 0), (3, 0), (3, 1), (5, 4)] {
         let mut world = cluster(nodes, |_, _| ());

@@ -173,14 +173,8 @@ pub(in crate::cli) fn run(command: &Command, socket: &Path) -> u8 {
 fn watch_nginx(force: Force, socket: &Path) -> Result<u8, u8> {
     let shown = ask::request_change(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)?;
     let settings: toml::Table = shown.parse().map_err(|error| fail(&error))?;
-    let (cluster, vips) =
+    let (_, vips) =
         config::cluster_and_vips(&shown, "cluster settings".as_ref()).map_err(|error| fail(&error))?;
-    if cluster.release_if_all_failed {
-        print::error(
-            "warning: with all_failed = \"release\", no host has the VIP if this check fails on all, as with full log disks, \
-             even while nginx answers; unless you want that, remove the key with `haclusterd settings edit`",
-        );
-    }
 
     let mut checks = settings.get("check").and_then(toml::Value::as_array).into_iter().flatten();
     if checks.any(|check| check.get("kind").and_then(toml::Value::as_str) == Some("nginx")) {

@@ -229,7 +229,8 @@ impl Change<'_> {
             let is_weighted = check.priority_change.is_some()
                 || tracks.any(|track| track.weight.is_some() || track.reverse.is_some());
             let counts = vip.placement.counts(name) && !self.next.is_role(name);
-            if counts && !is_weighted && self.health(member, name).is_some() {
+            // The reason is that of the first part that fails, and the log disk comes last.
+            if counts && !is_weighted && !check.is_about_log_disk() && self.health(member, name).is_some() {
                 required.push(name);
             }
         }

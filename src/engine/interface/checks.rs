@@ -5,6 +5,9 @@ use haclusterd_proto::control::Degree;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
+/// The part of a check of nginx that tests the disks of its logs.
+pub const LOGS_PART: &str = "logs";
+
 /// A check, as configured.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckConfig {

@@ -9,7 +9,7 @@
 
 mod check;
 
-pub use crate::interface::checks::{CheckConfig, Initial, Outage, Outcome, Subject, Track};
+pub use crate::interface::checks::{CheckConfig, Initial, LOGS_PART, Outage, Outcome, Subject, Track};
 pub use check::Effect;
 
 use check::Check;
@@ -161,6 +161,13 @@ impl CheckSet {
             base,
             self.counted(tracks).map(|(check, weight, reverse)| check.effect_as(weight, reverse, trust)),
         )
+    }
+
+    /// Whether failed log disks are the only reason why the checks leave no priority.
+    pub(crate) fn only_lacks_logs(&self, tracks: Option<&[Track]>, trust: Trust) -> bool {
+        self.counted(tracks).all(|(check, weight, reverse)| {
+            check.effect_as(weight, reverse, trust) != Effect::Ineligible || check.only_lacks_logs(trust)
+        })
     }
 
     /// All of each check that can change a priority or a rank.

@@ -108,12 +108,12 @@ impl Vip {
         if obstacle.is_some() || self.checks(view).priority().is_some() {
             return obstacle;
         }
-        // An unhealthy node may own the VIP if no node is better, unless `all_failed = "release"` is configured.
-        let (health, config) = (&view.node.health, &view.node.config);
+        // An unhealthy node may own the VIP if no node is better, unless `all_failed = "release"` forbids that.
+        let health = &view.node.health;
         let may_own_anyway = match self.held_term() {
             Some(_) => {
                 !self.switchover(view).has_better_host()
-                    && (health.is_fence_late() || !config.release_if_all_failed)
+                    && (health.is_fence_late() || !self.checks(view).must_release())
             }
             None => self.switchover(view).is_last_hope(),
         };

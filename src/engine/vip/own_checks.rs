@@ -35,15 +35,21 @@ impl<'a> OwnChecks<'a> {
 
     /// This node's priority as a candidate. If its checks have failed, it is still one, in case no node is healthy.
     /// Clients then get a refused connection instead of no answer, and other services on the host may still work.
-    /// `None`: a check has no result, the fence is late, or `all_failed = "release"` is configured.
+    /// `None`: a check has no result, the fence is late, or the node [must release](OwnChecks::must_release) the VIP.
     pub fn candidate_priority(self) -> Option<Priority> {
         if let Some(priority) = self.priority() {
             return Some(priority);
         }
 
-        let may_own =
-            !self.node.health.is_fence_late() && !self.node.config.release_if_all_failed && self.has_failed();
+        let may_own = !self.node.health.is_fence_late() && !self.must_release() && self.has_failed();
         may_own.then_some(self.base())
+    }
+
+    /// Whether `all_failed = "release"` forbids this node the VIP, even if no other node is better. A failed log disk
+    /// alone does not, because nginx still answers.
+    pub fn must_release(self) -> bool {
+        self.node.config.release_if_all_failed
+            && !self.node.health.checks.only_lacks_logs(self.config.tracks(), self.trust)
     }
 
     /// Whether one of the checks has failed, also if that only lowers the priority.

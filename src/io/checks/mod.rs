@@ -86,8 +86,8 @@ struct Shared {
 
 /// Names of the parts of a check. The engine counts the results of each part separately.
 pub(crate) fn parts(check: &Check) -> &'static [&'static str] {
-    match check.kind {
-        Kind::Nginx(_) => &nginx::PARTS,
+    match &check.kind {
+        Kind::Nginx(nginx) => nginx::parts(nginx),
         _ => &[""],
     }
 }
@@ -109,7 +109,7 @@ pub(crate) fn check_config(check: &Check) -> CheckConfig {
 
 fn subject(kind: &Kind, part: &str) -> Subject {
     match kind {
-        Kind::Nginx(_) if part != nginx::LOGS => Subject::Nginx,
+        Kind::Nginx(_) if part != nginx::LOGS && part != nginx::MOUNTS => Subject::Nginx,
         Kind::Http(_) | Kind::Tcp(_) | Kind::Udp(_) => Subject::Port,
         Kind::Interface(_) | Kind::Gateway(_) | Kind::Bgp => Subject::Network,
         Kind::Process(process) if SERVERS.contains(&process.programs.name()) => Subject::ServerProcess,

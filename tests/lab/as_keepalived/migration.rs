@@ -212,12 +212,9 @@ fn finished_site_keeps_its_vips_if_all_checks_fail_and_tells_new_hosts_their_int
 #[test]
 fn finished_site_releases_its_vips_if_any_host_has_a_check_without_a_weight() {
     in_parallel(|| {
-        let (site, printed, settings) = finish_with_weights([0, -20]);
+        let (_site, printed, settings) = finish_with_weights([0, -20]);
         let key = "all_failed = \"release\"";
         assert!(printed.contains(key) && settings.contains(key), "{printed}{settings}");
-
-        let said = String::from_utf8(site.nodes[0].run(&["settings", "watch-nginx"]).stderr).unwrap();
-        assert!(said.contains(&format!("warning: with {key}")), "{said}");
     });
 }
 

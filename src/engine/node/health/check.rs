@@ -5,7 +5,7 @@
 //! once.
 
 use super::Trust;
-use crate::interface::checks::{CheckConfig, Initial, Outage, Outcome, Subject};
+use crate::interface::checks::{CheckConfig, Initial, LOGS_PART, Outage, Outcome, Subject};
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::member::{CheckState, MISSING_CHECK};
 use serde::Serialize;
@@ -210,8 +210,26 @@ impl Check {
 
     /// Whether the check counts as passed because its result is not known yet.
     pub fn is_trusted(&self, trust: Trust) -> bool {
-        let is_covered = trust == Trust::All || (trust == Trust::New && self.is_new);
-        is_covered && self.health() == Health::Unknown
+        self.is_covered_by(trust) && self.health() == Health::Unknown
+    }
+
+    fn is_covered_by(&self, trust: Trust) -> bool {
+        trust == Trust::All || (trust == Trust::New && self.is_new)
+    }
+
+    /// Whether its log disk has failed, while each other part passes or is trusted.
+    pub fn only_lacks_logs(&self, trust: Trust) -> bool {
+        let mut lacks_logs = false;
+        for (name, part) in self.config.parts.iter().zip(&self.parts) {
+            let is_up =
+                if part.has_result { part.counter >= self.config.rise } else { self.is_covered_by(trust) };
+            if name == LOGS_PART {
+                lacks_logs = part.has_result && !is_up;
+            } else if !is_up {
+                return false;
+            }
+        }
+        lacks_logs
     }
 
     /// How badly the check has failed, with another `reverse` if that is given. `None`: it has not.

@@ -340,3 +340,24 @@ fn nginx_overrules_a_closed_port_unless_it_may_be_an_application() {
         assert!(!health.shows_answers(VipId(1), None, Trust::Nothing));
     }
 }
+
+#[test]
+fn log_disk_is_the_only_failure_once_the_other_parts_pass_or_are_trusted() {
+    let nginx = CheckConfig { parts: vec!["http".into(), LOGS_PART.into()], ..check(1, 1, 0) };
+    let mut health = CheckSet::new(&[nginx, CheckConfig::new("script", 1, 1, 0)]);
+    let verdicts =
+        |health: &CheckSet| [Trust::Nothing, Trust::All].map(|it| health.only_lacks_logs(None, it));
+
+    health.report("nginx", LOGS_PART, &outcome('c'));
+    assert_eq!(verdicts(&health), [false, true], "only an owner that has restarted keeps its VIP");
+    health.report("script", "", &outcome('p'));
+    assert_eq!(verdicts(&health), [false, true]);
+    health.report("nginx", "http", &outcome('p'));
+    assert_eq!(verdicts(&health), [true; 2]);
+
+    for (name, part) in [("nginx", "http"), ("script", "")] {
+        health.report(name, part, &outcome('f'));
+        assert_eq!(verdicts(&health), [false; 2], "{name}");
+        health.report(name, part, &outcome('p'));
+    }
+}

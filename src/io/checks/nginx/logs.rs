@@ -22,9 +22,9 @@ const MOUNTS: &str = "/proc/self/mountinfo";
 pub(super) const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What nginx's logs need.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Requirements {
-    /// Directories in which nginx must be able to write.
+    /// The directories of nginx's logs.
     pub dirs: Vec<PathBuf>,
     /// The files that this process has open for writing are logs too. For an nginx whose configuration is unknown,
     /// or whose paths are those of a container.

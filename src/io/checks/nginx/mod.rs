@@ -1,5 +1,5 @@
 //! Watches one nginx. The check has three parts, whose results are counted separately: the master process, the answers, and the log
-//! disk.
+//! disk. The key `mounts` adds a fourth.
 //!
 //! Addresses and files that the operator has not configured are read from nginx's configuration (`conf`), again whenever nginx has new
 //! workers, because that may be a reload.
@@ -30,7 +30,7 @@ use super::http::Client;
 use super::worker::BlockingWorker;
 use super::{report_until_counted, schedule};
 use crate::config::{Check, Nginx};
-use crate::engine::health::Outcome;
+use crate::engine::health::{LOGS_PART, Outcome};
 use crate::io::locked;
 use answers::Answers;
 use haclusterd_proto::member::LOG_DISK;
@@ -50,11 +50,10 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Names of the check's parts.
-pub(super) const PARTS: [&str; 3] = [PROCESS, HTTP, LOGS];
 const PROCESS: &str = "process";
 const HTTP: &str = "http";
-pub(super) const LOGS: &str = "logs";
+pub(super) const MOUNTS: &str = "mounts";
+pub(super) const LOGS: &str = LOGS_PART;
 
 /// Timeout of `nginx -T`.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -107,6 +106,11 @@ impl Shared {
     pub(super) fn endpoints(&self) -> Vec<SocketAddr> {
         locked(&self.endpoints).clone()
     }
+}
+
+/// Names of the check's parts. A missing mount is no failure of the log disk, because it may have the sites' files.
+pub(super) fn parts(nginx: &Nginx) -> &'static [&'static str] {
+    if nginx.mounts.is_empty() { &[PROCESS, HTTP, LOGS] } else { &[PROCESS, HTTP, MOUNTS, LOGS] }
 }
 
 /// Watches an nginx, and reports results until it is dropped.
@@ -316,10 +320,14 @@ fn start(
     parts.spawn(process.run());
     let answers = Answers::new(check, plan, page, shared.clone());
     parts.spawn(answers.run(restarting, report.clone()));
-    if plan.logs.dirs.is_empty() && plan.logs.open_in.is_none() && plan.logs.mounts.is_empty() {
+    if !nginx.mounts.is_empty() {
+        let required = Requirements { mounts: nginx.mounts.clone(), ..Requirements::default() };
+        parts.spawn(watch_disks(check.clone(), MOUNTS, required, report.clone()));
+    }
+    if plan.logs.dirs.is_empty() && plan.logs.open_in.is_none() {
         parts.spawn(report_constant(check.clone(), LOGS, Outcome::Pass, report.clone()));
     } else {
-        parts.spawn(watch_logs(check.clone(), plan.logs.clone(), report.clone()));
+        parts.spawn(watch_disks(check.clone(), LOGS, plan.logs.clone(), report.clone()));
     }
     parts
 }
@@ -382,10 +390,10 @@ impl Process {
     }
 }
 
-/// The part that checks the log disk.
-async fn watch_logs(check: Check, required: Requirements, report: ReportPart) {
+/// The part that checks the log disk, or the mounts.
+async fn watch_disks(check: Check, part: &'static str, required: Requirements, report: ReportPart) {
     let mut disk = LogDisk::new(required);
-    let mut worker = BlockingWorker::new(&format!("{} logs", check.name), move |writes, result| {
+    let mut worker = BlockingWorker::new(&format!("{} {part}", check.name), move |writes, result| {
         drop(result.send(disk.check(writes)))
     });
     let hangs = format!("{LOG_DISK} does not answer within {}", humantime::format_duration(check.timeout));
@@ -405,6 +413,6 @@ async fn watch_logs(check: Check, required: Requirements, report: ReportPart) {
         } else if writes {
             next_write = Some(now + logs::WRITE_INTERVAL);
         }
-        report(LOGS, outcome);
+        report(part, outcome);
     }
 }

@@ -54,7 +54,7 @@ impl Plan {
             logs: Requirements {
                 dirs: if open_in.is_some() { Vec::new() } else { log_dirs.unwrap_or_else(default_log_dirs) },
                 open_in,
-                mounts: nginx.mounts.clone(),
+                mounts: Vec::new(),
                 min_free_bytes: nginx.min_free_bytes,
                 min_free_inodes: nginx.min_free_inodes,
             },
