@@ -236,6 +236,7 @@ impl Draft {
             None => config::read(&paths.config).map_err(|error| error.to_string())?,
         };
         let mut config = Config::parse(&file, &paths.config).map_err(|error| error.to_string())?;
+        config.refuse_new_sharing(None)?;
         config.find_interfaces(&local::networks().unwrap_or_default());
         if cluster.forget_after.is_some() && !config.cluster.managed_from.is_empty() {
             return Err(

@@ -205,6 +205,16 @@ fn hetzner_moves_a_floating_network_once_and_for_only_one_vip() {
     });
 }
 
+#[test]
+fn init_refuses_two_vips_in_one_floating_network() {
+    in_parallel(|| {
+        let lab = Lab::hosts(1, "2001:db8::7");
+        let init = "init --name lb1 --listen 10.0.0.11 --cloud hetzner --vip 2001:db8::7 --vip 2001:db8::9";
+        ends(&lab, 1, init, 1, "share the floating IP 2001:db8::/64");
+        assert!(!lab.nodes[0].state().join("cluster.json").exists());
+    });
+}
+
 /// An earlier release has accepted them.
 #[test]
 fn stored_vips_in_one_floating_network_are_served_and_reported() {
