@@ -9,9 +9,10 @@ use crate::net::CLIENT;
 use crate::nginx::Place;
 use crate::orders::ends;
 use crate::timing::PATIENCE;
+use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use std::fs;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
 const VIP: &str = "10.0.0.100/24";
@@ -86,6 +87,30 @@ fn previous_owner_only_keeps_the_connections_to_web_ports() {
         move_to(&lab, 1);
         assert_reset(&[web]);
         ask(&stream).unwrap();
+    });
+}
+
+#[test]
+fn graceful_stop_that_closes_the_listeners_leaves_only_web_connections() {
+    in_parallel(|| {
+        let lab = Lab::form_with(&["member"; 2], VIP, |node| {
+            node.finds_nginx = true;
+            node.nginx.serve(WITH_STREAM, Place::Host);
+        });
+        let (web, stream) = (open(&lab, CLIENT, 8088), open(&lab, CLIENT, 6432));
+        (&web).write_all(b"GET / HTTP/1.1\r\n").unwrap();
+        // nginx answers this only when the request is complete, so neither connection is idle.
+        (&stream).write_all(b"GET / HTTP/1.1\r\n").unwrap();
+        lab.until("nginx has both requests", |lab| {
+            lab.net.must(1, "ss -Htn state established dst 127.0.0.1:80").lines().count() == 1
+        });
+
+        lab.nodes[0].nginx.signal(Signal::QUIT);
+        assert_reset(&[stream]);
+        (&web).write_all(b"Host: vip\r\n\r\n").unwrap();
+        let mut answer = [0; 12];
+        (&web).read_exact(&mut answer).unwrap();
+        assert_eq!(&answer, b"HTTP/1.1 200");
     });
 }
 

@@ -2,7 +2,7 @@
 //! only one writer.
 
 use crate::config::{Address, Config};
-use crate::io::sys::local::{self, WEB_PORTS};
+use crate::io::sys::local::WEB_PORTS;
 use crate::io::sys::sockets::{self, Listener, Ports};
 use haclusterd_proto::cluster::Connection;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,29 +40,51 @@ impl FinishPorts {
             || rule.is_default && of_nginx.iter().any(|socket| Listener::at(*socket).may_accept(server))
     }
 
-    /// The other ports of these addresses on which this host listens. A connection that the host has opened itself uses none of them.
+    /// The other ports of these addresses that this host serves. A connection that the host has opened itself uses none of them.
     /// `spared`: the ports for which this host is a real server.
     pub(super) fn others(
         &self,
         addrs: &BTreeSet<IpAddr>,
+        listeners: &Listeners,
         of_nginx: &[SocketAddr],
         spared: &Ports,
     ) -> BTreeSet<SocketAddr> {
         let mut others = BTreeSet::new();
-        if addrs.is_empty() {
-            return others;
-        }
-
-        for listener in local::listeners() {
+        for socket in listeners.open.union(&listeners.closed) {
             for ip in addrs {
-                let server = SocketAddr::new(*ip, listener.address.port());
-                if listener.may_accept(server) && !self.includes(server, of_nginx) && !spared.contains(server)
-                {
+                let server = SocketAddr::new(*ip, socket.port());
+                let is_served = Listener::at(*socket).may_accept(server);
+                if is_served && !self.includes(server, of_nginx) && !spared.contains(server) {
                     others.insert(server);
                 }
             }
         }
         others
+    }
+}
+
+/// Where this host's programs listen, or have listened. One that stops gracefully closes its listeners, but serves its connections.
+#[derive(Debug, Default)]
+pub(super) struct Listeners {
+    open: BTreeSet<SocketAddr>,
+    closed: BTreeSet<SocketAddr>,
+}
+
+impl Listeners {
+    /// Asks the kernel. Call this before each list of connections.
+    pub fn update(&mut self) {
+        let Ok(listeners) = sockets::listening() else { return };
+        let open = listeners.iter().map(|listener| listener.address).collect();
+        self.closed.extend(self.open.difference(&open));
+        self.open = open;
+    }
+
+    /// Forgets the closed listeners whose ports have none of these connections.
+    pub fn forget_unused<'a>(&mut self, connections: impl Iterator<Item = &'a Connection>) {
+        if !self.closed.is_empty() {
+            let used: BTreeSet<u16> = connections.map(|one| one.server.port()).collect();
+            self.closed.retain(|socket| used.contains(&socket.port()));
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::io::Inputs;
 use crate::io::finishing::forwarder::{Forwarder, MAX_FORWARDED};
 use crate::io::finishing::hangs::Hangs;
 use crate::io::finishing::own::Own;
-use crate::io::finishing::ports::{self, FinishPorts};
+use crate::io::finishing::ports::{self, FinishPorts, Listeners};
 use crate::io::finishing::reported::{Handover, Purpose, Reported};
 use crate::io::finishing::stored::Stored;
 use crate::io::sys::challenges::Challenges;
@@ -50,6 +50,7 @@ pub(super) struct State {
     reported: BTreeMap<VipId, ListedVip>,
     stored: Stored,
     finish_ports: FinishPorts,
+    listeners: Listeners,
     /// See [`Command::HttpSockets`].
     http_sockets: Vec<SocketAddr>,
     challenges: Challenges,
@@ -123,6 +124,7 @@ impl State {
             reported,
             stored,
             finish_ports: FinishPorts::default(),
+            listeners: Listeners::default(),
             http_sockets: Vec::new(),
             challenges,
             is_slow,
@@ -381,7 +383,7 @@ impl State {
         due.retain(|vip| vip.not_before <= now && vip.other_ports != OtherPorts::Open);
 
         let addrs = due.iter().flat_map(|vip| &vip.addrs).copied().collect();
-        let others = self.finish_ports.others(&addrs, &self.http_sockets, spared);
+        let others = self.finish_ports.others(&addrs, &self.listeners, &self.http_sockets, spared);
         // `doctor` names a kernel that cannot do this. The owner then resets the clients, because the list leaves them out.
         let used = ports::reset(&others).unwrap_or_default();
 
@@ -416,11 +418,16 @@ impl State {
         }
 
         let used_before = clock::thread_time();
+        self.listeners.update();
         let other_ports = self.reset_other_ports(now);
         self.reset_stale(now);
         let found = self.find_connections(now);
         let mut found =
             found.inspect_err(|error| tracing::warn!("cannot list this host's connections: {error}"));
+        if let Ok(found) = &found {
+            self.listeners.forget_unused(found.values().flatten());
+        }
+
         let settings = self.balanced.load_full();
         for vip in self.reported.values_mut().filter(|vip| vip.not_before <= now) {
             vip.is_urgent = false;
