@@ -257,6 +257,7 @@ impl Dispatcher {
             self.counters.failed.fetch_add(1, Ordering::Relaxed);
             tracing::warn!("hook {}: {}: {reason}", key.hook, key.vip);
         }
+        self.limit_farewell(key, now);
         self.hooks.end(key, result, now);
         if !self.hooks.owes(key) {
             if self.farewells.remove(key).is_some() {

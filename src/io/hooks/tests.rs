@@ -266,6 +266,23 @@ async fn end_of_a_vip_that_was_removed_while_no_daemon_ran_is_repeated_until_the
     }
 }
 
+#[tokio::test]
+async fn hook_that_always_fails_for_a_removed_vip_is_given_up() {
+    let case = Case::new();
+    let hook = case.route_hook("[ $HACLUSTERD_STATE = owner ] || { echo failed >> out; exit 1; }");
+    let hooks = case.start(&hook);
+    hooks.changed(changed(HookState::Owner, 7));
+    wait_until_stored(&case, false).await;
+
+    hooks.reconfigure(case.config_with("api", "'10.0.0.8/24'", &hook));
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !ledger::load(&case.dir.path().join("state")).is_empty() {
+        assert!(Instant::now() < deadline, "the hook is still repeated");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(case.lines(1).await[1..], ["failed"; 5]);
+}
+
 #[test]
 fn failed_program_is_named_without_its_arguments() {
     let words = ["/bin/false", "-a", "S3CR"].map(String::from).into();

@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const REASON: &str = "the configuration no longer has it with this name and these addresses";
+/// Maximum number of runs for a VIP that is gone, which take 15 s. The hook may fail for good, as with a mistyped address.
+const MAX_RUNS: u32 = 5;
 
 impl Dispatcher {
     /// Queues the last runs for the VIPs that are gone, and forgets all other records that `config` has no use for. A hook that was
@@ -59,6 +61,15 @@ impl Dispatcher {
             self.records.insert(key, record);
         }
         self.hooks.retain(|key| self.records.contains_key(key));
+    }
+
+    /// Called before a run ends. If it is the last one that a farewell gets, it is not repeated.
+    pub(super) fn limit_farewell(&mut self, key: &HookKey, now: Instant) {
+        let is_last =
+            self.hooks.troubles().any(|(of, trouble)| of == key && trouble.failures + 1 >= MAX_RUNS);
+        if is_last && self.farewells.contains_key(key) {
+            self.hooks.set_policy(key, Policy::default(), now);
+        }
     }
 
     /// Lets each run wait for the farewells that could undo it.
