@@ -184,6 +184,24 @@ fn upgrade_from_7ba19eb_keeps_what_is_in_force() {
 }
 
 #[test]
+fn new_vip_of_a_database_finishes_nothing_on_a_node_of_7ba19eb() {
+    if !is_built(OF_7BA19EB) {
+        return;
+    }
+    in_parallel(|| {
+        let mut lab = old_cluster(OF_7BA19EB, &THREE[..2]);
+        install(&mut lab, 2, &own_program());
+        let unfinished =
+            |lab: &Lab| lab.nodes[0].must(&["settings", "show"]).matches("finish = \"0s\"").count();
+
+        ends(&lab, 2, "vip add 10.0.0.101/24", 0, "");
+        assert_eq!(unfinished(&lab), 0);
+        ends(&lab, 2, "vip add 10.0.0.102/24 --no-checks", 0, "");
+        assert_eq!(unfinished(&lab), 1);
+    });
+}
+
+#[test]
 fn upgrade_keeps_what_1d7c95e_has_made_of_a_node_of_c6f502c() {
     if is_built(C6F502C) && is_built(OF_1D7C95E) {
         in_parallel(|| upgrade_with_outdated_copies(C6F502C, &[OF_1D7C95E]));
