@@ -56,9 +56,6 @@ impl Sources<'_> {
             vips.iter().zip(list(self.shared_text(), "vip")).zip(counterparts(vips, &own_vips))
         {
             let mut values = self.vip(vip, written, at.and_then(|at| own_tables.get(at).copied()));
-            if vip.stays_by_role {
-                values.0.insert(key::vip::PREEMPT.name().into(), (false.into(), Origin::Default));
-            }
             values.or_default(key::vip::FINISH, show(self.config.finish(vip)));
             if at.is_some_and(|at| own_vips[at].addresses.iter().any(|address| address.interface.is_some())) {
                 values

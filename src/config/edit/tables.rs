@@ -209,7 +209,13 @@ impl Table {
 
     /// `None`: the key has neither a value nor a default.
     pub fn get_or_default(&self, key: &str) -> Option<Value> {
-        self.get(key).cloned().or_else(|| key::find(&[self.rows()], key)?.default_toml())
+        let stays_by_role =
+            self.get(key::vip::ROLE.name()).is_some() && self.get(key::vip::PREEMPT_DELAY.name()).is_none();
+        match self.get(key) {
+            Some(value) => Some(value.clone()),
+            None if key == key::vip::PREEMPT.name() && stays_by_role => Some(false.into()),
+            None => key::find(&[self.rows()], key)?.default_toml(),
+        }
     }
 
     /// Whether the value is the `finish` that `init` has stored up to 0.6.0 for a VIP without that key. Nobody has changed it then.

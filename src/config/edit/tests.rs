@@ -146,6 +146,13 @@ fn role_changes_the_default_of_finish() {
 }
 
 #[test]
+fn removed_preempt_of_a_role_is_reported_as_false() {
+    let new = format!("{WEB}role = 'primary'\n");
+    let old = format!("{new}preempt = true\n");
+    assert_eq!(merge(&old, &new, &old).unwrap().changes, ["vip web: preempt = false"]);
+}
+
+#[test]
 fn file_can_write_and_remove_finish_whether_or_not_init_has_stored_it() {
     let (long, none) = (format!("{WEB}finish = '10m'\n"), format!("{WEB}finish = '0s'\n"));
     assert_gives(WEB, &none, &long, &none);
