@@ -4,7 +4,7 @@
 //!
 //! | Question | Rule | Goes by |
 //! |---|---|---|
-//! | May two hosts serve it? | `Config::is_proxy` | nginx, `is_proxy`, `balance` |
+//! | May two hosts serve it? | `Config::finish` | nginx, `is_proxy`, `balance`, a service; then `finish_ports` |
 //! | Which ports count? | `ignores_nginx`, `proxied_vips` | nginx; `is_proxy` on port 80 |
 //! | Is a failed check an outage? | `checks::subject`, `outage.rs` | six names; ports 80 and 443 |
 //! | Does it need time to start? | `Config::start_time` | the kind of check; at boot, `is_proxy` |

@@ -53,7 +53,6 @@ pub struct VipConfig {
     /// Time for which a previous owner may finish its connections. Zero: it resets them at once.
     pub finish: Duration,
     /// Time after an owner's last advert in which it may return and finish its connections. Until then, the next owner resets none.
-    /// It must be zero if the service allows only one writer.
     #[serde(default)]
     pub reset_delay: Duration,
     /// The owner balances connections among the nodes.

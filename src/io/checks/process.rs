@@ -95,7 +95,7 @@ fn find(programs: &Programs) -> (Vec<u32>, Vec<OwnedFd>) {
 }
 
 /// Whether a process runs the program.
-pub(super) fn matches(programs: &Programs, pid: i32) -> bool {
+fn matches(programs: &Programs, pid: i32) -> bool {
     let read = |file: &str| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     match programs {
         Programs::Named(name) => read("comm").strip_suffix(b"\n") == Some(name.as_bytes()),
