@@ -343,7 +343,7 @@ mod tests {
         for attribute in ["a", "i"] {
             let dir = tempfile::tempdir().unwrap();
             if !chattr(&format!("+{attribute}"), dir.path()) {
-                return println!("NOT RUN: this user or file system cannot set attributes");
+                return crate::test_support::not_run("this user or file system cannot set attributes");
             }
             let mut disk = log_disk(dir.path(), 1);
             let results = [disk.check(true), disk.check(true)];
