@@ -306,6 +306,7 @@ fn filter_sources(lab: &Lab) {
 fn requests_and_downloads_that_hang_behind_a_spoof_filter_are_reset() {
     in_virtual_time(|| {
         let lab = Lab::form(&["member"; 2], VIPS);
+        finishing::finish_backend(&lab);
         finishing::start_backend(lab.net, 1);
         let idle = connect(&lab, CLIENT, &lab.vip, 2);
         let backend = SocketAddr::new(lab.vip[0], finishing::BACKEND);

@@ -43,6 +43,11 @@ pub fn start_backend(net: Net, host: usize) {
     .unwrap();
 }
 
+/// Lets a previous owner also finish the connections that clients have with the backend itself.
+pub fn finish_backend(lab: &Lab) {
+    crate::kept::add_to_vip(lab, &format!("finish_ports = [80, {BACKEND}]"));
+}
+
 /// Spreads steps evenly over `span`. A late step does not delay the next ones, so stalls do not add up.
 fn paced(steps: u32, span: Duration) -> impl Iterator<Item = u32> {
     let began = Instant::now();
@@ -248,6 +253,7 @@ pub fn add_check(node: &mut Node) {
 
 fn form() -> Lab {
     let lab = Lab::form_with(THREE, VIPS, add_check);
+    finish_backend(&lab);
     (1..=3).for_each(|host| start_backend(lab.net, host));
     lab.until_settled();
     lab
@@ -275,6 +281,7 @@ fn connections_survive_several_moves() {
 fn connections_survive_on_an_older_kernel_whatever_its_firewall_lets_out() {
     in_parallel(|| {
         let mut lab = Lab::form_with(THREE, VIPS, |node| node.variables = vec![OLD_NFTABLES]);
+        finish_backend(&lab);
         (1..=3).for_each(|host| start_backend(lab.net, host));
         let chain = "type filter hook output priority 0; ct state untracked meta l4proto tcp drop";
         lab.net.nft(3, &format!("table inet firewall {{ chain output {{ {chain}; }}; }}"));
@@ -292,6 +299,7 @@ fn connections_survive_on_an_older_kernel_whatever_its_firewall_lets_out() {
 fn connections_survive_on_an_older_kernel_if_the_previous_owner_is_in_another_subnet() {
     in_parallel(|| {
         let mut lab = Lab::form_with(THREE, VIPS, |node| node.variables = vec![OLD_NFTABLES]);
+        finish_backend(&lab);
         start_backend(lab.net, 1);
         lab.net.ip(1, "address del fd00::11/64 dev eth0");
         lab.net.ip(1, "address add fd01::11/64 dev eth0 nodad");
@@ -505,6 +513,7 @@ fn connections_that_nobody_can_finish_are_reset() {
 fn resets_that_become_due_in_a_pause_reach_the_clients() {
     in_virtual_time(|| {
         let lab = Lab::form_with(THREE, VIPS, |node| node.variables.push(timing::FORCE_LONG_TIMERS));
+        finish_backend(&lab);
         start_backend(lab.net, 1);
         lab.until_settled();
         let clients = start_waiting_clients(&lab);

@@ -86,6 +86,7 @@ fn all_nodes_serve_a_balanced_vip_and_keep_their_connections() {
         let mut lab = form_balanced();
         until_served_by(&lab, &["lb1", "lb2", "lb3"]);
         // The last port is not balanced.
+        crate::finishing::finish_backend(&lab);
         let mut connections = Connections::open(lab.net, &lab.vip, &[80, 80, 80, BACKEND]);
         let seen =
             lab.observe("move", SECOND / 2, |lab| drop(lab.nodes[0].must(&["move", "10.0.0.100", "lb2"])));

@@ -457,11 +457,13 @@ fn add_configuration(examples: &mut Examples) {
                [[vip]]\nname = 'web'\naddresses = ['10.0.0.100/24']\npreempt = false\npreempt_delay = '5s'\nfinish = '1s'\n\
                balance = [80]\nroutes = ['default via 10.0.0.1 table 9']\nrules = ['from 10.0.0.100 table 9']\n\
                [[vip]]\naddresses = ['10.0.0.101']\ncloud = 'aws'\n[[vip]]\naddresses = ['10.0.0.102']\nannounce = 'bgp'\n";
-    for shared in [plain, all] {
-        let config = Config::parse(&format!("{node}{shared}"), Path::new("t.toml")).unwrap();
+    let parse = |shared: &str| Config::parse(&format!("{node}{shared}"), Path::new("t.toml")).unwrap();
+    // Releases up to 0.6.0 send their default of `finish` as if it were written.
+    for (shared, written) in [(plain, "finish = '10m'\n"), (all, "")] {
+        let config = parse(shared);
         let ids: Vec<_> = config.vips.iter().map(|vip| (vip.id, vip.addr_ids())).collect();
         examples.message("digest and IDs of a configuration", &(config.digest(), ids));
-        examples.bytes("shared part of a configuration", config.shared_toml());
+        examples.bytes("shared part of a configuration", parse(&format!("{shared}{written}")).shared_toml());
     }
 }
 

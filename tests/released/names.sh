@@ -190,6 +190,7 @@ priority = $((200 - ${name#lb}))
 [[vip]]
 name = "web"
 addresses = ["10.0.0.100/24"]
+$(if has '[vip] finish_ports'; then printf 'finish = "10m"\nfinish_ports = [9746]'; fi)
 [[check]]
 kind = "interface"
 interface = "eth0"

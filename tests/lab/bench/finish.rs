@@ -15,7 +15,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const PORT: u16 = 7;
+const PORT: u16 = 443;
 const VIPS: [&str; 2] = ["10.0.0.100", "fd00::100"];
 const PORT_RANGE: &str = "net.ipv4.ip_local_port_range=1024 65535";
 const PART_VARIABLE: &str = "FINISH_PART";
