@@ -51,6 +51,8 @@ pub(super) struct State {
     stored: Stored,
     finish_ports: FinishPorts,
     listeners: Listeners,
+    /// This host has just got a VIP. A listener may accept connections to it, and close before the first list.
+    has_new_vip: bool,
     /// See [`Command::HttpSockets`].
     http_sockets: Vec<SocketAddr>,
     challenges: Challenges,
@@ -125,6 +127,7 @@ impl State {
             stored,
             finish_ports: FinishPorts::default(),
             listeners: Listeners::default(),
+            has_new_vip: false,
             http_sockets: Vec::new(),
             challenges,
             is_slow,
@@ -198,6 +201,9 @@ impl State {
                 self.carry_out(command);
             }
             self.forwarder.write(Instant::now());
+            if std::mem::take(&mut self.has_new_vip) {
+                self.listeners.update();
+            }
             self.own = Own::default();
             if let Err(error) = self.hangs.update_tap() {
                 tracing::warn!("cannot watch whether forwarded connections hang: {error}");
@@ -233,6 +239,7 @@ impl State {
                 // The previous owner sends no list if it has lost its lease.
                 self.continue_balanced(vip);
                 self.imported = 0;
+                self.has_new_vip = true;
                 self.begin_reports(vip, addrs, Purpose::Share { only_old: self.is_slow }, OtherPorts::Open);
             }
             Command::Store(owner, report) => self.stored.store(owner, report, Instant::now()),
