@@ -41,9 +41,17 @@ pub(in crate::cli) fn warn_of_subnets(addresses: &[IpNet], on: &str) {
     }
 }
 
-/// Those of the addresses for which a host already answers, on the interface `on` or on one with their subnet. Warns if that
-/// cannot be found out.
+/// Those of the addresses that this host has, or for which [another one answers](used_by_others). `on`: as there.
 pub(in crate::cli) fn in_use(addresses: BTreeSet<IpAddr>, on: Option<&str>) -> BTreeSet<IpAddr> {
+    let own = local::addresses().unwrap_or_default().into_iter().map(|(_, ip)| ip);
+    let mut found: BTreeSet<IpAddr> = own.filter(|ip| addresses.contains(ip)).collect();
+    found.extend(used_by_others(addresses, on));
+    found
+}
+
+/// Those of the addresses for which another host answers, on the interface `on` or on one with their subnet. Warns if that
+/// cannot be found out.
+pub(in crate::cli) fn used_by_others(addresses: BTreeSet<IpAddr>, on: Option<&str>) -> BTreeSet<IpAddr> {
     let networks = local::networks().unwrap_or_default();
     let mut questions: BTreeMap<&str, BTreeSet<IpAddr>> = BTreeMap::new();
     if let Some(on) = on {

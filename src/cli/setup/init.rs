@@ -199,6 +199,13 @@ fn init_by_options(args: &Args, announce: Announce, paths: &Paths) -> Result<Str
              runs haclusterd, run `haclusterd reset` here, and join its cluster instead"
         ));
     }
+    for ip in args.node.vips()?.iter().flatten().map(IpNet::addr) {
+        if let Some(name) = local::interface_with(ip).filter(|name| name != "lo") {
+            print::error(&format!(
+                "warning: {ip} is already assigned to {name}; remove it from this host's network configuration"
+            ));
+        }
+    }
     if replaces_file {
         fs::remove_file(&paths.config)
             .map_err(|error| format!("cannot replace {}: {error}", paths.config.display()))?;
@@ -359,7 +366,7 @@ fn warn_of_subnets(config: &Config) {
     }
 }
 
-/// The addresses of the VIPs that a host already has.
+/// The addresses of the VIPs that another host has. This one may have them, as a real server or until the daemon starts.
 fn addresses_in_use(config: &Config) -> BTreeSet<IpAddr> {
     let mut by_interface: BTreeMap<Option<&str>, BTreeSet<IpAddr>> = BTreeMap::new();
     for vip in &config.vips {
@@ -371,7 +378,7 @@ fn addresses_in_use(config: &Config) -> BTreeSet<IpAddr> {
             by_interface.entry(vip.link_of(address)).or_default().insert(address.ip());
         }
     }
-    by_interface.into_iter().flat_map(|(on, addresses)| new_vip::in_use(addresses, on)).collect()
+    by_interface.into_iter().flat_map(|(on, addresses)| new_vip::used_by_others(addresses, on)).collect()
 }
 
 /// Creates this node's identity, and the first cluster document, in which this node is the only member. Returns the first characters of the

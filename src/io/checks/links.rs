@@ -129,7 +129,7 @@ pub async fn answering_hosts(
     Ok(found)
 }
 
-/// Those of these addresses that this host has, or for which another host on the interface answers.
+/// Those of these addresses for which another host on the interface answers.
 pub async fn in_use(addrs: BTreeSet<IpAddr>, interface: &str) -> Result<BTreeSet<IpAddr>, String> {
     let links = Links::watch().await?;
     let Some(first) = addrs.first() else { return Ok(addrs) };
@@ -147,8 +147,7 @@ pub async fn in_use(addrs: BTreeSet<IpAddr>, interface: &str) -> Result<BTreeSet
         tokio::time::sleep(ANSWER_TIMEOUT).await;
     }
     let others = holders(claims.try_iter()).into_iter().map(|(addr, _)| addr);
-    let own: Vec<IpAddr> = links.state.borrow().nets.iter().map(|(_, net)| net.addr()).collect();
-    Ok(others.chain(own).filter(|addr| addrs.contains(addr)).collect())
+    Ok(others.filter(|addr| addrs.contains(addr)).collect())
 }
 
 /// The other interfaces of this host that answer ARP for the addresses of this one. By default, Linux answers on each interface that
