@@ -98,7 +98,8 @@ fn move_is_canceled_if_it_takes_too_long() {
         let lab = Lab::form(THREE, VIP);
         lab.nodes[2].signal(Signal::STOP);
         let text = "10.0.0.100 did not move to lb3 within 30 s: lb3 could not own 10.0.0.100 now: no adverts are received";
-        ends(&lab, 1, "move 10.0.0.100 lb3", 1, text);
+        // Without `--force`, the command would first ask lb3 about its disk, and notice the pause.
+        ends(&lab, 1, "move 10.0.0.100 lb3 --force", 1, text);
         lab.nodes[2].signal(Signal::CONT);
         std::thread::sleep(SECOND * 2);
         assert_eq!(lab.vip_status(2)["owner"], "lb1");
