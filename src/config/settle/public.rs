@@ -1,4 +1,4 @@
-//! The text of the cluster settings for users who may only look.
+//! The text of the cluster settings for users with read-only access.
 
 use crate::config::key::{self, Flag};
 use crate::config::secret::{only_server, without_query};

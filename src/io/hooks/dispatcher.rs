@@ -37,7 +37,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(3600);
 /// The kind and name of a VIP, virtual router or group.
 type Key = (Kind, String);
 
-/// A hook and a VIP. For a hook, a VIP with another name or other addresses is another one.
+/// A hook and a VIP. A VIP whose name or addresses have changed counts as a new one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct HookKey {
     hook: String,

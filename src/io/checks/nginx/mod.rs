@@ -108,7 +108,7 @@ impl Shared {
     }
 }
 
-/// Names of the check's parts. A missing mount is no failure of the log disk, because it may have the sites' files.
+/// Names of the check's parts. Mounts count apart from the log disk, because they may have the sites' files.
 pub(super) fn parts(nginx: &Nginx) -> &'static [&'static str] {
     if nginx.mounts.is_empty() { &[PROCESS, HTTP, LOGS] } else { &[PROCESS, HTTP, MOUNTS, LOGS] }
 }

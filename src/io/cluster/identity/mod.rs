@@ -122,7 +122,7 @@ impl Identity {
         state.replace(JOIN_FILE, self.keys.present.load().to_pem(self.node).as_bytes())
     }
 
-    /// Makes the key of [`Identity::save_for_join`] the node's identity. That needs no more room on the disk.
+    /// Makes the key of [`Identity::save_for_join`] the node's identity. That needs no further room on the disk.
     pub(super) fn finish_join(&self, state: &StateDir) -> Result<(), StoreError> {
         // Another `join` on this host may have replaced the file.
         if Identity::of_unfinished_join(state.dir()).is_none_or(|stored| stored.node != self.node) {
