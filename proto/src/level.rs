@@ -51,6 +51,8 @@ impl Level {
     pub const DEAD_PORTS: Level = Level(5);
     /// Adds `check.is_proxy`.
     pub const PROXIES: Level = Level(5);
+    /// The formats of release 0.6.0, the oldest level that a peer may have.
+    pub const OLDEST: Level = Level(5);
     /// Adds `vip.finish_ports`.
     pub const FINISH_PORTS: Level = Level(6);
     /// The level of this release.
