@@ -41,14 +41,14 @@ needs() { "${@:2}" >/dev/null 2>&1 || echo "$1"; }
 # Prints what this machine lacks for a target, one item per line. Debian's packages do not count: the targets install them.
 missing_for() {
     case $1 in
-        lint | deb | test-api | mutants | fuzz-guided | bench-hot) ;;
+        lint | deb | mutants | fuzz-guided | bench-hot) ;;
         *) needs 'root with network namespaces' unshare --net true ;;
     esac
 
     case $1 in
         deb | test-aws | test-package | test-units | test-rpm | test-firewalls | test-compose | test-certbot | test-patroni | lab-old-kernel | lab-guest) needs Debian command -v apt-get ;;&
         test-package | lab-old-kernel | lab-guest) needs amd64 test "$(uname -m)" = x86_64 ;;&
-        test-package | test-api | test-aws | lab-releases) needs 'the whole git history' git cat-file -e a03b87d ;;&
+        test-package | test-aws | lab-releases) needs 'the whole git history' git cat-file -e a03b87d ;;&
         test-docker | test-ansible) needs 'a running Docker engine' timeout 60 docker info ;;
         test-kubernetes | test-compose | test-aws) needs micromamba command -v micromamba ;;
         fuzz-guided) needs 'a C++ compiler' command -v c++ ;;

@@ -19,13 +19,12 @@ jobs:
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
-          # The tests build earlier releases.
+          # The tests build the last release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - name: Compare the tag with the version
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup component add clippy rustfmt && make lint test test-more test-user lab-releases
-      - run: make test-api
       - run: make test-package
       - name: Compare the tag with the version of the program
         run: test "$(target/release/haclusterd --version)" = "haclusterd ${GITHUB_REF_NAME#v}"

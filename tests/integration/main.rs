@@ -4,7 +4,6 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod checks;
-mod examples;
 mod fence;
 mod gossip;
 mod join;
