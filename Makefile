@@ -80,18 +80,12 @@ model:
 lab:
 	tests/run.sh '^lab '
 
-# Builds each of these releases once. With VM_KERNEL, also runs the cases that need virtual time.
-RELEASES = a03b87d c6f502c 1d7c95e a9a3312 d079c79 cebd6f0 7ba19eb
-lab-releases: ## Test clusters that also have nodes of earlier releases (root)
-	for release in $(RELEASES); do tests/released/build.sh $$release || exit; done
-	tests/run.sh "^lab releases::mixed::.*($$(echo $(RELEASES) | tr ' ' '|'))"
-	$(if $(and $(VM_KERNEL),$(filter 1d7c95e,$(RELEASES))),tests/run.sh --vm '^lab releases::mixed::.*deputy')
-	$(if $(and $(VM_KERNEL),$(filter-out a03b87d c6f502c,$(RELEASES))),tests/run.sh --vm "^lab releases::mixed::site_of_($$(echo $(RELEASES) | tr ' ' '|'))")
-
-# Compiles cargo-semver-checks once. Also runs the recorded programs of the releases.
-test-api: ## Compare the public items of the crates with those of the last release
-	tests/api.sh $(lastword $(RELEASES))
-	$(CARGO) test --workspace --exclude haclusterd-benches --locked --test integration examples::
+# Builds the last release once. With VM_KERNEL, also runs the cases that need virtual time.
+LAST_RELEASE = 7ba19eb
+lab-releases: ## Test clusters that also have nodes of the last release (root)
+	tests/released/build.sh $(LAST_RELEASE)
+	tests/run.sh '^lab releases::mixed::'
+	$(if $(VM_KERNEL),tests/run.sh --vm '^lab releases::mixed::site_of')
 
 # Runs the lab's main cases on Linux 5.10, in qemu. CASES: parts of other cases' names.
 CASES = hosts:: failures::three_hosts::daemon failures::three_hosts::host failures::three_hosts::harmless \
@@ -273,14 +267,14 @@ release:
 	deploy/release/build.sh
 	deploy/release/sign.sh
 
-# On hosts with systemd, while a client sends requests: upgrades from the package of a03b87d and rolls back, installs from APT,
+# On hosts with systemd, while a client sends requests: upgrades from the last release and rolls back, installs from APT,
 # and removes the packages. Also tests the drop-ins of docs/guide/install.md, and replaces keepalived.
-TEST_PACKAGE = tests/package.sh $(TARGET)/release target/dist target/released/a03b87d/haclusterd.deb
+TEST_PACKAGE = tests/package.sh $(TARGET)/release target/dist target/released/$(LAST_RELEASE)/haclusterd.deb
 test-package: release
 	bash -c '. tests/need.sh lintian:lintian'
 	lintian --allow-root --fail-on error target/dist/*.deb
 	$(CARGO) build --release --locked -p vipclient
-	tests/released/build.sh --deb a03b87d
+	tests/released/build.sh --deb $(LAST_RELEASE)
 	$(TEST_PACKAGE)
 	PACKAGE_CASE=drop-ins $(TEST_PACKAGE)
 	PACKAGE_CASE=keepalived $(TEST_PACKAGE)

@@ -31,7 +31,7 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
           persist-credentials: false
-          # The tests build earlier releases.
+          # The tests build the last release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - name: Compare the compiler with rust-version

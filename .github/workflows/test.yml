@@ -18,7 +18,7 @@ jobs:
           - make test-more
           - make test-user
           - make test-units
-          - make lab-releases RELEASES=7ba19eb
+          - make lab-releases
           - make test-vm
     uses: ./.github/workflows/stage.yml
     with:

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Upgrades three nodes from the Debian package of a03b87d, and rolls one back. Sourced by tests/package.sh, whose
-# functions and hosts it uses. Each host has /root/old.deb and /root/new.deb. Leaves them without haclusterd.
+# Upgrades three nodes from the Debian package of the last release, and rolls one back. Sourced by tests/package.sh,
+# whose functions and hosts it uses. Each host has /root/old.deb and /root/new.deb. Leaves them without haclusterd.
 
 main_pid() { quietly_at "$1" systemctl show --value --property MainPID haclusterd; }
 # The version of the program that runs, which can differ from the installed one.
@@ -34,7 +34,7 @@ install_refused() {
     repair_config lb1
 }
 
-say "Creating a cluster with the package of a03b87d"
+say "Creating a cluster with the package of the last release"
 for host in lb1 lb2 lb3; do apt "$host" install /root/old.deb; done
 at lb1 haclusterd init --vip 10.0.0.100/24 --nginx --priority 150 >/dev/null
 at lb1 systemctl start haclusterd
