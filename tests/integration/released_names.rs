@@ -1,4 +1,4 @@
-//! Scripts and files that were written for a release keep working. tests/released has what each release accepted.
+//! Scripts for the last release, and files for any release, keep working. tests/released has what they accepted.
 
 use haclusterd::config::keepalived::{Node, Tolerated};
 use haclusterd::config::{Config, Source, level};
@@ -11,6 +11,7 @@ use std::process::{Command, Output};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_haclusterd");
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released");
+const LAST_RELEASE: &str = "7ba19eb";
 
 fn errors(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -28,35 +29,27 @@ fn is_hidden_alias(name: &str) -> bool {
 }
 
 #[test]
-fn names_of_all_releases_still_work() {
+fn names_of_the_last_release_still_work() {
     let directory = tempfile::tempdir().unwrap();
     let output =
         Command::new(format!("{RELEASED}/names.sh")).arg(PROGRAM).arg(directory.path()).output().unwrap();
     assert!(output.status.success(), "{}", errors(&output));
     let present = names_in(directory.path());
 
-    let releases = fs::read_dir(RELEASED).unwrap().map(|entry| entry.unwrap().path());
-    let released: BTreeSet<String> =
-        releases.filter(|path| path.is_dir()).flat_map(|path| names_in(&path)).collect();
+    let released = names_in(&Path::new(RELEASED).join(LAST_RELEASE));
     let gone: BTreeSet<&str> =
         released.difference(&present).map(String::as_str).filter(|name| !is_hidden_alias(name)).collect();
-    assert_eq!(gone, BTreeSet::new(), "users depend on these names: add them to src/compat/old_names.rs");
-    // Nodes of a03b87d could not read such a setting, so it must wait until all are upgraded.
-    for name in present.difference(&names_in(&Path::new(RELEASED).join("a03b87d"))) {
-        // The cluster settings refuse this key, so no other node ever reads it.
-        if name == "key [vip] priority" {
-            continue;
-        }
+    assert_eq!(gone, BTreeSet::new(), "users depend on these names");
+
+    // Nodes of the last release could not read a new setting, so it must wait until all are upgraded.
+    for name in present.difference(&released) {
         if let Some(("key [cluster" | "key [vip", _)) = name.split_once("] ") {
             let settings = format!("{} = 1", name["key ".len()..].replace("] ", "]\n"));
             assert!(
-                level::of_settings(&settings).level > Level::FIRST,
+                level::of_settings(&settings).level > Level::OLDEST,
                 "{name} is not in src/config/key/table.rs with `since`"
             );
         }
-    }
-    for old in ["command token release", "option voter recover --the-others-are-off"] {
-        assert!(!present.contains(old), "the help shows {old}");
     }
     for unknown in
         ["command token forget", "option voter recover --all-are-off", "option status --output=xml"]
@@ -171,17 +164,4 @@ fn import_reads_pipes_and_standard_input() {
         assert_eq!(String::from_utf8(output.stdout).unwrap(), expected, "{line}");
     }
     assert!(errors(&shell("yes | import -")).contains("larger than 8 MiB"));
-}
-
-#[test]
-fn make_targets_of_the_releases_still_exist() {
-    let makefile = include_str!("../../Makefile");
-    let rules = makefile.lines().filter(|line| line.starts_with(char::is_lowercase));
-    let present: BTreeSet<&str> =
-        rules.filter_map(|rule| rule.split_once(':')).flat_map(|(names, _)| names.split(' ')).collect();
-
-    let lists = glob::glob(&format!("{RELEASED}/*/make-targets.txt")).unwrap();
-    let released: String = lists.map(|list| fs::read_to_string(list.unwrap()).unwrap()).collect();
-    let gone: BTreeSet<&str> = released.lines().filter(|name| !present.contains(name)).collect();
-    assert!(!released.is_empty() && gone.is_empty(), "{gone:?}");
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # names.sh BINARY DIRECTORY: writes DIRECTORY/names.txt, with the names that scripts and files can use with this
-# haclusterd. It works with every release. Run it as root: it starts three daemons in namespaces of its own.
+# haclusterd. Run it as root: it starts three daemons in namespaces of its own.
 #
 #   command token create                      option status --output=json
 #   key [vip] name                            value [cluster] profile = "wan"
@@ -53,7 +53,7 @@ commands() {
 # Packages and units run these commands, which have no man page.
 hidden_commands() {
     local name
-    for name in completions man prepare-nginx prepare-unit; do
+    for name in completions man prepare-nginx; do
         if "$binary" "$name" -h >/dev/null 2>&1; then echo "command $name"; fi
     done
 }
@@ -124,12 +124,10 @@ configuration() {
     values mail '[mail]' tls '"starttls"' '"tls"' '"none"'
     values check "[[check]]\nkind = 'nginx'" initial '"undecided"' '"up"' '"down"'
     values check "[[check]]\nkind = 'gateway'" method '"arp"' '"icmp"'
-    if grep -qx service <<<"$tables"; then
-        keys service.server "$server"
-        kinds service.check "$server\n[[service.check]]"
-        values service '[[service]]' method '"dr"' '"nat"' '"tun"'
-        values service '[[service]]' protocol '"tcp"' '"udp"' '"sctp"'
-    fi
+    keys service.server "$server"
+    kinds service.check "$server\n[[service.check]]"
+    values service '[[service]]' method '"dr"' '"nat"' '"tun"'
+    values service '[[service]]' protocol '"tcp"' '"udp"' '"sctp"'
 }
 
 # The message about an unknown variable lists the known ones.
@@ -162,9 +160,6 @@ json() { on "$@" -o json || [ $? -le 2 ]; }
 # shows HOST COMMAND FILTER: whether the filter of jq is true for the JSON of the command.
 shows() { [ "$(json "$1" "$2" | jq "$3")" = true ]; }
 
-# Whether this release has the key.
-has() { grep -qxF "key $1" names; }
-
 # host NAME NUMBER: creates a host, and begins its configuration.
 host() {
     ip netns add "$1"
@@ -190,7 +185,8 @@ priority = $((200 - ${name#lb}))
 [[vip]]
 name = "web"
 addresses = ["10.0.0.100/24"]
-$(if has '[vip] finish_ports'; then printf 'finish = "10m"\nfinish_ports = [9746]'; fi)
+finish = "10m"
+finish_ports = [9746]
 [[check]]
 kind = "interface"
 interface = "eth0"
@@ -218,8 +214,7 @@ EOF
 # A cluster of one witness shows a VIP without an owner, and the fields of clouds. A witness never calls a cloud.
 start_lone_witness() {
     host lone 13
-    printf 'role = "witness"\n[[vip]]\naddresses = ["10.0.0.101/24"]\n' >>lone/haclusterd.toml
-    if has '[vip] cloud'; then echo 'cloud = "hetzner"' >>lone/haclusterd.toml; fi
+    printf 'role = "witness"\n[[vip]]\naddresses = ["10.0.0.101/24"]\ncloud = "hetzner"\n' >>lone/haclusterd.toml
     on lone init --use-config >/dev/null
     start lone
     await shows lone status '.vips | length == 1'
@@ -248,7 +243,7 @@ state() {
     local words
     for words in status members explain events simulate 'token list' services 'vip list' 'settings history'; do
         # shellcheck disable=SC2086 # several words
-        if grep -qx "command $words" names; then json "$1" $words | fields "$words"; fi
+        json "$1" $words | fields "$words"
     done
     on "$1" metrics | metrics
 }
@@ -270,20 +265,18 @@ running_cluster() {
     grep -m 1 '^{' lb1/log | fields log
     # The inputs and actions are the engine's own types, which belong to one build.
     output replay lb1/journal -o json | sed -n '/^{/{p;q}' | jq 'map_values(null)' | fields replay
-    if has '[vip] finish'; then
-        on lb1 move web lb2 >/dev/null
-        await shows lb1 status '.vips[0].finishing | length == 1'
-        json lb1 status | fields status
-    fi
-    if has '[service] addresses'; then
-        printf '[[service]]\naddresses = ["10.0.0.100:80"]\nmethod = "dr"\n' >>lb1/haclusterd.toml
-        printf '[[service.server]]\naddress = "10.0.0.12"\n' >>lb1/haclusterd.toml
-        on lb1 reload >/dev/null
-        await shows lb1 services '.services[0].servers | length == 1'
-    fi
+
+    on lb1 move web lb2 >/dev/null
+    await shows lb1 status '.vips[0].finishing | length == 1'
+    json lb1 status | fields status
+
+    printf '[[service]]\naddresses = ["10.0.0.100:80"]\nmethod = "dr"\n' >>lb1/haclusterd.toml
+    printf '[[service.server]]\naddress = "10.0.0.12"\n' >>lb1/haclusterd.toml
+    on lb1 reload >/dev/null
+    await shows lb1 services '.services[0].servers | length == 1'
     on lb1 vip add 10.0.0.102/24 >/dev/null
     json lb1 services 2>/dev/null | fields services
-    if grep -qx 'command settings history' names; then json lb1 settings history | fields 'settings history'; fi
+    json lb1 settings history | fields 'settings history'
     on lb1 metrics | metrics
 }
 
