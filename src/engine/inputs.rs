@@ -15,7 +15,7 @@ use haclusterd_proto::cluster::{Advert, Answer, MAX_VIPS, Message, Release, Take
 use haclusterd_proto::control::Mode;
 use haclusterd_proto::member::{MAX_MACS, MemberRecord};
 use haclusterd_proto::{MacAddr, NodeId, VipId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 impl Engine {
@@ -149,6 +149,7 @@ impl Engine {
             }
             Input::NewWitnesses(nodes) => self.election.new_witnesses = nodes,
             Input::Unwritable(nodes) => self.election.unwritable = nodes,
+            Input::TooOld(nodes) => self.set_too_old(nodes, now),
             Input::Abstaining(voters) => self.election.abstaining = voters,
             Input::Voters(set) => self.adopt_voters(set, now),
             Input::ChangeVoters(request) => self.change_voters(&request, now),
@@ -444,6 +445,16 @@ impl Engine {
         } else if let Some(router) = self.routers.get_mut(id) {
             router.local.removed(result, &mut self.outbox, now);
         }
+    }
+
+    /// P11: a voter that is no longer refused may have been upgraded, and still own VIPs. Its first advert gets the usual time.
+    fn set_too_old(&mut self, nodes: BTreeSet<NodeId>, now: Instant) {
+        if self.election.refused_voter().is_some() {
+            for vip in self.vips.change_all() {
+                vip.postpone_request(now + self.election.timers.silent_after());
+            }
+        }
+        self.election.too_old = nodes;
     }
 
     /// While the fence is late, this node counts as unhealthy and hands its VIPs over (K2).

@@ -22,6 +22,10 @@ pub enum Ineligible {
     Standby,
     #[error("in two-node mode, only the two voters can own VIPs")]
     NotOneOfTwo,
+    #[error(
+        "the other voter {0} is refused because its release is too old, and may own it; upgrade or stop {0}"
+    )]
+    OtherVoterTooOld(String),
     #[error("{0} has newer cluster settings, without this VIP")]
     NotInSettings(String),
     #[error("only {} may own it", .0.join(", "))]

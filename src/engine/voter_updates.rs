@@ -14,7 +14,7 @@ use haclusterd_proto::control::Mode;
 use haclusterd_proto::{Incarnation, NodeId, Term, VipId};
 
 impl Engine {
-    /// Whether the other one of two voters sends no adverts but answers for a VIP, or this node misses the gateway.
+    /// Whether the other one of two voters sends no adverts but answers for a VIP or is refused (P11), or this node misses the gateway.
     #[must_use]
     pub fn other_voter_may_serve(&self, now: Instant) -> bool {
         let view = self.view(now);

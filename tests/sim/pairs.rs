@@ -2,6 +2,7 @@
 
 use super::clusters::{isolate, one_vip, running, watch};
 use super::*;
+use haclusterd_engine::Input;
 
 #[test]
 fn backup_takes_over_although_the_switch_answers_for_the_failed_owner() {
@@ -173,4 +174,48 @@ fn restarts_and_stops_cause_no_warning_about_the_network() {
             }
         }
     }
+}
+
+/// The first node owns the VIP. From now on, nothing passes between the two, and `new` knows that the other one is too old.
+fn refusing_pair(new: usize) -> World {
+    let mut world = running(one_vip(1, 2), 2);
+    isolate(&mut world, new);
+    world.feed(new, Input::TooOld([world.id(1 - new)].into()));
+    world.run_until(world.now + 200 * MS);
+    world
+}
+
+#[test]
+fn node_leaves_the_vip_to_a_voter_that_is_too_old_until_that_has_stopped() {
+    for (new, old) in [(0, 1), (1, 0)] {
+        let mut world = refusing_pair(new);
+        let vip = world.vips()[0];
+        for _ in 0..150 {
+            assert!(!world.holders(vip).contains(&new), "{}", world.log.join("\n"));
+            world.run_until(world.now + 100 * MS);
+        }
+        assert_eq!(world.holders(vip), [old]);
+
+        let reason = world.engine(new).snapshot(world.local(new)).vips.remove(0).reason;
+        assert!(reason.ends_with(&format!("too old, and may own it; upgrade or stop n{old}")), "{reason}");
+        assert!(world.engine(new).other_voter_may_serve(world.local(new)));
+
+        world.power_off(old);
+        world.feed(new, Input::TooOld([].into()));
+        world.run_until(world.now + 2 * SECOND);
+        assert_eq!(world.holders(vip), [new], "{}", world.log.join("\n"));
+    }
+}
+
+#[test]
+fn voter_that_is_no_longer_too_old_gets_time_for_its_first_advert() {
+    let mut world = refusing_pair(1);
+    world.run_until(world.now + 10 * SECOND);
+
+    let before = world.log.len();
+    world.feed(1, Input::TooOld([].into()));
+    world.run_until(world.now + 200 * MS);
+    world.cut.clear();
+    world.run_until(world.now + 3 * SECOND);
+    assert!(!world.log[before..].concat().contains("taken over"), "{}", world.log.join("\n"));
 }

@@ -26,7 +26,7 @@ use haclusterd_proto::{Incarnation, MacAddr, NodeId, Role, VipId};
 use lease::Lease;
 use peers::{Expected, Peer, Peers, public_parts};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use succession::Roster;
@@ -60,6 +60,9 @@ pub(crate) struct Election {
     /// See [`Input::Unwritable`](crate::Input::Unwritable).
     #[serde(skip)] // the model's disks are only slow
     pub unwritable: Vec<NodeId>,
+    /// See [`Input::TooOld`](crate::Input::TooOld).
+    #[serde(skip)] // the model's nodes have one release
+    pub too_old: BTreeSet<NodeId>,
     /// The voter set that this node acts by, and changes to it.
     pub voters: Voters,
     #[serde(skip)] // in the model, it only matters in random walks, which compare no states
@@ -95,6 +98,7 @@ impl Election {
             joined: Vec::new(),
             new_witnesses: Vec::new(),
             unwritable: Vec::new(),
+            too_old: BTreeSet::new(),
             voters: Voters::new(me, voters, now),
             attendance: Default::default(),
             abstaining: Vec::new(),
@@ -144,6 +148,11 @@ impl Election {
     /// The peer with this ID, if its adverts arrive directly or through a voter.
     pub fn present_peer(&self, node: NodeId, now: Instant) -> Option<&Peer> {
         self.peers.get(node).filter(|peer| peer.is_present(&self.timers, now))
+    }
+
+    /// P11: the other one of two voters without a majority, if it runs but is refused.
+    pub fn refused_voter(&self) -> Option<NodeId> {
+        self.voters.other().filter(|other| self.too_old.contains(other))
     }
 
     /// All nodes that receive this node's adverts: every member that has not left.

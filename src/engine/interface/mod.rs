@@ -360,6 +360,8 @@ pub enum Input {
     /// The VIPs whose port 80 belongs to another proxy than nginx, each with whether that port is tested for it. This replaces
     /// [`VipConfig::ignores_nginx`] for that port.
     Proxied(Vec<(VipId, bool)>),
+    /// The members that run, but whose connections are refused because their release is too old. This replaces the previous set.
+    TooOld(BTreeSet<NodeId>),
 }
 
 /// An operator's last `move` of a VIP, if it has named this node, has overruled hosts, or other nodes may have missed it.

@@ -72,6 +72,9 @@ impl Vip {
         if view.node.standby {
             return Some(Ineligible::Standby);
         }
+        if let Some(other) = view.election.refused_voter() {
+            return Some(Ineligible::OtherVoterTooOld(view.name_of(other)));
+        }
         let unmanaged = if self.held_term().is_none() { self.conflicts.unmanaged() } else { None };
         let is_third = Decider::of(view).is_pair() && !view.election.voters.is_voter(view.me());
         self.checks(view)

@@ -9,7 +9,7 @@ use crate::pair::{
     self, Claim, Conditions, Contest, Decision, Evidence, Footing, Interest, Lookout, Network, Probes,
     Segment, Tenure,
 };
-use crate::reason::{Handover, OwnerReason};
+use crate::reason::{Handover, Ineligible, OwnerReason};
 use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
@@ -88,6 +88,11 @@ impl Vip {
         may_own && self.held_term().is_none() && view.election.voters.adopted_at() <= view.node.started
     }
 
+    /// Makes no request before `until`.
+    pub fn postpone_request(&mut self, until: Instant) {
+        self.candidacy.postpone(until);
+    }
+
     /// The probes for which a takeover waits.
     pub(super) fn probes_of_backup(&self, view: &View) -> Option<Need> {
         let conditions = Conditions::of(view)?;
@@ -117,6 +122,10 @@ impl Vip {
         }
 
         let (other, vip) = (view.name_of(conditions.other), self.name().to_owned());
+        if view.election.refused_voter().is_some() {
+            return Some(OwnerReason::Problem(Ineligible::OtherVoterTooOld(other)));
+        }
+
         let misses_gateway = view.node.config.gateway && !conditions.gateway_answers;
         match self.conflicts.prober().answers(view.now) {
             Some(mac) => Some(OwnerReason::OtherAnswers { other, mac, vip }),

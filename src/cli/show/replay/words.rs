@@ -171,6 +171,7 @@ impl Names {
             Input::Names(names) => format!("{} members in the cluster document", names.len()),
             Input::NewWitnesses(nodes) => format!("{} witnesses have joined lately", nodes.len()),
             Input::Unwritable(nodes) => format!("{} nodes cannot store their state", nodes.len()),
+            Input::TooOld(nodes) => format!("{} nodes are refused as too old", nodes.len()),
             Input::Abstaining(voters) => format!("{} voters were restored from a backup", voters.len()),
             Input::Voters(set) => self.voters(set),
             Input::Reconfigure(_) => "new configuration".into(),
