@@ -24,6 +24,7 @@ use haclusterd_proto::reach::PortTest;
 use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Priority, Role, Term, VipId};
 use reach::{Attempt, PortTarget, Traffic};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +86,7 @@ pub struct VipConfig {
     pub has_routes: bool,
     /// The interfaces of its addresses, each with whether it is for IPv6.
     #[serde(default)]
-    pub networks: std::collections::BTreeSet<(String, bool)>,
+    pub networks: BTreeSet<(String, bool)>,
     /// The only interface that [`Input::LinksDown`] can mean, if all addresses are on it.
     #[serde(default)]
     pub only_link: Option<String>,
