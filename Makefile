@@ -295,11 +295,6 @@ test-haproxy:
 	$(BUILD_DEBUG)
 	UNITS_CASE=haproxy tests/units.sh $(TARGET)/debug/haclusterd
 
-# Such hosts have the packages and drop-ins of earlier releases, and are upgraded and rolled back. Needs root.
-test-upgrade:
-	$(BUILD_DEBUG)
-	UNITS_CASE=upgrade tests/units.sh $(TARGET)/debug/haclusterd
-
 # Validates the Grafana dashboard, and tests its queries and the alerts with two clusters. Needs PyPI.
 test-dashboard:
 	python3 -m venv target/test-dashboard

@@ -3,7 +3,7 @@
 # step. No unit may fail, and commands must reach the daemon. lb1 has no nginx, and lb2 has. The first pair of hosts also has
 # haclusterd-keepalived.
 #
-#   UNITS_CASE  rpm, haproxy or upgrade: run that units-*.sh instead
+#   UNITS_CASE  rpm or haproxy: run that units-*.sh instead
 #   UNITS_ROOT  a Debian system with systemd and nginx, whose /usr the containers get [default: this machine]
 #
 # Needs root. All changes stay in memory.
@@ -22,11 +22,6 @@ binary=$(realpath "${1:?usage: units.sh BINARY}") source=$(dirname "$(realpath "
 [ "${UNITS_CASE-}" != rpm ] || . "$source/tests/need.sh" rpmbuild:rpm dnf:dnf createrepo_c:createrepo-c keepalived:keepalived
 # shellcheck source=/dev/null
 [ "${UNITS_CASE-}" != haproxy ] || . "$source/tests/need.sh" haproxy:haproxy curl:curl
-
-releases=(1d7c95e a9a3312 d079c79 cebd6f0 7ba19eb)
-if [ "${UNITS_CASE-}" = upgrade ]; then
-    for release in "${releases[@]}"; do "$source/tests/released/build.sh" "$release" >/dev/null; done
-fi
 
 # Runs in its own namespaces, so its processes, networks and mounts always end with it.
 if [ -z "${UNITS_INSIDE-}" ]; then
@@ -175,7 +170,6 @@ has_refused_restart() { [ "$(property haclusterd AssertResult)" = no ] && [ "$(p
 paste_line() { run bash -ec "$(grep ^echo output)"; }
 
 drop_ins=/etc/systemd/system/haclusterd.service.d
-written=$drop_ins/00-state-directory.conf
 
 # add_service NAME ORDER COMMAND: enables a service that runs this command at its stop.
 add_service() {
@@ -267,7 +261,7 @@ on_both install_packages haclusterd.deb haclusterd-keepalived.deb
 on_both expect haclusterd
 reboot_to haclusterd
 
-say "A finished host can remove haclusterd-keepalived, as before a rollback to 0.2.0"
+say "A finished host can remove haclusterd-keepalived"
 pid=$(property haclusterd MainPID)
 run dpkg --remove haclusterd-keepalived
 expect haclusterd
@@ -327,12 +321,14 @@ boot
 has_only_started haclusterd
 expect haclusterd
 
-say "An upgrade only writes a drop-in for that directory if the assertion would fail"
-install_packages haclusterd.deb
-[ ! -e "$host/root$written" ] || fail "the site's own assertion needs no drop-in"
+say "An upgrade keeps the assertion that an earlier package has written for that directory"
+written=$drop_ins/00-state-directory.conf
 run sed -i /^Assert/d $drop_ins/override.conf
+write $written "[Unit]
+AssertPathExists=
+AssertPathExists=|/srv/haclusterd/identity.pem
+AssertPathExists=|/var/lib/haclusterd/identity.pem"
 install_packages haclusterd.deb
-grep -qF $written output || fail "the upgrade must name its drop-in"
 expect haclusterd
 
 say "A hook can stop HAProxy"

@@ -15,7 +15,6 @@ jobs:
         command:
           - make deny
           - make test-long
-          - make test-upgrade
           - make test-haproxy
           - make test-rpm
           - make test-prometheus

@@ -33,7 +33,7 @@ gzip -9n "$root/$doc/changelog.Debian" "$root"/usr/share/man/man?/*
 
 # The newest version of a symbol that the program uses. Unlike dpkg-shlibdeps, this also works for another architecture.
 glibc=$(LC_ALL=C grep -aoE 'GLIBC_2\.[0-9]+' "$binary" | cut -d_ -f2 | sort -V | tail -n 1)
-install -D -t "$root/DEBIAN" deploy/debian/{preinst,postinst,prerm,postrm}
+install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
 (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
 cat >"$root/DEBIAN/control" <<TEXT
 Package: haclusterd

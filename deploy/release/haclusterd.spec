@@ -25,7 +25,6 @@ systemd-sysusers haclusterd.conf
 [ "$1" != 1 ] || systemctl --quiet --no-reload enable haclusterd
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    /usr/sbin/haclusterd prepare-unit || exit 1
     # The running daemon may only end if the new program can start with its files.
     pid=$(systemctl show --value --property MainPID haclusterd.service) || pid=0
     if [ "${pid:-0}" != 0 ] && ! /usr/sbin/haclusterd check --daemon "$pid"; then
