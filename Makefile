@@ -224,7 +224,8 @@ test-aws:
 test-ansible:
 	bash -c '. tests/need.sh mmdebstrap:mmdebstrap ssh-keygen:openssh-client python3:python3-venv'
 	$(CARGO) build --release --locked --bin haclusterd
-	tests/ansible/run.sh target/test-ansible $(TARGET)/release/haclusterd
+	tests/released/build.sh $(LAST_RELEASE)
+	tests/ansible/run.sh target/test-ansible $(TARGET)/release/haclusterd target/released/$(LAST_RELEASE)/haclusterd
 
 # Tests a recipe of the guide with the real programs, which it downloads to target/. Needs root. Kubernetes needs micromamba.
 test-patroni test-kubernetes test-certbot test-rsync test-prometheus:

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # `make test-ansible`: the role of deploy/ansible on three hosts with systemd and sshd, which are containers of this
-# machine. Usage: run.sh DIRECTORY-FOR-WHAT-IS-KEPT HACLUSTERD
+# machine. Usage: run.sh DIRECTORY-FOR-WHAT-IS-KEPT HACLUSTERD HACLUSTERD-OF-THE-LAST-RELEASE
 set -euo pipefail
-kept=$(realpath -m "$1") program=$(realpath "$2")
+kept=$(realpath -m "$1") program=$(realpath "$2") last_release=$(realpath "$3")
 cd "$(dirname "$0")/../../deploy/ansible"
 hosts=(lb1 lb2 wit1)
 
@@ -67,6 +67,11 @@ term() { at lb1 haclusterd status -o json | grep -A 20 '"name": "web"' | sed -n 
 step "ansible-lint"
 ansible-lint --offline -q
 
+step "a removed variable stops the run"
+play site.yml -e haclusterd_issuer=lb2 && fail "the run has ignored haclusterd_issuer"
+grep -q 'Rename it to .haclusterd_first' "$tmp/log" || fail "the message lacks the present name"
+[ "$(changed)" = 0 ] || fail "the run changed something"
+
 step "on empty hosts: --check, then the cluster"
 play site.yml --check
 play site.yml
@@ -85,8 +90,14 @@ play site.yml
 [ "$(changed)" = "2 2 0" ] || fail "not just the file and its reload, on two hosts"
 [ "$(term)" = "$before" ] || fail "the VIP has moved"
 
-step "another version and one more VIP: restarts, in which the first VIP stays"
-printf x >>"$tmp/haclusterd"
+step "a rollback to the last release: restarts, in which the VIP stays"
+cp "$last_release" "$tmp/haclusterd"
+play site.yml
+[ "$(changed)" = "2 2 2" ] || fail "not just the program and a restart"
+[ "$(term)" = "$before" ] || fail "the VIP has moved"
+
+step "an upgrade and one more VIP: restarts, in which the first VIP stays"
+cp "$program" "$tmp/haclusterd"
 sed -i 's/haclusterd_config: |/&\n      [[vip]]\n      addresses = ["10.86.0.101\/24"]\n/' "$tmp/inventory.yml"
 play site.yml
 [ "$(changed)" = "4 4 4" ] || fail "not just the program, the file, its reload and a restart"

@@ -7,7 +7,6 @@ haclusterd_role: member
 haclusterd_priority: 100
 haclusterd_interface: ""
 haclusterd_config: ""
-haclusterd_issuer: "{{ groups['haclusterd'] | first }}"
-haclusterd_first: "{{ haclusterd_issuer }}"
+haclusterd_first: "{{ groups['haclusterd'] | first }}"
 haclusterd_force_leave: false
 haclusterd_safe_to_stop_retries: 30

@@ -25,8 +25,6 @@ argument_specs:
         description: The configuration without the table `[node]`
       haclusterd_first:
         description: The host that creates the cluster
-      haclusterd_issuer:
-        description: Old name of `haclusterd_first`
       haclusterd_force_leave:
         description: Lets a node leave although a VIP would then have no owner
         type: bool

@@ -4,27 +4,17 @@
     fail_msg: "Set `serial: 1` in the play. If several voters restart at the same time, the VIPs have no owner."
     quiet: true
 
+# Ignoring it could create the cluster on another host.
+- name: Check that no removed variable is set
+  ansible.builtin.assert:
+    that: haclusterd_issuer is not defined
+    fail_msg: "The variable `haclusterd_issuer` no longer exists. Rename it to `haclusterd_first`."
+    quiet: true
+
 - name: Check whether this host is already in a cluster
   ansible.builtin.stat:
     path: /var/lib/haclusterd/identity.pem
   register: haclusterd_identity
-
-# Only the help of 7d0ca8e lists `token release`. Its version does not differ from that of a03b87d.
-- name: Ask the running daemon's program for its commands
-  ansible.builtin.shell: '"/proc/$(systemctl show --value -p MainPID haclusterd)/exe" token --help'
-  register: haclusterd_commands
-  changed_when: false
-  failed_when: false
-  check_mode: false
-
-- name: Check that this node can be upgraded while the others run
-  ansible.builtin.assert:
-    that: haclusterd_commands.stdout is not search('(?m)^ +release ')
-    fail_msg: >-
-      This host runs haclusterd 7d0ca8e, which cannot talk to later releases, so nodes cannot be upgraded one at a time.
-      Nothing was changed here. Stop the daemon on all hosts, and run the playbook again; the VIPs are down meanwhile.
-      See "Upgrade from 0.1.0" in docs/reference/releases.md.
-    quiet: true
 
 - name: Install the program
   ansible.builtin.include_tasks: install.yml
@@ -55,13 +45,6 @@
     daemon_reload: true
   when: haclusterd_identity.stat.exists or not ansible_check_mode
 
-# A daemon that already ran has not started this unit. The package starts it itself.
-- name: Start the unit that hands the VIPs over at shutdown
-  ansible.builtin.systemd_service:
-    name: haclusterd-handover
-    state: started
-  when: haclusterd_binary | length > 0 and not ansible_check_mode
-
 # Always reload, because an earlier run may have stopped before this task. The reload proposes changes of VIPs and
 # timers to the cluster. If a key needs a restart, the restart does that.
 - name: Reload the configuration
@@ -82,7 +65,7 @@
   failed_when: false
   check_mode: false
 
-# An earlier release may refuse keys of the new one.
+# The running daemon may refuse keys of a newer release.
 - name: Check that the cluster has not refused the change
   ansible.builtin.assert:
     that: >-

@@ -1,10 +1,8 @@
-# If this fails, the play ends and the old daemon keeps running. After a rollback, the program may not have `--daemon`.
+# If this fails, the play ends and the old daemon keeps running.
 - name: Check that the installed program can start with the files of the daemon
   ansible.builtin.shell: |
     pid=$(systemctl show --value -p MainPID haclusterd)
-    case $(haclusterd check --help) in
-      *--daemon*) [ "$pid" = 0 ] || exec haclusterd check --daemon "$pid" ;;
-    esac
+    [ "$pid" = 0 ] || exec haclusterd check --daemon "$pid"
     haclusterd check
   changed_when: false
 

@@ -1,4 +1,4 @@
-# Releases before 0.2.0 have no `safe_to_stop`, and a single node is never safe to stop. Both must still be able to restart.
+# A single node is never safe to stop, but must still be able to restart.
 - name: Wait until this node is safe to stop
   ansible.builtin.command:
     argv: [haclusterd, simulate, --down, "{{ haclusterd_name }}", -o, json]
@@ -9,7 +9,7 @@
   # The last attempt ends the wait, because Ansible fails a task that runs out of retries.
   until: >-
     haclusterd_forecast.attempts | default(1) > haclusterd_safe_to_stop_retries | int
-    or (haclusterd_forecast.stdout | length > 0 and (haclusterd_forecast.stdout | from_json).safe_to_stop | default(true))
+    or (haclusterd_forecast.stdout | length > 0 and (haclusterd_forecast.stdout | from_json).safe_to_stop)
   retries: "{{ haclusterd_safe_to_stop_retries | int + 1 }}"
   delay: 1
 

@@ -6,19 +6,14 @@
   vars:
     # If the daemon does not answer yet, there is no output.
     haclusterd_json: "{{ haclusterd_status.stdout | from_json if haclusterd_status.stdout else dict(health=dict(problems=[])) }}"
-    haclusterd_codes: "{{ haclusterd_json.health.problems | map(attribute='code', default='unknown') | list }}"
+    haclusterd_codes: "{{ haclusterd_json.health.problems | map(attribute='code') | list }}"
     haclusterd_expected_codes: [files_differ, timers_differ, settings_differ, backup_in_standby, node_in_maintenance]
-    # Problems from c6f502c and earlier releases have no code.
-    haclusterd_old_texts: >-
-      {{ haclusterd_json.health.problems | zip(haclusterd_codes) | selectattr('1', 'equalto', 'unknown')
-      | map(attribute='0.text') | join(' ') }}
   changed_when: false
   failed_when: >-
     haclusterd_status.rc != 0 and not
     (haclusterd_status.rc == 1
     and 0 < haclusterd_json.cluster.voters_in_contact == haclusterd_json.cluster.voters | length
-    and (haclusterd_codes | intersect(haclusterd_expected_codes) | length > 0
-    or haclusterd_old_texts is search('has other VIPs or timers|is in standby')))
+    and haclusterd_codes | intersect(haclusterd_expected_codes) | length > 0)
   until: haclusterd_status is success
   retries: 60
   delay: 1
