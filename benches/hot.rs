@@ -2,10 +2,9 @@
 
 use criterion::{Criterion, criterion_group, criterion_main};
 use haclusterd_benches::Cluster;
-use haclusterd_engine::rank::{self, Candidate};
 use haclusterd_proto::cluster::Message;
+use haclusterd_proto::codec;
 use haclusterd_proto::vrrp::{Centis, Coverage, Packet, Repr, Version, Vrid, VrrpPriority};
-use haclusterd_proto::{NodeId, Priority, VipId, codec};
 use std::hint::black_box;
 
 fn codec(bench: &mut Criterion) {
@@ -59,27 +58,5 @@ fn engine(bench: &mut Criterion) {
     }
 }
 
-fn ranking(bench: &mut Criterion) {
-    let candidate = |node| Candidate {
-        pinned: false,
-        cloud_refuses: false,
-        node: NodeId([node; 16]),
-        priority: Some(Priority(100 + node % 3)),
-        incumbent: node == 7,
-        unhealthy: false,
-        severity: haclusterd_engine::rank::Severity::WORST,
-        preference: 0,
-        held_down: false,
-    };
-    let candidates: Vec<Candidate> = (0..100).map(candidate).collect();
-    bench.bench_function("ranking: 1,000 VIPs of 100 candidates", |bencher| {
-        bencher.iter(|| {
-            (0..1000)
-                .map(|vip| rank::order(VipId(vip), true, candidates.clone())[0].0[0] as usize)
-                .sum::<usize>()
-        });
-    });
-}
-
-criterion_group!(benches, codec, vrrp, engine, ranking);
+criterion_group!(benches, codec, vrrp, engine);
 criterion_main!(benches);
