@@ -1,6 +1,6 @@
 //! Parsers of data from other members and from joining nodes.
 
-#[path = "../../benches/cluster/mod.rs"]
+#[path = "../benches/cluster/mod.rs"]
 #[allow(dead_code, reason = "the benchmarks use the rest")]
 mod cluster;
 
