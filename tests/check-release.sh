@@ -3,7 +3,7 @@
 # Exits with 1 if one has failed. Results and logs are kept in target/check-release, and count until the source changes. So after an
 # interruption, the same command continues.
 #
-#   TARGET         run only these, even if they have a result
+#   TARGET         run only these, even if they have a result; bench:hot stands for `make bench NAME=hot`
 #   CHECK_TIMEOUT  time limit for each target [default: 4h]
 #   FUZZ_SECONDS   for each parser [default: 60]
 set -euo pipefail
@@ -16,14 +16,18 @@ fail() {
     exit 2
 }
 
+# Prints the names of a target that takes NAME, as TARGET:NAME.
+names_of() { tests/named.sh "$1" list | sed "s/ .*//; s/^/$1:/"; }
+
 # Targets are found by their names, so a new one needs no entry here. The benchmarks come last.
 list_targets() {
-    local names
-    names=$(sed -n 's/^\([a-z][a-z0-9 -]*\):.*/\1/p' Makefile | tr ' ' '\n' | awk '!seen[$0]++')
-    grep -xE 'lint|test|demo|deb' <<<"$names"
-    grep -xE '(test-|lab-|fuzz|muta).*' <<<"$names"
-    # `bench` and `bench-load` include these.
-    grep '^bench' <<<"$names" | grep -vxE 'bench-(clients|cost|busy|quick)'
+    sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' Makefile | grep -xE 'lint|test|demo|deb|mutants|(test|lab)-.*'
+    # `test`, `test-more` and `test-long` include this one.
+    names_of lab | grep -vx lab:all
+    names_of recipe
+    names_of fuzz
+    # `bench:all` and `bench:load` include these.
+    names_of bench | grep -vxE 'bench:(failover|clients|cost|busy|quick)'
 }
 
 # A hash of the source, without the files that a run writes or in which its results are noted.
@@ -41,18 +45,21 @@ needs() { "${@:2}" >/dev/null 2>&1 || echo "$1"; }
 # Prints what this machine lacks for a target, one item per line. Debian's packages do not count: the targets install them.
 missing_for() {
     case $1 in
-        lint | deb | mutants | fuzz-guided | bench-hot) ;;
+        lint | deb | mutants | fuzz:guided | bench:hot) ;;
         *) needs 'root with network namespaces' unshare --net true ;;
     esac
 
     case $1 in
-        deb | test-aws | test-package | test-units | test-rpm | test-firewalls | test-compose | test-certbot | test-patroni | lab-old-kernel | lab-guest) needs Debian command -v apt-get ;;&
-        test-package | lab-old-kernel | lab-guest) needs amd64 test "$(uname -m)" = x86_64 ;;&
-        test-package | test-aws | lab-releases) needs 'the whole git history' git cat-file -e a03b87d ;;&
-        test-docker | test-ansible) needs 'a running Docker engine' timeout 60 docker info ;;
-        test-kubernetes | test-compose | test-aws) needs micromamba command -v micromamba ;;
-        fuzz-guided) needs 'a C++ compiler' command -v c++ ;;
-        test-vm | test-long | bench-services)
+        deb | test-package | test-units | lab:old-kernel | lab:guest | recipe:aws | recipe:rpm | recipe:firewalls | recipe:compose | \
+            recipe:certbot | recipe:patroni) needs Debian command -v apt-get ;;&
+        test-package | lab:old-kernel | lab:guest) needs amd64 test "$(uname -m)" = x86_64 ;;&
+        test-package | lab-releases | recipe:ansible | recipe:aws)
+            needs 'the whole git history' test "$(git rev-parse --is-shallow-repository)" = false
+            ;;&
+        recipe:docker | recipe:ansible) needs 'a running Docker engine' timeout 60 docker info ;;
+        recipe:kubernetes | recipe:compose | recipe:aws) needs micromamba command -v micromamba ;;
+        fuzz:guided) needs 'a C++ compiler' command -v c++ ;;
+        test-vm | test-long | bench:services)
             needs amd64 test "$(uname -m)" = x86_64
             needs '3 GB in /dev/shm' test "$(df --output=avail --block-size=1G /dev/shm | tail -n 1)" -ge 3
             if [ ! -x "${VM_KERNEL:-$(tests/vm/build.sh -p)}" ]; then
@@ -63,13 +70,13 @@ missing_for() {
 }
 
 # record TARGET RESULT TIME NOTE: stores a row of the table.
-record() { printf '%-16s %-8s %8s  %s\n' "$@" | tee "$results/$1.row"; }
+record() { printf '%-17s %-8s %8s  %s\n' "$@" | tee "$results/$1.row"; }
 
 # Whether the target has run to its end. A failure counts too: a repetition could hide a race.
 has_result() { grep -qsE '^[^ ]+ +(passed|failed) ' "$results/$1.row"; }
 
 run() {
-    local target=$1 log=$results/$1.log start=$SECONDS status=0 variables=() missing time
+    local target=$1 log=$results/$1.log start=$SECONDS status=0 variables=() name='' missing time
     rm -f "$results/$target.row"
 
     missing=$(missing_for "$target")
@@ -78,10 +85,11 @@ run() {
         return
     fi
 
-    echo "running make $target; its output is in $log"
+    [[ $target != *:* ]] || name=${target#*:}
+    echo "running make ${target%:*}${name:+ NAME=$name}; its output is in $log"
     [[ $target != fuzz* ]] || variables=("FUZZ_SECONDS=${FUZZ_SECONDS:-60}")
     # In the background, because bash would delay a trap until a command in the foreground has ended.
-    timeout --kill-after=60 "$limit" env -u MAKEFLAGS "${variables[@]}" make "$target" </dev/null >"$log" 2>&1 9>&- &
+    timeout --kill-after=60 "$limit" env -u MAKEFLAGS "${variables[@]}" make "${target%:*}" NAME="$name" </dev/null >"$log" 2>&1 9>&- &
     wait $! || status=$?
 
     time="$((SECONDS - start)) s"
@@ -94,9 +102,9 @@ run() {
 
 print_table() {
     local target
-    printf '\n%-16s %-8s %8s  %s\n' TARGET RESULT TIME NOTE
+    printf '\n%-17s %-8s %8s  %s\n' TARGET RESULT TIME NOTE
     for target in "${targets[@]}"; do
-        cat "$results/$target.row" 2>/dev/null || printf '%-16s not run\n' "$target"
+        cat "$results/$target.row" 2>/dev/null || printf '%-17s not run\n' "$target"
     done
 }
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # docker.sh DIRECTORY: builds the container images and tests them as in docs/guide/container.md, with two nodes, a witness and a client that
 # sends requests to the VIP all the time. They have their own docker network. DIRECTORY is cargo's target directory with the release
-# build (make test-docker).
+# build (make recipe NAME=docker).
 set -euo pipefail
 # Debian's docker includes BuildKit. Other versions need a plugin for it.
 PATH=/usr/bin:$PATH

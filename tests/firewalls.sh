@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# firewalls.sh WORKDIR BINARY [FIREWALL...]: tests three nodes with nginx under firewalld, ufw and docker. `make test-firewalls` runs this.
+# firewalls.sh WORKDIR BINARY [FIREWALL...]: tests three nodes with nginx under firewalld, ufw and docker.
+# `make recipe NAME=firewalls` runs this.
 # Debian's packages are unpacked in WORKDIR: installing them would enable their services. They only run in the hosts' namespaces.
 set -euo pipefail
 # lab.sh finds its files by $0.

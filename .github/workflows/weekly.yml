@@ -13,12 +13,12 @@ jobs:
       fail-fast: false
       matrix:
         command:
-          - make deny
+          - tests/deny.sh
           - make test-long
-          - make test-haproxy
-          - make test-rpm
-          - make test-prometheus
-          - make mutations
+          - make recipe NAME=haproxy
+          - make recipe NAME=rpm
+          - make recipe NAME=prometheus
+          - make fuzz NAME=mutations
           - make demo
     uses: ./.github/workflows/stage.yml
     with:

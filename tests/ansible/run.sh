@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make test-ansible`: the role of deploy/ansible on three hosts with systemd and sshd, which are containers of this
+# `make recipe NAME=ansible`: the role of deploy/ansible on three hosts with systemd and sshd, which are containers of this
 # machine. Usage: run.sh DIRECTORY-FOR-WHAT-IS-KEPT HACLUSTERD HACLUSTERD-OF-THE-LAST-RELEASE
 set -euo pipefail
 kept=$(realpath -m "$1") program=$(realpath "$2") last_release=$(realpath "$3")

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # run.sh DIRECTORY HACLUSTERD [TEST...]: applies deploy/cloud/aws to moto, boots hosts with its user data, and breaks them.
 # Installs OpenTofu, its AWS provider, moto and the AWS command line in DIRECTORY. The logs of the last run are in DIRECTORY/run.
-# Everything else runs in new namespaces, which have no route to the outside. `make test-aws` runs this.
+# Everything else runs in new namespaces, which have no route to the outside. `make recipe NAME=aws` runs this.
 set -euo pipefail
 place=$(realpath -m "$1")
 binary=$(realpath "$2")
@@ -9,7 +9,7 @@ cd "$(dirname "$0")"
 PATH=$PATH:/usr/sbin:/sbin
 
 if [ "$(id -u)" -ne 0 ]; then
-    echo "the test makes namespaces: run it as root (sudo make test-aws)" >&2
+    echo "the test makes namespaces: run it as root (sudo make recipe NAME=aws)" >&2
     exit 1
 fi
 # shellcheck source=/dev/null

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # run.sh DIRECTORY HACLUSTERD: tests the calls to AWS with moto, and the probe for load balancers with nginx, in a network namespace.
 # Then checks the requests in the file that CLOUD_REQUESTS names, if it is set, against the vendors' API models (models.py).
-# Python packages are installed in DIRECTORY. `make test-cloud` runs this.
+# Python packages are installed in DIRECTORY. `make recipe NAME=cloud` runs this.
 set -euo pipefail
 venv=$(realpath -m "$1")
 HACLUSTERD=$(realpath "$2")
@@ -10,7 +10,7 @@ requests=${CLOUD_REQUESTS:+$(realpath -e "$CLOUD_REQUESTS")}
 cd "$(dirname "$0")"
 
 if [ "$(id -u)" -ne 0 ]; then
-    echo "the test makes a network namespace: run it as root (sudo make test-cloud)" >&2
+    echo "the test makes a network namespace: run it as root (sudo make recipe NAME=cloud)" >&2
     exit 1
 fi
 for tool in python3 ip nginx; do

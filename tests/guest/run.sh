@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# run.sh WORKDIR BINARY [SECONDS...]: stops the owner of a VIP for these times, in a pair and among three hosts. `make lab-guest` runs this.
+# run.sh WORKDIR BINARY [SECONDS...]: stops the owner of a VIP for these times, in a pair and among three hosts.
+# `make lab NAME=guest` runs this.
 # That owner also reloads a large blocklist, and so does a VRRP master.
 # The owner, lb1, is a Debian guest in qemu with the shipped units. WORKDIR keeps its image, and the logs of the last run.
 set -euo pipefail

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # certbot.sh DIRECTORY HACLUSTERD: follows docs/guide/https.md, with nginx, certbot and the test CA Pebble, which runs on the client.
-# Debian's packages are unpacked in DIRECTORY: installing them would enable certbot's timer. `make test-certbot` runs this.
+# Debian's packages are unpacked in DIRECTORY: installing them would enable certbot's timer. `make recipe NAME=certbot` runs this.
 set -euo pipefail
 # shellcheck source=tests/recipes/lab.sh
 . "$(dirname "$0")/lab.sh"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # compose.sh DIRECTORY HACLUSTERD [NETWORK...]: follows docs/guide/docker.md on two hosts, each with a dockerd of its own.
-# NETWORK is that of the proxy: host or published. `make test-compose` runs this.
+# NETWORK is that of the proxy: host or published. `make recipe NAME=compose` runs this.
 # Debian's packages are unpacked in DIRECTORY: installing them would enable their services. No image is pulled.
 set -euo pipefail
 # shellcheck source=tests/recipes/lab.sh

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # kubernetes.sh DIRECTORY HACLUSTERD: tests the recipe for the Kubernetes API server, with etcd, kubeadm's certificates and kubectl.
-# These programs are installed in DIRECTORY, from conda-forge. `make test-kubernetes` runs this.
+# These programs are installed in DIRECTORY, from conda-forge. `make recipe NAME=kubernetes` runs this.
 set -euo pipefail
 # shellcheck source=tests/recipes/lab.sh
 . "$(dirname "$0")/lab.sh"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# openstack.sh DIRECTORY HACLUSTERD: tests docs/guide/openstack.md on OVN, without Neutron. `make test-cloud` runs this.
+# openstack.sh DIRECTORY HACLUSTERD: tests docs/guide/openstack.md on OVN, without Neutron. `make recipe NAME=cloud` runs this.
 set -euo pipefail
 # shellcheck source=tests/recipes/lab.sh
 . "$(dirname "$0")/lab.sh"

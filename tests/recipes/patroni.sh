@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # patroni.sh DIRECTORY HACLUSTERD: tests the recipe for PostgreSQL under Patroni, with etcd and psql.
-# Debian's packages are unpacked in DIRECTORY: installing them would enable their services. `make test-patroni` runs this.
+# Debian's packages are unpacked in DIRECTORY: installing them would enable their services. `make recipe NAME=patroni` runs this.
 set -euo pipefail
 # shellcheck source=tests/recipes/lab.sh
 . "$(dirname "$0")/lab.sh"

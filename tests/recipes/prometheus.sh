@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # prometheus.sh DIRECTORY HACLUSTERD: takes three nodes through faults, and stores their metrics in DIRECTORY. Then evaluates the shipped
-# alerts and the dashboard with them. `make test-prometheus` runs this.
+# alerts and the dashboard with them. `make recipe NAME=prometheus` runs this.
 set -euo pipefail
 # shellcheck source=tests/recipes/lab.sh
 . "$(dirname "$0")/lab.sh"

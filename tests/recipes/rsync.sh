@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# rsync.sh DIRECTORY HACLUSTERD: tests the recipe that copies nginx's files. A script stands in for ssh. `make test-rsync` runs this.
+# rsync.sh DIRECTORY HACLUSTERD: tests the recipe that copies nginx's files. A script stands in for ssh. `make recipe NAME=rsync` runs this.
 set -euo pipefail
 # shellcheck source=tests/recipes/lab.sh
 . "$(dirname "$0")/lab.sh"

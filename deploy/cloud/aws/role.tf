@@ -1,4 +1,4 @@
-# The rights of a host. `make test-aws` fails if a call lacks one, or if one is never used.
+# The rights of a host. `make recipe NAME=aws` fails if a call lacks one, or if one is never used.
 
 data "aws_partition" "this" {}
 

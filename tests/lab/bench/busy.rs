@@ -1,4 +1,4 @@
-//! Whether the VIP stays on an owner that is only busy, beside keepalived: `make bench-load`. `BENCH_FAULT`: part of a name.
+//! Whether the VIP stays on an owner that is only busy, beside keepalived: `make bench NAME=load`. `BENCH_FAULT`: part of a name.
 
 use super::is_selected;
 use super::system::{HOSTS, SYSTEMS, System};
@@ -38,7 +38,7 @@ const LOADS: [(&str, Load); 8] = [
 ];
 
 #[test]
-#[ignore = "it takes the whole machine for some minutes: make bench-load"]
+#[ignore = "it takes the whole machine for some minutes: make bench NAME=load"]
 fn busy_owners() {
     crate::benchmark(|| {
         println!("\n| System | Load on the owner | Moves | Time without an owner |\n|---|---|---|---|");

@@ -1,4 +1,4 @@
-//! The processor time that the fence and the daemons add to traffic: `make bench-cost`.
+//! The processor time that the fence and the daemons add to traffic: `make bench NAME=cost`.
 //!
 //! One thread is both client and server, so the kernel's whole path runs on its clock. A plain address on a host without
 //! haclusterd and the measured address take turns about every millisecond. The result is the median difference within a
@@ -80,7 +80,7 @@ fn median(all: impl Iterator<Item = f64>) -> f64 {
 }
 
 #[test]
-#[ignore = "a measurement: make bench-cost"]
+#[ignore = "a measurement: make bench NAME=cost"]
 fn fence() {
     benchmark(|| {
         let lab = system::form("lan", false);
@@ -114,7 +114,7 @@ fn fence() {
 }
 
 #[test]
-#[ignore = "a measurement: make bench-cost"]
+#[ignore = "a measurement: make bench NAME=cost"]
 fn daemons() {
     benchmark(|| {
         let lab = system::form("lan", false);

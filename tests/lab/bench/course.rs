@@ -1,4 +1,4 @@
-//! Measures the steps of a failover: `make bench-course`. Combines the daemons' logs (`RUST_LOG=haclusterd=debug`) with
+//! Measures the steps of a failover: `make bench NAME=course`. Combines the daemons' logs (`RUST_LOG=haclusterd=debug`) with
 //! the client's observations, on one clock.
 
 use super::system::{self, HOSTS};
@@ -42,7 +42,7 @@ const STEPS: [(LoggedBy, &str, &str); 8] = [
 ];
 
 #[test]
-#[ignore = "it measures: make bench-course"]
+#[ignore = "it measures: make bench NAME=course"]
 fn steps_of_a_failover() {
     if !netns::is_inside() {
         let mut command = netns::test_command(TEST_NAME, &PID_NAMESPACE);

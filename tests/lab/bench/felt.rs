@@ -1,4 +1,4 @@
-//! How long ordinary clients wait in a failover: `make bench-clients`. TCP's own timers decide that, not only the gap.
+//! How long ordinary clients wait in a failover: `make bench NAME=clients`. TCP's own timers decide that, not only the gap.
 //!
 //! Each round has new hosts. The systems run at the same time, each in a process of its own.
 
@@ -50,7 +50,7 @@ struct Round {
 }
 
 #[test]
-#[ignore = "takes minutes and needs keepalived: make bench-clients"]
+#[ignore = "takes minutes and needs keepalived: make bench NAME=clients"]
 fn clients() {
     if netns::is_inside() {
         let kind = &SYSTEMS[std::env::var(PART_VARIABLE).unwrap().parse::<usize>().unwrap()];
@@ -71,7 +71,7 @@ fn clients() {
         tables.iter_mut().zip(rows).for_each(|(table, row)| *table += &format!("{row}\n"));
     }
     let mut text = format!(
-        "# What clients feel\n\nWritten by `make bench-clients`. Each figure is in seconds: the median of {ROUNDS} rounds, and \
+        "# What clients feel\n\nWritten by `make bench NAME=clients`. Each figure is in seconds: the median of {ROUNDS} rounds, and \
          the worst one. *Never*: the\nclient still waited {} s after the fault. keepalived checks nginx's process every second.\n\n\
          - *New connections*: the slowest request of a client that opens a connection every 10 ms.\n\
          - *Keep-alive*: the slowest request of a client that asks every 10 ms on one connection, as with HTTP/2.\n\

@@ -1,4 +1,4 @@
-//! Measures connections that outlast a switchover: `make bench-finish`.
+//! Measures connections that outlast a switchover: `make bench NAME=finish`.
 //!
 //! FINISH_CONNECTIONS (8000): number of idle connections that the previous owner finishes. More than 64,000 take minutes
 //! to open, because Linux is slow to find a free port once half of them are in use.
@@ -131,7 +131,7 @@ fn measure(stream: &mut TcpStream) -> Cost {
 }
 
 #[test]
-#[ignore = "it measures: make bench-finish"]
+#[ignore = "it measures: make bench NAME=finish"]
 fn connections_after_a_switchover() {
     benchmark(|| {
         let count: usize = std::env::var("FINISH_CONNECTIONS").map_or(8000, |count| count.parse().unwrap());

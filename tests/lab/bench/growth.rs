@@ -1,4 +1,4 @@
-//! Writes the results of `make bench-scale` as a table and a chart.
+//! Writes the results of `make bench NAME=scale` as a table and a chart.
 
 use super::meter::Cost;
 use super::results_directory;
@@ -24,7 +24,7 @@ pub fn write(all: &[Figures], whole: bool) {
 }
 
 fn table(all: &[Figures]) -> String {
-    let mut text = "# Clusters of different sizes\n\nWritten by `make bench-scale`: one cluster at a time on two processors, at rest for 20 s.\n\n\
+    let mut text = "# Clusters of different sizes\n\nWritten by `make bench NAME=scale`: one cluster at a time on two processors, at rest for 20 s.\n\n\
         - *voter*: a voter that owns no VIP. *member*: a member that does not vote.\n\
         - Both programs have their default timers. keepalived has all addresses in one instance.\n\
         - Both check nginx each second, keepalived with curl. The CPU time includes the check's programs.\n\

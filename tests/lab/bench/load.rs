@@ -1,5 +1,5 @@
 //! Measures how late adverts are while nginx and its clients keep both processors busy, and another process writes to
-//! the disk all the time: `make bench-load`.
+//! the disk all the time: `make bench NAME=load`.
 //!
 //! `LOAD_MINUTES` (10): duration for each profile. `BENCH_SYSTEM`: only this profile.
 
@@ -24,7 +24,7 @@ const BLOCK: usize = 1 << 20;
 const FLOOD_BLOCKS: usize = 256;
 
 #[test]
-#[ignore = "it measures for ten minutes: make bench-load"]
+#[ignore = "it measures for ten minutes: make bench NAME=load"]
 fn lateness_under_load() {
     if !netns::is_inside() {
         assert!(netns::test_command(TEST_NAME, &PID_NAMESPACE).status().unwrap().success());

@@ -1,4 +1,4 @@
-//! Compares planned switchovers of haclusterd and keepalived: `make bench-planned`.
+//! Compares planned switchovers of haclusterd and keepalived: `make bench NAME=planned`.
 //!
 //! During each switchover, [`CLIENTS`] clients wait for a page that takes [`PAGE_TIME`] behind nginx. Another client opens a new connection
 //! every 2 ms.
@@ -191,7 +191,7 @@ fn measure<S: System>(system: &mut S, cases: &[Case<S>]) -> Results {
 }
 
 #[test]
-#[ignore = "it measures: make bench-planned"]
+#[ignore = "it measures: make bench NAME=planned"]
 fn slow_pages_lost_in_planned_switchovers() {
     benchmark(|| {
         let mut lab = Lab::form_with(&["member"; 3], "10.0.0.100/24", add_check);

@@ -1,4 +1,4 @@
-//! How soon clouds and BGP routers follow a new owner. Run `make bench-routed`.
+//! How soon clouds and BGP routers follow a new owner. Run `make bench NAME=routed`.
 
 use crate::benchmark;
 use crate::bgp::{Network, Speaker};

@@ -1,5 +1,5 @@
 //! Measures how the cost of a node and the time of a failover depend on the number of nodes and VIPs. Run
-//! `make bench-scale`, which writes docs/development/benchmarks/growth.
+//! `make bench NAME=scale`, which writes docs/development/benchmarks/growth.
 
 use super::arp::Recording;
 use super::growth;
@@ -71,7 +71,7 @@ pub struct ClusterTimes {
 }
 
 #[test]
-#[ignore = "it measures: make bench-scale"]
+#[ignore = "it measures: make bench NAME=scale"]
 fn growth() {
     if netns::is_inside() {
         let part = std::env::var(PART_VARIABLE).unwrap();

@@ -1,4 +1,4 @@
-//! Runs the same virtual servers with keepalived and haclusterd, one after the other on the same host: `make bench-services`.
+//! Runs the same virtual servers with keepalived and haclusterd, one after the other on the same host: `make bench NAME=services`.
 
 use crate::net::{CLIENT, Net};
 use crate::nginx::Nginx;
@@ -23,7 +23,7 @@ struct Balancer {
 }
 
 #[test]
-#[ignore = "it measures: make bench-services"]
+#[ignore = "it measures: make bench NAME=services"]
 fn load_balancing_compared_with_keepalived() {
     benchmark(|| {
         let (dir, net) = (tempfile::tempdir().unwrap(), Net::new(3));
